@@ -209,6 +209,20 @@ fn subsystems_do_not_know_each_other() {
     );
 }
 
+/// The compiler hides the fields of a part. This also keeps its methods from the other parts.
+#[test]
+fn the_parts_of_the_queues_do_not_know_each_other() {
+    const PARTS: &str = "engine/src/state/queues/parts/";
+    let in_parts = |source: &Source| source.is_in(PARTS);
+    assert!(sources().iter().any(in_parts), "the folder exists");
+    let mut hits = lines_with(&["parts::", "super::super"], in_parts);
+    // In the first file of a part, `super` is the folder of all parts.
+    hits.extend(lines_with(&["super::"], |source| {
+        source.name.strip_prefix(PARTS).is_some_and(|file| !file.trim_end_matches("/mod.rs").contains('/'))
+    }));
+    none("a part of the queues imports another one", &hits);
+}
+
 #[test]
 fn only_the_event_loop_steps_and_only_the_clock_reads_time() {
     let server = |source: &Source| source.is_in("server/src/");

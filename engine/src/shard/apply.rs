@@ -66,7 +66,11 @@ impl Applier<'_> {
         self.applied.state.begin_entry(level);
         self.applied.state.set_counting(self.is_proposer());
         self.applied.state.locks.record_changes(self.leader.as_deref().is_some_and(Leader::awaits_locks));
-        self.applied.state.queues.record_job_changes(self.leader.as_deref().is_some_and(Leader::awaits_jobs));
+        self.applied
+            .state
+            .queues
+            .job_changes()
+            .begin(self.leader.as_deref().is_some_and(Leader::awaits_jobs));
         let ctx = |offset| Ctx { at: LogPos { index, offset }, time, level };
         let mut out = Outcomes::new();
         let mut budget = WorkBudget::of_entry(bytes, batch.remaining);
@@ -92,7 +96,7 @@ impl Applier<'_> {
         }
         if let Some(leader) = &mut self.leader {
             leader.locks_changed(self.applied.state.locks.take_changes());
-            leader.jobs_changed(self.applied.state.queues.take_job_changes());
+            leader.jobs_changed(self.applied.state.queues.job_changes().take());
         }
     }
 

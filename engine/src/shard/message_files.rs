@@ -1,7 +1,7 @@
 //! Moves queue messages from memory to message files, and removes files that are not needed.
 //!
 //! When the messages in memory need more than `Config::message_memory`, the replica packs them into
-//! chunks (`queues/parts/message_store.rs`) and writes these to a new file. When the file is
+//! chunks (`queues/parts/messages/store.rs`) and writes these to a new file. When the file is
 //! synced, the server maps it into memory (`Effect::Map`), and the mapping replaces the buffers of
 //! the chunks. So after the journal, each message is written to the disk only once more: a snapshot
 //! does not contain the messages in chunks, but only names them. For the same reason, the messages
@@ -191,14 +191,14 @@ impl MessageFiles {
     pub(super) fn found(&mut self, files: &BTreeMap<FileNumber, Bytes>, state: &State) {
         self.lengths = files.iter().map(|(&file, bytes)| (file, bytes.len() as u64)).collect();
         self.last = files.last_key_value().map_or(0, |(&last, _)| last);
-        self.set_snapshot(state.queues.messages.chunks(), state);
+        self.set_snapshot(state.queues.store().chunks(), state);
     }
 
     /// Records which parts of message files a new snapshot will name.
     pub(super) fn begin_snapshot(&mut self, state: &State, queue: &mut FileQueue) {
         // A snapshot names only complete files.
         self.end_file(queue);
-        self.next_snapshot = state.queues.messages.chunks();
+        self.next_snapshot = state.queues.store().chunks();
         self.has_delayed_snapshot = false;
     }
 
@@ -237,7 +237,7 @@ impl MessageFiles {
     pub(super) fn install_snapshot(&mut self, state: &State) {
         (self.work, self.fetched, self.has_delayed_snapshot) = (Work::Idle, None, false);
         self.next_snapshot = Vec::new();
-        self.set_snapshot(state.queues.messages.chunks(), state);
+        self.set_snapshot(state.queues.store().chunks(), state);
     }
 
     fn remove_unneeded(&mut self, state: &State) {
@@ -245,7 +245,7 @@ impl MessageFiles {
         let mut named: Vec<FileNumber> = snapshots.map(|chunk| chunk.place.file).collect();
         named.dedup();
         let mut needed = BTreeSet::from_iter(named);
-        needed.extend(state.queues.messages.files());
+        needed.extend(state.queues.store().files());
         needed.extend(self.unfinished().into_iter().chain(self.fetched));
         let unneeded: Vec<FileNumber> =
             self.lengths.keys().copied().filter(|file| !needed.contains(file)).collect();
@@ -260,8 +260,8 @@ impl MessageFiles {
     pub(super) fn has_work(&self, state: &State) -> bool {
         self.work != Work::Idle
             || self.unchecked.is_some()
-            || state.queues.messages.memory_bytes() > self.memory_max_bytes
-            || state.queues.messages.has_garbage(self.file_limit())
+            || state.queues.store().memory_bytes() > self.memory_max_bytes
+            || state.queues.store().has_garbage(self.file_limit())
     }
 
     /// Returns true while the messages of the newest snapshot are checked for damage.
@@ -272,12 +272,12 @@ impl MessageFiles {
     /// The memory of the messages that are not in mapped files yet, in bytes.
     pub(super) fn memory_bytes(&self, state: &State) -> usize {
         let buffered = self.unfinished().map_or(0, |file| self.lengths[&file]);
-        state.queues.messages.memory_bytes() + usize::try_from(buffered).expect("the buffers are in memory")
+        state.queues.store().memory_bytes() + usize::try_from(buffered).expect("the buffers are in memory")
     }
 
     /// The length of the mapped message files that contain messages which are not deleted.
     pub(super) fn used_bytes(&self, state: &State) -> u64 {
-        let mapped = state.queues.messages.files().filter(|file| Some(*file) != self.unfinished());
+        let mapped = state.queues.store().files().filter(|file| Some(*file) != self.unfinished());
         mapped.filter_map(|file| self.lengths.get(&file)).sum()
     }
 
@@ -296,7 +296,7 @@ impl MessageFiles {
     /// Returns true if a new snapshot would allow the removal of large message files, because only
     /// the present snapshot still needs them.
     pub(super) fn has_large_unused_files(&self, state: &State) -> bool {
-        let used: BTreeSet<FileNumber> = state.queues.messages.files().collect();
+        let used: BTreeSet<FileNumber> = state.queues.store().files().collect();
         let lengths = self.lengths.iter();
         let unused: u64 = lengths.filter(|(file, _)| !used.contains(file)).map(|(_, length)| length).sum();
         self.is_idle() && unused > self.file_limit()
@@ -314,16 +314,16 @@ impl MessageFiles {
     ) -> bool {
         self.check_next_chunk();
         match self.work {
-            Work::Idle if may_begin && !state.queues.messages.is_being_scanned() => {
-                let has_reclaimed = state.queues.messages.reclaim(self.file_limit());
-                if !has_reclaimed && state.queues.messages.memory_bytes() > self.memory_max_bytes {
+            Work::Idle if may_begin && !state.queues.store().is_being_scanned() => {
+                let has_reclaimed = state.queues.store_mut().reclaim(self.file_limit());
+                if !has_reclaimed && state.queues.store().memory_bytes() > self.memory_max_bytes {
                     self.begin_file();
                 }
             }
             Work::Writing(number) if take(may_slice) => {
                 self.write_chunk(state, queue, number);
                 let is_full = self.lengths[&number] >= self.file_limit();
-                if is_full || state.queues.messages.memory_bytes() == 0 {
+                if is_full || state.queues.store().memory_bytes() == 0 {
                     self.end_file(queue);
                     return true;
                 }
@@ -335,7 +335,7 @@ impl MessageFiles {
 
     fn write_chunk(&mut self, state: &mut State, queue: &mut FileQueue, number: FileNumber) {
         let offset = self.lengths[&number];
-        let Some(bytes) = state.queues.messages.move_to_chunk(self.shard, number, offset) else { return };
+        let Some(bytes) = state.queues.store_mut().move_to_chunk(self.shard, number, offset) else { return };
         self.add_length(number, bytes.len());
         queue.push(Io::Write { file: File::Messages(self.shard, number), offset, bytes });
     }
@@ -354,7 +354,7 @@ impl MessageFiles {
     /// memory and move to a file first. The snapshot starts only one file, even if more messages
     /// arrive. `has_space` is false if the disk is full; then no new file begins.
     pub(super) fn delay_snapshot(&mut self, state: &State, has_space: bool) -> bool {
-        let has_many = state.queues.messages.memory_bytes() > self.memory_max_bytes / SNAPSHOT_DIVISOR;
+        let has_many = state.queues.store().memory_bytes() > self.memory_max_bytes / SNAPSHOT_DIVISOR;
         let needs_file = has_many && has_space && !self.has_delayed_snapshot;
         if needs_file && self.work == Work::Idle {
             self.begin_file();
@@ -373,7 +373,7 @@ impl MessageFiles {
                 self.damage = Some(damage_report(self.shard, file, "the file is too short"));
             }
             Some(bytes) => {
-                state.queues.messages.use_mapping(file, &bytes);
+                state.queues.store_mut().use_mapping(file, &bytes);
                 let named = self.snapshot.iter_mut().chain(&mut self.next_snapshot);
                 named.for_each(|chunk| chunk.use_mapping(file, &bytes));
             }
@@ -388,7 +388,7 @@ impl MessageFiles {
         let Self { work: Work::Writing(file), lengths, .. } = self else {
             return None;
         };
-        let mut unread = lengths.range(state.queues.messages.newest_read_file() + 1..);
+        let mut unread = lengths.range(state.queues.store().newest_read_file() + 1..);
         (lengths[file] == 0 && unread.nth(CACHED_FILES).is_some())
             .then_some(File::Messages(self.shard, *file))
     }
@@ -404,7 +404,8 @@ impl MessageFiles {
     /// stops.
     pub(super) fn take_damage(&mut self, state: &mut State) -> Option<String> {
         let wrong = "the checksum of a message is wrong";
-        let damage = state.queues.messages.take_damage().map(|file| damage_report(self.shard, file, wrong));
+        let damage =
+            state.queues.store_mut().take_damage().map(|file| damage_report(self.shard, file, wrong));
         damage.or_else(|| self.damage.take())
     }
 }

@@ -373,7 +373,9 @@ impl Shard {
             // The commands stay queued. If the transfer fails, this leader proposes them later.
             return;
         }
-        if core::mem::take(&mut self.may_have_lost_pushes) && self.applied.state.queues.has_subscriptions() {
+        if core::mem::take(&mut self.may_have_lost_pushes)
+            && self.applied.state.queues.view().consumers.has_subscriptions()
+        {
             // All replicas must learn this, so it is an entry: the one without data.
             self.consensus.propose(Vec::new());
         }

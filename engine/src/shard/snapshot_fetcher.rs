@@ -121,7 +121,7 @@ impl Fetch {
             return Ok(false);
         }
         self.file_bytes = self.received;
-        let length = self.loader.state().queues.messages.missing_bytes();
+        let length = self.loader.state().queues.store().missing_bytes();
         if length > 0 {
             self.part = Part::Messages { file: message_files.begin_fetch(), length };
             (self.received, self.requested) = (0, 0);
@@ -405,7 +405,7 @@ fn load_chunks(
 ) -> Result<bool, Malformed> {
     while *budget > 0 {
         let Some(chunk) = chunks.next() else {
-            let lacks_chunks = state.queues.messages.lacks_chunks();
+            let lacks_chunks = state.queues.store().lacks_chunks();
             return if lacks_chunks { Err(Malformed("messages are missing")) } else { Ok(true) };
         };
         *budget = budget.saturating_sub(chunk.payload.len());

@@ -326,7 +326,7 @@ impl Shard {
 
     /// Returns the parts of message files that the server should load in advance.
     pub(crate) fn take_read_ahead(&mut self) -> Option<Vec<Bytes>> {
-        Some(self.applied.state.queues.messages.take_read_ahead()).filter(|parts| !parts.is_empty())
+        Some(self.applied.state.queues.store_mut().take_read_ahead()).filter(|parts| !parts.is_empty())
     }
 }
 

@@ -133,7 +133,7 @@ impl Loader {
 
     /// The second step of `load_messages`: checks that no message is missing.
     pub(crate) fn check_messages(&self) -> Result<(), Malformed> {
-        let lacks_chunks = self.state.queues.messages.lacks_chunks();
+        let lacks_chunks = self.state.queues.store().lacks_chunks();
         if lacks_chunks { Err(Malformed("a message file is damaged or missing")) } else { Ok(()) }
     }
 

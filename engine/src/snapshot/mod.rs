@@ -14,7 +14,7 @@
 //!
 //! Integers are little-endian. All fields use the encoding of `protocol/src/wire.rs`. A chunk is
 //! valid only in the file of its shard and index. The file does not contain messages that are in
-//! message files (`queues/parts/message_store.rs`). It names them instead.
+//! message files (`queues/parts/messages/store.rs`). It names them instead.
 //!
 //! Invariants:
 //! - The rows are those of the state at the index in the header, even if the state changes while

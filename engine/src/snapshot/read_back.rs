@@ -11,7 +11,7 @@ use super::header::Header;
 use super::loader::check_footer;
 use crate::state::State;
 use crate::state::keys::check_key_row;
-use crate::state::queues::snapshots::References;
+use crate::state::queues::References;
 use crate::state::tables::UNKNOWN_TABLE;
 
 pub(super) struct ReadBack {

@@ -202,7 +202,7 @@ fn a_snapshot_is_loaded_and_a_state_is_dropped_in_small_steps() {
 /// Moves all messages in memory to a message file, and returns its bytes.
 fn move_to_file(state: &mut State) -> Vec<u8> {
     let mut bytes = Vec::new();
-    while let Some(chunk) = state.queues.messages.move_to_chunk(SHARD, 1, bytes.len() as u64) {
+    while let Some(chunk) = state.queues.store_mut().move_to_chunk(SHARD, 1, bytes.len() as u64) {
         bytes.extend(chunk);
     }
     bytes

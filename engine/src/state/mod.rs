@@ -63,8 +63,8 @@ use crate::state::member_list::MemberStanding;
 use crate::state::membership::Membership;
 use crate::state::ordered_table::Rows;
 use crate::state::outcome::{Ctx, EndedBy, Outcome, Outcomes, Requester, push_reply};
+use crate::state::queues::JobAction;
 use crate::state::queues::Queues;
-use crate::state::queues::jobs::JobAction;
 use crate::state::read_context::ReadContext;
 use crate::state::scripts::Scripts;
 use crate::state::sessions::{ExpiredSessions, Sessions};
@@ -301,16 +301,15 @@ impl State {
     /// also gets the present amounts. Each tick calls this; it walks no table.
     pub(crate) fn take_activity(&mut self, time: Option<u64>) -> Activity {
         // Followers do this too, so a new leader has right figures at once.
-        self.queues.update_census();
+        self.queues.update_summaries();
         let mut activity = self.tally.take();
-        for tally in
-            [&mut self.locks.tally, &mut self.queues.tally, &mut self.dedup.tally, &mut self.scripts.tally]
-        {
+        activity.add_counters(&self.queues.take_counts());
+        for tally in [&mut self.locks.tally, &mut self.dedup.tally, &mut self.scripts.tally] {
             activity.add_counters(&tally.take());
         }
         if let Some(time) = time {
             self.locks.measure(time, &mut activity);
-            self.queues.measure(time, &mut activity);
+            self.queues.view().measure(time, &mut activity);
             (activity.keys, activity.expiring_keys) =
                 (self.keys.len() as u64, self.keys.len_with_deadline() as u64);
         }
@@ -345,11 +344,11 @@ impl State {
         let all = [
             self.sessions.next_deadline(),
             self.locks.next_deadline().filter(|_| !self.bug.is(Bug::LockDeadlinesOverlooked)),
-            self.queues.next_deadline(self.keys.clock()),
+            self.queues.view().next_deadline(self.keys.clock()),
             self.keys.next_deadline(),
             // While there is any deadline, the leader logs the time each second. Without that, the
             // next leader would continue from an old time, and messages would look younger.
-            self.queues.has_ages().then_some(u64::MAX),
+            self.queues.view().messages.has_ages().then_some(u64::MAX),
         ];
         all.into_iter().flatten().min()
     }
@@ -359,7 +358,7 @@ impl State {
     pub(crate) fn has_awaited_deadline(&self, time: u64) -> bool {
         let deadlines = [self.sessions.next_deadline(), self.locks.next_deadline()];
         deadlines.into_iter().flatten().any(|deadline| deadline <= time)
-            || self.queues.has_awaited_deadline(time, self.keys.clock())
+            || self.queues.view().has_awaited_deadline(time, self.keys.clock())
     }
 
     /// Returns true if a key expires at a wall-clock time (EXPIREAT), or a message waits for such a
@@ -367,7 +366,7 @@ impl State {
     /// replicas agree when the time has come.
     #[must_use]
     pub fn has_absolute_deadlines(&self) -> bool {
-        self.keys.has_absolute_deadlines() || self.queues.has_scheduled()
+        self.keys.has_absolute_deadlines() || self.queues.view().has_scheduled()
     }
 
     /// Applies one command of a log entry.
@@ -487,7 +486,9 @@ impl State {
     /// If a token is stale. Returns the reply for the client.
     fn check_fences(&self, ctx: &Ctx, op: &Op, frees_id: bool) -> Result<(), Reply> {
         match op {
-            Op::Pub(publish) if publish.fence.is_some() && !frees_id && self.queues.has_known_id(publish) => {
+            Op::Pub(publish)
+                if publish.fence.is_some() && !frees_id && self.queues.view().has_known_id(publish) =>
+            {
                 Ok(())
             }
             _ => op.fences().try_for_each(|fence| self.locks.check_fence(ctx.time, fence).map(drop)),
@@ -509,8 +510,8 @@ impl State {
             Op::Fetch(op) => self.queues.fetch(ctx, requester, op, out),
             Op::Ack(op) => self.queues.ack(ctx, requester, op, out),
             Op::Nack(op) => self.queues.nack(ctx, requester, *op, out),
-            Op::RemoveJobs(op) => self.queues.steer(ctx, requester, &op, JobAction::Remove, out),
-            Op::RetryJobs(op) => self.queues.steer(ctx, requester, &op, JobAction::Retry, out),
+            Op::RemoveJobs(op) => self.queues.change_jobs(ctx, requester, &op, JobAction::Remove, out),
+            Op::RetryJobs(op) => self.queues.change_jobs(ctx, requester, &op, JobAction::Retry, out),
             Op::Step(op) => self.queues.step(ctx, requester, &op, out),
             Op::Signal(op) => self.queues.signal(ctx, requester, &op, self.keys.clock(), out),
             Op::AwaitEntries(op) => self.queues.await_entries(ctx, requester, &op, self.keys.clock(), out),
@@ -629,20 +630,20 @@ impl State {
             Op::LockWaits => self.locks.list_waits(cx),
             Op::LocksPage(page) => self.locks.holders_page(cx, page),
             Op::LockWaitsPage(page) => self.locks.waits_page(cx, page),
-            Op::TopicsPage(page) => self.queues.topics_page(page),
-            Op::TopicStatsPage(page) => self.queues.stats_page(cx, page),
+            Op::TopicsPage(page) => self.queues.view().topics_page(page),
+            Op::TopicStatsPage(page) => self.queues.view().stats_page(cx, page),
             Op::CheckFence(fence) => Reply::Int(i64::from(self.locks.is_held(time, fence))),
-            Op::QInfo(topic) => self.queues.info(cx, topic),
-            Op::TopicStats(list) => self.queues.stats(cx, list),
-            Op::ListLeases(list) => self.queues.leases(cx, list),
-            Op::ListTopics(list) => self.queues.list(self.level, list),
-            Op::ListTenants(list) => self.queues.list_tenants(cx, list),
-            Op::ListEntries(list) => self.queues.list_entries(cx, self.keys.clock(), list),
-            Op::Peek(peek) => self.queues.peek(peek),
-            Op::JobsPage(page) => self.queues.jobs_page(cx, self.keys.clock(), page),
-            Op::GetJob(op) => self.queues.get_job(cx, self.keys.clock(), op),
+            Op::QInfo(topic) => self.queues.view().info(cx, topic),
+            Op::TopicStats(list) => self.queues.view().stats(cx, list),
+            Op::ListLeases(list) => self.queues.view().leases(cx, list),
+            Op::ListTopics(list) => self.queues.view().list(self.level, list),
+            Op::ListTenants(list) => self.queues.view().list_tenants(cx, list),
+            Op::ListEntries(list) => self.queues.view().list_entries(cx, self.keys.clock(), list),
+            Op::Peek(peek) => self.queues.view().peek(peek),
+            Op::JobsPage(page) => self.queues.view().jobs_page(cx, self.keys.clock(), page),
+            Op::GetJob(op) => self.queues.view().get_job(cx, self.keys.clock(), op),
             Op::AwaitJob(op) => {
-                let job = self.queues.get_job(cx, self.keys.clock(), &op.job);
+                let job = self.queues.view().get_job(cx, self.keys.clock(), &op.job);
                 match op.result.clone().map(|key| self.keys.read(&Op::Get(key), time)) {
                     Some(error @ Reply::Error(_)) => error,
                     Some(value) if value != Reply::Nil || job.failure().is_none() => {

@@ -29,7 +29,7 @@ impl State {
             }
             // A repeated PUB needs no valid token.
             Op::Pub(publish) if publish.id.is_some() => false,
-            op => op.fences().any(is_stale) || self.queues.names_ended_delivery(op),
+            op => op.fences().any(is_stale) || self.queues.view().names_ended_delivery(op),
         };
         let is_too_large = forecast.work > MULTI_WORK_MAX || forecast.reply_bytes > VALUES_MAX;
         (is_too_large && self.level().has(LevelChange::TransactionForecast))

@@ -120,10 +120,10 @@ table_ids! {
     Backfills = 626 since QueueLimitsRaised,
     TenantsServed = 627 since Tenants,
     Tenants = 628 since Tenants,
-    TenantRevisits = 629 since Tenants,
-    StepRecords = 630 since Steps,
+    TenantScans = 629 since Tenants,
+    DurableJobs = 630 since Steps,
     StepEntries = 631 since Steps,
-    EndedStepRecords = 632 since Steps,
+    EndedDurableJobs = 632 since Steps,
 
     Scripts = 701,
 }

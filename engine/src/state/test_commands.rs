@@ -43,10 +43,14 @@ pub(crate) fn conn(counter: u64) -> ConnId {
     ConnId { node: NodeId(1), session: SessionId(1), conn_number: counter }
 }
 
+/// The first command of the log entry `index`, at the newest feature level.
+pub(crate) fn ctx_at(index: u64, time: u64) -> Ctx {
+    Ctx { at: LogPos { index, offset: 0 }, time, level: FeatureLevel::NEWEST }
+}
+
 impl<S: StateMachine> Script<S> {
     pub(crate) fn new(state: S) -> Self {
-        let ctx = Ctx { at: LogPos { index: 0, offset: 0 }, time: 1000, level: FeatureLevel::NEWEST };
-        Self { state, ctx, requests: 0, output: Vec::new() }
+        Self { state, ctx: ctx_at(0, 1000), requests: 0, output: Vec::new() }
     }
 
     /// Sends a command on the connection with the number `counter`. Returns the reply as text. The

@@ -46,8 +46,8 @@ impl Timeline {
         self.0.range(..=number).next_back().map(|(_, span)| span.from_ms)
     }
 
-    /// Records that a number is issued now. Earlier numbers are forgotten unless `keeps_earlier`.
-    pub(crate) fn record(&mut self, ctx: &Ctx, number: u64, keeps_earlier: bool) {
+    /// Notes that a number is issued now. Earlier numbers are forgotten unless `keeps_earlier`.
+    pub(crate) fn note(&mut self, ctx: &Ctx, number: u64, keeps_earlier: bool) {
         let is_covered = self.0.range(..).next_back().is_some_and(|(_, last)| ctx.time < last.until_ms);
         if is_covered || !ctx.level.has(LevelChange::Ages) {
             return;
@@ -111,7 +111,7 @@ mod tests {
             // Steady use, with a few long pauses.
             let longest_pause = if number % 4000 == 1000 { 20_000_000 } else { 1000 };
             now += random.below(longest_pause);
-            timeline.record(&at(now), number, true);
+            timeline.note(&at(now), number, true);
             times.push(now);
         }
         assert!(timeline.0.len() < 1200, "{} rows", timeline.0.len());
@@ -124,10 +124,10 @@ mod tests {
     #[test]
     fn numbers_of_level_1_and_forgotten_ones_have_no_time() {
         let mut timeline = Timeline::new(TableId::TokenTimes);
-        timeline.record(&Ctx { level: FeatureLevel::FIRST, ..at(100) }, 1, true);
-        timeline.record(&at(200), 2, true);
+        timeline.note(&Ctx { level: FeatureLevel::FIRST, ..at(100) }, 1, true);
+        timeline.note(&at(200), 2, true);
         assert_eq!([1, 2].map(|number| timeline.time_of(number)), [None, Some(200)]);
-        timeline.record(&at(900), 3, false);
+        timeline.note(&at(900), 3, false);
         assert_eq!([2, 3].map(|number| timeline.time_of(number)), [None, Some(900)]);
     }
 }

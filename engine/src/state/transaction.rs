@@ -67,7 +67,7 @@ impl State {
             Ok(fetch_budget) => fetch_budget,
             Err(reason) => {
                 push_reply(out, *requester, Reply::error(Code::ExecAbort, reason));
-                return self.queues.record_answers(ctx, requester, &commands, out);
+                return self.queues.note_answers(ctx, requester, &commands, out);
             }
         };
         self.locks.defer_grants();
@@ -148,7 +148,7 @@ impl State {
         // and so may its locks. The client must learn that the job is done, so deliveries are
         // checked first.
         for (at, op) in commands.iter().enumerate() {
-            let checked = self.queues.check_settlement(requester, op, &mut queues);
+            let checked = self.queues.view().check_settlement(requester, op, &mut queues);
             checked.map_err(|reason| abort_reason(at, op, reason))?;
         }
         for (at, op) in commands.iter().enumerate() {
@@ -167,6 +167,7 @@ impl State {
             match op {
                 Op::Pub(publish) => self
                     .queues
+                    .view()
                     .check_publish_within(ctx, publish, &mut queues)
                     .map_err(|reason| abort_reason(at, op, reason))?,
                 Op::Fetch(fetch) => queues.add_fetch(&fetch.topic),
@@ -197,7 +198,7 @@ impl State {
         for op in commands {
             // To count takes time too.
             if forecast.work <= COUNTED_WORK_MAX {
-                forecast.work += self.queues.work_of(op);
+                forecast.work += self.queues.view().work_of(op);
             }
         }
         if forecast.work > MULTI_WORK_MAX {

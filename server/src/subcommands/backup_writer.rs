@@ -62,7 +62,7 @@ impl BackupWriter {
             )));
         }
         let mut bytes = snapshot.len();
-        for chunk in state.queues.messages.chunks() {
+        for chunk in state.queues.store().chunks() {
             // The frame keeps the stored checksum. A new one would hide bytes that the disk returns
             // wrongly now.
             let length = u32::try_from(chunk.payload.len()).expect("a chunk is short");

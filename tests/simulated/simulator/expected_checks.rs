@@ -195,7 +195,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::RepeatedWaitSearchesQueue => Test("tests/simulated/crowds/main.rs", "deliberate_bugs_are_found"),
         Bug::TreeBelowItsLevel => Test("engine/src/state/keys/tree_tests.rs", "an_early_tree_is_found"),
         Bug::BackfillMissesSettled => {
-            Test("engine/src/state/queues/tests/backfill.rs", "a_missed_message_is_found")
+            Test("engine/src/state/queues/commands/tests/backfill.rs", "a_missed_message_is_found")
         }
         Bug::DepartedClientKept => {
             Test("engine/tests/client_sessions.rs", "a_session_that_never_ends_is_found")
@@ -208,7 +208,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
             Test("engine/tests/failing_jobs.rs", "deliberate_bugs_are_found")
         }
         Bug::SuspectAlwaysExcused => {
-            Test("engine/src/state/queues/tests/waiting_parents.rs", "a_guilty_child_dies_before_its_parents")
+            Test("engine/src/state/queues/commands/tests/waiting_parents.rs", "a_guilty_child_dies_before_its_parents")
         }
         Bug::RefusalEndsAtRouter => {
             Test("tests/simulated/cluster/text_order.rs", "deliberate_bugs_are_found")

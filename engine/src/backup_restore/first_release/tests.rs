@@ -279,7 +279,7 @@ fn data_of_many_chunks_arrives_whole() {
     bodies.push(Reply::text(longest));
     assert!(loaded.peek("t", "body") == bodies);
     assert!(
-        loaded.state.queues.messages.chunks().len() > 3 && loaded.state.queues.messages.memory_bytes() == 0
+        loaded.state.queues.store().chunks().len() > 3 && loaded.state.queues.store().memory_bytes() == 0
     );
 }
 

@@ -165,8 +165,8 @@ impl<'a> Directory<'a> {
         };
         snapshot::load_chunks(&mut state, shard, &self.message_files(shard))
             .map_err(|why| undecodable(why.0))?;
-        if state.queues.messages.lacks_chunks() {
-            let bytes = state.queues.messages.missing_bytes();
+        if state.queues.store().lacks_chunks() {
+            let bytes = state.queues.store().missing_bytes();
             losses.push(format!(
                 "the messages in {bytes} bytes of message files, which are damaged or missing"
             ));

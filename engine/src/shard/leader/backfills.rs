@@ -20,8 +20,8 @@ pub(super) fn fits_with_backfills(
     fits: impl FnOnce(Growth) -> Fits,
 ) -> Fits {
     let (Some(op), state) = (logged.work.op(), &cx.applied.state) else { return fits(pending) };
-    let pending = pending.plus(growth_by(state.queues.remaining_backfill_rows()));
-    let (verdict, own) = (fits(pending), growth_by(state.queues.backfill_rows(op)));
+    let pending = pending.plus(growth_by(state.queues.view().remaining_backfill_rows()));
+    let (verdict, own) = (fits(pending), growth_by(state.queues.view().backfill_rows(op)));
     let Fits::Yes(growth) = verdict else { return verdict };
     if own.others == 0 || logged.requester.client.as_ref().is_some_and(|seq| state.dedup.is_retry(seq)) {
         return verdict;

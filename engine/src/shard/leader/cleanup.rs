@@ -40,7 +40,7 @@ impl Cleanup {
         let has_memory = state.keys.bytes() <= resources.key_limit.max / 4 * 3 && !resources.lacks_room();
         let can_wait = cx.now >= self.quiet_from_us
             && has_memory
-            && state.queues.cleanup_units(time_ms, UNITS_MAX) < UNITS_MAX
+            && state.queues.view().cleanup_units(time_ms, UNITS_MAX) < UNITS_MAX
             && !state.has_awaited_deadline(time_ms);
         self.is_put_off |= can_wait;
         can_wait
@@ -52,7 +52,7 @@ impl Cleanup {
         if !core::mem::take(&mut self.is_put_off) {
             return 0;
         }
-        let units = cx.applied.state.queues.cleanup_units(time_ms, UNITS_MAX);
+        let units = cx.applied.state.queues.view().cleanup_units(time_ms, UNITS_MAX);
         let entries = 1 + units.div_ceil(EMPTY_ENTRY_UNITS) as u64;
         self.caught_up_index = cx.consensus.last_index() + entries;
         entries

@@ -26,7 +26,7 @@ impl LongWaits {
     pub(super) fn warn(&mut self, time: u64, state: &State, output: &mut PendingOutput) {
         let lines = [
             self.locks.next(time, |began| state.describe_lock_wait(time, began)),
-            self.messages.next(time, |began| state.queues.describe_wait(time, began)),
+            self.messages.next(time, |began| state.queues.view().describe_wait(time, began)),
         ];
         lines.into_iter().flatten().for_each(|line| output.notice(line));
     }

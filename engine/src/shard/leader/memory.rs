@@ -139,7 +139,7 @@ impl MemoryBudget {
     /// twice as much as it adds, so the shortage ends. If all keys together could not end it, such
     /// writes would only empty the cache.
     fn fits_nodes(&mut self, cx: &Context<'_>, pending: Growth, op: &Op, bytes: i64) -> bool {
-        let adds_nothing = cx.applied.state.queues.reserve_quarters(op).is_none();
+        let adds_nothing = cx.applied.state.queues.view().reserve_quarters(op).is_none();
         let demand = if adds_nothing { Demand::Little } else { op.demand() };
         let free = free_bytes(cx.resources, pending);
         if demand == Demand::Frees {
@@ -276,9 +276,9 @@ fn other_bytes(cx: &Context<'_>, op: &Op, summary: &Summary) -> i64 {
     let rows = |op: &Op| match op {
         Op::Pub(op) if op.needs_deliveries() => {
             let rows = if op.tenant.is_some() { 8 } else { 4 };
-            rows * cx.applied.state.queues.group_count(&op.topic) as u64
+            rows * cx.applied.state.queues.view().group_count(&op.topic) as u64
         }
-        Op::Spawn(op) => 4 + 8 * cx.applied.state.queues.group_count(&op.child.topic) as u64,
+        Op::Spawn(op) => 4 + 8 * cx.applied.state.queues.view().group_count(&op.child.topic) as u64,
         Op::Step(_) | Op::Signal(_) | Op::AwaitEntries(_) => 2,
         _ => 1,
     };
@@ -323,8 +323,10 @@ fn room_for_jobs(cx: &Context<'_>, pending: Growth, op: &Op) -> i64 {
         // Otherwise a flood of locks would leave nothing for results.
         Op::Lock(_) => results_reserve_bytes(memory) / 2,
         _ if op.advances_job() => {
-            let quarters =
-                op.commands().iter().map(|op| cx.applied.state.queues.reserve_quarters(op).unwrap_or(4));
+            let quarters = op
+                .commands()
+                .iter()
+                .map(|op| cx.applied.state.queues.view().reserve_quarters(op).unwrap_or(4));
             match quarters.max() {
                 Some(quarters @ 1..) => results_reserve_bytes(memory) * quarters / 4,
                 _ => return 0,

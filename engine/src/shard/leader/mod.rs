@@ -310,7 +310,7 @@ impl Leader {
     /// can wait for a tick, but a rate loses each lateness for good, and regular entries share a
     /// commit only if the nodes write them at the same time.
     pub(super) fn alarm_us(&self, applied: &AppliedState) -> Option<u64> {
-        let rate_us = applied.state.queues.next_rate_deadline().map(|time| self.clock.mono_at(time));
+        let rate_us = applied.state.queues.view().next_rate_deadline().map(|time| self.clock.mono_at(time));
         rate_us.into_iter().chain(self.regular_alarm_us).min()
     }
 

@@ -67,21 +67,21 @@ pub(super) fn of_write<'a>(
 fn of_locks_and_queues(op: &Op, state: &State) -> usize {
     match op {
         Op::KeepAlive(op) => state.locks.kept_alive_by(op) * KEPT_LOCK_WEIGHT,
-        Op::Pub(op) => state.queues.group_count(&op.topic).saturating_sub(1) * MESSAGE_WEIGHT,
+        Op::Pub(op) => state.queues.view().group_count(&op.topic).saturating_sub(1) * MESSAGE_WEIGHT,
         // Consumers get copies of the bodies, so many of them at once could fill the memory.
         Op::Fetch(Fetch { topic, count, .. }) | Op::Sub(Sub { topic, prefetch: count, .. }) => {
-            let (messages, bytes) = state.queues.deliverable(topic, *count);
+            let (messages, bytes) = state.queues.view().deliverable(topic, *count);
             bytes.max(messages * MESSAGE_WEIGHT)
         }
-        Op::Ack(op) => op.receipts.len() * state.queues.group_count(&op.topic) * RECEIPT_WEIGHT,
-        Op::Spawn(op) => (state.queues.group_count(&op.child.topic) + 2) * MESSAGE_WEIGHT,
+        Op::Ack(op) => op.receipts.len() * state.queues.view().group_count(&op.topic) * RECEIPT_WEIGHT,
+        Op::Spawn(op) => (state.queues.view().group_count(&op.child.topic) + 2) * MESSAGE_WEIGHT,
         Op::AwaitEntries(op) => {
             let names = op.awaited.names().len();
             names * MESSAGE_WEIGHT
-                + state.queues.entry_bytes(&op.topic, op.receipt.id).min(names * ENTRY_VALUE_MAX)
+                + state.queues.view().entry_bytes(&op.topic, op.receipt.id).min(names * ENTRY_VALUE_MAX)
         }
-        Op::Nack(op) => state.queues.dead_letter_work(op),
-        Op::RemoveJobs(_) | Op::RetryJobs(_) => state.queues.work_of(op),
+        Op::Nack(op) => state.queues.view().dead_letter_work(op),
+        Op::RemoveJobs(_) | Op::RetryJobs(_) => state.queues.view().work_of(op),
         _ => 0,
     }
 }
@@ -95,10 +95,10 @@ pub(super) fn of_read(work: &Work, reply: &Reply, state: &State, time: u64) -> u
             op.count as usize * KEY_WEIGHT
         }
         Op::HashRead(op) => state.keys.hash_read_work(&op.key, &op.query),
-        Op::Peek(op) => op.count as usize * state.queues.group_count(&op.topic) * MESSAGE_WEIGHT,
-        Op::ListLeases(op) => op.count as usize * state.queues.group_count(&op.topic) * MESSAGE_WEIGHT,
-        Op::GetJob(op) => state.queues.job_bytes(op),
-        Op::AwaitJob(op) => state.queues.job_bytes(&op.job),
+        Op::Peek(op) => op.count as usize * state.queues.view().group_count(&op.topic) * MESSAGE_WEIGHT,
+        Op::ListLeases(op) => op.count as usize * state.queues.view().group_count(&op.topic) * MESSAGE_WEIGHT,
+        Op::GetJob(op) => state.queues.view().job_bytes(op),
+        Op::AwaitJob(op) => state.queues.view().job_bytes(&op.job),
         Op::JobsPage(_) | Op::ListTenants(_) => TURN_WEIGHT,
         op if op.is_search() => TURN_WEIGHT,
         _ => 0,

@@ -586,7 +586,7 @@ impl Locks {
         }
         let token = self.next_token();
         let keeps_earlier = !self.holds.is_empty() && !self.bug.is(Bug::GrantTimesForgotten);
-        self.token_times.record(ctx, token, keeps_earlier);
+        self.token_times.note(ctx, token, keeps_earlier);
         self.refused.remove(name);
         self.insert_hold((name.clone(), token), hold, counts);
         token

@@ -148,14 +148,14 @@ fn messages_of_an_ended_session_return_in_steps() {
     out.clear();
     queues.end_session(&ctx(4000, 0), NodeId(1), SessionId(1), &mut out);
     let mut entries = 0;
-    while queues.next_deadline(0) == Some(0) {
+    while queues.view().next_deadline(0) == Some(0) {
         queues.expire(&ctx(4001 + entries, 1), 0, |_| true, &mut empty_entry(), &mut out);
         entries += 1;
     }
     assert!((15..40).contains(&entries), "{entries} entries for 2000 messages");
     let nothing = |outcome: &Outcome| matches!(outcome, Outcome::Reply { reply: Reply::Nil, .. });
     assert!(out.len() == 20 && out.iter().all(nothing), "no consumer of the session gets a message: {out:?}");
-    assert_eq!(queues.next_deadline(0), None, "no message is leased");
+    assert_eq!(queues.view().next_deadline(0), None, "no message is leased");
     out.clear();
     queues.fetch(&ctx(5000, 1), &requester(100), fetch(1024, 0), &mut out);
     assert!(matches!(&out[..], [Outcome::Reply { reply: Reply::Array(all), .. }] if all.len() == 1024));

@@ -70,7 +70,7 @@ impl Subject {
         match self {
             Self::Job(read) => {
                 let has_result = read.result.as_ref().is_some_and(|key| version(key) != 0);
-                RUNNING + u64::from(has_result || applied.state.queues.has_ended(&read.job))
+                RUNNING + u64::from(has_result || applied.state.queues.view().has_ended(&read.job))
             }
             Self::Key(key) | Self::Hash(key) => version(key),
             Self::Lock(name) => applied.state.locks.revision(name),
@@ -89,7 +89,7 @@ impl Subject {
         match self {
             Self::Job(read) => {
                 let max_body = usize::try_from(read.job.max_body).unwrap_or(usize::MAX);
-                applied.state.queues.job_bytes(&read.job).min(max_body)
+                applied.state.queues.view().job_bytes(&read.job).min(max_body)
                     + read.result.as_ref().map_or(0, value_bytes)
             }
             Self::Key(key) => value_bytes(key),

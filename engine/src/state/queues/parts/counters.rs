@@ -1,11 +1,16 @@
-//! The numbers of topics and groups, the IDs of messages, and the last loss of pushes.
+//! Issues the numbers of topics, groups and durable jobs, and the IDs of messages.
+//!
+//! Invariants:
+//! - `rows[LAST_NUMBER]` only rises, so no number is issued twice.
+//! - A new message ID is higher than all earlier ones. It is the log position of its PUB if that
+//!   exceeds `rows[LAST_MESSAGE]`, so an ordinary PUB changes no row here.
 
 use crate::state::ordered_table::Table;
 use crate::state::outcome::Ctx;
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 
-/// The last number that was given to a topic or a group.
+/// The last number that was given to a topic, a group, a durable job or a tenant scope.
 const LAST_NUMBER: u8 = 0;
 /// The highest message ID that is not the log position of a PUB.
 const LAST_MESSAGE: u8 = 1;
@@ -26,7 +31,7 @@ impl Counters {
         self.rows.contains(&LAST_NUMBER) && self.rows.contains(&LAST_MESSAGE)
     }
 
-    /// The number of a new topic or group.
+    /// A number that the shard has never issued.
     pub(crate) fn next_number(&mut self) -> u64 {
         self.increase(LAST_NUMBER, 0)
     }
@@ -65,5 +70,39 @@ impl Counters {
         let next = at_least.max(self.get(counter) + 1);
         self.rows.insert(counter, next);
         next
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::test_commands::ctx_at;
+
+    #[test]
+    fn a_published_id_is_the_log_position_and_changes_no_row() {
+        let mut counters = Counters::default();
+        let ctx = ctx_at(7, 0);
+        assert_eq!(counters.next_published_id(&ctx), ctx.at.serial());
+        assert!(counters.rows == Counters::default().rows);
+    }
+
+    #[test]
+    fn ids_rise_although_messages_move_in_the_same_log_entry() {
+        let (mut counters, ctx) = (Counters::default(), ctx_at(7, 0));
+        let ids = [
+            counters.next_published_id(&ctx),
+            counters.next_moved_id(&ctx),
+            counters.next_moved_id(&ctx),
+            counters.next_published_id(&ctx),
+        ];
+        assert!(ids.is_sorted_by(|earlier, later| earlier < later), "{ids:?}");
+        assert_eq!(counters.last_id(&ctx), ids[3]);
+    }
+
+    #[test]
+    fn only_pushes_before_a_loss_may_be_lost() {
+        let mut counters = Counters::default();
+        counters.note_lost_pushes(5);
+        assert_eq!([4, 5].map(|entry| counters.may_have_lost_pushes(entry)), [true, false]);
     }
 }

@@ -1,19 +1,40 @@
-//! The values of the option ID of PUB, with which a repeated PUB is detected.
+//! The values of the option ID of PUB. A PUB with a known ID is a duplicate, and renews the time
+//! for which this ID stays known (QSET DEDUP).
 //!
 //! QDEL *forgets* the IDs of a topic (`Topic::forgotten`). A sweep then removes their rows in
-//! steps. Before `LevelChange::QueueLimitsRaised`, they stay until their deadlines.
+//! slices. Before `LevelChange::QueueLimitsRaised`, they stay until their deadlines.
+//!
+//! Invariants:
+//! - `deadlines` and `by_message` have one element for each of `rows`.
+//! - `counts[topic].stored` is the number of the topic's `rows`, and `counts[topic].known` the
+//!   number of those with `message > Topic::forgotten`.
+//! - A topic without `rows` is neither in `counts` nor in `sweeps`.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::limits::DEDUPE_WINDOW;
+use quorate_protocol::wire_struct;
 
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
 use crate::deque_map::DequeSet;
 use crate::state::ordered_table::{Table, discard};
-use crate::state::queues::rows::{PublisherId, Topic, TopicNumber};
+use crate::state::queues::types::{Topic, TopicNumber};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
+
+wire_struct! {
+    /// An ID that a publisher has chosen for a message (the option ID of PUB). If the publisher
+    /// repeats its PUB, then the duplicate is detected. The key of this row is (topic number, ID).
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct PublisherId {
+        /// The message that was first published with this ID.
+        pub message: u64,
+        /// The shard time until which duplicates are detected. Then this row is removed.
+        pub until: u64,
+    }
+}
 
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Counts {
@@ -58,8 +79,8 @@ impl PublisherIds {
 
     /// The IDs that stand for a message. There are several if UNIQUE has merged their PUBs.
     pub(crate) fn of_message(&self, message: u64) -> impl Iterator<Item = &(TopicNumber, Bytes)> {
-        let entries = self.by_message.range((message, (0, Bytes::new()))..);
-        entries.take_while(move |(other, _)| *other == message).map(|(_, key)| key)
+        let ids = self.by_message.range((message, (0, Bytes::new()))..);
+        ids.take_while(move |(other, _)| *other == message).map(|(_, key)| key)
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&(TopicNumber, Bytes), &PublisherId)> {
@@ -75,6 +96,26 @@ impl PublisherIds {
         self.deadlines.first()
     }
 
+    /// Returns true if an earlier PUB had this ID, and QDEL has not forgotten it.
+    pub(crate) fn is_known(&self, topic: &Topic, id: &Bytes) -> bool {
+        self.get(topic.number, id).is_some_and(|row| row.message > topic.forgotten)
+    }
+
+    /// Stores a new ID that stands for `message`, from the shard time `now` on.
+    pub(crate) fn add(&mut self, topic: &Topic, id: Bytes, message: u64, now: u64) {
+        let until = now.saturating_add(topic.settings.dedup.unwrap_or(DEDUPE_WINDOW));
+        self.insert(topic, id, PublisherId { message, until });
+    }
+
+    /// Returns the message for which a known ID stands, and begins its window again. A forgotten ID
+    /// is removed, so that the PUB can store it anew.
+    pub(crate) fn renew(&mut self, topic: &Topic, id: &Bytes, now: u64) -> Option<u64> {
+        let row = self.remove(topic, id.clone()).filter(|row| row.message > topic.forgotten)?;
+        self.add(topic, id.clone(), row.message, now);
+        Some(row.message)
+    }
+
+    /// Adds a row, which must be new.
     pub(crate) fn insert(&mut self, topic: &Topic, id: Bytes, row: PublisherId) {
         let counts = self.counts.entry(topic.number).or_default();
         counts.stored += 1;
@@ -95,9 +136,9 @@ impl PublisherIds {
             self.counts.remove(&topic.number);
             self.sweeps.remove(&topic.number);
         }
-        let entry = (row.until, key);
-        self.deadlines.remove(&entry);
-        self.by_message.remove(&(row.message, entry.1));
+        let deadline = (row.until, key);
+        self.deadlines.remove(&deadline);
+        self.by_message.remove(&(row.message, deadline.1));
         Some(row)
     }
 
@@ -135,5 +176,37 @@ impl PublisherIds {
         discard(self.counts, deferred);
         discard(self.deadlines.into_keys(), deferred);
         discard(self.by_message.into_keys(), deferred);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repetition_renews_the_window() {
+        let (mut ids, topic, id) = (PublisherIds::default(), Topic::default(), Bytes::from("a"));
+        assert_eq!(ids.renew(&topic, &id, 0), None);
+        ids.add(&topic, id.clone(), 7, 0);
+        assert_eq!(ids.renew(&topic, &id, 50), Some(7));
+        assert_eq!([1, 51].map(|late| ids.count_due(DEDUPE_WINDOW + late, 9)), [0, 1]);
+        assert_eq!(ids.of_message(7).count(), 1);
+    }
+
+    #[test]
+    fn a_sweep_removes_only_the_forgotten_ids() {
+        let (mut ids, mut topic) = (PublisherIds::default(), Topic::default());
+        for (message, id) in [(1, "a"), (2, "b"), (3, "d")] {
+            ids.add(&topic, id.into(), message, 0);
+        }
+        topic.forgotten = 3;
+        ids.forget_all(topic.number);
+        ids.start_sweep(topic.number);
+        ids.add(&topic, "c".into(), 4, 0);
+        assert_eq!(["a", "c"].map(|id| ids.is_known(&topic, &id.into())), [false, true]);
+        ids.sweep(&topic, 2);
+        assert_eq!((ids.stored(topic.number), ids.first_swept()), (2, Some(topic.number)));
+        ids.sweep(&topic, 2);
+        assert_eq!((ids.stored(topic.number), ids.known(topic.number), ids.first_swept()), (1, 1, None));
     }
 }

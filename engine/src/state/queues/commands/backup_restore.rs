@@ -1,0 +1,69 @@
+//! Prepares topics for a cluster that is restored from a backup. The consumers of the old cluster
+//! do not belong to the new one.
+
+use alloc::vec::Vec;
+use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::id::LogPos;
+
+use super::Queues;
+use super::job_end::JobEnd;
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::Ctx;
+use crate::state::queues::types::{DeliveryKey, MessageState, NEVER, TopicNumber};
+
+impl Queues {
+    /// Gives up the messages that the loaded snapshot names and that no message file has provided,
+    /// and removes the rows that refer to them.
+    pub(crate) fn drop_missing_messages(&mut self, ctx: &Ctx) {
+        self.messages.drop_missing();
+        let deliveries = self.deliveries.iter().map(|(key, _)| key);
+        for key in deliveries.filter(|(_, id)| !self.messages.contains(*id)).collect::<Vec<_>>() {
+            self.end_job(ctx, key, JobEnd::Lost);
+        }
+        let jobs = self.steps.jobs().map(|(job, _)| job);
+        for job in jobs.filter(|(id, _)| !self.messages.contains(*id)).collect::<Vec<_>>() {
+            self.steps.end(job);
+        }
+        let uniques: Vec<_> =
+            self.uniques.iter().map(|(key, row)| (key.clone(), row.next, row.first)).collect();
+        for ((topic, text), next, first) in uniques {
+            for id in next.into_iter().chain([first]) {
+                if !self.messages.contains(id) {
+                    self.release_unique(ctx, topic, text.clone(), id);
+                }
+            }
+        }
+    }
+
+    /// Replaces the end of each delay for which `to_unix` has a Unix time.
+    pub(crate) fn make_delays_absolute(&mut self, to_unix: impl Fn(u64) -> Option<u64>) {
+        let absolute = |state: &MessageState| match *state {
+            MessageState::Delayed(until) if until < NEVER => to_unix(until).map(MessageState::Scheduled),
+            _ => None,
+        };
+        let delayed = self.deliveries.iter().filter_map(|(key, row)| Some((key, absolute(&row.state)?)));
+        for (key, state) in delayed.collect::<Vec<_>>() {
+            self.change_delivery(key, |delivery| delivery.state = state);
+        }
+        self.steps.make_deadlines_absolute(absolute);
+        self.uniques.make_delays_absolute(absolute);
+    }
+
+    /// Removes all subscriptions, waiting FETCHes and unanswered commands, and makes leased
+    /// messages ready for their next delivery.
+    pub fn restore(&mut self, level: FeatureLevel) {
+        self.topic_work.forget_commands();
+        self.consumers.remove_all();
+        self.deliveries.forget_all_answers();
+        let leased = self.deliveries.iter().filter(|(_, delivery)| delivery.lease().is_some());
+        let leased: Vec<DeliveryKey> = leased.map(|(key, _)| key).collect();
+        for key in leased {
+            self.change_delivery(key, |delivery| delivery.state = MessageState::Ready);
+            if self.bug.is(Bug::RestoreDropsLeasedMessages) {
+                self.end_job(&Ctx { at: LogPos::default(), time: 0, level }, key, JobEnd::Lost);
+            }
+        }
+        let topics: Vec<TopicNumber> = self.messages.backlogs().map(|(topic, _)| topic).collect();
+        topics.into_iter().for_each(|topic| self.remove_topic_if_idle(level, topic));
+    }
+}

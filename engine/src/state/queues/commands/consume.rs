@@ -1,0 +1,165 @@
+//! FETCH, SUB and UNSUB.
+
+use alloc::format;
+use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::limits::{CONSUMERS_MAX, FETCH_BYTES_MAX};
+use quorate_protocol::op::{Fetch, Group as GroupName, Sub};
+use quorate_protocol::peer::CancelledRequest;
+use quorate_protocol::reply::{Code, Reply};
+
+use super::Queues;
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
+use crate::state::queues::parts::consumers::{Subscription, Waiter};
+use crate::state::queues::types::{GroupNumber, Receiver};
+use crate::state::queues::views::checks::plan::FetchBudget;
+
+impl Queues {
+    /// Applies FETCH: returns ready messages, or waits for them.
+    pub fn fetch(&mut self, ctx: &Ctx, requester: &Requester, op: Fetch, out: &mut Outcomes) {
+        let group = match self.topics.find_group(&op.topic, op.group.as_ref()) {
+            Ok(group) => group,
+            Err(unknown) => return push_reply(out, *requester, unknown),
+        };
+        let waiter = |group| waiter(ctx, requester, &op, group);
+        let messages = group.and_then(|group| {
+            self.fetch_ready(ctx, &waiter(group), &mut FetchBudget::default(), out.audience)
+        });
+        if messages.is_some() || op.block == 0 {
+            push_reply(out, *requester, messages.unwrap_or(Reply::Nil));
+        } else {
+            match self.open_for_consumer(ctx, &op.topic, group) {
+                Ok(group) => self.consumers.add_waiter(ctx.at.serial(), waiter(group)),
+                Err(full) => return push_reply(out, *requester, full),
+            }
+            out.push(Outcome::Waits { to: *requester });
+        }
+        self.deliver(ctx, out);
+    }
+
+    /// Applies a FETCH without BLOCK in a transaction. Its messages reduce `budget`.
+    pub(crate) fn fetch_within(
+        &mut self,
+        ctx: &Ctx,
+        requester: &Requester,
+        op: &Fetch,
+        budget: &mut FetchBudget,
+        out: &mut Outcomes,
+    ) {
+        // Below `FETCH_BYTES_MAX`, the limit holds for the first message too. So the reply to the
+        // transaction cannot become too large.
+        let mut own = FetchBudget { bytes: budget.bytes.min(FETCH_BYTES_MAX - 1), ..*budget };
+        let reply = match self.topics.find_group(&op.topic, op.group.as_ref()) {
+            Err(unknown) => unknown,
+            Ok(None) => Reply::Nil,
+            Ok(_) if own.bytes == 0 && ctx.level.has(LevelChange::MessageBytesBudgeted) => Reply::Nil,
+            Ok(Some(group)) => self
+                .fetch_ready(ctx, &waiter(ctx, requester, op, group), &mut own, out.audience)
+                .unwrap_or(Reply::Nil),
+        };
+        *budget = FetchBudget { bytes: budget.bytes.saturating_sub(reply.weight()), work: own.work };
+        push_reply(out, *requester, reply);
+    }
+
+    /// Replies nil to a waiting FETCH.
+    pub(super) fn end_waiting_fetch(&mut self, position: u64, out: &mut Outcomes) {
+        let waiter = self.consumers.remove_waiter(position);
+        push_reply(out, waiter.requester, Reply::Nil);
+        self.dispatch.wake(waiter.group);
+    }
+
+    /// Ends the wait of a cancelled request, if it is a waiting FETCH.
+    pub(crate) fn cancel(&mut self, ctx: &Ctx, cancelled: &CancelledRequest, out: &mut Outcomes) {
+        if let Some(position) = self.consumers.waiters().find(cancelled) {
+            self.end_waiting_fetch(position, out);
+            self.deliver(ctx, out);
+        }
+    }
+
+    /// Applies SUB: the connection receives the messages of a group without further requests.
+    pub fn sub(&mut self, ctx: &Ctx, requester: &Requester, op: Sub, out: &mut Outcomes) {
+        let found = self.topics.find_group(&op.topic, op.group.as_ref()).and_then(|group| match group {
+            Some(group) if self.consumers.subscriptions().contains((group, requester.conn)) => Ok(group),
+            _ => self.open_for_consumer(ctx, &op.topic, group),
+        });
+        let group = match found {
+            Ok(group) => group,
+            Err(refusal) => return push_reply(out, *requester, refusal),
+        };
+        let subscription =
+            Subscription { prefetch: op.prefetch, full: op.full, lease: op.lease, last_served: 0 };
+        self.consumers.subscribe((group, requester.conn), subscription);
+        self.dispatch.wake(group);
+        push_reply(out, *requester, Reply::OK);
+        self.deliver(ctx, out);
+    }
+
+    /// Applies UNSUB: ends a subscription.
+    pub fn unsub(&mut self, ctx: &Ctx, requester: &Requester, op: &GroupName, out: &mut Outcomes) {
+        let group = match self.topics.find_group(&op.topic, op.group.as_ref()) {
+            Ok(group) => group,
+            Err(unknown) => return push_reply(out, *requester, unknown),
+        };
+        let existed = group.is_some_and(|group| {
+            while self.consumers.forget_unanswered((group, requester.conn)) {}
+            self.dispatch.wake(group);
+            self.consumers.unsubscribe((group, requester.conn))
+        });
+        self.deliver(ctx, out);
+        push_reply(out, *requester, Reply::Int(i64::from(existed)));
+    }
+
+    /// Returns the group for a new consumer. Creates the topic if it does not exist.
+    ///
+    /// At a limit, the error code is ERR, because BUSY tells the client that its command was not
+    /// written to the log. This command was.
+    fn open_for_consumer(
+        &mut self,
+        ctx: &Ctx,
+        topic: &Bytes,
+        group: Option<GroupNumber>,
+    ) -> Result<GroupNumber, Reply> {
+        // The limit for topics does not apply, so that a worker can start while others have many
+        // topics. The empty topic is removed with its last consumer.
+        if !ctx.level.has(LevelChange::QueueLimitsRaised) {
+            self.view().check_topic_limit(ctx, topic).map_err(|full| Reply::error(Code::Err, full))?;
+        }
+        if group.is_some_and(|group| self.consumers.count(group) >= CONSUMERS_MAX) {
+            let text =
+                format!("the group has {CONSUMERS_MAX} consumers, which is the limit; end some of them");
+            return Err(Reply::error(Code::Err, text));
+        }
+        Ok(group.unwrap_or_else(|| {
+            let topic = self.open_topic(topic);
+            self.topics.groups_of(topic)[0]
+        }))
+    }
+
+    /// Notes that messages to subscribers may have been lost on their way, if log entries before
+    /// `index` have delivered them. This happens when the leader changes or a link fails.
+    pub fn note_lost_pushes(&mut self, index: u64) {
+        if self.bug.is(Bug::LostPushesCounted) {
+            return;
+        }
+        self.lose_throttles_with_leader();
+        self.counters.note_lost_pushes(index);
+        // Some leases may have ended before the failure was noticed. Their subscriptions must not
+        // wait for an answer any more.
+        self.consumers.forget_all_unanswered().into_iter().for_each(|group| self.topics.interrupt(group));
+    }
+}
+
+fn waiter(ctx: &Ctx, requester: &Requester, op: &Fetch, group: GroupNumber) -> Waiter {
+    let receiver = if op.detached { Receiver::Detached } else { Receiver::Fetch };
+    let deadline = ctx.time.saturating_add(op.block);
+    Waiter {
+        group,
+        requester: *requester,
+        count: op.count,
+        lease: op.lease,
+        receiver,
+        deadline,
+        is_full: op.full,
+    }
+}

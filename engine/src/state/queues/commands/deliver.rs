@@ -1,0 +1,270 @@
+//! Leases ready messages to consumers. `Deliveries` chooses the message, `Consumers` the consumer,
+//! and `Throttles` whether the group may get one.
+
+use alloc::vec::Vec;
+use bytes::Bytes;
+use quorate_protocol::id::ConnId;
+use quorate_protocol::limits::FETCH_BYTES_MAX;
+use quorate_protocol::peer::{Delivery as Pushed, FullDelivery, Push};
+use quorate_protocol::reply::Reply;
+
+use super::Queues;
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, push_reply};
+use crate::state::queues::parts::consumers::{Consumer, Waiter};
+use crate::state::queues::parts::deliveries::{Accepts, Delivery, ServedAt};
+use crate::state::queues::parts::messages::Message;
+use crate::state::queues::parts::statistics::Counted;
+use crate::state::queues::parts::steps::job_key;
+use crate::state::queues::types::{DeliveryKey, GroupNumber, MessageLease, MessageState, Order, Receiver};
+use crate::state::queues::views::checks::plan::FetchBudget;
+use crate::state::work_budget::WorkBudget;
+
+/// A command delivers about this many messages to waiting consumers. The next log entry continues.
+/// After a change of the leader, a hundred subscriptions can resume at once, and each may get
+/// thousands of messages.
+const SERVED_MAX: u32 = 1024;
+/// While the next log entry must continue the deliveries of a group, a command delivers only this
+/// many of the group's messages. This is more than one, so that the backlog shrinks even if each
+/// command adds a message.
+const SERVED_WHILE_INTERRUPTED_MAX: u32 = 2;
+
+/// To whom a message is leased, and for how many milliseconds.
+#[derive(Clone, Copy)]
+struct LeaseTerms {
+    conn: ConnId,
+    length: u64,
+    receiver: Receiver,
+}
+
+impl Queues {
+    /// Delivers the ready messages of the groups that were woken. During a transaction, this
+    /// function does nothing: the messages are delivered when the transaction ends.
+    pub(super) fn deliver(&mut self, ctx: &Ctx, out: &mut Outcomes) {
+        if self.in_transaction {
+            return;
+        }
+        let mut served = 0;
+        while let Some(group) = self.next_woken_group() {
+            let Some(row) = self.topics.try_group(group) else { continue };
+            let (topic, is_interrupted) = (row.topic, row.is_interrupted);
+            let max = if is_interrupted { SERVED_WHILE_INTERRUPTED_MAX } else { SERVED_MAX };
+            while let Some(consumer) = self.next_consumer(group) {
+                if served >= max || !self.dispatch.may_serve(ctx) {
+                    self.topics.interrupt(group);
+                    break;
+                }
+                let before = self.dispatch.delivered(ctx);
+                let is_served = match consumer {
+                    Consumer::Waiter(position) => self.serve_waiter(ctx, position, out),
+                    Consumer::Subscription(conn) => self.push(ctx, group, conn, out),
+                };
+                served += self.dispatch.delivered(ctx) - before;
+                // A consumer gets nothing if all messages that it accepts have expired. The loop
+                // continues only if another consumer is next, which may accept a suspect.
+                if !is_served && self.next_consumer(group) == Some(consumer) {
+                    break;
+                }
+            }
+            self.topics.save_cursor(group);
+            self.remove_topic_if_idle(ctx.level, topic);
+        }
+    }
+
+    fn next_woken_group(&mut self) -> Option<GroupNumber> {
+        let has_ready = |group| {
+            let rows = self.deliveries.of(group);
+            self.topics.new_messages(group) + rows.ready() > 0
+                && self.throttles.admit(group, || rows.leased())
+        };
+        self.consumers.next_resumed(has_ready).or_else(|| self.dispatch.next_group())
+    }
+
+    fn next_consumer(&self, group: GroupNumber) -> Option<Consumer> {
+        if self.view().ready(group) == 0 || self.view().is_throttled(group) {
+            return None;
+        }
+        self.consumers.next(group, self.deliveries.has_leased_suspects(), |conn| {
+            match self.deliveries.accepts(conn) {
+                Accepts::All => true,
+                accepts => self.deliveries.of(group).next(self.view().next_new(group), accepts).is_some(),
+            }
+        })
+    }
+
+    fn serve_waiter(&mut self, ctx: &Ctx, position: u64, out: &mut Outcomes) -> bool {
+        let waiter = self.consumers.waiters().get(position).clone();
+        let Some(messages) = self.fetch_ready(ctx, &waiter, &mut FetchBudget::default(), out.audience) else {
+            return false;
+        };
+        self.consumers.remove_waiter(position);
+        push_reply(out, waiter.requester, messages);
+        true
+    }
+
+    fn push(&mut self, ctx: &Ctx, group: GroupNumber, conn: ConnId, out: &mut Outcomes) -> bool {
+        let Some((id, size)) = self.next_message(ctx, group, self.deliveries.accepts(conn)) else {
+            return false;
+        };
+        let row = self.consumers.serve((group, conn), ctx.at.serial());
+        let terms = LeaseTerms {
+            conn,
+            length: self.topics.lease_length(group, row.lease),
+            receiver: Receiver::Subscription,
+        };
+        let attempt = self.lease_message(ctx, (group, id), size, terms);
+        if out.audience == Audience::All {
+            let topic = self.topics.topic_name_of(group).clone();
+            let message = self.leased_message(id);
+            let push = if row.full.is_some() {
+                let fields = self.view().full_delivery(ctx, (group, id), &message);
+                Push::FullMessage(FullDelivery {
+                    topic,
+                    group: self.topics.group(group).name.clone(),
+                    fields,
+                })
+            } else {
+                let group = self.topics.group_name_unless_default(group).cloned();
+                Push::Message(Pushed { topic, group, id, attempt, body: message.body })
+            };
+            out.push(Outcome::Push { to: conn, push });
+        }
+        true
+    }
+
+    /// Leases ready messages to a connection. Returns the reply `[[id, attempt, body], …]`, or
+    /// `None` if there are no messages. The array is empty if this replica does not use the reply.
+    ///
+    /// Reduces the work of `budget`. If its bytes are at least `FETCH_BYTES_MAX`, then the first
+    /// message may be longer. Otherwise a very long message could never be delivered.
+    pub(super) fn fetch_ready(
+        &mut self,
+        ctx: &Ctx,
+        fetch: &Waiter,
+        budget: &mut FetchBudget,
+        audience: Audience,
+    ) -> Option<Reply> {
+        let &Waiter { group, ref requester, count, lease, receiver, .. } = fetch;
+        let terms =
+            LeaseTerms { conn: requester.conn, length: self.topics.lease_length(group, lease), receiver };
+        // A replica that sends no reply still needs it in two cases: a client session stores it,
+        // and in a transaction its size limits the later FETCHes.
+        let is_stored = requester.client.is_some();
+        let needs_reply = is_stored || self.in_transaction || audience.includes(requester);
+        let mut messages = Vec::new();
+        let (mut leased, mut bytes) = (0, 0);
+        while leased < count && (leased == 0 || budget.work != Some(0)) && !self.view().is_throttled(group) {
+            let Some((id, size)) = self.next_message(ctx, group, self.deliveries.accepts(terms.conn)) else {
+                break;
+            };
+            bytes += size as usize;
+            let may_exceed = leased == 0 && budget.bytes >= FETCH_BYTES_MAX;
+            if bytes > budget.bytes && !may_exceed {
+                break;
+            }
+            let attempt = self.lease_message(ctx, (group, id), size, terms);
+            leased += 1;
+            budget.work = budget.work.map(|work| work.saturating_sub(self.view().lease_work((group, id))));
+            if needs_reply {
+                let mut message = self.leased_message(id);
+                // A stored reply gets a copy of the body. Without the copy, it would keep the
+                // memory of a whole log entry in use.
+                if is_stored {
+                    message.body = Bytes::copy_from_slice(&message.body);
+                    message.compact_details();
+                }
+                messages.push(if fetch.is_full {
+                    self.view().full_delivery(ctx, (group, id), &message)
+                } else {
+                    Reply::Array(
+                        [Reply::int(id), Reply::int(attempt.into()), Reply::Bulk(message.body)].into(),
+                    )
+                });
+            }
+        }
+        self.topics.save_cursor(group);
+        (leased > 0).then_some(Reply::Array(messages))
+    }
+
+    fn leased_message(&self, id: u64) -> Message {
+        self.messages.get(id).expect("a leased message is stored")
+    }
+
+    /// Returns the ID and the size of the next message that a consumer of the group gets. Messages
+    /// that have failed too often become dead letters here, if `move_failed_messages` has not come
+    /// to them yet. If the log entry has skipped too many, then the next entry continues.
+    fn next_message(&mut self, ctx: &Ctx, group: GroupNumber, accepts: Accepts) -> Option<(u64, u32)> {
+        if self.view().is_backfilling(group) {
+            return None;
+        }
+        loop {
+            let new = self.view().next_new(group);
+            let id = self.deliveries.of(group).next(new, accepts)?;
+            let delivery = if new == Some(id) { None } else { self.deliveries.get((group, id)) };
+            let failures = delivery.map_or(0, |delivery| delivery.failures);
+            let has_failed = failures > 0 && self.view().has_failed((group, id), failures);
+            if !has_failed && !self.messages.ttls().is_over(id, ctx.time) {
+                return Some((id, self.messages.payload_bytes(id).expect("a ready message is stored")));
+            }
+            if !self.dispatch.try_skip(ctx) {
+                self.topics.interrupt(group);
+                return None;
+            }
+            if has_failed {
+                self.dead_letter(ctx, (group, id), failures, None);
+                continue;
+            }
+            // The message still exists because a consumer of another group has it, or because
+            // `expire` has not come to it yet.
+            if new == Some(id) {
+                self.topics.advance((group, id));
+            }
+            self.expire_in_group(ctx, (group, id), failures, None);
+        }
+    }
+
+    /// Leases the message that `next_message` has returned. Returns the number of this delivery.
+    fn lease_message(&mut self, ctx: &Ctx, key: DeliveryKey, size: u32, terms: LeaseTerms) -> u32 {
+        let LeaseTerms { conn, length, receiver } = terms;
+        self.deliveries.accompany_suspect(conn);
+        self.throttles.count_delivery(key.0, ctx.time);
+        let mut row = self.deliveries.get(key).cloned().unwrap_or_else(|| {
+            self.topics.advance(key);
+            Delivery::new(size, Order::MAIN, MessageState::Ready)
+        });
+        if row.attempt == 0 {
+            self.throttles.pause_if_slowed(key.0, ctx.time);
+        } else if !self.steps.has_waited(job_key(key), row.attempt) {
+            let topic = self.topics.topic_name_of(key.0).clone();
+            self.count(ctx, &topic, Counted::Redelivered);
+        }
+        self.statistics.mark_changed(key.0);
+        let (attempt, seq) = (self.topics.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx, size));
+        let lease = MessageLease { until: ctx.time.saturating_add(length), length, conn, seq, receiver };
+        (row.attempt, row.state) = (attempt, MessageState::Leased(lease.into()));
+        self.deliveries.begin_suspect_hold(ctx, conn, key, &mut row);
+        let at = if self.bug.is(Bug::TurnsIgnored) { 0 } else { ctx.at.serial() };
+        self.count_lease(key, &row);
+        row.tenant.iter().for_each(|tenant| self.count_tenant_delivery(ctx, key, tenant));
+        self.deliveries.lease(key, row, ServedAt { at, number: seq.number });
+        attempt
+    }
+
+    /// Continues deliveries that the previous log entry has interrupted, because it had delivered
+    /// or skipped too many messages. Skips them even if no consumer waits: otherwise each FETCH
+    /// would return nil after 1,000 skipped messages.
+    pub(super) fn resume_deliveries(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
+        for group in self.topics.take_interrupted() {
+            if self.topics.group(group).is_deleted {
+                // The messages were purged, or their group was deleted. They must not become dead
+                // letters.
+                continue;
+            }
+            self.move_failed_messages(ctx, group, budget);
+            self.next_message(ctx, group, Accepts::All);
+            self.topics.save_cursor(group);
+            self.dispatch.wake(group);
+        }
+        self.deliver(ctx, out);
+    }
+}

@@ -1,0 +1,138 @@
+//! The end of a job. Whatever the cause, a job leaves a group through `end_job`, which tells each
+//! part. So a new part that has state for a job adds one line there.
+//!
+//! There is one exception. PURGE, QDEL and GROUPDEL take millions of jobs from a group in one log
+//! entry (`end_all_jobs`). Later entries call `end_job` only for those that had a row in the group.
+//!
+//! When the last group has ended a job, `delete_message` removes what all groups have shared.
+
+use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::peer::{Push, RemovedJob};
+
+use super::Queues;
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::{Ctx, Outcome, Outcomes};
+use crate::state::queues::parts::steps::job_key;
+use crate::state::queues::types::{DeliveryKey, MessageState, Reason, TopicNumber};
+
+/// Why a job leaves a group.
+pub(super) enum JobEnd<'a> {
+    /// Its consumer has sent ACK, perhaps with a result for its parent.
+    Done { result: Option<&'a Bytes> },
+    /// It moves to the dead letters. `failures` and `reason` include the delivery that has just
+    /// ended, if there is one.
+    Dead { failures: u32, reason: Option<&'a Reason> },
+    /// Its TTL is over, and its topic drops such jobs.
+    Expired,
+    /// QREMOVE has removed it. A consumer that has it is told through the outcomes.
+    Removed(&'a mut Outcomes),
+    /// Its group was deleted or purged. A consumer that has it is told through the outcomes.
+    Purged(&'a mut Outcomes),
+    /// It is a dead letter, and has returned to the group in which it failed.
+    Revived,
+    /// Its message file is missing from a salvaged state.
+    Lost,
+}
+
+impl Queues {
+    /// Removes a job from a group that has not settled it. The caller must delete the message when
+    /// no group needs it; `settle` does both.
+    pub(super) fn end_job(&mut self, ctx: &Ctx, key @ (group, id): DeliveryKey, end: JobEnd<'_>) {
+        let mut dead_letter = None;
+        match end {
+            JobEnd::Done { result } => self.give_result_to_parent(ctx, key, result),
+            JobEnd::Dead { failures, reason } => {
+                dead_letter = Some(self.take_dead_letter(ctx, key, failures, reason));
+            }
+            JobEnd::Removed(out) | JobEnd::Purged(out) => self.report_removal(ctx, key, out),
+            JobEnd::Expired | JobEnd::Revived | JobEnd::Lost => {}
+        }
+
+        self.statistics.mark_changed(group);
+        if self.job_changes.is_collecting() && !self.bug.is(Bug::SettlementWakesNoCaller) {
+            self.job_changes.add_job(self.topics.topic_name_of(group), id, self.messages.first_id(id));
+        }
+        self.steps.end(job_key(key));
+        if let Some(row) = self.deliveries.remove(key) {
+            self.uncount_lease(key, &row);
+            if let Some(tenant) = &row.tenant {
+                self.close_tenant(group, tenant);
+            }
+        }
+
+        if let Some(dead_letter) = dead_letter {
+            self.add_dead_letter(ctx, dead_letter);
+        }
+    }
+
+    /// Ends a job in one group, and deletes its message unless another group needs it. The job must
+    /// not be new in the group.
+    pub(super) fn settle(&mut self, ctx: &Ctx, key @ (group, id): DeliveryKey, end: JobEnd<'_>) {
+        let topic = self.topics.topic_of(group);
+        if !(self.bug.is(Bug::BackfillMissesSettled) && matches!(end, JobEnd::Done { .. })) {
+            self.backfill_early(ctx, topic, id);
+        }
+        self.end_job(ctx, key, end);
+        self.delete_if_settled(ctx, topic, id);
+    }
+
+    /// Called when all jobs leave a group of the topic at once.
+    pub(super) fn end_all_jobs(&mut self, topic: TopicNumber) {
+        if self.job_changes.is_collecting() && !self.bug.is(Bug::PurgeWakesNoCaller) {
+            self.job_changes.add_topic(self.topics.name(topic));
+        }
+    }
+
+    /// Tells the consumer of a job that it need not finish it.
+    fn report_removal(&self, ctx: &Ctx, key @ (group, id): DeliveryKey, out: &mut Outcomes) {
+        if ctx.level.has(LevelChange::RemovalsPushed)
+            && !self.bug.is(Bug::RemovalUnreported)
+            && let Some(delivery) = self.deliveries.get(key)
+            && let Some(lease) = delivery.lease()
+        {
+            let group = self.topics.group(group);
+            let (topic, attempt) = (self.topics.name(group.topic).clone(), delivery.attempt);
+            let job = RemovedJob { topic, group: group.name.clone(), id, attempt };
+            out.push(Outcome::Push { to: lease.conn, push: Push::Removed(job) });
+        }
+    }
+
+    pub(super) fn delete_if_settled(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
+        if !self.topics.groups_of(topic).iter().any(|group| self.view().is_unsettled((*group, id))) {
+            self.delete_message(ctx, topic, id);
+        }
+    }
+
+    /// Deletes a message whose job has ended in all groups.
+    pub(super) fn delete_message(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
+        let (was_main, unique) = self.messages.remove(topic, id);
+        if was_main {
+            self.topics.count_new(topic, id, |new| new - 1);
+        }
+        self.statistics.mark_changed(topic);
+        self.steps.end_message(id);
+        if let Some(text) = unique {
+            self.release_unique(ctx, topic, text, id);
+        }
+    }
+
+    /// Called when the message `id` with this UNIQUE text is gone. If another one waits for it,
+    /// then the other one stops waiting.
+    pub(super) fn release_unique(&mut self, ctx: &Ctx, topic: TopicNumber, text: Bytes, id: u64) {
+        let Some((next, state)) = self.uniques.remove(topic, text, id) else { return };
+        if next > self.topics.get(topic).purged {
+            for group in self.topics.groups_of(topic).to_vec() {
+                // A group that was added after the message was published does not get it.
+                if self.deliveries.contains((group, next)) {
+                    self.change_delivery((group, next), |row| row.state = state.clone().beginning(ctx));
+                    self.dispatch.wake(group);
+                }
+            }
+            if state == MessageState::Ready {
+                self.messages.start_ttl(next, ctx.time);
+            }
+        }
+        self.delete_if_settled(ctx, topic, next);
+    }
+}

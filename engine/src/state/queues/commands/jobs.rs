@@ -1,0 +1,124 @@
+//! QREMOVE and QRETRY.
+//!
+//! Invariant: a command is checked for all its IDs before it changes anything.
+
+use alloc::vec::Vec;
+use quorate_protocol::limits::MULTI_WORK_MAX;
+use quorate_protocol::op::JobIds;
+use quorate_protocol::reply::{Code, Reply};
+
+use super::Queues;
+use super::job_end::JobEnd;
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
+use crate::state::queues::parts::steps::job_key;
+use crate::state::queues::types::{MessageState, NEVER, TopicNumber};
+use crate::state::queues::views::jobs::{JobAction, Located};
+
+impl Queues {
+    /// Applies QREMOVE or QRETRY.
+    pub(crate) fn change_jobs(
+        &mut self,
+        ctx: &Ctx,
+        requester: &Requester,
+        op: &JobIds,
+        action: JobAction,
+        out: &mut Outcomes,
+    ) {
+        if !self.in_transaction {
+            if self.view().jobs_work(op, action) > MULTI_WORK_MAX {
+                let text = "nothing was done: these jobs would delay other clients for too long; name fewer at a time";
+                return push_reply(out, *requester, Reply::error(Code::TooBig, text));
+            }
+            if let Err(refusal) = self.view().check_jobs(op) {
+                return push_reply(out, *requester, refusal);
+            }
+        }
+        let mut jobs = 0;
+        for &id in &op.ids {
+            // A NACK of the same transaction may have made a dead letter since the check.
+            let is_permitted = |message: &Located| op.rights.cover(self.topics.name(message.topic));
+            let messages: Vec<Located> = self.view().find_job(&op.topic, id).filter(is_permitted).collect();
+            let mut has_changed = false;
+            self.forget_publisher_ids(op, id);
+            for message in messages {
+                has_changed |= match action {
+                    JobAction::Remove => {
+                        self.remove(ctx, message, out);
+                        true
+                    }
+                    JobAction::Retry => self.retry(ctx, message),
+                };
+            }
+            jobs += u64::from(has_changed);
+        }
+        push_reply(out, *requester, Reply::int(jobs));
+        self.deliver(ctx, out);
+    }
+
+    fn forget_publisher_ids(&mut self, op: &JobIds, id: u64) {
+        for (topic, id) in self.view().forgotten_ids(op, id).cloned().collect::<Vec<_>>() {
+            self.publisher_ids.remove(self.topics.get(topic), id);
+            // `deliver` then removes the topic if it is empty.
+            self.topics.groups_of(topic).first().into_iter().for_each(|group| self.dispatch.wake(*group));
+        }
+    }
+
+    /// Removes a job from all groups of a topic, in whichever state it is.
+    pub(super) fn remove_job(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64, out: &mut Outcomes) {
+        for group in self.topics.groups_of(topic).to_vec() {
+            if self.view().is_unsettled((group, id)) {
+                self.end_job(ctx, (group, id), JobEnd::Removed(out));
+            }
+            self.dispatch.wake(group);
+        }
+        self.delete_message(ctx, topic, id);
+    }
+
+    fn remove(&mut self, ctx: &Ctx, Located { topic, id }: Located, out: &mut Outcomes) {
+        let is_leased =
+            |group: &u64| self.deliveries.get((*group, id)).is_some_and(|row| row.lease().is_some());
+        if !(self.bug.is(Bug::RemovedJobCommits) && self.topics.groups_of(topic).iter().any(is_leased)) {
+            self.remove_job(ctx, topic, id, out);
+            self.take_next_message(Bug::RemoveTakesNextMessage, ctx, topic, id);
+        }
+    }
+
+    /// With this deliberate bug, removes the job that follows `id` in its topic.
+    pub(super) fn take_next_message(&mut self, bug: Bug, ctx: &Ctx, topic: TopicNumber, id: u64) {
+        if !self.bug.is(bug) {
+            return;
+        }
+        let next = self.messages.backlog(topic).main().range(id + 1..).next().copied();
+        if let Some(next) = next {
+            self.remove_job(ctx, topic, next, &mut Outcomes::new());
+        }
+    }
+
+    /// Revives a dead letter, or ends the delay or the wait of a job. Returns false if that changes
+    /// nothing.
+    fn retry(&mut self, ctx: &Ctx, message @ Located { topic, id }: Located) -> bool {
+        let groups = self.topics.groups_of(topic).to_vec();
+        if self.messages.origin(id).is_some() {
+            if self.bug.is(Bug::RetriedJobLost) {
+                self.remove(ctx, message, &mut Outcomes::new());
+                return true;
+            }
+            // `deliver` then removes the topic if it is empty.
+            groups.first().into_iter().for_each(|group| self.dispatch.wake(*group));
+            return self.return_dead_letter(ctx, topic, id);
+        }
+        let mut has_changed = false;
+        for key in groups.into_iter().map(|group| (group, id)) {
+            // A message that waits for an earlier one with its UNIQUE text must not run beside it.
+            let state = self.deliveries.get(key).map(|row| &row.state);
+            if matches!(state, Some(MessageState::Delayed(..NEVER) | MessageState::Scheduled(_)))
+                || self.view().current_wait(job_key(key)).is_some()
+            {
+                self.end_delay(ctx, key);
+                has_changed = true;
+            }
+        }
+        has_changed
+    }
+}

@@ -1,0 +1,206 @@
+//! PUB: stores a message, unless an earlier one stands for it (the options ID and UNIQUE).
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::limits::PRIORITY;
+use quorate_protocol::op::{Pub, Start};
+use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::wire::Added;
+
+use super::Queues;
+use super::messages::Recipients;
+use crate::compact_bytes::compact_bytes;
+use crate::deliberate_bugs::Bug;
+use crate::state::activity::DropCause;
+use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
+use crate::state::queues::parts::deliveries::Delivery;
+use crate::state::queues::parts::messages::{JobDetails, Message, MessageOptions};
+use crate::state::queues::parts::statistics::Counted;
+use crate::state::queues::parts::uniques::Unique;
+use crate::state::queues::types::{MessageState, NEVER, TopicNumber};
+use crate::state::queues::views::checks::plan::QueuePlan;
+use crate::state::read_context::map;
+
+fn publish_reply(op: &Pub, id: u64, is_duplicate: bool) -> Reply {
+    match *op.full {
+        None => Reply::int(id),
+        Some(()) => map([("id", Reply::int(id)), ("duplicate", Reply::Int(is_duplicate.into()))]),
+    }
+}
+
+impl Queues {
+    /// Applies PUB: stores a message, and delivers it if a consumer is ready. `clock` is the
+    /// wall-clock time at which shard time was 0.
+    pub fn publish(&mut self, ctx: &Ctx, requester: &Requester, mut op: Pub, clock: i64, out: &mut Outcomes) {
+        if self.bug.is(Bug::SimilarIsDuplicate) {
+            op.id.iter_mut().chain(&mut op.unique).for_each(|text| text.truncate(1));
+        }
+        if op.id.is_some() || op.unique.is_some() {
+            self.remove_leftover_unique(ctx, &op, out);
+            if let Some(reply) = self.publish_duplicate(ctx, &op, clock) {
+                return push_reply(out, *requester, reply);
+            }
+        }
+        // The PUBs of a transaction were checked before its first command. To refuse one of them
+        // now would leave the transaction half done. So it may exceed a limit, for example if
+        // another command of the transaction has moved a dead letter to the same topic.
+        if !self.in_transaction
+            && let Err(full) = self.view().check_publish(ctx, &op, &QueuePlan::default())
+        {
+            return push_reply(out, *requester, Reply::error(Code::QFull, full));
+        }
+        let id = self.counters.next_published_id(ctx);
+        push_reply(out, *requester, publish_reply(&op, id, false));
+        self.store_message(ctx, id, op, false);
+        self.deliver(ctx, out);
+    }
+
+    /// Stores the message of a PUB that has passed its checks. With `needs_rows`, it has
+    /// a row in each group from the beginning.
+    #[inline]
+    pub(super) fn store_message(&mut self, ctx: &Ctx, id: u64, mut op: Pub, needs_rows: bool) {
+        let topic = self.open_topic(&op.topic);
+        self.count(ctx, &op.topic, Counted::Published);
+        if let Some(publisher_id) = op.id.take() {
+            self.publisher_ids.add(self.topics.get(topic), publisher_id, id, ctx.time);
+        }
+        if self.bug.is(Bug::LostMessage) {
+            return self.remove_topic_if_idle(ctx.level, topic);
+        }
+        let state = match op.start {
+            Start::Now => MessageState::Ready,
+            Start::After(ms) => MessageState::Delayed(ctx.time.saturating_add(ms)),
+            Start::At(unix_ms) => MessageState::Scheduled(unix_ms),
+        };
+        self.apply_deliberate_bugs(topic, &mut op);
+        let waits = op.unique.as_ref().is_some_and(|text| self.uniques.add(topic, text, id, &state));
+        let mut recipients = if waits { Recipients::Later } else { Recipients::All };
+        if self.bug.is(Bug::GroupOverlooked)
+            && recipients == Recipients::All
+            && let Some(first) = self.topics.groups_of(topic).first()
+        {
+            recipients = Recipients::One(*first);
+        }
+        let options = MessageOptions {
+            priority: op.priority,
+            tenant: Added(op.tenant.0.map(compact_bytes)),
+            key: op.key.map(compact_bytes),
+            unique: op.unique.map(compact_bytes),
+            is_separate: needs_rows || state != MessageState::Ready || recipients != Recipients::All,
+            ttl: op.ttl,
+            origin: None,
+            details: Added(
+                op.headers.0.map(|headers| Box::new(JobDetails { headers, ..JobDetails::default() })),
+            ),
+            is_redriven: false,
+        };
+        let options = (options != MessageOptions::default()).then(|| Box::new(options));
+        self.add_message(ctx, id, Message { topic, options, body: op.body }, (&state, recipients));
+    }
+
+    /// Removes options of a PUB, if a test has enabled a deliberate bug that ignores them.
+    fn apply_deliberate_bugs(&self, topic: TopicNumber, op: &mut Pub) {
+        if self.bug.is(Bug::PriorityIgnored) {
+            op.priority = PRIORITY;
+        }
+        if self.bug.is(Bug::KeyOrderIgnored) {
+            op.key = None;
+        }
+        if let Some(text) = &op.unique
+            && self.bug.is(Bug::UniqueOverlaps)
+            && self.uniques.get(topic, text).is_some()
+        {
+            op.unique = None;
+        }
+    }
+
+    /// If an earlier message stands for this PUB, returns the reply. No message is stored then.
+    fn publish_duplicate(&mut self, ctx: &Ctx, op: &Pub, clock: i64) -> Option<Reply> {
+        let is_repeated = self.view().has_known_id(op);
+        let first = self.find_duplicate(ctx, op)?;
+        self.add_new_groups(op, first);
+        if let Err(full) = self.store_id_of_duplicate(ctx, op, first) {
+            return Some(Reply::error(Code::QFull, full));
+        }
+        // A client that repeats its PUB after a lost reply asks for nothing new.
+        if !is_repeated || self.messages.asks_for_longer_ttl(op, first) {
+            self.messages.extend_ttl(ctx, first, op, clock);
+        }
+        self.statistics.count_drop(DropCause::Duplicate);
+        Some(publish_reply(op, first, !self.bug.is(Bug::DuplicateHidden)))
+    }
+
+    /// Removes the messages with the UNIQUE text of a PUB that are purged or expired, but still
+    /// stored. Otherwise the new message would wait until a later log entry has removed them.
+    fn remove_leftover_unique(&mut self, ctx: &Ctx, op: &Pub, out: &mut Outcomes) {
+        if !ctx.level.has(LevelChange::LeftoversIgnored) || self.bug.is(Bug::PurgedUniqueAwaited) {
+            return;
+        }
+        while let (Some(text), Some(topic)) = (&op.unique, self.topics.number(&op.topic))
+            && let Some(&Unique { first, .. }) = self.uniques.get(topic, text)
+        {
+            if first <= self.topics.get(topic).purged {
+                self.delete_message(ctx, topic, first);
+            } else if self.messages.ttls().is_over(first, ctx.time)
+                && self.messages.options(first).is_some_and(|options| !options.is_leased())
+            {
+                self.expire_message(ctx, first);
+            } else {
+                return;
+            }
+            self.deliver(ctx, out);
+        }
+    }
+
+    /// If the message is a duplicate, returns the ID of the earlier message. It is a duplicate if
+    /// both PUBs have the same value of the option ID, or if both messages have the same UNIQUE
+    /// text and the earlier one was not delivered yet.
+    fn find_duplicate(&mut self, ctx: &Ctx, op: &Pub) -> Option<u64> {
+        let topic = self.topics.find(&op.topic)?;
+        if let Some(id) = &op.id
+            && !self.bug.is(Bug::DedupeIgnored)
+            && let Some(first) = self.publisher_ids.renew(topic, id, ctx.time)
+        {
+            return Some(first);
+        }
+        self.view().waiting_duplicate(ctx, topic.number, op.unique.as_ref()?)
+    }
+
+    /// Stores the option ID of a PUB whose UNIQUE text belongs to the waiting message `first`. If
+    /// the client repeats this PUB later, it gets the same reply, even if `first` is settled then.
+    ///
+    /// # Errors
+    /// If no further publisher ID can be stored.
+    fn store_id_of_duplicate(&mut self, ctx: &Ctx, op: &Pub, first: u64) -> Result<(), String> {
+        let topic = self.topics.find(&op.topic).expect("the topic has a message with this text");
+        let Some(id) = op.id.as_ref().filter(|id| self.publisher_ids.get(topic.number, id).is_none()) else {
+            return Ok(());
+        };
+        if !self.in_transaction {
+            self.view().check_publisher_id(ctx, op, &QueuePlan::default())?;
+        }
+        self.publisher_ids.add(topic, id.clone(), first, ctx.time);
+        Ok(())
+    }
+
+    /// Called when a PUB stores nothing, because the message `id` with the same UNIQUE text waits
+    /// until an earlier one is settled. The consumer groups that were added since then must get
+    /// this message too, because they exist at the present PUB.
+    fn add_new_groups(&mut self, op: &Pub, id: u64) {
+        let (Some(topic), Some(text)) = (self.topics.number(&op.topic), &op.unique) else { return };
+        let next = self.uniques.get(topic, text).and_then(|row| row.next);
+        let is_in_all =
+            || self.topics.groups_of(topic).iter().all(|group| self.deliveries.contains((*group, id)));
+        if next != Some(id) || id <= self.topics.get(topic).purged || is_in_all() {
+            return;
+        }
+        let message = self.messages.get(id).expect("a waiting message is stored");
+        let row = Delivery::new(message.payload_bytes(), message.order(), MessageState::Delayed(NEVER));
+        for group in self.topics.groups_of(topic).to_vec() {
+            if !self.deliveries.contains((group, id)) {
+                self.insert_delivery((group, id), row.clone());
+            }
+        }
+    }
+}

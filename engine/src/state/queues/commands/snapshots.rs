@@ -1,0 +1,128 @@
+//! Loads the rows of a snapshot and the messages of its files, and checks their references.
+
+use alloc::vec::Vec;
+use bytes::Bytes;
+use quorate_protocol::wire::Malformed;
+
+use super::Queues;
+use crate::compact_bytes::compact_bytes;
+use crate::state::inventory::Listed;
+use crate::state::ordered_table::take_row;
+use crate::state::queues::parts::consumers::{SubscriptionKey, Waiter};
+use crate::state::queues::parts::deliveries::{Delivery, SubqueueKey};
+use crate::state::queues::parts::messages::{LoadedMessage, MappedChunk};
+use crate::state::queues::parts::topics::Group;
+use crate::state::queues::types::{DeliveryKey, GroupNumber, NO_GROUP, NO_TOPIC, Topic, TopicNumber};
+use crate::state::table_id::TableId;
+use crate::state::tables::{Part, Tables};
+
+impl Part for Queues {
+    fn list_items(&self, items: &mut Vec<Listed>) {
+        self.view().list_topics(items);
+    }
+
+    fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
+        match table {
+            TableId::Topics => {
+                let (name, topic) = take_row::<Bytes, Topic>(input)?;
+                self.insert_topic(compact_bytes(name), topic);
+            }
+            TableId::Groups => {
+                let (number, group) = take_row::<GroupNumber, Group>(input)?;
+                self.check_topic(group.topic)?;
+                self.insert_group(number, Group { name: compact_bytes(group.name), ..group });
+            }
+            TableId::LastServed => {
+                let (key, served_at) = take_row::<SubqueueKey, _>(input)?;
+                self.check_group(key.0)?;
+                self.deliveries.load_last_served(key, served_at);
+            }
+            TableId::TenantsServed => {
+                let ((group, tenant), served_at) = take_row(input)?;
+                self.check_group(group)?;
+                self.deliveries.set_tenant_served(group, tenant, served_at);
+            }
+            TableId::Tenants => take_row(input).map(|(key, row)| self.load_tenant(key, row))?,
+            TableId::Messages => {
+                let (id, message) = take_row(input)?;
+                let loaded = self.messages.load(id, message)?;
+                self.count_loaded_message(loaded);
+            }
+            TableId::Deliveries => {
+                let (key, delivery) = take_row::<DeliveryKey, Delivery>(input)?;
+                self.check_group(key.0)?;
+                self.count_lease(key, &delivery);
+                self.deliveries.insert(key, delivery);
+            }
+            TableId::Waiters => {
+                let (position, waiter) = take_row::<u64, Waiter>(input)?;
+                self.check_group(waiter.group)?;
+                self.consumers.add_waiter(position, waiter);
+            }
+            TableId::Subscriptions => {
+                let (key, row) = take_row::<SubscriptionKey, _>(input)?;
+                self.check_group(key.0)?;
+                self.consumers.subscribe(key, row);
+            }
+            TableId::Unanswered => self.consumers.add_unanswered(take_row::<_, u8>(input)?.0),
+            TableId::PublisherIds => {
+                let ((topic, id), row) = take_row(input)?;
+                self.check_topic(topic)?;
+                self.publisher_ids.insert(self.topics.get(topic), id, row);
+            }
+            TableId::Uniques => {
+                let ((topic, text), row) = take_row(input)?;
+                self.uniques.insert(topic, text, row);
+            }
+            TableId::Ttls => {
+                let (id, ttl) = take_row(input)?;
+                self.messages.load_ttl(id, ttl);
+            }
+            TableId::Reasons => {
+                let (key, reason) = take_row(input)?;
+                self.deliveries.set_reason(key, &reason, usize::MAX);
+            }
+            TableId::Throttles => take_row(input).map(|(group, row)| self.throttles.set(group, row))?,
+            _ => self.load_unindexed(table, input)?,
+        }
+        Ok(())
+    }
+
+    fn has_counters(&self) -> bool {
+        self.counters.are_complete()
+    }
+}
+
+impl Queues {
+    /// Loads a chunk of a message file if the loaded snapshot refers to it.
+    ///
+    /// # Errors
+    /// If the chunk is damaged.
+    pub fn load_chunk(&mut self, chunk: MappedChunk) -> Result<(), Malformed> {
+        for message in self.messages.load_chunk(chunk)? {
+            self.count_loaded_message(message);
+        }
+        Ok(())
+    }
+
+    fn count_loaded_message(&mut self, LoadedMessage { id, topic, is_main }: LoadedMessage) {
+        self.count_message(topic, id, is_main);
+        if self.messages.options(id).is_some() {
+            // The messages in files are loaded after their deliveries, so count the leases now.
+            let is_leased = |group: &GroupNumber| {
+                self.deliveries.of(*group).leased() > 0
+                    && self.deliveries.get((*group, id)).and_then(Delivery::lease).is_some()
+            };
+            let leases = self.topics.live_and_deleted_groups(topic).filter(is_leased).count();
+            self.messages.count_leases(id, |_| leases);
+        }
+    }
+
+    fn check_topic(&self, number: TopicNumber) -> Result<(), Malformed> {
+        if self.topics.contains(number) { Ok(()) } else { Err(NO_TOPIC) }
+    }
+
+    fn check_group(&self, number: GroupNumber) -> Result<(), Malformed> {
+        self.topics.try_group(number).map(drop).ok_or(NO_GROUP)
+    }
+}

@@ -1,0 +1,114 @@
+//! Tests steps with random commands. `replies/steps.txt` of the suites has the rules.
+
+use super::*;
+use crate::state::queues::parts::steps::DEAD;
+use crate::state::queues::types::NEVER;
+
+const COMMANDS: [&str; 22] = [
+    "PUB t m $option",
+    "FETCH t LEASE 60",
+    "FETCH t LEASE 60",
+    "FETCH t LEASE 60",
+    "FETCH t LEASE 60",
+    "QSTEP t $delivery $name v",
+    "PUB t m $option PARENT t $delivery $name",
+    "PUB t m PARENT t $delivery $name",
+    "PUB t m PARENT t $delivery $name",
+    "QWAIT t $delivery CHILDREN $name",
+    "QWAIT t $delivery CHILDREN $name",
+    "QWAIT t $delivery CHILDREN a b",
+    "QWAIT t $delivery SIGNAL $name",
+    "QWAIT t $delivery SIGNAL $name TIMEOUT 40",
+    "QWAIT t $delivery SLEEP $name 30",
+    "QSIGNAL t $id $name v",
+    "ACK t $delivery RESULT v",
+    "NACK t $delivery DELAY 20",
+    "NACK t $delivery DEAD",
+    "QRETRY t $id",
+    "$rare",
+    "$rare",
+];
+const RARE_COMMANDS: [&str; 14] = [
+    "ACK t $id",
+    "QREMOVE t $id",
+    "QREMOVE t $id",
+    "REDRIVE t.dlq",
+    "REDRIVE t.dlq",
+    "PURGE t.dlq",
+    "QSET t MAXDELIVER 1",
+    "QSET t ONEXPIRY DEAD",
+    "GROUPADD t audit FROM START",
+    "GROUPADD t default FROM START",
+    "GROUPADD t default FROM START",
+    "GROUPDEL t default",
+    "PURGE t",
+    "QDEL t",
+];
+
+impl Queues {
+    /// Returns the number of jobs that wait for children.
+    fn check_steps(&self) -> usize {
+        let (steps, mut counted, mut parents) = (&self.steps, 0, 0);
+        for ((id, group), job) in steps.jobs() {
+            let entries = Vec::from_iter(steps.entries_of(job.number));
+            let bytes: usize =
+                entries.iter().map(|((_, label), entry)| label.len() - 1 + entry.bytes()).sum();
+            assert_eq!((entries.len(), bytes), (job.entries.into(), job.bytes as usize));
+            counted += entries.len();
+            let open = entries.iter().filter(|(_, entry)| entry.is_open());
+            let details =
+                Vec::from_iter(open.filter_map(|(key, entry)| Some((*key, entry.details.as_ref()?))));
+            for (key, _) in details.iter().filter(|(_, details)| details.child.is_some()) {
+                let mut children = steps.jobs().filter(|((_, group), _)| *group != DEAD);
+                assert!(children.any(|(_, child)| child.parent.as_ref().is_some_and(|it| &it.entry == *key)));
+            }
+            let awaited = details.iter().filter(|(_, details)| details.wait == job.wait.number);
+            let wait = self.view().current_wait((id, group));
+            assert!(wait.is_none_or(|wait| usize::from(wait.open) == awaited.clone().count()));
+            parents += usize::from(wait.is_some() && awaited.clone().any(|(_, it)| it.child.is_some()));
+            let state = self.deliveries.get((group, id)).map(|row| &row.state);
+            assert!(wait.is_some() || state != Some(&MessageState::Delayed(NEVER)), "nothing wakes job {id}");
+            assert!(self.messages.contains(id));
+        }
+        assert_eq!(counted, steps.entry_count(), "each entry has its job");
+        parents
+    }
+}
+
+#[test]
+fn random_commands_lose_no_wake_up_and_leave_no_entry_behind() {
+    let mut parents = 0;
+    for seed in 0..30 {
+        let (mut random, mut q, mut deliveries) =
+            (Random::new(seed), queues(), Vec::from([String::from("1@1")]));
+        for _ in 0..300 {
+            let recent = deliveries.len().saturating_sub(1 + usize::from(random.below(3) == 0));
+            let any = usize::try_from(random.below(deliveries.len() as u64)).unwrap();
+            let mut pick =
+                |words: &[&'static str]| words[usize::try_from(random.below(words.len() as u64)).unwrap()];
+            let words = [
+                ("$rare", pick(&RARE_COMMANDS)),
+                ("$name", pick(&["a", "b"])),
+                ("$option", pick(&["PRIORITY 9", "DELAY 30", "TTL 50", "TENANT a"])),
+                ("$delivery", &deliveries[recent]),
+                ("$id", deliveries[any].split('@').next().unwrap()),
+            ];
+            let command =
+                words.iter().fold(pick(&COMMANDS).to_string(), |text, (name, word)| text.replace(name, word));
+            let reply = q.send(9, &command);
+            if let ["1)", id, attempt, "m"] = Vec::from_iter(reply.split(' '))[..] {
+                deliveries.push(format!("{id}@{attempt}"));
+            }
+            // A parent learns of an expired child in the next entry.
+            [1 + random.below(10), 0].into_iter().for_each(|ms| q.advance(ms));
+            parents += q.state.check_steps();
+        }
+        for command in ["PURGE t", "PURGE t.dlq"] {
+            q.send(9, command);
+        }
+        q.advance(1);
+        let tables = [TableId::DurableJobs, TableId::StepEntries, TableId::EndedDurableJobs];
+        assert_eq!(tables.map(|table| q.state.rows(table)), [0; 3], "seed {seed}");
+    }
+    assert!(parents > 100, "only {parents} times has a job waited for children");
+}

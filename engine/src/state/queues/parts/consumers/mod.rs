@@ -1,0 +1,207 @@
+//! The consumers of each group: waiting FETCHes (`waiters.rs`) and subscriptions
+//! (`subscriptions.rs`).
+//!
+//! The consumer with the fewest unacknowledged messages is served first; among equals, the one that
+//! has waited longest. A waiting FETCH is treated as a consumer without unacknowledged messages,
+//! which has waited since its log entry.
+//!
+//! Invariants:
+//! - A connection has at most one of `subscriptions` in a group, but any number of `waiters`.
+//! - A pushed message uses the credit of its subscription from `begin_push` to `end_push`, even if
+//!   the client unsubscribes and subscribes again meanwhile.
+
+mod subscriptions;
+mod waiters;
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+use quorate_protocol::id::ConnId;
+use quorate_protocol::op::Receipt;
+
+use crate::deferred_drop::DeferredDrop;
+use crate::state::queues::types::GroupNumber;
+use crate::state::tables::tables;
+pub(crate) use subscriptions::{Subscription, SubscriptionKey};
+use subscriptions::{Subscriptions, UnansweredKey};
+pub(crate) use waiters::Waiter;
+use waiters::Waiters;
+
+/// The search for a consumer passes at most this many that hold a suspect. The others then wait
+/// until one of these has answered.
+const PASSED_CONSUMERS_MAX: usize = 1024;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) enum Consumer {
+    /// A waiting FETCH, by its log position.
+    Waiter(u64),
+    Subscription(ConnId),
+}
+
+tables! {
+    #[cfg_attr(test, derive(PartialEq))]
+    pub(crate) struct Consumers {
+        replicated {
+            waiters: Waiters,
+            subscriptions: Subscriptions,
+        }
+    }
+}
+
+impl Consumers {
+    pub(crate) fn waiters(&self) -> &Waiters {
+        &self.waiters
+    }
+
+    pub(crate) fn subscriptions(&self) -> &Subscriptions {
+        &self.subscriptions
+    }
+
+    pub(crate) fn has_subscriptions(&self) -> bool {
+        !self.subscriptions.is_empty()
+    }
+
+    pub(crate) fn count(&self, group: GroupNumber) -> usize {
+        self.waiters.count(group) + self.subscriptions.count(group)
+    }
+
+    /// The connection of each consumer of a group. One with several consumers is repeated.
+    pub(crate) fn conns_of(&self, group: GroupNumber) -> impl Iterator<Item = ConnId> {
+        let waiting = self.waiters.of_group(group).map(|position| self.waiters.get(position).requester.conn);
+        waiting.chain(self.subscriptions.of_group(group))
+    }
+
+    /// The groups in which a connection has a consumer.
+    pub(crate) fn groups_of(&self, conn: ConnId) -> BTreeSet<GroupNumber> {
+        let fetched = self.waiters.of_conn(conn).map(|position| self.waiters.get(position).group);
+        fetched.chain(self.subscriptions.groups_of(conn)).collect()
+    }
+
+    /// The first of these connections that has a consumer.
+    pub(crate) fn first_conn(&self, conns: RangeInclusive<ConnId>) -> Option<ConnId> {
+        let subscriber = self.subscriptions.first_of_conns(conns.clone()).map(|(conn, _)| conn);
+        let waiter = self.waiters.first_of_conns(conns).map(|(conn, _)| conn);
+        subscriber.into_iter().chain(waiter).min()
+    }
+
+    /// The consumer that is served next. If `may_refuse`, some connections hold a suspect, and
+    /// `can_take` says whether a connection accepts one of the ready messages.
+    #[inline]
+    pub(crate) fn next(
+        &self,
+        group: GroupNumber,
+        may_refuse: bool,
+        can_take: impl Fn(ConnId) -> bool,
+    ) -> Option<Consumer> {
+        let mut waiters = self.waiters.of_group(group).take(PASSED_CONSUMERS_MAX);
+        let waiter = waiters.find(|at| !may_refuse || can_take(self.waiters.get(*at).requester.conn));
+        let mut subscriptions = self.subscriptions.with_credit(group).take(PASSED_CONSUMERS_MAX);
+        Some(match (waiter, subscriptions.find(|rank| !may_refuse || can_take(rank.conn))) {
+            (Some(position), Some(rank)) if (0, position) < (rank.unsettled, rank.last_served) => {
+                Consumer::Waiter(position)
+            }
+            (_, Some(rank)) => Consumer::Subscription(rank.conn),
+            (position, None) => Consumer::Waiter(position?),
+        })
+    }
+
+    /// `position` is the log position of the FETCH, as a number.
+    pub(crate) fn add_waiter(&mut self, position: u64, waiter: Waiter) {
+        self.waiters.insert(position, waiter);
+    }
+
+    pub(crate) fn remove_waiter(&mut self, position: u64) -> Waiter {
+        self.waiters.remove(position)
+    }
+
+    /// Adds a subscription. If it exists, it gets the new options and keeps its turn.
+    pub(crate) fn subscribe(&mut self, key: SubscriptionKey, new: Subscription) {
+        if self.subscriptions.contains(key) {
+            self.subscriptions.change(key, |row| *row = Subscription { last_served: row.last_served, ..new });
+        } else {
+            self.subscriptions.insert(key, new);
+        }
+    }
+
+    /// Removes a subscription, and returns false if there was none. Its unanswered deliveries stay
+    /// until `forget_unanswered` has removed them.
+    pub(crate) fn unsubscribe(&mut self, key: SubscriptionKey) -> bool {
+        self.subscriptions.remove(key).is_some()
+    }
+
+    /// Notes that a subscription gets a message at this log position, and returns its options.
+    pub(crate) fn serve(&mut self, key: SubscriptionKey, position: u64) -> Subscription {
+        self.subscriptions.change(key, |row| row.last_served = position)
+    }
+
+    pub(crate) fn begin_push(&mut self, key: SubscriptionKey, payload_bytes: u32) {
+        self.subscriptions.begin_push(key, payload_bytes);
+    }
+
+    pub(crate) fn end_push(&mut self, key: SubscriptionKey, payload_bytes: u32) {
+        self.subscriptions.end_push(key, payload_bytes);
+    }
+
+    /// See `Subscriptions::next_resumed`.
+    pub(crate) fn next_resumed(&mut self, has_ready: impl Fn(GroupNumber) -> bool) -> Option<GroupNumber> {
+        self.subscriptions.next_resumed(has_ready)
+    }
+
+    /// Gives a subscription no message until this delivery is answered.
+    pub(crate) fn add_unanswered(&mut self, key: UnansweredKey) {
+        self.subscriptions.add_unanswered(key);
+    }
+
+    /// See `Subscriptions::note_answer`.
+    pub(crate) fn note_answer(&mut self, key: SubscriptionKey, receipt: &Receipt) -> usize {
+        self.subscriptions.note_answer(key, receipt)
+    }
+
+    /// Removes some unanswered deliveries of a subscription that ends. Returns true if more are
+    /// left.
+    pub(crate) fn forget_unanswered(&mut self, key: SubscriptionKey) -> bool {
+        self.subscriptions.forget_unanswered(key)
+    }
+
+    /// Removes all unanswered deliveries. Returns the groups that had a suspended subscription.
+    pub(crate) fn forget_all_unanswered(&mut self) -> Vec<GroupNumber> {
+        self.subscriptions.forget_all_unanswered()
+    }
+
+    /// Moves all consumers to the group that replaces theirs, for PURGE.
+    pub(crate) fn move_all(&mut self, old: GroupNumber, new: GroupNumber) {
+        while let Some(position) = self.waiters.oldest(old) {
+            let waiter = self.waiters.remove(position);
+            self.waiters.insert(position, Waiter { group: new, ..waiter });
+        }
+        while let Some(conn) = self.subscriptions.first_of_group(old) {
+            let row = self.subscriptions.remove((old, conn)).expect("the row was just seen");
+            self.subscriptions.insert((new, conn), row);
+            // If the client has not answered deliveries in time, then it must still answer the last
+            // of them before it gets a message. The others are deleted with the old group, because
+            // there may be thousands.
+            let last = self.subscriptions.unanswered_of((old, conn)).next_back();
+            if let Some((_, delivery)) = last {
+                self.subscriptions.add_unanswered(((new, conn), delivery));
+            }
+        }
+    }
+
+    /// Removes all consumers, for a cluster that is restored from a backup.
+    pub(crate) fn remove_all(&mut self) {
+        self.waiters = Waiters::default();
+        self.subscriptions.remove_all();
+    }
+
+    pub(crate) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
+        self.subscriptions.take_deferred_drops(deferred);
+    }
+
+    pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
+        self.waiters.discard_index(deferred);
+        self.subscriptions.discard_index(deferred);
+    }
+}
+
+#[cfg(test)]
+mod tests;

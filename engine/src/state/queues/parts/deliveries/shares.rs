@@ -1,0 +1,246 @@
+//! Which tenant of a group is served next.
+//!
+//! Each tenant *offers* the message that its own `FairQueue` would deliver, unless its throttle
+//! holds it back. Of the offers with the highest priority, that of the tenant with the fewest
+//! leased messages wins. So tenants share the handlers, and not the deliveries: slow jobs cannot
+//! crowd out quick ones. Among equals, the tenant wins that has waited longest. The messages
+//! without a tenant take part as one more tenant, which has no throttle.
+//!
+//! Invariants:
+//! - Between two calls, `Share::counted == Share::contribution()` for each tenant, and `totals` is
+//!   their sum. So a delivery takes logarithmic time, however many tenants are held back.
+//! - All data here is computed from replicated rows. So every replica chooses the same message.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use core::cmp::Reverse;
+
+use super::fair_queue::{Accepts, RowChange};
+use super::rows::{Delivery, ServedAt};
+use super::tenant_queue::TenantQueue;
+use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::multiset::Multiset;
+use crate::state::queues::types::{Tenant, TenantThrottle};
+
+/// The lowest offer is delivered next.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Offer {
+    priority: Reverse<u8>,
+    leased: usize,
+    /// The tenant's last delivery, or the PUB of this message if that was later. Only the two
+    /// offers of one tenant can have the same.
+    waits_since: ServedAt,
+    /// False for a suspect that the tenant prefers to its other offer.
+    is_ordinary: bool,
+    id: u64,
+}
+
+impl Offer {
+    fn new((id, priority): (u64, u8), leased: usize, last_served: ServedAt) -> Self {
+        let waits_since = last_served.max(ServedAt { at: id, number: 0 });
+        Self { priority: Reverse(priority), leased, waits_since, is_ordinary: true, id }
+    }
+}
+
+/// What a tenant contributes to the sets and sums of `Shares`.
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Contribution {
+    /// The ordinary offer, and a suspect.
+    offers: [Option<Offer>; 2],
+    ready_since_ms: Option<u64>,
+    ready: usize,
+    leased: usize,
+}
+
+/// The messages of one tenant in a group.
+#[derive(Default, PartialEq)]
+pub(crate) struct Share {
+    queue: TenantQueue,
+    ids: BTreeSet<u64>,
+    leased: usize,
+    last_served: ServedAt,
+    throttle: TenantThrottle,
+    counted: Contribution,
+}
+
+impl Share {
+    /// The number of messages in any state.
+    pub(crate) fn len(&self) -> usize {
+        self.ids.len()
+    }
+
+    pub(crate) fn throttle(&self) -> TenantThrottle {
+        self.throttle
+    }
+
+    pub(super) fn set_throttle(&mut self, throttle: TenantThrottle) {
+        self.throttle = throttle;
+    }
+
+    pub(super) fn set_last_served(&mut self, served_at: ServedAt) {
+        self.last_served = served_at;
+    }
+
+    pub(super) fn queue(&self) -> &TenantQueue {
+        &self.queue
+    }
+
+    pub(super) fn queue_mut(&mut self) -> &mut TenantQueue {
+        &mut self.queue
+    }
+
+    pub(crate) fn ready(&self) -> usize {
+        self.queue.subqueues().ready()
+    }
+
+    pub(crate) fn leased(&self) -> usize {
+        self.leased
+    }
+
+    pub(crate) fn ready_since_ms(&self) -> Option<u64> {
+        self.queue.ready_since_ms()
+    }
+
+    /// The lowest ID from `from` on.
+    pub(crate) fn next_id(&self, from: u64) -> Option<u64> {
+        self.ids.range(from..).next().copied()
+    }
+
+    pub(super) fn add(&mut self, id: u64, delivery: &Delivery) {
+        self.ids.insert(id);
+        self.leased += usize::from(delivery.lease().is_some());
+        self.queue.add(id, delivery);
+    }
+
+    pub(super) fn remove(&mut self, id: u64, delivery: &Delivery) -> RowChange {
+        self.ids.remove(&id);
+        self.leased -= usize::from(delivery.lease().is_some());
+        self.queue.remove(id, delivery)
+    }
+
+    fn contribution(&self, bug: ActiveBug) -> Contribution {
+        let is_stopped = self.throttle.is_paused || self.throttle.is_at_rate;
+        let is_open = !is_stopped && self.throttle.max_leased.is_none_or(|max| self.leased < max as usize);
+        let leased = if bug.is(Bug::TenantLeasesIgnored) { 0 } else { self.leased };
+        let offer = |accepts| {
+            let next = self.queue.subqueues().offer(None, accepts).filter(|_| is_open)?;
+            Some(Offer::new(next, leased, self.last_served))
+        };
+        let ordinary = offer(Accepts::NoSuspects);
+        let suspect = offer(Accepts::All).filter(|any| Some(*any) != ordinary);
+        Contribution {
+            offers: [ordinary, suspect.map(|offer| Offer { is_ordinary: false, ..offer })],
+            // Messages that wait on purpose must cause no alert.
+            ready_since_ms: self.ready_since_ms().filter(|_| !is_stopped),
+            ready: self.ready(),
+            leased: self.leased,
+        }
+    }
+}
+
+/// The sums over all tenants of a group.
+#[derive(Default, PartialEq)]
+struct Totals {
+    offers: [BTreeSet<Offer>; 2],
+    ready_times: Multiset,
+    ready: usize,
+    leased: usize,
+}
+
+impl Totals {
+    fn replace(&mut self, stored: &mut Contribution, new: Contribution) {
+        let old = core::mem::replace(stored, new);
+        for ((set, old), new) in self.offers.iter_mut().zip(old.offers).zip(new.offers) {
+            if old != new {
+                old.iter().for_each(|offer| _ = set.remove(offer));
+                set.extend(new);
+            }
+        }
+        if old.ready_since_ms != new.ready_since_ms {
+            old.ready_since_ms.into_iter().for_each(|time| self.ready_times.remove(time));
+            new.ready_since_ms.into_iter().for_each(|time| self.ready_times.insert(time));
+        }
+        self.ready = self.ready - old.ready + new.ready;
+        self.leased = self.leased - old.leased + new.leased;
+    }
+}
+
+/// The tenants that have messages in a group.
+#[derive(Default, PartialEq)]
+pub(super) struct Shares {
+    by_name: BTreeMap<Tenant, Box<Share>>,
+    totals: Totals,
+    /// When a message without a tenant was last delivered.
+    others_last_served: ServedAt,
+}
+
+impl Shares {
+    pub(super) fn is_empty(&self) -> bool {
+        self.by_name.is_empty()
+    }
+
+    /// Returns the stored name too, so that rows can share its memory.
+    pub(super) fn get(&self, tenant: &Tenant) -> Option<(&Tenant, &Share)> {
+        self.by_name.get_key_value(tenant).map(|(name, share)| (name, &**share))
+    }
+
+    pub(super) fn ready(&self) -> usize {
+        self.totals.ready
+    }
+
+    /// Leaves out the tenants that are paused or at their rate.
+    pub(super) fn ready_since_ms(&self) -> Option<u64> {
+        self.totals.ready_times.first()
+    }
+
+    /// The ID of the next message. `other` is the offer of the messages without a tenant, and
+    /// `leased` the number of all leases of the group.
+    pub(super) fn next(&self, other: Option<(u64, u8)>, leased: usize, accepts: Accepts) -> Option<u64> {
+        let sets = match accepts {
+            Accepts::Nothing => return None,
+            Accepts::NoSuspects => &self.totals.offers[..1],
+            Accepts::All => &self.totals.offers,
+        };
+        let other = other.map(|next| Offer::new(next, leased - self.totals.leased, self.others_last_served));
+        sets.iter().filter_map(BTreeSet::first).chain(&other).min().map(|offer| offer.id)
+    }
+
+    /// Changes the share of a tenant, and creates it if necessary.
+    pub(super) fn change<R>(
+        &mut self,
+        tenant: &Tenant,
+        (key_limit, bug): (u32, ActiveBug),
+        change: impl FnOnce(&mut Share) -> R,
+    ) -> R {
+        let new = || Box::new(Share { queue: TenantQueue::new(key_limit), ..Share::default() });
+        let share = self.by_name.entry(tenant.clone()).or_insert_with(new);
+        let result = change(share);
+        let contribution = share.contribution(bug);
+        self.totals.replace(&mut share.counted, contribution);
+        result
+    }
+
+    pub(super) fn set_others_last_served(&mut self, served_at: ServedAt) {
+        self.others_last_served = served_at;
+    }
+
+    /// Removes a share that has no messages.
+    pub(super) fn remove(&mut self, tenant: &Tenant) {
+        self.by_name.remove(tenant);
+    }
+
+    pub(super) fn change_all(&mut self, bug: ActiveBug, change: impl Fn(&mut Share)) {
+        for share in self.by_name.values_mut() {
+            change(share);
+            let contribution = share.contribution(bug);
+            self.totals.replace(&mut share.counted, contribution);
+        }
+    }
+
+    /// Moves all data out, so that its memory can be freed in slices.
+    pub(super) fn into_items(self) -> impl Iterator<Item = u64> + Send + 'static {
+        let shares = self.by_name.into_values().flat_map(|share| share.queue.into_items().chain(share.ids));
+        let offers = self.totals.offers.into_iter().flatten().map(|offer| offer.id);
+        shares.chain(offers).chain(self.totals.ready_times.into_distinct())
+    }
+}

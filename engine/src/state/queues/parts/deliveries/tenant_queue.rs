@@ -1,0 +1,73 @@
+//! The messages of one tenant in a group, or those without a tenant.
+
+use super::fair_queue::{FairQueue, RowChange};
+use super::rows::{Delivery, ServedAt};
+use crate::multiset::Multiset;
+use crate::state::queues::types::{MessageState, Order};
+use crate::state::timeline::RESOLUTION_MS;
+
+#[derive(Default, PartialEq)]
+pub(super) struct TenantQueue {
+    subqueues: FairQueue,
+    /// The times in `MessageState::ReadySince`. They are rounded, so that few are different.
+    ready_times: Multiset,
+}
+
+fn ready_time(delivery: &Delivery) -> Option<u64> {
+    if let MessageState::ReadySince(time) = delivery.state { Some(time - time % RESOLUTION_MS) } else { None }
+}
+
+impl TenantQueue {
+    pub(super) fn new(key_limit: u32) -> Self {
+        Self { subqueues: FairQueue::new(key_limit), ready_times: Multiset::default() }
+    }
+
+    pub(super) fn subqueues(&self) -> &FairQueue {
+        &self.subqueues
+    }
+
+    pub(super) fn subqueues_mut(&mut self) -> &mut FairQueue {
+        &mut self.subqueues
+    }
+
+    /// The earliest time in a `MessageState::ReadySince`, rounded down.
+    pub(super) fn ready_since_ms(&self) -> Option<u64> {
+        self.ready_times.first()
+    }
+
+    pub(super) fn add(&mut self, id: u64, delivery: &Delivery) {
+        ready_time(delivery).into_iter().for_each(|time| self.ready_times.insert(time));
+        let order = delivery.order();
+        match delivery.state {
+            MessageState::Delayed(_) | MessageState::Scheduled(_) => self.subqueues.add_delayed(id, &order),
+            MessageState::Leased(_) => self.subqueues.begin_lease(id, &order),
+            _ if delivery.suspicion.is_suspect() => self.subqueues.add_suspect(id, &order),
+            _ => self.subqueues.add_ready(id, &order),
+        }
+    }
+
+    pub(super) fn remove(&mut self, id: u64, delivery: &Delivery) -> RowChange {
+        ready_time(delivery).into_iter().for_each(|time| self.ready_times.remove(time));
+        match delivery.state {
+            MessageState::Leased(_) => self.subqueues.end_lease(id, &delivery.order()),
+            _ => self.subqueues.remove(id, &delivery.order()),
+        }
+    }
+
+    /// Called after `add` of a new lease. `ready` is the earlier row, if the message had one.
+    pub(super) fn serve(
+        &mut self,
+        id: u64,
+        order: &Order,
+        ready: Option<&Delivery>,
+        at: ServedAt,
+    ) -> RowChange {
+        ready.and_then(ready_time).into_iter().for_each(|time| self.ready_times.remove(time));
+        self.subqueues.serve(id, order, at)
+    }
+
+    /// Moves all data out, so that its memory can be freed in slices.
+    pub(super) fn into_items(self) -> impl Iterator<Item = u64> + Send + 'static {
+        self.subqueues.into_ids().chain(self.ready_times.into_distinct())
+    }
+}

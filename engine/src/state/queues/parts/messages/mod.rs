@@ -1,0 +1,313 @@
+//! The stored messages, which topic has which, when they were published, and when they expire.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `rows.rs` | a message and its options |
+//! | `store.rs` | the messages, in memory and in message files |
+//! | `backlogs.rs` | the index by topic, so that commands need not read a message file |
+//! | `ttls.rs` | the ends of the TTLs that have started |
+//!
+//! Invariants:
+//! - A message is in `store` exactly if it is in `backlogs`. It never changes.
+//! - `ttls` has rows only for stored messages. A message that a consumer has does not expire, so it
+//!   has no deadline there.
+//! - A message lives as long as each PUB that it stands for has asked (`extend_ttl`).
+
+mod backlogs;
+mod rows;
+mod store;
+mod ttls;
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::iter;
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::op::{Pub, Start};
+use quorate_protocol::wire::{Added, Malformed};
+
+use crate::deferred_drop::DeferredDrop;
+use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::state::outcome::Ctx;
+use crate::state::queues::types::{NEVER, NO_TOPIC, Reason, TopicNumber, shard_time};
+use crate::state::table_id::TableId;
+use crate::state::tables::tables;
+use crate::state::timeline::Timeline;
+use backlogs::{Backlog, Backlogs, IndexedOptions};
+pub(crate) use rows::{JobDetails, Message, MessageOptions, Origin};
+pub use store::{ChunkPlace, FileNumber, MappedChunk, MessageStore};
+use ttls::{LongerTtl, MessageTtl, Ttls};
+
+/// What other parts must know of a message that was loaded from a snapshot.
+pub(crate) struct LoadedMessage {
+    pub id: u64,
+    pub topic: TopicNumber,
+    pub is_main: bool,
+}
+
+tables! {
+    pub(crate) struct Messages {
+        replicated {
+            store: MessageStore,
+            ttls: Ttls,
+            /// When the IDs were issued.
+            times: Timeline = Timeline::new(TableId::MessageTimes),
+        }
+        local {
+            backlogs: Backlogs,
+            bug: ActiveBug,
+        }
+    }
+}
+
+impl Messages {
+    pub(crate) fn set_bug(&mut self, bug: ActiveBug) {
+        self.bug = bug;
+        self.store.set_bug(bug);
+    }
+
+    pub(crate) fn store(&self) -> &MessageStore {
+        &self.store
+    }
+
+    /// Lets the replica move messages between memory and files. Only this part can add or delete
+    /// one.
+    pub(crate) fn store_mut(&mut self) -> &mut MessageStore {
+        &mut self.store
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.store.len()
+    }
+
+    pub(crate) fn contains(&self, id: u64) -> bool {
+        self.store.contains(id)
+    }
+
+    /// Returns a copy of a message. This may read a message file.
+    pub(crate) fn get(&self, id: u64) -> Option<Message> {
+        self.store.get(id)
+    }
+
+    pub(crate) fn payload_bytes(&self, id: u64) -> Option<u32> {
+        self.store.payload_bytes(id)
+    }
+
+    pub(crate) fn backlog(&self, topic: TopicNumber) -> &Backlog {
+        self.backlogs.of(topic)
+    }
+
+    pub(crate) fn backlogs(&self) -> impl Iterator<Item = (TopicNumber, &Backlog)> {
+        self.backlogs.iter()
+    }
+
+    pub(crate) fn options(&self, id: u64) -> Option<&IndexedOptions> {
+        self.backlogs.options(id)
+    }
+
+    /// The names of the topic and the group in which a dead letter has failed.
+    pub(crate) fn origin(&self, id: u64) -> Option<&(Bytes, Bytes)> {
+        self.options(id)?.origin()
+    }
+
+    /// The ID that PUB has returned, if the message has moved since.
+    pub(crate) fn first_id(&self, id: u64) -> Option<u64> {
+        self.options(id)?.first_id()
+    }
+
+    /// The IDs that a job may have now: its first one, and those of its dead letters and redriven
+    /// messages.
+    pub(crate) fn ids_of_job(&self, first_id: u64) -> impl Iterator<Item = u64> {
+        iter::once(first_id).chain(self.backlogs.moved_from(first_id))
+    }
+
+    pub(crate) fn ttls(&self) -> &Ttls {
+        &self.ttls
+    }
+
+    /// The shard time at which an ID was issued. `None` if that was before `LevelChange::Ages`.
+    pub(crate) fn time_of(&self, id: u64) -> Option<u64> {
+        self.times.time_of(id)
+    }
+
+    /// The shard time of the PUB from which a message comes.
+    pub(crate) fn published_at(&self, id: u64, message: &Message) -> Option<u64> {
+        message.details().and_then(|details| details.published).or_else(|| self.time_of(id))
+    }
+
+    /// Returns true if the passing of shard time changes the age of a message.
+    pub(crate) fn has_ages(&self) -> bool {
+        !self.times.is_empty() && self.len() > 0
+    }
+
+    /// Lets the messages from before `LevelChange::Ages` age from the first log entry that has it.
+    /// Otherwise a queue that stood still during the upgrade would never look old. Returns true if
+    /// this is that entry.
+    pub(crate) fn start_ages(&mut self, ctx: &Ctx) -> bool {
+        let starts = self.times.is_empty() && self.len() > 0 && ctx.level.has(LevelChange::Ages);
+        if starts {
+            self.times.note(ctx, 0, true);
+        }
+        starts
+    }
+
+    /// What the message `id` takes along to another topic. `reason` replaces an earlier one.
+    pub(crate) fn moved_details(
+        &self,
+        ctx: &Ctx,
+        id: u64,
+        message: &Message,
+        reason: Option<&Reason>,
+    ) -> Added<Box<JobDetails>> {
+        Added(ctx.level.has(LevelChange::Jobs).then(|| {
+            Box::new(JobDetails {
+                headers: message
+                    .details()
+                    .filter(|_| !self.bug.is(Bug::MoveDropsHeaders))
+                    .map(|details| details.headers.clone())
+                    .unwrap_or_default(),
+                first_id: message.first_id().or(Some(id)),
+                published: self.published_at(id, message),
+                reason: reason.or(message.reason()).cloned(),
+            })
+        }))
+    }
+
+    /// `last_purged` is `Topic::purged`.
+    pub(crate) fn add_topic(&mut self, topic: TopicNumber, last_purged: u64) {
+        self.backlogs.add_topic(topic, last_purged);
+    }
+
+    /// Removes a topic that has no messages.
+    pub(crate) fn remove_topic(&mut self, topic: TopicNumber) {
+        self.backlogs.remove_topic(topic);
+    }
+
+    /// Hides all messages of a topic from clients. None of them has a higher ID than `last`.
+    pub(crate) fn purge(&mut self, topic: TopicNumber, last: u64) {
+        self.backlogs.purge(topic, last);
+    }
+
+    #[inline]
+    pub(crate) fn add(&mut self, ctx: &Ctx, id: u64, message: Message) {
+        self.times.note(ctx, id, self.store.len() > 0);
+        self.backlogs.add(id, &message);
+        self.store.insert(id, message);
+    }
+
+    /// Deletes a message. Returns true if it was in the main subqueue, and its UNIQUE text.
+    #[inline]
+    pub(crate) fn remove(&mut self, topic: TopicNumber, id: u64) -> (bool, Option<Bytes>) {
+        let removed = self.backlogs.remove(topic, id, || self.store.payload_bytes(id).unwrap_or(0));
+        self.ttls.remove(id);
+        self.store.delete(id);
+        removed
+    }
+
+    /// Changes the number of groups in which a consumer has a message. A lease keeps a message from
+    /// expiry and from REDRIVE.
+    pub(crate) fn count_leases(&mut self, id: u64, change: impl FnOnce(usize) -> usize) {
+        if let Some(options) = self.backlogs.count_leases(id, change) {
+            self.ttls.update_deadline(id, options);
+        }
+    }
+
+    /// Starts the TTL of a message that can be delivered now. Does nothing if it has started
+    /// before.
+    pub(crate) fn start_ttl(&mut self, id: u64, now: u64) {
+        if let Some(options) = self.backlogs.options(id) {
+            self.ttls.start(id, options, now);
+        }
+    }
+
+    /// Returns true if a PUB has a longer TTL than the one that has stored the message `id`.
+    pub(crate) fn asks_for_longer_ttl(&self, op: &Pub, id: u64) -> bool {
+        let first = self.backlogs.options(id).and_then(|options| options.ttl());
+        first.is_some_and(|first| op.ttl.is_none_or(|ttl| ttl > first))
+    }
+
+    /// Lets the message `id` live at least as long as the message of `op` would have.
+    pub(crate) fn extend_ttl(&mut self, ctx: &Ctx, id: u64, op: &Pub, clock: i64) {
+        if !ctx.level.has(LevelChange::DuplicateExtendsTtl) || self.bug.is(Bug::FirstTtlWins) {
+            return;
+        }
+        let Some(options) = self.backlogs.options(id) else { return };
+        if options.ttl().is_none() || self.ttls.is_over(id, ctx.time) {
+            return;
+        }
+        let ready_at = match op.start {
+            Start::Now => ctx.time,
+            Start::After(ms) => ctx.time.saturating_add(ms),
+            Start::At(unix_ms) => shard_time(unix_ms, clock).max(ctx.time),
+        };
+        let length_ms = op.ttl.unwrap_or(NEVER);
+        let until = ready_at.saturating_add(length_ms).min(NEVER);
+        self.ttls.extend(id, options, LongerTtl { length_ms, until });
+    }
+
+    /// Lets a message stay however long it waits.
+    pub(crate) fn cancel_ttl(&mut self, id: u64) {
+        if let Some(options) = self.backlogs.options(id).filter(|options| options.ttl().is_some()) {
+            self.ttls.extend(id, options, LongerTtl { length_ms: NEVER, until: NEVER });
+        }
+    }
+
+    /// Returns true for the first of the groups that drop an expired message.
+    pub(crate) fn count_expiry_once(&mut self, id: u64) -> bool {
+        self.ttls.count_once(id)
+    }
+
+    /// Adds a message of a snapshot.
+    pub(crate) fn load(&mut self, id: u64, message: Message) -> Result<LoadedMessage, Malformed> {
+        if self.contains(id) {
+            return Err(Malformed("a message is stored twice"));
+        }
+        let loaded = self.index_loaded(id, &message)?;
+        self.store.insert(id, message);
+        Ok(loaded)
+    }
+
+    /// Adds the messages in a chunk of a message file, if the loaded snapshot refers to it.
+    pub(crate) fn load_chunk(&mut self, chunk: MappedChunk) -> Result<Vec<LoadedMessage>, Malformed> {
+        self.store.load_chunk(chunk)?.iter().map(|(id, message)| self.index_loaded(*id, message)).collect()
+    }
+
+    fn index_loaded(&mut self, id: u64, message: &Message) -> Result<LoadedMessage, Malformed> {
+        if !self.backlogs.has_topic(message.topic) {
+            return Err(NO_TOPIC);
+        }
+        self.backlogs.add(id, message);
+        Ok(LoadedMessage { id, topic: message.topic, is_main: message.is_main() })
+    }
+
+    pub(crate) fn load_ttl(&mut self, id: u64, ttl: MessageTtl) {
+        self.ttls.insert(id, ttl, self.backlogs.options(id));
+    }
+
+    /// Gives up the messages that the loaded snapshot names and that no message file has provided.
+    pub(crate) fn drop_missing(&mut self) {
+        self.store.drop_missing_chunks();
+        let missing: Vec<u64> = self.ttls.ids().filter(|id| !self.store.contains(*id)).collect();
+        for id in missing {
+            self.ttls.remove(id);
+        }
+    }
+
+    pub(crate) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
+        self.backlogs.take_deferred_drops(deferred);
+    }
+
+    pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
+        self.ttls.discard_index(deferred);
+        self.backlogs.discard(deferred);
+    }
+
+    /// Returns true if both have the same indexes.
+    #[cfg(test)]
+    pub(crate) fn has_indexes_of(&self, other: &Self) -> bool {
+        self.backlogs == other.backlogs && self.ttls == other.ttls
+    }
+}
+
+#[cfg(test)]
+mod tests;

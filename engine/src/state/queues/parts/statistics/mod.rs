@@ -1,0 +1,148 @@
+//! The figures for metrics and QSTATS. They are not replicated, so no command may depend on them.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `summaries.rs` | how many messages each topic holds, and since when |
+//! | `throughput.rs` | how many messages each topic has passed on |
+//!
+//! Invariants:
+//! - `throughput` is empty, and `counters` do not change, unless the replica counts
+//!   (`State::set_counting`).
+//! - The summary of a topic is right unless `mark_changed` was called for it or for one of its
+//!   groups since.
+
+mod summaries;
+mod throughput;
+
+use bytes::Bytes;
+
+use crate::deferred_drop::DeferredDrop;
+use crate::state::activity::{Activity, DropCause, Tally};
+use crate::state::queues::types::{GroupNumber, TopicNumber};
+use summaries::TopicSummaries;
+pub(crate) use summaries::{Amounts, Summary};
+use throughput::Throughput;
+pub(crate) use throughput::TopicThroughput;
+
+/// A tick summarizes this many changed topics, and one more for each `TOPICS_PER_SUMMARY` topics.
+/// So a summary is at most 10 s old, even if 125,000 topics change. With more topics,
+/// `SUMMARIES_PER_TICK_MAX` applies, and summaries may be older.
+const SUMMARIES_PER_TICK: usize = 4;
+const SUMMARIES_PER_TICK_MAX: usize = 256;
+const TOPICS_PER_SUMMARY: usize = 500;
+
+/// The number of changed topics that a tick summarizes in a shard with this many topics.
+pub(crate) fn summaries_per_tick(topics: usize) -> usize {
+    SUMMARIES_PER_TICK_MAX.min(SUMMARIES_PER_TICK + topics / TOPICS_PER_SUMMARY)
+}
+
+/// What happens to messages of a topic.
+#[derive(Clone, Copy)]
+pub(crate) enum Counted<'a> {
+    Published,
+    Acknowledged { group: &'a [u8], messages: u64 },
+    Redelivered,
+    DeadLetter,
+}
+
+#[derive(Default)]
+pub(crate) struct Statistics {
+    summaries: TopicSummaries,
+    throughput: Throughput,
+    counters: Tally,
+}
+
+impl Statistics {
+    pub(crate) fn summaries(&self) -> &TopicSummaries {
+        &self.summaries
+    }
+
+    pub(crate) fn throughput(&self) -> &Throughput {
+        &self.throughput
+    }
+
+    pub(crate) fn set_counting(&mut self, is_counting: bool) {
+        if self.counters.is_counting && !is_counting {
+            self.throughput.remove_all();
+        }
+        self.counters.is_counting = is_counting;
+    }
+
+    /// `topics` is the number of existing topics, which limits how many have counters.
+    pub(crate) fn count(&mut self, now: u64, topic: &Bytes, topics: usize, counted: Counted<'_>) {
+        let Some(all) = self.counters.counters() else { return };
+        self.throughput.change(topic, topics, |one| {
+            one.changed_ms = now;
+            let counters = match counted {
+                Counted::Published => [&mut all.published, &mut one.published],
+                Counted::Redelivered => [&mut all.redelivered, &mut one.redelivered],
+                Counted::DeadLetter => [&mut all.dead_letters, &mut one.dead_letters],
+                Counted::Acknowledged { group, messages } => {
+                    all.acknowledged += messages;
+                    return one.acknowledge(group, messages);
+                }
+            };
+            for counter in counters {
+                *counter += 1;
+            }
+        });
+    }
+
+    pub(crate) fn count_drop(&mut self, cause: DropCause) {
+        self.counters.count_drop(cause);
+    }
+
+    /// Returns the counts of all topics since the last call.
+    pub(crate) fn take_counts(&mut self) -> Activity {
+        self.counters.take()
+    }
+
+    /// Forgets the counters of a topic, for QDEL.
+    pub(crate) fn reset_topic(&mut self, topic: &Bytes) {
+        self.throughput.remove_topic(topic);
+    }
+
+    /// Forgets the counter of a group, for GROUPDEL.
+    pub(crate) fn reset_group(&mut self, topic: &Bytes, group: &[u8]) {
+        self.throughput.remove_group(topic, group);
+    }
+
+    /// Lets a later tick summarize a topic again. Topics and groups have numbers from one series.
+    pub(crate) fn mark_changed(&mut self, topic_or_group: u64) {
+        self.summaries.mark(topic_or_group);
+    }
+
+    pub(crate) fn mark_all_changed(&mut self) {
+        self.summaries.mark_all();
+    }
+
+    pub(crate) fn unmark(&mut self, group: GroupNumber) {
+        self.summaries.unmark(group);
+    }
+
+    /// Returns the next topic or group that has changed, and unmarks it.
+    pub(crate) fn take_changed(&mut self) -> Option<u64> {
+        self.summaries.take_marked()
+    }
+
+    pub(crate) fn set_summary(&mut self, topic: TopicNumber, summary: Summary) {
+        self.summaries.set(topic, summary);
+    }
+
+    pub(crate) fn remove_summary(&mut self, topic: TopicNumber) {
+        self.summaries.remove(topic);
+    }
+
+    pub(crate) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
+        self.throughput.take_deferred_drops(deferred);
+    }
+
+    pub(crate) fn discard(mut self, deferred: &mut DeferredDrop) {
+        self.throughput.remove_all();
+        self.take_deferred_drops(deferred);
+        self.summaries.discard(deferred);
+    }
+}
+
+#[cfg(test)]
+mod tests;

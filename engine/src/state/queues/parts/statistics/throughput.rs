@@ -1,0 +1,100 @@
+//! The counters of each topic for QSTATS. Only the leader has them, and they are not replicated.
+//!
+//! A well-served topic is removed whenever it is empty, so the counters are stored by name. They
+//! are in two generations, which bounds them: when the newer one is full, the older one is dropped.
+//! A topic that is in use moves to the newer one, and so keeps its counters.
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use bytes::Bytes;
+
+use crate::deferred_drop::DeferredDrop;
+use crate::state::ordered_table::discard;
+
+/// A generation has room for all existing topics, and for this many removed ones.
+const REMOVED_TOPICS_MAX: usize = 1024;
+
+#[derive(Default)]
+pub(crate) struct TopicThroughput {
+    pub published: u64,
+    pub acknowledged: u64,
+    pub redelivered: u64,
+    pub dead_letters: u64,
+    /// The shard time of the last change.
+    pub changed_ms: u64,
+    acknowledged_by_group: Vec<(Bytes, u64)>,
+}
+
+impl TopicThroughput {
+    pub(crate) fn acknowledged_by(&self, group: &[u8]) -> u64 {
+        self.acknowledged_by_group.iter().find(|(name, _)| name == group).map_or(0, |(_, count)| *count)
+    }
+
+    pub(super) fn acknowledge(&mut self, group: &[u8], messages: u64) {
+        self.acknowledged += messages;
+        match self.acknowledged_by_group.iter_mut().find(|(name, _)| name == group) {
+            Some((_, count)) => *count += messages,
+            None => self.acknowledged_by_group.push((Bytes::copy_from_slice(group), messages)),
+        }
+    }
+}
+
+type Generation = BTreeMap<Bytes, TopicThroughput>;
+
+#[derive(Default)]
+pub(crate) struct Throughput {
+    /// A topic is in at most one generation.
+    newer: Generation,
+    older: Generation,
+    /// Generations whose memory is not freed yet.
+    dropped: Vec<Generation>,
+}
+
+impl Throughput {
+    pub(crate) fn of(&self, topic: &Bytes) -> Option<&TopicThroughput> {
+        self.newer.get(topic).or_else(|| self.older.get(topic))
+    }
+
+    /// For each generation, the topics in the order of their names, beginning with `first`.
+    pub(crate) fn starting_at(&self, first: &Bytes) -> [impl Iterator<Item = &Bytes> + use<'_>; 2] {
+        [&self.newer, &self.older].map(|generation| generation.range(first.clone()..).map(|(name, _)| name))
+    }
+
+    /// Changes the counters of a topic. `topics` is the number of existing topics.
+    pub(super) fn change(&mut self, topic: &Bytes, topics: usize, change: impl FnOnce(&mut TopicThroughput)) {
+        if let Some(throughput) = self.newer.get_mut(topic) {
+            return change(throughput);
+        }
+        // Without a copy, the name would keep the memory of its log entry in use.
+        let new = || (Bytes::copy_from_slice(topic), TopicThroughput::default());
+        let (name, mut throughput) = self.older.remove_entry(topic).unwrap_or_else(new);
+        change(&mut throughput);
+        if self.newer.len() >= topics + REMOVED_TOPICS_MAX {
+            self.begin_generation();
+        }
+        self.newer.insert(name, throughput);
+    }
+
+    fn begin_generation(&mut self) {
+        self.dropped.push(core::mem::replace(&mut self.older, core::mem::take(&mut self.newer)));
+    }
+
+    pub(super) fn remove_group(&mut self, topic: &Bytes, group: &[u8]) {
+        if let Some(throughput) = self.newer.get_mut(topic).or(self.older.get_mut(topic)) {
+            throughput.acknowledged_by_group.retain(|(name, _)| name != group);
+        }
+    }
+
+    pub(super) fn remove_topic(&mut self, topic: &Bytes) {
+        self.newer.remove(topic);
+        self.older.remove(topic);
+    }
+
+    pub(super) fn remove_all(&mut self) {
+        self.dropped.extend([&mut self.newer, &mut self.older].map(core::mem::take));
+    }
+
+    pub(super) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
+        self.dropped.drain(..).for_each(|generation| discard(generation, deferred));
+    }
+}

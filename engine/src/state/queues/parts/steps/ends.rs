@@ -1,0 +1,122 @@
+//! How a durable job ends, becomes a dead letter, and returns.
+
+use alloc::boxed::Box;
+use alloc::vec::Vec;
+
+use super::Steps;
+use super::rows::{DEAD, DurableJob, JobKey, Parent, StepEntry, StepEntryState};
+use crate::deliberate_bugs::Bug;
+use crate::state::queues::types::Label;
+use crate::state::work_budget::WorkBudget;
+
+/// Up to this many entries are deleted with their job. More are deleted by later log entries.
+const REMOVED_AT_ONCE_MAX: u16 = 16;
+/// One unit of `WorkBudget` pays for the removal of this many entries.
+const REMOVALS_PER_UNIT: usize = 2;
+
+impl Steps {
+    /// Returns the parent of a job that has succeeded. The caller must give it the result.
+    #[inline]
+    pub(crate) fn take_parent(&mut self, job: JobKey) -> Option<Box<Parent>> {
+        self.job(job)?.parent.as_ref()?;
+        self.jobs.change(&job, |row| row.parent.take())?
+    }
+
+    /// Ends a job, if it is durable. If it still has a parent, `remove_ended` reports this later.
+    #[inline]
+    pub(crate) fn end(&mut self, job: JobKey) {
+        if !self.jobs.is_empty() {
+            self.remove_job(job);
+        }
+    }
+
+    /// Ends the durable jobs of a deleted message: its dead letter, or one that had no row in its
+    /// group when PURGE took all messages from it.
+    #[inline]
+    pub(crate) fn end_message(&mut self, id: u64) {
+        while !self.jobs.is_empty() {
+            let Some((job, _)) = self.jobs_of(id).next() else { return };
+            self.remove_job(job);
+        }
+    }
+
+    fn remove_job(&mut self, job @ (_, group): JobKey) {
+        let Some(row) = self.jobs.remove(&job) else { return };
+        // The parent of a dead letter has learned of the failure when the child died.
+        let parent = row.parent.filter(|_| group != DEAD && !self.bug.is(Bug::RemovedChildUnreported));
+        if parent.is_some() || row.entries > REMOVED_AT_ONCE_MAX {
+            self.ended.insert(row.number, parent);
+        } else if !self.bug.is(Bug::EntriesOutliveJob) {
+            while self.remove_entry_of(row.number) {}
+        }
+    }
+
+    /// Removes one entry of a job that is gone. Returns false if there was none.
+    fn remove_entry_of(&mut self, number: u64) -> bool {
+        let first = self.entries_of(number).next().map(|(key, _)| key.clone());
+        first.is_some_and(|key| self.entries.remove(&key).is_some())
+    }
+
+    /// Returns true if `remove_ended` has work.
+    pub(crate) fn has_ended_jobs(&self) -> bool {
+        !self.ended.is_empty()
+    }
+
+    /// Removes the entries of ended jobs as far as `budget` permits. Returns the parents of these
+    /// jobs, which the caller must tell that their children are gone.
+    pub(crate) fn remove_ended(&mut self, budget: &mut WorkBudget) -> Vec<Parent> {
+        let mut parents = Vec::new();
+        budget.spend_in_parts(REMOVALS_PER_UNIT, |parts| {
+            while let Some((&number, parent)) = self.ended.first().filter(|_| parts.take(1)) {
+                if let Some(parent) = parent {
+                    parts.take(2 * REMOVALS_PER_UNIT);
+                    parents.push(Parent::clone(parent));
+                    self.ended.insert(number, None);
+                } else if !self.remove_entry_of(number) {
+                    self.ended.remove(&number);
+                }
+            }
+        });
+        parents
+    }
+
+    /// Takes a job out without ending it. The caller must pass it to `add_dead_letter`.
+    pub(crate) fn take(&mut self, job: JobKey) -> Option<DurableJob> {
+        self.jobs.remove(&job)
+    }
+
+    /// Stores a job that has become the dead letter `id`. It keeps its entries and its parent.
+    pub(crate) fn add_dead_letter(&mut self, id: u64, mut row: DurableJob) {
+        // The attempts of the message begin at 1 again when it returns.
+        row.spent_attempts = 0;
+        row.wait.attempt = 0;
+        row.wait.open = 0;
+        self.jobs.insert((id, DEAD), row);
+        if self.bug.is(Bug::DeadLetterLosesSteps) {
+            self.end((id, DEAD));
+        }
+    }
+
+    /// Called when the dead letter `id` has returned to its group as `job`. If it has died after a
+    /// timeout, it may wait for this signal again. Returns its parent, for `reopen_child`.
+    pub(crate) fn revive(&mut self, id: u64, job: JobKey, now: u64) -> Option<Box<Parent>> {
+        let mut row = self.jobs.remove(&(id, DEAD))?;
+        let (parent, last_timeout) = (row.parent.clone(), row.last_timeout.take());
+        self.jobs.insert(job, row);
+        if let Some(label) = last_timeout.filter(|label| self.entry(job, label).is_some()) {
+            self.put(job, label, StepEntry::new(StepEntryState::Open, None, now));
+        }
+        parent
+    }
+
+    /// Opens the entry of a child again, because the child has returned from the dead letters. So
+    /// its parent waits for it when the parent runs again.
+    pub(crate) fn reopen_child(&mut self, parent: JobKey, label: Label, now: u64) {
+        if let Some(old) = self.entry(parent, &label) {
+            let mut entry =
+                StepEntry { details: old.details.clone(), ..StepEntry::new(StepEntryState::Open, None, now) };
+            entry.details_mut().wait = 0;
+            self.put(parent, label, entry);
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! What jobs have stored beyond their messages: steps, signals, children and parents.
+//!
+//! A *durable job* is a job that has a parent, or at least one *step entry*: a step, a signal or a
+//! child. Only the default group has such jobs.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `rows.rs` | the rows |
+//! | `waits.rs` | how a job waits for signals and children |
+//! | `ends.rs` | how a job ends, becomes a dead letter, and returns |
+//!
+//! Invariants:
+//! - Each of `entries` has the `DurableJob::number` of one of `jobs`, or a key of `ended`.
+//! - `DurableJob::entries` and `DurableJob::bytes` count the `entries` of that job.
+//! - A job that waits has `JobWait::open` open entries with `wait == JobWait::number`. Only
+//!   `close_entry` closes them, and it reports the last one. So no wake-up is lost.
+//! - No command finds the entries of a job in `ended`.
+
+mod ends;
+mod rows;
+mod waits;
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::String;
+use quorate_protocol::limits::{CHILD_REASON_BYTES, ENTRIES_BYTES_MAX, ENTRIES_MAX, ENTRY_VALUE_MAX};
+
+use crate::deliberate_bugs::ActiveBug;
+use crate::state::ordered_table::Table;
+use crate::state::queues::types::Label;
+use crate::state::table_id::TableId;
+use crate::state::tables::tables;
+use rows::StepEntryKey;
+pub(crate) use rows::{
+    DEAD, DurableJob, JobKey, JobWait, Parent, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key,
+    kind_and_name,
+};
+
+tables! {
+    pub(crate) struct Steps {
+        replicated {
+            jobs: Table<JobKey, DurableJob> = Table::new(TableId::DurableJobs),
+            entries: Table<StepEntryKey, StepEntry> = Table::new(TableId::StepEntries),
+            /// The numbers of jobs that are gone, while they have entries, or a parent that must
+            /// still learn of their end.
+            ended: Table<u64, Option<Box<Parent>>> = Table::new(TableId::EndedDurableJobs),
+        }
+        local {
+            bug: ActiveBug,
+        }
+    }
+}
+
+impl Steps {
+    pub(crate) fn set_bug(&mut self, bug: ActiveBug) {
+        self.bug = bug;
+    }
+
+    #[inline]
+    pub(crate) fn job(&self, job: JobKey) -> Option<&DurableJob> {
+        self.jobs.get(&job)
+    }
+
+    pub(crate) fn jobs(&self) -> impl Iterator<Item = (JobKey, &DurableJob)> {
+        self.jobs.iter().map(|(key, row)| (*key, row))
+    }
+
+    /// The durable jobs of a message, in any group.
+    fn jobs_of(&self, id: u64) -> impl Iterator<Item = (JobKey, &DurableJob)> {
+        self.jobs.range((id, 0)..=(id, u64::MAX)).map(|(key, row)| (*key, row))
+    }
+
+    /// The number of entries of all jobs.
+    pub(crate) fn entry_count(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// The entries of the job with this `DurableJob::number`, in the order of their labels.
+    pub(crate) fn entries_of(&self, number: u64) -> impl Iterator<Item = (&StepEntryKey, &StepEntry)> {
+        self.entries.range((number, Label::new(b""))..).take_while(move |((other, _), _)| *other == number)
+    }
+
+    pub(crate) fn entry(&self, job: JobKey, label: &Label) -> Option<&StepEntry> {
+        self.entries.get(&(self.job(job)?.number, label.clone()))
+    }
+
+    /// Finds a parent, unless it is gone. `ids` are the IDs that it may have now.
+    pub(crate) fn find_parent(&self, parent: &Parent, ids: impl Iterator<Item = u64>) -> Option<JobKey> {
+        ids.flat_map(|id| self.jobs_of(id)).find(|(_, row)| row.number == parent.entry.0).map(|(key, _)| key)
+    }
+
+    /// The number of deliveries since a job has last made progress. `attempt` is its latest one.
+    pub(crate) fn recent_attempts(&self, job: JobKey, attempt: u32) -> u32 {
+        attempt.saturating_sub(self.job(job).map_or(0, |row| row.spent_attempts))
+    }
+
+    /// Checks that a job has room for further entries and bytes.
+    pub(crate) fn check_room(&self, job: JobKey, entries: usize, bytes: usize) -> Result<(), String> {
+        let row = self.job(job);
+        if row.map_or(0, |row| usize::from(row.entries)) + entries > ENTRIES_MAX {
+            return Err(format!(
+                "a job can have at most {ENTRIES_MAX} steps, signals and children; give a part of the work to children"
+            ));
+        }
+        if row.map_or(0, |row| row.bytes as usize) + bytes > ENTRIES_BYTES_MAX {
+            return Err(format!(
+                "a job can have at most {ENTRIES_BYTES_MAX} bytes in its steps, signals and children; keep large \
+                 values elsewhere"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Checks that a parent has room for a result of this length from one of its children.
+    pub(crate) fn check_result(&self, parent: JobKey, bytes: usize) -> Result<(), String> {
+        if bytes > ENTRY_VALUE_MAX {
+            return Err(format!("its {bytes} bytes exceed the limit of {ENTRY_VALUE_MAX}"));
+        }
+        // The entry of the child has reserved room for a reason.
+        self.check_room(parent, 0, bytes.saturating_sub(CHILD_REASON_BYTES))
+    }
+
+    /// Makes a job durable if it is not yet, and returns its `DurableJob::number`.
+    pub(crate) fn open(&mut self, job: JobKey, new_number: impl FnOnce() -> u64) -> u64 {
+        if let Some(row) = self.job(job) {
+            return row.number;
+        }
+        let number = new_number();
+        self.jobs.insert(job, DurableJob { number, ..DurableJob::default() });
+        number
+    }
+
+    /// Stores a new step of a durable job, or a signal for which it has not waited yet.
+    pub(crate) fn add_value(&mut self, job: JobKey, label: Label, value: &[u8], now: u64) {
+        self.put(job, label, StepEntry::new(StepEntryState::Done, Some(value), now));
+    }
+
+    /// Stores the open entry of a new child, with the topic and the ID of the child.
+    pub(crate) fn add_child(&mut self, job: JobKey, label: Label, topic: &[u8], id: u64, now: u64) {
+        let mut entry = StepEntry::new(StepEntryState::Open, None, now);
+        entry.details_mut().child = Some((Label::new(topic), id));
+        self.put(job, label, entry);
+    }
+
+    /// Makes a new child durable, so that its end reaches its parent.
+    pub(crate) fn open_child(&mut self, child: JobKey, number: u64, parent: Parent) {
+        self.jobs
+            .insert(child, DurableJob { number, parent: Some(Box::new(parent)), ..DurableJob::default() });
+    }
+
+    /// Notes that the delivery `attempt` of a job has made progress, so earlier ones do not count.
+    pub(crate) fn note_progress(&mut self, job: JobKey, attempt: u32) {
+        let spent_attempts = attempt.saturating_sub(1);
+        if self.job(job).is_some_and(|row| row.spent_attempts != spent_attempts || row.last_timeout.is_some())
+        {
+            self.jobs.change(&job, |row| {
+                row.spent_attempts = spent_attempts;
+                row.last_timeout = None;
+            });
+        }
+    }
+
+    /// Adds or replaces an entry of a durable job.
+    fn put(&mut self, job: JobKey, label: Label, mut entry: StepEntry) {
+        let entries = &mut self.entries;
+        self.jobs.change(&job, |row| {
+            let key = (row.number, label);
+            let (freed, added) = match entries.get(&key) {
+                Some(old) => {
+                    entry.position = old.position;
+                    (old.bytes(), entry.bytes())
+                }
+                None => {
+                    entry.position = row.entries;
+                    row.entries = row.entries.saturating_add(1);
+                    (0, entry.bytes() + key.1.len().saturating_sub(1))
+                }
+            };
+            row.bytes = u32::try_from((row.bytes as usize + added).saturating_sub(freed)).unwrap_or(u32::MAX);
+            entries.insert(key, entry);
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,20 @@
+//! The keys and values that several parts use. A row that only one part stores is defined in that
+//! part. The encodings of all rows are part of snapshots and digests, so they must not change.
+
+mod keys;
+mod label;
+mod limits;
+mod message_state;
+mod rate_window;
+mod topic;
+
+pub(crate) use keys::{
+    DeliveryKey, GroupNumber, MessageKey, NO_GROUP, NO_TOPIC, Tenant, TenantKey, TenantScope, TopicNumber,
+};
+pub(crate) use label::Label;
+pub(crate) use limits::Limits;
+pub(crate) use message_state::{
+    DeliverySeq, MessageLease, MessageState, NEVER, Order, Reason, Receiver, Subqueue, shard_time,
+};
+pub(crate) use rate_window::RateWindow;
+pub(crate) use topic::{Settings, TenantThrottle, ThrottleRules, Topic, UsedAttempts};

@@ -1,0 +1,165 @@
+//! The effects on queues of the commands that EXEC has checked so far.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use bytes::Bytes;
+use quorate_protocol::limits::FETCH_BYTES_MAX;
+use quorate_protocol::op::{Op, Pub};
+
+use crate::state::queues::parts::steps::JobKey;
+use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, Tenant};
+
+#[derive(Debug, Default)]
+pub(crate) struct QueuePlan {
+    /// True if the transaction has a PUB. No other command needs the room that ACK and NACK free.
+    pub(super) publishes: bool,
+    /// The deliveries that an ACK, NACK or EXTEND names. A transaction may contain only one such
+    /// command for each delivery: a second one could only be checked after the first one was
+    /// applied.
+    pub(super) settled: BTreeSet<DeliveryKey>,
+    /// The deliveries that a QSTEP names.
+    pub(super) stepped: BTreeSet<DeliveryKey>,
+    /// The steps and signals that get a value, and for each job the new entries and bytes.
+    entries: BTreeSet<(JobKey, Label)>,
+    entry_sums: BTreeMap<JobKey, (usize, usize)>,
+    /// The deliveries that ACK removes, and those that NACK removes because the message becomes a
+    /// dead letter.
+    pub(super) removed: BTreeSet<DeliveryKey>,
+    /// The publisher IDs that QREMOVE FORGET frees. A PUB with one of them may store a message.
+    pub(super) forgotten_ids: BTreeSet<Bytes>,
+    /// The number of messages that ACK and NACK remove from the shard.
+    pub(super) removed_items: u64,
+    /// The number of messages and publisher IDs that PUBs add to the shard, and of the dead letters
+    /// that NACKs add.
+    pub(super) added_items: u64,
+    /// For each topic: the number of messages that ACK and NACK remove.
+    freed: BTreeMap<Bytes, usize>,
+    /// The tenants of the `removed` deliveries.
+    advanced_tenants: BTreeSet<(GroupNumber, Tenant)>,
+    added: BTreeMap<Bytes, AddedToTopic>,
+    new_topics: usize,
+    /// The topics from which the transaction fetches messages. A fetched message does not wait any
+    /// more, so a later PUB with the same UNIQUE text may store another one.
+    fetched: BTreeSet<Bytes>,
+}
+
+/// What the PUBs of a transaction add to a topic.
+#[derive(Debug, Default)]
+struct AddedToTopic {
+    messages: usize,
+    of_tenants: BTreeMap<Bytes, usize>,
+    /// The publisher IDs. A later PUB with one of them adds nothing.
+    ids: BTreeSet<Bytes>,
+    /// The UNIQUE texts of the added messages that wait for their first delivery. A later PUB with
+    /// one of them adds no message.
+    uniques: BTreeSet<Bytes>,
+}
+
+impl QueuePlan {
+    pub(crate) fn new(commands: &[Op]) -> Self {
+        Self { publishes: commands.iter().any(|op| matches!(op, Op::Pub(_))), ..Self::default() }
+    }
+
+    /// The numbers of messages and publisher IDs that the transaction adds to a topic, and the
+    /// number of messages that it removes.
+    pub(super) fn of_topic(&self, topic: &Bytes) -> (usize, usize, usize) {
+        let (messages, ids) = self.added.get(topic).map_or((0, 0), |added| (added.messages, added.ids.len()));
+        (messages, ids, self.freed.get(topic).copied().unwrap_or(0))
+    }
+
+    pub(super) fn added_of_tenant(&self, topic: &Bytes, tenant: &Bytes) -> usize {
+        self.added.get(topic).and_then(|added| added.of_tenants.get(tenant)).copied().unwrap_or(0)
+    }
+
+    pub(super) fn advances_tenant(&self, group: GroupNumber, tenant: &Tenant) -> bool {
+        self.advanced_tenants.contains(&(group, tenant.clone()))
+    }
+
+    /// Notes that a command removes a delivery. Returns false if an earlier one does.
+    pub(super) fn remove_delivery(&mut self, key: DeliveryKey, tenant: Option<&Tenant>) -> bool {
+        self.advanced_tenants.extend(tenant.map(|tenant| (key.0, tenant.clone())));
+        self.removed.insert(key)
+    }
+
+    /// Returns the job's sums with this entry, or `None` if an earlier command sets it.
+    pub(super) fn add_entry(
+        &mut self,
+        job: JobKey,
+        label: Label,
+        entries: usize,
+        bytes: usize,
+    ) -> Option<(usize, usize)> {
+        let sums = self.entries.insert((job, label)).then(|| self.entry_sums.entry(job).or_default())?;
+        *sums = (sums.0 + entries, sums.1 + bytes);
+        Some(*sums)
+    }
+
+    pub(crate) fn frees_id_of(&self, op: &Pub) -> bool {
+        op.id.as_ref().is_some_and(|id| self.forgotten_ids.contains(id))
+    }
+
+    pub(super) fn has_id_of(&self, op: &Pub) -> bool {
+        self.added.get(&op.topic).zip(op.id.as_ref()).is_some_and(|(added, id)| added.ids.contains(id))
+    }
+
+    pub(super) fn has_unique_of(&self, op: &Pub) -> bool {
+        self.added
+            .get(&op.topic)
+            .zip(op.unique.as_ref())
+            .is_some_and(|(added, text)| added.uniques.contains(text))
+    }
+
+    pub(super) fn fetches(&self, topic: &Bytes) -> bool {
+        self.fetched.contains(topic)
+    }
+
+    /// The number of topics that the transaction creates, if it also publishes to this one.
+    pub(super) fn new_topics_with(&self, topic: &Bytes, exists: bool) -> usize {
+        self.new_topics + usize::from(!exists && !self.added.contains_key(topic))
+    }
+
+    /// Notes a FETCH or QREMOVE. After it, a message with a UNIQUE text may wait no more.
+    pub(crate) fn add_fetch(&mut self, topic: &Bytes) {
+        self.fetched.insert(topic.clone());
+        if let Some(added) = self.added.get_mut(topic) {
+            added.uniques.clear();
+        }
+    }
+
+    /// Notes a PUB that stores its publisher ID, if it has one.
+    pub(super) fn add_id(&mut self, op: &Pub) {
+        let added = self.added.entry(op.topic.clone()).or_default();
+        added.ids.extend(op.id.clone());
+        self.added_items += u64::from(op.id.is_some());
+    }
+
+    pub(super) fn add_message(&mut self, op: &Pub, topic_exists: bool) {
+        self.new_topics = self.new_topics_with(&op.topic, topic_exists);
+        self.add_id(op);
+        let added = self.added.entry(op.topic.clone()).or_default();
+        added.messages += 1;
+        op.tenant.iter().for_each(|tenant| *added.of_tenants.entry(tenant.clone()).or_default() += 1);
+        added.uniques.extend(op.unique.clone());
+        self.added_items += 1;
+    }
+
+    pub(super) fn remove_message(&mut self, topic: &Bytes) {
+        *self.freed.entry(topic.clone()).or_default() += 1;
+        self.removed_items += 1;
+    }
+}
+
+/// What FETCH commands may still return.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FetchBudget {
+    /// The total size of the messages.
+    pub bytes: usize,
+    /// When this is used up, each FETCH returns one message at most. `None` is no limit.
+    pub work: Option<usize>,
+}
+
+impl Default for FetchBudget {
+    /// The budget of a FETCH outside of a transaction.
+    fn default() -> Self {
+        Self { bytes: FETCH_BYTES_MAX, work: None }
+    }
+}

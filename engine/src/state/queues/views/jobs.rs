@@ -1,0 +1,186 @@
+//! Finds jobs by their IDs, and answers questions about one job.
+//!
+//! A job consists of several messages if it has become a dead letter in some of its groups. Its
+//! first ID names them all, and any other ID only its own message.
+//!
+//! Invariant: to find a job reads no message file, and does not depend on the length of a backlog.
+
+use alloc::format;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::op::{
+    DEFAULT_GROUP, DeadLetterRights, GetJob, JobIds, OnExpiry, Receipt, holds_dead_letters,
+};
+use quorate_protocol::reply::{Code, Reply};
+
+use super::View;
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::Ctx;
+use crate::state::queues::parts::deliveries::Delivery;
+use crate::state::queues::parts::steps::{DEAD, JobKey, JobWait, Parent, job_key};
+use crate::state::queues::types::{DeliveryKey, TopicNumber};
+
+/// After this many deliveries that were no failures, a fault of the cluster counts as one. A job
+/// can take its machine down, with the node on it, and must become a dead letter in the end.
+const UNCOUNTED_MAX: u32 = 16;
+
+/// A message, and the topic that holds it.
+#[derive(Clone, Copy)]
+pub(crate) struct Located {
+    pub topic: TopicNumber,
+    pub id: u64,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum JobAction {
+    Remove,
+    Retry,
+}
+
+impl View<'_> {
+    /// The messages of a job that are in the topic `name`, or have died there.
+    pub(crate) fn find_job(&self, name: &Bytes, id: u64) -> impl Iterator<Item = Located> {
+        let named = self.topics.number(name);
+        self.messages.ids_of_job(id).filter_map(move |id| self.locate(name, named, id))
+    }
+
+    /// Finds one message for `find_job`. `named` is the number of the topic, if it exists.
+    pub(crate) fn locate(&self, name: &Bytes, named: Option<TopicNumber>, id: u64) -> Option<Located> {
+        let dead = self
+            .messages
+            .options(id)
+            .filter(|options| options.origin().is_some_and(|origin| origin.0 == name));
+        let topic = dead.map(|options| options.topic()).or(named)?;
+        self.unsettled(topic, id).next().map(|_| Located { topic, id })
+    }
+
+    /// Returns true if no group can still run the job: it is dead, or gone.
+    pub(crate) fn has_ended(&self, job: &GetJob) -> bool {
+        let is_dead = |message: Located| self.messages.origin(message.id).is_some();
+        (self.bug.is(Bug::FirstDeathEndsWait) && self.find_job(&job.topic, job.id).any(is_dead))
+            || self.find_job(&job.topic, job.id).all(is_dead)
+    }
+
+    pub(crate) fn check_rights(&self, rights: &DeadLetterRights, topic: TopicNumber) -> Result<(), Reply> {
+        let name = self.topics.name(topic);
+        if rights.cover(name) {
+            return Ok(());
+        }
+        let text = format!("the user has no permissions for the dead letters in '{}'", name.escape_ascii());
+        Err(Reply::error(Code::NoPerm, text))
+    }
+
+    /// The messages that a QREMOVE or QRETRY names, if the user may change them all.
+    pub(crate) fn check_jobs(&self, op: &JobIds) -> Result<Vec<Located>, Reply> {
+        let found: Vec<Located> = op.ids.iter().flat_map(|id| self.find_job(&op.topic, *id)).collect();
+        // The publisher IDs of a dead letter belong to its first topic.
+        let first_topics = op.ids.iter().filter_map(|id| Some(self.forgotten_ids(op, *id).next()?.0));
+        let mut topics = found.iter().map(|message| message.topic).chain(first_topics);
+        topics.try_for_each(|topic| self.check_rights(&op.rights, topic))?;
+        Ok(found)
+    }
+
+    /// The publisher IDs that a QREMOVE frees for one of its ids, also if that job is gone.
+    pub(crate) fn forgotten_ids(&self, op: &JobIds, id: u64) -> impl Iterator<Item = &(TopicNumber, Bytes)> {
+        let forgets = (op.forget.is_some() && !self.bug.is(Bug::ForgetIgnored))
+            || self.bug.is(Bug::RemoveAlwaysForgets);
+        let first_id = forgets.then(|| self.first_id_of_job(&op.topic, id)).flatten();
+        first_id.into_iter().flat_map(|id| self.publisher_ids.of_message(id))
+    }
+
+    /// The first ID of a job of the topic `name`. If the job is gone, `id` counts as its first ID
+    /// only if a publisher ID of this topic stands for it.
+    fn first_id_of_job(&self, name: &Bytes, id: u64) -> Option<u64> {
+        if let Some(Located { id, .. }) = self.find_job(name, id).next() {
+            return Some(self.messages.first_id(id).unwrap_or(id));
+        }
+        let (topic, _) = self.publisher_ids.of_message(id).next()?;
+        (self.topics.name(*topic) == name).then_some(id)
+    }
+
+    /// Returns true if a message has failed in another topic, or is in a topic whose name shows
+    /// that it holds dead letters.
+    pub(crate) fn is_dead_letter(&self, (group, id): DeliveryKey) -> bool {
+        let topic = self.topics.topic_of(group);
+        holds_dead_letters(self.topics.name(topic)) || self.messages.origin(id).is_some()
+    }
+
+    /// Returns true if a message with this number of failures becomes a dead letter. A dead letter
+    /// stays where it is, and messages of a deleted group are about to be removed.
+    pub(crate) fn has_failed(&self, key: DeliveryKey, failures: u32) -> bool {
+        !self.topics.group(key.0).is_deleted
+            && failures >= self.topics.max_deliver(key.0)
+            && !self.is_dead_letter(key)
+    }
+
+    /// See `UNCOUNTED_MAX`.
+    pub(crate) fn has_many_uncounted(&self, key: DeliveryKey) -> bool {
+        self.deliveries.get(key).is_some_and(|row| {
+            self.steps.recent_attempts(job_key(key), row.attempt).saturating_sub(row.failures) > UNCOUNTED_MAX
+        })
+    }
+
+    /// Returns true if the end of a connection counts against a suspect that is not its first one.
+    /// That needs more deliveries than MAXDELIVER. Otherwise a guilty message would never be
+    /// blamed if another suspect always lingered before it.
+    pub(crate) fn is_blamed_too(&self, ctx: &Ctx, key: DeliveryKey) -> bool {
+        let has_run_often = |row: &Delivery| {
+            row.suspicion.is_suspect()
+                && self.steps.recent_attempts(job_key(key), row.attempt) > self.topics.max_deliver(key.0)
+        };
+        ctx.level.has(LevelChange::SuspectsLinger)
+            && self.deliveries.get(key).is_some_and(has_run_often)
+            && !self.bug.is(Bug::SuspectAlwaysExcused)
+    }
+
+    /// What happens to a message in a group if it has a TTL, and that is over.
+    pub(crate) fn on_expiry(&self, key @ (group, id): DeliveryKey) -> OnExpiry {
+        let can_move = || {
+            self.messages.ttls().end(id).is_some()
+                && !self.topics.group(group).is_deleted
+                && !self.is_dead_letter(key)
+        };
+        self.topics.settings_of(group).on_expiry.filter(|_| can_move()).unwrap_or_default()
+    }
+
+    /// Returns true if a receipt names the newest delivery, and QWAIT has not ended it.
+    pub(crate) fn may_answer(&self, key: DeliveryKey, receipt: &Receipt) -> bool {
+        self.deliveries
+            .get(key)
+            .is_some_and(|row| row.matches(receipt) && !self.steps.has_waited(job_key(key), row.attempt))
+    }
+
+    /// Finds the delivery for which QSTEP, QWAIT or PUB with PARENT acts. Only the newest one may,
+    /// until it has waited. As for ACK, its lease may have ended.
+    pub(crate) fn running_job(&self, topic: &Bytes, receipt: &Receipt) -> Result<DeliveryKey, Reply> {
+        let key = self.topics.find_group(topic, None)?.map(|group| (group, receipt.id));
+        let key = key.filter(|key| self.may_answer(*key, receipt)).ok_or(Reply::Int(0))?;
+        if self.is_dead_letter(key) {
+            return Err(Reply::error(Code::Err, "a dead letter has no steps; publish a job for this work"));
+        }
+        Ok(key)
+    }
+
+    /// The key under which `Steps` has a job, or would have it. `None` unless the job is in the
+    /// default group, or has died there.
+    pub(crate) fn find_job_key(&self, topic: &Bytes, id: u64) -> Option<JobKey> {
+        self.find_job(topic, id).find_map(|message| match self.messages.origin(message.id) {
+            Some((_, group)) => (group == DEFAULT_GROUP).then_some((message.id, DEAD)),
+            None => {
+                let key = (self.topics.find_group(topic, None).ok()??, message.id);
+                self.is_unsettled(key).then_some(job_key(key))
+            }
+        })
+    }
+
+    /// Finds the parent of a child, unless it is gone.
+    pub(crate) fn find_parent(&self, parent: &Parent) -> Option<JobKey> {
+        self.steps.find_parent(parent, self.messages.ids_of_job(parent.first_id))
+    }
+
+    /// The QWAIT in which a job is now.
+    pub(crate) fn current_wait(&self, job @ (id, group): JobKey) -> Option<JobWait> {
+        self.steps.current_wait(job, self.deliveries.delayed_attempt((group, id)))
+    }
+}

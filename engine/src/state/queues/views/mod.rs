@@ -1,0 +1,53 @@
+//! Everything that reads several parts and changes none.
+//!
+//! | file | purpose |
+//! |---|---|
+//! | `topics.rs` | whether a topic exists for clients, and whether it can be removed |
+//! | `groups.rs` | which messages a group has, and whether it may deliver them |
+//! | `jobs.rs` | where a job is, who may answer it, and whether it has failed too often |
+//! | `deadlines.rs` | the next deadline of any part |
+//! | `checks/` | whether a command is accepted: limits, transactions, full nodes |
+//! | `replies/` | the commands that only read, and figures for metrics and logs |
+
+pub(super) mod checks;
+pub(super) mod deadlines;
+mod groups;
+pub(super) mod jobs;
+pub(super) mod replies;
+mod topics;
+
+use crate::deliberate_bugs::ActiveBug;
+use crate::state::queues::parts::consumers::Consumers;
+use crate::state::queues::parts::deliveries::Deliveries;
+use crate::state::queues::parts::disconnects::Disconnects;
+use crate::state::queues::parts::messages::Messages;
+use crate::state::queues::parts::publisher_ids::PublisherIds;
+use crate::state::queues::parts::statistics::Statistics;
+use crate::state::queues::parts::steps::Steps;
+use crate::state::queues::parts::tenants::Tenants;
+use crate::state::queues::parts::throttles::Throttles;
+use crate::state::queues::parts::topic_work::TopicWork;
+use crate::state::queues::parts::topics::Topics;
+use crate::state::queues::parts::uniques::Uniques;
+use crate::state::queues::types::Limits;
+
+/// Shared references to the parts of `Queues`.
+///
+/// The methods that PUB, FETCH and ACK call for each message are `inline(always)`. Otherwise each
+/// call would have to build this struct.
+pub(crate) struct View<'a> {
+    pub topics: &'a Topics,
+    pub messages: &'a Messages,
+    pub publisher_ids: &'a PublisherIds,
+    pub uniques: &'a Uniques,
+    pub deliveries: &'a Deliveries,
+    pub consumers: &'a Consumers,
+    pub throttles: &'a Throttles,
+    pub tenants: &'a Tenants,
+    pub steps: &'a Steps,
+    pub topic_work: &'a TopicWork,
+    pub disconnects: &'a Disconnects,
+    pub statistics: &'a Statistics,
+    pub limits: &'a Limits,
+    pub bug: ActiveBug,
+}

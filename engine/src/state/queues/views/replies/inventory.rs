@@ -1,0 +1,75 @@
+//! Lists the contents of all topics for an `Inventory`, without those that are marked as deleted.
+
+use alloc::rc::Rc;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use quorate_protocol::op::OnExpiry;
+use quorate_protocol::wire::Wire;
+
+use crate::state::inventory::{GroupName, Item, Lifetime, Listed, ListedMessage, content_hash};
+use crate::state::queues::parts::deliveries::Delivery;
+use crate::state::queues::types::{GroupNumber, Settings, Tenant};
+use crate::state::queues::views::View;
+
+impl View<'_> {
+    pub(crate) fn list_topics(&self, items: &mut Vec<Listed>) {
+        for (name, topic) in self.topics.starting_at(Bytes::new()) {
+            if topic.settings != Settings::default() {
+                let keeps_expired = *topic.settings.on_expiry == Some(OnExpiry::Dead);
+                items.push(
+                    Item::Settings { topic: name.clone(), keeps_expired, encoded: topic.settings.to_wire() }
+                        .lasting(),
+                );
+            }
+            let tenants = self.tenants.starting_at((topic.tenant_scope(), Tenant::new(b"")));
+            items.extend(tenants.filter(|(_, row)| row.is_configured()).map(|(tenant, row)| {
+                let encoded = (row.own, row.rules.is_paused).to_wire();
+                Item::Tenant { topic: name.clone(), name: tenant.to_bytes(), encoded }.lasting()
+            }));
+            self.topics.groups_of(topic.number).iter().for_each(|group| self.list_group(name, *group, items));
+        }
+        for ((topic, id), row) in self.publisher_ids.iter() {
+            if row.message > self.topics.get(*topic).forgotten {
+                let topic = self.topics.name(*topic).clone();
+                items
+                    .push(Item::PublisherId { topic, id: id.clone(), message: row.message }.until(row.until));
+            }
+        }
+    }
+
+    fn list_group(&self, topic: &Bytes, group: GroupNumber, items: &mut Vec<Listed>) {
+        let row = self.topics.group(group);
+        let place = Rc::new(GroupName { topic: topic.clone(), group: row.name.clone() });
+        items.push(Item::Group(place.clone()).lasting());
+        if let Some(rules) = self.throttles.rules(group) {
+            items.push(Item::Throttle { place: place.clone(), encoded: rules.to_wire() }.lasting());
+        }
+        for (id, delivery) in self.deliveries.rows_from(group, 0) {
+            items.extend(self.listed_message(&place, id, Some(delivery)));
+            if let Some(reason) = self.deliveries.reason((group, id)) {
+                items.push(Item::Reason { id, place: place.clone(), text: reason.text.clone() }.lasting());
+            }
+        }
+        let new = self.messages.backlog(row.topic).main().range(self.topics.cursor(group) + 1..);
+        items.extend(new.filter_map(|id| self.listed_message(&place, *id, None)));
+    }
+
+    fn listed_message(&self, place: &Rc<GroupName>, id: u64, delivery: Option<&Delivery>) -> Option<Listed> {
+        let (message, lease) = (self.messages.get(id)?, delivery.and_then(Delivery::lease));
+        let listed = ListedMessage {
+            id,
+            place: place.clone(),
+            content: content_hash(&message.body, message.details().map(|details| &details.headers)),
+            first_id: message.first_id(),
+            origin: message
+                .origin()
+                .map(|of| Rc::new(GroupName { topic: of.topic.clone(), group: of.group.clone() })),
+            unique: message.unique().cloned(),
+        };
+        let (holder, leased_until) = lease.map(|lease| (lease.conn, lease.until)).unzip();
+        Some((
+            Item::Message(listed),
+            Lifetime { deadline: self.messages.ttls().end(id), holder, leased_until },
+        ))
+    }
+}

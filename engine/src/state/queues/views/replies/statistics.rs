@@ -1,0 +1,162 @@
+//! Measures the topics for metrics, and answers QSTATS.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+use bytes::Bytes;
+use core::cmp::Reverse;
+use quorate_protocol::limits::MATCH_WORK;
+use quorate_protocol::op::{DEFAULT_GROUP, ListPage, ListTopics, holds_dead_letters};
+use quorate_protocol::reply::{Code, Reply};
+
+use crate::pattern::{literal_prefix, matches_pattern};
+use crate::state::activity::Activity;
+use crate::state::queues::parts::statistics::{Amounts, Summary, TopicThroughput};
+use crate::state::queues::types::TopicNumber;
+use crate::state::queues::views::View;
+use crate::state::read_context::{ReadContext, bounded_list, count, map};
+
+/// QSTATS examines COUNT and this many topics in the order of their names. If more topics may
+/// match, it relies on the summaries.
+const EXAMINED_BEYOND_COUNT: usize = 256;
+/// QSTATS lists a removed topic for this time after its last message.
+const REMOVED_TOPIC_LISTED_MS: u64 = 3_600_000;
+
+impl View<'_> {
+    /// Sets the amounts of messages in `activity`. `time` is the present shard time.
+    pub(crate) fn measure(&self, time: u64, activity: &mut Activity) {
+        let Amounts { ready, delayed, leased, dead } = self.statistics.summaries().total();
+        (activity.messages_ready, activity.messages_delayed) = (ready as u64, delayed as u64);
+        (activity.messages_leased, activity.messages_dead) = (leased as u64, dead as u64);
+        activity.step_entries = self.steps.entry_count() as u64;
+        activity.oldest_ready_ms =
+            self.statistics.summaries().ready_since_ms().map_or(0, |since| time.saturating_sub(since));
+    }
+
+    pub(crate) fn summary(&self, topic: TopicNumber) -> Summary {
+        let (name, messages) = (self.topics.name(topic).clone(), self.messages.backlog(topic).len());
+        let mut amounts = Amounts::default();
+        if self.is_dead_letter_topic(topic) {
+            return Summary {
+                name,
+                messages,
+                amounts: Amounts { dead: messages, ..amounts },
+                ready_since_ms: None,
+            };
+        }
+        let groups = self.topics.groups_of(topic);
+        for &group in groups {
+            amounts.ready += self.ready(group);
+            amounts.delayed += self.deliveries.of(group).delayed();
+            amounts.leased += self.deliveries.of(group).leased();
+        }
+        Summary {
+            name,
+            messages,
+            amounts,
+            ready_since_ms: self.unpaused_ready_since(topic).map(|(since, _)| since).min(),
+        }
+    }
+
+    /// Returns true if the name of a topic ends with `.dlq`, or if all its messages are dead
+    /// letters, because QSET DLQ can choose any name.
+    fn is_dead_letter_topic(&self, topic: TopicNumber) -> bool {
+        holds_dead_letters(self.topics.name(topic)) || self.messages.backlog(topic).stores_only_dead_letters()
+    }
+
+    /// Answers QSTATS: describes the topics with the most messages; among equals, the busiest.
+    pub(crate) fn stats(&self, cx: &ReadContext<'_>, op: &ListTopics) -> Reply {
+        let Some(names) = self.candidates(op) else {
+            let text =
+                "QSTATS would compare too many names; use CURSOR, or begin the pattern with more letters";
+            return Reply::error(Code::Err, text);
+        };
+        let mut ranked = Vec::new();
+        for name in names {
+            let (topic, throughput) =
+                (self.visible_topic(name).map(|topic| topic.number), self.statistics.throughput().of(name));
+            let is_recent =
+                |one: &TopicThroughput| cx.time.saturating_sub(one.changed_ms) < REMOVED_TOPIC_LISTED_MS;
+            if topic.is_some() || throughput.is_some_and(is_recent) {
+                let rank = (self.depth(topic), throughput.map_or(0, |throughput| throughput.published));
+                ranked.push((Reverse(rank), name, topic));
+            }
+        }
+        ranked.sort_unstable();
+        let rows = ranked.into_iter().take(op.count as usize);
+        bounded_list(rows.map(|(_, name, topic)| self.topic_stats(cx, name, topic)), "use a smaller COUNT")
+    }
+
+    /// Answers QSTATS with CURSOR: describes the existing topics in the order of their names.
+    pub(crate) fn stats_page(&self, cx: &ReadContext<'_>, op: &ListPage) -> Reply {
+        self.page_of(op, |name, topic| self.topic_stats(cx, name, Some(topic)))
+    }
+
+    /// The matching names among which QSTATS chooses. `None` if the comparisons take too long.
+    fn candidates<'a>(&'a self, op: &ListTopics) -> Option<BTreeSet<&'a Bytes>> {
+        let prefix = op.pattern.as_ref().map(literal_prefix).unwrap_or_default();
+        let is_one_name = op.pattern.as_ref() == Some(&prefix);
+        let may_match =
+            |name: &&Bytes| if is_one_name { **name == prefix } else { name.starts_with(&prefix) };
+        let (wanted, mut work) = (op.count as usize, MATCH_WORK);
+        let mut names = BTreeSet::new();
+        let mut add_matching = |from: &mut dyn Iterator<Item = &'a Bytes>, mut max: usize| {
+            while max > 0
+                && work > 0
+                && let Some(name) = from.next()
+            {
+                if op.pattern.as_ref().is_none_or(|pattern| matches_pattern(pattern, name, &mut work)) {
+                    names.insert(name);
+                    max -= 1;
+                }
+            }
+        };
+        let examined = wanted + EXAMINED_BEYOND_COUNT;
+        let mut existing =
+            self.topics.starting_at(prefix.clone()).map(|(name, _)| name).take_while(may_match);
+        add_matching(&mut existing.by_ref().take(examined), examined);
+        if existing.next().is_some() {
+            add_matching(&mut self.statistics.summaries().by_depth(prefix.clone()), wanted);
+        }
+        for counted in self.statistics.throughput().starting_at(&prefix) {
+            add_matching(&mut counted.take_while(may_match), examined);
+        }
+        (work > 0).then_some(names)
+    }
+
+    fn depth(&self, topic: Option<TopicNumber>) -> usize {
+        topic.map_or(0, |topic| self.messages.backlog(topic).len())
+    }
+
+    /// `topic` is `None` if the topic was removed because it is empty. It is then described as the
+    /// next PUB would find it.
+    fn topic_stats(&self, cx: &ReadContext<'_>, name: &Bytes, topic: Option<TopicNumber>) -> Reply {
+        let none = TopicThroughput::default();
+        let throughput = self.statistics.throughput().of(name).unwrap_or(&none);
+        let groups = topic.map_or(&[][..], |topic| self.topics.groups_of(topic));
+        let existing = groups.iter().map(|group| (self.topics.group(*group).name.clone(), Some(*group)));
+        let removed = topic.is_none().then(|| (Bytes::from_static(DEFAULT_GROUP), None));
+        let rows = existing.chain(removed).map(|(name, group)| {
+            let acknowledged = ("acknowledged", Reply::int(throughput.acknowledged_by(&name)));
+            map(self
+                .group_fields(cx, name, group)
+                .into_iter()
+                .chain([acknowledged])
+                .chain(self.consumer_fields(group)))
+        });
+        let dlq = self.topics.dlq_name(name).and_then(|dlq| self.topics.number(&dlq));
+        let is_dlq = topic.map_or_else(|| holds_dead_letters(name), |topic| self.is_dead_letter_topic(topic));
+        let fields = [
+            ("topic", Reply::Bulk(name.clone())),
+            ("messages", count(self.depth(topic))),
+            ("age", self.age(cx, groups)),
+            ("published", Reply::int(throughput.published)),
+            ("acknowledged", Reply::int(throughput.acknowledged)),
+            ("redelivered", Reply::int(throughput.redelivered)),
+            ("dead_letters", Reply::int(throughput.dead_letters)),
+            ("dead", count(self.depth(dlq))),
+            ("is_dlq", Reply::Int(i64::from(is_dlq))),
+            ("groups", Reply::Array(rows.collect())),
+        ];
+        map(fields.into_iter().chain(topic.and_then(|topic| self.paused_tenants(topic))))
+    }
+}

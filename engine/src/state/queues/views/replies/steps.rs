@@ -1,0 +1,113 @@
+//! Describes the step entries of jobs: for QSTEPS and QWAIT, and in the fields of QGET and FULL.
+
+use alloc::vec::Vec;
+use bytes::Bytes;
+use quorate_protocol::op::ListEntries;
+use quorate_protocol::reply::Reply;
+
+use super::jobs::number;
+use crate::state::queues::parts::steps::{
+    DEAD, JobKey, JobWait, Parent, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key, kind_and_name,
+};
+use crate::state::queues::types::{DeliveryKey, Label};
+use crate::state::queues::views::View;
+use crate::state::read_context::{Field, ReadContext, count, map};
+
+fn copy(bytes: &[u8]) -> Reply {
+    Reply::Bulk(Bytes::copy_from_slice(bytes))
+}
+
+/// `wait` is the one in which the job is now. `time` is the present shard time.
+pub(crate) fn describe_entry(
+    entry: &StepEntry,
+    label: &Label,
+    (time, clock): (u64, i64),
+    wait: Option<JobWait>,
+    max_body: u64,
+) -> Reply {
+    let ((kind, name), details) = (kind_and_name(label), entry.details.as_deref());
+    let kind = match kind {
+        StepEntryKind::Step => "step",
+        StepEntryKind::Signal if details.is_some_and(|details| details.is_sleep) => "sleep",
+        StepEntryKind::Signal => "signal",
+        StepEntryKind::Child => "child",
+    };
+    let state = match entry.state {
+        StepEntryState::Open => "open",
+        StepEntryState::Done => "done",
+        StepEntryState::Failed => "failed",
+        StepEntryState::Timeout => "timeout",
+    };
+    let is_open = entry.is_open();
+    let is_awaited = is_open && wait.zip(details).is_some_and(|(wait, details)| wait.number == details.wait);
+    let shown =
+        |value: &Label| copy(&value[..value.len().min(usize::try_from(max_body).unwrap_or(usize::MAX))]);
+    let child = details.and_then(|details| details.child.as_ref());
+    map([
+        ("kind", Reply::Bulk(Bytes::from_static(kind.as_bytes()))),
+        ("name", copy(name)),
+        ("state", Reply::Bulk(Bytes::from_static(state.as_bytes()))),
+        ("value", entry.value.as_ref().map_or(Reply::Nil, shown)),
+        ("size", count(entry.value.as_ref().map_or(0, |value| value.len()))),
+        ("age", Reply::int(time.saturating_sub(entry.time))),
+        ("due_in", number(entry.deadline(clock).filter(|_| is_open).map(|end| end.saturating_sub(time)))),
+        ("awaited", Reply::Int(is_awaited.into())),
+        ("topic", child.map_or(Reply::Nil, |(topic, _)| copy(topic))),
+        ("id", number(child.map(|(_, id)| *id))),
+    ])
+}
+
+impl View<'_> {
+    /// Answers QSTEPS.
+    pub(crate) fn list_entries(&self, cx: &ReadContext<'_>, clock: i64, op: &ListEntries) -> Reply {
+        let Some(job) = self.find_job_key(&op.topic, op.id) else { return Reply::Nil };
+        let row = self.steps.job(job);
+        let mut entries = Vec::from_iter(row.into_iter().flat_map(|row| self.steps.entries_of(row.number)));
+        entries.sort_by_key(|(_, entry)| entry.position);
+        let wait = self.current_wait(job);
+        Reply::Array(
+            entries
+                .iter()
+                .map(|((_, label), entry)| describe_entry(entry, label, (cx.time, clock), wait, op.max_body))
+                .collect(),
+        )
+    }
+
+    /// The size of the values that a reply about this job may have.
+    pub(crate) fn entry_bytes(&self, topic: &Bytes, id: u64) -> usize {
+        self.find_job_key(topic, id).and_then(|job| self.steps.job(job)).map_or(0, |row| row.bytes as usize)
+    }
+
+    /// The fields `steps` and `parent`, if the job has such.
+    pub(crate) fn step_fields(&self, job: JobKey) -> impl Iterator<Item = Field> {
+        let row = self.steps.job(job);
+        let steps = row.filter(|row| row.entries > 0).map(|row| ("steps", Reply::int(row.entries.into())));
+        steps
+            .into_iter()
+            .chain(row.and_then(|row| Some(("parent", self.describe_parent(row.parent.as_ref()?)?))))
+    }
+
+    fn describe_parent(&self, parent: &Parent) -> Option<Reply> {
+        let topic = match self.find_parent(parent)? {
+            (id, DEAD) => &self.messages.origin(id)?.0,
+            (_, group) => {
+                self.topics.name(self.topics.try_group(group).filter(|group| !group.is_deleted)?.topic)
+            }
+        };
+        let name = copy(kind_and_name(&parent.entry.1).1);
+        Some(map([
+            ("topic", Reply::Bulk(topic.clone())),
+            ("id", Reply::int(parent.first_id)),
+            ("name", name),
+        ]))
+    }
+
+    /// The field `waits_for` of a job that waits for entries.
+    pub(crate) fn awaited_entries(&self, key: DeliveryKey) -> Option<&'static str> {
+        self.current_wait(job_key(key)).map(|wait| match wait.kind {
+            WaitKind::Signal => "signal",
+            WaitKind::Sleep => "sleep",
+            WaitKind::Children => "children",
+        })
+    }
+}
