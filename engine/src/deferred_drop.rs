@@ -1,4 +1,4 @@
-//! Drops large data structures in small steps, so that the node is never blocked for long.
+//! Drops large data structures in slices, so that the node is never blocked for long.
 //!
 //! Dropping a state with a million table rows, or a long log, takes a large part of a second. The
 //! owner of such a structure pushes it into a `DeferredDrop` instead, and the engine drops a part
@@ -16,7 +16,7 @@ const BYTES_PER_TURN: usize = 1 << 20;
 /// item takes time.
 const ITEM_OVERHEAD_BYTES: usize = 256;
 
-/// Large data structures that wait to be dropped in small steps. Each of them is an iterator: every
+/// Large data structures that wait to be dropped in slices. Each of them is an iterator: every
 /// call of `next` drops one item of the structure, and returns the size of this item in bytes.
 #[derive(Default)]
 pub struct DeferredDrop(VecDeque<Box<dyn Iterator<Item = usize> + Send>>);

@@ -1,15 +1,16 @@
-//! A sorted map and a sorted set for entries that mostly leave in the order in which they came.
+//! A sorted map and a sorted set for elements that mostly leave in the order in which they came.
 //!
 //! Messages, leases and requests get rising numbers, and the oldest ones are removed first. A
-//! `BTreeMap` is slow at this: it compares each new key with whole nodes, and moves entries between
-//! nodes at most removals. `DequeMap` stores its entries in ring buffers (blocks). A search takes
-//! constant time at both ends, and at or after the key of the last search. Otherwise it is binary.
-//! An insertion or removal within a block moves up to half of the block. If a block is split
-//! or merged, up to half of the list of blocks moves too: about 3 MiB with ten million entries.
+//! `BTreeMap` is slow at this: it compares each new key with whole nodes, and moves elements
+//! between nodes at most removals. `DequeMap` stores its elements in ring buffers (blocks). A
+//! search takes constant time at both ends, and at or after the key of the last search. Otherwise
+//! it is binary. An insertion or removal within a block moves up to half of the block. If a block
+//! is split or merged, up to half of the list of blocks moves too: about 3 MiB with ten million
+//! elements.
 //!
 //! Invariants:
 //! - The keys rise within each block, and from block to block.
-//! - A block has at most `BLOCK` entries. All blocks but the first and the last have at least a
+//! - A block has at most `BLOCK` elements. All blocks but the first and the last have at least a
 //!   quarter of that, which limits the unused memory and the number of blocks.
 //! - A block is empty only if it is the only one.
 
@@ -18,10 +19,10 @@ use core::cell::Cell;
 use core::iter::Flatten;
 use core::ops::{Bound, Index, RangeBounds};
 
-/// The maximum number of entries in a block. Tests use small blocks, so that they get many.
+/// The maximum number of elements in a block. Tests use small blocks, so that they get many.
 const BLOCK: usize = if cfg!(test) { 8 } else { 64 };
 
-/// The number of a block, and the number of an entry in this block.
+/// The number of a block, and the number of an element in this block.
 type Position = (usize, usize);
 
 /// A sorted map. Its methods behave like those of `BTreeMap`.
@@ -29,7 +30,7 @@ type Position = (usize, usize);
 pub struct DequeMap<K, V> {
     blocks: VecDeque<VecDeque<(K, V)>>,
     len: usize,
-    /// Where the last search has ended. Later changes may have moved the entries.
+    /// Where the last search has ended. Later changes may have moved the elements.
     recent: Cell<Position>,
 }
 
@@ -65,7 +66,7 @@ impl<K: Ord, V> DequeMap<K, V> {
 
     #[inline(always)]
     fn is_at(&self, key: &K, (block, at): Position) -> bool {
-        self.blocks.get(block).and_then(|entries| entries.get(at)).is_some_and(|(other, _)| other == key)
+        self.blocks.get(block).and_then(|elements| elements.get(at)).is_some_and(|(other, _)| other == key)
     }
 
     /// Like `search`, for another key than that of the last search.
@@ -89,13 +90,13 @@ impl<K: Ord, V> DequeMap<K, V> {
     fn binary_search(&self, key: &K) -> Result<Position, Position> {
         let is_before = |block: &VecDeque<(K, V)>| block.back().is_some_and(|(last, _)| last < key);
         let block = if is_before(&self.blocks[0]) { self.blocks.partition_point(is_before) } else { 0 };
-        let entries = &self.blocks[block];
-        let at = if *key <= entries[0].0 { 0 } else { entries.partition_point(|(other, _)| other < key) };
+        let elements = &self.blocks[block];
+        let at = if *key <= elements[0].0 { 0 } else { elements.partition_point(|(other, _)| other < key) };
         self.recent.set((block, at));
-        if entries[at].0 == *key { Ok((block, at)) } else { Err((block, at)) }
+        if elements[at].0 == *key { Ok((block, at)) } else { Err((block, at)) }
     }
 
-    /// The position after the last entry.
+    /// The position after the last element.
     fn end(&self) -> Position {
         self.blocks.back().map_or((0, 0), |last| (self.blocks.len() - 1, last.len()))
     }
@@ -134,23 +135,24 @@ impl<K: Ord, V> DequeMap<K, V> {
             Ok((block, at)) => return Some(core::mem::replace(&mut self.blocks[block][at].1, value)),
             Err(position) => self.make_room(position),
         };
-        let entries = &mut self.blocks[block];
-        if at == entries.len() {
-            entries.push_back((key, value));
+        let elements = &mut self.blocks[block];
+        if at == elements.len() {
+            elements.push_back((key, value));
         } else {
-            entries.insert(at, (key, value));
+            elements.insert(at, (key, value));
         }
         self.len += 1;
         None
     }
 
-    /// Adds a block if the one at this position is full. Returns where the new entry belongs then.
+    /// Adds a block if the one at this position is full. Returns where the new element belongs
+    /// then.
     fn make_room(&mut self, (block, at): Position) -> Position {
         const HALF: usize = BLOCK / 2;
         match self.blocks.get_mut(block) {
-            Some(entries) if entries.len() < BLOCK => (block, at),
-            Some(entries) if at < BLOCK => {
-                let second_half = entries.split_off(HALF);
+            Some(elements) if elements.len() < BLOCK => (block, at),
+            Some(elements) if at < BLOCK => {
+                let second_half = elements.split_off(HALF);
                 self.blocks.insert(block + 1, second_half);
                 if at < HALF { (block, at) } else { (block + 1, at - HALF) }
             }
@@ -175,33 +177,33 @@ impl<K: Ord, V> DequeMap<K, V> {
 
     fn remove_anywhere(&mut self, key: &K) -> Option<V> {
         let (block, at) = self.search(key).ok()?;
-        let entries = &mut self.blocks[block];
-        let removed = if at == 0 { entries.pop_front() } else { entries.remove(at) };
+        let elements = &mut self.blocks[block];
+        let removed = if at == 0 { elements.pop_front() } else { elements.remove(at) };
         self.len -= 1;
-        if entries.is_empty() && self.len > 0 {
+        if elements.is_empty() && self.len > 0 {
             self.blocks.remove(block);
-        } else if entries.len() < BLOCK / 4 && block > 0 && block + 1 < self.blocks.len() {
+        } else if elements.len() < BLOCK / 4 && block > 0 && block + 1 < self.blocks.len() {
             self.refill(block);
         }
         removed.map(|(_, value)| value)
     }
 
-    /// Moves entries from the next block to a block that has too few. Moves all of them if they
+    /// Moves elements from the next block to a block that has too few. Moves all of them if they
     /// fit.
     fn refill(&mut self, block: usize) {
         let mut next = core::mem::take(&mut self.blocks[block + 1]);
-        let entries = &mut self.blocks[block];
-        entries.reserve_exact(BLOCK - entries.len());
-        if entries.len() + next.len() <= BLOCK {
-            entries.append(&mut next);
+        let elements = &mut self.blocks[block];
+        elements.reserve_exact(BLOCK - elements.len());
+        if elements.len() + next.len() <= BLOCK {
+            elements.append(&mut next);
             self.blocks.remove(block + 1);
         } else {
-            entries.extend(next.drain(..BLOCK / 2));
+            elements.extend(next.drain(..BLOCK / 2));
             self.blocks[block + 1] = next;
         }
     }
 
-    /// Returns the entries within `bounds`. There are none if the bounds are in the wrong order.
+    /// Returns the elements within `bounds`. There are none if the bounds are in the wrong order.
     pub(crate) fn range(&self, bounds: impl RangeBounds<K>) -> Range<'_, K, V> {
         let before = |key| self.search(key).unwrap_or_else(|position| position);
         let after = |key| self.search(key).map_or_else(|position| position, |(block, at)| (block, at + 1));
@@ -223,7 +225,7 @@ impl<K: Ord, V> DequeMap<K, V> {
     }
 }
 
-/// An iterator over entries of a `DequeMap`, in the order of their keys.
+/// An iterator over elements of a `DequeMap`, in the order of their keys.
 pub(crate) struct Range<'a, K, V> {
     blocks: &'a VecDeque<VecDeque<(K, V)>>,
     start: Position,

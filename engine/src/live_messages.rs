@@ -38,7 +38,7 @@ use crate::effect::{Effect, Effects, Level};
 use crate::log_event::LogEvent;
 use crate::router::Router;
 use crate::turn_budget::{TURN_WORK, TurnBudget};
-use command::{Change, Command, RECORD_BYTES, compact_request};
+use command::{Change, Command, OVERHEAD_BYTES, compact_request};
 use subscriptions::{Execution, Subscriptions, empty_replies};
 use unanswered::{BACKLOG_REPORT, Caller, ReplyForm, Unanswered};
 use waiting::Waiting;
@@ -255,7 +255,7 @@ impl LiveMessages {
                 fx.push(Effect::LogEvent(Level::Warn, LogEvent::LiveMessageOfNodeDropped(node)));
                 continue;
             }
-            let bytes = RECORD_BYTES + request.weight();
+            let bytes = OVERHEAD_BYTES + request.weight();
             *held_bytes += bytes;
             let origin = Origin::Peer { node, number: Some(number), bytes };
             self.backlog.push_back(Job::Request(origin, Execution::new(compact_request(request))));
@@ -273,7 +273,7 @@ impl LiveMessages {
         self.unanswered.peer_replied(now, peer, replies, router);
     }
 
-    /// Records the regular report of a node, which shows that it runs.
+    /// Notes the regular report of a node, which shows that it runs.
     pub(crate) fn note_report(&mut self, now: u64, peer: NodeId) {
         self.unanswered.note_report(now, peer);
     }

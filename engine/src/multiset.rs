@@ -1,4 +1,4 @@
-//! A sorted set of values that may repeat. Equal values share one entry.
+//! A sorted set of values that may repeat. Equal values are stored once, with a count.
 
 use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;

@@ -1,7 +1,7 @@
 //! The sessions of this node in the shards. A session proves to a shard that the node is alive.
 //! When it ends, the shard releases the locks and messages that the node's connections hold there.
 //!
-//! The node always has a session in shard 0. With this session, shard 0 also records the address of
+//! The node always has a session in shard 0. With this session, shard 0 also notes the address of
 //! the node, and the feature level that it allows. The node opens a session in another shard
 //! when a connection first needs one there. The node's copy of the users is valid only with the
 //! session in shard 0 (`user_copy.rs`).
@@ -134,7 +134,8 @@ impl NodeSessions {
     /// Sets the feature level that the node reports when it opens a session, and that of the
     /// cluster.
     pub(crate) fn set_levels(&mut self, reported: FeatureLevel, cluster: FeatureLevel) {
-        (self.open_request.level, self.cluster_level) = (reported, cluster);
+        self.open_request.level = reported;
+        self.cluster_level = cluster;
     }
 
     /// Returns the feature level of the node if shard 0 has stored it: its session there is open.
@@ -174,7 +175,8 @@ impl NodeSessions {
             let at_us = self.renew_clients_at_us.entry(shard).or_default();
             let clients = if now >= *at_us { router.resumed_clients(shard) } else { continue };
             if !clients.is_empty() {
-                (*at_us, has_sent) = (u64::MAX, true);
+                *at_us = u64::MAX;
+                has_sent = true;
                 let request = InternalRequest::RenewClients(shard, clients.clone());
                 let renewal = Renewal { node: self.open_request.node, session: id, clients };
                 router.request_internally(now, shard, Work::Renew(renewal), request);
@@ -262,7 +264,9 @@ impl NodeSessions {
         by: EndedBy,
         router: &mut Router,
     ) {
-        closed.into_iter().for_each(|(shard, conn)| self.closed.add(shard, conn, by));
+        for (shard, conn) in closed {
+            self.closed.add(shard, conn, by);
+        }
         self.closed.send(now, self.cluster_level, router);
     }
 
@@ -331,7 +335,7 @@ impl NodeSessions {
                 }
             }
             // Even after an error, the node need not repeat this request: the leader of shard 0
-            // regularly checks if the record of a removed member can be deleted.
+            // regularly checks if the row of a removed member can be deleted.
             InternalRequest::ForgetMember(_) => {}
             // The node repeats this request until the member list shows the result.
             InternalRequest::Move => {}

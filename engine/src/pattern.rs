@@ -10,8 +10,9 @@ pub(crate) fn literal_prefix(pattern: &Bytes) -> Bytes {
 }
 
 /// Returns true if a name matches a Redis pattern. The pattern may contain `*`, `?`, `[abc]`,
-/// `[^a-c]`, and `\` before a literal character. Each step is subtracted from `work`. When `work`
-/// is 0, the caller stops comparing names, so that its command does not take too long.
+/// `[^a-c]`, and `\` before a literal character. Each comparison of a byte is subtracted from
+/// `work`. When `work` is 0, the caller stops comparing names, so that its command does not take
+/// too long.
 ///
 /// A `*` first matches no bytes. If the rest of the pattern then does not match, this `*` matches
 /// one more byte, and the comparison continues after this byte. Only the last `*` is extended in
@@ -28,12 +29,14 @@ pub fn matches_pattern(pattern: &[u8], name: &[u8], work: &mut usize) -> bool {
         }
         let Some(&byte) = name.get(n) else { return rest.is_empty() };
         if let Some(length) = match_element(rest, byte, work) {
-            (p, n) = (p + length, n + 1);
+            p += length;
+            n += 1;
             continue;
         }
         let Some((at, from)) = star else { return false };
         star = Some((at, from + 1));
-        (p, n) = (at + 1, from + 1);
+        p = at + 1;
+        n = from + 1;
     }
 }
 

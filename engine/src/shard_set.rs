@@ -53,7 +53,9 @@ impl From<ShardId> for ShardSet {
 impl FromIterator<ShardId> for ShardSet {
     fn from_iter<T: IntoIterator<Item = ShardId>>(shards: T) -> Self {
         let mut this = Self::default();
-        shards.into_iter().for_each(|shard| this.insert(shard));
+        for shard in shards {
+            this.insert(shard);
+        }
         this
     }
 }

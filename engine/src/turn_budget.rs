@@ -6,7 +6,7 @@
 //!
 //! The unit of work is the delivery of one short message, about a quarter of a microsecond.
 //!
-//! Invariant: a step may cost more than is left, but later turns pay for the excess. So the engine
+//! Invariant: a slice may cost more than is left, but later turns pay for the excess. So the engine
 //! creates output no faster than the server, with the same budget, writes it.
 
 use quorate_protocol::limits::SHARDS_MAX;
@@ -51,7 +51,7 @@ impl TurnBudget {
         self.spent = self.spent.saturating_sub(self.per_turn);
     }
 
-    /// Returns true if another step may begin in this turn.
+    /// Returns true if another slice may begin in this turn.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.spent < self.per_turn
@@ -69,7 +69,7 @@ impl TurnBudget {
         self.per_turn.div_ceil(SHARDS_MAX.into())
     }
 
-    /// Counts the work of a step.
+    /// Counts the work of a slice.
     pub fn spend(&mut self, work: usize) {
         self.spent = self.spent.saturating_add(work);
     }

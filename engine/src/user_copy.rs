@@ -66,14 +66,16 @@ impl UserCopy {
     }
 
     pub(crate) fn session_renewed(&mut self, until: u64) {
-        self.session.iter_mut().for_each(|session| session.until = until);
+        if let Some(session) = &mut self.session {
+            session.until = until;
+        }
     }
 
     pub(crate) fn session_lost(&mut self) {
         self.session = None;
     }
 
-    /// Records that the users in shard 0 have at least this version.
+    /// Notes that the users in shard 0 have at least this version.
     pub(crate) fn note_version(&mut self, version: u64) {
         self.newest_version = self.newest_version.max(version);
     }

@@ -58,7 +58,7 @@ wire_struct! {
         /// The memory of the evictable keys in all replicas on the node.
         pub evictable_bytes: u64,
         /// True if the node has lately refused a write because a node is full.
-        pub wants_relief: bool,
+        pub wants_background_eviction: bool,
     }
 }
 

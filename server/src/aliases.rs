@@ -57,7 +57,11 @@ impl AliasFields {
     /// Adds the fields behind the present ones. An error or nil stays as it is.
     pub(crate) fn add_to(self, reply: &mut Reply) {
         match reply {
-            Reply::Array(rows) => rows.iter_mut().for_each(|row| self.add_to(row)),
+            Reply::Array(rows) => {
+                for row in rows {
+                    self.add_to(row);
+                }
+            }
             Reply::Map(map) => map.extend(named(self.fields(map))),
             _ => {}
         }

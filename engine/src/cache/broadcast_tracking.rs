@@ -124,7 +124,7 @@ impl Watchers {
     /// Called when a write of these keys is applied. Adds them to the notifications for the nodes
     /// that want to know of all writes. `by` is the connection that sent the write, or `None` if
     /// the keys have expired.
-    pub fn record_write(&mut self, now: u64, by: Option<&ConnId>, keys: &[Bytes]) {
+    pub fn note_write(&mut self, now: u64, by: Option<&ConnId>, keys: &[Bytes]) {
         for (node, watcher) in self.0.iter_mut().filter(|(_, watcher)| watcher.is_notified()) {
             let own = by.filter(|conn| conn.node == *node && conn.boot() == watcher.boot);
             let by = own.map_or(0, ConnId::number);
@@ -142,11 +142,12 @@ impl Watchers {
 
     /// Called when a write of all keys is applied. Notifies the nodes that want to know of all
     /// writes: every key may have changed.
-    pub fn record_write_of_all(&mut self, now: u64) {
+    pub fn note_write_of_all(&mut self, now: u64) {
         for watcher in self.0.values_mut().filter(|watcher| watcher.is_notified()) {
             watcher.key_units -= units_of(&watcher.unsent);
             watcher.unsent = Vec::new();
-            (watcher.all_written, watcher.since) = (true, now);
+            watcher.all_written = true;
+            watcher.since = now;
         }
     }
 
@@ -214,7 +215,9 @@ impl Watcher {
     }
 
     fn forget(&mut self) {
-        (self.unsent, self.all_written, self.key_units) = (Vec::new(), false, 0);
+        self.unsent = Vec::new();
+        self.all_written = false;
+        self.key_units = 0;
         self.unconfirmed.clear();
     }
 }
@@ -258,7 +261,7 @@ mod tests {
     #[test]
     fn an_unconfirmed_notification_is_sent_again_and_then_ends_the_lease() {
         let mut watchers = watching();
-        watchers.record_write(1000, None, &["k".into()]);
+        watchers.note_write(1000, None, &["k".into()]);
         assert_eq!(sent(&mut watchers), [(1, vec![("k".into(), 0)])]);
         assert!(sent(&mut watchers).is_empty(), "a notification is taken once");
         assert!(watchers.tick(1000 + RESEND_AFTER_US - 1, Timing::default(), name).is_empty());
@@ -280,7 +283,7 @@ mod tests {
         let mut watchers = watching();
         for (node, boot, by) in [(NODE, 7, 5), (NODE, 6, 0), (NodeId(3), 7, 0)] {
             let conn = ConnId::new(node, SessionId(1), Boot(boot), 5);
-            watchers.record_write(1, Some(&conn), &["k".into()]);
+            watchers.note_write(1, Some(&conn), &["k".into()]);
             assert_eq!(sent(&mut watchers)[0].1, [("k".into(), by)]);
         }
     }
@@ -292,11 +295,11 @@ mod tests {
             watchers.set_watching(NODE, Boot(7), 1, 99, false),
             "this request is older than the last one"
         );
-        watchers.record_write(1, None, &["k".into()]);
+        watchers.note_write(1, None, &["k".into()]);
         assert_eq!(sent(&mut watchers).len(), 1);
         assert!(!watchers.set_watching(NODE, Boot(7), 1, 101, false));
-        watchers.record_write(1, None, &["k".into()]);
-        watchers.record_write_of_all(1);
+        watchers.note_write(1, None, &["k".into()]);
+        watchers.note_write_of_all(1);
         assert!(sent(&mut watchers).is_empty());
         assert!(
             !watchers.is_overdue(NODE, u64::MAX, Timing::default()),
@@ -308,9 +311,9 @@ mod tests {
     fn a_node_with_too_many_unconfirmed_keys_loses_its_lease() {
         let mut watchers = watching();
         let keys: Vec<Bytes> = (0..=UNCONFIRMED_KEYS_MAX).map(|_| "k".into()).collect();
-        watchers.record_write(1, None, &keys[1..]);
+        watchers.note_write(1, None, &keys[1..]);
         assert!(!watchers.is_overdue(NODE, 1, Timing::default()));
-        watchers.record_write(1, None, &keys[..1]);
+        watchers.note_write(1, None, &keys[..1]);
         assert!(watchers.is_overdue(NODE, 1, Timing::default()) && sent(&mut watchers).is_empty());
         assert!(
             !watchers.set_watching(NODE, Boot(7), 1, 200, true),
@@ -324,8 +327,8 @@ mod tests {
     #[test]
     fn a_notification_of_a_write_of_all_keys_has_no_keys() {
         let mut watchers = watching();
-        watchers.record_write(1, None, &["k".into()]);
-        watchers.record_write_of_all(1);
+        watchers.note_write(1, None, &["k".into()]);
+        watchers.note_write_of_all(1);
         assert_eq!(sent(&mut watchers), [(1, vec![])]);
     }
 }

@@ -11,7 +11,7 @@ pub(super) struct CachedKey {
 }
 
 impl CachedKey {
-    /// Both fields in one word make the record of a key a fifth smaller.
+    /// Both fields in one word make the state of a key a fifth smaller.
     fn pack(self) -> u64 {
         self.number << 2 | self.state as u64
     }

@@ -18,7 +18,7 @@
 //!
 //! Subtlety: each lease has its own generation, and the read cache compares only this number. So
 //! when a lease ends, the read cache stops using all cached keys of this lease at once. The client
-//! frees its own records of them in small steps.
+//! frees its own state for them in slices.
 
 mod early_fills;
 mod fill;
@@ -61,7 +61,7 @@ const IDLE_LEASE_US: u64 = 10_000_000;
 /// A node that caches no keys of a shard renews its lease only until this long after the last read
 /// of the shard. The time is not 0, because the reply to a read in progress may still bring a key.
 const IDLE_EMPTY_LEASE_US: u64 = 3 * TICK;
-/// When a lease ends, the node frees its records of the keys that it cached under this lease. One
+/// When a lease ends, the node frees its state for the keys that it cached under this lease. One
 /// tick frees at most this many, so that each turn stays short.
 const FREED_PER_TICK: usize = 4096;
 
@@ -72,7 +72,7 @@ struct HeldLease {
     until: u64,
 }
 
-/// What the node records for the cache about one shard: the leader, its lease, and the cached keys.
+/// What the node keeps for the cache about one shard: the leader, its lease, and the cached keys.
 #[derive(Debug, Clone, Default)]
 struct ShardCache {
     leader: Option<NodeId>,
@@ -185,7 +185,9 @@ impl CacheClient {
             self.caches[shard.slot()].last_invalidations.begin_term(term);
         }
         let cache = &mut self.caches[shard.slot()];
-        (cache.leader, cache.term, cache.last_request_us) = (leader, term, 0);
+        cache.leader = leader;
+        cache.term = term;
+        cache.last_request_us = 0;
     }
 
     /// Ends the node's cache lease for a shard. From then on, the node does not use the keys that
@@ -194,7 +196,9 @@ impl CacheClient {
         drop(self.early_fills.take(shard));
         let cache = &mut self.caches[shard.slot()];
         let cached_keys = core::mem::take(&mut cache.cached_keys);
-        (cache.last_request_us, cache.first_request_us, cache.is_watching) = (0, 0, false);
+        cache.last_request_us = 0;
+        cache.first_request_us = 0;
+        cache.is_watching = false;
         if cache.lease.take().is_some() {
             if self.tracked == Tracked::Everything {
                 self.effects.push(Effect::Track(TrackEffect::Gap));
@@ -236,7 +240,7 @@ impl CacheClient {
         LeaseClaim::Requested { sent_us: now }
     }
 
-    /// Records that clients have read keys of these shards from the read cache, so that the node
+    /// Notes that clients have read keys of these shards from the read cache, so that the node
     /// continues to renew its leases for the shards.
     pub fn note_reads(&mut self, now: u64, shards: &[ShardId]) {
         for shard in shards {
@@ -290,11 +294,15 @@ impl CacheClient {
     pub fn track(&mut self, now: u64, tracked: Tracked) {
         if tracked == Tracked::Everything && self.tracked != tracked {
             self.tracked_since = now;
-            self.caches.iter_mut().for_each(|cache| cache.is_watching = false);
+            for cache in &mut self.caches {
+                cache.is_watching = false;
+            }
         }
         self.tracked = tracked;
         if tracked > Tracked::Nothing {
-            self.caches.iter_mut().for_each(|cache| cache.last_request_us = 0);
+            for cache in &mut self.caches {
+                cache.last_request_us = 0;
+            }
             self.request_for_tracking(now);
         }
     }
@@ -340,7 +348,7 @@ impl CacheClient {
         self.messages.push((from, CacheMessage::Noted(Noted { lease, number })));
     }
 
-    /// If the leader has agreed to notify this node of every write, records this. Notifications of
+    /// If the leader has agreed to notify this node of every write, notes this. Notifications of
     /// earlier writes may be missing, so the clients must drop all values.
     fn start_watching(&mut self, granted: &LeaseGranted) {
         let cache = &mut self.caches[granted.lease.shard.slot()];
@@ -382,7 +390,8 @@ impl CacheClient {
         }
         let generation = renewed.map_or(self.generation, |lease| lease.generation);
         let cache = &mut self.caches[shard.slot()];
-        (cache.last_request_us, cache.first_request_us) = (0, since);
+        cache.last_request_us = 0;
+        cache.first_request_us = since;
         cache.lease = Some(HeldLease { epoch, generation, until });
         self.effect(CacheEffect::Lease { shard, generation, until });
         self.start_watching(granted);
@@ -486,7 +495,7 @@ impl CacheClient {
         })
     }
 
-    /// Records that the read cache has dropped keys to free memory. The next `tick` reports this to
+    /// Notes that the read cache has dropped keys to free memory. The next `tick` reports this to
     /// the leaders of their shards.
     pub fn evicted(&mut self, cached_keys: Vec<(ShardId, Bytes)>) {
         for (shard, key) in cached_keys {

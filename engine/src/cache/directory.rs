@@ -5,7 +5,7 @@
 //! `leases` grants the nodes' leases.
 //!
 //! Invariants:
-//! - With each grant, the directory records a copy of the key. It knows the copy until the node
+//! - With each grant, the directory notes a copy of the key. It knows the copy until the node
 //!   reports that it has dropped the key, or the node's lease ends.
 //! - A write waits for every other node with a copy of the key. The node that sends the write has
 //!   dropped its own copy before, and names the grant of this copy in the request. If the leader
@@ -42,8 +42,8 @@ use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::timing::Timing;
 
-/// A write of all keys, such as FLUSHALL, makes the records of all cached keys useless. One tick
-/// frees at most this many records, so that each turn stays short.
+/// A write of all keys, such as FLUSHALL, makes all that it knows of cached keys useless. One tick
+/// frees at most this many of these keys, so that each turn stays short.
 const FREED_PER_TICK: usize = 4096;
 
 /// The lease of a node. While the node has it, it may cache keys of the shard.
@@ -129,8 +129,8 @@ pub struct Directory {
     closed: BTreeMap<u64, ClosedKey>,
     /// The number of writes in progress that affect all keys of the shard, such as FLUSHALL.
     all_closed: u32,
-    /// Records of cached keys that are not valid any more, because a write of all keys has
-    /// invalidated them. They are freed in small steps.
+    /// Cached keys that are not valid any more, because a write of all keys has
+    /// invalidated them. They are freed in slices.
     expired_keys: VecDeque<KeyMap<Holders>>,
     next_write: WriteId,
     /// The writes that wait until nodes have dropped keys from their caches, and the number of
@@ -167,8 +167,8 @@ impl Directory {
         self.timing = timing;
     }
 
-    /// Deletes the cache directory. The records of cached keys go to `deferred`, which drops them
-    /// in small steps.
+    /// Deletes the cache directory. The cached keys go to `deferred`, which drops them
+    /// in slices.
     pub fn discard(self, deferred: &mut DeferredDrop) {
         for mut holders in self.expired_keys.into_iter().chain([self.holders]) {
             deferred.push(core::iter::from_fn(move || holders.pop().map(|(key, _)| key.len())));
@@ -191,7 +191,7 @@ impl Directory {
     /// of all writes. `by` is the connection that sent the write, or `None` if the keys have
     /// expired.
     pub fn written(&mut self, now: u64, by: Option<&ConnId>, keys: &[Bytes]) {
-        self.watchers.record_write(now, by, keys);
+        self.watchers.note_write(now, by, keys);
     }
 
     /// Returns true if a node may want to know of each key that expires.
@@ -388,7 +388,9 @@ impl Directory {
         }
         for (node, (epoch, keys)) in to_drop {
             self.number += 1;
-            keys.iter().for_each(|key| self.invalidating.entry(key.clone()).or_default().push(self.number));
+            for key in &keys {
+                self.invalidating.entry(key.clone()).or_default().push(self.number);
+            }
             let message = Invalidation { lease: self.lease_name(epoch), number: self.number, keys };
             let message = CacheMessage::Invalid(message);
             self.invalidations += 1;
@@ -440,7 +442,7 @@ impl Directory {
     /// Called when a write of all keys is applied. Nodes may cache keys of the shard again.
     pub fn open_all(&mut self, now: u64) {
         self.all_closed -= 1;
-        self.watchers.record_write_of_all(now);
+        self.watchers.note_write_of_all(now);
     }
 
     fn free_expired_keys(&mut self) {

@@ -122,7 +122,9 @@ impl Fingerprint<'_> {
                 self.lease(place, &invalid.lease);
                 self.number(Kind::Number(place), invalid.number);
                 self.count(invalid.keys.len());
-                invalid.keys.iter().for_each(|key| self.bytes(key));
+                for key in &invalid.keys {
+                    self.bytes(key);
+                }
             }
             CacheMessage::Purged(purged) => {
                 self.plain(4_u8);

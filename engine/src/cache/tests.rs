@@ -206,10 +206,12 @@ fn invalidations_of_one_leader_do_not_affect_grants_of_another() {
     let mut leader = Directory::new(other, term);
     two.set_route(other, Some(NodeId(3)), term);
     assert_eq!(two.epoch(now, other), 0);
-    two.take_messages()
-        .into_iter()
-        .for_each(|(_, message)| leader.receive(now, now + LEASE_US, NodeId(2), message));
-    leader.take_messages().into_iter().for_each(|(_, message)| two.receive(now, NodeId(3), message));
+    for (_, message) in two.take_messages() {
+        leader.receive(now, now + LEASE_US, NodeId(2), message);
+    }
+    for (_, message) in leader.take_messages() {
+        two.receive(now, NodeId(3), message);
+    }
     let lease = LeaseName { shard: SHARD, term: TERM, epoch: two.epoch(now, SHARD) };
     let keys: Vec<Bytes> = (0..10_000).map(|n| key(&n.to_string())).collect();
     two.receive(

@@ -143,7 +143,8 @@ impl Appends {
 
     fn enter_term(&mut self, term: Term) {
         if self.term != term {
-            (self.term, self.followers) = (term, BTreeMap::new());
+            self.term = term;
+            self.followers = BTreeMap::new();
         }
     }
 
@@ -206,7 +207,10 @@ fn check_arrival(to: u64, raft: &mut Raft<Log>) {
     let Some(index) = raft.prs().get(to).map(|progress| progress.next_idx - 1) else { return };
     let Ok(log_term @ 1..) = raft.raft_log.term(index) else {
         // A snapshot has replaced the next entries.
-        return raft.mut_prs().get_mut(to).into_iter().for_each(raft::Progress::become_probe);
+        if let Some(progress) = raft.mut_prs().get_mut(to) {
+            progress.become_probe();
+        }
+        return;
     };
     let (msg_type, from, term) = (MessageType::MsgAppend, raft.id, raft.term);
     let commit = raft.raft_log.committed;

@@ -54,7 +54,7 @@ impl Change {
 
     /// Converts the change to the form that the `raft` crate needs: a list of replicas to add and
     /// to remove.
-    pub(super) fn steps(&self, conf: &Configuration) -> ConfChangeV2 {
+    pub(super) fn to_raft(&self, conf: &Configuration) -> ConfChangeV2 {
         let mut change = ConfChangeV2::default();
         let Self::To(target) = self else { return change };
         let mut add = |kind: ConfChangeType, replica: &Replica| {
@@ -67,15 +67,17 @@ impl Change {
         };
         let removed =
             |replica: &&Replica| !target.voters.contains(replica) && !target.learners.contains(replica);
-        conf.voters
-            .iter()
-            .chain(&conf.learners)
-            .filter(removed)
-            .for_each(|r| add(ConfChangeType::RemoveNode, r));
+        for r in conf.voters.iter().chain(&conf.learners).filter(removed) {
+            add(ConfChangeType::RemoveNode, r);
+        }
         let new_voters = target.voters.iter().filter(|r| !conf.voters.contains(r));
-        new_voters.for_each(|r| add(ConfChangeType::AddNode, r));
+        for r in new_voters {
+            add(ConfChangeType::AddNode, r);
+        }
         let new_learners = target.learners.iter().filter(|r| !conf.learners.contains(r));
-        new_learners.for_each(|r| add(ConfChangeType::AddLearnerNode, r));
+        for r in new_learners {
+            add(ConfChangeType::AddLearnerNode, r);
+        }
         change.transition = ConfChangeTransition::Explicit;
         change
     }

@@ -148,7 +148,8 @@ impl ElectionTimer {
         match raw.raft.election_elapsed {
             0 => self.uncounted_ticks = 0,
             1 if is_stretched => {
-                (raw.raft.election_elapsed, self.uncounted_ticks) = (0, self.uncounted_ticks + 1)
+                raw.raft.election_elapsed = 0;
+                self.uncounted_ticks += 1;
             }
             _ => {}
         }

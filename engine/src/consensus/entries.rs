@@ -69,7 +69,7 @@ impl Entries {
         self.len += 1;
     }
 
-    /// Removes the first `count` entries. `deferred` frees their memory later, in small steps.
+    /// Removes the first `count` entries. `deferred` frees their memory later, in slices.
     pub(super) fn drop_front(&mut self, count: usize, deferred: &mut DeferredDrop) {
         assert!(count <= self.len, "the log has at least `count` entries");
         self.len -= count;
@@ -93,8 +93,7 @@ impl Entries {
         self.removed = to;
     }
 
-    /// Removes all entries except the first `len`. `deferred` frees their memory later, in small
-    /// steps.
+    /// Removes all entries except the first `len`. `deferred` frees their memory later, in slices.
     pub(super) fn truncate(&mut self, len: usize, deferred: &mut DeferredDrop) {
         let mut over = self.len.saturating_sub(len);
         self.len -= over;
@@ -169,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_log_is_dropped_in_small_steps() {
+    fn a_long_log_is_dropped_in_slices() {
         let (mut entries, mut deferred) = (Entries::default(), DeferredDrop::default());
         for index in 0..100_000 {
             entries.push(RawEntry { index, ..RawEntry::default() });

@@ -97,12 +97,14 @@ impl LeaderLease {
     /// Resets the data of the former term, if the term has changed.
     fn enter_term(&mut self, term: Term) {
         if self.term != term {
-            (self.term, self.received, self.given_up) = (term, Default::default(), false);
+            self.term = term;
+            self.received = Default::default();
+            self.given_up = false;
             self.answered.clear();
         }
     }
 
-    /// On a follower: records a message of the leader of a term. The caller has begun the lockout.
+    /// On a follower: notes a message of the leader of a term. The caller has begun the lockout.
     pub(super) fn received(&mut self, term: Term, leader: u64, promise: Promise) {
         self.enter_term(term);
         if self.received.0 != leader || promise.sent_us > self.received.1.sent_us {
@@ -115,7 +117,7 @@ impl LeaderLease {
         if (self.term, self.received.0) == (term, leader) { self.received.1 } else { Promise::default() }
     }
 
-    /// On the leader: records the response of a replica.
+    /// On the leader: notes the response of a replica.
     pub(super) fn answered(&mut self, term: Term, replica: u64, promise: Promise) {
         self.enter_term(term);
         let answers = self.answered.entry(replica).or_default();

@@ -77,7 +77,7 @@ pub(super) struct Log {
     /// True if a follower needs a snapshot but cannot use `offered`. The shard should then write a
     /// new one.
     pub(super) wanted: Cell<bool>,
-    /// Removed entries whose memory is not freed yet. It is freed in small steps, because freeing a
+    /// Removed entries whose memory is not freed yet. It is freed in slices, because freeing a
     /// long log at once would block the node.
     pub(super) deferred: DeferredDrop,
     pub(super) bug: ActiveBug,
@@ -127,7 +127,9 @@ impl Log {
         self.entries.truncate(keep, &mut self.deferred);
         self.changes.retain(|&index| index < first.index);
         self.changes.extend(entries.iter().filter(|entry| is_change(entry)).map(|entry| entry.index));
-        entries.into_iter().for_each(|entry| self.entries.push(entry));
+        for entry in entries {
+            self.entries.push(entry);
+        }
     }
 
     /// Removes all entries up to and including `upto`, which is at most the index of the newest
@@ -235,7 +237,8 @@ impl Log {
     /// Replaces the log with a snapshot.
     pub(super) fn restart(&mut self, snapshot: SnapshotMeta) {
         self.forget();
-        (self.base, self.stored) = (snapshot.at, snapshot.at);
+        self.base = snapshot.at;
+        self.stored = snapshot.at;
         self.offered = Some(snapshot);
     }
 
@@ -247,7 +250,7 @@ impl Log {
         self.changes.clear();
     }
 
-    /// Records that a newer snapshot is ready for followers.
+    /// Notes that a newer snapshot is ready for followers.
     pub(super) fn offer(&mut self, snapshot: SnapshotMeta) {
         self.offered = Some(snapshot);
         self.wanted.set(false);

@@ -29,7 +29,8 @@ pub(super) struct BackgroundWork {
 
 impl BackgroundWork {
     pub(super) fn begin_turn(&mut self) {
-        (self.load_budget_bytes, self.may_write_slice) = (LOAD_BUDGET_BYTES, true);
+        self.load_budget_bytes = LOAD_BUDGET_BYTES;
+        self.may_write_slice = true;
     }
 
     /// Continues to write, load and verify files. Returns true if a shard has written the last
@@ -105,7 +106,9 @@ pub(super) fn receive_snapshot_frame(
         }
         SnapshotFrame::Piece(piece) => {
             if !piece.bytes.is_empty() {
-                shards.iter_mut().for_each(|(_, shard)| shard.note_piece(now, from));
+                for (_, shard) in shards.iter_mut() {
+                    shard.note_piece(now, from);
+                }
             }
             let Some(shard) = shards.wake(piece.at.shard) else { return };
             if shard.fetches() && !disk.take_credit(piece.bytes.len() as u64) {

@@ -74,7 +74,7 @@ impl WallClocks {
         self.compared.map_or(0, |(own, median)| own.saturating_sub(median))
     }
 
-    /// Records the wall clock of another node, in milliseconds since 1970.
+    /// Notes the wall clock of another node, in milliseconds since 1970.
     pub(super) fn receive(&mut self, now: u64, node: NodeId, unix_ms: u64) {
         self.others.insert(node, (now, offset_of(Now { mono: now, wall: unix_ms })));
     }

@@ -60,7 +60,8 @@ impl DelayedAppends {
 
     fn send_all(&mut self, out: &mut Vec<RaftMessage>) {
         out.append(&mut self.messages);
-        (self.bytes, self.deadline_us) = (0, None);
+        self.bytes = 0;
+        self.deadline_us = None;
     }
 
     /// The time at which `send_due` must be called. `None` if no append is delayed.

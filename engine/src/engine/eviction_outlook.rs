@@ -12,8 +12,9 @@ use quorate_protocol::resources::{EvictionReport, NodeMemory};
 use super::local_shards::LocalShards;
 use crate::shard::{Shard, margin_bytes};
 
-/// A refusal lets leaders evict for this time, which is enough for all steps of a `Relief`.
-const RELIEF_US: u64 = 5_000_000;
+/// A refusal lets leaders evict for this time, which is enough for all slices of a
+/// `BackgroundEviction`.
+const BACKGROUND_EVICTION_US: u64 = 5_000_000;
 /// The server reports each change of the memory within this time.
 const MEASUREMENT_US: u64 = 1_000_000;
 
@@ -22,12 +23,12 @@ pub(super) struct EvictionOutlook {
     report: EvictionReport,
     /// The memory of the evictable keys at the last update.
     evictable_bytes: u64,
-    /// The same when the node's memory was last measured, if it was full then.
+    /// `evictable_bytes` at the last measurement of the node's memory, if the node was full then.
     measured_bytes: Option<u64>,
     measured_at_us: u64,
     /// The number of writes that the local replicas have refused with -OOM.
     refusals: u64,
-    relief_until_us: u64,
+    background_until_us: u64,
 }
 
 impl EvictionOutlook {
@@ -35,8 +36,9 @@ impl EvictionOutlook {
         self.report
     }
 
-    /// Keys that arrive after a measurement, as in the replay after a restart, are missing in its
-    /// excess. If they counted as evictable, a shortage would seem curable that is not.
+    /// Notes how many bytes are evictable when the memory is measured. Keys that arrive later, as
+    /// in the replay after a restart, must not count. The measurement does not include them, so
+    /// their eviction would seem to end a shortage that in fact stays.
     pub(super) fn note_measurement(&mut self, now: u64, memory: NodeMemory) {
         self.measured_at_us = now;
         self.measured_bytes = (memory.free_bytes == 0).then_some(self.evictable_bytes);
@@ -46,24 +48,24 @@ impl EvictionOutlook {
         let refusals = shards.values().map(|shard| shard.counters().refused_for_room).sum();
         let has_refused = core::mem::replace(&mut self.refusals, refusals) < refusals;
         if !shards.values().any(|shard| shard.resources().lacks_room()) {
-            self.relief_until_us = 0;
+            self.background_until_us = 0;
         } else if has_refused {
-            self.relief_until_us = now + RELIEF_US;
+            self.background_until_us = now + BACKGROUND_EVICTION_US;
         }
         let bytes = |shard: &Shard| shard.store().bytes() - shard.store().bytes_outside(evictable);
         self.evictable_bytes = shards.values().map(bytes).sum();
         self.measured_bytes.take_if(|_| now > self.measured_at_us + MEASUREMENT_US);
         self.report = EvictionReport {
             evictable_bytes: self.evictable_bytes.min(self.measured_bytes.unwrap_or(u64::MAX)),
-            wants_relief: now < self.relief_until_us,
+            wants_background_eviction: now < self.background_until_us,
         };
     }
 }
 
-/// Returns true if a node would have its margin without its evictable keys.
+/// Returns true if the eviction of all evictable keys would leave `margin_bytes` free on a node.
 pub(super) fn eviction_helps(memory: NodeMemory, evictable_bytes: u64) -> bool {
-    // A node that does not report its excess may have used its reserve, or else half of it. The
-    // reserve is at most a third of the capacity.
+    // Older nodes do not report `excess_bytes`, so assume the worst: an exhausted node has used its
+    // whole reserve, and a full one half of it. The reserve is at most a third of the capacity.
     let worst_excess_bytes = match memory {
         NodeMemory { is_exhausted: true, .. } => memory.capacity_bytes / 3,
         NodeMemory { free_bytes: 0, .. } => memory.capacity_bytes / 6,

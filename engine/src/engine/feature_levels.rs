@@ -55,7 +55,7 @@ impl FeatureLevels {
         self.allowed.max(self.known)
     }
 
-    /// Records that the cluster has at least this level.
+    /// Notes that the cluster has at least this level.
     pub(super) fn observe(&mut self, level: FeatureLevel) {
         self.known = self.known.max(level.min(FeatureLevel::NEWEST));
     }

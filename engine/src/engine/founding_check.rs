@@ -66,7 +66,7 @@ impl FoundingCheck {
         Self { quorum, awaited, deadline: Deadline::Unset, foreign: BTreeSet::new(), is_refused: false }
     }
 
-    /// Records that another node has accepted this node's data directory.
+    /// Notes that another node has accepted this node's data directory.
     pub(super) fn accepted_by(&mut self, now: u64, node: NodeId) {
         self.awaited.remove(&node);
         if self.deadline == Deadline::Unset {
@@ -74,7 +74,7 @@ impl FoundingCheck {
         }
     }
 
-    /// Records that a node belongs to another cluster. Returns a warning for the log if this node
+    /// Notes that a node belongs to another cluster. Returns a warning for the log if this node
     /// waits for it from now on.
     pub(super) fn found_foreign(&mut self, node: NodeId) -> Option<String> {
         (self.awaited.contains(&node) && self.foreign.insert(node)).then(|| {
@@ -91,7 +91,7 @@ impl FoundingCheck {
         !self.awaited.is_empty()
     }
 
-    /// Records that a member knows this node with another data directory.
+    /// Notes that a member knows this node with another data directory.
     pub(super) fn refuse(&mut self) {
         self.is_refused = true;
     }

@@ -150,7 +150,7 @@ impl HealthWatch {
         }
     }
 
-    /// Records the newest report of a shard's leader.
+    /// Notes the newest report of a shard's leader.
     pub(super) fn receive_led(&mut self, now: u64, from: NodeId, led: &LedShard) {
         self.leaders.note(self.awake_us, led.shard, from, led.term);
         self.stop_check.set_required(now, led.shard, from, led.required.clone());
@@ -182,7 +182,9 @@ impl HealthWatch {
     /// Processes a tick. `oldest_write` is the time at which the oldest unfinished write began.
     pub(super) fn tick(&mut self, now: u64, oldest_write: Option<u64>, led: &LedShards, fx: &mut Effects) {
         self.awake_us += (now - core::mem::replace(&mut self.last_tick_us, now)).min(PAUSE_US);
-        led.iter().for_each(|(id, term)| self.leaders.note(self.awake_us, id, self.me, term));
+        for (id, term) in led.iter() {
+            self.leaders.note(self.awake_us, id, self.me, term);
+        }
         let leader = self.leaders.leader(self.awake_us, ShardId::FIRST);
         if leader.is_some_and(|leader| leader == self.me || self.contacts.is_linked(leader)) {
             self.linked_us = self.awake_us;
@@ -194,7 +196,7 @@ impl HealthWatch {
     pub(super) fn check(&mut self, now: u64, node: &Observed<'_>, fx: &mut Effects) {
         let before = self.reports.insert(self.me, self.describe_node(node));
         let led = self.judge_led_shards(now, node);
-        self.history.record(now, node.shards);
+        self.history.note(now, node.shards);
         let own = self.reports.entry(self.me).or_default();
         own.led = led;
         self.has_news |= before.as_ref() != Some(own);

@@ -37,7 +37,7 @@ pub(super) struct PeerReports {
 }
 
 impl PeerReports {
-    /// Records what a frame says about its sender. `own_version` is that of the local member list.
+    /// Notes what a frame says about its sender. `own_version` is that of the local member list.
     pub(super) fn receive(&mut self, now: u64, from: NodeId, frame: &RaftFrame, own_version: Index) {
         if let Some(version) = frame.members_version {
             let is_repeated = self.contacts.remove(&from).is_some();

@@ -92,7 +92,7 @@ impl PendingWrites {
         (is_durable || bug.is(Bug::ReplyBeforeDurable)).then_some(self.submitted_seq)
     }
 
-    /// Records that all writes up to `seq` are durable. Notifies the replicas of the oldest turn
+    /// Notes that all writes up to `seq` are durable. Notifies the replicas of the oldest turn
     /// that has waited for them, and returns its messages. The caller repeats this until `None`.
     pub(super) fn confirm(&mut self, seq: u64, shards: &mut LocalShards) -> Option<Vec<RaftMessage>> {
         self.durable_seq = self.durable_seq.max(seq);

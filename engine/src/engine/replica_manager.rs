@@ -177,7 +177,7 @@ impl ReplicaManager {
         Shard::bootstrap(now, config, incarnation, hard, founding(id, &self.meta), &self.meta)
     }
 
-    /// Records that a replica has lost acknowledged entries. The leader then replaces it.
+    /// Notes that a replica has lost acknowledged entries. The leader then replaces it.
     pub(super) fn mark_lost(&mut self, id: ShardId, replica: StoppedReplica, log: &mut Effects) {
         self.deactivate(id, replica, Standing::Lost);
         let text = format!(
@@ -188,7 +188,7 @@ impl ReplicaManager {
         log.push(Effect::Log(Level::Warn, text));
     }
 
-    /// Records that the leader has removed a replica.
+    /// Notes that the leader has removed a replica.
     pub(super) fn mark_removed(&mut self, id: ShardId, replica: StoppedReplica, log: &mut Effects) {
         self.deactivate(id, replica, Standing::Absent);
         log.push(Effect::Log(Level::Info, format!("this node no longer holds a replica of shard {}", id.0)));

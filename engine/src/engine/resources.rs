@@ -103,7 +103,7 @@ impl Resources {
     pub(super) fn has_news(&self) -> bool {
         let ((disk_state, old, eviction), new) = (self.reported, self.memory);
         disk_state != self.disk_state()
-            || eviction.wants_relief != self.outlook.report().wants_relief
+            || eviction.wants_background_eviction != self.outlook.report().wants_background_eviction
             || old.is_exhausted != new.is_exhausted
             || old.free_bytes.abs_diff(new.free_bytes) > old.free_bytes / 8
     }
@@ -176,7 +176,8 @@ impl Resources {
         valid.is_some_and(|(_, report)| report.has_space_for_jobs.unwrap_or(!report.is_disk_full))
     }
 
-    /// Returns what a node reports about eviction. If it reports nothing, it counts as this node.
+    /// Returns what a node reports about eviction. For a node without a report, returns the report
+    /// of this node.
     fn eviction_of(&self, now: u64, node: NodeId) -> EvictionReport {
         let valid = self.reports.get(&node).filter(|(at_us, _)| now < at_us + REPORT_VALID_US);
         valid.and_then(|(_, report)| *report.eviction).unwrap_or(self.outlook.report())
@@ -224,7 +225,9 @@ impl Resources {
                 .all(|(node, memory)| eviction_helps(memory, self.eviction_of(now, node).evictable_bytes)),
             key_limit: settings.key_limit(),
             awaits_settings: settings.are_awaited(level, &conf.voters),
-            is_relief_wanted: memory.keys().any(|node| self.eviction_of(now, *node).wants_relief),
+            wants_background_eviction: memory
+                .keys()
+                .any(|node| self.eviction_of(now, *node).wants_background_eviction),
         }
     }
 

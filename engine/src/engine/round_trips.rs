@@ -19,7 +19,7 @@ const SAMPLE_VALID_US: u64 = 3_000_000;
 /// The part of the timeout that covers the intervals of heartbeats and of renewals.
 const INTERVALS_US: u64 = 8 * TICK;
 /// The timeout is a multiple of this, so that it rarely changes.
-const STEP_US: u64 = 2 * TICK;
+const GRANULARITY_US: u64 = 2 * TICK;
 /// The timeout falls when it has been longer than necessary for this time.
 const FALL_DELAY_US: u64 = 5_000_000;
 
@@ -45,7 +45,7 @@ impl RoundTrips {
         Self { links: BTreeMap::new(), timeout_min_us, timeout_us, needed_us: now }
     }
 
-    pub(super) fn record(&mut self, now: u64, peer: NodeId, sample_us: u64) {
+    pub(super) fn note(&mut self, now: u64, peer: NodeId, sample_us: u64) {
         let link = self.links.entry(peer).or_insert_with(|| {
             // The first sample alone proves nothing: the other node may just have been frozen.
             let mut samples_us = [u64::MAX; SAMPLES];
@@ -76,7 +76,7 @@ impl RoundTrips {
         self.links.retain(|_, link| now < link.sampled_us + SAMPLE_VALID_US);
         let longest_us = self.longest_us();
         let wanted_us = (3 * longest_us + INTERVALS_US)
-            .next_multiple_of(STEP_US)
+            .next_multiple_of(GRANULARITY_US)
             .clamp(self.timeout_min_us, ELECTION_TIMEOUT_MAX);
         if wanted_us < self.timeout_us && now < self.needed_us + FALL_DELAY_US {
             return None;
@@ -97,7 +97,7 @@ mod tests {
         let (mut trips, mut now) = (RoundTrips::new(0, min_ms * 1000, 0), 0);
         samples_ms.map(|sample_ms| {
             now += 1_000_000;
-            trips.record(now, NodeId(2), sample_ms * 1000);
+            trips.note(now, NodeId(2), sample_ms * 1000);
             trips.tick(now);
             trips.election_timeout_us() / 1000
         })

@@ -96,7 +96,7 @@ impl MemberSettings {
     }
 
     /// Returns true while the settings of most voters are still to come, as in a restored cluster.
-    /// To wait for all would let one founder that never starts stop the eviction.
+    /// A majority is enough. Otherwise one founder that never starts would prevent all eviction.
     pub(super) fn are_awaited(&self, level: FeatureLevel, voters: &[Replica]) -> bool {
         let known = voters.iter().filter(|voter| self.by_node.contains_key(&voter.node));
         level.has(LevelChange::SettingsCompared) && 2 * known.count() <= voters.len()

@@ -18,7 +18,9 @@ impl Engine {
         fx.extend(warnings.into_iter().flatten().map(warning));
         let timing = self.choose_timing(now, fx);
         let is_heartbeat_due = self.ticks.is_multiple_of(HEARTBEAT_TICKS as u64);
-        self.shards.iter_mut().for_each(|(_, shard)| shard.tick(now, is_heartbeat_due, timing));
+        for (_, shard) in self.shards.iter_mut() {
+            shard.tick(now, is_heartbeat_due, timing);
+        }
         // All shards must check their deadlines.
         self.shards.wake_all(self.shards.ids());
         self.snapshot_scheduler.request_check();
@@ -31,7 +33,7 @@ impl Engine {
         }
         self.members.announce_move(now, self.levels.known(), &mut self.router);
         self.announce_level(fx);
-        self.update_level_gate();
+        self.update_level_check();
         if self.ticks.is_multiple_of(DIGEST_TICKS) && self.levels.known().has(LevelChange::DigestsCompared) {
             self.health.divergence.send_digests(self.meta.node, &self.shards, fx);
         }

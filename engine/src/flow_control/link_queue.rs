@@ -89,7 +89,9 @@ impl LinkQueue {
         if is_short && self.lanes.is_empty() {
             return frames;
         }
-        frames.drain(..).for_each(|frame| self.divide(frame));
+        for frame in frames.drain(..) {
+            self.divide(frame);
+        }
         let before_bytes = self.lane_bytes;
         while before_bytes - self.lane_bytes < self.turn_bytes
             && let Some(lane) = self.small.pop()
@@ -221,10 +223,14 @@ mod tests {
     #[test]
     fn only_other_connections_pass_a_large_frame() {
         let (mut queue, close) = (LinkQueue::new(1000), forward(0, Work::CloseConn(conn(1))));
-        [write(1, 5000), write(1, 1), close.clone(), write(2, 2)].into_iter().for_each(|one| queue.push(one));
+        for one in [write(1, 5000), write(1, 1), close.clone(), write(2, 2)] {
+            queue.push(one);
+        }
         assert_eq!(queue.take_small(), [write(2, 2)]);
         assert_eq!(queue.take_large(), Some(write(1, 5000)));
-        [write(3, 6000), write(2, 3)].into_iter().for_each(|one| queue.push(one));
+        for one in [write(3, 6000), write(2, 3)] {
+            queue.push(one);
+        }
         assert_eq!((queue.take_small(), queue.take_large()), (vec![write(2, 3)], None));
         queue.finish_large();
         assert_eq!(queue.take_small(), [write(1, 1), close]);

@@ -33,7 +33,8 @@ impl Window {
     }
 
     pub(crate) fn set_max(&mut self, max_bytes: usize) {
-        (self.max_bytes, self.limit_bytes) = (max_bytes, self.limit_bytes.min(max_bytes));
+        self.max_bytes = max_bytes;
+        self.limit_bytes = self.limit_bytes.min(max_bytes);
     }
 
     /// Returns true if one more item may be sent, whatever its size.
@@ -89,7 +90,8 @@ mod tests {
                 in_flight.push_back((now, busy_until + 150_000));
             }
             let (sent_us, confirmed_us) = in_flight.pop_front().expect("the window is full");
-            (now, latency_us) = (confirmed_us, confirmed_us - sent_us);
+            now = confirmed_us;
+            latency_us = confirmed_us - sent_us;
             window.confirmed(100_000, latency_us, TARGET_US);
         }
         window.forget(window.in_flight_bytes());

@@ -97,7 +97,9 @@ fn edited<'a>(
     match (hash, edits.clone().next()) {
         (Hash::Tree(old), _) if edits.len() <= EDITS_MIN.max(old.count() / REBUILD_PARTS) => {
             let mut tree = Tree::clone(old);
-            edits.for_each(|(field, value)| tree.edit(field, value));
+            for (field, value) in edits {
+                tree.edit(field, value);
+            }
             Hash::Tree(Arc::new(tree))
         }
         (Hash::Flat(flat), Some((field, value))) if edits.len() == 1 => {
@@ -171,6 +173,8 @@ fn with_many<'a>(hash: &[u8], edits: impl Iterator<Item = (&'a [u8], Option<&'a 
     fields.extend(edits.filter_map(|(field, _)| open.remove_entry(field)));
     let mut new =
         Builder::with_capacity(fields.iter().map(|(field, value)| Builder::room_for(field, *value)).sum());
-    fields.into_iter().for_each(|(field, value)| new.add(field, value));
+    for (field, value) in fields {
+        new.add(field, value);
+    }
     new.finish()
 }

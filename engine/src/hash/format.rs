@@ -44,8 +44,8 @@ pub(super) fn is_same(a: &[u8], b: &[u8]) -> bool {
 
 /// The work of finding `named` fields in a hash of `len` bytes with `fields` fields.
 pub(crate) fn search_work(fields: usize, len: usize, named: usize) -> usize {
-    let steps = 1 + named.max(1).ilog2() as usize;
-    ((fields + named) * FIELD_WORK + len / 8) * steps
+    let depth = 1 + named.max(1).ilog2() as usize;
+    ((fields + named) * FIELD_WORK + len / 8) * depth
 }
 
 /// The work of finding or replacing `named` fields of a tree. See `Hash::searched_bytes`.

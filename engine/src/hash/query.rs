@@ -16,9 +16,10 @@ use crate::pattern::matches_pattern;
 const ELEMENT_BYTES: usize = 48;
 /// To create an element of a reply takes as long as to examine this many bytes.
 const ELEMENT_WORK: usize = 128;
-/// The steps that HSCAN may take to compare names with its pattern, and the work of each.
-const MATCH_STEPS_MAX: usize = 4 * MATCH_WORK;
-const MATCH_STEP_WORK: usize = 16;
+/// The comparisons of bytes that HSCAN may make to match names with its pattern, and the work of
+/// each.
+const COMPARISONS_MAX: usize = 4 * MATCH_WORK;
+const COMPARISON_WORK: usize = 16;
 
 /// Returns the reply to a read of a flat hash.
 #[must_use]
@@ -82,7 +83,9 @@ fn list<'a>(values: impl Iterator<Item = Option<&'a [u8]>>) -> Reply {
         return Reply::error(Code::TooBig, text);
     }
     let mut joined = Vec::with_capacity(bytes);
-    values.iter().flatten().for_each(|value| joined.extend_from_slice(value));
+    for value in values.iter().flatten() {
+        joined.extend_from_slice(value);
+    }
     let mut joined = Bytes::from(joined);
     let element =
         |value: Option<&[u8]>| value.map_or(Reply::Nil, |value| Reply::Bulk(joined.split_to(value.len())));
@@ -98,18 +101,18 @@ fn flat_list<'a>(fields: impl Iterator<Item = (&'a [u8], &'a [u8])>, with_values
 }
 
 fn scan(hash: &[u8], op: &HashScan) -> Reply {
-    let mut steps = MATCH_STEPS_MAX;
+    let mut comparisons = COMPARISONS_MAX;
     let mut matches = |pattern: &Bytes, name: &[u8]| {
         // A comparison runs to its end, and the name of a field can be very long.
-        if name.len() > NAME_MAX && name.len() * pattern.len() > steps {
-            steps = 0;
+        if name.len() > NAME_MAX && name.len() * pattern.len() > comparisons {
+            comparisons = 0;
         }
-        steps > 0 && matches_pattern(pattern, name, &mut steps)
+        comparisons > 0 && matches_pattern(pattern, name, &mut comparisons)
     };
     let fields =
         Fields::of(hash).filter(|(name, _)| op.pattern.as_ref().is_none_or(|pattern| matches(pattern, name)));
     let page = flat_list(fields, op.with_values);
-    if steps == 0 {
+    if comparisons == 0 {
         return Reply::error(Code::TooBig, "the pattern takes too long on these fields; leave MATCH out");
     }
     Reply::Array([Reply::text("0"), page].into())
@@ -124,7 +127,9 @@ fn choose(mut fields: Vec<(&[u8], &[u8])>, op: &RandomFields) -> Reply {
     if may_repeat(op) {
         fields = (0..wanted).map(|turn| fields[draw(turn, len)]).collect();
     } else if wanted < len {
-        (0..wanted).for_each(|turn| fields.swap(turn, turn + draw(turn, len - turn)));
+        for turn in 0..wanted {
+            fields.swap(turn, turn + draw(turn, len - turn));
+        }
         fields.truncate(wanted);
     }
     match flat_list(fields.into_iter(), op.with_values) {
@@ -173,10 +178,10 @@ pub(crate) fn query_work(
     len: usize,
     searched_bytes: Option<usize>,
 ) -> usize {
-    let match_steps = match query {
+    let comparisons = match query {
         HashQuery::Count => return 0,
         HashQuery::Scan(HashScan { pattern: Some(pattern), .. }) => {
-            (len * pattern.len()).min(MATCH_STEPS_MAX)
+            (len * pattern.len()).min(COMPARISONS_MAX)
         }
         _ => 0,
     };
@@ -184,5 +189,5 @@ pub(crate) fn query_work(
     search_work(fields, len, named)
         .min(searched_bytes.map_or(usize::MAX, |bytes| tree_search_work(named, bytes)))
         + elements_and_repeats(query, fields).0 * ELEMENT_WORK
-        + match_steps * MATCH_STEP_WORK
+        + comparisons * COMPARISON_WORK
 }

@@ -25,12 +25,12 @@ const PLACE_BYTES: usize = size_of::<u64>();
 const PLACES_PER_FIELD_MAX: usize = 4;
 
 #[derive(Clone, Copy)]
-struct Entry<'a> {
+struct LeafField<'a> {
     place: u64,
     encoded: &'a [u8],
 }
 
-impl<'a> Entry<'a> {
+impl<'a> LeafField<'a> {
     fn field(self) -> (&'a [u8], &'a [u8]) {
         Fields(self.encoded).next().unwrap_or_default()
     }
@@ -40,24 +40,24 @@ impl<'a> Entry<'a> {
     }
 }
 
-fn entries(mut leaf: &[u8]) -> impl Iterator<Item = Entry<'_>> {
+fn fields_of(mut leaf: &[u8]) -> impl Iterator<Item = LeafField<'_>> {
     core::iter::from_fn(move || {
         let (place, rest) = leaf.split_first_chunk()?;
         let mut fields = Fields(rest);
         let encoded = fields.next_encoded()?;
         leaf = fields.0;
-        Some(Entry { place: u64::from_le_bytes(*place), encoded })
+        Some(LeafField { place: u64::from_le_bytes(*place), encoded })
     })
 }
 
-/// Returns a field of a leaf, with the position at which its entry begins.
-fn find<'a>(leaf: &'a [u8], name: &[u8]) -> Option<(usize, Entry<'a>)> {
+/// Returns a field of a leaf, with the position at which it begins.
+fn find<'a>(leaf: &'a [u8], name: &[u8]) -> Option<(usize, LeafField<'a>)> {
     let mut start = 0;
-    for entry in entries(leaf) {
-        if is_same(entry.field().0, name) {
-            return Some((start, entry));
+    for stored in fields_of(leaf) {
+        if is_same(stored.field().0, name) {
+            return Some((start, stored));
         }
-        start += entry.leaf_bytes();
+        start += stored.leaf_bytes();
     }
     None
 }
@@ -74,19 +74,19 @@ enum Node {
 
 impl Node {
     /// `fields` must be in the order of their places.
-    fn new(fields: &[Entry<'_>], depth: u32) -> Self {
-        let bytes = fields.iter().map(|entry| entry.leaf_bytes()).sum();
+    fn new(fields: &[LeafField<'_>], depth: u32) -> Self {
+        let bytes = fields.iter().map(|stored| stored.leaf_bytes()).sum();
         if bytes <= LEAF_BYTES_MAX || fields.len() == 1 || depth == DEPTH_MAX {
             let mut leaf = Vec::with_capacity(bytes);
-            for entry in fields {
-                leaf.extend(entry.place.to_le_bytes());
-                leaf.extend_from_slice(entry.encoded);
+            for stored in fields {
+                leaf.extend(stored.place.to_le_bytes());
+                leaf.extend_from_slice(stored.encoded);
             }
             return Self::Leaf(leaf[..].into());
         }
         let mut parts: [Vec<_>; CHILDREN] = core::array::from_fn(|_| Vec::with_capacity(fields.len() / 2));
-        for entry in fields {
-            parts[child_of(xxh3_64(entry.field().0), depth)].push(*entry);
+        for stored in fields {
+            parts[child_of(xxh3_64(stored.field().0), depth)].push(*stored);
         }
         Self::Branch(Arc::new(parts.map(|part| Self::new(&part, depth + 1))))
     }
@@ -95,7 +95,7 @@ impl Node {
     fn replace_leaf(&mut self, name_hash: u64, depth: u32, leaf: &[u8]) {
         match self {
             Self::Leaf(old) if leaf.len() <= LEAF_BYTES_MAX => *old = leaf.into(),
-            Self::Leaf(_) => *self = Self::new(&entries(leaf).collect::<Vec<_>>(), depth),
+            Self::Leaf(_) => *self = Self::new(&fields_of(leaf).collect::<Vec<_>>(), depth),
             Self::Branch(children) => {
                 Arc::make_mut(children)[child_of(name_hash, depth)].replace_leaf(name_hash, depth + 1, leaf);
                 if let Some(joined) = Self::joined(children, depth) {
@@ -109,11 +109,11 @@ impl Node {
     fn joined(children: &[Self; CHILDREN], depth: u32) -> Option<Self> {
         let bytes = children.iter().map(|child| Some(child.as_leaf()?.len())).sum::<Option<usize>>()?;
         if bytes > LEAF_BYTES_MAX {
-            let is_only_field = |leaf: &[u8]| leaf.len() == bytes && entries(leaf).nth(1).is_none();
+            let is_only_field = |leaf: &[u8]| leaf.len() == bytes && fields_of(leaf).nth(1).is_none();
             return children.iter().find(|child| child.as_leaf().is_some_and(is_only_field)).cloned();
         }
-        let mut fields: Vec<_> = children.iter().filter_map(Self::as_leaf).flat_map(entries).collect();
-        fields.sort_unstable_by_key(|entry| entry.place);
+        let mut fields: Vec<_> = children.iter().filter_map(Self::as_leaf).flat_map(fields_of).collect();
+        fields.sort_unstable_by_key(|stored| stored.place);
         Some(Self::new(&fields, depth))
     }
 
@@ -128,10 +128,18 @@ impl Node {
         }
     }
 
-    fn for_each<'a>(&'a self, visit: &mut impl FnMut(Entry<'a>)) {
+    fn visit_fields<'a>(&'a self, visit: &mut impl FnMut(LeafField<'a>)) {
         match self {
-            Self::Leaf(leaf) => entries(leaf).for_each(visit),
-            Self::Branch(children) => children.iter().for_each(|child| child.for_each(visit)),
+            Self::Leaf(leaf) => {
+                for stored in fields_of(leaf) {
+                    visit(stored);
+                }
+            }
+            Self::Branch(children) => {
+                for child in children.iter() {
+                    child.visit_fields(visit);
+                }
+            }
         }
     }
 }
@@ -149,20 +157,22 @@ impl Tree {
     pub(crate) fn from_flat(hash: &[u8]) -> Self {
         let mut rest = Fields::of(hash);
         let encoded = core::iter::from_fn(|| rest.next_encoded());
-        let fields: Vec<_> = encoded.zip(0..).map(|(encoded, place)| Entry { place, encoded }).collect();
+        let fields: Vec<_> = encoded.zip(0..).map(|(encoded, place)| LeafField { place, encoded }).collect();
         Self {
             root: Node::new(&fields, 0),
             next_place: fields.len() as u64,
             count: fields.len(),
-            flat_bytes: COUNT_BYTES + fields.iter().map(|entry| entry.encoded.len()).sum::<usize>(),
-            checksum: fields.iter().map(|entry| xxh3_64(entry.encoded)).fold(0, u64::wrapping_add),
+            flat_bytes: COUNT_BYTES + fields.iter().map(|stored| stored.encoded.len()).sum::<usize>(),
+            checksum: fields.iter().map(|stored| xxh3_64(stored.encoded)).fold(0, u64::wrapping_add),
         }
     }
 
     pub(crate) fn to_flat(&self) -> Bytes {
         let mut flat = Vec::with_capacity(self.flat_bytes);
         flat.extend(to_u32(self.count));
-        self.in_order().into_iter().for_each(|encoded| flat.extend_from_slice(encoded));
+        for encoded in self.in_order() {
+            flat.extend_from_slice(encoded);
+        }
         flat.into()
     }
 
@@ -171,19 +181,19 @@ impl Tree {
         let slot = |place: u64| usize::try_from(place).unwrap_or(usize::MAX);
         if slot(self.next_place) <= PLACES_PER_FIELD_MAX * self.count {
             let mut places = alloc::vec![&[][..]; slot(self.next_place)];
-            self.root.for_each(&mut |entry| places[slot(entry.place)] = entry.encoded);
+            self.root.visit_fields(&mut |stored| places[slot(stored.place)] = stored.encoded);
             return places;
         }
         let mut fields = Vec::with_capacity(self.count);
-        self.root.for_each(&mut |entry| fields.push(entry));
-        fields.sort_unstable_by_key(|entry| entry.place);
-        fields.into_iter().map(|entry| entry.encoded).collect()
+        self.root.visit_fields(&mut |stored| fields.push(stored));
+        fields.sort_unstable_by_key(|stored| stored.place);
+        fields.into_iter().map(|stored| stored.encoded).collect()
     }
 
     /// The names and values, in the order of the leaves.
     pub(super) fn unsorted_fields(&self) -> Vec<(&[u8], &[u8])> {
         let mut fields = Vec::with_capacity(self.count);
-        self.root.for_each(&mut |entry| fields.push(entry.field()));
+        self.root.visit_fields(&mut |stored| fields.push(stored.field()));
         fields
     }
 
@@ -206,7 +216,7 @@ impl Tree {
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<&[u8]> {
-        find(self.root.leaf_of(xxh3_64(name), 0), name).map(|(_, entry)| entry.field().1)
+        find(self.root.leaf_of(xxh3_64(name), 0), name).map(|(_, stored)| stored.field().1)
     }
 
     /// Sets or removes a field.

@@ -73,7 +73,8 @@ pub fn inspect(contents: &Contents, unreadable: &BTreeMap<ShardId, Damage>) -> R
                     report.dead += size;
                 }
             });
-            (report.end, report.sealed) = (segment_end.end, segment_end.sealed);
+            report.end = segment_end.end;
+            report.sealed = segment_end.sealed;
         }
         segments.push(report);
     }

@@ -129,8 +129,8 @@ impl Pins {
         self.segments.contains_key(&segment)
     }
 
-    /// Records that a segment contains a log entry.
-    pub(super) fn record(&mut self, segment: u64, shard: ShardId, index: Index, kind: u8) {
+    /// Notes that a segment contains a log entry.
+    pub(super) fn note(&mut self, segment: u64, shard: ShardId, index: Index, kind: u8) {
         let last = self.last.insert(shard, index);
         if kind == RESET {
             self.void_shard(shard);
@@ -147,7 +147,7 @@ impl Pins {
         }
     }
 
-    /// Records that none of a shard's entries so far is needed any more. So the shard no longer
+    /// Notes that none of a shard's entries so far is needed any more. So the shard no longer
     /// prevents the removal of segments.
     fn void_shard(&mut self, shard: ShardId) {
         self.last.remove(&shard);

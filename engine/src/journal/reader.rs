@@ -288,7 +288,7 @@ impl<'a> Reader<'a> {
             let file = File::Segment(number);
             let header = source.marker(number, bytes, 0).filter(|(kind, _)| *kind == Kind::Segment);
             let Some((_, header)) = header else {
-                self.record_newer(number, bytes, 0);
+                self.note_newer(number, bytes, 0);
                 if let Some(offset) = source.find_later_marker(number, bytes, 0, (number, 0)) {
                     let what = "the first record is unreadable, and offset";
                     return damage(file, 0, format!("{what} {offset} proves that it was synced"));
@@ -319,7 +319,7 @@ impl<'a> Reader<'a> {
             let SegmentEnd { end, sealed } =
                 source.scan(number, bytes, &mut |at, record| self.replay(number, at, record));
             if !sealed {
-                self.record_newer(number, bytes, end);
+                self.note_newer(number, bytes, end);
             }
             if !sealed && let Some(offset) = source.find_later_marker(number, bytes, end, (number, end)) {
                 let what = "synced records are unreadable; the record at offset";
@@ -336,7 +336,7 @@ impl<'a> Reader<'a> {
         Ok(last)
     }
 
-    fn record_newer(&mut self, number: u64, bytes: &Bytes, end: u64) {
+    fn note_newer(&mut self, number: u64, bytes: &Bytes, end: u64) {
         self.newer = self.newer.or(self.source.newer(number, bytes, end).map(|offset| (number, offset)));
     }
 
@@ -398,7 +398,7 @@ impl<'a> Reader<'a> {
             let snapshot = record.map_or(0, |record| record.snapshot.0);
             let log = self.logs.entry(shard).or_default();
             log.push(Entry { shard, term, index, kind, data }, snapshot)
-                .map(|()| self.pins.record(number, shard, index, kind))
+                .map(|()| self.pins.note(number, shard, index, kind))
                 .map_err(|what| (File::Segment(number), offset, what))
         };
         if let Err((file, offset, what)) = result {

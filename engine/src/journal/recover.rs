@@ -326,7 +326,9 @@ impl Recovery {
                 // copies are made equal first.
                 double_buffered_file::repair(File::Manifest, &copies, copy, out);
                 if options.bug.is(Bug::VoteForgotten) {
-                    hard.records.iter_mut().for_each(|(_, record)| record.hard = HardState::default());
+                    for (_, record) in &mut hard.records {
+                        record.hard = HardState::default();
+                    }
                 }
                 self.records = hard.records.iter().cloned().collect();
                 return (copy.number, hard);
@@ -365,7 +367,9 @@ impl Recovery {
             Ok(last) => last,
             Err(damage) => {
                 self.damage.push(damage);
-                self.records.values_mut().filter(|record| record.is_held()).for_each(ReplicaRecord::lose);
+                for record in self.records.values_mut().filter(|record| record.is_held()) {
+                    record.lose();
+                }
                 return Ok((LastSegment::none(), Pins::default()));
             }
         };

@@ -94,7 +94,9 @@ impl Disk {
             if self.random(3) == 0
                 && let Some(bytes) = self.durable.get_mut(&file)
             {
-                bytes.iter_mut().skip(block * BLOCK_BYTES).take(BLOCK_BYTES).for_each(|byte| *byte = 0xa5);
+                for byte in bytes.iter_mut().skip(block * BLOCK_BYTES).take(BLOCK_BYTES) {
+                    *byte = 0xa5;
+                }
             }
         }
         self.live = self.durable.clone();

@@ -119,7 +119,7 @@ impl Journal {
                     break;
                 }
                 record_of(entry).put(self.place(at), &mut bytes);
-                self.manifest.pins.record(self.segment, entry.shard, entry.index, entry.kind);
+                self.manifest.pins.note(self.segment, entry.shard, entry.index, entry.kind);
                 entries.next();
             }
             self.write(offset, bytes, out);

@@ -9,8 +9,8 @@ use super::unanswered::ReplyForm;
 use crate::compact_bytes::compact_bytes;
 use crate::router::LiveTask;
 
-/// The approximate memory of the records of a request, without its content.
-pub(super) const RECORD_BYTES: usize = 512;
+/// The approximate memory of the bookkeeping of a request, without its content.
+pub(super) const OVERHEAD_BYTES: usize = 512;
 
 /// A command of a client.
 pub(super) enum Command {
@@ -55,7 +55,7 @@ impl Command {
             Self::Change(Change::Subscribe(channels) | Change::Unsubscribe(channels)) => channels.weight(),
             Self::Request(request, form) => request.weight() + form.reply_bytes(),
         };
-        RECORD_BYTES + content_bytes
+        OVERHEAD_BYTES + content_bytes
     }
 }
 
@@ -63,20 +63,30 @@ impl Command {
 pub(super) fn compact_request(mut request: LiveRequest) -> LiveRequest {
     match &mut request {
         LiveRequest::Publish(messages) => {
-            messages
-                .iter_mut()
-                .flat_map(|message| [&mut message.channel, &mut message.body])
-                .for_each(compact);
+            for message in messages {
+                compact(&mut message.channel);
+                compact(&mut message.body);
+            }
         }
-        LiveRequest::Subscribers(channels) => channels.names.iter_mut().for_each(compact),
-        LiveRequest::Channels(filter) => filter.pattern.iter_mut().for_each(compact),
+        LiveRequest::Subscribers(channels) => {
+            for name in &mut channels.names {
+                compact(name);
+            }
+        }
+        LiveRequest::Channels(filter) => {
+            if let Some(pattern) = &mut filter.pattern {
+                compact(pattern);
+            }
+        }
         LiveRequest::Patterns => {}
     }
     request
 }
 
 fn compact_names(mut channels: ChannelNames) -> ChannelNames {
-    channels.names.iter_mut().for_each(compact);
+    for name in &mut channels.names {
+        compact(name);
+    }
     channels
 }
 

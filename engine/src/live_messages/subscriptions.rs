@@ -1,7 +1,7 @@
 //! The subscriptions of this node's clients, and the execution of requests on them.
 //!
 //! Invariant: a request stops between two channels or patterns when the budget is spent. So its
-//! longest step is one message for each connection.
+//! longest slice is one message for each connection.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -23,8 +23,8 @@ use crate::turn_budget::{TurnBudget, delivery_work};
 const CHANGE_WORK: usize = 4;
 /// Counting this many subscriptions is one unit of work.
 const COUNTED_PER_UNIT: usize = 32;
-/// This many steps of `matches_pattern` are one unit of work.
-const MATCH_STEPS_PER_UNIT: usize = 64;
+/// This many comparisons in `matches_pattern` are one unit of work.
+const COMPARISONS_PER_UNIT: usize = 64;
 
 type Subscription = (ChannelKind, Bytes);
 
@@ -252,9 +252,9 @@ pub(super) fn list_refusal(names: &[Reply]) -> Option<Reply> {
 }
 
 fn fits(pattern: &[u8], name: &[u8], budget: &mut TurnBudget) -> bool {
-    let mut steps_left = usize::MAX;
-    let is_match = matches_pattern(pattern, name, &mut steps_left);
-    budget.spend((usize::MAX - steps_left) / MATCH_STEPS_PER_UNIT);
+    let mut comparisons_left = usize::MAX;
+    let is_match = matches_pattern(pattern, name, &mut comparisons_left);
+    budget.spend((usize::MAX - comparisons_left) / COMPARISONS_PER_UNIT);
     is_match
 }
 

@@ -176,7 +176,9 @@ fn reply_of(form: ReplyForm, replies: Vec<Reply>) -> Reply {
     match form {
         ReplyForm::Number => replies.into_iter().next().unwrap_or(Reply::Int(0)),
         ReplyForm::Transaction(mut all, positions) => {
-            positions.into_iter().zip(replies).for_each(|(position, reply)| all.insert(position, reply));
+            for (position, reply) in positions.into_iter().zip(replies) {
+                all.insert(position, reply);
+            }
             Reply::Array(all)
         }
         ReplyForm::Pairs(names) => {

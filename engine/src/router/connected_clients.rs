@@ -20,8 +20,12 @@ pub(crate) struct ConnectedClients {
 impl ConnectedClients {
     /// Called when a connection exchanges its session.
     pub(super) fn replace(&mut self, old: Option<ClientId>, new: Option<ClientId>) {
-        old.into_iter().for_each(|client| self.connected.remove(client));
-        new.into_iter().for_each(|client| self.connected.insert(client));
+        if let Some(client) = old {
+            self.connected.remove(client);
+        }
+        if let Some(client) = new {
+            self.connected.insert(client);
+        }
         self.changed.extend(old.into_iter().chain(new));
     }
 

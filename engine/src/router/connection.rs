@@ -118,7 +118,9 @@ impl Connection {
     /// Returns the shards that must be told of the end of the connection, with its name there.
     pub(super) fn close(mut self, ctx: &mut Context) -> Vec<(ShardId, ConnId)> {
         let writes = self.requests.iter_mut().filter_map(|(_, request)| request.in_flight);
-        writes.for_each(|write| ctx.windows.forget(write));
+        for write in writes {
+            ctx.windows.forget(write);
+        }
         let knows_connection = |usage: &ShardUsage| {
             usage.may_hold || usage.may_fill || usage.waiting_reads > 0 || usage.rejection_epoch > 0
         };
@@ -149,7 +151,8 @@ impl Connection {
                 }
                 kind => self.other_request(id, kind, client, ctx),
             };
-            (request.after, request.has_lasting_refusal) = (after, known.is_some());
+            request.after = after;
+            request.has_lasting_refusal = known.is_some();
             self.insert(id, request);
             if !is_ordered {
                 new_ids.push_back(id);
@@ -188,7 +191,9 @@ impl Connection {
             request.ready = request.parts.is_empty().then_some(Reply::OK);
         }
         if let (Kind::OpenClientSession, Some(user)) = (&request.kind, &self.user) {
-            request.parts.iter_mut().for_each(|part| part.work = Work::OpenUserClient(user.clone()).into());
+            for part in &mut request.parts {
+                part.work = Work::OpenUserClient(user.clone()).into();
+            }
         }
         request
     }
@@ -213,11 +218,12 @@ impl Connection {
         self.requests.insert(id, request);
     }
 
-    /// Records that the local replica may never report the outcomes of the requests to a shard.
+    /// Notes that the local replica may never report the outcomes of the requests to a shard.
     pub(super) fn skipped(&mut self, shard: ShardId) {
         let parts = self.requests.iter_mut().flat_map(|(_, request)| &mut request.parts);
-        parts
-            .filter(|part| part.shard == shard)
-            .for_each(|part| (part.waits, part.may_miss_outcome) = (false, true));
+        for part in parts.filter(|part| part.shard == shard) {
+            part.waits = false;
+            part.may_miss_outcome = true;
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! What the router records about each pair of a connection and a shard: which requests are
+//! What the router keeps about each pair of a connection and a shard: which requests are
 //! unanswered, and whether the shard may hold locks or messages for the connection.
 
 use alloc::vec::Vec;
@@ -96,7 +96,8 @@ impl ConnectionShards {
         let request = usages().map(|usage| usage.refused_request).max().unwrap_or(0);
         for shard in shards {
             let usage = self.get_or_insert(shard);
-            (usage.refused_upto, usage.refused_request) = (upto, request);
+            usage.refused_upto = upto;
+            usage.refused_request = request;
         }
     }
 

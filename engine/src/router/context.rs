@@ -8,7 +8,7 @@ use quorate_protocol::peer::{Forward, ForwardedRequest, Work};
 use quorate_protocol::reply::Reply;
 
 use super::connected_clients::ConnectedClients;
-use super::level_gate::LevelGate;
+use super::level_check::LevelCheck;
 use super::pending_request::{InternalRequest, LiveTask, SnapshotTask};
 use super::routes::Routes;
 use super::write_windows::WriteWindows;
@@ -23,7 +23,7 @@ pub(super) struct Context {
     pub(super) shard_count: u16,
     pub(super) bug: ActiveBug,
     pub(super) routes: Routes,
-    pub(super) level_gate: LevelGate,
+    pub(super) level_check: LevelCheck,
     pub(super) cache: CacheClient,
     /// The client sessions whose SESSION RESUME waits for a renewal, and on which connections.
     pub(super) resumed: BTreeMap<(ShardId, ClientId), Vec<u64>>,

@@ -1,4 +1,4 @@
-//! Executes KEYS as pages of SCAN, so that no step delays a shard for long.
+//! Executes KEYS as pages of SCAN, so that no page delays a shard for long.
 //!
 //! A page that is lost is read again, also from another leader, because a cursor holds no state.
 

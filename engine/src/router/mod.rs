@@ -12,7 +12,7 @@ mod context;
 mod granted_reply;
 mod id_runs;
 mod key_listing;
-mod level_gate;
+mod level_check;
 mod order;
 mod pending_request;
 mod routes;
@@ -45,7 +45,7 @@ use connected_clients::ConnectedClients;
 pub(crate) use connected_clients::REPORTED_CLIENTS_MAX;
 use connection::{Connection, NODE_CONNECTION};
 use context::{Context, Output};
-pub(crate) use level_gate::{LevelGate, MemberLevels, level_error};
+pub(crate) use level_check::{LevelCheck, MemberLevels, level_error};
 use pending_request::PendingRequest;
 pub use pending_request::{InternalRequest, LiveTask, SnapshotTask};
 use routes::Routes;
@@ -98,7 +98,7 @@ impl Router {
                 shard_count,
                 bug,
                 routes,
-                level_gate: LevelGate::OPEN,
+                level_check: LevelCheck::OPEN,
                 cache,
                 resumed: BTreeMap::new(),
                 clients: BTreeMap::new(),
@@ -127,9 +127,9 @@ impl Router {
         &mut self.ctx.cache
     }
 
-    pub(crate) fn set_level_gate(&mut self, gate: LevelGate) {
-        self.sweep.request_if(self.ctx.level_gate != gate);
-        self.ctx.level_gate = gate;
+    pub(crate) fn set_level_check(&mut self, check: LevelCheck) {
+        self.sweep.request_if(self.ctx.level_check != check);
+        self.ctx.level_check = check;
     }
 
     /// Sets `Config::window_bytes`, before the first request.
@@ -142,30 +142,32 @@ impl Router {
         self.ctx.cache.set_timing(timing);
     }
 
-    /// Records that a frame of this size has arrived on the link to a leader.
+    /// Notes that a frame of this size has arrived on the link to a leader.
     pub(crate) fn note_link_frame(&mut self, now: u64, from: NodeId, bytes: usize) {
         if bytes >= BULK_FRAME_BYTES {
             self.ctx.bulk_received_us.insert(from, now);
         }
     }
 
-    /// Records that this node holds a replica of a shard.
+    /// Notes that this node holds a replica of a shard.
     pub fn hold_replica(&mut self, shard: ShardId) {
         self.ctx.routes.get_mut(shard).has_local_replica = true;
     }
 
-    /// Records that this node no longer holds a replica of a shard.
+    /// Notes that this node no longer holds a replica of a shard.
     pub fn drop_replica(&mut self, shard: ShardId) {
         self.skipped(shard);
         self.ctx.routes.get_mut(shard).has_local_replica = false;
     }
 
-    /// Records that the local replica of a shard has skipped a part of the log, because it has
+    /// Notes that the local replica of a shard has skipped a part of the log, because it has
     /// installed a snapshot or was removed. The replica does not learn the outcomes of the requests
     /// in this part. So even if it has reported no outcome of a request, the request may have taken
     /// effect.
     pub fn skipped(&mut self, shard: ShardId) {
-        self.connections.values_mut().for_each(|conn| conn.skipped(shard));
+        for conn in self.connections.values_mut() {
+            conn.skipped(shard);
+        }
     }
 
     /// Sets the leader of a shard; `None` if it is unknown. Does nothing if the router knows a
@@ -178,13 +180,14 @@ impl Router {
         }
     }
 
-    /// Records how far the local replica of a shard has applied the log. `term` is the term of its
+    /// Notes how far the local replica of a shard has applied the log. `term` is the term of its
     /// last applied entry. `reports_outcomes` is true if the replica reports the outcomes of the
     /// entries that follow. The caller has already passed on the outcomes of all earlier entries.
     pub fn set_applied(&mut self, shard: ShardId, term: Term, reports_outcomes: bool) {
         let route = self.ctx.routes.get_mut(shard);
         self.sweep.request_if(term > route.applied_term);
-        (route.applied_term, route.reports_outcomes) = (term, reports_outcomes);
+        route.applied_term = term;
+        route.reports_outcomes = reports_outcomes;
     }
 
     /// The leader of a shard, as far as this node knows.
@@ -199,14 +202,14 @@ impl Router {
         self.ctx.timing.scale(FORMER_LEADER_US)
     }
 
-    /// Records that a link to a node is open. From now on, requests can be forwarded to this node.
+    /// Notes that a link to a node is open. From now on, requests can be forwarded to this node.
     pub fn link_up(&mut self, now: u64, peer: NodeId) {
         self.link_down(now, peer);
         self.ctx.routes.link_up(peer);
         self.sweep.request();
     }
 
-    /// Records the loss of a link. Requests that were sent on it are sent again if they cannot take
+    /// Notes the loss of a link. Requests that were sent on it are sent again if they cannot take
     /// effect twice. All others get the error INDOUBT, because they may have taken effect.
     pub fn link_down(&mut self, now: u64, peer: NodeId) {
         self.ctx.routes.link_down(peer);
@@ -222,7 +225,7 @@ impl Router {
         self.ctx.routes.linked().filter(|node| *node != self.ctx.me)
     }
 
-    /// Records that this node is no valid member of its cluster. From now on, its clients get an
+    /// Notes that this node is no valid member of its cluster. From now on, its clients get an
     /// error with this text.
     pub fn refuse_all(&mut self, text: String) {
         self.ctx.routes.refuse_all(text);
@@ -250,7 +253,7 @@ impl Router {
         to_notify
     }
 
-    /// Records why a shard gives this node no session. Until it has one, the requests that need it
+    /// Notes why a shard gives this node no session. Until it has one, the requests that need it
     /// fail at the next tick, so that their clients turn to another node.
     pub(crate) fn refuse_session(&mut self, shard: ShardId, reason: String) {
         self.ctx.routes.refuse_session(shard, reason);
@@ -292,7 +295,9 @@ impl Router {
     pub fn disconnected(&mut self, conn_number: u64) -> Vec<(ShardId, ConnId)> {
         self.busy.remove(&conn_number);
         let Some(conn) = self.connections.remove(&conn_number) else { return Vec::new() };
-        conn.clients().iter().for_each(|client| self.clients(client.shard()).replace(Some(*client), None));
+        for client in conn.clients() {
+            self.clients(client.shard()).replace(Some(*client), None);
+        }
         conn.close(&mut self.ctx)
     }
 
@@ -385,14 +390,17 @@ impl Router {
     }
 
     fn return_messages(&mut self, now: u64, shard: ShardId, nacks: Vec<Work>) {
-        nacks.into_iter().for_each(|nack| self.submit_own(now, PendingRequest::cleanup(shard, nack)));
+        for nack in nacks {
+            self.submit_own(now, PendingRequest::cleanup(shard, nack));
+        }
     }
 
     /// Called before `disconnected`, so that the messages that come too late are returned.
     pub(crate) fn await_unseen_messages(&mut self, now: u64, conn_number: u64) {
         let Some(conn) = self.connections.get(&conn_number) else { return };
-        conn.detached_sources()
-            .for_each(|(id, source)| self.unseen.await_reply(now, (conn_number, id), source));
+        for (id, source) in conn.detached_sources() {
+            self.unseen.await_reply(now, (conn_number, id), source);
+        }
     }
 
     /// Sends the client the reply to a request that the engine has completed. Does nothing if the

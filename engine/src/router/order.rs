@@ -28,7 +28,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::connection_shards::{ConnectionShards, ShardUsage};
 use super::pending_request::{Kind, Part, PendingRequest};
 use super::routes::Routes;
-use super::wait::Wait;
+use super::wait::WaitReason;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 
 /// Many requests can wait behind a command such as LOCK WAIT. When it is answered, a request that
@@ -42,8 +42,8 @@ struct Blocking {
     request: u64,
     /// True if the shard has reported that the command really waits.
     is_confirmed: bool,
-    /// Such a command seldom waits. Until it does, it is a write like any other, which a lock may
-    /// protect.
+    /// True for a command on a whole topic, such as PURGE. It seldom waits, so an UNLOCK passes it
+    /// only if `is_confirmed`. Otherwise the lock could end before the write that it protects.
     is_on_whole_topic: bool,
 }
 
@@ -87,7 +87,7 @@ impl Order {
         request: &PendingRequest,
         routes: &Routes,
         bug: ActiveBug,
-    ) -> Result<(), Wait> {
+    ) -> Result<(), WaitReason> {
         if !self.is_ordered {
             return Ok(());
         }
@@ -106,24 +106,27 @@ impl Order {
         shard: ShardId,
         routes: &Routes,
         bug: ActiveBug,
-    ) -> Result<(), Wait> {
+    ) -> Result<(), WaitReason> {
         let Some(usage) = self.shards.get(shard) else { return Ok(()) };
         let others = match request.access.is_logged() {
             true => usage.reads,
             false if bug.is(Bug::ReadOvertakesWrites) => 0,
             false => usage.writes,
         };
-        wait_if(others > 0, Wait::OtherAccess)?;
-        wait_if(!usage.is_idle() && usage.term != routes.get(shard).term, Wait::FormerLeader)
+        wait_if(others > 0, WaitReason::OtherAccess)?;
+        wait_if(!usage.is_idle() && usage.term != routes.get(shard).term, WaitReason::FormerLeader)
     }
 
-    fn check_other_shards(&self, shard: ShardId, bug: ActiveBug) -> Result<(), Wait> {
+    fn check_other_shards(&self, shard: ShardId, bug: ActiveBug) -> Result<(), WaitReason> {
         let is_busy = self.shards.iter().any(|(other, usage)| *other != shard && !usage.is_idle());
-        wait_if(is_busy && !bug.is(Bug::LockOrderIgnored), Wait::OtherShards)
+        wait_if(is_busy && !bug.is(Bug::LockOrderIgnored), WaitReason::OtherShards)
     }
 
-    fn check_delayed_publish(&self, id: u64) -> Result<(), Wait> {
-        wait_if(!self.delayed_messages.is_empty() && self.delayed_messages.end <= id, Wait::DelayedPublish)
+    fn check_delayed_publish(&self, id: u64) -> Result<(), WaitReason> {
+        wait_if(
+            !self.delayed_messages.is_empty() && self.delayed_messages.end <= id,
+            WaitReason::DelayedPublish,
+        )
     }
 
     /// Returns true if all commands that were sent or delayed have taken effect.
@@ -157,11 +160,14 @@ impl Order {
 
     /// Called when the shard reports that the blocking command really waits.
     pub(super) fn confirm_blocking(&mut self) {
-        self.blocking.iter_mut().for_each(|blocking| blocking.is_confirmed = true);
+        if let Some(blocking) = &mut self.blocking {
+            blocking.is_confirmed = true;
+        }
     }
 
     pub(super) fn end_blocking(&mut self, last_request: u64) {
-        (self.blocking, self.held_back_upto) = (None, last_request);
+        self.blocking = None;
+        self.held_back_upto = last_request;
     }
 
     pub(super) fn may_pass_unsent(&self, request: &PendingRequest) -> bool {
@@ -173,17 +179,17 @@ impl Order {
         id: u64,
         request: &PendingRequest,
         bug: ActiveBug,
-    ) -> Result<(), Wait> {
+    ) -> Result<(), WaitReason> {
         if let Some(blocking) = self.blocking {
             let passes = request.passes_waiting
                 && (blocking.is_confirmed || !blocking.is_on_whole_topic)
                 && !bug.is(Bug::PassingCommandWaits);
             let continues_listing = matches!(request.kind, Kind::Keys(_)) && request.first_sent_us.is_some();
-            wait_if(!passes && !continues_listing, Wait::WaitingCommand)?;
+            wait_if(!passes && !continues_listing, WaitReason::WaitingCommand)?;
         }
         let unanswered = || self.shards.iter().map(|(_, usage)| usage.reads + usage.writes).sum::<u32>();
         let is_held_back = id <= self.held_back_upto && request.may_have_large_reply;
-        wait_if(is_held_back && unanswered() >= HELD_BACK_READS_MAX, Wait::LargeReplies)
+        wait_if(is_held_back && unanswered() >= HELD_BACK_READS_MAX, WaitReason::LargeReplies)
     }
 }
 
@@ -215,8 +221,8 @@ impl Order {
             return;
         }
         self.shards.get_or_insert(shard).refused_upto = last_request;
-        // The client learns of a refused RENEW only when the waiting command before it ends. Its
-        // further renewals must not fail for so long.
+        // A RENEW may have passed a waiting command, whose reply then delays that of the RENEW.
+        // Such a refusal does not last. Otherwise all renewals would fail until that reply.
         let has_passed = self.blocking.is_some_and(|blocking| blocking.request < id);
         if request.has_lasting_refusal && !has_passed {
             self.note_lasting_refusal(id, shard);
@@ -241,6 +247,6 @@ impl Order {
     }
 }
 
-fn wait_if(must_wait: bool, reason: Wait) -> Result<(), Wait> {
+fn wait_if(must_wait: bool, reason: WaitReason) -> Result<(), WaitReason> {
     if must_wait { Err(reason) } else { Ok(()) }
 }

@@ -372,7 +372,8 @@ impl PendingRequest {
         if let Op::Keys(scan) = op {
             let first_page = |shard| Part::new(shard, KeyListing::first_page(scan, shard));
             request.parts = (0..shards).map(ShardId).map(first_page).collect();
-            (request.kind, request.gather) = (Kind::Keys(Box::default()), Gather::AllOk);
+            request.kind = Kind::Keys(Box::default());
+            request.gather = Gather::AllOk;
             return request;
         }
         match split(op, shards) {

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use quorate_protocol::id::{NodeId, SessionId, ShardId, Term};
 
-use super::wait::Wait;
+use super::wait::WaitReason;
 use crate::shard_set::ShardSet;
 
 /// What this node knows about one shard.
@@ -78,16 +78,19 @@ impl Routes {
         if term < route.term || (leader == route.leader && term == route.term) {
             return false;
         }
-        (route.leader, route.term, route.since_us) = (leader, term, now);
+        route.leader = leader;
+        route.term = term;
+        route.since_us = now;
         true
     }
 
-    /// Records that the leader of `term` has answered with `Moved`.
+    /// Notes that the leader of `term` has answered with `Moved`.
     pub(super) fn end_term(&mut self, now: u64, shard: ShardId, term: Term) {
         let route = self.get_mut(shard);
         route.ended_term = route.ended_term.max(term);
         if route.term == term {
-            (route.leader, route.since_us) = (None, now);
+            route.leader = None;
+            route.since_us = now;
         }
     }
 
@@ -135,13 +138,13 @@ impl Routes {
     /// A node that was removed from the cluster sends nothing: the others are about to close their
     /// connections, so the outcome would be unknown.
     #[inline]
-    pub(super) fn check_reachable(&mut self, shard: ShardId, needs_session: bool) -> Result<(), Wait> {
+    pub(super) fn check_reachable(&mut self, shard: ShardId, needs_session: bool) -> Result<(), WaitReason> {
         if self.refusal.is_some() || !self.has_leader(shard) {
-            return Err(Wait::Leader);
+            return Err(WaitReason::Leader);
         }
         if needs_session && self.get(shard).session.is_none() {
             self.wanted_sessions.insert(shard);
-            return Err(Wait::NodeSession);
+            return Err(WaitReason::NodeSession);
         }
         Ok(())
     }

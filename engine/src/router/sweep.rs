@@ -36,7 +36,8 @@ impl Sweep {
         while self.visits_in_turn < VISITS_PER_TURN_MAX {
             let from = self.next.take().or_else(|| core::mem::take(&mut self.is_requested).then_some(0))?;
             if let Some(&number) = busy.range(from..).next() {
-                (self.next, self.visits_in_turn) = (number.checked_add(1), self.visits_in_turn + 1);
+                self.next = number.checked_add(1);
+                self.visits_in_turn += 1;
                 return Some(number);
             }
         }

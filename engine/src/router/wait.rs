@@ -1,7 +1,7 @@
 //! The reasons for which the router cannot send a request yet.
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Wait {
+pub(super) enum WaitReason {
     /// The request would acquire something for a client that has left. Its connection is closed.
     ClientLeft,
     /// The request that it names with AFTER is unanswered.

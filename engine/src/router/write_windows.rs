@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 
 use quorate_protocol::id::NodeId;
 
-use super::wait::Wait;
+use super::wait::WaitReason;
 use crate::flow_control::{Turns, Window};
 use crate::timing::Timing;
 
@@ -58,9 +58,9 @@ impl WindowShare {
         conn: u64,
         claim: Claim,
         windows: &mut WriteWindows,
-    ) -> Result<Option<InFlight>, Wait> {
+    ) -> Result<Option<InFlight>, WaitReason> {
         match claim {
-            _ if self.awaits_turn => Err(Wait::WindowFull),
+            _ if self.awaits_turn => Err(WaitReason::WindowFull),
             Claim::Turn => Ok(None),
             Claim::Room(write) if windows.try_send(conn, write, self.in_flight_bytes) => {
                 self.in_flight_bytes += write.bytes;
@@ -68,7 +68,7 @@ impl WindowShare {
             }
             Claim::Room(_) => {
                 self.awaits_turn = true;
-                Err(Wait::WindowFull)
+                Err(WaitReason::WindowFull)
             }
         }
     }

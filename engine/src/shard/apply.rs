@@ -46,7 +46,8 @@ impl Applier<'_> {
     pub(super) fn apply(&mut self, entry: Entry, is_unanswered: &impl Fn(&Requester) -> bool) {
         let Entry { shard, index, term, kind, data } = entry;
         assert!(index == self.applied.index + 1, "entries are applied in order and without gaps");
-        (self.applied.index, self.applied.term) = (index, term);
+        self.applied.index = index;
+        self.applied.term = term;
         if let Some(leader) = &mut self.leader {
             leader.entry_applied(self.now, index);
         }
@@ -65,7 +66,7 @@ impl Applier<'_> {
         self.applied.time_ms = time;
         self.applied.state.begin_entry(level);
         self.applied.state.set_counting(self.is_proposer());
-        self.applied.state.locks.record_changes(self.leader.as_deref().is_some_and(Leader::awaits_locks));
+        self.applied.state.locks.collect_changes(self.leader.as_deref().is_some_and(Leader::awaits_locks));
         self.applied
             .state
             .queues
@@ -120,7 +121,9 @@ impl Applier<'_> {
         let (requester, is_proposer) = (logged.requester, self.is_proposer());
         let mut keys = SmallVec::<[Bytes; 1]>::new();
         if is_proposer {
-            logged.work.writes().iter().for_each(|key| keys.push(key.clone()));
+            for key in logged.work.writes().iter() {
+                keys.push(key.clone());
+            }
         }
         let writes_all = is_proposer && keys.is_empty() && logged.work.writes_all();
         if let (Some(leader), Some(closed)) = (&mut self.leader, logged.work.ended_conn()) {

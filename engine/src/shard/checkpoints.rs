@@ -22,7 +22,7 @@ pub(super) struct Checkpoints(VecDeque<(Index, u64)>);
 
 impl Checkpoints {
     /// Called after an entry was applied. `earlier_ms` is the shard time of the entry before it.
-    pub(super) fn record(&mut self, earlier_ms: u64, applied: &AppliedState) {
+    pub(super) fn note(&mut self, earlier_ms: u64, applied: &AppliedState) {
         if applied.time_ms / INTERVAL_MS == earlier_ms / INTERVAL_MS {
             return;
         }

@@ -41,10 +41,11 @@ pub(crate) struct Footprint {
 impl Footprint {
     /// Called when a snapshot begins or is installed.
     pub(super) fn forget_peak(&mut self) {
-        (self.peak_bytes, self.shrunk_since_us) = (0, None);
+        self.peak_bytes = 0;
+        self.shrunk_since_us = None;
     }
 
-    /// Records that the files contain a state of this size.
+    /// Notes that the files contain a state of this size.
     pub(super) fn raise_peak(&mut self, bytes: u64) {
         self.peak_bytes = self.peak_bytes.max(bytes);
     }

@@ -126,7 +126,7 @@ impl MessageFiles {
         }
     }
 
-    /// Records that a message file has grown.
+    /// Notes that a message file has grown.
     pub(super) fn add_length(&mut self, file: FileNumber, bytes: usize) {
         *self.lengths.entry(file).or_default() += bytes as u64;
     }
@@ -150,11 +150,12 @@ impl MessageFiles {
         self.snapshot_bytes
     }
 
-    /// Records the chunks that the newest snapshot names. The files that only the former snapshot
+    /// Notes the chunks that the newest snapshot names. The files that only the former snapshot
     /// needed can then be removed.
     fn set_snapshot(&mut self, chunks: Vec<MappedChunk>, state: &State) {
         self.snapshot_bytes = chunks.iter().map(|chunk| chunk.place.length).sum();
-        (self.snapshot, self.unchecked) = (chunks, None);
+        self.snapshot = chunks;
+        self.unchecked = None;
         self.remove_unneeded(state);
     }
 
@@ -187,14 +188,14 @@ impl MessageFiles {
         parts
     }
 
-    /// Records the message files that the node has found on the disk when it started.
+    /// Notes the message files that the node has found on the disk when it started.
     pub(super) fn found(&mut self, files: &BTreeMap<FileNumber, Bytes>, state: &State) {
         self.lengths = files.iter().map(|(&file, bytes)| (file, bytes.len() as u64)).collect();
         self.last = files.last_key_value().map_or(0, |(&last, _)| last);
         self.set_snapshot(state.queues.store().chunks(), state);
     }
 
-    /// Records which parts of message files a new snapshot will name.
+    /// Notes which parts of message files a new snapshot will name.
     pub(super) fn begin_snapshot(&mut self, state: &State, queue: &mut FileQueue) {
         // A snapshot names only complete files.
         self.end_file(queue);
@@ -235,7 +236,9 @@ impl MessageFiles {
     /// Called when a snapshot of another node has replaced the state. Then only the message files
     /// of this snapshot are needed.
     pub(super) fn install_snapshot(&mut self, state: &State) {
-        (self.work, self.fetched, self.has_delayed_snapshot) = (Work::Idle, None, false);
+        self.work = Work::Idle;
+        self.fetched = None;
+        self.has_delayed_snapshot = false;
         self.next_snapshot = Vec::new();
         self.set_snapshot(state.queues.store().chunks(), state);
     }
@@ -375,7 +378,9 @@ impl MessageFiles {
             Some(bytes) => {
                 state.queues.store_mut().use_mapping(file, &bytes);
                 let named = self.snapshot.iter_mut().chain(&mut self.next_snapshot);
-                named.for_each(|chunk| chunk.use_mapping(file, &bytes));
+                for chunk in named {
+                    chunk.use_mapping(file, &bytes);
+                }
             }
             None => {}
         }

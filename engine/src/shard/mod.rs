@@ -61,7 +61,7 @@ use newest_snapshot::NewestSnapshot;
 pub(crate) use newest_snapshot::SnapshotReport;
 use output::PendingOutput;
 pub(crate) use output::ShardOutput;
-use record::Record;
+use record::TrackedReplicaRecord;
 pub use shortage::Shortage;
 pub(crate) use shortage::{ShardResources, margin_bytes};
 use snapshot_fetcher::{FetchedSnapshot, SnapshotFetcher, Storage};
@@ -112,7 +112,7 @@ pub(crate) struct Shard {
     checkpoints: Checkpoints,
     footprint: Footprint,
 
-    record: Record,
+    record: TrackedReplicaRecord,
     newest: NewestSnapshot,
     writer: SnapshotWriter,
     fetcher: SnapshotFetcher,
@@ -154,7 +154,7 @@ impl Shard {
         let snapshot_conf = loaded.as_ref().map(|(header, _)| header.conf.clone()).unwrap_or_default();
         let last_entry = entries.last().map(|entry| entry.index);
         let setup = Setup { snapshot_conf, entries, is_new: false, ..setup_of(&config, &record, meta) };
-        let mut this = Self::new(now, config, setup, Record::stored(record), meta);
+        let mut this = Self::new(now, config, setup, TrackedReplicaRecord::stored(record), meta);
         if let Some((header, state)) = loaded {
             this.applied = AppliedState::of_snapshot(&header, state, config.bug);
         }
@@ -177,10 +177,10 @@ impl Shard {
         meta: &Meta,
     ) -> Self {
         let record = ReplicaRecord { hard, incarnation, standing: Standing::Whole, conf, snapshot: (0, 0) };
-        Self::new(now, config, setup_of(&config, &record, meta), Record::unstored(record), meta)
+        Self::new(now, config, setup_of(&config, &record, meta), TrackedReplicaRecord::unstored(record), meta)
     }
 
-    fn new(now: u64, config: ReplicaConfig, setup: Setup, record: Record, meta: &Meta) -> Self {
+    fn new(now: u64, config: ReplicaConfig, setup: Setup, record: TrackedReplicaRecord, meta: &Meta) -> Self {
         let mut consensus = Consensus::new(now, setup);
         consensus.set_bug(config.bug);
         consensus.set_window_bytes(config.window_bytes);
@@ -241,9 +241,10 @@ impl Shard {
     pub(crate) fn accept(&mut self, now: u64, forward: Forward) {
         let Forward { term, conn, rejection_epoch, requests, .. } = forward;
         if let Some((leader, mut cx)) = self.leader(now).filter(|(leader, _)| leader.term() == term) {
-            return requests
-                .into_iter()
-                .for_each(|request| leader.accept(&mut cx, conn, rejection_epoch, request));
+            for request in requests {
+                leader.accept(&mut cx, conn, rejection_epoch, request);
+            }
+            return;
         }
         for request in requests {
             let requester = Requester { conn, request: request.request, client: request.client };
@@ -407,10 +408,9 @@ impl Shard {
                 self.apply(now, entry, &is_unanswered);
             }
             if let Some((leader, mut cx)) = self.leader(now) {
-                ready
-                    .reads
-                    .into_iter()
-                    .for_each(|(round, commit)| leader.read_round_confirmed(round, commit));
+                for (round, commit) in ready.reads {
+                    leader.read_round_confirmed(round, commit);
+                }
                 leader.renew_lease(now, cx.consensus, cx.applied);
                 leader.answer_reads(&mut cx);
             }
@@ -455,7 +455,7 @@ impl Shard {
             output: &mut self.output,
         };
         applier.apply(entry, is_unanswered);
-        self.checkpoints.record(earlier_ms, &self.applied);
+        self.checkpoints.note(earlier_ms, &self.applied);
     }
 
     /// Called when Raft has installed the fetched snapshot.

@@ -45,7 +45,9 @@ pub(super) struct NewestSnapshot {
 
 impl NewestSnapshot {
     pub(super) fn replace(&mut self, file_bytes: u64, time_ms: u64, oldest_entry: Option<u64>) {
-        (self.file_bytes, self.time_ms, self.oldest_entry) = (file_bytes, time_ms, oldest_entry);
+        self.file_bytes = file_bytes;
+        self.time_ms = time_ms;
+        self.oldest_entry = oldest_entry;
         self.copied_us = None;
     }
 

@@ -5,7 +5,7 @@ use quorate_protocol::id::{Index, Term};
 use crate::consensus::Consensus;
 use crate::journal::ReplicaRecord;
 
-pub(super) struct Record {
+pub(super) struct TrackedReplicaRecord {
     record: ReplicaRecord,
     is_changed: bool,
     /// The journal must drop the log of this replica, and start a new one after this index and
@@ -13,7 +13,7 @@ pub(super) struct Record {
     log_reset: Option<(Index, Term)>,
 }
 
-impl Record {
+impl TrackedReplicaRecord {
     pub(super) fn stored(record: ReplicaRecord) -> Self {
         Self { record, is_changed: false, log_reset: None }
     }
@@ -29,7 +29,8 @@ impl Record {
     }
 
     pub(super) fn set_snapshot(&mut self, at: (Index, Term)) {
-        (self.record.snapshot, self.is_changed) = (at, true);
+        self.record.snapshot = at;
+        self.is_changed = true;
     }
 
     /// Like `set_snapshot`, for a snapshot that replaces the log.

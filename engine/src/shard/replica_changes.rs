@@ -50,13 +50,13 @@ impl Shard {
             let target = conf.voters.iter().copied().max_by_key(|voter| self.consensus.matched(now, *voter));
             return self.transfer_to(now, target.filter(|target| self.consensus.is_caught_up(now, *target)));
         }
-        let step = if conf.is_joint() {
+        let change = if conf.is_joint() {
             self.consensus.may_leave(now).then_some(Change::Leave)
         } else {
             next_target(&self.consensus, now, targets, lost, life, is_in_contact).map(Change::To)
         };
-        let Some(step) = step else { return false };
-        self.consensus.propose_change(&step);
+        let Some(change) = change else { return false };
+        self.consensus.propose_change(&change);
         true
     }
 

@@ -79,7 +79,7 @@ pub(crate) struct ShardResources {
     /// True if the eviction of all evictable keys would give each replica's node its margin.
     pub eviction_helps: bool,
     /// True if a leader of any shard has lately refused a write because a node is full.
-    pub is_relief_wanted: bool,
+    pub wants_background_eviction: bool,
     /// The limit for the keys by the settings of all members.
     pub key_limit: MemoryLimit,
     /// True while too few of these settings are known to evict anything.
@@ -98,7 +98,7 @@ impl ShardResources {
             fullest_node: node,
             memory: NodeMemory::UNLIMITED,
             eviction_helps: false,
-            is_relief_wanted: false,
+            wants_background_eviction: false,
             key_limit,
             awaits_settings: true,
         }
@@ -109,8 +109,8 @@ impl ShardResources {
         self.full_disk.map(Shortage::Disk).or(full_memory)
     }
 
-    /// Returns true if a node that was full has too little memory for its shortage to count as
-    /// over.
+    /// Returns true if the fullest node has at most a quarter of `margin_bytes` free. A shortage
+    /// lasts until it has more.
     pub(crate) fn lacks_room(&self) -> bool {
         self.memory.free_bytes <= margin_bytes(self.memory) / 4
     }

@@ -124,7 +124,8 @@ impl Fetch {
         let length = self.loader.state().queues.store().missing_bytes();
         if length > 0 {
             self.part = Part::Messages { file: message_files.begin_fetch(), length };
-            (self.received, self.requested) = (0, 0);
+            self.received = 0;
+            self.requested = 0;
             self.early.clear();
         }
         Ok(length == 0)

@@ -56,17 +56,17 @@ impl Shard {
         self.newest.oldest_entry()
     }
 
-    /// Records that entries of this shard are being written.
+    /// Notes that entries of this shard are being written.
     pub(crate) fn note_written(&mut self, log_counter: u64) {
         self.newest.note_entries(log_counter);
     }
 
-    /// Records that a client reads the piece of the newest snapshot at `offset`.
+    /// Notes that a client reads the piece of the newest snapshot at `offset`.
     pub(crate) fn note_copied(&mut self, now: u64, offset: u64) {
         self.newest.note_copied(now, offset, self.message_files.snapshot_bytes());
     }
 
-    /// Records that another node requests a piece. Returns true if this replica still has it.
+    /// Notes that another node requests a piece. Returns true if this replica still has it.
     pub(crate) fn note_piece_request(&mut self, now: u64, from: NodeId, at: &SnapshotAt) -> bool {
         self.newest.note_fetched(now, from);
         self.is_newest(at)
@@ -347,7 +347,9 @@ impl Shard {
         let synced = self.file_queue.done();
         if self.writer.finds_defect() {
             self.postpone_writing(now);
-            self.snapshot_defect(now).into_iter().for_each(|line| self.output.notice(line));
+            if let Some(line) = self.snapshot_defect(now) {
+                self.output.notice(line);
+            }
         }
         match synced {
             Some(Synced::WrittenSnapshot) => self.adopt_written(),

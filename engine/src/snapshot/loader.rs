@@ -1,4 +1,4 @@
-//! Loads a snapshot in steps, so that a large one does not block the engine.
+//! Loads a snapshot in slices, so that a large one does not block the engine.
 
 use alloc::collections::BTreeMap;
 use bytes::Bytes;
@@ -123,7 +123,7 @@ impl Loader {
         self.check_messages()
     }
 
-    /// The first step of `load_messages`: loads the messages whose checksums are correct.
+    /// The first phase of `load_messages`: loads the messages whose checksums are correct.
     pub(crate) fn load_sound_messages(
         &mut self,
         files: &BTreeMap<FileNumber, Bytes>,
@@ -131,13 +131,13 @@ impl Loader {
         load_chunks(&mut self.state, self.chunks.of().0, files)
     }
 
-    /// The second step of `load_messages`: checks that no message is missing.
+    /// The second phase of `load_messages`: checks that no message is missing.
     pub(crate) fn check_messages(&self) -> Result<(), Malformed> {
         let lacks_chunks = self.state.queues.store().lacks_chunks();
         if lacks_chunks { Err(Malformed("a message file is damaged or missing")) } else { Ok(()) }
     }
 
-    /// Moves the loaded state to `deferred`, which drops it in small steps.
+    /// Moves the loaded state to `deferred`, which drops it in slices.
     pub fn discard(self, deferred: &mut DeferredDrop) {
         self.state.discard(deferred);
     }

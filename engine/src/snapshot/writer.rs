@@ -9,7 +9,6 @@ use quorate_protocol::wire::{Malformed, Wire};
 use super::header::Header;
 use super::read_back::ReadBack;
 use crate::state::State;
-use crate::state::ordered_table::Rows;
 
 /// Encodes a snapshot chunk by chunk.
 pub struct Writer {
@@ -27,7 +26,9 @@ impl Writer {
     /// Starts a snapshot of the state as it is now.
     pub fn new(header: Header, state: &mut State) -> Self {
         let header = header.with_level(state.level());
-        state.tables(header.level()).into_iter().for_each(Rows::begin_snapshot_scan);
+        for table in state.tables(header.level()) {
+            table.begin_snapshot_scan();
+        }
         let read_back = Ok(ReadBack::new(&header));
         Self { header, offset: 0, table: 0, rows: 0, digest: state.digest(), is_complete: false, read_back }
     }

@@ -97,14 +97,18 @@ impl Activity {
         self.lock_grants += other.lock_grants;
         self.lock_expirations += other.lock_expirations;
         self.deadlocks += other.deadlocks;
-        self.lock_waits.iter_mut().zip(other.lock_waits).for_each(|(sum, grants)| *sum += grants);
+        for (sum, grants) in self.lock_waits.iter_mut().zip(other.lock_waits) {
+            *sum += grants;
+        }
         self.lock_wait_sum_ms += other.lock_wait_sum_ms;
         self.published += other.published;
         self.acknowledged += other.acknowledged;
         self.redelivered += other.redelivered;
         self.dead_letters += other.dead_letters;
         self.expired_keys += other.expired_keys;
-        self.dropped.iter_mut().zip(other.dropped).for_each(|(sum, count)| *sum += count);
+        for (sum, count) in self.dropped.iter_mut().zip(other.dropped) {
+            *sum += count;
+        }
     }
 
     pub(crate) fn count_grant(&mut self, waited_ms: u64) {
@@ -116,13 +120,13 @@ impl Activity {
 
 /// What a part of the state has counted since the last tick.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct ActivityCounter {
     /// See `State::set_counting`.
     pub is_counting: bool,
     counted: Activity,
 }
 
-impl Tally {
+impl ActivityCounter {
     /// Returns `None` if this replica does not count the present entry.
     pub(crate) fn counters(&mut self) -> Option<&mut Activity> {
         self.is_counting.then_some(&mut self.counted)

@@ -34,7 +34,7 @@ use quorate_protocol::wire_struct;
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::state::activity::{DropCause, Tally};
+use crate::state::activity::{ActivityCounter, DropCause};
 use crate::state::inventory::{Item, Listed};
 use crate::state::ordered_table::{Table, discard, take_row};
 use crate::state::outcome::Requester;
@@ -87,14 +87,14 @@ tables! {
             /// The request that is being executed. Most get their reply at once, so its row is
             /// inserted and hashed only in `settle` or `end_command`.
             started: Option<Requester>,
-            pub(super) tally: Tally,
+            pub(super) activity: ActivityCounter,
             pub(super) bug: ActiveBug,
         }
     }
 }
 
 impl Dedup {
-    /// Moves all data to `deferred`, which frees the memory in small steps. Freeing it at once
+    /// Moves all data to `deferred`, which frees the memory in slices. Freeing it at once
     /// would block the engine.
     pub fn discard(mut self, deferred: &mut DeferredDrop) {
         self.executed.discard(deferred, |_, row| {
@@ -198,7 +198,7 @@ impl Dedup {
         Lookup::Execute
     }
 
-    /// Records a new request that has got no reply, so that a retry of it will be detected.
+    /// Notes a new request that has got no reply, so that a retry of it will be detected.
     pub fn end_command(&mut self) {
         if let Some(requester @ Requester { client: Some(ClientSeq { client, seq, .. }), .. }) = self.started
         {
@@ -220,7 +220,7 @@ impl Dedup {
                         read the data";
             stored = Reply::error(Code::InDoubt, text);
             size = size_of_reply(&stored);
-            self.tally.count_drop(DropCause::ReplyLimit);
+            self.activity.count_drop(DropCause::ReplyLimit);
         }
         let is_same =
             |started: &mut Requester| started.client.is_some_and(|it| (it.client, it.seq) == (client, seq));

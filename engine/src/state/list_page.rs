@@ -17,7 +17,7 @@ use quorate_protocol::reply::Reply;
 
 use crate::pattern::{literal_prefix, matches_pattern};
 
-/// The work of a page, in steps of a comparison with a pattern.
+/// The work of a page, in comparisons of a byte with a pattern.
 const PAGE_WORK: usize = MATCH_WORK / 4;
 /// The work of visiting a row, in the same unit.
 const ROW_WORK: usize = 8;

@@ -219,7 +219,7 @@ impl Members {
         Ok(())
     }
 
-    /// Records that a node has lost its data: increases `MemberRow::life`, so that the shards
+    /// Notes that a node has lost its data: increases `MemberRow::life`, so that the shards
     /// replace the node's old replicas. Returns the new value, or `None` if the node is unknown or
     /// the value has reached its limit.
     pub fn renounce(&mut self, node: NodeId) -> Option<u32> {

@@ -137,8 +137,8 @@ impl Membership {
         Ok(())
     }
 
-    /// Records the data directory, release and client address of a node that has opened a session.
-    pub fn record_session(&mut self, open: OpenSession) {
+    /// Notes the data directory, release and client address of a node that has opened a session.
+    pub fn note_session(&mut self, open: OpenSession) {
         let OpenSession { node, identity, level, client_address, .. } = open;
         self.nodes.insert(node, NodeRow { identity, level, client_address });
         self.changed = true;
@@ -272,10 +272,17 @@ impl Membership {
             LeaderChoice::Node((node, Some(shard))) => _ = nodes.insert(shard, node),
             LeaderChoice::Auto(Some(shard)) => _ = nodes.remove(&shard),
             LeaderChoice::Node((node, None)) => {
-                (*nodes, *zone) = ((0..self.shard_count).map(|id| (ShardId(id), node)).collect(), None);
+                *nodes = (0..self.shard_count).map(|id| (ShardId(id), node)).collect();
+                *zone = None;
             }
-            LeaderChoice::Zone(chosen) => (*nodes, *zone) = (BTreeMap::new(), Some(chosen)),
-            LeaderChoice::Auto(None) => (*nodes, *zone) = (BTreeMap::new(), None),
+            LeaderChoice::Zone(chosen) => {
+                *nodes = BTreeMap::new();
+                *zone = Some(chosen);
+            }
+            LeaderChoice::Auto(None) => {
+                *nodes = BTreeMap::new();
+                *zone = None;
+            }
         }
         self.store_placement(rules);
         Reply::OK

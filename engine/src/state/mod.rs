@@ -54,7 +54,7 @@ use quorate_protocol::{key_read, key_write, leader_read, other_read, other_write
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::persistent_types::Meta;
-use crate::state::activity::{Activity, DropCause, Tally};
+use crate::state::activity::{Activity, ActivityCounter, DropCause};
 use crate::state::dedup::Dedup;
 use crate::state::inventory::Inventory;
 use crate::state::keys::Keys;
@@ -89,7 +89,7 @@ pub struct State {
     pub(crate) users: Users,
     /// The members of the cluster; `None` in all shards but shard 0.
     membership: Option<Box<Membership>>,
-    tally: Tally,
+    activity: ActivityCounter,
     bug: ActiveBug,
 }
 
@@ -107,7 +107,7 @@ impl State {
             scripts: Scripts::default(),
             users: Users::default(),
             membership: (shard == ShardId::FIRST).then(|| Box::new(Membership::new(meta))),
-            tally: Tally::default(),
+            activity: ActivityCounter::default(),
             bug: ActiveBug::default(),
         }
     }
@@ -118,7 +118,9 @@ impl State {
     #[must_use]
     pub fn empty(shard: ShardId, meta: &Meta) -> Self {
         let mut state = Self::new(shard, meta);
-        state.tables(FeatureLevel::NEWEST).into_iter().for_each(Rows::clear);
+        for table in state.tables(FeatureLevel::NEWEST) {
+            table.clear();
+        }
         state
     }
 
@@ -260,18 +262,18 @@ impl State {
             out.push(session_end_notice(node, session.0));
         }
         for client in clients {
-            self.tally.count_drop(DropCause::SessionTimeout);
+            self.activity.count_drop(DropCause::SessionTimeout);
             self.end_client(ctx, client, out);
         }
         self.locks.expire(ctx, budget, out);
         self.queues.expire(ctx, self.keys.clock(), |conn| self.sessions.is_live(conn), budget, out);
         let before = self.keys.len();
         self.keys.expire(ctx, budget, out);
-        self.tally.count(|counters| counters.expired_keys += (before - self.keys.len()) as u64);
+        self.activity.count(|counters| counters.expired_keys += (before - self.keys.len()) as u64);
     }
 
-    /// Follows `expire` in an entry without commands. If a crowd of deadlines has used up its
-    /// budget, this ends some that have passed since.
+    /// Follows `expire` in an entry without commands. If many old deadlines have used up its
+    /// budget, this ends some newer ones, so that their clients need not wait for all the old ones.
     pub fn expire_newest(&mut self, ctx: &Ctx, out: &mut Outcomes) {
         let is_behind = self.next_deadline().is_some_and(|deadline| deadline <= ctx.time);
         if !is_behind
@@ -284,16 +286,16 @@ impl State {
         self.queues.expire_newest(ctx, self.keys.clock(), |conn| self.sessions.is_live(conn), out);
         let before = self.keys.len();
         self.keys.expire_newest(ctx, out);
-        self.tally.count(|counters| counters.expired_keys += (before - self.keys.len()) as u64);
+        self.activity.count(|counters| counters.expired_keys += (before - self.keys.len()) as u64);
     }
 
     /// Says whether the next entry counts for metrics. Only the leader that has proposed an entry
     /// counts it, so nothing counts twice: neither on two nodes, nor after a restart.
     pub(crate) fn set_counting(&mut self, is_counting: bool) {
-        self.tally.is_counting = is_counting;
-        self.locks.tally.is_counting = is_counting;
-        self.dedup.tally.is_counting = is_counting;
-        self.scripts.tally.is_counting = is_counting;
+        self.activity.is_counting = is_counting;
+        self.locks.activity.is_counting = is_counting;
+        self.dedup.activity.is_counting = is_counting;
+        self.scripts.activity.is_counting = is_counting;
         self.queues.set_counting(is_counting);
     }
 
@@ -302,16 +304,16 @@ impl State {
     pub(crate) fn take_activity(&mut self, time: Option<u64>) -> Activity {
         // Followers do this too, so a new leader has right figures at once.
         self.queues.update_summaries();
-        let mut activity = self.tally.take();
+        let mut activity = self.activity.take();
         activity.add_counters(&self.queues.take_counts());
-        for tally in [&mut self.locks.tally, &mut self.dedup.tally, &mut self.scripts.tally] {
-            activity.add_counters(&tally.take());
+        for counter in [&mut self.locks.activity, &mut self.dedup.activity, &mut self.scripts.activity] {
+            activity.add_counters(&counter.take());
         }
         if let Some(time) = time {
             self.locks.measure(time, &mut activity);
             self.queues.view().measure(time, &mut activity);
-            (activity.keys, activity.expiring_keys) =
-                (self.keys.len() as u64, self.keys.len_with_deadline() as u64);
+            activity.keys = self.keys.len() as u64;
+            activity.expiring_keys = self.keys.len_with_deadline() as u64;
         }
         activity
     }
@@ -397,15 +399,21 @@ impl State {
             }
             Work::Forget(node) => Reply::Int(i64::from(self.forget(ctx, node, out))),
             Work::Move(member) => {
-                self.membership.iter_mut().for_each(|membership| membership.set_address(&member));
+                if let Some(membership) = &mut self.membership {
+                    membership.set_address(&member);
+                }
                 Reply::OK
             }
             Work::SetZone((node, zone)) => {
-                self.membership.iter_mut().for_each(|membership| membership.set_zone(node, zone.clone()));
+                if let Some(membership) = &mut self.membership {
+                    membership.set_zone(node, zone.clone());
+                }
                 Reply::OK
             }
             Work::SetSettings((node, settings)) => {
-                self.membership.iter_mut().for_each(|membership| membership.set_settings(node, settings));
+                if let Some(membership) = &mut self.membership {
+                    membership.set_settings(node, settings);
+                }
                 Reply::OK
             }
             Work::Renounce(node) => {
@@ -425,10 +433,12 @@ impl State {
             Err(full) => return full,
         };
         if let Some(ended) = ended {
-            self.tally.count_drop(DropCause::SessionLimit);
+            self.activity.count_drop(DropCause::SessionLimit);
             self.end_client(ctx, ended, out);
         }
-        user.into_iter().for_each(|user| self.sessions.set_client_user(client, user));
+        if let Some(user) = user {
+            self.sessions.set_client_user(client, user);
+        }
         self.dedup.add_session(client);
         Reply::int(client.0)
     }
@@ -457,7 +467,9 @@ impl State {
     pub fn apply_repeated(&mut self, requester: &Requester, work: &Work) {
         match work {
             Work::Op(Op::Multi(multi)) => {
-                multi.commands.0.iter().for_each(|op| self.locks.move_notification(requester, op));
+                for op in &multi.commands.0 {
+                    self.locks.move_notification(requester, op);
+                }
             }
             Work::Op(op) => self.locks.move_notification(requester, op),
             _ => {}
@@ -574,7 +586,7 @@ impl State {
             out.push(session_end_notice(open.node, before.0));
         }
         if let Some(membership) = &mut self.membership {
-            membership.record_session(open);
+            membership.note_session(open);
         }
         match self.users.version() {
             0 => Reply::int(session.0),
@@ -676,7 +688,7 @@ impl State {
         }
     }
 
-    /// Moves all data to `deferred`, which frees the memory in small steps. Freeing it at once
+    /// Moves all data to `deferred`, which frees the memory in slices. Freeing it at once
     /// would block the engine.
     pub fn discard(self, deferred: &mut DeferredDrop) {
         self.keys.discard(deferred);
@@ -687,7 +699,7 @@ impl State {
     }
 
     /// Moves removed rows, for example those of FLUSHALL, to `deferred`, which frees their memory
-    /// in small steps.
+    /// in slices.
     pub fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
         self.keys.take_deferred_drops(deferred);
         self.queues.take_deferred_drops(deferred);
@@ -704,7 +716,7 @@ impl State {
             users,
             membership,
             level: _,
-            tally: _,
+            activity: _,
             bug: _,
         } = self;
         let parts: [&mut dyn Part; 7] = [keys, queues, locks, dedup, sessions, scripts, users];
@@ -714,7 +726,9 @@ impl State {
     /// All tables of a level, in the order in which a snapshot contains them.
     pub(crate) fn tables(&mut self, level: FeatureLevel) -> Vec<&mut dyn Rows> {
         let mut tables = Vec::new();
-        self.parts().for_each(|part| part.for_each_table(&mut |table| tables.push(table)));
+        for part in self.parts() {
+            part.for_each_table(&mut |table| tables.push(table));
+        }
         tables.retain(|table| table.id().exists_at(level));
         tables.sort_by_key(|table| table.id());
         tables
@@ -725,10 +739,13 @@ impl State {
         let (level, mut rows, mut excess_bytes) = (self.level, 0, 0);
         let mut add = |table: &mut dyn Rows| {
             if table.count() > 0 && table.id().exists_at(level) {
-                (rows, excess_bytes) = (rows + table.count(), excess_bytes + table.excess_bytes());
+                rows += table.count();
+                excess_bytes += table.excess_bytes();
             }
         };
-        self.parts().for_each(|part| part.for_each_table(&mut |table| add(table)));
+        for part in self.parts() {
+            part.for_each_table(&mut |table| add(table));
+        }
         (rows, excess_bytes)
     }
 
@@ -746,7 +763,9 @@ impl State {
 
     /// Cancels the scan of a snapshot that is not complete.
     pub fn cancel_snapshot_scan(&mut self) {
-        self.tables(self.level).into_iter().for_each(Rows::cancel_snapshot_scan);
+        for table in self.tables(self.level) {
+            table.cancel_snapshot_scan();
+        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! An ordered table for replicated state. Each row has a key and a value.
 //!
 //! The digest shows whether two replicas have the same rows. A snapshot scan reads all rows in
-//! several steps, between which the table may change.
+//! slices, between which the table may change.
 //!
 //! All state that must be equal on all replicas is stored in `Table`s. Indexes, for example the
 //! sorted deadlines of leases, are computed from the tables, also when a snapshot is loaded.
@@ -26,7 +26,7 @@ use crate::state::table_id::TableId;
 /// Estimates of size assume that an encoded row has this length. Tables count what exceeds it.
 pub const ORDINARY_ROW_BYTES: u64 = 128;
 
-/// One step of a snapshot scan skips at most this many rows that are newer than the snapshot. This
+/// One slice of a snapshot scan skips at most this many rows that are newer than the snapshot. This
 /// is more than a turn inserts, so the scan ends even while keys are loaded in their order.
 const SKIPPED_ROWS_MAX: usize = 32_768;
 
@@ -78,7 +78,9 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     #[must_use]
     pub fn with_rows(id: TableId, rows: impl IntoIterator<Item = (K, V)>) -> Self {
         let mut table = Self::new(id);
-        rows.into_iter().for_each(|(key, value)| drop(table.insert(key, value)));
+        for (key, value) in rows {
+            table.insert(key, value);
+        }
         table
     }
 
@@ -209,7 +211,8 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     /// it later.
     pub fn remove_all(&mut self) {
         let rows = core::mem::take(&mut self.rows);
-        (self.digest, self.excess_bytes) = (0, 0);
+        self.digest = 0;
+        self.excess_bytes = 0;
         match &mut self.scan {
             Some(scan) if scan.frozen.is_none() => scan.frozen = Some(rows),
             _ => self.dropped.push(rows),
@@ -217,7 +220,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     }
 
     /// Moves the rows that `remove_all` has removed to `deferred`, which frees their memory in
-    /// small steps. `weight` returns the number of bytes that a row frees.
+    /// slices. `weight` returns the number of bytes that a row frees.
     pub fn take_deferred_drops(
         &mut self,
         deferred: &mut DeferredDrop,
@@ -271,7 +274,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
         has_more
     }
 
-    /// Moves all rows to `deferred`, which frees their memory in small steps. Freeing a large table
+    /// Moves all rows to `deferred`, which frees their memory in slices. Freeing a large table
     /// at once would block the engine. `weight` returns the number of bytes that a row frees.
     pub fn discard(
         &mut self,
@@ -310,7 +313,7 @@ pub trait Rows {
 
     fn clear(&mut self);
 
-    /// Moves all rows to `deferred`, which frees their memory in small steps.
+    /// Moves all rows to `deferred`, which frees their memory in slices.
     fn discard_rows(&mut self, deferred: &mut DeferredDrop);
 
     /// From now on, `write_rows` returns the present rows, even if the table changes. Cancels an
@@ -392,7 +395,7 @@ impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> R
     }
 }
 
-/// Moves small items, such as the entries of an index, to `deferred`, which frees them in steps.
+/// Moves small items, such as the entries of an index, to `deferred`, which frees them in slices.
 pub(crate) fn discard(items: impl IntoIterator<IntoIter: Send + 'static>, deferred: &mut DeferredDrop) {
     deferred.push(items.into_iter().map(|_| 0));
 }
@@ -478,12 +481,14 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_scan_skips_new_rows_in_several_steps() {
+    fn a_snapshot_scan_skips_new_rows_in_several_slices() {
         let mut table = Table::with_rows(TableId::Keys, [(0, 0u64), (u64::MAX, 0)]);
         table.begin_snapshot_scan();
-        (1..=2 * SKIPPED_ROWS_MAX as u64).for_each(|key| _ = table.insert(key, 0));
-        let steps = [(); 3].map(|()| table.write_rows(usize::MAX, &mut Vec::new()));
-        assert_eq!(steps, [(1, true), (0, true), (1, false)]);
+        for key in 1..=2 * SKIPPED_ROWS_MAX as u64 {
+            table.insert(key, 0);
+        }
+        let slices = [(); 3].map(|()| table.write_rows(usize::MAX, &mut Vec::new()));
+        assert_eq!(slices, [(1, true), (0, true), (1, false)]);
     }
 
     fn scan_over_changes(removes_all: bool) {
@@ -494,22 +499,22 @@ mod tests {
         let before: Vec<_> = table.iter().map(|(k, v)| (*k, *v)).collect();
         let mut seen = Vec::new();
         table.begin_snapshot_scan();
-        let mut step = 0;
+        let mut slice = 0;
         let mut visited = 0;
         while table.continue_scan(|k, v| {
             seen.push((*k, *v));
             visited += 1;
             visited % 3 > 0
         }) {
-            step += 1;
-            if removes_all && step == 5 {
+            slice += 1;
+            if removes_all && slice == 5 {
                 table.remove_all();
                 assert_eq!((table.len(), table.digest()), (0, 0));
             }
             // These changes affect rows before and after the position that the scan has reached.
             // The scan must still return the old rows.
-            table.insert(step, 1000);
-            table.remove(&(100 - step));
+            table.insert(slice, 1000);
+            table.remove(&(100 - slice));
             table.change(&50, |v| *v += 1);
         }
         assert_eq!(seen, before);

@@ -15,7 +15,7 @@ use quorate_protocol::wire_struct;
 
 use crate::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::state::activity::{DropCause, Tally};
+use crate::state::activity::{ActivityCounter, DropCause};
 use crate::state::inventory::{Item, Listed};
 use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::Ctx;
@@ -44,7 +44,7 @@ tables! {
             by_age: BTreeMap<u64, Bytes>,
             /// The total length of the texts.
             bytes: usize,
-            pub(super) tally: Tally,
+            pub(super) activity: ActivityCounter,
             pub(super) bug: ActiveBug,
         }
     }
@@ -61,7 +61,7 @@ impl Scripts {
         {
             let oldest = oldest.clone();
             self.remove(&oldest);
-            self.tally.count_drop(DropCause::ScriptLimit);
+            self.activity.count_drop(DropCause::ScriptLimit);
         }
         Reply::Bulk(sha)
     }
@@ -136,10 +136,9 @@ mod tests {
     fn the_scripts_that_were_loaded_least_recently_are_removed_first() {
         let mut scripts = Scripts::default();
         let third = SCRIPTS_BYTES_MAX / 3;
-        ["a", "b", "c", "a", "d"]
-            .into_iter()
-            .zip(1..)
-            .for_each(|(name, n)| save(&mut scripts, n, name, third));
+        for (name, n) in ["a", "b", "c", "a", "d"].into_iter().zip(1..) {
+            save(&mut scripts, n, name, third);
+        }
         let names = ["a", "b", "c", "d"].map(Bytes::from);
         assert_eq!(scripts.find(&names), Reply::Array([1, 0, 1, 1].map(Reply::Int).into()));
         assert_eq!(scripts.bytes, 3 * third);

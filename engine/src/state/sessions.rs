@@ -148,7 +148,7 @@ impl Sessions {
         *self.opened.get(&0).expect("the row always exists")
     }
 
-    /// Moves all data to `deferred`, which frees the memory in small steps.
+    /// Moves all data to `deferred`, which frees the memory in slices.
     pub(super) fn discard(mut self, deferred: &mut DeferredDrop) {
         self.discard_tables(deferred);
         discard(self.expiring, deferred);
@@ -231,11 +231,13 @@ impl Sessions {
         }
         self.nodes.change(&renewal.node, |row| row.deadline = ctx.time + SESSION_LEASE);
         self.reporters.change(&renewal.session, |reporter| reporter.renewed_at = ctx.time);
-        renewal.clients.iter().for_each(|client| self.renew_client(*client, ctx.time));
+        for client in &renewal.clients {
+            self.renew_client(*client, ctx.time);
+        }
         true
     }
 
-    /// Records which clients have come to a node or left it. Returns false if the node's session
+    /// Notes which clients have come to a node or left it. Returns false if the node's session
     /// has ended.
     pub(super) fn apply_report(&mut self, ctx: &Ctx, report: &ClientReport) -> bool {
         let ClientReport { node, session, number, .. } = *report;
@@ -308,7 +310,7 @@ impl Sessions {
         Ok((client, ended))
     }
 
-    /// Records the user who has opened a client session.
+    /// Notes the user who has opened a client session.
     pub fn set_client_user(&mut self, client: ClientId, user: String) {
         self.client_users.insert(client, user);
     }
@@ -358,7 +360,7 @@ impl Sessions {
         for node in nodes {
             ended.nodes.extend(self.end(node).map(|session| (node, session)));
         }
-        // The locks and messages of an ended node need the other half.
+        // Half of the budget is left for the locks and messages of a node whose session has ended.
         let mut half = budget.split_off_half();
         self.disconnect_clients(&mut half);
         budget.join(half);
@@ -370,7 +372,9 @@ impl Sessions {
             let by_id: BTreeSet<ClientId> = due.collect();
             ended.clients.extend(by_id.into_iter().take_while(|_| budget.take(CLIENT_SESSION_COST_MAX)));
         }
-        ended.clients.iter().for_each(|client| self.remove_client(*client));
+        for client in &ended.clients {
+            self.remove_client(*client);
+        }
         ended
     }
 
@@ -465,7 +469,9 @@ mod tests {
     fn at_the_limit_only_an_unused_client_session_makes_room() {
         let mut sessions = Sessions::new(ShardId(2));
         let first = sessions.open_client(&ctx(1, 0)).unwrap().0;
-        (1..CLIENTS_MAX).for_each(|_| _ = sessions.open_client(&ctx(2, 1000)).unwrap());
+        for _ in 1..CLIENTS_MAX {
+            sessions.open_client(&ctx(2, 1000)).unwrap();
+        }
         assert!(sessions.open_client(&ctx(3, CLIENT_ABSENCE_MIN_MS - 1)).is_err());
         let (_, ended) = sessions.open_client(&ctx(4, CLIENT_ABSENCE_MIN_MS)).unwrap();
         assert_eq!(ended, Some(first));

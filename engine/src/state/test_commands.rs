@@ -132,7 +132,9 @@ pub(crate) fn copy_rows(from: &mut impl Part, to: &mut impl Part) {
         let (count, has_more) = table.write_rows(usize::MAX, &mut rows);
         assert!(!has_more);
         let mut rows = Bytes::from(rows);
-        (0..count).for_each(|_| to.load_row(table.id(), &mut rows).expect("the row is intact"));
+        for _ in 0..count {
+            to.load_row(table.id(), &mut rows).expect("the row is intact");
+        }
     }
 }
 

@@ -106,7 +106,7 @@ impl State {
     fn apply_to_keys(&mut self, ctx: &Ctx, commands: &mut [Op], replies: &mut [Reply]) -> Result<(), String> {
         let is_strict = is_strict(commands);
         if is_strict {
-            self.keys.record_changes(ctx.at.serial()..ctx.at.serial() + commands.len() as u64);
+            self.keys.collect_changes(ctx.at.serial()..ctx.at.serial() + commands.len() as u64);
         }
         for (at, op) in commands.iter_mut().enumerate() {
             if !matches!(op, key_read!() | key_write!()) || self.is_skipped_by_bug(at, op) {

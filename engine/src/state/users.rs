@@ -161,7 +161,7 @@ impl Users {
         out.push(Outcome::Waits { to: requester });
     }
 
-    /// Records the version of a node's copy. Returns false if the session has ended.
+    /// Notes the version of a node's copy. Returns false if the session has ended.
     pub(super) fn confirm(&mut self, of: UsersConfirmation, sessions: &Sessions, out: &mut Outcomes) -> bool {
         if sessions.live_session(of.node) != Some(of.session) {
             return false;

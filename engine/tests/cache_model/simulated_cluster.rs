@@ -52,7 +52,7 @@ pub(crate) struct Bounds {
     pub(crate) states: usize,
 }
 
-/// Records that an event happens, by subtracting 1 from the number of such events that are still
+/// Notes that an event happens, by subtracting 1 from the number of such events that are still
 /// allowed. Returns false if none is allowed any more; then the event must not happen.
 fn use_up(budget: &mut u8) -> bool {
     let may = *budget > 0;

@@ -226,7 +226,7 @@ impl SecuredCaller {
 
     fn refuse(&self, denial: Denial) -> Failure {
         if denial.failure.code == Code::NoPerm {
-            self.refusals.record_denial(self.identity.name().unwrap_or_default(), self.address, &denial);
+            self.refusals.note_denial(self.identity.name().unwrap_or_default(), self.address, &denial);
         }
         denial.failure
     }

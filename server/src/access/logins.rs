@@ -210,7 +210,7 @@ impl Logins {
         }
         self.identify(state, name, *password).ok_or_else(|| {
             let exists = name == ROOT || state.accounts.contains_key(name);
-            self.refusals.record_failed_login(exists.then_some(name), address);
+            self.refusals.note_failed_login(exists.then_some(name), address);
             LoginError::Refused
         })
     }

@@ -28,7 +28,7 @@ struct Subject {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct LoggedRefusal {
     id: u64,
     subject: Subject,
     count: u64,
@@ -40,13 +40,13 @@ struct Entry {
 
 /// Counts one kind of refusals, and limits its log lines.
 #[derive(Debug, Default)]
-struct Tally {
+struct RefusalCounter {
     total: u64,
     /// The time of the last log line, and `total` at that time.
     logged: Option<(u64, u64)>,
 }
 
-impl Tally {
+impl RefusalCounter {
     fn count(&mut self, line: impl FnOnce() -> String) {
         let now = clock::mono();
         self.total += 1;
@@ -63,16 +63,17 @@ impl Tally {
 #[derive(Debug, Default)]
 struct Log {
     /// The newest entry is the first.
-    entries: VecDeque<Entry>,
+    entries: VecDeque<LoggedRefusal>,
     next_id: u64,
-    logins: Tally,
-    commands: Tally,
+    logins: RefusalCounter,
+    commands: RefusalCounter,
 }
 
 impl Log {
     fn add(&mut self, subject: Subject, address: SocketAddr) {
         let now = clock::now();
-        let is_equal = |entry: &Entry| entry.subject == subject && now.mono < entry.updated_us + GROUPING_US;
+        let is_equal =
+            |entry: &LoggedRefusal| entry.subject == subject && now.mono < entry.updated_us + GROUPING_US;
         let earlier = self.entries.iter().position(is_equal).and_then(|at| self.entries.remove(at));
         let (id, count, created_unix_ms) = match earlier {
             Some(entry) => (entry.id, entry.count + 1, entry.created_unix_ms),
@@ -81,7 +82,7 @@ impl Log {
         self.next_id = self.next_id.max(id + 1);
         self.entries.truncate(ENTRIES_MAX - 1);
         let (updated_unix_ms, updated_us) = (now.wall, now.mono);
-        self.entries.push_front(Entry {
+        self.entries.push_front(LoggedRefusal {
             id,
             subject,
             count,
@@ -99,7 +100,7 @@ pub struct Refusals(Mutex<Log>);
 
 impl Refusals {
     /// `user` is `None` if there is no user with the name that the client has sent.
-    pub(crate) fn record_failed_login(&self, user: Option<&str>, address: SocketAddr) {
+    pub(crate) fn note_failed_login(&self, user: Option<&str>, address: SocketAddr) {
         let mut log = self.0.lock();
         log.logins.count(|| match user {
             Some(user) => {
@@ -111,7 +112,7 @@ impl Refusals {
         log.add(Subject { reason: "auth", object: "AUTH".to_owned(), user }, address);
     }
 
-    pub(super) fn record_denial(&self, user: &str, address: SocketAddr, denial: &Denial) {
+    pub(super) fn note_denial(&self, user: &str, address: SocketAddr, denial: &Denial) {
         let mut log = self.0.lock();
         log.commands.count(|| format!("refused a command from {address}: {}", denial.failure.text));
         let reason = match denial.lack {
@@ -131,7 +132,7 @@ impl Refusals {
     /// The reply to ACL LOG, with the fields of Redis.
     pub(crate) fn newest(&self, count: u64) -> Reply {
         let (log, now) = (self.0.lock(), clock::mono());
-        let describe = |entry: &Entry| {
+        let describe = |entry: &LoggedRefusal| {
             let Subject { reason, object, user } = &entry.subject;
             let age_ms = now.saturating_sub(entry.updated_us) / 1000;
             let fields = [

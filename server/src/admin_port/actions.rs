@@ -47,7 +47,7 @@ pub(super) async fn respond(request: &Parts, origin: Origin, query: &Query<'_>) 
     let [group, tenant] = ["group", "tenant"].map(|name| name_parameter(request, name));
     let mut words = vec![command.as_bytes(), &topic];
     match (object, &id, &group, &tenant) {
-        // An id that is no number could be an option.
+        // Only numbers are passed on. The command could take any other word for one of its options.
         (Object::Job, Some(ids), None, None) if ids.iter().all(|byte| b"0123456789,".contains(byte)) => {
             words.extend(ids.split(|byte| *byte == b','));
         }

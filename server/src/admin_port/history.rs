@@ -68,7 +68,7 @@ pub(super) struct History(Mutex<VecDeque<Point>>);
 
 impl History {
     /// Adds a point after each interval, until the process ends.
-    pub(super) async fn record(self: Arc<Self>, shared: Arc<Shared>) {
+    pub(super) async fn collect(self: Arc<Self>, shared: Arc<Shared>) {
         let mut timer = interval(INTERVAL);
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         timer.tick().await;

@@ -56,7 +56,9 @@ pub(super) async fn respond(request: &Parts, query: &Query<'_>, node: &Node) -> 
     data["identity"] = json!(identity(query, node));
     data["has_full_access"] = json!(has_full_access);
     data["actions"] = json!(if has_full_access { actions::permitted(query, &topic) } else { Vec::new() });
-    (data["page"], data["reasons"], data["job"]) = (page, reasons, job);
+    data["page"] = page;
+    data["reasons"] = reasons;
+    data["job"] = job;
     ok("application/json", data.to_string())
 }
 

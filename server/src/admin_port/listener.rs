@@ -43,11 +43,11 @@ pub fn start(listener: TcpListener, max: usize, node: Node) -> io::Result<()> {
 
 async fn accept_all(listener: TcpListener, max: usize, node: Arc<Node>) {
     let history = Arc::new(History::default());
-    tokio::spawn(Arc::clone(&history).record(Arc::clone(&node.shared)));
-    let mut gate = ConnectionLimit::new("admin", max);
+    tokio::spawn(Arc::clone(&history).collect(Arc::clone(&node.shared)));
+    let mut limit = ConnectionLimit::new("admin", max);
     loop {
         let (stream, address) = sockets::accept(&listener, "admin").await;
-        let Some(permit) = gate.enter() else { continue };
+        let Some(permit) = limit.enter() else { continue };
         let (node, history) = (Arc::clone(&node), Arc::clone(&history));
         tokio::spawn(async move {
             let origin = Origin { address, is_tls: false };

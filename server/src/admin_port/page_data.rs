@@ -44,7 +44,9 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
     let mut schedules = Vec::new();
     if let Reply::Array(topics) = &mut topics {
         schedules = schedules::take(query, topics, ROWS_MAX).await;
-        topics.iter_mut().for_each(put_oldest_groups_first);
+        for topic in topics.iter_mut() {
+            put_oldest_groups_first(topic);
+        }
         topics.sort_by_cached_key(|topic| {
             Reverse(["messages", "published"].map(|name| number_of(field(topic, name))))
         });

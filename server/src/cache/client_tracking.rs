@@ -2,14 +2,14 @@
 //! these clients.
 //!
 //! A table maps each key to its readers: the connections whose clients have read the key.
-//! Connections add entries, each in its own task. The engine removes entries through its effects,
+//! Connections add keys, each in its own task. The engine removes keys through its effects,
 //! on its own thread. Connections that track by prefix (BCAST) are stored separately: they get an
 //! invalidation for each write of a key with one of their prefixes.
 //! The functions only return the invalidations for clients, and the callers send them. So the
 //! simulator (`tests/simulated/simulator`) can run the same code.
 //!
 //! Invariants:
-//! - The table has an entry for a key only while the read cache of the node has the key. When the
+//! - The table has a key only while the read cache of the node has the key. When the
 //!   key leaves the read cache, the readers get an invalidation. This is sufficient, because it
 //!   leaves before any node proposes a write of the key. It also leaves when it is evicted, and
 //!   when the cache lease or the key expires.
@@ -34,7 +34,7 @@
 //! - A key leaves the read cache shortly before it is written. Between these two events, a client
 //!   may receive the invalidation and read the old value again. Then the client gets another
 //!   invalidation directly after the reply, because the key is not cached.
-//! - When a connection closes, its entries stay until their keys are written or evicted.
+//! - When a connection closes, it stays a reader of its keys until they are written or evicted.
 //!   Invalidations for a closed connection are dropped.
 
 // The path is explicit, because the tests compile this file a second time from another directory.
@@ -101,14 +101,14 @@ pub type Invalidations = Vec<(u64, Invalidation)>;
 
 /// The readers of a key: the connections that get an invalidation when the key changes.
 #[derive(Debug)]
-struct Entry {
+struct TrackedKey {
     /// The numbers of the connections whose clients have read the key, in ascending order.
     readers: Vec<u64>,
     /// The time at which the key expires; `u64::MAX` if it never expires.
     until: u64,
 }
 
-type Keys = LruCache<Bytes, Entry, BuildHasherDefault<KeyHasher>>;
+type Keys = LruCache<Bytes, TrackedKey, BuildHasherDefault<KeyHasher>>;
 
 /// The keys of one shard that clients cache themselves.
 #[derive(Debug)]
@@ -135,19 +135,19 @@ impl Stripe {
         if self.keys.get(key).is_none() {
             // The key is copied. Without a copy, it would keep the whole read buffer of a
             // connection in memory.
-            let entry = Entry { readers: Vec::new(), until: u64::MAX };
-            self.keys.push(Bytes::copy_from_slice(key), entry);
+            let tracked = TrackedKey { readers: Vec::new(), until: u64::MAX };
+            self.keys.push(Bytes::copy_from_slice(key), tracked);
         }
-        let entry = self.keys.get_mut(key).expect("the key was just added");
-        if entry.until != until {
-            self.deadlines.remove(&(entry.until, key.clone()));
+        let tracked = self.keys.get_mut(key).expect("the key was just added");
+        if tracked.until != until {
+            self.deadlines.remove(&(tracked.until, key.clone()));
             if until < u64::MAX {
                 self.deadlines.insert((until, Bytes::copy_from_slice(key)));
             }
-            entry.until = until;
+            tracked.until = until;
         }
-        if let Err(at) = entry.readers.binary_search(&conn) {
-            entry.readers.insert(at, conn);
+        if let Err(at) = tracked.readers.binary_search(&conn) {
+            tracked.readers.insert(at, conn);
             self.pairs += 1;
             *self.readers.entry(conn).or_default() += 1;
         }
@@ -156,18 +156,20 @@ impl Stripe {
     /// Removes a key. Returns its readers: the connections that must send their clients an
     /// invalidation.
     fn remove(&mut self, key: &Bytes) -> Vec<u64> {
-        let Some(entry) = self.keys.pop(key) else { return Vec::new() };
-        self.remove_references(key, &entry);
-        entry.readers
+        let Some(tracked) = self.keys.pop(key) else { return Vec::new() };
+        self.remove_references(key, &tracked);
+        tracked.readers
     }
 
     /// Called after a key was removed from `keys`. Removes its expiry time from `deadlines`, and
     /// subtracts 1 from the number of cached keys of each of its readers.
-    fn remove_references(&mut self, key: &Bytes, entry: &Entry) {
-        if entry.until < u64::MAX {
-            self.deadlines.remove(&(entry.until, key.clone()));
+    fn remove_references(&mut self, key: &Bytes, tracked: &TrackedKey) {
+        if tracked.until < u64::MAX {
+            self.deadlines.remove(&(tracked.until, key.clone()));
         }
-        entry.readers.iter().for_each(|conn| self.decrement(*conn));
+        for conn in &tracked.readers {
+            self.decrement(*conn);
+        }
     }
 
     /// Subtracts 1 from the number of keys that the client of a connection has cached.
@@ -283,7 +285,7 @@ impl Tracking {
         self.stripes.get(shard.slot())
     }
 
-    /// Records which keys of a reply the client now caches. The connection must have written the
+    /// Notes which keys of a reply the client now caches. The connection must have written the
     /// reply to its output before.
     ///
     /// Returns the keys that the client must not cache. The connection must send an invalidation
@@ -312,7 +314,7 @@ impl Tracking {
     /// got. The connection must have written the reply with this value to its output before.
     ///
     /// Returns true if the client may cache the value. Otherwise the connection must send its
-    /// client an invalidation. If the table has too many entries, this function removes other keys,
+    /// client an invalidation. If the table has too many readers, this function removes other keys,
     /// and adds the invalidations for their readers to `pushes`.
     #[must_use]
     pub fn add_reader(
@@ -328,11 +330,12 @@ impl Tracking {
         let Some(until) = read_cache.valid_until(key, seen, now) else { return false };
         stripe.add(key, conn, until);
         while stripe.pairs > self.stripe_max
-            && let Some((key, entry)) = stripe.keys.pop_lru()
+            && let Some((key, tracked)) = stripe.keys.pop_lru()
         {
-            stripe.remove_references(&key, &entry);
-            pushes
-                .extend(entry.readers.into_iter().map(|conn| (conn, Invalidation::Keys(vec![key.clone()]))));
+            stripe.remove_references(&key, &tracked);
+            pushes.extend(
+                tracked.readers.into_iter().map(|conn| (conn, Invalidation::Keys(vec![key.clone()]))),
+            );
         }
         true
     }
@@ -439,13 +442,13 @@ impl Tracking {
     /// Removes a key and returns its readers. If the budget is spent, invalidates all keys of the
     /// shard instead.
     fn remove_key(&self, stripe: &mut Stripe, key: &Bytes, pushes: &mut Invalidations) -> Vec<u64> {
-        let Some(entry) = stripe.keys.peek(key) else { return Vec::new() };
+        let Some(tracked) = stripe.keys.peek(key) else { return Vec::new() };
         let mut budget = self.budget.lock();
         if !budget.has_room_for_burst() {
             self.invalidate_all(stripe, pushes);
             return Vec::new();
         }
-        budget.spend(entry.readers.len() * (READER_WORK + delivery_work(key.len())));
+        budget.spend(tracked.readers.len() * (READER_WORK + delivery_work(key.len())));
         stripe.remove(key)
     }
 
@@ -475,10 +478,10 @@ impl Tracking {
         }
         for key in keys {
             let mut stripe = self.stripe(key).lock();
-            let Some(entry) = stripe.keys.peek_mut(key) else { continue };
-            let Ok(at) = entry.readers.binary_search(&conn) else { continue };
-            entry.readers.remove(at);
-            let is_unread = entry.readers.is_empty();
+            let Some(tracked) = stripe.keys.peek_mut(key) else { continue };
+            let Ok(at) = tracked.readers.binary_search(&conn) else { continue };
+            tracked.readers.remove(at);
+            let is_unread = tracked.readers.is_empty();
             stripe.decrement(conn);
             if is_unread {
                 stripe.remove(key);

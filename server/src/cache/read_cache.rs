@@ -48,7 +48,7 @@ use super::sync_primitives::{AtomicU64, Mutex, Ordering};
 /// different threads rarely wait for each other.
 const STRIPES: usize = 64;
 /// The memory that a cached key needs in addition to the key and its value: its entries in the hash
-/// table and the LRU list, and the record in the engine.
+/// table and the LRU list, and its state in the engine.
 const KEY_OVERHEAD_BYTES: usize = 160;
 /// One call of `drop_old_generations` frees at most this many keys of each stripe.
 const DROPPED_PER_STRIPE: usize = 32;
@@ -362,7 +362,9 @@ impl ReadCache {
         let first = keys.first()?;
         self.stripe(first).lock().keys.peek(&first[..])?;
         let mut is_needed = [false; STRIPES];
-        keys.iter().for_each(|key| is_needed[stripe_of(key)] = true);
+        for key in keys {
+            is_needed[stripe_of(key)] = true;
+        }
         let mut locked: [_; STRIPES] =
             std::array::from_fn(|at| is_needed[at].then(|| self.stripes[at].lock()));
         // With an earlier time, an expired key could appear beside a value that was written later.
@@ -426,7 +428,7 @@ impl ReadCache {
         std::mem::replace(last, tag) == tag || stripe.misses.is_multiple_of(MISSES_PER_SAMPLE)
     }
 
-    /// Predicts the result of `note_miss`, except for its samples. Records no miss.
+    /// Predicts the result of `note_miss`, except for its samples. Notes no miss.
     #[must_use]
     pub fn wants(&self, key: &[u8], now: u64) -> bool {
         let mut stripe = self.stripe(key).lock();
@@ -528,7 +530,8 @@ impl ReadCache {
         if cost > self.stripe_max {
             return report(&cached);
         }
-        (stripe.bytes, stripe.last_cost) = (stripe.bytes + cost, cost);
+        stripe.bytes += cost;
+        stripe.last_cost = cost;
         stripe.keys.push(cached, validity);
         while stripe.bytes > self.stripe_max
             && let Some((old, _)) = stripe.keys.pop_lru()
@@ -714,7 +717,9 @@ mod tests {
     fn a_full_cache_requests_keys_that_miss_twice_and_few_others() {
         let read_cache = ReadCache::new(1, STRIPES * 1000);
         lease(&read_cache, 1, 10);
-        (0..5000).for_each(|n| drop(fill(&read_cache, &format!("old:{n:04}"), "", 1)));
+        for n in 0..5000 {
+            fill(&read_cache, &format!("old:{n:04}"), "", 1);
+        }
         let miss = |name: &str, n: usize| read_cache.note_miss(format!("{name}:{n}").as_bytes(), 1);
         let sampled = (0..64_000).filter(|n| miss("once", *n)).count();
         assert!((900..1100).contains(&sampled), "{sampled} keys were requested");
@@ -729,7 +734,9 @@ mod tests {
         let read_cache = ReadCache::new(1, STRIPES * 1000);
         lease(&read_cache, 1, 10);
         let keys: Vec<String> = (0..STRIPES * 2).map(|n| n.to_string()).collect();
-        keys.iter().for_each(|key| drop(fill(&read_cache, key, "", 1)));
+        for key in &keys {
+            fill(&read_cache, key, "", 1);
+        }
         let before = read_cache.counts();
         let large = "v".repeat(1000);
         for key in &keys {

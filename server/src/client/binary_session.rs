@@ -233,10 +233,9 @@ fn dispatch(
 /// A word is a number in a frame, and clients of earlier releases could not decode a new one.
 fn spell_out_hash_type(reply: &mut Reply) {
     let replies = if let Reply::Array(replies) = reply { replies } else { std::slice::from_mut(reply) };
-    replies
-        .iter_mut()
-        .filter(|reply| matches!(reply, Reply::Status("hash")))
-        .for_each(|reply| *reply = Reply::text("hash"));
+    for reply in replies.iter_mut().filter(|reply| matches!(reply, Reply::Status("hash"))) {
+        *reply = Reply::text("hash");
+    }
 }
 
 fn too_many_blocking() -> Reply {

@@ -285,7 +285,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
         if let ReadResult::All | ReadResult::Part = result {
             // A client that sends, but does not read, makes no progress.
             if self.stream.unwritten_bytes() == 0 {
-                self.memory.account().record_progress();
+                self.memory.account().note_progress();
             }
             self.handle_output_and_input()?;
         } else {
@@ -503,7 +503,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
 
     fn flush(&mut self) -> io::Result<()> {
         if self.stream.flush()? {
-            self.memory.account().record_progress();
+            self.memory.account().note_progress();
             if self.reading == Reading::Ahead {
                 self.reading = Reading::OnDemand;
             }
@@ -524,7 +524,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
         }
     }
 
-    /// Charges the memory of the connection, and records what it waits for. The output must be
+    /// Charges the memory of the connection, and notes what it waits for. The output must be
     /// flushed. Returns false if there is no memory.
     fn charge_memory(&mut self) -> bool {
         let is_charged = self.memory.charge(self.usage());
@@ -535,7 +535,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
                 _ if self.session.is_subscriber() => WaitsFor::SubscriberRead,
                 _ => WaitsFor::ClientRead,
             };
-            self.memory.account().record_wait(waits_for);
+            self.memory.account().note_wait(waits_for);
         }
         is_charged
     }

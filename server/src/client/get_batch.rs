@@ -56,7 +56,8 @@ impl GetBatch {
         }
         let (sent_us, brings_grants) = (clock::mono(), level().has(LevelChange::BatchesGranted));
         let buffer = &mut Vec::new();
-        // Below that level, each wanted key needs its own GET. The first keys stand for all.
+        // At a lower feature level, each key that the cache wants needs its own GET. The first keys
+        // are taken as a sample of all.
         let is_wanted = |(name, _): &(&[u8], usize)| read_cache.wants(database.key_in(name, buffer), sent_us);
         if !brings_grants && gets().take(KEYS_MIN).filter(is_wanted).count() > KEYS_MIN / 2 {
             return None;
@@ -65,9 +66,9 @@ impl GetBatch {
         let wanted: Vec<&Bytes> = keys.iter().filter(|key| read_cache.note_miss(key, sent_us)).collect();
         let fills_cache = brings_grants && wanted.len() == keys.len();
         if !brings_grants {
-            wanted
-                .into_iter()
-                .for_each(|key| _ = pipeline.push_unawaited(Op::Get(key.clone()).into(), REPLY_BYTES_MAX));
+            for key in wanted {
+                pipeline.push_unawaited(Op::Get(key.clone()).into(), REPLY_BYTES_MAX);
+            }
         } else if !fills_cache && !wanted.is_empty() {
             let bytes = wanted.len() * REPLY_BYTES_MAX;
             pipeline.push_unawaited(Op::Gets(wanted.into_iter().cloned().collect()).into(), bytes);

@@ -86,7 +86,8 @@ impl ConnectionMemory {
     }
 
     pub(super) fn output_written(&mut self) {
-        (self.refusal_bytes, self.is_exhausted) = (0, false);
+        self.refusal_bytes = 0;
+        self.is_exhausted = false;
     }
 
     /// Returns true if there is memory for the small reply to another request.
@@ -115,7 +116,7 @@ impl ConnectionMemory {
         if (fits_node || is_urgent) && self.account.charge(self.held_bytes(usage) + weight) {
             return Ok(());
         }
-        let max = self.account.record_refusal();
+        let max = self.account.note_refusal();
         let text = if fits_node {
             format!(
                 "no memory for the reply of {weight} bytes: client connections of this node use all {max} \
@@ -146,7 +147,7 @@ impl ConnectionMemory {
         if has_output && held <= covered {
             return Verdict::Keep;
         }
-        let max = (!is_closing).then(|| self.account.record_refusal());
+        let max = (!is_closing).then(|| self.account.note_refusal());
         if has_output && held - usage.input_bytes > covered {
             log_unread_output(self.account.conn());
             return Verdict::Disconnect("too much unread output");
@@ -171,7 +172,7 @@ impl ConnectionMemory {
         if self.account.may_wait_for_memory() {
             return Verdict::Pause;
         }
-        self.account.record_refusal();
+        self.account.note_refusal();
         Verdict::Refuse("this node has almost no memory left; retry later, or use another node".to_owned())
     }
 

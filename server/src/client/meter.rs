@@ -55,7 +55,8 @@ impl Meter {
     }
 
     pub(super) fn begin_batch(&mut self) {
-        (self.now_us, self.slow_in_batch) = (None, 0);
+        self.now_us = None;
+        self.slow_in_batch = 0;
     }
 
     fn now_us(&mut self) -> u64 {
@@ -92,7 +93,7 @@ impl Meter {
         counters.command(spec).received.add(count);
         counters.reads.answered.add(count);
         counters.command(spec).duration_us.add(duration_us * count);
-        counters.reads.latency.record_many(duration_us, count);
+        counters.reads.latency.observe_many(duration_us, count);
     }
 
     /// Like `count_gets`, for GETs that were read together. The slow log gets the first one.
@@ -168,7 +169,7 @@ impl Meter {
         kind.inspect(|kind| kind.answered.add(1));
         let Some(duration_us) = duration_us else { return };
         command.duration_us.add(duration_us);
-        kind.inspect(|kind| kind.latency.record(duration_us));
+        kind.inspect(|kind| kind.latency.observe(duration_us));
         if is_slow(duration_us, node) {
             self.report_slow(spec, &call, duration_us, node);
         }

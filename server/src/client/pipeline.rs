@@ -436,7 +436,9 @@ mod tests {
         let ids = [(); 2].map(|()| push(&mut pipeline, "GET k", None));
         assert!(pipeline.is_full());
         assert!(ids.iter().all(|&id| pipeline.finish(id, Reply::Nil).is_some()));
-        (0..7).for_each(|_| _ = push(&mut pipeline, "GET k", None));
+        for _ in 0..7 {
+            push(&mut pipeline, "GET k", None);
+        }
         assert!(!pipeline.is_full());
     }
 

@@ -35,14 +35,16 @@ impl Refusals {
         }
     }
 
-    /// Records that no more than this input has arrived so far.
+    /// Notes that no more than this input has arrived so far.
     pub(super) fn limit(&mut self, received_bytes: u64) {
         let Some(all) = &mut self.0 else { return };
-        all.iter_mut().for_each(|one| one.received_bytes = one.received_bytes.min(received_bytes));
+        for one in all.iter_mut() {
+            one.received_bytes = one.received_bytes.min(received_bytes);
+        }
         all.dedup_by_key(|one| one.received_bytes);
     }
 
-    /// Records where in the input the next request begins.
+    /// Notes where in the input the next request begins.
     pub(super) fn begin_request(&mut self, position: u64) {
         let Some(all) = &mut self.0 else { return };
         all.retain(|one| position < one.received_bytes);

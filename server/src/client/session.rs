@@ -54,7 +54,7 @@ pub(super) trait Session {
         node: &NodeHandle,
     ) -> Result<Handled<Self::Context>, InvalidRequest>;
 
-    /// Handles a reply of the engine, a push message or a step of a script.
+    /// Handles a reply of the engine, a push message or an action of a script.
     fn receive(
         &mut self,
         out: Output,

@@ -36,14 +36,14 @@ use super::pipeline::{self, ReplyOrder, RequestClass};
 use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
 use super::switches::Switches;
-use super::transaction::{LocalReplies, Transaction, TransactionStep, engine_request};
+use super::transaction::{LocalReplies, Transaction, TransactionAction, engine_request};
 use super::{acl_commands, local_commands};
 use crate::access::CommandName;
 use crate::cache::client_tracking::TrackedReply;
 use crate::scripts::{EvalRequest, ScriptClient, ScriptRequest, Ticket, warn_of_several_shards};
 use crate::task_queues::output_queue::Output;
-use crate::task_queues::script_step::{ScriptEnd, ScriptResult, ScriptStep};
-use long_delete::DeleteStep;
+use crate::task_queues::script_action::{ScriptAction, ScriptEnd, ScriptResult};
+use long_delete::DeleteSlice;
 use queued_select::QueuedSelect;
 use script::PendingScript;
 use subscriptions::{SubscriptionChange, Subscriptions};
@@ -81,7 +81,7 @@ enum ReplyHandler {
     /// Begin the script, unless its shard refuses this read.
     ScriptProbe,
     Subscription(SubscriptionChange),
-    DeleteStep(DeleteStep),
+    DeleteSlice(DeleteSlice),
     /// Continue RESET.
     Release,
 }
@@ -225,7 +225,7 @@ impl Session for TextSession {
                 self.begin_deferred(pipeline, node);
                 return response;
             }
-            Output::ScriptStep(step) => return self.continue_script(*step, pipeline, node),
+            Output::ScriptAction(next) => return self.continue_script(*next, pipeline, node),
             Output::Push(Push::Lost(_)) if self.drops_lost_locks => {}
             Output::Push(push) if self.switches.hides(&push) => {}
             // RESP2 can carry only live messages. The client loses nothing with the others: a queue
@@ -357,15 +357,15 @@ impl TextSession {
         if let Some(random) = command.as_mut().ok().and_then(Command::random_fields_mut) {
             random.in_pairs = self.request_dialect == Dialect::Resp3;
         }
-        match self.transaction_step(&command) {
-            TransactionStep::PassOn => {}
-            TransactionStep::Reply(reply) => return Action::Reply(reply),
-            TransactionStep::Request(op, messages, local_replies) => {
+        match self.transaction_action(&command) {
+            TransactionAction::PassOn => {}
+            TransactionAction::Reply(reply) => return Action::Reply(reply),
+            TransactionAction::Request(op, messages, local_replies) => {
                 let (kind, bytes) = engine_request(op, messages);
                 let bytes = bytes + local_replies.weight();
                 return Action::SendWith(kind, bytes, ReplyHandler::Exec(local_replies).into());
             }
-            TransactionStep::Watch(keys) => {
+            TransactionAction::Watch(keys) => {
                 let kind = RequestKind::from(Op::Versions(keys.clone()));
                 return Action::SendWith(kind, 0, ReplyHandler::Watch(keys).into());
             }
@@ -393,7 +393,8 @@ impl TextSession {
             Ok(Command::Script(command)) => self.script_command(command, node),
             // A connection that has sent nothing to the engine holds nothing there.
             Ok(Command::Connection(ConnectionCommand::Reset)) if pipeline.was_used() => {
-                (self.is_resetting, self.drops_lost_locks) = (true, true);
+                self.is_resetting = true;
+                self.drops_lost_locks = true;
                 Action::Defer
             }
             Ok(Command::Connection(command)) => {
@@ -403,12 +404,12 @@ impl TextSession {
         }
     }
 
-    fn transaction_step(&mut self, command: &Result<Command, Failure>) -> TransactionStep {
-        let step = self.transaction.handle(command);
-        match (command, &step) {
+    fn transaction_action(&mut self, command: &Result<Command, Failure>) -> TransactionAction {
+        let next = self.transaction.handle(command);
+        match (command, &next) {
             (
                 Ok(Command::Connection(ConnectionCommand::Select(database))),
-                TransactionStep::Reply(Reply::Status(_)),
+                TransactionAction::Reply(Reply::Status(_)),
             ) => {
                 self.login.select(Some(*database));
             }
@@ -417,7 +418,7 @@ impl TextSession {
             }
             _ => {}
         }
-        step
+        next
     }
 
     fn awaits_database(&self) -> bool {
@@ -513,12 +514,12 @@ impl TextSession {
                 self.send(RequestKind::Answered(reply), bytes, None, pipeline);
             }
             Action::Delete(keys) => {
-                for (op, step) in DeleteStep::all(&keys) {
+                for (op, slice) in DeleteSlice::all(&keys) {
                     let bytes = op.weight();
                     self.send(
                         RequestKind::from(op),
                         bytes,
-                        Some(ReplyHandler::DeleteStep(step).into()),
+                        Some(ReplyHandler::DeleteSlice(slice).into()),
                         pipeline,
                     );
                 }
@@ -639,7 +640,7 @@ impl TextSession {
                 }
                 return None;
             }
-            ReplyHandler::DeleteStep(step) => step.finish(reply)?,
+            ReplyHandler::DeleteSlice(slice) => slice.finish(reply)?,
             ReplyHandler::Release => return self.finish_reset(reply, pipeline, node),
         };
         Some(Response { reply, class, context, call })
@@ -662,7 +663,8 @@ impl TextSession {
                 released
             }
             ReleaseOutcome::Complete => {
-                (self.subscriptions, self.has_acquired) = (Subscriptions::default(), false);
+                self.subscriptions = Subscriptions::default();
+                self.has_acquired = false;
                 self.connection_command(ConnectionCommand::Reset, pipeline, node)
             }
         };
@@ -673,19 +675,19 @@ impl TextSession {
     /// Sends the next request of the script, or returns its reply.
     fn continue_script(
         &mut self,
-        step: ScriptStep,
+        next: ScriptAction,
         pipeline: &mut Pipeline,
         node: &NodeHandle,
     ) -> Option<Response> {
         // The connection may have closed while the script ran.
         let script = self.script.as_mut()?;
-        let end = match step {
-            ScriptStep::Request(kind, held_bytes) => {
+        let end = match next {
+            ScriptAction::Request(kind, held_bytes) => {
                 let op_bytes = kind.work().map_or(0, SharedWork::weight);
                 self.send(kind, held_bytes + op_bytes, Some(ReplyHandler::Script.into()), pipeline);
                 return None;
             }
-            ScriptStep::End(ends) => script.end(ends, &mut self.lookahead)?,
+            ScriptAction::End(ends) => script.end(ends, &mut self.lookahead)?,
         };
         if matches!(&end.result, ScriptResult::Reply(reply) if reply.never_proposed())
             && let Some(key) = &script.ticket.first_key

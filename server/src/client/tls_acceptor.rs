@@ -76,7 +76,7 @@ impl TlsAcceptor {
         let from =
             socket.tcp().peer_addr().map_or_else(|_| String::new(), |address| format!(" at {address}"));
         let line = format!("the TLS handshake of a client{from} has failed: {why}");
-        let line = self.log_throttle.lock().record(clock::mono(), WarningKind::Tls, None, line);
+        let line = self.log_throttle.lock().note(clock::mono(), WarningKind::Tls, None, line);
         if let Some(line) = line {
             tracing::warn!("{line}");
         }

@@ -50,14 +50,16 @@ impl LocalReplies {
         // The shard replies with an array only if the transaction took effect. Otherwise it replies
         // with Nil (a watched key was changed) or with an error, and nothing is added.
         let Reply::Array(replies) = &mut reply else { return count_unseen_commands(reply, self.positions()) };
-        self.0.into_iter().for_each(|(at, local)| replies.insert(at, local));
+        for (at, local) in self.0 {
+            replies.insert(at, local);
+        }
         reply
     }
 }
 
 /// What the connection must do with a command.
 #[derive(Debug, PartialEq)]
-pub(super) enum TransactionStep {
+pub(super) enum TransactionAction {
     /// Run the command as usual: it does not belong to a transaction.
     PassOn,
     /// Send this reply.
@@ -98,16 +100,16 @@ pub(super) struct Transaction {
     /// Keys of refused WATCH commands. If there are any, the next EXEC is refused, because these
     /// keys are not watched.
     refused_keys: Vec<Bytes>,
-    /// True if a WATCH was refused for good, for example because it exceeded `WATCH_MAX`. The next
-    /// EXEC is then refused. The keys of this WATCH are not stored.
+    /// True if a WATCH was refused and a retry cannot help, for example because it exceeded
+    /// `WATCH_MAX`. The next EXEC is then refused. The keys of this WATCH are not stored.
     has_invalid_watch: bool,
     /// The memory of `watched` and `refused_keys`.
     key_bytes: u32,
     awaits_watch: bool,
 }
 
-fn error(text: impl Into<String>) -> TransactionStep {
-    TransactionStep::Reply(Reply::error(Code::Err, text))
+fn error(text: impl Into<String>) -> TransactionAction {
+    TransactionAction::Reply(Reply::error(Code::Err, text))
 }
 
 /// Returns the request that runs a transaction. If the transaction is empty, returns the reply for
@@ -127,7 +129,7 @@ pub(super) fn engine_request(op: Op, messages: Vec<(usize, LiveMessage)>) -> (Re
     (if messages.is_empty() { RequestKind::from(op) } else { RequestKind::Exec(op.into(), messages) }, bytes)
 }
 
-/// See `TransactionStep::Request`.
+/// See `TransactionAction::Request`.
 type ExecRequest = (Op, Vec<(usize, LiveMessage)>, LocalReplies);
 
 /// Returns the transaction of a binary EXEC. If it is empty or refused, returns the reply for the
@@ -181,7 +183,7 @@ impl Transaction {
 
     /// Decides whether a command runs as usual or belongs to a transaction. The connection calls
     /// this for each command.
-    pub(super) fn handle(&mut self, command: &Result<Command, Failure>) -> TransactionStep {
+    pub(super) fn handle(&mut self, command: &Result<Command, Failure>) -> TransactionAction {
         let connection_command =
             if let Ok(Command::Connection(command)) = command { Some(command) } else { None };
         match connection_command {
@@ -192,13 +194,13 @@ impl Transaction {
             }
             Some(ConnectionCommand::Multi) => {
                 self.queue = Some(Box::default());
-                TransactionStep::Reply(Reply::OK)
+                TransactionAction::Reply(Reply::OK)
             }
             Some(ConnectionCommand::Exec) => self.exec(),
             Some(ConnectionCommand::Discard) if self.queue.is_none() => error("DISCARD without MULTI"),
             Some(ConnectionCommand::Discard) => {
                 *self = Self::default();
-                TransactionStep::Reply(Reply::OK)
+                TransactionAction::Reply(Reply::OK)
             }
             Some(ConnectionCommand::Watch(_)) if self.queue.is_some() => {
                 error("WATCH inside MULTI is not allowed")
@@ -206,15 +208,15 @@ impl Transaction {
             Some(ConnectionCommand::Watch(keys)) => self.watch(keys),
             Some(ConnectionCommand::Unwatch) if self.queue.is_none() => {
                 *self = Self::default();
-                TransactionStep::Reply(Reply::OK)
+                TransactionAction::Reply(Reply::OK)
             }
             Some(ConnectionCommand::Reset | ConnectionCommand::Quit) => {
                 *self = Self::default();
-                TransactionStep::PassOn
+                TransactionAction::PassOn
             }
             _ => match &mut self.queue {
                 Some(queue) => queue.handle(command),
-                None => TransactionStep::PassOn,
+                None => TransactionAction::PassOn,
             },
         }
     }
@@ -233,7 +235,7 @@ impl Transaction {
         }
     }
 
-    fn watch(&mut self, keys: &[Bytes]) -> TransactionStep {
+    fn watch(&mut self, keys: &[Bytes]) -> TransactionAction {
         if self.watched.len() + self.refused_keys.len() + keys.len() > WATCH_MAX {
             self.has_invalid_watch = true;
             return error(format!(
@@ -248,7 +250,7 @@ impl Transaction {
             ));
         }
         self.awaits_watch = true;
-        TransactionStep::Watch(keys.to_vec())
+        TransactionAction::Watch(keys.to_vec())
     }
 
     /// Called when the engine has replied to a WATCH. Stores the versions of the keys for EXEC, and
@@ -277,20 +279,20 @@ impl Transaction {
         Reply::OK
     }
 
-    fn exec(&mut self) -> TransactionStep {
+    fn exec(&mut self) -> TransactionAction {
         let Some(queue) = self.queue.take() else { return error("EXEC without MULTI") };
         let Self { watched, refused_keys, has_invalid_watch, .. } = std::mem::take(self);
         if has_invalid_watch || !refused_keys.is_empty() {
             let text = "Transaction discarded because an earlier WATCH was refused; begin again with WATCH.";
-            return TransactionStep::Reply(Reply::error(Code::ExecAbort, text));
+            return TransactionAction::Reply(Reply::error(Code::ExecAbort, text));
         }
         if queue.has_error {
             let text = "Transaction discarded because of previous errors.";
-            return TransactionStep::Reply(Reply::error(Code::ExecAbort, text));
+            return TransactionAction::Reply(Reply::error(Code::ExecAbort, text));
         }
         match request(watched, queue.commands, !queue.messages.is_empty()) {
-            Ok(op) => TransactionStep::Request(op, queue.messages, queue.local_replies),
-            Err(reply) => TransactionStep::Reply(queue.local_replies.add_to(reply)),
+            Ok(op) => TransactionAction::Request(op, queue.messages, queue.local_replies),
+            Err(reply) => TransactionAction::Reply(queue.local_replies.add_to(reply)),
         }
     }
 }
@@ -304,7 +306,7 @@ impl Queue {
         self.commands.len() + self.messages.len() + self.local_replies.0.len()
     }
 
-    fn handle(&mut self, command: &Result<Command, Failure>) -> TransactionStep {
+    fn handle(&mut self, command: &Result<Command, Failure>) -> TransactionAction {
         if self.has_refused_multi && command.is_ok() {
             return error("this command was not run, because the MULTI before it was refused; send DISCARD");
         }
@@ -324,7 +326,7 @@ impl Queue {
                 self.commands.push(copy);
             }),
         };
-        TransactionStep::Reply(match added {
+        TransactionAction::Reply(match added {
             Ok(()) => Reply::Status("QUEUED"),
             Err(failure) => {
                 self.has_error = true;
@@ -389,15 +391,15 @@ impl Queue {
 mod tests {
     use super::*;
 
-    fn run(transaction: &mut Transaction, line: &str) -> TransactionStep {
+    fn run(transaction: &mut Transaction, line: &str) -> TransactionAction {
         let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         transaction.handle(&Caller::OPEN.parse(CommandName::FirstArgument, &words))
     }
 
     fn reply(transaction: &mut Transaction, line: &str) -> String {
         match run(transaction, line) {
-            TransactionStep::Reply(Reply::Error(failure)) => failure.to_string(),
-            TransactionStep::Reply(reply) => format!("{reply:?}"),
+            TransactionAction::Reply(Reply::Error(failure)) => failure.to_string(),
+            TransactionAction::Reply(reply) => format!("{reply:?}"),
             other => panic!("{line}: {other:?}"),
         }
     }
@@ -405,12 +407,12 @@ mod tests {
     #[test]
     fn exec_turns_queued_commands_into_one_request() {
         let mut t = Transaction::default();
-        assert_eq!(run(&mut t, "SET {a}1 x"), TransactionStep::PassOn);
+        assert_eq!(run(&mut t, "SET {a}1 x"), TransactionAction::PassOn);
         assert_eq!(reply(&mut t, "EXEC"), "ERR EXEC without MULTI");
         assert_eq!(reply(&mut t, "DISCARD"), "ERR DISCARD without MULTI");
         assert_eq!(
             run(&mut t, "WATCH {a}1 {a}2 {a}1"),
-            TransactionStep::Watch(vec!["{a}1".into(), "{a}2".into(), "{a}1".into()])
+            TransactionAction::Watch(vec!["{a}1".into(), "{a}2".into(), "{a}1".into()])
         );
         assert!(t.awaits_watch());
         let versions = Reply::Array(vec![Reply::Int(7), Reply::Int(0), Reply::Int(7)]);
@@ -421,7 +423,7 @@ mod tests {
         assert_eq!(reply(&mut t, "MULTI"), "ERR MULTI calls can not be nested");
         assert_eq!(reply(&mut t, "WATCH k"), "ERR WATCH inside MULTI is not allowed");
         assert_eq!(reply(&mut t, "GET {a}2"), "Status(\"QUEUED\")");
-        let TransactionStep::Request(Op::Multi(multi), ..) = run(&mut t, "EXEC") else {
+        let TransactionAction::Request(Op::Multi(multi), ..) = run(&mut t, "EXEC") else {
             panic!("EXEC sends one request")
         };
         assert_eq!(multi.watched, [("{a}1".into(), 7), ("{a}2".into(), 0)]);
@@ -440,8 +442,8 @@ mod tests {
             reply(t, "SET a 1");
             run(t, "EXEC")
         };
-        let is_aborted = |step| {
-            let TransactionStep::Reply(reply) = step else { return false };
+        let is_aborted = |action| {
+            let TransactionAction::Reply(reply) = action else { return false };
             reply.failure().is_some_and(|failure| failure.code == Code::ExecAbort)
         };
         let mut t = Transaction::default();
@@ -460,7 +462,7 @@ mod tests {
         }
         t.watch_replied(std::slice::from_ref(&a), down());
         for _ in 0..=WATCH_MAX {
-            if matches!(run(&mut t, "WATCH a"), TransactionStep::Watch(_)) {
+            if matches!(run(&mut t, "WATCH a"), TransactionAction::Watch(_)) {
                 t.watch_replied(std::slice::from_ref(&a), down());
             }
         }
@@ -475,7 +477,7 @@ mod tests {
         for line in ["MULTI", "PING", "SET a 1", "ECHO x", "PUBLISH c m", "INCR a", "SELECT 0"] {
             reply(&mut t, line);
         }
-        let TransactionStep::Request(_, messages, local_replies) = run(&mut t, "EXEC") else {
+        let TransactionAction::Request(_, messages, local_replies) = run(&mut t, "EXEC") else {
             panic!("EXEC needs a request")
         };
         let message = LiveMessage { is_sharded: false, channel: "c".into(), body: "m".into() };
@@ -484,10 +486,14 @@ mod tests {
             [Reply::Status("PONG"), Reply::OK, Reply::text("x"), Reply::Int(7), Reply::Int(2), Reply::OK];
         let of_engine = Reply::Array(vec![Reply::OK, Reply::Int(7), Reply::Int(2)]);
         assert_eq!(local_replies.add_to(of_engine), Reply::Array(all.to_vec()));
-        ["MULTI", "PING"].iter().for_each(|line| drop(reply(&mut t, line)));
+        for line in &["MULTI", "PING"] {
+            reply(&mut t, line);
+        }
         assert_eq!(reply(&mut t, "EXEC"), format!("{:?}", Reply::Array(vec![Reply::Status("PONG")])));
         reply(&mut t, "MULTI");
-        (0..MULTI_MAX).for_each(|_| assert_eq!(reply(&mut t, "PING"), "Status(\"QUEUED\")"));
+        for _ in 0..MULTI_MAX {
+            assert_eq!(reply(&mut t, "PING"), "Status(\"QUEUED\")");
+        }
         assert!(reply(&mut t, "PING").starts_with("TOOBIG"), "the number of commands is limited");
     }
 
@@ -502,7 +508,9 @@ mod tests {
         }
         let mut t = Transaction::default();
         reply(&mut t, "MULTI");
-        (0..MULTI_MAX).for_each(|_| assert_eq!(reply(&mut t, "INCR n"), "Status(\"QUEUED\")"));
+        for _ in 0..MULTI_MAX {
+            assert_eq!(reply(&mut t, "INCR n"), "Status(\"QUEUED\")");
+        }
         assert!(
             reply(&mut t, "INCR n")
                 .starts_with("TOOBIG a transaction can have at most 4096 keys or commands")
@@ -522,7 +530,7 @@ mod tests {
         for line in ["MULTI", "SET a 1", "PUB jobs x"] {
             reply(&mut t, line);
         }
-        let TransactionStep::Request(expected, ..) = run(&mut t, "EXEC") else {
+        let TransactionAction::Request(expected, ..) = run(&mut t, "EXEC") else {
             panic!("EXEC sends one request")
         };
         assert_eq!(exec("1 a 7 3 SET a 1 3 PUB jobs x"), Ok((expected, Vec::new(), LocalReplies::default())));

@@ -102,7 +102,7 @@ pub(crate) fn usage_error(error: &clap::Error) -> String {
     let text = error.to_string();
     // The usage text follows the error and has several lines. So only the lines before it are used.
     let lines = text.lines().map(str::trim).take_while(|line| !line.starts_with("Usage:"));
-    // The tip says how to pass a flag as the name of a file, which nobody wants.
+    // The tip of clap is left out, because it explains how to pass a flag as the name of a file.
     let is_useless =
         |line: &str| ["For more information", "tip: to pass"].iter().any(|it| line.starts_with(it));
     let lines = lines.filter(|line| !line.is_empty() && !is_useless(line));

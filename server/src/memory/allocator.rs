@@ -22,9 +22,9 @@ const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
 /// times as long if the blocks are large. By default it returns after 10 ms, and a node under load
 /// then needs it again: this took up to a fifth of the node's CPU time.
 const PURGE_DELAY_MS: c_long = 1000;
-/// A thread adds its allocations to the common counter in steps of this size. The rest is lost when
-/// the thread ends.
-const COUNT_STEP_BYTES: usize = 16 << 10;
+/// A thread adds its allocations to the common counter in batches of this size. The rest is lost
+/// when the thread ends.
+const COUNT_BATCH_BYTES: usize = 16 << 10;
 
 static USES_MIMALLOC: LazyLock<bool> = LazyLock::new(choose);
 static LIVE_BYTES: AtomicIsize = AtomicIsize::new(0);
@@ -83,7 +83,7 @@ mod system {
 fn count(bytes: isize) {
     UNCOUNTED_BYTES.with(|uncounted| {
         uncounted.set(uncounted.get().wrapping_add(bytes));
-        if uncounted.get().unsigned_abs() >= COUNT_STEP_BYTES {
+        if uncounted.get().unsigned_abs() >= COUNT_BATCH_BYTES {
             LIVE_BYTES.fetch_add(uncounted.take(), Ordering::Relaxed);
         }
     });

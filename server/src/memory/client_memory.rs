@@ -2,7 +2,7 @@
 //!
 //! Each connection adds up the memory that it uses (`client/memory.rs`). It may always
 //! use `limits::CLIENT_ALLOWANCE` bytes. For more memory, it needs a charge: a part of the common
-//! limit that is reserved for this connection. Charges change in large steps, so that few requests
+//! limit that is reserved for this connection. Charges change in large units, so that few requests
 //! touch the shared table.
 //!
 //! If a charge would exceed the limit, the connections that hold memory without need are evicted:
@@ -28,7 +28,7 @@ use crate::os::clock;
 use crate::task_queues::output_queue::{Output, OutputQueue};
 
 /// A charge is a multiple of this number of bytes.
-const CHARGE_STEP_BYTES: usize = CLIENT_ALLOWANCE;
+const CHARGE_UNIT_BYTES: usize = CLIENT_ALLOWANCE;
 
 /// What must happen before a connection can free its memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -187,7 +187,7 @@ pub struct Account {
     output_queue: Arc<OutputQueue>,
     /// The last charge. If `ClientMemory` no longer has it, the connection was evicted.
     charged: usize,
-    /// True if the client has made progress since the last call of `record_wait`.
+    /// True if the client has made progress since the last call of `note_wait`.
     has_progress: bool,
 }
 
@@ -211,7 +211,7 @@ impl Account {
         if held <= CLIENT_ALLOWANCE && self.charged == 0 {
             return true;
         }
-        let wanted = held.saturating_sub(CLIENT_ALLOWANCE).next_multiple_of(CHARGE_STEP_BYTES);
+        let wanted = held.saturating_sub(CLIENT_ALLOWANCE).next_multiple_of(CHARGE_UNIT_BYTES);
         let mut charges = self.memory.0.lock();
         if wanted > 0 && self.is_evicted_from(&charges) {
             return false;
@@ -237,18 +237,19 @@ impl Account {
         self.charged > 0
     }
 
-    /// Records that the client has read output, or has sent input while it had none to read.
-    pub fn record_progress(&mut self) {
+    /// Notes that the client has read output, or has sent input while it had none to read.
+    pub fn note_progress(&mut self) {
         self.has_progress = true;
     }
 
-    /// Records what the connection waits for from now on.
-    pub fn record_wait(&mut self, waits_for: WaitsFor) {
+    /// Notes what the connection waits for from now on.
+    pub fn note_wait(&mut self, waits_for: WaitsFor) {
         let has_progress = std::mem::take(&mut self.has_progress);
         if let Some(holder) = self.memory.0.lock().holders.get_mut(&self.conn)
             && (has_progress || holder.waits_for != waits_for)
         {
-            (holder.waits_for, holder.progress_us) = (waits_for, clock::mono());
+            holder.waits_for = waits_for;
+            holder.progress_us = clock::mono();
         }
     }
 
@@ -282,7 +283,7 @@ impl Account {
     }
 
     /// Counts a refused request or reply. Returns the limit in bytes, for the error message.
-    pub fn record_refusal(&self) -> usize {
+    pub fn note_refusal(&self) -> usize {
         let usage = &mut self.memory.0.lock().usage;
         usage.refused += 1;
         usage.max
@@ -346,18 +347,18 @@ mod tests {
 
     #[test]
     fn an_evicted_connection_gets_no_charge_and_closes_if_it_still_needs_one() {
-        let memory = Arc::new(ClientMemory::new(4 * CHARGE_STEP_BYTES));
-        let holding = |steps| CLIENT_ALLOWANCE + steps * CHARGE_STEP_BYTES;
+        let memory = Arc::new(ClientMemory::new(4 * CHARGE_UNIT_BYTES));
+        let holding = |units| CLIENT_ALLOWANCE + units * CHARGE_UNIT_BYTES;
         let [mut holder, mut requester] =
             [1, 2].map(|conn| Account::new(conn, Arc::clone(&memory), Arc::default()));
         for (held, must_close) in [(holding(0), false), (holding(4), true)] {
             assert!(requester.charge(0) && holder.charge(holding(4)));
             assert!(!requester.charge(holding(1)));
-            holder.record_wait(WaitsFor::SubscriberRead);
+            holder.note_wait(WaitsFor::SubscriberRead);
             assert!(requester.charge(holding(1)) && !holder.charge(holding(1)));
             assert_eq!((holder.end_eviction(held), holder.end_eviction(held)), (must_close, false));
         }
-        assert_eq!((memory.usage().bytes, memory.usage().disconnected), (CHARGE_STEP_BYTES, 1));
+        assert_eq!((memory.usage().bytes, memory.usage().disconnected), (CHARGE_UNIT_BYTES, 1));
         drop(requester);
         assert_eq!(memory.usage().bytes, 0);
     }

@@ -169,7 +169,8 @@ impl Watcher {
             self.limits = all.map(|limit| (limit, 0)).collect();
             let smallest = self.limits.iter().map(|(limit, _)| limit.bytes).min();
             LIMIT_BYTES.store(smallest.unwrap_or(0), Ordering::Relaxed);
-            (self.read_limits_at_us, self.read_shared_use_at_us) = (now_us + LIMITS_INTERVAL_US, 0);
+            self.read_limits_at_us = now_us + LIMITS_INTERVAL_US;
+            self.read_shared_use_at_us = 0;
         }
         if now_us >= self.read_shared_use_at_us {
             for (limit, others) in &mut self.limits {

@@ -118,7 +118,9 @@ impl Family {
         label: &'static str,
         samples: impl IntoIterator<Item = (impl AsRef<[u8]>, impl Into<Value>)>,
     ) -> Self {
-        samples.into_iter().for_each(|(text, value)| self.add(&[(label, text.as_ref())], value));
+        for (text, value) in samples {
+            self.add(&[(label, text.as_ref())], value);
+        }
         self
     }
 
@@ -153,7 +155,9 @@ impl Collector for Family {
 fn escaped(value: &[u8]) -> String {
     fn push_bytes(text: &mut String, bytes: &[u8]) {
         // The result is ignored, because writing to a string cannot fail.
-        bytes.iter().for_each(|byte| _ = write!(text, r"\\x{byte:02x}"));
+        for byte in bytes {
+            _ = write!(text, r"\\x{byte:02x}");
+        }
     }
     let mut text = String::with_capacity(value.len());
     for chunk in value.utf8_chunks() {
@@ -174,7 +178,9 @@ fn escaped(value: &[u8]) -> String {
 #[must_use]
 pub fn encode(families: impl IntoIterator<Item = Family>) -> String {
     let mut registry = Registry::with_prefix("quorate");
-    families.into_iter().for_each(|family| registry.register_collector(Box::new(family)));
+    for family in families {
+        registry.register_collector(Box::new(family));
+    }
     let mut text = String::new();
     // The result is ignored, because writing to a string cannot fail.
     let _ = prometheus_client::encoding::text::encode(&mut text, &registry);

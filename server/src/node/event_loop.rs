@@ -49,7 +49,7 @@ impl Listener for DiskListener {
     }
 
     fn commit_timed(&self, duration_us: u64) {
-        self.0.commit_durations.record(duration_us);
+        self.0.commit_durations.observe(duration_us);
     }
 
     fn background_done(&self, number: u64) {
@@ -123,14 +123,16 @@ pub async fn run(engine: Engine, shared: Arc<Shared>, disk: StorageThreads) {
             release_if_requested();
             disk.set_message_bytes(shared.counts.lock().message_bytes);
         }
-        shared.turn_durations.record(clock::mono() - now.mono);
+        shared.turn_durations.observe(clock::mono() - now.mono);
         if sends && !batches.is_empty() {
             // During this pause, other tasks send the Raft frames to the followers. Only then does
             // the journal thread begin to write. So the followers write to their disks at the same
             // time as this node.
             run_woken_tasks().await;
         }
-        batches.drain(..).for_each(|batch| disk.submit(batch));
+        for batch in batches.drain(..) {
+            disk.submit(batch);
+        }
         let wake_at_us = turns.wake_at_us();
         if std::mem::replace(&mut timer_at_us, wake_at_us) != wake_at_us || timer.is_elapsed() {
             timer.set(sleep(clock::until(wake_at_us, clock::now())));

@@ -41,7 +41,7 @@ use event_loop::DiskListener;
 /// The time limit for a stopping node to answer the requests that it has already read.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for a stopping node to transfer the leadership of its shards to other nodes. The
-/// transfer is the first step of the stop.
+/// transfer is the first phase of the stop.
 pub const RESIGN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The approximate memory of a key that the node remembers for CLIENT TRACKING.
 const TRACKED_KEY_BYTES: usize = 512;
@@ -382,7 +382,9 @@ async fn founding(
     let joined = joined.await.inspect_err(|_| {
         // The node has not joined, so the directories that were just created are removed again.
         // `remove_dir` removes only empty ones, so files that another process has added stay.
-        created.iter().for_each(|path| _ = std::fs::remove_dir(path));
+        for path in &created {
+            _ = std::fs::remove_dir(path);
+        }
     })?;
     systemd.set_status(LOADING_STATUS);
     tracing::info!("this node has joined the cluster of nodes {}", node_list(&joined.members));

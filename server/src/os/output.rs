@@ -92,7 +92,8 @@ impl Output {
         self.line_added.notify_one();
         let begin = clock::mono();
         if queue.second != begin / SECOND_US {
-            (queue.second, queue.waited_us) = (begin / SECOND_US, 0);
+            queue.second = begin / SECOND_US;
+            queue.waited_us = 0;
         }
         if let Some(left_us) = WAIT_MAX_US.checked_sub(queue.waited_us) {
             let mut queue = self.wait_until_drained(queue, Duration::from_micros(left_us));

@@ -43,7 +43,9 @@ impl StopRequest {
         let request = Arc::new(Self::default());
         let this = Arc::clone(&request);
         threads::start("signals", move || {
-            signals.forever().for_each(|signal| this.receive(signal, node, on_hangup));
+            for signal in signals.forever() {
+                this.receive(signal, node, on_hangup);
+            }
         });
         Ok(request)
     }

@@ -91,7 +91,9 @@ impl Systemd {
             // `send` fills in the text.
             reporter.add(NotifyState::Status(""));
         }
-        states.into_iter().for_each(|state| reporter.add(state));
+        for state in states {
+            reporter.add(state);
+        }
         reporter.send();
     }
 }

@@ -27,12 +27,12 @@ use crate::os::log_limit;
 
 /// Accepts up to `max` connections of other nodes at a time, as long as the process runs.
 pub async fn accept_all(listener: TcpListener, max: usize, local: LocalNode, peers: Arc<Peers>) {
-    let mut gate = ConnectionLimit::new("peer", max);
+    let mut limit = ConnectionLimit::new("peer", max);
     let mut strangers = Strangers::default();
     loop {
         match listener.accept().await {
             Ok((stream, from)) => {
-                if gate.is_full()
+                if limit.is_full()
                     && let Some(host) = strangers.close_one().await
                 {
                     let line = format!(
@@ -41,7 +41,7 @@ pub async fn accept_all(listener: TcpListener, max: usize, local: LocalNode, pee
                     );
                     peers.warn(WarningKind::PortFull, None, line);
                 }
-                let Some(permit) = gate.enter() else { continue };
+                let Some(permit) = limit.enter() else { continue };
                 let connection = IncomingConnection { from, local: local.clone(), peers: Arc::clone(&peers) };
                 let admission = Admission::default();
                 let task = tokio::spawn({
@@ -189,7 +189,7 @@ impl IncomingConnection {
         peers
             .engine_queue
             .post_urgent(Input::Greeted { peer: node, allowed: remote.process.levels.allowed }, 0);
-        peers.address_book.record_greeting(node, &hello.peer_address, hello.boot.life());
+        peers.address_book.note_greeting(node, &hello.peer_address, hello.boot.life());
         let until = self.local.until_refused(&remote, peers);
         match hello.channel {
             Channel::Raft => receive_raft(stream, node, peers, until).await,

@@ -145,7 +145,7 @@ impl AddressBook {
         self.nodes.lock().is_removed(node, life)
     }
 
-    /// Records that another member has reported the removal of this node. This node may not learn
+    /// Notes that another member has reported the removal of this node. This node may not learn
     /// of its removal from its own Raft log, because the log may end before the entry that removes
     /// the node. The report is reliable, because a removed node never returns with the same data
     /// directory.
@@ -161,7 +161,7 @@ impl AddressBook {
         self.self_removed.load(Ordering::Relaxed) || self.is_removed(local, life)
     }
 
-    /// Records that another member knows this node with another data directory. Returns false if
+    /// Notes that another member knows this node with another data directory. Returns false if
     /// this was known already.
     pub(super) fn set_directory_refused(&self, reason: String) -> bool {
         let is_new = self.directory_refusal.set(reason).is_ok();
@@ -234,11 +234,11 @@ impl AddressBook {
         nodes.identity(node).is_some().then(|| other_directory_refusal(node))
     }
 
-    /// Records the address that an accepted node has sent in its greeting (first frame). `life` is
+    /// Notes the address that an accepted node has sent in its greeting (first frame). `life` is
     /// the node's life number, which rises when the node is added again without its earlier data.
     /// If the member list contains the node with this number or a higher one, the list has priority
     /// and the address is ignored.
-    pub fn record_greeting(&self, node: NodeId, address: &str, life: u32) {
+    pub fn note_greeting(&self, node: NodeId, address: &str, life: u32) {
         let mut nodes = self.nodes.lock();
         let greeting = (life, address.to_owned());
         let is_new = !address.is_empty()
@@ -353,7 +353,7 @@ mod tests {
             address_book.refusal(NodeId(4), Identity(4), 0).is_none(),
             "the log of this node may be out of date"
         );
-        address_book.record_greeting(NodeId(4), "d:1", 0);
+        address_book.note_greeting(NodeId(4), "d:1", 0);
         assert_eq!(dialled(&address_book), [(1, "a:1".into()), (2, "b:1".into()), (4, "d:1".into())]);
         address_book.set_members(list(vec![member(2, 0, 0, "b:2"), member(4, 4, 0, "d:2")], &[1]));
         assert_eq!(
@@ -382,7 +382,7 @@ mod tests {
                 .refusal(NodeId(1), Identity(1), 0)
                 .is_some_and(|why| why.contains("has been removed"))
         );
-        address_book.record_greeting(NodeId(4), "d:3", 0);
+        address_book.note_greeting(NodeId(4), "d:3", 0);
         assert_eq!(
             dialled(&address_book)[1],
             (4, "d:2".into()),
@@ -411,8 +411,8 @@ mod tests {
         }
         assert!(is_refused(99, 1), "a retired directory is never accepted again");
         assert_eq!(dialled(&address_book), [(2, "b:1".into())]);
-        address_book.record_greeting(NodeId(1), "a:2", 1);
-        address_book.record_greeting(NodeId(1), "a:0", 0);
+        address_book.note_greeting(NodeId(1), "a:2", 1);
+        address_book.note_greeting(NodeId(1), "a:0", 0);
         assert_eq!(
             dialled(&address_book),
             [(1, "a:2".into()), (2, "b:1".into())],
@@ -430,7 +430,7 @@ mod tests {
         let address_book = AddressBook::default();
         for node in (1..=NODES_MAX as u64).map(NodeId) {
             assert!(address_book.refusal(node, Identity(1), 0).is_none());
-            address_book.record_greeting(node, "x:1", 0);
+            address_book.note_greeting(node, "x:1", 0);
         }
         assert!(
             address_book.refusal(NodeId(1), Identity(1), 0).is_none(),

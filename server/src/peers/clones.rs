@@ -73,7 +73,7 @@ impl Clones {
         self.reached.lock().insert(node, Reached { process, address, probe_timeout });
     }
 
-    /// Records that the channel to `address` has closed. One to a newer address may be open.
+    /// Notes that the channel to `address` has closed. One to a newer address may be open.
     pub(super) fn forget(&self, node: NodeId, address: &str) {
         self.reached.lock().retain(|other, reached| (*other, reached.address.as_str()) != (node, address));
     }
@@ -92,7 +92,7 @@ impl Clones {
             .map(|reached| (reached.address.clone(), reached.probe_timeout))
     }
 
-    /// Records a clone. It may have opened channels before this node had reached the original.
+    /// Notes a clone. It may have opened channels before this node had reached the original.
     pub(super) fn set_clone(&self, node: NodeId, clone: ProcessMarks) {
         self.known.lock().insert(node, clone);
         self.found.notify_waiters();

@@ -205,7 +205,7 @@ async fn first_reply(output_queue: &OutputQueue) -> Result<Reply, String> {
                 | Output::ReleaseMemory
                 | Output::Kill
                 | Output::CheckLogin
-                | Output::ScriptStep(_) => {}
+                | Output::ScriptAction(_) => {}
             }
         }
         output_queue.woken().await;

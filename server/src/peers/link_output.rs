@@ -61,7 +61,9 @@ impl LinkOutput {
     pub(super) async fn write(&self, writer: &mut PeerWriter) -> io::Result<()> {
         let (mut out, mut large) = (Vec::new(), bytes::Bytes::new());
         while let Some((small, next_large)) = self.change(|queue| (queue.take_small(), queue.take_large())) {
-            small.into_iter().for_each(|frame| put_frame(&frame, &mut out));
+            for frame in small {
+                put_frame(&frame, &mut out);
+            }
             if let Some(frame) = next_large {
                 large = frame.to_wire();
             }

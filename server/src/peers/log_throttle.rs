@@ -58,10 +58,10 @@ struct Row {
 pub struct LogThrottle(BTreeMap<(WarningKind, Option<NodeId>), Row>);
 
 impl LogThrottle {
-    /// Records a warning and returns the line to log now. Returns `None` if a warning of the same
+    /// Notes a warning and returns the line to log now. Returns `None` if a warning of the same
     /// kind and node was logged less than a minute ago. `now` is in microseconds. `node` is `None`
     /// for an unknown node.
-    pub fn record(
+    pub fn note(
         &mut self,
         now: u64,
         kind: WarningKind,
@@ -114,29 +114,29 @@ mod tests {
     #[test]
     fn a_repeated_warning_is_logged_once_a_minute_with_a_count() {
         let mut log_throttle = LogThrottle::default();
-        let mut record = |now, kind, node, n| {
-            log_throttle.record(now, kind, (node > 0).then_some(NodeId(node)), format!("line {n}"))
+        let mut note = |now, kind, node, n| {
+            log_throttle.note(now, kind, (node > 0).then_some(NodeId(node)), format!("line {n}"))
         };
         assert_eq!(
-            record(5, WarningKind::Malformed, 0, 1).as_deref(),
+            note(5, WarningKind::Malformed, 0, 1).as_deref(),
             Some("line 1"),
             "the first warning is logged at once"
         );
         for n in 2..=100 {
-            assert_eq!(record(4 + n, WarningKind::Malformed, 0, n), None);
+            assert_eq!(note(4 + n, WarningKind::Malformed, 0, n), None);
         }
         assert_eq!(
-            record(50, WarningKind::Version, 0, 7).as_deref(),
+            note(50, WarningKind::Version, 0, 7).as_deref(),
             Some("line 7"),
             "each kind has its own row"
         );
-        assert_eq!(record(50, WarningKind::Refused, 3, 8).as_deref(), Some("line 8"));
+        assert_eq!(note(50, WarningKind::Refused, 3, 8).as_deref(), Some("line 8"));
         assert_eq!(
-            record(51, WarningKind::Refused, 4, 9).as_deref(),
+            note(51, WarningKind::Refused, 4, 9).as_deref(),
             Some("line 9"),
             "each node has its own row"
         );
-        assert_eq!(record(REPEAT_INTERVAL_US + 4, WarningKind::Malformed, 0, 101), None);
+        assert_eq!(note(REPEAT_INTERVAL_US + 4, WarningKind::Malformed, 0, 101), None);
         assert_eq!(
             log_throttle.take_due(REPEAT_INTERVAL_US + 4),
             Vec::<String>::new(),
@@ -150,7 +150,7 @@ mod tests {
             "the line was just logged"
         );
         let later = 2 * REPEAT_INTERVAL_US + 5;
-        let again = log_throttle.record(later, WarningKind::Malformed, None, "line 102".into());
+        let again = log_throttle.note(later, WarningKind::Malformed, None, "line 102".into());
         assert_eq!(again.as_deref(), Some("line 102"), "a single warning has no count");
         assert!(
             log_throttle.take_due(3 * REPEAT_INTERVAL_US + 5).is_empty() && log_throttle.0.is_empty(),
@@ -162,7 +162,7 @@ mod tests {
     fn invented_node_ids_do_not_grow_the_table_or_the_log() {
         let mut log_throttle = LogThrottle::default();
         let logged = (0..100_000)
-            .filter_map(|n| log_throttle.record(n, WarningKind::Refused, Some(NodeId(n)), "no".into()));
+            .filter_map(|n| log_throttle.note(n, WarningKind::Refused, Some(NodeId(n)), "no".into()));
         assert!(logged.count() <= ROWS_MAX + 1);
         assert!(log_throttle.0.len() <= ROWS_MAX + 1);
         assert_eq!(

@@ -25,7 +25,9 @@ pub(super) struct FrameOrPing(pub(super) Option<RaftFrame>);
 
 impl Wire for FrameOrPing {
     fn put(&self, out: &mut Vec<u8>) {
-        self.0.iter().for_each(|frame| frame.put(out));
+        if let Some(frame) = &self.0 {
+            frame.put(out);
+        }
     }
 
     fn take(input: &mut bytes::Bytes) -> Result<Self, Malformed> {

@@ -148,7 +148,7 @@ impl Peers {
 
     /// Logs a warning about a peer, unless a similar warning was logged shortly before.
     pub(super) fn warn(&self, kind: WarningKind, node: Option<NodeId>, line: String) {
-        let line = self.log_throttle.lock().record(clock::now().mono, kind, node, line);
+        let line = self.log_throttle.lock().note(clock::now().mono, kind, node, line);
         if let Some(line) = line {
             tracing::warn!("{line}");
         }

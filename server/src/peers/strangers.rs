@@ -41,7 +41,9 @@ impl Strangers {
     pub(super) async fn close_one(&mut self) -> Option<IpAddr> {
         self.prune();
         let mut counts = HashMap::<_, usize>::new();
-        self.0.iter().for_each(|stranger| *counts.entry(stranger.from).or_default() += 1);
+        for stranger in &self.0 {
+            *counts.entry(stranger.from).or_default() += 1;
+        }
         let most = counts.values().max()?;
         let oldest = self.0.iter().position(|stranger| counts[&stranger.from] == *most)?;
         let Stranger { from, task, .. } = self.0.remove(oldest);
@@ -69,8 +71,9 @@ mod tests {
         for (number, admission) in [(1, &admitted), (2, &Admission::default()), (1, &admitted)] {
             strangers.add(host(number), admission.clone(), tokio::spawn(std::future::pending()));
         }
-        (0..2)
-            .for_each(|_| strangers.add(host(3), Admission::default(), tokio::spawn(std::future::pending())));
+        for _ in 0..2 {
+            strangers.add(host(3), Admission::default(), tokio::spawn(std::future::pending()));
+        }
         admitted.grant();
         for closed in [Some(3), Some(2), Some(3), None] {
             assert_eq!(strangers.close_one().await, closed.map(host));

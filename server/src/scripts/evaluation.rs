@@ -24,7 +24,7 @@ use super::ticket::Ticket;
 use super::work_limit::Work;
 use crate::access::Caller;
 use crate::os::clock;
-use crate::task_queues::script_step::ScriptResult;
+use crate::task_queues::script_action::ScriptResult;
 
 /// A script begins again up to this many times because other clients have changed its keys.
 const ATTEMPTS_MAX: usize = 1000;
@@ -181,7 +181,8 @@ impl Evaluation {
         self.last_work = work;
         let result = match reply {
             ScriptReply::Plain(error @ Reply::Error(_)) => {
-                (copy.commands, copy.messages) = (Vec::new(), Vec::new());
+                copy.commands = Vec::new();
+                copy.messages = Vec::new();
                 ScriptResult::Reply(error)
             }
             reply => ScriptResult::Encoded(reply.encode(*dialect)),

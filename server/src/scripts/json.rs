@@ -53,7 +53,8 @@ fn array_length(table: &Table) -> Result<i64, Error> {
     for pair in table.pairs::<Value, Value>() {
         work_limit::spend(1)?;
         let Value::Integer(key @ 1..) = pair?.0 else { return Ok(0) };
-        (length, count) = (length.max(key), count + 1);
+        length = length.max(key);
+        count += 1;
     }
     if length > SPARSE_ARRAY_MAX.max(2 * count) {
         return Err(refusal("table: excessively sparse array"));

@@ -7,17 +7,17 @@
 //! 2. It runs the scripts one after another (`round.rs`), each on a copy of its own keys
 //!    (`key_copy.rs`, `interpreter.rs`). This collects the commands that change something.
 //! 3. It sends these commands as one transaction, like EXEC after WATCH. If one of the keys has
-//!    changed since step 1, nothing happens, and the scripts begin again. Step 1 then also reserves
-//!    the keys, so that other writes wait for step 3.
+//!    changed since phase 1, nothing happens, and the scripts begin again. Phase 1 then also
+//!    reserves the keys, so that other writes wait for phase 3.
 //!
-//! Step 2 runs on one thread for all scripts of a node (`thread.rs`), so that they do not delay
-//! other commands. `scheduler.rs` orders all steps without any I/O, and `service.rs` drives it.
+//! Phase 2 runs on one thread for all scripts of a node (`thread.rs`), so that they do not delay
+//! other commands. `scheduler.rs` orders all phases without any I/O, and `service.rs` drives it.
 //!
 //! Invariants:
 //! - A script takes effect as a whole or not at all, and a script that ends in an error changes
 //!   nothing. No other client sees an intermediate state.
-//! - A script sees every write that was complete when it came: it joins a batch before step 1, or
-//!   step 3 confirms what it has read.
+//! - A script sees every write that was complete when it came: it joins a batch before phase 1, or
+//!   phase 3 confirms what it has read.
 //! - While a script runs, its connection handles no further request. The scripts directly behind it
 //!   (its successors) can only run after it in the same transaction. So the commands of a
 //!   connection take effect in order.

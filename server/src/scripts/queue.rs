@@ -46,7 +46,9 @@ impl ScriptQueue {
 
     pub(super) fn put_back(&mut self, unfinished: Vec<Evaluation>) {
         let wanted = unfinished.into_iter().filter(|script| !script.ticket.is_withdrawn());
-        wanted.rev().for_each(|script| self.scripts.push_front(script));
+        for script in wanted.rev() {
+            self.scripts.push_front(script);
+        }
     }
 
     pub(super) fn next_batch(&mut self) -> Vec<Evaluation> {

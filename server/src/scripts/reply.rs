@@ -43,20 +43,28 @@ impl ScriptReply {
             Self::BigNumber(digits) if is_resp3 => put_line(b'(', &digits, out),
             Self::Verbatim(format, text) if is_resp3 => {
                 put_length(b'=', 4 + text.len(), out);
-                [&format[..], b":", &text, b"\r\n"].iter().for_each(|part| out.extend_from_slice(part));
+                for part in &[&format[..], b":", &text, b"\r\n"] {
+                    out.extend_from_slice(part);
+                }
             }
             Self::Set(values) if is_resp3 => {
                 put_length(b'~', values.len(), out);
-                values.into_iter().for_each(|value| value.put_resp(dialect, out));
+                for value in values {
+                    value.put_resp(dialect, out);
+                }
             }
             Self::Array(values) | Self::Set(values) => {
                 put_length(b'*', values.len(), out);
-                values.into_iter().for_each(|value| value.put_resp(dialect, out));
+                for value in values {
+                    value.put_resp(dialect, out);
+                }
             }
             Self::Map(pairs) => {
                 let (mark, length) = if is_resp3 { (b'%', pairs.len()) } else { (b'*', 2 * pairs.len()) };
                 put_length(mark, length, out);
-                pairs.into_iter().flat_map(<[_; 2]>::from).for_each(|value| value.put_resp(dialect, out));
+                for value in pairs.into_iter().flat_map(<[_; 2]>::from) {
+                    value.put_resp(dialect, out);
+                }
             }
             scalar => resp::encode(dialect, &scalar.into_plain(), out),
         }

@@ -5,7 +5,7 @@ use quorate_protocol::command::{Eval, ScriptSource};
 
 use super::evaluation::ScriptClient;
 
-/// A command about scripts that needs several steps.
+/// A command about scripts that needs several phases.
 #[derive(Debug)]
 pub(crate) enum ScriptRequest {
     Eval(EvalRequest),

@@ -24,7 +24,7 @@ use super::round::{Batch, Participant, Round};
 use super::ticket::Ticket;
 use crate::access::Identity;
 use crate::access::logins::Logins;
-use crate::task_queues::script_step::ScriptResult;
+use crate::task_queues::script_action::ScriptResult;
 
 /// A `Contention` lasts for this time.
 const CONTENTION_US: u64 = 1_000_000;
@@ -128,7 +128,8 @@ impl Runner {
     pub(super) fn ran(&mut self, round: Round, logins: &Logins, now: Now) -> Need {
         let Round { ended, mut participants, transaction, postponed, late, latest_time, .. } = round;
         self.queue.put_back(late);
-        (self.latest_time, self.postponed) = (latest_time, postponed);
+        self.latest_time = latest_time;
+        self.postponed = postponed;
         let is_over = self.postponed.is_empty()
             || (self.is_shared() && self.queue.sharing(&self.postponed) < self.postponed.len());
         if is_over && participants.is_empty() {
@@ -137,7 +138,9 @@ impl Runner {
             }
             return self.end_batch(Outcome::Unchanged(ended), now);
         }
-        ended.into_iter().for_each(Participant::end);
+        for participant in ended {
+            participant.end();
+        }
         if participants.is_empty() {
             // Scripts that need further keys stay in the batch, so that they keep its reservation.
             let scripts = std::mem::take(&mut self.postponed);
@@ -277,7 +280,9 @@ impl Runner {
                 scripts.into_iter().filter_map(|script| self.read_failed(script, &error)).collect()
             }
             Outcome::Unchanged(ended) => {
-                ended.into_iter().for_each(Participant::end);
+                for participant in ended {
+                    participant.end();
+                }
                 Vec::new()
             }
             Outcome::Decided(participants, reply) => participants
@@ -326,7 +331,9 @@ impl Runner {
         if let Some(error) = error {
             // No successor may run again, not even one that has only read: it could see the changes
             // of a later one.
-            ends.iter_mut().for_each(|end| end.result = ScriptResult::Reply(error.clone()));
+            for end in ends.iter_mut() {
+                end.result = ScriptResult::Reply(error.clone());
+            }
         }
         participant.end();
         None

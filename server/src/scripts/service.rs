@@ -73,7 +73,7 @@ impl Scripts {
         self.library.clear();
     }
 
-    /// Begins a request. Its connection gets the next steps through `ticket`.
+    /// Begins a request. Its connection gets the next actions through `ticket`.
     pub(crate) fn begin(&self, request: ScriptRequest, ticket: &Arc<Ticket>) {
         if self.is_off.load(Ordering::Relaxed) {
             let text = "scripts are switched off on this node; start it with --scripts on";
@@ -82,7 +82,7 @@ impl Scripts {
         self.post(Event::Begun(request, Arc::clone(ticket)));
     }
 
-    /// Passes on the reply to `ScriptStep::Request`.
+    /// Passes on the reply to `ScriptAction::Request`.
     pub(crate) fn replied(&self, ticket: &Ticket, reply: Reply) {
         self.post(Event::Replied(Sender::Client { conn: ticket.conn }, reply));
     }
@@ -116,7 +116,9 @@ impl Scripts {
             }
         }
         let Effects { inputs, jobs } = self.scheduler.lock().schedule(events, now);
-        inputs.into_iter().for_each(|input| self.post_to_engine(input));
+        for input in inputs {
+            self.post_to_engine(input);
+        }
         let boxed = |job: Job| -> Box<dyn FnOnce() + Send> {
             let scripts = Arc::clone(self);
             Box::new(move || scripts.post(job.run(&scripts.library)))
@@ -156,7 +158,9 @@ impl Scripts {
             }
         };
         loop {
-            self.turn(clock::now()).into_iter().for_each(|job| thread.run(job));
+            for job in self.turn(clock::now()) {
+                thread.run(job);
+            }
             self.replies.woken().await;
         }
     }

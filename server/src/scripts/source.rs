@@ -51,7 +51,10 @@ fn translate(program: &[u8]) -> Vec<u8> {
             _ => out.extend_from_slice(token),
         }
         match token {
-            b"function" => (is_in_signature, has_varargs) = (true, false),
+            b"function" => {
+                is_in_signature = true;
+                has_varargs = false;
+            }
             b"..." => has_varargs = true,
             b")" if std::mem::take(&mut is_in_signature) && has_varargs && names_arg => {
                 out.extend_from_slice(ARG_VARIABLE);

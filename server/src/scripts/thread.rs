@@ -18,13 +18,19 @@ impl ScriptThread {
     pub(super) fn start() -> Result<Self, Reply> {
         let (sender, jobs) = channel::<Job>();
         let thread = thread::Builder::new().name("scripts".to_owned()).stack_size(STACK_BYTES);
-        thread.spawn(move || jobs.into_iter().for_each(|job| job())).map_err(|error| {
-            let text = format!(
-                "the node cannot start its thread for scripts: {error}; retry, or raise its limits for \
+        thread
+            .spawn(move || {
+                for job in jobs {
+                    job();
+                }
+            })
+            .map_err(|error| {
+                let text = format!(
+                    "the node cannot start its thread for scripts: {error}; retry, or raise its limits for \
                  processes and memory"
-            );
-            Reply::error(Code::Busy, text)
-        })?;
+                );
+                Reply::error(Code::Busy, text)
+            })?;
         Ok(Self(sender))
     }
 

@@ -14,7 +14,7 @@ use quorate_engine::effect::RequestKind;
 use quorate_protocol::reply::Reply;
 
 use crate::task_queues::output_queue::{Output, OutputQueue};
-use crate::task_queues::script_step::{ScriptEnd, ScriptStep};
+use crate::task_queues::script_action::{ScriptAction, ScriptEnd};
 
 #[derive(Debug, Default)]
 struct State {
@@ -59,34 +59,36 @@ impl Ticket {
 
     /// Sends a request through the connection of the client.
     pub(super) fn request(&self, kind: RequestKind, held_bytes: usize) {
-        self.send(ScriptStep::Request(kind, held_bytes));
+        self.send(ScriptAction::Request(kind, held_bytes));
     }
 
     /// Returns false if the changes of the script must not be sent.
     pub(super) fn begin_commit(&self) -> bool {
         let mut state = self.state.lock();
-        (state.is_committing, state.may_have_effect) = (!state.is_withdrawn, !state.is_withdrawn);
+        state.is_committing = !state.is_withdrawn;
+        state.may_have_effect = !state.is_withdrawn;
         state.is_committing
     }
 
     pub(super) fn end_commit(&self, may_have_effect: bool) {
         let mut state = self.state.lock();
-        (state.is_committing, state.may_have_effect) = (false, may_have_effect);
+        state.is_committing = false;
+        state.may_have_effect = may_have_effect;
         if state.is_withdrawn {
             self.output_queue.wake();
         }
     }
 
     pub(super) fn end(&self, ends: Vec<ScriptEnd>) {
-        self.send(ScriptStep::End(ends));
+        self.send(ScriptAction::End(ends));
     }
 
     pub(super) fn reply(&self, reply: Reply) {
         self.end(vec![reply.into()]);
     }
 
-    fn send(&self, step: ScriptStep) {
-        self.output_queue.add(Output::ScriptStep(Box::new(step)));
+    fn send(&self, action: ScriptAction) {
+        self.output_queue.add(Output::ScriptAction(Box::new(action)));
         self.output_queue.wake();
     }
 }

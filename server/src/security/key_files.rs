@@ -43,7 +43,9 @@ impl KeyFiles {
             let read = move || OwnCertificate::read(&chain, &key);
             own_certificate = Some(Watched::new("certificate", is_regular, read)?);
         }
-        private_paths.iter().for_each(|path| warn_if_public(path));
+        for path in &private_paths {
+            warn_if_public(path);
+        }
         Ok(Self { secret, own_certificate, names, private_paths })
     }
 
@@ -67,7 +69,9 @@ impl KeyFiles {
         if is_secret_new || is_certificate_new {
             let keys = self.keys().expect("the names were valid at the start, and the files are checked");
             let lines = describe_lines(&keys);
-            self.private_paths.iter().for_each(|path| warn_if_public(path));
+            for path in &self.private_paths {
+                warn_if_public(path);
+            }
             security.replace_keys(keys);
             if is_secret_new {
                 tracing::info!("the secret has changed: {lines}");

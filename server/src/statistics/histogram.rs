@@ -41,12 +41,12 @@ pub struct Histogram {
 
 impl Histogram {
     /// Counts one duration.
-    pub(crate) fn record(&self, duration_us: u64) {
-        self.record_many(duration_us, 1);
+    pub(crate) fn observe(&self, duration_us: u64) {
+        self.observe_many(duration_us, 1);
     }
 
     /// Counts `n` equal durations.
-    pub(crate) fn record_many(&self, duration_us: u64, n: u64) {
+    pub(crate) fn observe_many(&self, duration_us: u64, n: u64) {
         self.counts[BOUNDS_US.partition_point(|&bound| bound < duration_us)].add(n);
         self.sum_us.add(duration_us * n);
     }
@@ -123,15 +123,17 @@ mod tests {
     fn a_quantile_lies_within_its_bucket() {
         let histogram = Histogram::default();
         assert_eq!(histogram.buckets().quantile(0.5), None);
-        histogram.record_many(0, 8);
+        histogram.observe_many(0, 8);
         let earlier = histogram.buckets();
-        [501, 1000].into_iter().for_each(|us| histogram.record(us));
+        for us in [501, 1000] {
+            histogram.observe(us);
+        }
         let all = histogram.buckets();
         assert_eq!(all.quantile(0.4), Some(Duration::from_micros(50)));
         assert_eq!(all.quantile(1.0), Some(Duration::from_millis(1)));
         assert_eq!((all - earlier).quantile(0.5), Some(Duration::from_micros(750)));
         assert_eq!((all - earlier).sum_us, 1501);
-        histogram.record(60_000_000);
+        histogram.observe(60_000_000);
         assert_eq!((histogram.buckets() - all).quantile(0.5), Some(Duration::from_secs(10)));
     }
 }

@@ -1,4 +1,4 @@
-//! What a node records about itself and its clients, for INFO, SLOWLOG, the metrics and the page.
+//! What a node measures about itself and its clients, for INFO, SLOWLOG, the metrics and the page.
 
 pub mod histogram;
 pub mod node_description;

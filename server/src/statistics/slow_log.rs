@@ -37,7 +37,7 @@ pub(crate) struct SlowCommand<'a> {
 }
 
 #[derive(Debug)]
-struct Entries {
+struct SlowCommands {
     /// The newest is the first. Each has the form in which SLOWLOG GET returns it.
     replies: VecDeque<Reply>,
     max: usize,
@@ -49,7 +49,7 @@ struct Entries {
 pub struct SlowLog {
     /// A negative value switches the slow log off.
     threshold_us: AtomicI64,
-    entries: Mutex<Entries>,
+    entries: Mutex<SlowCommands>,
     next_warning_at_us: AtomicU64,
 }
 
@@ -57,7 +57,11 @@ impl Default for SlowLog {
     fn default() -> Self {
         Self {
             threshold_us: AtomicI64::new(DEFAULT_THRESHOLD_US),
-            entries: Mutex::new(Entries { replies: VecDeque::new(), max: DEFAULT_ENTRIES_MAX, next_id: 0 }),
+            entries: Mutex::new(SlowCommands {
+                replies: VecDeque::new(),
+                max: DEFAULT_ENTRIES_MAX,
+                next_id: 0,
+            }),
             next_warning_at_us: AtomicU64::new(0),
         }
     }
@@ -96,7 +100,7 @@ impl SlowLog {
             Reply::text(command.client_address.to_string()),
             Reply::Bulk(command.client_name.clone()),
         ];
-        let Entries { replies, max, next_id } = &mut *self.entries.lock();
+        let SlowCommands { replies, max, next_id } = &mut *self.entries.lock();
         fields[0] = Reply::int(*next_id);
         *next_id += 1;
         replies.push_front(Reply::Array(fields));

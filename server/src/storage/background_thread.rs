@@ -5,7 +5,7 @@
 //! - A plan is a list of file operations. Plans are performed in order, and `background_done` is
 //!   called after each plan.
 //! - On a full disk, a write waits for space, unless a later plan removes its file.
-//! - The bytes of a file are synced in small steps. One large sync at the end would delay the
+//! - The bytes of a file are synced in slices. One large sync at the end would delay the
 //!   commits of the journal.
 //! - A new file never overwrites an existing file of the same name, because the old file may still
 //!   be mapped into memory. The old name is removed first.

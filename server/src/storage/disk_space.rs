@@ -14,8 +14,8 @@ use quorate_engine::journal::SEGMENT_SIZE;
 use super::file_operations::{free_bytes, reserve_path, size_bytes};
 use super::listener::Listener;
 
-/// The engine learns of changes of the free space in steps of this size.
-const STEP_BYTES: u64 = 256 << 10;
+/// The engine learns of changes of the free space in multiples of this size.
+const GRANULARITY_BYTES: u64 = 256 << 10;
 
 /// The threads that write to the disk.
 #[derive(Debug, Clone, Copy)]
@@ -52,14 +52,15 @@ impl<L: Listener> DiskSpace<L> {
         self.state.lock().reported.unwrap_or(u64::MAX)
     }
 
-    /// Records that a write has found no space. `waits` is true if the reserve is used up too.
+    /// Notes that a write has found no space. `waits` is true if the reserve is used up too.
     pub(super) fn write_failed(&self, writer: Writer, waits: bool) {
         let mut state = self.state.lock();
-        (state.waits[writer as usize], state.is_short) = (waits, true);
+        state.waits[writer as usize] = waits;
+        state.is_short = true;
         self.report(&mut state);
     }
 
-    /// Records that a thread does not wait for space any more.
+    /// Notes that a thread does not wait for space any more.
     pub(super) fn write_done(&self, writer: Writer) {
         let mut state = self.state.lock();
         if std::mem::take(&mut state.waits[writer as usize]) {
@@ -67,7 +68,7 @@ impl<L: Listener> DiskSpace<L> {
         }
     }
 
-    /// Records whether the reserve is whole, and measures the disk.
+    /// Notes whether the reserve is whole, and measures the disk.
     pub(super) fn reserve_checked(&self, is_whole: bool) {
         // An operator may enlarge the disk while the node runs.
         if let Ok(bytes) = size_bytes(&self.path) {
@@ -87,7 +88,7 @@ impl<L: Listener> DiskSpace<L> {
         let reserve = fs::metadata(reserve_path(&self.path)).map_or(0, |meta| meta.len());
         let free = if state.is_short { free.min(2 * SEGMENT_SIZE) } else { free };
         let free = if state.waits.contains(&true) { 0 } else { free.saturating_add(reserve) };
-        let free = if free == u64::MAX { free } else { free / STEP_BYTES * STEP_BYTES };
+        let free = if free == u64::MAX { free } else { free / GRANULARITY_BYTES * GRANULARITY_BYTES };
         if state.reported.replace(free) != Some(free) {
             self.listener.free_space_changed(free);
         }

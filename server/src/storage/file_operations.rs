@@ -144,7 +144,7 @@ impl Disk {
         self.direct.as_mut().map_or(Ok(false), |direct| direct.write(bytes, offset))
     }
 
-    /// Records that a file is written through the page cache, so that its next sync is not skipped.
+    /// Notes that a file is written through the page cache, so that its next sync is not skipped.
     fn note_buffered(&mut self, name: Name) {
         if let Some(direct) = self.direct.as_mut().filter(|direct| direct.is_for(name)) {
             direct.is_synced = false;

@@ -40,7 +40,7 @@ const FRONTIER_DELAY: Duration = Duration::from_millis(10);
 /// to files.
 const PAUSE_ABOVE_MESSAGE_BYTES: usize = 128 << 20;
 /// For each further such number of bytes, the pause grows by the duration of the commit.
-const PAUSE_STEP_BYTES: usize = 64 << 20;
+const PAUSE_UNIT_BYTES: usize = 64 << 20;
 /// The longest pause. A node whose commits take a second would count as slow, and lose its
 /// leadership.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -64,8 +64,8 @@ type Work = (Vec<Persist>, Vec<(ShardId, Index)>);
 /// Returns how long the journal thread pauses after a commit. The pause grows with the memory of
 /// the queue messages that are not in files.
 fn pause_after(commit: Duration, message_bytes: usize) -> Duration {
-    let steps = message_bytes.saturating_sub(PAUSE_ABOVE_MESSAGE_BYTES) as f64 / PAUSE_STEP_BYTES as f64;
-    commit.mul_f64(steps).min(PAUSE_MAX)
+    let units = message_bytes.saturating_sub(PAUSE_ABOVE_MESSAGE_BYTES) as f64 / PAUSE_UNIT_BYTES as f64;
+    commit.mul_f64(units).min(PAUSE_MAX)
 }
 
 fn is_large_write(io: &Io) -> bool {
@@ -198,7 +198,9 @@ impl<L: Listener> Worker<L> {
                 requested = Some(next);
             }
             let Some((batches, reads)) = self.wait() else { return };
-            reads.into_iter().for_each(|(shard, from)| self.read_log(shard, from));
+            for (shard, from) in reads {
+                self.read_log(shard, from);
+            }
             ios.clear();
             release_if_requested();
             if batches.is_empty() {
@@ -206,7 +208,8 @@ impl<L: Listener> Worker<L> {
             } else {
                 self.journal.plan(&batches, &mut ios);
             }
-            (was_large, commit_bytes) = (ios.iter().any(is_large_write), written_bytes(&ios));
+            was_large = ios.iter().any(is_large_write);
+            commit_bytes = written_bytes(&ios);
             // Another thread removes the files of messages and snapshots, because no commit should
             // wait for that. But while the disk is full, that thread may wait for free space.
             let may_delay = self.disk_space.last_free_bytes() >= LITTLE_SPACE_BYTES;
@@ -331,7 +334,7 @@ mod tests {
     fn many_messages_in_memory_slow_commits_down() {
         let commit = Duration::from_millis(10);
         assert_eq!(pause_after(commit, PAUSE_ABOVE_MESSAGE_BYTES), Duration::ZERO);
-        assert_eq!(pause_after(commit, PAUSE_ABOVE_MESSAGE_BYTES + 2 * PAUSE_STEP_BYTES), 2 * commit);
+        assert_eq!(pause_after(commit, PAUSE_ABOVE_MESSAGE_BYTES + 2 * PAUSE_UNIT_BYTES), 2 * commit);
         assert_eq!(pause_after(commit, usize::MAX), PAUSE_MAX);
     }
 }

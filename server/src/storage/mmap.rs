@@ -79,7 +79,9 @@ impl ReadAhead {
         let (sender, requests) = sync_channel::<Vec<Bytes>>(READ_AHEAD_REQUESTS_MAX);
         let work = move || {
             for part in requests.into_iter().flatten() {
-                part.iter().step_by(PAGE_BYTES).for_each(|byte| _ = std::hint::black_box(*byte));
+                for byte in part.iter().step_by(PAGE_BYTES) {
+                    _ = std::hint::black_box(*byte);
+                }
             }
         };
         threads::start("read-ahead", work);

@@ -121,7 +121,9 @@ fn commits_are_durable_without_direct_writes() {
     let scratch = scratch("buffered");
     let (mut dir, _, mut journal) = DataDir::open(&scratch.0, &founding(2)).unwrap();
     dir.disk.direct = Some(DirectSegment::unsupported(Name::Segment(1)));
-    (1..=3).for_each(|seq| commit(&mut dir, &mut journal, seq));
+    for seq in 1..=3 {
+        commit(&mut dir, &mut journal, seq);
+    }
     assert!(dir.disk.direct.as_ref().is_some_and(|direct| direct.is_synced), "every commit is synced");
     drop((dir, journal));
     let (_, recovered, _) = DataDir::open(&scratch.0, &founding(2)).unwrap();
@@ -569,7 +571,9 @@ fn a_node_can_stop_while_its_disk_is_full() {
 fn one_spare_segment_stays_until_the_disk_lacks_space() {
     let scratch = scratch("last-spare");
     fs::create_dir_all(scratch.0.join("journal")).unwrap();
-    spare_paths(&scratch.0).for_each(|path| fs::write(path, b"").unwrap());
+    for path in spare_paths(&scratch.0) {
+        fs::write(path, b"").unwrap();
+    }
     let mut segments = super::spare_files::SpareSegments::default();
     let left = [(0, false), (60, false), (3600, false), (3601, true)].map(|(seconds, lacks_space)| {
         segments.remove_unused(&scratch.0, seconds * 1_000_000, lacks_space);

@@ -55,7 +55,9 @@ pub fn run(flags: &InitFlags) -> Result<(), String> {
     }
     let mut created = Vec::new();
     if let Err(error) = write_all(&flags.dir, &files, &mut created) {
-        created.iter().for_each(|path| _ = fs::remove_file(path));
+        for path in &created {
+            _ = fs::remove_file(path);
+        }
         return Err(format!("cannot write to {}: {error}; choose another directory", flags.dir.display()));
     }
     let mut text = next_steps(&flags.dir, &nodes);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-/// Shows the bytes of a step. Dropping the result removes the line.
+/// Shows the bytes of a phase. Dropping the result removes the line.
 pub(super) fn of_bytes(what: &'static str, bytes: u64) -> ProgressBar {
     start(what, "{msg} [{wide_bar}] {bytes} of {total_bytes}, {bytes_per_sec}", bytes)
 }
@@ -14,8 +14,8 @@ pub(super) fn of_shards(what: &'static str, shards: u64) -> ProgressBar {
     start(what, "{msg} [{wide_bar}] {pos} of {len} shards, {elapsed}", shards)
 }
 
-/// Shows a step whose length is unknown. Dropping the result removes the line.
-pub(super) fn of_step(what: &'static str) -> ProgressBar {
+/// Shows a phase whose length is unknown. Dropping the result removes the line.
+pub(super) fn of_phase(what: &'static str) -> ProgressBar {
     start(what, "{msg}, {elapsed}", 0)
 }
 

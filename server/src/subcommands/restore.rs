@@ -63,7 +63,9 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
     let mut directory = RestoreTarget::begin(&data_dir).map_err(|error| error.to_string())?;
     let failed = |error| write_error(&data_dir, error);
     let write = |out: &mut Vec<u8>, line: String| out.extend(format!("{line}\n").bytes());
-    backup.describe(&flags.file).into_iter().for_each(|line| write(out, line));
+    for line in backup.describe(&flags.file) {
+        write(out, line);
+    }
     let (mut records, mut bytes, mut has_large_ids) = (Vec::new(), 0, false);
     let (counts_time, mut state_ms) = (counts_elapsed_time(flags, &backup), 0);
     // A node without a replica of shard 0 also needs to know whether there are users.
@@ -104,7 +106,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         bytes += length;
     }
     let shards = records.len();
-    let _progress = progress::of_step("writing the directory to the disk");
+    let _progress = progress::of_phase("writing the directory to the disk");
     directory.finish(&meta, records).map_err(failed)?;
     if has_large_ids {
         write(out, LARGE_IDS.to_owned());

@@ -114,7 +114,7 @@ fn open(path: &Path, file: &Path, sources: &mut Vec<Source>) -> Result<(), Strin
 
 /// Reads the journals, and checks that they belong to one cluster.
 fn read<'a>(sources: &'a [Source], report: &mut Vec<String>) -> Result<Vec<Directory<'a>>, String> {
-    let _progress = progress::of_step("reading the journals");
+    let _progress = progress::of_phase("reading the journals");
     let mut directories: Vec<Directory<'a>> = Vec::new();
     for Source { path, files, is_quarantine } in sources {
         let directory = Directory::read(&files.contents, *is_quarantine).map_err(|why| refused(path, why))?;
@@ -177,7 +177,7 @@ struct Doubts {
 }
 
 impl Doubts {
-    /// Describes a shard that comes from the directory `path`, and records its doubts.
+    /// Describes a shard that comes from the directory `path`, and notes its doubts.
     fn describe(&mut self, salvaged: &Salvaged, path: &Path, report: &mut Vec<String>) {
         let Salvaged { header, state, applied, losses, .. } = salvaged;
         let (contents, path) = (describe_shard(header, state), path.display());

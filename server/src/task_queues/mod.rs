@@ -3,5 +3,5 @@
 pub mod engine_queue;
 pub(crate) mod inner_connection;
 pub mod output_queue;
-pub mod script_step;
+pub mod script_action;
 pub(crate) mod wake_queue;

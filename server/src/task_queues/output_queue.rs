@@ -18,7 +18,7 @@ use quorate_protocol::reply::Reply;
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
-use super::script_step::ScriptStep;
+use super::script_action::ScriptAction;
 use crate::cache::client_tracking::Invalidation;
 
 /// Output for a client connection.
@@ -37,8 +37,8 @@ pub enum Output {
     Kill,
     /// The user of the connection may have changed.
     CheckLogin,
-    /// The next step of this connection's script.
-    ScriptStep(Box<ScriptStep>),
+    /// The next action of this connection's script.
+    ScriptAction(Box<ScriptAction>),
     /// Other clients need the memory of this connection: it must release the memory or close.
     ReleaseMemory,
 }
@@ -50,7 +50,7 @@ impl Output {
             Self::Push(push) => 64 + push.weight(),
             Self::Invalidate(stale) => stale.weight(),
             Self::Reply(..) | Self::Close(_) | Self::Kill | Self::ReleaseMemory => 0,
-            Self::CheckLogin | Self::ScriptStep(_) => 0,
+            Self::CheckLogin | Self::ScriptAction(_) => 0,
         }
     }
 
@@ -163,7 +163,8 @@ impl OutputQueue {
     #[must_use]
     pub fn take(&self) -> Option<Vec<Output>> {
         let mut pending = self.pending.lock();
-        (pending.pushed_bytes, pending.work) = (0, 0);
+        pending.pushed_bytes = 0;
+        pending.work = 0;
         (!pending.overflowed).then(|| std::mem::take(&mut pending.outs))
     }
 }
@@ -217,9 +218,13 @@ mod tests {
         let output_queue = OutputQueue::default();
         let push = || Output::Invalidate(Invalidation::Keys(vec![vec![0; PUSHES_MAX / 2].into()]));
         let reply = || Output::Reply(1, Reply::Bulk(vec![0; PUSHES_MAX].into()));
-        [push(), reply(), reply()].into_iter().for_each(|out| output_queue.add(out));
+        for out in [push(), reply(), reply()] {
+            output_queue.add(out);
+        }
         assert_eq!(output_queue.take().map(|outs| outs.len()), Some(3));
-        [push(), push()].into_iter().for_each(|out| output_queue.add(out));
+        for out in [push(), push()] {
+            output_queue.add(out);
+        }
         assert!(output_queue.pending.lock().outs.is_empty(), "the queue is emptied");
         assert!(output_queue.take().is_none());
     }

@@ -60,7 +60,9 @@ impl WakeQueue {
 
     /// Like `add`, for each of the invalidations.
     pub(crate) fn add_invalidations(&mut self, output_queues: &OutputQueues, pushes: &mut Invalidations) {
-        pushes.drain(..).for_each(|(conn, stale)| self.add(output_queues, conn, Output::Invalidate(stale)));
+        for (conn, stale) in pushes.drain(..) {
+            self.add(output_queues, conn, Output::Invalidate(stale));
+        }
     }
 
     /// Wakes as many connections as fit into a turn.
@@ -91,7 +93,9 @@ mod tests {
 
     fn connections(count: u64) -> OutputQueues {
         let output_queues = OutputQueues::default();
-        (0..count).for_each(|conn| output_queues.insert(conn, Arc::default()));
+        for conn in 0..count {
+            output_queues.insert(conn, Arc::default());
+        }
         output_queues
     }
 
@@ -109,10 +113,12 @@ mod tests {
     }
 
     #[test]
-    fn a_crowd_is_woken_in_steps_and_delays_no_reply() {
+    fn a_crowd_is_woken_in_slices_and_delays_no_reply() {
         let (output_queues, mut wake_queue) = (connections(2 * PER_TURN), WakeQueue::default());
         let last = 2 * PER_TURN - 1;
-        (0..=last).chain(0..=last).for_each(|conn| wake_queue.add(&output_queues, conn, push(1)));
+        for conn in (0..=last).chain(0..=last) {
+            wake_queue.add(&output_queues, conn, push(1));
+        }
         wake_queue.add(&output_queues, last, Output::Reply(1, Reply::Nil));
         wake_queue.wake_some();
         assert_eq!(woken(&output_queues), (0..PER_TURN).chain([last]).collect::<Vec<_>>());
@@ -124,7 +130,9 @@ mod tests {
     #[test]
     fn large_output_counts_more_and_is_woken_before_it_overflows() {
         let (output_queues, mut wake_queue) = (connections(4), WakeQueue::default());
-        (0..4).for_each(|conn| wake_queue.add(&output_queues, conn, push(1 << 20)));
+        for conn in 0..4 {
+            wake_queue.add(&output_queues, conn, push(1 << 20));
+        }
         wake_queue.wake_some();
         assert_eq!(woken(&output_queues), [0, 1]);
         wake_queue.add(&output_queues, 3, push(PUSHES_MAX / 2));

@@ -144,7 +144,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dialled = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let accepted = listener.accept().await.unwrap().0;
-        [&dialled, &accepted].into_iter().for_each(|stream| stream.set_nodelay(true).unwrap());
+        for stream in [&dialled, &accepted] {
+            stream.set_nodelay(true).unwrap();
+        }
         let handshakes = Handshakes::start("test", 1);
         let (server, client) = tokio::join!(
             handshakes.accept(&accepted, server_config, Vec::new()),

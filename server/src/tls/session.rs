@@ -158,12 +158,12 @@ impl TlsSession {
     /// Processes the complete records of `input`, and stores the rest.
     fn process(&mut self, mut input: &mut [u8], plain: &mut BytesMut) -> io::Result<()> {
         loop {
-            let (used, step) = self.side.receive(input, plain, &mut self.unsent);
+            let (used, next) = self.side.receive(input, plain, &mut self.unsent);
             input = &mut input[used..];
-            match step {
-                Ok(Step::Continue) => {}
-                Ok(Step::InputEnded) => self.has_input_ended = true,
-                Ok(Step::NeedsInput) => break,
+            match next {
+                Ok(Next::Continue) => {}
+                Ok(Next::InputEnded) => self.has_input_ended = true,
+                Ok(Next::NeedsInput) => break,
                 Err(error) => return Err(self.fail(error)),
             }
         }
@@ -179,7 +179,8 @@ impl TlsSession {
 
     /// Ends the session, and adds the alert that explains `error` to the output.
     fn fail(&mut self, error: io::Error) -> io::Error {
-        (self.has_input_ended, self.has_output_ended) = (true, true);
+        self.has_input_ended = true;
+        self.has_output_ended = true;
         // While rustls has output, it does not look at the input.
         while self.side.state().wants_write() {
             let _ = self.side.receive(&mut [], &mut BytesMut::new(), &mut self.unsent);
@@ -247,8 +248,8 @@ impl TlsSession {
     }
 }
 
-/// What follows a step of rustls.
-enum Step {
+/// What follows a call of rustls.
+enum Next {
     Continue,
     InputEnded,
     NeedsInput,
@@ -268,13 +269,13 @@ impl Side {
         }
     }
 
-    /// Takes one step. Returns the number of bytes of `input` that are no longer needed.
+    /// Calls rustls once. Returns the number of bytes of `input` that are no longer needed.
     fn receive(
         &mut self,
         input: &mut [u8],
         plain: &mut BytesMut,
         output: &mut Vec<u8>,
-    ) -> (usize, io::Result<Step>) {
+    ) -> (usize, io::Result<Next>) {
         match self {
             Self::Server(side) => receive(side.process_tls_records(input), plain, output),
             Self::Client(side) => receive(side.process_tls_records(input), plain, output),
@@ -299,8 +300,8 @@ fn receive<Data>(
     UnbufferedStatus { mut discard, state }: UnbufferedStatus<'_, '_, Data>,
     plain: &mut BytesMut,
     output: &mut Vec<u8>,
-) -> (usize, io::Result<Step>) {
-    let step = state.map_err(invalid).and_then(|state| {
+) -> (usize, io::Result<Next>) {
+    let next = state.map_err(invalid).and_then(|state| {
         match state {
             ConnectionState::ReadTraffic(mut traffic) => {
                 while let Some(record) = traffic.next_record() {
@@ -311,17 +312,17 @@ fn receive<Data>(
             }
             ConnectionState::EncodeTlsData(data) => encode(data, output)?,
             ConnectionState::TransmitTlsData(data) => data.done(),
-            ConnectionState::PeerClosed => return Ok(Step::InputEnded),
+            ConnectionState::PeerClosed => return Ok(Next::InputEnded),
             ConnectionState::WriteTraffic(_)
             | ConnectionState::BlockedHandshake
             | ConnectionState::Closed => {
-                return Ok(Step::NeedsInput);
+                return Ok(Next::NeedsInput);
             }
             other => return Err(unexpected(&other)),
         }
-        Ok(Step::Continue)
+        Ok(Next::Continue)
     });
-    (discard, step)
+    (discard, next)
 }
 
 /// Appends a record of the handshake, or an alert, to `output`.

@@ -60,7 +60,11 @@ impl Workers {
         let queue = Arc::<Queue>::default();
         for _ in 0..count {
             let queue = Arc::clone(&queue);
-            threads::start(name, move || std::iter::from_fn(|| queue.next()).for_each(|job| job()));
+            threads::start(name, move || {
+                while let Some(job) = queue.next() {
+                    job();
+                }
+            });
         }
         Self(queue)
     }

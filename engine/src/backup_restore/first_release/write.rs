@@ -32,7 +32,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 const DEFAULT_GROUP: Bytes = Bytes::from_static(b"default");
 const DEFAULT_PRIORITY: u8 = 4;
 /// The ID of a client session is its number times this.
-const CLIENT_ID_STEP: u64 = 64;
+const CLIENT_ID_SPACING: u64 = 64;
 /// An absent value of any type.
 const NONE: Option<()> = None;
 
@@ -50,7 +50,7 @@ pub(super) fn snapshot(shard: &Shard) -> Bytes {
     let mut file = SnapshotFile::begin(shard);
     file.add_row(LEVEL, &encode!(0u8, 1u16));
     // The IDs of the old client sessions were log positions. The new ones are higher.
-    file.add_row(OPENED_CLIENT_SESSIONS, &encode!(0u8, shard.index * ENTRY_OFFSETS / CLIENT_ID_STEP));
+    file.add_row(OPENED_CLIENT_SESSIONS, &encode!(0u8, shard.index * ENTRY_OFFSETS / CLIENT_ID_SPACING));
     file.add_row(TOKEN, &encode!(0u8, shard.token));
     for key in &shard.keys {
         // The variant 1 is a deadline in shard time.
@@ -99,7 +99,7 @@ fn add_queues(file: &mut SnapshotFile, shard: &Shard) {
         row.extend(encode!(is_deleted, is_interrupted, used_attempts, highest_attempt));
         file.add_row(GROUPS, &row);
     }
-    for_each_chunk(shard, |chunk| file.add_chunk_record(chunk));
+    for_each_chunk(shard, |chunk| file.add_chunk_row(chunk));
     for (number, (name, topic)) in numbered(shard) {
         let cursor = cursor(topic);
         for message in topic.messages.iter().filter(|message| message.id <= cursor || is_separate(message)) {
@@ -210,7 +210,7 @@ impl SnapshotFile {
 
     /// Adds the row that refers to a chunk of messages. The digest of the state covers the
     /// messages, not this row.
-    fn add_chunk_record(&mut self, chunk: &MessageChunk) {
+    fn add_chunk_row(&mut self, chunk: &MessageChunk) {
         let length = u32::try_from(chunk.bytes.len() - snapshot_chunks::FRAME).expect("a chunk is short");
         let (checksum, deleted) = (snapshot_chunks::checksum_in(&chunk.bytes), Vec::<u32>::new());
         let row = encode!(chunk.first_id, checksum, length, deleted, chunk.digest);

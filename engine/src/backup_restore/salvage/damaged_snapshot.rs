@@ -92,10 +92,7 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
             losses
                 .push(format!("users up to entry {}, if the cluster had any; check ACL LIST", header.index));
         }
-        let State { keys, mut queues, users, .. } =
-            core::mem::replace(&mut state, state_without_data(header, meta)?);
-        queues.restore(header.level());
-        (state.keys, state.queues, state.users) = (keys, queues, users.restored());
+        state = without_sessions(state, header, meta)?;
         losses.push(format!(
             "writes after entry {} that needed a session or a lock of that time",
             header.index
@@ -103,6 +100,16 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
     }
     state.begin_entry(header.level());
     Ok(Some((state, losses)))
+}
+
+/// Keeps only the keys, the topics and the users of a state whose sessions are lost.
+fn without_sessions(old: State, header: &Header, meta: &Meta) -> Result<State, &'static str> {
+    let mut state = state_without_data(header, meta)?;
+    state.keys = old.keys;
+    state.queues = old.queues;
+    state.queues.restore(header.level());
+    state.users = old.users.restored();
+    Ok(state)
 }
 
 #[cfg(test)]

@@ -240,7 +240,9 @@ fn choose<'a>(
     }
     if let Some((candidate, _)) = &mut sound {
         // From the oldest to the newest, because each log may lead to the next one.
-        damaged.iter().rev().for_each(|newer| candidate.continue_with(newer));
+        for newer in damaged.iter().rev() {
+            candidate.continue_with(newer);
+        }
     }
     let reached = sound.as_ref().map_or(0, |(candidate, _)| candidate.end().1);
     for candidate in damaged {

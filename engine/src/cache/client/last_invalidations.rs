@@ -28,7 +28,7 @@ pub(super) fn bucket(key: &[u8]) -> u64 {
 }
 
 impl LastInvalidations {
-    /// Records the invalidation of a key, so that the node rejects older grants for the key.
+    /// Notes the invalidation of a key, so that the node rejects older grants for the key.
     pub(super) fn raise(&mut self, key: &[u8], term: Term, number: u64) {
         let floor = self.0.entry(bucket(key)).or_default();
         *floor = (*floor).max((term, number));

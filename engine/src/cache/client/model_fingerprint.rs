@@ -27,7 +27,7 @@ impl CacheClient {
             // influence later events.
             generation: _,
             evicted,
-            // Not in the fingerprint: these records are not used any more. They only wait to be
+            // Not in the fingerprint: these keys are not used any more. They only wait to be
             // freed.
             expired_keys: _,
             early_fills,

@@ -27,7 +27,7 @@ impl Directory {
             holders,
             closed,
             all_closed,
-            // Not in the fingerprint: these records are not used any more. They only wait to be
+            // Not in the fingerprint: these keys are not used any more. They only wait to be
             // freed.
             expired_keys: _,
             waiting,
@@ -79,7 +79,9 @@ impl Directory {
             fingerprint.elapsed(*sent_us, RESEND_AFTER_US);
             fingerprint.elapsed(*since_us, OVERDUE_AFTER_US);
             fingerprint.count(writes.len());
-            writes.iter().for_each(|write| fingerprint.number(Kind::Write, *write));
+            for write in writes {
+                fingerprint.number(Kind::Write, *write);
+            }
         }
     }
 

@@ -11,7 +11,9 @@ const FAR: u64 = 1000 * TICK;
 /// Returns a cache directory in which nodes 1 and 2 have leases, and node 1 caches the key `k`.
 fn with_a_cached_key() -> Directory {
     let mut directory = Directory::new(ShardId(1), 3);
-    (1..=2).for_each(|node| want(&mut directory, 10, NodeId(node)));
+    for node in 1..=2 {
+        want(&mut directory, 10, NodeId(node));
+    }
     assert!(directory.grant(10, NodeId(1), 1, &"k".into(), false).is_some());
     directory.take_messages();
     directory

@@ -23,7 +23,7 @@ impl Alarm {
         self.is_raised
     }
 
-    /// Records a check. The alarm follows the condition when that has lasted for `delay_us`.
+    /// Notes a check. The alarm follows the condition when that has lasted for `delay_us`.
     pub(super) fn update(&mut self, now: u64, is_bad: bool, delay_us: u64) -> Option<Change> {
         if is_bad == self.is_raised {
             self.differs_since_us = None;
@@ -36,7 +36,7 @@ impl Alarm {
         Some(if is_bad { Change::Raised } else { Change::Cleared })
     }
 
-    /// Records a check without a result.
+    /// Notes a check without a result.
     pub(super) fn keep(&mut self) {
         self.differs_since_us = None;
     }

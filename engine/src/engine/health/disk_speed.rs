@@ -26,8 +26,8 @@ pub(crate) struct DiskSpeed {
 }
 
 impl DiskSpeed {
-    /// Records the time that a write has taken.
-    pub(crate) fn record_write(&mut self, duration_us: u64) {
+    /// Notes the time that a write has taken.
+    pub(crate) fn note_write(&mut self, duration_us: u64) {
         self.writes_us.rotate_right(1);
         self.writes_us[0] = duration_us;
     }

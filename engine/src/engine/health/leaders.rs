@@ -49,7 +49,7 @@ impl Leaders {
         }
     }
 
-    /// Records a sign that a node leads a shard in a term.
+    /// Notes a sign that a node leads a shard in a term.
     pub(super) fn note(&mut self, now: u64, shard: ShardId, node: NodeId, term: Term) {
         if let Some(last) = self.shards.get_mut(shard.slot()).filter(|last| term >= last.term) {
             let changes = last.changes + u64::from(term > last.term);

@@ -36,7 +36,7 @@ fn lag_us(shard: &Shard) -> u64 {
 pub(super) struct CommitHistory(BTreeMap<ShardId, VecDeque<(u64, Index)>>);
 
 impl CommitHistory {
-    pub(super) fn record(&mut self, now: u64, shards: &LocalShards) {
+    pub(super) fn note(&mut self, now: u64, shards: &LocalShards) {
         // Before a replica has applied an entry of its leader, its commit index may be very old.
         let is_current = |shard: &Shard| {
             shard.consensus().leader().is_some() && shard.applied_term() == shard.consensus().term()

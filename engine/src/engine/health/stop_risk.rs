@@ -90,11 +90,13 @@ impl StopCheck {
         (now < required.valid_until_us).then_some(&required.nodes)
     }
 
-    /// Records that the link to a node has closed. Its shards may have no leader now.
+    /// Notes that the link to a node has closed. Its shards may have no leader now.
     pub(super) fn note_disconnect(&mut self, now: u64, peer: NodeId) {
         self.disconnected = Some((peer, now));
         let led = self.required.iter_mut().filter(|required| required.leader == Some(peer));
-        led.for_each(|required| required.valid_until_us = 0);
+        for required in led {
+            required.valid_until_us = 0;
+        }
     }
 
     /// Returns `None` if `node` can stop. `replicas` returns those of a shard, if they are known.

@@ -17,7 +17,7 @@ use crate::deliberate_bugs::Bug;
 use crate::effect::{Effect, InputEnd};
 use crate::router::context::Context;
 use crate::router::pending_request::{Access, Part, PartState};
-use crate::router::wait::Wait;
+use crate::router::wait::WaitReason;
 
 const REPEAT_US: u64 = 1_000_000;
 
@@ -96,7 +96,7 @@ impl Connection {
 
     /// Closes the connection if a request would acquire something for a client
     /// that has left. A refusal would let the requests behind a LOCK run without the lock.
-    pub(super) fn close_if_abandoned(&mut self, id: u64, ctx: &mut Context) -> Result<(), Wait> {
+    pub(super) fn close_if_abandoned(&mut self, id: u64, ctx: &mut Context) -> Result<(), WaitReason> {
         if self.presence == Presence::Present || !self.requests[&id].parts.iter().any(Part::keeps_something) {
             return Ok(());
         }
@@ -105,6 +105,6 @@ impl Connection {
                 "the client ended this connection before its LOCK, FETCH or SUB could run; connect again";
             ctx.output.effects.push(Effect::Close { conn: self.number, reason: reason.into() });
         }
-        Err(Wait::ClientLeft)
+        Err(WaitReason::ClientLeft)
     }
 }

@@ -19,7 +19,7 @@ use crate::router::order::Order;
 use crate::router::pending_request::{
     Access, Kind, Part, PartState, PendingRequest, Sent, session_not_adopted,
 };
-use crate::router::wait::Wait;
+use crate::router::wait::WaitReason;
 
 /// What has become of a request that is no longer pending.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Connection {
     }
 
     /// Sends a pending request to its shards, or answers it if its reply is known.
-    fn advance(&mut self, now: u64, id: u64, ctx: &mut Context) -> Result<Progress, Wait> {
+    fn advance(&mut self, now: u64, id: u64, ctx: &mut Context) -> Result<Progress, WaitReason> {
         let progress = self.try_send(now, id, ctx)?;
         self.pending.remove(id);
         if progress == Progress::Answered {
@@ -81,13 +81,13 @@ impl Connection {
         Ok(progress)
     }
 
-    fn try_send(&mut self, now: u64, id: u64, ctx: &mut Context) -> Result<Progress, Wait> {
+    fn try_send(&mut self, now: u64, id: u64, ctx: &mut Context) -> Result<Progress, WaitReason> {
         self.withdraw_if_cancelled(id, ctx);
         self.close_if_abandoned(id, ctx)?;
         let request = self.requests.get_mut(&id).expect("the request is pending");
         if let Some(after) = request.after {
             if self.requests.contains_key(&after) {
-                return Err(Wait::NamedRequest);
+                return Err(WaitReason::NamedRequest);
             }
             self.requests.get_mut(&id).expect("the request is pending").after = None;
             return self.try_send(now, id, ctx);
@@ -131,7 +131,7 @@ impl Connection {
         }
         if matches!(request.kind, Kind::ResumeClientSession(client) if ctx.resumed.contains_key(&(client.shard(), client)))
         {
-            return Err(Wait::ClientRenewal);
+            return Err(WaitReason::ClientRenewal);
         }
         self.order.check_earlier_requests(id, request, &ctx.routes, ctx.bug)?;
         if let Some(write) = request.window_claim(now, &ctx.routes) {
@@ -144,7 +144,7 @@ impl Connection {
     /// On an ordered connection, a Pub/Sub command follows all earlier commands. SUBSCRIBE and
     /// UNSUBSCRIBE also wait until the client has got all earlier replies. So their own reply
     /// follows at once, and no message overtakes it. Only PUBLISH lets later commands pass.
-    fn try_live(&mut self, id: u64, ctx: &Context) -> Result<Progress, Wait> {
+    fn try_live(&mut self, id: u64, ctx: &Context) -> Result<Progress, WaitReason> {
         let Kind::Live(command) = &self.requests[&id].kind else { unreachable!("the caller has seen it") };
         let may_begin = match **command {
             _ if !self.order.is_ordered => true,
@@ -157,7 +157,7 @@ impl Connection {
             return Ok(Progress::Answered);
         }
         if self.order.has_blocking() || !matches!(**command, LiveCommand::Publish(_)) {
-            return Err(Wait::EarlierCommands);
+            return Err(WaitReason::EarlierCommands);
         }
         self.order.delayed_messages.end = id + 1;
         Ok(Progress::Sent)
@@ -183,8 +183,8 @@ impl Connection {
 }
 
 /// Checks that the leaders can get a request. Returns an error reply if the cluster is too old.
-fn check_cluster(request: &mut PendingRequest, ctx: &mut Context) -> Result<Option<Reply>, Wait> {
-    if let Some(refusal) = ctx.level_gate.check(&mut request.parts)? {
+fn check_cluster(request: &mut PendingRequest, ctx: &mut Context) -> Result<Option<Reply>, WaitReason> {
+    if let Some(refusal) = ctx.level_check.check(&mut request.parts)? {
         return Ok(Some(refusal));
     }
     request
@@ -268,7 +268,7 @@ fn principal(conn: u64, ctx: &Context) -> Principal {
 /// Asks for a grant for a read that `may_cache` its value, or drops the keys of a write.
 fn claim_cache(now: u64, conn: u64, part: &Part, may_cache: bool, ctx: &mut Context) -> CacheClaim {
     let is_batch = || {
-        matches!(part.work.op(), Some(Op::Gets(_))) && ctx.level_gate.known.has(LevelChange::BatchesGranted)
+        matches!(part.work.op(), Some(Op::Gets(_))) && ctx.level_check.known.has(LevelChange::BatchesGranted)
     };
     if may_cache && (part.work.cacheable_key().is_some() || is_batch()) {
         return CacheClaim::Lease(ctx.cache.lease_claim(now, part.shard));

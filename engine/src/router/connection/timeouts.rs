@@ -159,9 +159,9 @@ impl Connection {
                 part.state = PartState::Done(if is_in_doubt { in_doubt() } else { refusal.clone() });
                 shards.push(part.shard);
             }
-            shards
-                .into_iter()
-                .for_each(|shard| self.order.refuse_later(*id, request, shard, self.last_request));
+            for shard in shards {
+                self.order.refuse_later(*id, request, shard, self.last_request);
+            }
         }
         // A RESUME that waits for its renewal must notice when the shard loses its leader.
         let is_resume = |id| matches!(self.requests[&id].kind, Kind::ResumeClientSession(_));
@@ -173,7 +173,8 @@ impl Connection {
     /// If the connection is idle, frees the memory of its empty collections and returns true.
     pub(in crate::router) fn shrink_if_idle(&mut self) -> bool {
         if self.is_idle() {
-            (self.requests, self.pending) = (DequeMap::default(), IdRuns::default());
+            self.requests = DequeMap::default();
+            self.pending = IdRuns::default();
         }
         self.is_idle()
     }

@@ -25,7 +25,7 @@ use quorate_protocol::peer::{ForwardedRequest, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::backfills::fits_with_backfills;
-use super::blocked::{BlockedRequests, Step};
+use super::blocked::{BlockedRequests, Stage};
 use super::context::Context;
 use super::eviction::Eviction;
 use super::growth::Growth;
@@ -141,18 +141,18 @@ impl Admission {
             }
             self.blocked.push_back(conn, request);
         } else {
-            self.advance(cx, down, conn, request, Step::AwaitScripts);
+            self.advance(cx, down, conn, request, Stage::AwaitScripts);
         }
     }
 
-    /// Takes a request as far as it can go. A write begins with the step `from`.
+    /// Takes a request as far as it can go. A write begins with the stage `from`.
     fn advance(
         &mut self,
         cx: &mut Context<'_>,
         down: &mut Downstream<'_>,
         conn: ConnKey,
         request: Request,
-        from: Step,
+        from: Stage,
     ) -> Flow {
         let mut write = match request {
             Request::Write(write) => write,
@@ -161,24 +161,24 @@ impl Admission {
                 return Flow::Left;
             }
         };
-        if from == Step::AwaitScripts && self.reservations.delay(conn, &write, down.reads) {
-            self.blocked.block(conn, write, Step::AwaitScripts);
+        if from == Stage::AwaitScripts && self.reservations.delay(conn, &write, down.reads) {
+            self.blocked.block(conn, write, Stage::AwaitScripts);
             return Flow::Blocked;
         }
-        if from <= Step::Weigh
+        if from <= Stage::Weigh
             && (self.blocked.has_heavy() || !down.proposals.has_room_for_heavy())
             && weights::of_write(&write.logged.work, cx.applied, &self.pending_values).0 >= HEAVY_WEIGHT
         {
-            self.blocked.block(conn, write, Step::Weigh);
+            self.blocked.block(conn, write, Stage::Weigh);
             return Flow::Blocked;
         }
-        if from <= Step::FindMemory {
+        if from <= Stage::FindMemory {
             let fits = |pending| self.memory.fits(cx, pending, down.invalidations, (conn, &write.logged));
             match fits_with_backfills(cx, down.proposals.growth(), &write.logged, fits) {
                 Fits::Yes(growth) => claim(&mut write, growth, down),
                 Fits::Later(_) => {
                     self.memory.wait(conn);
-                    self.blocked.block(conn, write, Step::FindMemory);
+                    self.blocked.block(conn, write, Stage::FindMemory);
                     return Flow::Blocked;
                 }
                 Fits::No(error) => {
@@ -187,8 +187,8 @@ impl Admission {
                 }
             }
         }
-        if from <= Step::CloseKeys && must_await_invalidation(cx.now, down.invalidations, conn, &write) {
-            self.blocked.block(conn, write, Step::CloseKeys);
+        if from <= Stage::CloseKeys && must_await_invalidation(cx.now, down.invalidations, conn, &write) {
+            self.blocked.block(conn, write, Stage::CloseKeys);
             return Flow::Blocked;
         }
         self.queue_proposal(cx, down, write);
@@ -216,7 +216,7 @@ impl Admission {
         }
         let (weight, forecast) = weights::of_write(&write.logged.work, cx.applied, &self.pending_values);
         if let (Some(op), Some(forecast)) = (write.logged.work.op(), forecast) {
-            self.pending_values.record(op, forecast);
+            self.pending_values.note(op, forecast);
         }
         write.weight = weight;
         down.proposals.push(write);
@@ -231,22 +231,23 @@ impl Admission {
     }
 
     fn resume_writes(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
-        down.invalidations.take_ready().for_each(|conn| self.blocked.set_ready(conn, Step::Propose));
+        for conn in down.invalidations.take_ready() {
+            self.blocked.set_ready(conn, Stage::Propose);
+        }
         loop {
             // A write that continues may end a reservation.
-            self.reservations
-                .take_ready()
-                .into_iter()
-                .for_each(|conn| self.blocked.set_ready(conn, Step::Weigh));
-            let Some((conn, step)) = self.blocked.next_ready(down.proposals.has_room_for_heavy()) else {
+            for conn in self.reservations.take_ready() {
+                self.blocked.set_ready(conn, Stage::Weigh);
+            }
+            let Some((conn, stage)) = self.blocked.next_ready(down.proposals.has_room_for_heavy()) else {
                 return;
             };
-            self.resume(cx, down, conn, step);
+            self.resume(cx, down, conn, stage);
         }
     }
 
     /// Resumes the write that blocks a connection, and then the requests behind it.
-    fn resume(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, conn: ConnKey, from: Step) {
+    fn resume(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, conn: ConnKey, from: Stage) {
         let first = self.blocked.pop_first(conn);
         cx.counters.continued += 1;
         if self.advance(cx, down, conn, first, from) == Flow::Left {
@@ -257,7 +258,7 @@ impl Admission {
     fn resume_behind(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>, conn: ConnKey) {
         while let Some(request) = self.blocked.pop_next(conn) {
             cx.counters.continued += 1;
-            if self.advance(cx, down, conn, request, Step::AwaitScripts) == Flow::Blocked {
+            if self.advance(cx, down, conn, request, Stage::AwaitScripts) == Flow::Blocked {
                 return;
             }
         }
@@ -322,7 +323,7 @@ impl Admission {
         match found {
             Ok(growth) => {
                 claim(&mut write, growth, down);
-                if self.advance(cx, down, conn, Request::Write(write), Step::CloseKeys) == Flow::Blocked {
+                if self.advance(cx, down, conn, Request::Write(write), Stage::CloseKeys) == Flow::Blocked {
                     return;
                 }
             }

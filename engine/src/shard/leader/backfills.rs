@@ -19,7 +19,10 @@ pub(super) fn fits_with_backfills(
     logged: &Logged<SharedWork>,
     fits: impl FnOnce(Growth) -> Fits,
 ) -> Fits {
-    let (Some(op), state) = (logged.work.op(), &cx.applied.state) else { return fits(pending) };
+    let state = &cx.applied.state;
+    let Some(op) = logged.work.op().filter(|op| state.queues.view().may_backfill(op)) else {
+        return fits(pending);
+    };
     let pending = pending.plus(growth_by(state.queues.view().remaining_backfill_rows()));
     let (verdict, own) = (fits(pending), growth_by(state.queues.view().backfill_rows(op)));
     let Fits::Yes(growth) = verdict else { return verdict };

@@ -14,9 +14,9 @@ use super::request::{ConnKey, Request, Write};
 use crate::shard::output::PendingOutput;
 use crate::state::command_batch::Logged;
 
-/// The steps that a write takes in admission, in their order. It can wait at each but the last.
+/// The stages that a write passes in admission, in their order. It can wait at each but the last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Step {
+pub(super) enum Stage {
     /// The write waits while the scripts of another connection have reserved one of its keys.
     AwaitScripts,
     /// A heavy write waits until there is room for it among the other heavy ones.
@@ -31,10 +31,10 @@ pub(super) enum Step {
 #[derive(Default)]
 pub(super) struct BlockedRequests {
     queues: BTreeMap<ConnKey, VecDeque<Request>>,
-    /// The connections whose first request can continue, each with its next step.
-    ready: VecDeque<(ConnKey, Step)>,
-    /// The connections whose first request waits at `Step::Weigh`. They alternate, so a client that
-    /// changes large values does not delay the writes of others for long.
+    /// The connections whose first request can continue, each with its next stage.
+    ready: VecDeque<(ConnKey, Stage)>,
+    /// The connections whose first request waits at `Stage::Weigh`. They alternate, so a client
+    /// that changes large values does not delay the writes of others for long.
     heavy: VecDeque<ConnKey>,
     len: usize,
     bytes: usize,
@@ -71,8 +71,8 @@ impl BlockedRequests {
     }
 
     /// Makes a write wait, in front of all other requests of its connection.
-    pub(super) fn block(&mut self, conn: ConnKey, write: Write, at: Step) {
-        if at == Step::Weigh {
+    pub(super) fn block(&mut self, conn: ConnKey, write: Write, at: Stage) {
+        if at == Stage::Weigh {
             self.heavy.push_back(conn);
         }
         let request = Request::Write(write);
@@ -97,18 +97,18 @@ impl BlockedRequests {
         }
     }
 
-    pub(super) fn set_ready(&mut self, conn: ConnKey, next: Step) {
+    pub(super) fn set_ready(&mut self, conn: ConnKey, next: Stage) {
         self.ready.push_back((conn, next));
     }
 
-    /// Returns a connection whose first request can continue in this turn, and its next step. Heavy
-    /// writes come first: the room limits them, so the others continue in the same turn.
-    pub(super) fn next_ready(&mut self, has_room_for_heavy: bool) -> Option<(ConnKey, Step)> {
+    /// Returns a connection whose first request can continue in this turn, and its next stage.
+    /// Heavy writes come first: the room limits them, so the others continue in the same turn.
+    pub(super) fn next_ready(&mut self, has_room_for_heavy: bool) -> Option<(ConnKey, Stage)> {
         if self.is_over_budget() {
             return None;
         }
         let heavy = if has_room_for_heavy { self.heavy.pop_front() } else { None };
-        heavy.map(|conn| (conn, Step::FindMemory)).or_else(|| self.ready.pop_front())
+        heavy.map(|conn| (conn, Stage::FindMemory)).or_else(|| self.ready.pop_front())
     }
 
     /// Removes the first request of a blocked connection. The caller then calls `block` or
@@ -129,7 +129,7 @@ impl BlockedRequests {
             self.queues.remove(&conn);
             None
         } else if self.is_over_budget() {
-            self.set_ready(conn, Step::AwaitScripts);
+            self.set_ready(conn, Stage::AwaitScripts);
             None
         } else {
             Some(self.pop_first(conn))
@@ -137,6 +137,8 @@ impl BlockedRequests {
     }
 
     pub(super) fn redirect_all(self, output: &mut PendingOutput) {
-        self.queues.into_values().flatten().for_each(|request| request.redirect(output));
+        for request in self.queues.into_values().flatten() {
+            request.redirect(output);
+        }
     }
 }

@@ -36,7 +36,8 @@ impl Cleanup {
     /// Returns true if all that is due at `time_ms` waits for a later entry.
     pub(super) fn try_put_off(&mut self, cx: &Context<'_>, time_ms: u64) -> bool {
         let (state, resources) = (&cx.applied.state, cx.resources);
-        // Otherwise a write could be refused, or evict keys, for the memory of expired ones.
+        // Cleanup is not put off while memory is short. Otherwise the memory of expired keys could
+        // cause a refusal or an eviction.
         let has_memory = state.keys.bytes() <= resources.key_limit.max / 4 * 3 && !resources.lacks_room();
         let can_wait = cx.now >= self.quiet_from_us
             && has_memory

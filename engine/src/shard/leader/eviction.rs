@@ -59,7 +59,8 @@ impl Eviction {
     }
 
     pub(super) fn end_turn(&mut self) {
-        (self.chosen_in_turn, self.examined_in_turn) = (0, 0);
+        self.chosen_in_turn = 0;
+        self.examined_in_turn = 0;
     }
 
     pub(super) fn has_pending(&self) -> bool {

@@ -1,8 +1,8 @@
 //! GETV FILL: one client computes a missing key, and the others wait.
 //!
 //! The first client that asks for a missing key becomes its *filler*: it must compute the value and
-//! write it. The leader of the shard records the filler of each key, its deadline, and the waiting
-//! clients. If another node becomes leader, this record is lost, and the waiting requests are sent
+//! write it. The leader of the shard keeps the filler of each key, its deadline, and the waiting
+//! clients. If another node becomes leader, this state is lost, and the waiting requests are sent
 //! to the new leader.
 //!
 //! ```text
@@ -381,7 +381,9 @@ mod tests {
     fn a_failed_link_examines_each_waiter_once() {
         let (mut fills, key) = (Fills::default(), Bytes::from_static(b"k"));
         assert_eq!(fills.assign_role(10, &key, caller(0, 1)), FillRole::Filler);
-        (1..=FILL_WAITERS_MAX as u64).for_each(|n| _ = fills.assign_role(10, &key, caller(2 * n + 1, 1)));
+        for n in 1..=FILL_WAITERS_MAX as u64 {
+            fills.assign_role(10, &key, caller(2 * n + 1, 1));
+        }
         assert!(fills.close_node(NodeId(2)).is_empty());
         assert_eq!((fills.waiting, fills.examined), (0, FILL_WAITERS_MAX), "each waiter is examined once");
     }
@@ -391,7 +393,9 @@ mod tests {
         let (mut fills, key) = (Fills::default(), Bytes::from_static(b"k"));
         let assign_role = |fills: &mut Fills, n: usize| fills.assign_role(10, &key, caller(n as u64, 1));
         assert_eq!(assign_role(&mut fills, 0), FillRole::Filler);
-        (1..=FILL_WAITERS_MAX).for_each(|n| assert_eq!(assign_role(&mut fills, n), FillRole::Waiter));
+        for n in 1..=FILL_WAITERS_MAX {
+            assert_eq!(assign_role(&mut fills, n), FillRole::Waiter);
+        }
         assert_eq!(assign_role(&mut fills, FILL_WAITERS_MAX + 1), FillRole::Busy);
         for n in 1..FILLS_MAX as u64 {
             assert_eq!(

@@ -28,7 +28,9 @@ impl LongWaits {
             self.locks.next(time, |began| state.describe_lock_wait(time, began)),
             self.messages.next(time, |began| state.queues.view().describe_wait(time, began)),
         ];
-        lines.into_iter().flatten().for_each(|line| output.notice(line));
+        for line in lines.into_iter().flatten() {
+            output.notice(line);
+        }
     }
 }
 

@@ -17,10 +17,10 @@ use quorate_protocol::peer::SharedWork;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resources::Demand;
 
+use super::background_eviction::BackgroundEviction;
 use super::context::Context;
 use super::growth::Growth;
 use super::invalidation::Invalidations;
-use super::relief::Relief;
 use super::request::ConnKey;
 use super::write_pace::WritePace;
 use crate::deliberate_bugs::Bug;
@@ -49,7 +49,7 @@ pub(super) struct MemoryBudget {
     lowered_limit_bytes: Option<i64>,
     /// The connections whose first write waits for memory, in the order of arrival.
     waiting: VecDeque<ConnKey>,
-    relief: Option<Relief>,
+    background: Option<BackgroundEviction>,
     pace: WritePace,
 }
 
@@ -199,22 +199,22 @@ impl MemoryBudget {
         // After a start with a lower limit, the durable keys alone may exceed it.
         let can_reach_limit = durable_bytes(cx, pending) <= self.limit_bytes(cx);
         let for_limit = if can_reach_limit { self.excess_bytes(cx, pending, needed_bytes) } else { 0 };
-        for_limit.max(self.relief_bytes(cx, pending))
+        for_limit.max(self.background_bytes(cx, pending))
     }
 
     /// Returns the bytes to evict for a full node, although no write has asked for them.
-    fn relief_bytes(&mut self, cx: &Context<'_>, pending: Growth) -> u64 {
+    fn background_bytes(&mut self, cx: &Context<'_>, pending: Growth) -> u64 {
         let has_paused_writes = self.pace.is_paused() && !self.waiting.is_empty();
-        let is_wanted = cx.resources.is_relief_wanted || has_paused_writes;
+        let is_wanted = cx.resources.wants_background_eviction || has_paused_writes;
         if !(is_wanted && cx.resources.eviction_helps && cx.resources.lacks_room()) {
-            self.relief = None;
+            self.background = None;
             return 0;
         }
         if !self.waiting.is_empty() && !has_paused_writes {
             return 0;
         }
-        let relief = self.relief.get_or_insert_with(|| Relief::begin(cx));
-        relief.excess_bytes(cx).saturating_add_signed(pending.least().min(0))
+        let background = self.background.get_or_insert_with(|| BackgroundEviction::begin(cx));
+        background.excess_bytes(cx).saturating_add_signed(pending.least().min(0))
     }
 
     /// Returns the error for a write that does not fit under the limit.
@@ -250,7 +250,8 @@ fn is_paced(cx: &Context<'_>, op: &Op, bytes: i64) -> bool {
     needs_room && op.demand() == Demand::Keys && !op.advances_job()
 }
 
-/// The memory that such a write takes if a snapshot keeps the old values.
+/// The memory that a write of keys takes while a snapshot keeps the old values. `bytes` is what it
+/// would add otherwise.
 fn written_bytes(op: &Op, bytes: i64) -> u64 {
     u64::try_from(bytes).unwrap_or(0).max(op.weight() as u64)
 }
@@ -295,12 +296,12 @@ fn other_bytes(cx: &Context<'_>, op: &Op, summary: &Summary) -> i64 {
     })
 }
 
-/// The memory of the fullest node that keys do not take.
+/// The memory that eviction keeps free on the fullest node, for locks and messages.
 fn kept_free_bytes(resources: &ShardResources) -> i64 {
     if resources.key_limit.evicts() { signed(margin_bytes(resources.memory)) } else { 0 }
 }
 
-/// The least memory that no eviction can release.
+/// A lower bound for the memory of the keys that may not be evicted, after the pending writes.
 fn durable_bytes(cx: &Context<'_>, pending: Growth) -> i64 {
     let bytes = cx.applied.state.keys.bytes_outside(cx.resources.key_limit.evictable);
     (signed(bytes) + pending.least().min(0)).max(0)
@@ -320,7 +321,8 @@ fn free_bytes(resources: &ShardResources, pending: Growth) -> i64 {
 fn room_for_jobs(cx: &Context<'_>, pending: Growth, op: &Op) -> i64 {
     let (memory, bug) = (cx.resources.memory, cx.config.bug);
     let reserve_bytes = match op {
-        // Otherwise a flood of locks would leave nothing for results.
+        // Locks get only half of the reserve. Otherwise many locks could leave no memory for the
+        // results of jobs.
         Op::Lock(_) => results_reserve_bytes(memory) / 2,
         _ if op.advances_job() => {
             let quarters = op
@@ -334,7 +336,8 @@ fn room_for_jobs(cx: &Context<'_>, pending: Growth, op: &Op) -> i64 {
         }
         _ => return 0,
     };
-    // Without the excess, nothing would stop them before FETCH stops too.
+    // Older nodes do not report `excess_bytes`. Grant no reserve then, or results could use the
+    // part that FETCH needs.
     let Some(excess_bytes) = memory.excess_bytes.filter(|_| !bug.is(Bug::FullNodeRefusesResults)) else {
         return 0;
     };

@@ -10,6 +10,7 @@
 
 mod admission;
 mod backfills;
+mod background_eviction;
 mod blocked;
 mod cleanup;
 mod context;
@@ -21,7 +22,6 @@ mod long_waits;
 mod memory;
 mod proposals;
 mod reads;
-mod relief;
 mod request;
 mod reservations;
 mod time_entries;
@@ -306,9 +306,10 @@ impl Leader {
         self.lease_until = if applied.term == self.term { consensus.take_lease(now) } else { 0 };
     }
 
-    /// Returns the time at which the leader needs a turn, even between two ticks. Other deadlines
-    /// can wait for a tick, but a rate loses each lateness for good, and regular entries share a
-    /// commit only if the nodes write them at the same time.
+    /// Returns the time at which the leader needs a turn, even between two ticks. Two deadlines
+    /// cannot wait for a tick. A late delivery under RATE is never made up, so it lowers
+    /// throughput. And regular entries share a commit only if the nodes write them at the same
+    /// time.
     pub(super) fn alarm_us(&self, applied: &AppliedState) -> Option<u64> {
         let rate_us = applied.state.queues.view().next_rate_deadline().map(|time| self.clock.mono_at(time));
         rate_us.into_iter().chain(self.regular_alarm_us).min()
@@ -422,7 +423,9 @@ impl Leader {
 
     /// Called with the locks whose holders an entry has changed.
     pub(super) fn locks_changed(&mut self, names: impl Iterator<Item = Bytes>) {
-        names.for_each(|name| self.waiting_reads.lock_changed(name));
+        for name in names {
+            self.waiting_reads.lock_changed(name);
+        }
     }
 
     /// Returns true if `jobs_changed` must be called after the next entry.
@@ -431,7 +434,9 @@ impl Leader {
     }
 
     pub(super) fn jobs_changed(&mut self, changes: Vec<JobChange>) {
-        changes.into_iter().for_each(|change| self.waiting_reads.jobs_changed(change));
+        for change in changes {
+            self.waiting_reads.jobs_changed(change);
+        }
     }
 
     pub(super) fn take_grant(&mut self, to: &Requester) -> Option<Grant> {

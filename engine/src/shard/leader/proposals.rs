@@ -38,7 +38,7 @@ use crate::timing::Timing;
 /// proposal, not counting round trips.
 const TARGET_LATENCY_US: u64 = 100_000;
 /// A command with at least this weight is heavy. The leader accepts the heavy commands of different
-/// connections in turn (`Step::Weigh`), because many of them would delay all others.
+/// connections in turn (`Stage::Weigh`), because many of them would delay all others.
 pub(super) const HEAVY_WEIGHT: usize = 256 << 10;
 /// The window may have one part in this many of the free memory, because each entry exists in
 /// several copies on its way to the disks.
@@ -302,7 +302,9 @@ impl Proposals {
     }
 
     fn propose_entry(&mut self, cx: &mut Context<'_>, mut entry: Vec<u8>, commands: &[Write]) {
-        commands.iter().for_each(|command| command.logged.put(&mut entry));
+        for command in commands {
+            command.logged.put(&mut entry);
+        }
         let (count, bytes) = (commands.len(), entry.len());
         Batch::finish(&mut entry, u32::try_from(count).expect("ENTRY_TARGET bounds the commands"));
         let weight: usize = commands.iter().map(|command| command.weight).sum();
@@ -327,9 +329,12 @@ impl Proposals {
             && let Some(command) = waiting.next()
         {
             self.bytes -= command.logged.work.weight();
-            (count, weight) = (count + 1, weight + command.weight);
+            count += 1;
+            weight += command.weight;
         }
-        self.urgent.drain(..).rev().for_each(|command| self.waiting.push_front(command));
+        for command in self.urgent.drain(..).rev() {
+            self.waiting.push_front(command);
+        }
         count
     }
 
@@ -417,7 +422,9 @@ mod tests {
     #[test]
     fn a_renewal_does_not_wait_behind_large_values() {
         let mut proposals = Proposals::default();
-        (1..=4).for_each(|n| proposals.push(value(n, 3 << 20)));
+        for n in 1..=4 {
+            proposals.push(value(n, 3 << 20));
+        }
         assert_eq!(next(&mut proposals), [1, 2]);
         proposals.proposed(proposal(0, 1, 2, 6 << 20));
         assert!(!proposals.has_next(), "the window is full");
@@ -436,7 +443,9 @@ mod tests {
         while !rest.is_empty() {
             let (next, others, bytes) = split_for_entry(rest);
             let mut entry = Batch::begin(FeatureLevel::FIRST, 0, bytes);
-            next.iter().for_each(|command| command.logged.put(&mut entry));
+            for command in next {
+                command.logged.put(&mut entry);
+            }
             assert!(entry.capacity() < entry.len() + 1000, "{} of {}", entry.len(), entry.capacity());
             counts.push(next.len());
             rest = others;
@@ -452,7 +461,9 @@ mod tests {
             proposals.applied(2 * TARGET_LATENCY_US, index);
         }
         assert_eq!(proposals.window.limit_bytes(), WINDOW_BYTES_MIN);
-        (1..=4).for_each(|n| proposals.push(value(n, 8 << 20)));
+        for n in 1..=4 {
+            proposals.push(value(n, 8 << 20));
+        }
         assert_eq!(next(&mut proposals), [1], "a value that is larger goes alone");
     }
 }

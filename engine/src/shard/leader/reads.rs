@@ -88,7 +88,9 @@ impl Reads {
             self.queue(0, new);
         } else if cx.now < lease_until && (!cx.config.quorum_reads || bug.is(Bug::LeaseReadsKept)) {
             let index = cx.consensus.commit().max(self.floor);
-            take(&mut self.rounds).into_values().for_each(|round| self.queue(index, round.reads));
+            for round in take(&mut self.rounds).into_values() {
+                self.queue(index, round.reads);
+            }
             self.queue(index, new);
         } else if !new.is_empty() {
             self.start_round(cx.now, cx.consensus, new);
@@ -139,7 +141,9 @@ impl Reads {
         {
             let slow = take(&mut self.slow).into_values().flatten();
             let waiting = self.confirmed.entry(0).or_default();
-            [read].into_iter().chain(slow).rev().for_each(|read| waiting.push_front(read));
+            for read in [read].into_iter().chain(slow).rev() {
+                waiting.push_front(read);
+            }
             // The leader proposes an entry with the newer time in its next tick, unless such an
             // entry is in the log already.
             self.raise_floor(cx.consensus.last_index().max(applied.index + 1));
@@ -210,6 +214,8 @@ impl Reads {
             .into_iter()
             .chain(in_rounds)
             .chain(self.slow.into_values().chain(self.confirmed.into_values()).flatten());
-        all.for_each(|read| Request::Read(read).redirect(output));
+        for read in all {
+            Request::Read(read).redirect(output);
+        }
     }
 }

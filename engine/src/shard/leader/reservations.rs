@@ -67,7 +67,9 @@ impl Reservations {
             _ => return reads.push(read),
         };
         self.keys += keys.len();
-        keys.iter().for_each(|key| self.queues.entry(key.clone()).or_default().push_back(conn));
+        for key in &keys {
+            self.queues.entry(key.clone()).or_default().push_back(conn);
+        }
         let until_us = cx.now + cx.consensus.timing().with_round_trips(RESERVATION_WAIT * 1000, 4);
         let reservation =
             Reservation { keys, read: Some(read), is_active: false, until_us, delayed: Vec::new() };
@@ -104,7 +106,9 @@ impl Reservations {
             }
         }
         self.ready.extend(delayed);
-        read.into_iter().for_each(|read| reads.push(read));
+        if let Some(read) = read {
+            reads.push(read);
+        }
     }
 
     pub(super) fn take_ready(&mut self) -> Vec<ConnKey> {
@@ -141,6 +145,8 @@ impl Reservations {
 
     pub(super) fn redirect_all(self, output: &mut PendingOutput) {
         let reads = self.by_conn.into_values().filter_map(|reservation| reservation.read);
-        reads.for_each(|read| Request::Read(read).redirect(output));
+        for read in reads {
+            Request::Read(read).redirect(output);
+        }
     }
 }

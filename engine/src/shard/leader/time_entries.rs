@@ -28,7 +28,8 @@ pub(super) struct TimeEntries {
 
 impl TimeEntries {
     pub(super) fn note_proposed(&mut self, index: Index, stamp: u64) {
-        (self.last_index, self.last_stamp) = (index, stamp);
+        self.last_index = index;
+        self.last_stamp = stamp;
     }
 
     pub(super) fn note_applied(&mut self, now: u64, index: Index) {
@@ -58,8 +59,8 @@ impl TimeEntries {
         self.first_index = next_index;
         self.burst = match deadline.filter(|deadline| *deadline <= applied.time_ms) {
             None => 0,
-            // Interrupted deliveries have the deadline 0. The commits must pace them, or they would
-            // fill the links.
+            // The deadline 0 stands for interrupted deliveries. They get no burst, because each
+            // such entry sends many messages to subscribers, which would fill the links.
             Some(deadline) if deadline == 0 || deadline > self.last_stamp => 1,
             Some(_) if self.burst_us > BURST_US => (self.burst / 2).max(1),
             Some(_) => (2 * self.burst).clamp(1, BURST_MAX),

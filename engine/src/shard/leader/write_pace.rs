@@ -1,10 +1,10 @@
 //! Lets the writes of a full cache wait until evicted memory is really free.
 //!
 //! An eviction frees nothing while any replica writes a snapshot, which keeps the old values. And
-//! nodes measure their memory late. Without a brake, large writes would use up a node's reserve
+//! nodes measure their memory late. Without a pause, large writes would use up a node's reserve
 //! between two measurements, and evict far too much meanwhile.
 //!
-//! Invariant: a pause has a limited length. After it, writes are judged as if there were no brake,
+//! Invariant: a pause has a limited length. After it, no write waits here
 //! until the nodes have room again.
 
 use crate::shard::shortage::{ShardResources, results_reserve_bytes};

@@ -166,7 +166,9 @@ impl Keys {
             computed_hash_bytes_max: usize::MAX,
             changed: BTreeMap::new(),
         };
-        commands.iter().for_each(|op| forecast.add(op));
+        for op in commands {
+            forecast.add(op);
+        }
         forecast
     }
 }
@@ -217,7 +219,11 @@ impl<'a> Forecast<'a> {
             }
             Op::ExpireAt(op) => self.set_deadline(&op.key, self.expires_now(Expiry::At(op.at)), op.only),
             Op::Persist(name) => self.set_deadline(name, Some(false), Only::Always),
-            Op::Del(names) => names.iter().for_each(|name| self.write(name, |_| Some(true), Key::MISSING)),
+            Op::Del(names) => {
+                for name in names {
+                    self.write(name, |_| Some(true), Key::MISSING);
+                }
+            }
             Op::DelEx(op) => self.write(&op.key, |old| old.meets(&op.when), Key::MISSING),
             Op::GetDel(name) => {
                 self.reply_bytes += self.share(name);
@@ -276,7 +282,9 @@ impl<'a> Forecast<'a> {
 
     /// Notes that a reply or another key gets a value. Returns its length.
     fn share(&mut self, name: &Bytes) -> usize {
-        self.changed.get_mut(name).into_iter().for_each(|key| key.is_shared = true);
+        if let Some(key) = self.changed.get_mut(name) {
+            key.is_shared = true;
+        }
         self.get(name).len
     }
 
@@ -343,9 +351,9 @@ impl<'a> Forecast<'a> {
         }
         if is_done != Some(false) {
             self.peak_bytes = self.peak_bytes.max(needed_bytes);
-            op.pairs
-                .iter()
-                .for_each(|(name, value)| self.write(name, |_| is_done, Key::with_value(&value[..])));
+            for (name, value) in &op.pairs {
+                self.write(name, |_| is_done, Key::with_value(&value[..]));
+            }
         }
     }
 

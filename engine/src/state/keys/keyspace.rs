@@ -105,11 +105,12 @@ impl Keyspace {
     }
 
     /// Removes all keys. Freeing a million rows takes a large part of a second, so it is done later
-    /// in small steps.
+    /// in slices.
     pub(super) fn flush(&mut self) {
         self.rows.remove_all();
         self.dropped.extend([&mut self.absolute, &mut self.relative].map(core::mem::take));
-        (self.bytes, self.hashes) = (0, 0);
+        self.bytes = 0;
+        self.hashes = 0;
     }
 
     pub(super) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
@@ -165,7 +166,9 @@ impl Keyspaces {
     }
 
     pub(super) fn for_each_mut(&mut self, mut visit: impl FnMut(&mut Keyspace)) {
-        self.used.iter().for_each(|database| self.change(database, &mut visit));
+        for database in self.used.iter() {
+            self.change(database, &mut visit);
+        }
     }
 }
 
@@ -183,6 +186,8 @@ impl Tables for Keyspaces {
     }
 
     fn for_each_table<'a>(&'a mut self, visit: &mut dyn FnMut(&'a mut dyn Rows)) {
-        self.all.iter_mut().for_each(|space| visit(&mut space.rows));
+        for space in &mut self.all {
+            visit(&mut space.rows);
+        }
     }
 }

@@ -40,7 +40,9 @@ impl Keys {
             }
             let more = added_bytes(op);
             if more > 0 {
-                op.keys().into_iter().for_each(|key| *grown.entry(key).or_default() += more);
+                for key in op.keys() {
+                    *grown.entry(key).or_default() += more;
+                }
             }
         }
         bytes

@@ -283,9 +283,9 @@ impl Keys {
         }
     }
 
-    /// Records the changes of the commands with these log positions, until `keep_changes` or
+    /// Notes the changes of the commands with these log positions, until `keep_changes` or
     /// `undo_changes`.
-    pub(crate) fn record_changes(&mut self, versions: Range<u64>) {
+    pub(crate) fn collect_changes(&mut self, versions: Range<u64>) {
         self.undo.begin(versions);
     }
 
@@ -335,7 +335,7 @@ impl Keys {
         self.find(key).map(|(row, _)| row)
     }
 
-    /// The row of a key; `None` if the key does not exist or has expired. Records that the key was
+    /// The row of a key; `None` if the key does not exist or has expired. Notes that the key was
     /// used, because eviction prefers unused keys.
     fn live_row(&self, key: &[u8], time: u64) -> Option<&Row> {
         let (row, touched) = self.find(key)?;
@@ -423,12 +423,12 @@ impl Keys {
         Reply::OK
     }
 
-    /// Moves the rows that a flush removed to `deferred`, which frees their memory in small steps.
+    /// Moves the rows that a flush removed to `deferred`, which frees their memory in slices.
     pub fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
         self.spaces.for_each_mut(|space| space.take_deferred_drops(deferred));
     }
 
-    /// Moves all data to `deferred`, which frees the memory in small steps. Freeing it at once
+    /// Moves all data to `deferred`, which frees the memory in slices. Freeing it at once
     /// would block the engine.
     pub fn discard(mut self, deferred: &mut DeferredDrop) {
         self.spaces.for_each_mut(|space| space.discard(deferred));

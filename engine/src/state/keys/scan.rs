@@ -6,8 +6,8 @@
 //! calls. The cursor has room for only the upper bits of the hash. Keys whose hashes agree in these
 //! bits are returned in one call.
 //!
-//! Subtlety: the comparison of a name with a pattern that contains many stars may take many steps.
-//! The steps are counted, and a call of SCAN ends early if there are too many. A call exceeds this
+//! Subtlety: to match a name with a pattern that has many stars may take many comparisons.
+//! They are counted, and a call of SCAN ends early if there are too many. A call exceeds this
 //! limit only if the hashes of many keys agree in these bits, because it must return them all.
 //! An attacker could hardly find enough such names.
 

@@ -363,7 +363,9 @@ fn several_keys_are_read_and_written_together() {
 #[test]
 fn a_scan_returns_every_key_that_exists_throughout() {
     let mut s = Script::new();
-    (0..500).for_each(|n| s.put(&alloc::format!("stays:{n}"), "v"));
+    for n in 0..500 {
+        s.put(&alloc::format!("stays:{n}"), "v");
+    }
     let (mut cursor, mut calls, mut shown) = (0, 0, BTreeMap::new());
     while Cursor::read(cursor).unwrap().shard == 0 {
         let pattern = Some(bytes("stays:*"));
@@ -374,7 +376,9 @@ fn a_scan_returns_every_key_that_exists_throughout() {
         let Reply::Array(page) = reply else { panic!("{reply:?}") };
         let [Reply::Bulk(next), Reply::Array(names)] = &page[..] else { panic!("{page:?}") };
         assert!(names.len() <= 7, "COUNT limits the names in a reply");
-        names.iter().for_each(|name| *shown.entry(alloc::format!("{name:?}")).or_insert(0) += 1);
+        for name in names {
+            *shown.entry(alloc::format!("{name:?}")).or_insert(0) += 1;
+        }
         cursor = core::str::from_utf8(next).unwrap().parse().unwrap();
         assert_eq!(cursor < 1 << 53, level == FeatureLevel::NEWEST);
         calls += 1;
@@ -396,7 +400,9 @@ fn a_scan_returns_every_key_that_exists_throughout() {
 #[test]
 fn flushall_removes_all_keys_at_once_and_drops_them_later() {
     let mut s = Script::new();
-    (0..1000).for_each(|n| _ = s.set(&n.to_string(), "v", When::Always, Expiry::After(n + 1), false));
+    for n in 0..1000 {
+        s.set(&n.to_string(), "v", When::Always, Expiry::After(n + 1), false);
+    }
     assert_eq!(s.store.apply(&s.ctx, Op::FlushAll), Reply::OK);
     assert_eq!((s.store.len(), s.store.bytes(), s.store.digest()), (0, 0, Keys::new().digest()));
     assert_eq!((s.store.next_deadline(), s.get("5")), (None, None));

@@ -25,7 +25,7 @@ use quorate_protocol::op::LockMode;
 
 use super::Locks;
 use super::name::Name;
-use super::rows::{Key, Owner, Wait};
+use super::rows::{Key, LockWait, Owner};
 use super::standing::admits;
 use crate::deliberate_bugs::Bug;
 
@@ -33,13 +33,13 @@ use crate::deliberate_bugs::Bug;
 const CYCLE_TEXT_BYTES: usize = 256 << 10;
 
 /// A search for the owners that block a given owner directly or indirectly, or for the owners that
-/// it blocks. Each step reads about one row, so that two searches can run in turns.
+/// it blocks. Each `advance` reads about one row, so that two searches can run in turns.
 struct Search<'a, I> {
     start: &'a Owner,
     found: BTreeSet<&'a Owner>,
     /// Owners that were found, but whose neighbours are not read yet.
     pending: Vec<&'a Owner>,
-    /// The neighbours that the next steps read: `None` for a row without a neighbour.
+    /// The neighbours that the next calls of `advance` read: `None` for a row without a neighbour.
     neighbours: I,
     /// True if the search has found `start` again. Otherwise there is no deadlock.
     returns_to_start: bool,
@@ -52,7 +52,7 @@ impl<'a, I: Iterator<Item = Option<&'a Owner>>> Search<'a, I> {
     }
 
     /// Returns false if the search is complete.
-    fn step(&mut self, neighbours_of: impl Fn(&'a Owner) -> I) -> bool {
+    fn advance(&mut self, neighbours_of: impl Fn(&'a Owner) -> I) -> bool {
         if let Some(neighbour) = self.neighbours.next() {
             self.returns_to_start |= neighbour == Some(self.start);
             self.pending.extend(neighbour.filter(|owner| self.found.insert(owner)));
@@ -71,7 +71,7 @@ impl<'a, I: Iterator<Item = Option<&'a Owner>>> Search<'a, I> {
 /// The state of a lock while `Locks::simulate` tries whether all waiting owners could finish.
 #[derive(Default)]
 struct SimulatedLock<'a> {
-    queue: BTreeMap<&'a Key, &'a Wait>,
+    queue: BTreeMap<&'a Key, &'a LockWait>,
     /// The owners that hold the lock and still wait for another lock, with the mode in which they
     /// hold this one. Owners that wait for nothing are left out, because they will release the
     /// lock.
@@ -105,11 +105,11 @@ impl Locks {
         let mut blockers = Search::new(owner, self.blockers_of(owner));
         let mut blocked = Search::new(owner, self.blocked_by(owner));
         let candidates = loop {
-            self.search_steps.update(|steps| steps + 1);
-            if !blockers.step(|owner| self.blockers_of(owner)) {
+            self.searched_rows.update(|rows| rows + 1);
+            if !blockers.advance(|owner| self.blockers_of(owner)) {
                 break blockers.candidates()?;
             }
-            if !blocked.step(|owner| self.blocked_by(owner)) {
+            if !blocked.advance(|owner| self.blocked_by(owner)) {
                 break blocked.candidates()?;
             }
         };

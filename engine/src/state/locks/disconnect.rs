@@ -20,7 +20,7 @@ use quorate_protocol::reply::Reply;
 
 use super::Locks;
 use super::name::Name;
-use super::rows::{Hold, Key, Owner, Wait};
+use super::rows::{Hold, Key, LockWait, Owner};
 use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::activity::DropCause;
@@ -122,7 +122,11 @@ impl Locks {
             Op::Lock(op) if op.wait == 0 && self.is_behind(ctx) => {
                 self.catch_up_on(ctx, &Name::from(&op.name), out)
             }
-            Op::Multi(multi) => multi.commands.0.iter().for_each(|op| self.catch_up(ctx, op, out)),
+            Op::Multi(multi) => {
+                for op in &multi.commands.0 {
+                    self.catch_up(ctx, op, out);
+                }
+            }
             _ => {}
         }
     }
@@ -147,7 +151,7 @@ impl Locks {
                 if is_over(hold.deadline, ctx.time) {
                     self.report_expiry(name, &hold.owner, out);
                 } else {
-                    self.tally.count_drop(DropCause::LockDisconnect);
+                    self.activity.count_drop(DropCause::LockDisconnect);
                 }
             }
             self.grant(ctx, name, out);
@@ -210,7 +214,7 @@ impl Locks {
             // connection, which is still open.
             self.lose_hold(&key, out);
             self.take_next_hold(Bug::DisconnectTakesNextHolder, &key);
-            self.tally.count_drop(DropCause::LockDisconnect);
+            self.activity.count_drop(DropCause::LockDisconnect);
             names.insert(key.0);
         }
         // A request is not withdrawn if it has a named owner and belongs to a client session,
@@ -254,13 +258,13 @@ impl Locks {
                 return;
             }
             let key = key.clone();
-            let Wait { owner, requester, mode, ttl, notify, standby, since, .. } = self.remove_wait(&key);
+            let LockWait { owner, requester, mode, ttl, notify, standby, since, .. } = self.remove_wait(&key);
             standing.counts.waits -= 1;
             let deadline = owner.lease_end(ctx.time, ttl);
             let hold = Hold::new(ctx, owner, requester.conn, deadline, mode, notify);
             let token = self.hold(ctx, name, hold, standing);
             let waited_ms = since.filter(|_| !standby).map_or(0, |since| ctx.time.saturating_sub(since));
-            self.tally.count(|counters| counters.count_grant(waited_ms));
+            self.activity.count(|counters| counters.count_grant(waited_ms));
             push_reply(out, requester, Reply::int(token));
         }
         self.granting.insert(name.clone(), 0);

@@ -11,7 +11,7 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::Locks;
 use super::name::Name;
-use super::rows::{Hold, Key, NO_DEADLINE, Owner, Wait};
+use super::rows::{Hold, Key, LockWait, NO_DEADLINE, Owner};
 use crate::pattern::{literal_prefix, matches_pattern};
 use crate::state::activity::Activity;
 use crate::state::list_page::page;
@@ -29,7 +29,7 @@ impl Locks {
     pub fn info(&self, cx: &ReadContext<'_>, name: &Bytes) -> Reply {
         let (revision, name) = (self.revision(name), &Name::from(name));
         let holder = |((_, token), hold): (&Key, &Hold)| map(self.holder(cx, *token, hold));
-        let waiter = |(_, wait): (&Key, &Wait)| {
+        let waiter = |(_, wait): (&Key, &LockWait)| {
             let request = [
                 ("owner", owner(&wait.owner)),
                 ("mode", mode(wait.mode)),
@@ -88,14 +88,14 @@ impl Locks {
     /// Answers LOCKWAITS: lists the waiting requests, each with the holders of its lock.
     #[must_use]
     pub fn list_waits(&self, cx: &ReadContext<'_>) -> Reply {
-        let describe = |((name, _), wait): (&Key, &Wait)| self.wait_row(cx, name, wait);
+        let describe = |((name, _), wait): (&Key, &LockWait)| self.wait_row(cx, name, wait);
         bounded_list(self.waits.iter().take(LOCKINFO_MAX).map(describe), IF_TOO_LARGE)
     }
 
     /// Answers LOCKWAITS with CURSOR.
     #[must_use]
     pub fn waits_page(&self, cx: &ReadContext<'_>, op: &ListPage) -> Reply {
-        let describe = |((name, _), wait): (&Key, &Wait)| Some(self.wait_row(cx, name, wait));
+        let describe = |((name, _), wait): (&Key, &LockWait)| Some(self.wait_row(cx, name, wait));
         page(op, |name, place| self.waits.range((Name::from(name), place)..).map(with_position), describe)
     }
 
@@ -103,7 +103,7 @@ impl Locks {
         map([("name", Reply::Bulk(name.to_bytes()))].into_iter().chain(self.holder(cx, token, hold)))
     }
 
-    fn wait_row(&self, cx: &ReadContext<'_>, name: &Name, wait: &Wait) -> Reply {
+    fn wait_row(&self, cx: &ReadContext<'_>, name: &Name, wait: &LockWait) -> Reply {
         let holders = self.holds_of(name).take(LISTED_HOLDERS_MAX).map(|(_, hold)| owner(&hold.owner));
         let request = [
             ("waiter", owner(&wait.owner)),
@@ -116,7 +116,8 @@ impl Locks {
 
     /// Sets the amounts of locks in `activity`. `time` is the present shard time.
     pub(crate) fn measure(&self, time: u64, activity: &mut Activity) {
-        (activity.locks_held, activity.lock_waiters) = (self.holds.len() as u64, self.waits.len() as u64);
+        activity.locks_held = self.holds.len() as u64;
+        activity.lock_waiters = self.waits.len() as u64;
         activity.longest_lock_wait_ms =
             self.index.first_wait_start().map_or(0, |since| time.saturating_sub(since));
     }
@@ -163,7 +164,7 @@ fn with_position<Row>((key, row): (&Key, Row)) -> (&[u8], u64, (&Key, Row)) {
 }
 
 /// How long a request has waited, and who has sent it.
-fn since_and_by(cx: &ReadContext<'_>, wait: &Wait) -> impl Iterator<Item = Field> {
+fn since_and_by(cx: &ReadContext<'_>, wait: &LockWait) -> impl Iterator<Item = Field> {
     let [node, client] = cx.node_and_client(Some(wait.requester.conn));
     [("waited", cx.since(wait.since)), node, client]
         .into_iter()

@@ -53,7 +53,7 @@ use quorate_protocol::wire::Malformed;
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{is_over, over_at};
-use crate::state::activity::Tally;
+use crate::state::activity::ActivityCounter;
 use crate::state::inventory::{Item, Lifetime, Listed};
 use crate::state::ordered_table::{Table, take_row};
 use crate::state::outcome::{Ctx, LostLock, Outcome, Outcomes, Push, Requester, push_reply};
@@ -63,7 +63,7 @@ use crate::state::timeline::Timeline;
 use crate::state::work_budget::{NEWEST_DEADLINES, WorkBudget};
 use name::Name;
 pub(crate) use plan::LockPlan;
-use rows::{Hold, Key, Owner, Terms, Wait, owner_of};
+use rows::{Hold, Key, LockWait, Owner, Terms, owner_of};
 use secondary_indexes::{Due, Index, LockCounts};
 use standing::Standing;
 
@@ -85,7 +85,7 @@ tables! {
         replicated {
             token: Table<u8, u64> = Table::with_rows(TableId::LastToken, [(0, 0)]),
             holds: Table<Key, Hold> = Table::new(TableId::LockHolds),
-            waits: Table<Key, Wait> = Table::new(TableId::LockWaits),
+            waits: Table<Key, LockWait> = Table::new(TableId::LockWaits),
             /// Closed connections whose locks are not all released yet. A row stands for one
             /// connection, or for all connections of a node whose session has ended. The key is the
             /// last of them; the value is the `counter` of the one with which the release
@@ -106,9 +106,9 @@ tables! {
             refused: BTreeMap<Name, Owner>,
             /// The locks whose holders the present entry has changed, if the leader needs them.
             changed: Option<BTreeSet<Name>>,
-            /// The steps of all searches for deadlocks, with which tests count work.
-            search_steps: Cell<u64>,
-            pub(crate) tally: Tally,
+            /// The rows that all searches for deadlocks have read. Tests count work with it.
+            searched_rows: Cell<u64>,
+            pub(crate) activity: ActivityCounter,
             bug: ActiveBug,
         }
     }
@@ -193,7 +193,7 @@ impl Locks {
             let deadline = owner.lease_end(ctx.time, op.ttl);
             let hold = Hold::new(ctx, owner, requester.conn, deadline, op.mode, op.notify);
             let token = self.hold(ctx, &name, hold, standing);
-            self.tally.count(|counters| counters.count_grant(0));
+            self.activity.count(|counters| counters.count_grant(0));
             push_reply(out, *requester, Reply::int(token));
             if upgrades {
                 // The owner now holds the lock in another mode. Waiting requests that are
@@ -204,7 +204,7 @@ impl Locks {
         }
         if op.wait == 0 {
             if !op.standby {
-                self.record_refusal(&name, owner);
+                self.note_refusal(&name, owner);
             }
             return push_reply(out, *requester, Reply::Nil);
         }
@@ -238,7 +238,7 @@ impl Locks {
 
     /// Queues a request, unless this would cause a deadlock. `key` contains the name of the lock
     /// and the queue position.
-    fn wait(&mut self, ctx: &Ctx, wait: Wait, key: Key, out: &mut Outcomes) {
+    fn wait(&mut self, ctx: &Ctx, wait: LockWait, key: Key, out: &mut Outcomes) {
         let (owner, requester) = (wait.owner.clone(), wait.requester);
         if self.counts(&key.0).waits >= LOCK_WAITERS_MAX {
             // The error code is not BUSY, because BUSY tells the client that its command was not
@@ -249,7 +249,7 @@ impl Locks {
         self.insert_wait(key.clone(), wait);
         if let Some(cycle) = self.find_cycle(&owner, ctx.level) {
             self.remove_wait(&key);
-            self.tally.count(|counters| counters.deadlocks += 1);
+            self.activity.count(|counters| counters.deadlocks += 1);
             out.push(Outcome::Notice(format!("DEADLOCK DETECTED: {cycle}")));
             return push_reply(out, requester, Reply::error(Code::Deadlock, cycle));
         }
@@ -267,10 +267,10 @@ impl Locks {
         let text = "a newer LOCK of the same owner has replaced this one; use the reply to the newer one";
         push_reply(out, old.requester, Reply::error(Code::InDoubt, text));
         let wait = new_wait(ctx, requester, old.owner, op);
-        let wait = Wait { since: old.since.or(wait.since), ..wait };
-        // Nobody waits for another owner than before, so there is no new deadlock. A search would
-        // follow the queue, for each of the thousands of clients that resend after a node has
-        // failed.
+        let wait = LockWait { since: old.since.or(wait.since), ..wait };
+        // With the same mode as before, the request cannot cause a new deadlock, and no search
+        // runs. After a node has failed, thousands of clients resend their requests, and each
+        // search would follow the whole queue.
         if wait.mode == old.mode
             && ctx.level.has(LevelChange::RepeatedWaitsNotSearched)
             && !self.bug.is(Bug::RepeatedWaitSearchesQueue)
@@ -287,7 +287,9 @@ impl Locks {
     fn take_next_hold(&mut self, bug: Bug, key: &Key) {
         if self.bug.is(bug) {
             let next = self.holds.range(key.clone()..).next().map(|(next, _)| next.clone());
-            next.iter().for_each(|next| drop(self.remove_hold(next)));
+            if let Some(next) = &next {
+                self.remove_hold(next);
+            }
         }
     }
 
@@ -531,7 +533,7 @@ impl Locks {
             Due::Wait => {
                 let wait = self.remove_wait(key);
                 if !wait.standby {
-                    self.record_refusal(&key.0, wait.owner);
+                    self.note_refusal(&key.0, wait.owner);
                 }
                 push_reply(out, wait.requester, Reply::Nil);
                 if self.bug.is(Bug::EndedWaitBlocksLock) {
@@ -545,7 +547,7 @@ impl Locks {
     /// Counts an expired lease. Writes a warning to the log file if another owner waited for the
     /// lock or was refused it. To the other owner, such a long wait looks like a deadlock.
     fn report_expiry(&mut self, name: &Name, owner: &Owner, out: &mut Outcomes) {
-        self.tally.count(|counters| counters.lock_expirations += 1);
+        self.activity.count(|counters| counters.lock_expirations += 1);
         let waiting = self
             .queue_of(name)
             .take(EXAMINED_WAITS_MAX)
@@ -592,7 +594,7 @@ impl Locks {
         token
     }
 
-    fn record_refusal(&mut self, name: &Name, owner: Owner) {
+    fn note_refusal(&mut self, name: &Name, owner: Owner) {
         if self.refused.len() >= REFUSAL_HINTS_MAX {
             self.refused.clear();
         }
@@ -633,7 +635,7 @@ impl Locks {
         self.holds.range((name.clone(), 0)..).take_while(move |(key, _)| key.0 == *name)
     }
 
-    fn queue_of(&self, name: &Name) -> impl Iterator<Item = (&Key, &Wait)> {
+    fn queue_of(&self, name: &Name) -> impl Iterator<Item = (&Key, &LockWait)> {
         self.waits.range((name.clone(), 0)..).take_while(move |(key, _)| key.0 == *name)
     }
 
@@ -650,7 +652,10 @@ impl Locks {
         let hold = self.holds.get(key).expect("the caller has seen the holder");
         let before = hold.deadline;
         let terms = self.index.replace_terms(&hold.terms, Terms { notify, ..*hold.terms });
-        self.holds.change(key, |hold| (hold.deadline, hold.terms) = (deadline, terms));
+        self.holds.change(key, |hold| {
+            hold.deadline = deadline;
+            hold.terms = terms;
+        });
         self.index.change_deadline(key, before, deadline);
     }
 
@@ -684,14 +689,14 @@ impl Locks {
         hold
     }
 
-    fn insert_wait(&mut self, key: Key, wait: Wait) {
+    fn insert_wait(&mut self, key: Key, wait: LockWait) {
         let before = self.counts(&key.0);
         self.index.change_counts(&key.0, before, LockCounts { waits: before.waits + 1, ..before });
         self.index.add_wait(&key, &wait);
         self.waits.insert(key, wait);
     }
 
-    fn remove_wait(&mut self, key: &Key) -> Wait {
+    fn remove_wait(&mut self, key: &Key) -> LockWait {
         let before = self.counts_with(&key.0, || false);
         self.index.change_counts(&key.0, before, LockCounts { waits: before.waits - 1, ..before });
         let wait = self.waits.remove(key).expect("the caller has seen it");
@@ -699,7 +704,7 @@ impl Locks {
         wait
     }
 
-    /// Moves all data to `deferred`, which frees the memory in small steps. Freeing it at once
+    /// Moves all data to `deferred`, which frees the memory in slices. Freeing it at once
     /// would block the engine.
     pub fn discard(mut self, deferred: &mut DeferredDrop) {
         self.discard_tables(deferred);
@@ -752,11 +757,11 @@ impl Part for Locks {
     }
 }
 
-fn new_wait(ctx: &Ctx, requester: &Requester, owner: Owner, op: &Lock) -> Wait {
+fn new_wait(ctx: &Ctx, requester: &Requester, owner: Owner, op: &Lock) -> LockWait {
     let Lock { mode, ttl, notify, standby, .. } = *op;
     let (deadline, since) =
         (ctx.time.saturating_add(op.wait), ctx.level.has(LevelChange::Ages).then_some(ctx.time));
-    Wait { owner, requester: *requester, mode, ttl, deadline, notify, standby, since }
+    LockWait { owner, requester: *requester, mode, ttl, deadline, notify, standby, since }
 }
 
 /// Returns true if an owner that holds a lock in mode `held` already has all rights of mode

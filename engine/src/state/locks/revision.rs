@@ -23,13 +23,13 @@ impl Locks {
         newest.map_or(0, |((_, token), _)| revision_of(*token, self.counts(&name).holds))
     }
 
-    /// Says whether to record the locks whose holders change. Only a leader with waiting reads
+    /// Says whether to collect the locks whose holders change. Only a leader with waiting reads
     /// needs them.
-    pub(crate) fn record_changes(&mut self, is_on: bool) {
+    pub(crate) fn collect_changes(&mut self, is_on: bool) {
         self.changed = is_on.then(Default::default);
     }
 
-    /// Returns the locks whose holders have changed since `record_changes`, and stops recording.
+    /// Returns the locks whose holders have changed since `collect_changes`, and stops collecting.
     pub(crate) fn take_changes(&mut self) -> impl Iterator<Item = Bytes> + use<> {
         self.changed.take().into_iter().flatten().map(|name| name.to_bytes())
     }

@@ -115,7 +115,9 @@ impl Wire for Hold {
         mode.put(out);
         self.deadline.put(out);
         [notify.is_some(), requester.is_some()].put(out);
-        notify.iter().chain(requester).for_each(|conn| conn.put(out));
+        for conn in notify.iter().chain(requester) {
+            conn.put(out);
+        }
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
@@ -128,7 +130,7 @@ impl Wire for Hold {
 
 /// A LOCK request that waits for the lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wait {
+pub(super) struct LockWait {
     pub owner: Owner,
     pub requester: Requester,
     /// Exclusive, shared, or a semaphore with a number of slots.
@@ -145,14 +147,16 @@ pub(super) struct Wait {
     pub since: Option<u64>,
 }
 
-impl Wire for Wait {
+impl Wire for LockWait {
     fn put(&self, out: &mut Vec<u8>) {
         self.owner.put(out);
         self.requester.put(out);
         self.mode.put(out);
         (self.ttl, self.deadline).put(out);
         [self.notify, self.since.is_some(), self.standby].put(out);
-        self.since.iter().for_each(|since| since.put(out));
+        if let Some(since) = &self.since {
+            since.put(out);
+        }
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {

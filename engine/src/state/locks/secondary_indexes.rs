@@ -9,7 +9,7 @@ use alloc::sync::Arc;
 use quorate_protocol::id::{ClientId, ConnId};
 
 use super::name::Name;
-use super::rows::{Hold, Key, NO_DEADLINE, Owner, Terms, Wait};
+use super::rows::{Hold, Key, LockWait, NO_DEADLINE, Owner, Terms};
 use crate::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::discard;
 
@@ -76,7 +76,7 @@ pub(super) struct Index {
     lease_deadlines: BTreeSet<(u64, Key)>,
     /// The deadlines of waiting requests.
     wait_deadlines: BTreeSet<(u64, Key)>,
-    /// The waiting requests without STANDBY, by `Wait::since`.
+    /// The waiting requests without STANDBY, by `LockWait::since`.
     wait_starts: BTreeSet<(u64, Key)>,
     /// The number of locks that are held or waited for.
     pub(super) locks: usize,
@@ -168,7 +168,7 @@ impl Index {
         }
     }
 
-    pub(super) fn add_wait(&mut self, key: &Key, wait: &Wait) {
+    pub(super) fn add_wait(&mut self, key: &Key, wait: &LockWait) {
         self.wait_deadlines.insert((wait.deadline, key.clone()));
         self.wait_starts.extend(wait.since.filter(|_| !wait.standby).map(|since| (since, key.clone())));
         self.waits_by_owner.insert(&wait.owner, key);
@@ -178,7 +178,7 @@ impl Index {
         }
     }
 
-    pub(super) fn remove_wait(&mut self, key: &Key, wait: &Wait) {
+    pub(super) fn remove_wait(&mut self, key: &Key, wait: &LockWait) {
         self.wait_deadlines.remove(&(wait.deadline, key.clone()));
         if let Some(since) = wait.since {
             self.wait_starts.remove(&(since, key.clone()));
@@ -190,7 +190,7 @@ impl Index {
         }
     }
 
-    /// Moves all entries to `deferred`, which frees the memory in small steps. Freeing it at once
+    /// Moves all entries to `deferred`, which frees the memory in slices. Freeing it at once
     /// would block the engine.
     pub(super) fn discard(self, deferred: &mut DeferredDrop) {
         discard(self.lease_deadlines, deferred);
@@ -204,7 +204,7 @@ impl Index {
         discard(self.waits_by_client.0, deferred);
     }
 
-    /// Records that the numbers of holders and waiting requests of a lock have changed.
+    /// Notes that the numbers of holders and waiting requests of a lock have changed.
     pub(super) fn change_counts(&mut self, name: &Name, before: LockCounts, after: LockCounts) {
         let rows = |counts: LockCounts| counts.holds + counts.waits;
         self.locks = self.locks + usize::from(rows(before) == 0) - usize::from(rows(after) == 0);

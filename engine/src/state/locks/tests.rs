@@ -101,7 +101,7 @@ impl Locks {
         let position =
             if self.find_hold(&owner, &name).is_some() { FIRST_ORDINARY_POSITION - 1 } else { u64::MAX - 1 };
         let requester = Requester { conn: conn(99), request: 1, client: None };
-        let wait = Wait {
+        let wait = LockWait {
             standby: false,
             owner: owner.clone(),
             requester,
@@ -218,8 +218,12 @@ fn the_deadlock_search_is_fast_with_thousands_of_owners() {
 fn the_text_of_a_very_long_cycle_is_shortened() {
     let mut l = ManyOwners::default();
     let name = |n: usize| alloc::format!("{n:01000}");
-    (0..=200).for_each(|n| _ = l.lock(&name(n), &name(n), 0));
-    (1..=200).for_each(|n| _ = l.lock(&name(n - 1), &name(n), 1000));
+    for n in 0..=200 {
+        l.lock(&name(n), &name(n), 0);
+    }
+    for n in 1..=200 {
+        l.lock(&name(n - 1), &name(n), 1000);
+    }
     let out = l.lock(&name(200), &name(0), 1000);
     let [_, Outcome::Reply { reply: Reply::Error(failure), .. }] = &out[..] else { panic!("{out:?}") };
     assert!(failure.text.starts_with(&alloc::format!("{}:{} -> ", name(0), name(200))));
@@ -384,9 +388,10 @@ fn a_crowd_that_repeats_its_waits_costs_no_more_than_at_first() {
         l.ctx.level = level;
         l.send(1, "LOCK l");
         let [first, repeated] = [2, 3].map(|conn| {
-            (0..waiters)
-                .for_each(|n| drop(l.send_unchecked(conn, &alloc::format!("LOCK l OWNER o{n} WAIT 9000"))));
-            l.state.search_steps.take()
+            for n in 0..waiters {
+                l.send_unchecked(conn, &alloc::format!("LOCK l OWNER o{n} WAIT 9000"));
+            }
+            l.state.searched_rows.take()
         });
         assert!(first <= 3 * waiters, "{first} steps for {waiters} waiters");
         assert_eq!(repeated <= first, level == FeatureLevel::NEWEST, "{first}, then {repeated} steps");

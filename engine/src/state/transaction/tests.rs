@@ -367,7 +367,9 @@ fn a_dead_letter_frees_no_place_in_a_full_shard() {
 #[test]
 fn empty_messages_count_toward_the_replies() {
     let mut shard = Shard::new();
-    (0..4).for_each(|_| drop(shard.send(1, "PUB t ")));
+    for _ in 0..4 {
+        shard.send(1, "PUB t ");
+    }
     shard.send(1, &format!("SETRANGE big {} x", VALUE_MAX - 11));
     let reply = shard.exec(1, &["GET big", "GET big", "FETCH t", "FETCH t"]);
     assert!(reply.ends_with("4) (nil)") && !reply.contains("3) (nil)"));
@@ -378,7 +380,9 @@ fn an_entry_delivers_and_moves_few_long_messages() {
     let mut shard = Shard::new();
     shard.send(1, "QSET t MAXDELIVER 1");
     let publish = format!("PUB t {}", "x".repeat(VALUE_MAX / 2));
-    (0..4).for_each(|_| drop(shard.send(1, &publish)));
+    for _ in 0..4 {
+        shard.send(1, &publish);
+    }
     let pushes = ["SUB t LEASE 100", "INCR n", "INCR n"].map(|line| {
         shard.send(2, line);
         shard.take_output().len()

@@ -37,7 +37,9 @@ fn keys_that_expire_together_are_removed_in_steps_and_are_invisible_at_once() {
         let (key, value, expiry) = (format!("key{n}").into(), "v".into(), Expiry::After(10));
         Op::Set(Set { key, value, when, expiry, get: false })
     };
-    (0..5000).for_each(|n| _ = store.apply(&ctx(n, 0), set(n, When::Always)));
+    for n in 0..5000 {
+        store.apply(&ctx(n, 0), set(n, When::Always));
+    }
     let mut entries = 0;
     while store.next_deadline().is_some_and(|deadline| deadline <= 11) {
         let before = store.len();
@@ -77,7 +79,9 @@ fn the_locks_of_a_closed_connection_are_released_in_equal_steps_on_all_replicas(
             standby: false,
         }
     };
-    (0..1000).for_each(|n| locks.lock(&ctx(n, 0), &requester(1 + n % 2), lock(n, 0), &mut out));
+    for n in 0..1000 {
+        locks.lock(&ctx(n, 0), &requester(1 + n % 2), lock(n, 0), &mut out);
+    }
     locks.lock(&ctx(1001, 0), &requester(3), lock(999, 1000), &mut out);
     locks.end_session(&ctx(1002, 0), NodeId(1), SessionId(2), &mut out);
     assert_eq!(locks.next_deadline(), Some(1001), "an unknown session leaves no work");
@@ -120,7 +124,9 @@ fn a_lock_is_granted_to_many_waiters_in_steps() {
         standby: false,
     };
     locks.lock(&ctx(1, 0), &requester(1), lock(LockMode::Exclusive), &mut out);
-    (2..502).for_each(|n| locks.lock(&ctx(n, 0), &requester(n), lock(LockMode::Shared), &mut out));
+    for n in 2..502 {
+        locks.lock(&ctx(n, 0), &requester(n), lock(LockMode::Shared), &mut out);
+    }
     out.clear();
     let unlock = Unlock { name: "a".into(), owner: None, token: None };
     locks.unlock(&ctx(600, 0), &requester(1), unlock, &mut out);
@@ -133,7 +139,9 @@ fn a_lock_is_granted_to_many_waiters_in_steps() {
         entries += 1;
     }
     assert_eq!(out.len(), 501, "all requests were granted, in {entries} entries");
-    (2..502).for_each(|n| locks.close(&ctx(700 + n, 1), conn(n), &mut out));
+    for n in 2..502 {
+        locks.close(&ctx(700 + n, 1), conn(n), &mut out);
+    }
     assert!(locks.is_empty());
 }
 
@@ -141,10 +149,16 @@ fn a_lock_is_granted_to_many_waiters_in_steps() {
 fn messages_of_an_ended_session_return_in_steps() {
     let (mut queues, mut out) = (Queues::new(1), Outcomes::new());
     let publish = || Pub::new("jobs", "b");
-    (0..2000).for_each(|n| queues.publish(&ctx(n, 0), &requester(9), publish(), 0, &mut out));
+    for n in 0..2000 {
+        queues.publish(&ctx(n, 0), &requester(9), publish(), 0, &mut out);
+    }
     let fetch = |count, block| Fetch { block, lease: Some(1_000_000), ..Fetch::new("jobs", count) };
-    (0..20).for_each(|n| queues.fetch(&ctx(3000 + n, 0), &requester(n), fetch(100, 0), &mut out));
-    (0..20).for_each(|n| queues.fetch(&ctx(3100 + n, 0), &requester(n), fetch(1, 1000), &mut out));
+    for n in 0..20 {
+        queues.fetch(&ctx(3000 + n, 0), &requester(n), fetch(100, 0), &mut out);
+    }
+    for n in 0..20 {
+        queues.fetch(&ctx(3100 + n, 0), &requester(n), fetch(1, 1000), &mut out);
+    }
     out.clear();
     queues.end_session(&ctx(4000, 0), NodeId(1), SessionId(1), &mut out);
     let mut entries = 0;
@@ -205,9 +219,9 @@ fn no_lock_is_refused_because_of_work_that_is_left_to_later_entries() {
     };
     let held = || {
         let mut locks = Locks::default();
-        (0..1000).for_each(|n| {
-            locks.lock(&ctx(n, 0), &requester(1), lock(n, LockMode::Exclusive, 0), &mut Outcomes::new())
-        });
+        for n in 0..1000 {
+            locks.lock(&ctx(n, 0), &requester(1), lock(n, LockMode::Exclusive, 0), &mut Outcomes::new());
+        }
         locks
     };
     let out = &mut Outcomes::new();
@@ -220,8 +234,9 @@ fn no_lock_is_refused_because_of_work_that_is_left_to_later_entries() {
     locks.end_session(&ctx(2000, 0), NodeId(1), SessionId(1), out);
     assert!(is_granted(&mut locks, 0, LockMode::Exclusive), "the session has ended");
     let mut locks = held();
-    (2..500)
-        .for_each(|n| locks.lock(&ctx(2000 + n, 0), &requester(n), lock(999, LockMode::Shared, 1000), out));
+    for n in 2..500 {
+        locks.lock(&ctx(2000 + n, 0), &requester(n), lock(999, LockMode::Shared, 1000), out);
+    }
     locks.unlock(
         &ctx(3000, 0),
         &requester(1),

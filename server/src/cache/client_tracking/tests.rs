@@ -235,7 +235,9 @@ fn beyond_the_budget_of_a_turn_readers_drop_all_keys() {
 fn beyond_the_budget_of_a_turn_broadcast_clients_drop_all_keys() {
     let node = Node::new(10);
     let tracks = Tracks { broadcast: true, prefixes: vec![key("")], ..Tracks::default() };
-    (1..=1000).for_each(|conn| node.begin(conn, tracks.clone()));
+    for conn in 1..=1000 {
+        node.begin(conn, tracks.clone());
+    }
     let pushes = node.track_effect(TrackEffect::Changed { keys: vec![(key("k"), 0); 1000] });
     assert!((200..300).contains(&pushes.len()), "{} clients got the keys", pushes.len());
     assert!(pushes.iter().all(|(_, stale)| *stale == keys(&["k"; 1000])));
@@ -246,7 +248,9 @@ fn beyond_the_budget_of_a_turn_broadcast_clients_drop_all_keys() {
 fn single_writes_count_even_if_they_match_no_prefix() {
     let node = Node::new(10);
     let tracks = Tracks { broadcast: true, prefixes: vec![key("other")], ..Tracks::default() };
-    (1..=1000).for_each(|conn| node.begin(conn, tracks.clone()));
+    for conn in 1..=1000 {
+        node.begin(conn, tracks.clone());
+    }
     let turn = |writes: usize| {
         let write = |_| node.track_effect(TrackEffect::Changed { keys: vec![(key("k"), 0)] });
         assert_eq!((0..writes).flat_map(write).count(), 0);
@@ -260,7 +264,9 @@ fn single_writes_count_even_if_they_match_no_prefix() {
 #[test]
 fn above_the_limit_the_least_recently_read_key_is_invalidated() {
     let node = Node::new(3);
-    ["a", "b", "c"].iter().for_each(|name| assert_eq!(node.fill(name, "v", 90), []));
+    for name in &["a", "b", "c"] {
+        assert_eq!(node.fill(name, "v", 90), []);
+    }
     node.begin(1, Tracks::default());
     assert!(node.keep(1, "a", "v") && node.keep(2, "a", "v") && node.keep(1, "b", "v"));
     let mut pushes = Invalidations::new();

@@ -1,4 +1,4 @@
-//! A DEL with more keys than a shard deletes in one step. The connection sends it as several
+//! A DEL with more keys than a shard deletes at once. The connection sends it as several
 //! commands, so the usual rules of order apply to them, and adds up their replies.
 
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Reply};
 
 /// One of the commands. All share the replies so far.
-pub(super) struct DeleteStep(Arc<Mutex<Vec<Reply>>>);
+pub(super) struct DeleteSlice(Arc<Mutex<Vec<Reply>>>);
 
-impl DeleteStep {
+impl DeleteSlice {
     pub(super) fn all(keys: &[Bytes]) -> impl Iterator<Item = (Op, Self)> {
         let replies = Arc::default();
         keys.chunks(KEYS_PER_COMMAND_MAX)
             .map(move |keys| (Op::Del(keys.to_vec()), Self(Arc::clone(&replies))))
     }
 
-    /// Returns the reply for the client if this was the last step.
+    /// Returns the reply for the client if this was the last slice.
     pub(super) fn finish(self, reply: Reply) -> Option<Reply> {
         self.0.lock().push(reply);
         let replies = Arc::into_inner(self.0)?.into_inner();
@@ -45,11 +45,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_stands_for_the_command_only_if_no_step_had_an_effect() {
+    fn a_refusal_stands_for_the_command_only_if_no_slice_had_an_effect() {
         let outcome = |replies: [&Reply; 2]| {
-            let steps: Vec<_> = DeleteStep::all(&vec![Bytes::new(); KEYS_PER_COMMAND_MAX + 1]).collect();
+            let slices: Vec<_> = DeleteSlice::all(&vec![Bytes::new(); KEYS_PER_COMMAND_MAX + 1]).collect();
             let mut ends =
-                steps.into_iter().zip(replies).map(|((_, step), reply)| step.finish(reply.clone()));
+                slices.into_iter().zip(replies).map(|((_, slice), reply)| slice.finish(reply.clone()));
             assert_eq!(ends.next(), Some(None));
             ends.next().flatten().unwrap()
         };

@@ -87,7 +87,7 @@ impl Subscriptions {
         }
     }
 
-    /// Records that a request was sent to the engine, and returns how its reply will change the
+    /// Notes that a request was sent to the engine, and returns how its reply will change the
     /// subscriptions.
     pub(super) fn request_sent(&mut self, kind: &RequestKind) -> Option<SubscriptionChange> {
         // The names are copied. Without a copy, they would keep the whole read buffer in memory.
@@ -220,7 +220,9 @@ mod tests {
     #[test]
     fn the_number_of_subscriptions_is_limited() {
         let mut all = Subscriptions::default();
-        (0..SUBSCRIPTIONS_MAX).for_each(|n| run(&mut all, &format!("SUB t{n}"), &Reply::OK));
+        for n in 0..SUBSCRIPTIONS_MAX {
+            run(&mut all, &format!("SUB t{n}"), &Reply::OK);
+        }
         let refusal = |line: &str| match op(line) {
             RequestKind::Op(op) => {
                 all.refusal(&Ok(Command::Op(op.op().unwrap().clone())), Dialect::Resp3, false)

@@ -87,7 +87,7 @@ impl ClientTracking {
         Some(tracked_reply)
     }
 
-    /// Records which keys of a reply the client now caches, and invalidates the others. The reply
+    /// Notes which keys of a reply the client now caches, and invalidates the others. The reply
     /// must be in `output` already.
     pub(super) fn track_reply(
         &self,
@@ -105,9 +105,9 @@ impl ClientTracking {
         if !stale.is_empty() {
             self.invalidate(Invalidation::Keys(stale), dialect, output);
         }
-        pushes
-            .into_iter()
-            .for_each(|(conn, stale)| shared.output_queues.send(conn, Output::Invalidate(stale)));
+        for (conn, stale) in pushes {
+            shared.output_queues.send(conn, Output::Invalidate(stale));
+        }
     }
 
     /// Tells the client to remove keys from its own cache. Only a client with RESP3 has one.
@@ -122,7 +122,9 @@ impl ClientTracking {
             // One message for each key, as in Redis: redis-py cannot process a message with two
             // keys of one MGET.
             Invalidation::Keys(keys) => {
-                keys.into_iter().for_each(|key| push(Reply::Array(vec![Reply::Bulk(name_of(&key))])))
+                for key in keys {
+                    push(Reply::Array(vec![Reply::Bulk(name_of(&key))]));
+                }
             }
         }
     }

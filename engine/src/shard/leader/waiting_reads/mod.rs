@@ -91,7 +91,7 @@ impl WaitingReads {
         self.waiters.len()
     }
 
-    /// Records a read that has arrived, if it may wait. So the end of its connection finds it at
+    /// Notes a read that has arrived, if it may wait. So the end of its connection finds it at
     /// each stage. Returns false if the read must not go on to `Reads`.
     pub(super) fn accept(&mut self, cx: &mut Context<'_>, read: &Read) -> bool {
         let Some((subject, after, wait_ms)) = Subject::of(&read.work) else { return true };
@@ -230,7 +230,9 @@ impl WaitingReads {
         if !self.parked.is_empty() {
             let subjects =
                 keys.iter().flat_map(|key| [Subject::Key(key.clone()), Subject::Hash(key.clone())]);
-            subjects.for_each(|subject| self.parked.note_change(subject));
+            for subject in subjects {
+                self.parked.note_change(subject);
+            }
         }
     }
 
@@ -238,7 +240,7 @@ impl WaitingReads {
         self.parked.note_all_changed();
     }
 
-    /// Returns true if the state must record the locks whose holders change.
+    /// Returns true if the state must collect the locks whose holders change.
     pub(super) fn awaits_locks(&self) -> bool {
         self.parked.has_locks()
     }
@@ -253,7 +255,7 @@ impl WaitingReads {
         self.parked.note_change(Subject::Lock(name));
     }
 
-    /// Returns true if the state must record the jobs that may have ended.
+    /// Returns true if the state must collect the jobs that may have ended.
     pub(super) fn awaits_jobs(&self) -> bool {
         self.parked.has_jobs()
     }
@@ -267,7 +269,9 @@ impl WaitingReads {
         let (first, last) = conns.into_inner();
         let keys = RequestKey { conn: first, request: 0 }..=RequestKey { conn: last, request: u64::MAX };
         let closed: Vec<RequestKey> = self.waiters.range(keys).map(|(key, _)| *key).collect();
-        closed.into_iter().for_each(|key| _ = self.remove(key));
+        for key in closed {
+            self.remove(key);
+        }
     }
 
     pub(super) fn cancel(&mut self, key: RequestKey) -> Option<Requester> {

@@ -94,7 +94,9 @@ impl Parked {
     /// knows another revision. The caller must remove this read.
     pub(super) fn examine_next(&mut self, applied: &AppliedState) -> Option<RequestKey> {
         if take(&mut self.have_all_changed) {
-            self.groups.values_mut().for_each(|group| group.is_in_changed = true);
+            for group in self.groups.values_mut() {
+                group.is_in_changed = true;
+            }
             self.changed = self.groups.keys().cloned().collect();
         }
         let subject = self.changed.pop_front()?;

@@ -74,7 +74,8 @@ impl<'a> Forecast<'a> {
         let flat_work =
             RUNS * hash::search_work(old.fields, old.len, change.count()) + NEW_BYTE_WORK * old.len;
         let tree_work = searched_bytes.map(|bytes| RUNS * hash::tree_search_work(change.count(), bytes));
-        // With the lower figure, a transaction that an earlier level accepts is still accepted.
+        // The lower of the two estimates counts. Otherwise a rise of the feature level could refuse
+        // a transaction that was accepted before.
         self.work += flat_work.min(tree_work.unwrap_or(usize::MAX));
         let mut stored = self.computable(&old, added_bytes);
         if let HashChange::AddFloat((field, by)) = change {
@@ -91,9 +92,10 @@ impl<'a> Forecast<'a> {
         if let Some(stored) = stored {
             let (reply, new) = hash::apply(&stored, change);
             self.reply_bytes += if returns_values { reply.weight() } else { 0 };
-            return new.into_iter().for_each(|new| {
-                self.write(name, |_| Some(true), Key::with_hash(new.stored_at(self.keys.level)))
-            });
+            if let Some(new) = new {
+                self.write(name, |_| Some(true), Key::with_hash(new.stored_at(self.keys.level)));
+            }
+            return;
         }
         self.reply_bytes += if returns_values {
             searched_bytes.unwrap_or(old.len) + change.count() * MGET_ELEMENT_BYTES

@@ -54,14 +54,19 @@ impl PendingValues {
                 forecast.changed.insert(name, pending.estimate(&forecast, name));
             }
         }
-        op.commands().iter().for_each(|op| forecast.add(op));
+        for op in op.commands() {
+            forecast.add(op);
+        }
         forecast
     }
 
-    /// Records an accepted command with its forecast.
-    pub(crate) fn record(&mut self, op: &Op, mut forecast: Forecast<'_>) {
+    /// Notes an accepted command with its forecast.
+    pub(crate) fn note(&mut self, op: &Op, mut forecast: Forecast<'_>) {
         if op.writes_all() {
-            self.0.values_mut().for_each(|Pending { key, .. }| (key.is_shared, key.hash) = (true, None));
+            for Pending { key, .. } in self.0.values_mut() {
+                key.is_shared = true;
+                key.hash = None;
+            }
         }
         for (name, Key { len, is_shared, lacks_checksum, fields, hash, .. }) in
             core::mem::take(&mut forecast.changed)

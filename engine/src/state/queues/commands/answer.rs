@@ -124,7 +124,8 @@ impl Queues {
         let until = ctx.time.saturating_add(op.lease);
         self.change_delivery(key, |delivery| {
             if let MessageState::Leased(lease) = &mut delivery.state {
-                (lease.until, lease.length) = (until, op.lease);
+                lease.until = until;
+                lease.length = op.lease;
             }
         });
         self.deliveries.restart_leases(ctx, lease.conn, &[lease.seq], Some(until));
@@ -185,7 +186,9 @@ impl Queues {
                 _ => continue,
             };
             if let Ok(Some(group)) = self.topics.find_group(topic, group.as_ref()) {
-                receipts.iter().for_each(|receipt| self.note_answer(requester.conn, group, receipt));
+                for receipt in receipts {
+                    self.note_answer(requester.conn, group, receipt);
+                }
             }
         }
         self.deliver(ctx, out);

@@ -64,6 +64,8 @@ impl Queues {
             }
         }
         let topics: Vec<TopicNumber> = self.messages.backlogs().map(|(topic, _)| topic).collect();
-        topics.into_iter().for_each(|topic| self.remove_topic_if_idle(level, topic));
+        for topic in topics {
+            self.remove_topic_if_idle(level, topic);
+        }
     }
 }

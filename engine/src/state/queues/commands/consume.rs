@@ -146,7 +146,9 @@ impl Queues {
         self.counters.note_lost_pushes(index);
         // Some leases may have ended before the failure was noticed. Their subscriptions must not
         // wait for an answer any more.
-        self.consumers.forget_all_unanswered().into_iter().for_each(|group| self.topics.interrupt(group));
+        for group in self.consumers.forget_all_unanswered() {
+            self.topics.interrupt(group);
+        }
     }
 }
 

@@ -145,7 +145,9 @@ impl Queues {
         }
         self.topics.reset(number);
         self.topics.forget_publisher_ids(number, self.counters.last_id(ctx));
-        self.topics.groups_of(number).iter().for_each(|group| drop(self.throttles.remove(*group)));
+        for group in self.topics.groups_of(number) {
+            self.throttles.remove(*group);
+        }
         self.forget_tenants(number);
         self.publisher_ids.forget_all(number);
         if ctx.level.has(LevelChange::QueueLimitsRaised) {

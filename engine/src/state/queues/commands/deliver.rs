@@ -241,11 +241,14 @@ impl Queues {
         self.statistics.mark_changed(key.0);
         let (attempt, seq) = (self.topics.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx, size));
         let lease = MessageLease { until: ctx.time.saturating_add(length), length, conn, seq, receiver };
-        (row.attempt, row.state) = (attempt, MessageState::Leased(lease.into()));
+        row.attempt = attempt;
+        row.state = MessageState::Leased(lease.into());
         self.deliveries.begin_suspect_hold(ctx, conn, key, &mut row);
         let at = if self.bug.is(Bug::TurnsIgnored) { 0 } else { ctx.at.serial() };
         self.count_lease(key, &row);
-        row.tenant.iter().for_each(|tenant| self.count_tenant_delivery(ctx, key, tenant));
+        if let Some(tenant) = &row.tenant {
+            self.count_tenant_delivery(ctx, key, tenant);
+        }
         self.deliveries.lease(key, row, ServedAt { at, number: seq.number });
         attempt
     }

@@ -128,7 +128,8 @@ impl Queues {
             if progress.consumers_removed {
                 return true;
             }
-            (progress.consumers_removed, progress.next) = (true, progress.first);
+            progress.consumers_removed = true;
+            progress.next = progress.first;
         }
     }
 

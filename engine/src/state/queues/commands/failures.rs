@@ -27,8 +27,8 @@ pub(super) enum Cause {
     /// The lease has ended, and the consumer has not answered.
     Expired,
     /// The connection has ended. If it held a suspect, this is a failure of the suspect. Otherwise
-    /// it is one of the oldest delivery in each group, because the client has probably not begun
-    /// with the others.
+    /// only the oldest delivery of each group fails, because the client has probably not begun with
+    /// the others.
     Disconnected { is_failure: bool },
     /// The node is the reason why the connection has ended.
     Aborted,
@@ -183,7 +183,9 @@ impl Queues {
         }
         let is_retried = failures > 0 && !self.view().is_dead_letter(key);
         self.change_delivery(key, |delivery| {
-            (delivery.failures, delivery.is_retried, delivery.state) = (failures, is_retried, state);
+            delivery.failures = failures;
+            delivery.is_retried = is_retried;
+            delivery.state = state;
             delivery.suspicion = suspicion;
         });
         self.dispatch.wake(key.0);

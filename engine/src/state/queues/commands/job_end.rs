@@ -31,7 +31,7 @@ pub(super) enum JobEnd<'a> {
     Purged(&'a mut Outcomes),
     /// It is a dead letter, and has returned to the group in which it failed.
     Revived,
-    /// Its message file is missing from a salvaged state.
+    /// Its message file is missing from a salvaged state. Deliberate bugs also drop jobs this way.
     Lost,
 }
 

@@ -60,7 +60,9 @@ impl Queues {
         for (topic, id) in self.view().forgotten_ids(op, id).cloned().collect::<Vec<_>>() {
             self.publisher_ids.remove(self.topics.get(topic), id);
             // `deliver` then removes the topic if it is empty.
-            self.topics.groups_of(topic).first().into_iter().for_each(|group| self.dispatch.wake(*group));
+            if let Some(group) = self.topics.groups_of(topic).first() {
+                self.dispatch.wake(*group);
+            }
         }
     }
 
@@ -105,7 +107,9 @@ impl Queues {
                 return true;
             }
             // `deliver` then removes the topic if it is empty.
-            groups.first().into_iter().for_each(|group| self.dispatch.wake(*group));
+            if let Some(group) = groups.first() {
+                self.dispatch.wake(*group);
+            }
             return self.return_dead_letter(ctx, topic, id);
         }
         let mut has_changed = false;

@@ -42,7 +42,6 @@ impl Queues {
             return;
         }
         let state = if recipients == Recipients::Later { &MessageState::Delayed(NEVER) } else { state };
-
         let row = (!message.is_main())
             .then(|| Delivery::new(message.payload_bytes(), message.order(), state.clone().beginning(ctx)));
         self.messages.add(ctx, id, message);
@@ -61,7 +60,9 @@ impl Queues {
                 self.dispatch.wake(group);
             }
         }
-        opened.iter().for_each(|(group, tenant)| self.open_tenant(*group, tenant));
+        for (group, tenant) in &opened {
+            self.open_tenant(*group, tenant);
+        }
 
         if *state == MessageState::Ready {
             self.messages.start_ttl(id, ctx.time);

@@ -34,7 +34,9 @@ impl Queues {
     /// wall-clock time at which shard time was 0.
     pub fn publish(&mut self, ctx: &Ctx, requester: &Requester, mut op: Pub, clock: i64, out: &mut Outcomes) {
         if self.bug.is(Bug::SimilarIsDuplicate) {
-            op.id.iter_mut().chain(&mut op.unique).for_each(|text| text.truncate(1));
+            for text in op.id.iter_mut().chain(&mut op.unique) {
+                text.truncate(1);
+            }
         }
         if op.id.is_some() || op.unique.is_some() {
             self.remove_leftover_unique(ctx, &op, out);

@@ -217,7 +217,9 @@ fn messages_are_delivered_in_order_until_they_are_acknowledged() {
     assert_eq!(q.send(1, "QINFO jobs"), "(nil)", "an empty topic is removed");
     assert_eq!(q.state.digest(), {
         let mut fresh = Queues::new(1);
-        (0..2).for_each(|_| _ = fresh.counters.next_number());
+        for _ in 0..2 {
+            fresh.counters.next_number();
+        }
         fresh.digest().wrapping_add(q.state.table(TableId::MessageTimes).unwrap().digest())
     });
 }
@@ -356,7 +358,9 @@ fn a_silent_subscriber_gets_nothing_until_it_answers() {
 #[test]
 fn delays_end_in_time_while_a_long_topic_is_purged() {
     let mut q = queues();
-    (0..2000).for_each(|_| _ = q.send_unchecked(9, "PUB long m"));
+    for _ in 0..2000 {
+        q.send_unchecked(9, "PUB long m");
+    }
     let id = q.send(9, "PUB other m DELAY 100");
     assert_eq!(q.send(1, "SUB other"), "+OK");
     q.event(|queues, ctx, out| {
@@ -372,7 +376,9 @@ fn delays_end_in_time_while_a_long_topic_is_purged() {
 fn a_purged_message_does_not_become_a_dead_letter() {
     let mut q = queues();
     assert_eq!(q.send(9, "QSET jobs MAXDELIVER 1"), "+OK");
-    (0..200).for_each(|_| _ = q.send(9, "PUB jobs m"));
+    for _ in 0..200 {
+        q.send(9, "PUB jobs m");
+    }
     q.send(1, "FETCH jobs COUNT 200");
     assert_eq!(q.send(9, "PURGE jobs"), "200");
     q.event(|queues, ctx, out| queues.close(ctx, conn(1), EndedBy::Client, out));
@@ -418,8 +424,12 @@ fn messages_that_follow_moved_ones_in_the_same_log_entry_are_delivered() {
 #[test]
 fn purged_messages_do_not_come_back_while_they_are_removed() {
     let mut q = queues();
-    (0..200).for_each(|n| drop(q.send(1, &format!("PUB jobs m{n}"))));
-    (0..200).for_each(|n| drop(q.send(1, &format!("PUB jobs p{n} PRIORITY 5"))));
+    for n in 0..200 {
+        q.send(1, &format!("PUB jobs m{n}"));
+    }
+    for n in 0..200 {
+        q.send(1, &format!("PUB jobs p{n} PRIORITY 5"));
+    }
     let first = q.send(1, "PUB jobs u1 UNIQUE u PRIORITY 9");
     assert_eq!(q.send(1, "FETCH jobs"), format!("1) {first} 1 u1"));
     q.send(1, "PUB jobs u2 UNIQUE u");

@@ -23,8 +23,8 @@ wire_struct! {
         /// True if all subscriptions and waiting FETCHes of the connections are removed. Then the
         /// connections are visited a second time, to make their messages ready again.
         pub consumers_removed: bool,
-        /// The `conn_number` of the first connection of the range. The connections are visited twice,
-        /// each time from this one on.
+        /// The `conn_number` of the first connection of the range. The connections are visited
+        /// twice, each time from this one on.
         pub first: u64,
         /// The `conn_number` of the connection with which the next log entry continues.
         pub next: u64,
@@ -66,8 +66,8 @@ impl Disconnects {
         self.aborted.insert(conn, 0);
     }
 
-    /// Adds the connections from the `conn_number` `first` to `last`. RESET repeats its command until
-    /// everything is released, so an existing row keeps its progress.
+    /// Adds the connections from the `conn_number` `first` to `last`. RESET repeats its command
+    /// until everything is released, so an existing row keeps its progress.
     pub(crate) fn begin(&mut self, first: u64, last: ConnId) {
         if !self.contains(last) {
             self.save(

@@ -309,7 +309,9 @@ impl Tenants {
         if counts.all == 0 {
             self.counts.remove(&key.0);
         }
-        row.deadline().into_iter().for_each(|time| _ = self.deadlines.remove(&(time, key.clone())));
+        if let Some(time) = row.deadline() {
+            self.deadlines.remove(&(time, key.clone()));
+        }
         Some((key, row))
     }
 

@@ -176,7 +176,9 @@ impl Throttles {
 
     pub(crate) fn remove(&mut self, group: GroupNumber) -> Throttle {
         let row = self.rows.remove(&group).unwrap_or_default();
-        row.closed_until().into_iter().for_each(|time| _ = self.deadlines.remove(&(time, group)));
+        if let Some(time) = row.closed_until() {
+            self.deadlines.remove(&(time, group));
+        }
         row
     }
 

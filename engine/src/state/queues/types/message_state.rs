@@ -161,7 +161,8 @@ impl Order {
 }
 
 wire_enum! {
-    /// Messages of a group that are delivered in the order of their IDs (`deliveries/fair_queue.rs`).
+    /// Messages of a group that are delivered in the order of their IDs
+    /// (`deliveries/fair_queue.rs`).
     #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Subqueue {
         /// All messages without a key that have this priority.

@@ -20,7 +20,7 @@ wire_struct! {
         /// The settings that QSET has changed from their defaults.
         pub settings: Settings,
         /// PURGE or QDEL has deleted all messages up to this ID. Some of them may still be stored,
-        /// because they are removed in small steps.
+        /// because they are removed in slices.
         pub purged: u64,
         /// How many messages were dropped because their TTL was over.
         pub expired: u64,

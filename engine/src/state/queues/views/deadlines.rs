@@ -109,9 +109,9 @@ impl View<'_> {
         }
     }
 
-    /// The lease or delay that ends next at `now`. That is the oldest one, so that a topic keeps its
-    /// order. But if the oldest is more than `LATE_MS` late, its topic may have a million more. Then
-    /// it is the newest due one of another topic, which must not wait for them.
+    /// The lease or delay that ends next at `now`. That is the oldest one, so that a topic keeps
+    /// its order. But if the oldest is more than `LATE_MS` late, its topic may have a million more.
+    /// Then it is the newest due one of another topic, which must not wait for them.
     fn passing_message(&self, timers: &Timers, now: u64) -> Option<(u64, Due)> {
         let oldest @ &(since, (group, _)) = timers.first().filter(|(time, _)| is_over(*time, now))?;
         let before =

@@ -65,6 +65,7 @@ impl View<'_> {
 
     /// Returns true if a backfill must give a group a row for a message. The main subqueue needs no
     /// rows, and a message that REDRIVE has returned belongs to one group only.
+    #[inline(always)]
     pub(crate) fn needs_copy(&self, topic: TopicNumber, key @ (_, id): DeliveryKey) -> bool {
         !self.messages.backlog(topic).main().contains(&id)
             && self.messages.options(id).is_none_or(|options| !options.is_redriven())

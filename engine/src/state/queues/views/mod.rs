@@ -33,7 +33,7 @@ use crate::state::queues::types::Limits;
 
 /// Shared references to the parts of `Queues`.
 ///
-/// The methods that PUB, FETCH and ACK call for each message are `inline(always)`. Otherwise each
+/// The small methods that each write or each delivery calls are `inline(always)`. Otherwise each
 /// call would have to build this struct.
 pub(crate) struct View<'a> {
     pub topics: &'a Topics,

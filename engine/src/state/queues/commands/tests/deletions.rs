@@ -1,4 +1,4 @@
-//! Tests how the messages of deleted groups are removed in small steps, while other commands are
+//! Tests how the messages of deleted groups are removed in slices, while other commands are
 //! applied.
 
 use quorate_protocol::command::{Command, parse};
@@ -49,7 +49,9 @@ fn settle(q: &mut Script<Queues>, steps: usize, group: &str, count: usize) -> us
 #[test]
 fn repeated_purges_leave_no_deleted_groups() {
     let mut q = queues();
-    (0..1000).for_each(|_| _ = send(&mut q, 0, "PUB jobs m"));
+    for _ in 0..1000 {
+        send(&mut q, 0, "PUB jobs m");
+    }
     assert_eq!(send(&mut q, 0, "PURGE jobs"), Reply::Int(1000));
     for _ in 0..10 {
         send(&mut q, 0, "PUB jobs m");
@@ -65,7 +67,9 @@ fn a_deleted_group_does_not_keep_settled_messages() {
     for option in ["", " KEY k"] {
         let mut q = queues();
         send(&mut q, 0, "QSET jobs MAXLEN 1000 KEYLIMIT 1000");
-        (0..1000).for_each(|_| _ = send(&mut q, 0, &format!("PUB jobs m{option}")));
+        for _ in 0..1000 {
+            send(&mut q, 0, &format!("PUB jobs m{option}"));
+        }
         for _ in 0..3 {
             send(&mut q, 0, "GROUPADD jobs g FROM START");
             assert_eq!(send(&mut q, 0, "GROUPDEL jobs g"), Reply::Int(1));
@@ -84,18 +88,24 @@ fn a_topic_has_room_when_the_only_group_with_messages_is_deleted() {
     let mut q = queues();
     send(&mut q, 0, "QSET jobs MAXLEN 200");
     send(&mut q, 0, "GROUPADD jobs slow");
-    (0..200).for_each(|_| _ = send(&mut q, 0, "PUB jobs m"));
+    for _ in 0..200 {
+        send(&mut q, 0, "PUB jobs m");
+    }
     assert_eq!(settle(&mut q, 0, "default", 200), 200);
     assert!(matches!(send(&mut q, 0, "PUB jobs m"), Reply::Error(_)), "the group slow has all messages");
     send(&mut q, 0, "GROUPDEL jobs slow");
-    (0..200).for_each(|_| assert!(matches!(send(&mut q, 0, "PUB jobs m"), Reply::Int(_))));
+    for _ in 0..200 {
+        assert!(matches!(send(&mut q, 0, "PUB jobs m"), Reply::Int(_)));
+    }
     q.state.check();
 }
 
 #[test]
 fn groups_that_are_deleted_during_a_sweep_need_only_one_more() {
     let mut q = queues();
-    (0..1000).for_each(|_| _ = send(&mut q, 0, "PUB jobs m"));
+    for _ in 0..1000 {
+        send(&mut q, 0, "PUB jobs m");
+    }
     // The group `default` has a lease of every message, so each sweep examines all of them.
     send(&mut q, 0, "FETCH jobs COUNT 1000");
     for _ in 0..20 {
@@ -122,8 +132,9 @@ fn random_deletions_leave_only_messages_that_a_group_needs() {
                 0..=5 => {
                     let options = ["", "", "", " KEY k", " DELAY 40", " PRIORITY 9", " UNIQUE u", " TTL 50"];
                     let option = options[usize::try_from(random.below(8)).expect("a small number")];
-                    (0..random.below(40))
-                        .for_each(|_| _ = send(&mut q, steps, &format!("PUB jobs m{option}")));
+                    for _ in 0..random.below(40) {
+                        send(&mut q, steps, &format!("PUB jobs m{option}"));
+                    }
                     continue;
                 }
                 6 => format!("GROUPADD jobs {group} FROM START"),

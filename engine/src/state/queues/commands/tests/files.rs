@@ -62,7 +62,9 @@ fn a_damaged_message_is_reported_and_never_delivered() {
 fn a_follower_reaches_the_same_state_without_reading_the_messages_of_other_nodes() {
     let run = |audience| {
         let mut q = queues();
-        (0..8).for_each(|n| _ = q.send(1, &format!("PUB jobs {} KEY {n}", "x".repeat(100_000 + n))));
+        for n in 0..8 {
+            q.send(1, &format!("PUB jobs {} KEY {n}", "x".repeat(100_000 + n)));
+        }
         move_to_files(&mut q.state, 1);
         let mut out = Outcomes::new();
         out.audience = audience;

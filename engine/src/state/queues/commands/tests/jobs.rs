@@ -22,7 +22,8 @@ fn listed(q: &mut Script<Queues>, options: &str) -> (usize, usize) {
     while pages == 0 || cursor != "0" {
         let page = q.send_unchecked(9, &format!("PEEK t CURSOR {cursor} {options}"));
         cursor = page.lines().next().unwrap().strip_prefix("1) ").expect(&page).into();
-        (jobs, pages) = (jobs + page.matches("first_id: ").count(), pages + 1);
+        jobs += page.matches("first_id: ").count();
+        pages += 1;
     }
     (jobs, pages)
 }
@@ -67,7 +68,9 @@ fn after_random_commands_pages_match_the_counts_and_first_ids_reach_all_messages
 #[test]
 fn a_page_ends_after_bounded_work_even_if_it_is_empty() {
     let mut q = queues();
-    (0..20_000).for_each(|_| _ = q.send_unchecked(9, "PUB t m PRIORITY 1"));
+    for _ in 0..20_000 {
+        q.send_unchecked(9, "PUB t m PRIORITY 1");
+    }
     q.send_unchecked(9, "PUB t m DELAY 1000");
     assert_eq!(listed(&mut q, "STATE delayed"), (1, 2));
 }
@@ -75,7 +78,9 @@ fn a_page_ends_after_bounded_work_even_if_it_is_empty() {
 #[test]
 fn the_first_page_fixes_the_end_of_a_listing() {
     let mut q = queues();
-    (0..3).for_each(|_| _ = q.send(9, "PUB t m"));
+    for _ in 0..3 {
+        q.send(9, "PUB t m");
+    }
     assert!(q.send(9, "PEEK t CURSOR 0 COUNT 1").starts_with("1) 2-3\n"));
 }
 

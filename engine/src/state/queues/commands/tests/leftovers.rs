@@ -41,7 +41,9 @@ impl Shard {
     }
 
     pub(super) fn repeat(&mut self, count: usize, line: &str) {
-        (0..count).for_each(|n| drop(self.send(&line.replace('#', &n.to_string()))));
+        for n in 0..count {
+            self.send(&line.replace('#', &n.to_string()));
+        }
     }
 
     /// Restarts from a snapshot, and applies log entries without commands until no work is left.

@@ -9,7 +9,9 @@ use super::*;
 fn level_4_permits_more_topics() {
     let mut shard = Shard::new();
     shard.ctx.level = FeatureLevel(3);
-    (0..LEVEL_3_TOPICS_MAX).for_each(|n| _ = shard.queues.open_topic(&n.to_string().into()));
+    for n in 0..LEVEL_3_TOPICS_MAX {
+        shard.queues.open_topic(&n.to_string().into());
+    }
     assert!(shard.send("PUB more m").starts_with("-QFULL this shard has 65536 topics"));
     assert!(shard.send("SUB more").starts_with("-ERR this shard has 65536 topics"));
     assert!(shard.send("PUB more m").ends_with("feature level 4 raises this limit"));

@@ -19,8 +19,12 @@ fn apply(queues: &mut Queues, ctx: &mut Ctx, counter: u64, line: &str) -> Outcom
 fn silent_subscribers() -> (Queues, Ctx) {
     let (mut queues, mut ctx) =
         (Queues::new(1), Ctx { at: LogPos { index: 0, offset: 0 }, time: 0, level: FeatureLevel::NEWEST });
-    (1..=20).for_each(|client| drop(apply(&mut queues, &mut ctx, client, "SUB jobs PREFETCH 1000 LEASE 10")));
-    (0..20_000).for_each(|_| drop(apply(&mut queues, &mut ctx, 99, "PUB jobs m")));
+    for client in 1..=20 {
+        apply(&mut queues, &mut ctx, client, "SUB jobs PREFETCH 1000 LEASE 10");
+    }
+    for _ in 0..20_000 {
+        apply(&mut queues, &mut ctx, 99, "PUB jobs m");
+    }
     ctx.time = 100;
     queues.expire(&ctx, CLOCK, |_| true, &mut WorkBudget::endless(), &mut Outcomes::new());
     assert_eq!(queues.rows(TableId::Unanswered), 20_000);
@@ -60,7 +64,9 @@ fn purge_leaves_unanswered_deliveries_to_later_log_entries() {
 fn closed_connections_leave_unanswered_deliveries_to_later_log_entries() {
     let (mut queues, mut ctx) = silent_subscribers();
     let mut out = Outcomes::new();
-    (1..=20).for_each(|client| queues.close(&ctx, conn(client), EndedBy::Client, &mut out));
+    for client in 1..=20 {
+        queues.close(&ctx, conn(client), EndedBy::Client, &mut out);
+    }
     queues.check();
     assert!(queues.rows(TableId::Unanswered) > 15_000);
     finish(&mut queues, &mut ctx);
@@ -92,8 +98,12 @@ fn after_a_change_of_the_leader_each_log_entry_delivers_a_part_of_the_messages()
 fn peek_does_not_read_the_deliveries_that_consumers_have() {
     let (mut queues, mut ctx) =
         (Queues::new(1), Ctx { at: LogPos { index: 0, offset: 0 }, time: 0, level: FeatureLevel::NEWEST });
-    (0..1000).for_each(|_| drop(apply(&mut queues, &mut ctx, 99, "PUB jobs m")));
-    (0..10).for_each(|_| drop(apply(&mut queues, &mut ctx, 1, "FETCH jobs COUNT 100")));
+    for _ in 0..1000 {
+        apply(&mut queues, &mut ctx, 99, "PUB jobs m");
+    }
+    for _ in 0..10 {
+        apply(&mut queues, &mut ctx, 1, "FETCH jobs COUNT 100");
+    }
     let last = queues.deliveries.iter().last().unwrap().0;
     apply(&mut queues, &mut ctx, 1, &format!("NACK jobs {}", last.1));
     queues.check();

@@ -30,11 +30,17 @@ fn the_deepest_and_the_oldest_topic_are_found_among_many() {
     let mut q = queues();
     q.send(1, "PUB t777 old");
     q.advance(60_000);
-    (0..1000).for_each(|n| _ = q.send_unchecked(1, &format!("PUB t{n} m")));
-    (0..5).for_each(|_| _ = q.send_unchecked(1, "PUB t999 m"));
+    for n in 0..1000 {
+        q.send_unchecked(1, &format!("PUB t{n} m"));
+    }
+    for _ in 0..5 {
+        q.send_unchecked(1, "PUB t999 m");
+    }
     q.state = q.state.reloaded();
     // The ticks of 10 s.
-    (0..500).for_each(|_| q.state.update_summaries());
+    for _ in 0..500 {
+        q.state.update_summaries();
+    }
     let activity = measured(&q);
     assert_eq!((activity.messages_ready, activity.oldest_ready_ms), (1006, 60_000));
     assert_eq!(listed(&mut q, "QSTATS COUNT 2"), ["t999", "t777"]);

@@ -100,7 +100,9 @@ fn random_commands_lose_no_wake_up_and_leave_no_entry_behind() {
                 deliveries.push(format!("{id}@{attempt}"));
             }
             // A parent learns of an expired child in the next entry.
-            [1 + random.below(10), 0].into_iter().for_each(|ms| q.advance(ms));
+            for ms in [1 + random.below(10), 0] {
+                q.advance(ms);
+            }
             parents += q.state.check_steps();
         }
         for command in ["PURGE t", "PURGE t.dlq"] {

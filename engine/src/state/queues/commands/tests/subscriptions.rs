@@ -200,7 +200,9 @@ fn a_message_whose_consumer_has_died_waits_for_its_backoff() {
 fn a_connection_that_is_released_in_several_steps_has_one_failure() {
     let mut q = queues();
     q.send(1, "QSET jobs MAXDELIVER 1");
-    (0..1000).for_each(|n| drop(q.send(9, &format!("PUB jobs m{n}"))));
+    for n in 0..1000 {
+        q.send(9, &format!("PUB jobs m{n}"));
+    }
     q.send(1, "FETCH jobs COUNT 1000");
     let mut steps = 0;
     while steps == 0 || q.state.is_disconnecting(conn(1)) {

@@ -164,7 +164,8 @@ impl Subscriptions {
         });
         let row = row.expect("the caller has seen it");
         self.change_credit(key, |credit| {
-            (credit.prefetch, credit.rank.last_served) = (row.prefetch, row.last_served)
+            credit.prefetch = row.prefetch;
+            credit.rank.last_served = row.last_served;
         });
         row
     }
@@ -275,7 +276,9 @@ impl Subscriptions {
             .filter(|(.., attempt, by)| receipt.attempt.map_or(*by == conn, |named| named == *attempt))
             .map(|&(group, id, attempt, by)| ((group, by), (id, attempt)))
             .collect();
-        answered.iter().for_each(|key| self.remove_unanswered(*key));
+        for key in &answered {
+            self.remove_unanswered(*key);
+        }
         answered.len()
     }
 
@@ -283,7 +286,9 @@ impl Subscriptions {
     /// left.
     pub(super) fn forget_unanswered(&mut self, key: SubscriptionKey) -> bool {
         let keys: Vec<UnansweredKey> = self.unanswered_of(key).take(FORGOTTEN_AT_ONCE + 1).collect();
-        keys.iter().take(FORGOTTEN_AT_ONCE).for_each(|key| self.remove_unanswered(*key));
+        for key in keys.iter().take(FORGOTTEN_AT_ONCE) {
+            self.remove_unanswered(*key);
+        }
         keys.len() > FORGOTTEN_AT_ONCE
     }
 
@@ -305,7 +310,9 @@ impl Subscriptions {
 
     pub(super) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
         self.unanswered.take_deferred_drops(deferred, |_, _| 0);
-        self.dropped.drain(..).for_each(|index| discard(index, deferred));
+        for index in self.dropped.drain(..) {
+            discard(index, deferred);
+        }
     }
 
     pub(super) fn discard_index(self, deferred: &mut DeferredDrop) {

@@ -126,6 +126,8 @@ impl Answers {
     /// Removes the answers of closed connections.
     pub(super) fn remove(&mut self, conns: RangeInclusive<ConnId>) {
         let closed: Vec<ConnId> = self.rows.range(conns).map(|(conn, _)| *conn).collect();
-        closed.iter().for_each(|conn| drop(self.rows.remove(conn)));
+        for conn in &closed {
+            self.rows.remove(conn);
+        }
     }
 }

@@ -46,8 +46,8 @@ impl Rank {
     }
 }
 
-/// The short form of `SubqueueIds`, for a key that has one message and was not served yet. A backlog
-/// may have millions of such keys.
+/// The short form of `SubqueueIds`, for a key that has one message and was not served yet. A
+/// backlog may have millions of such keys.
 #[derive(Clone, Copy, PartialEq)]
 struct Single {
     id: u64,
@@ -354,7 +354,9 @@ impl FairQueue {
             let busy = self.others.iter().filter(|(_, messages)| is_busy(messages));
             let busy: Vec<Subqueue> =
                 busy.map(|(subqueue, _)| subqueue).chain(self.suspects.keys()).cloned().collect();
-            busy.iter().for_each(|subqueue| _ = self.update_rank(subqueue));
+            for subqueue in &busy {
+                self.update_rank(subqueue);
+            }
         }
     }
 

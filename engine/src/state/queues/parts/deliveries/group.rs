@@ -145,7 +145,9 @@ impl GroupDeliveries {
     }
 
     pub(super) fn change_shares(&mut self, change: impl Fn(&mut Share)) {
-        self.shares.iter_mut().for_each(|shares| shares.change_all(self.bug, &change));
+        if let Some(shares) = &mut self.shares {
+            shares.change_all(self.bug, &change);
+        }
     }
 
     pub(super) fn set_key_limit(&mut self, limit: u32) {

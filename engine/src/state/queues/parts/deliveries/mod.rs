@@ -325,7 +325,9 @@ impl Deliveries {
         self.reasons.remove(key);
         let change = self.unindex(key, &delivery);
         self.store_last_served(key.0, &delivery.order(), change);
-        delivery.tenant.iter().for_each(|tenant| self.forget_tenant_if_empty(key.0, tenant));
+        if let Some(tenant) = &delivery.tenant {
+            self.forget_tenant_if_empty(key.0, tenant);
+        }
         Some(*delivery)
     }
 

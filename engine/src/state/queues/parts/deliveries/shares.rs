@@ -30,7 +30,7 @@ struct Offer {
     /// The tenant's last delivery, or the PUB of this message if that was later. Only the two
     /// offers of one tenant can have the same.
     waits_since: ServedAt,
-    /// False for a suspect that the tenant prefers to its other offer.
+    /// False for a suspect. A tenant offers one only if it precedes its next ordinary message.
     is_ordinary: bool,
     id: u64,
 }
@@ -45,7 +45,7 @@ impl Offer {
 /// What a tenant contributes to the sets and sums of `Shares`.
 #[derive(Clone, Copy, Default, PartialEq)]
 struct Contribution {
-    /// The ordinary offer, and a suspect.
+    /// The offer for a connection that accepts no suspects, and the suspect that precedes it.
     offers: [Option<Offer>; 2],
     ready_since_ms: Option<u64>,
     ready: usize,
@@ -130,7 +130,8 @@ impl Share {
         let suspect = offer(Accepts::All).filter(|any| Some(*any) != ordinary);
         Contribution {
             offers: [ordinary, suspect.map(|offer| Offer { is_ordinary: false, ..offer })],
-            // Messages that wait on purpose must cause no alert.
+            // The age of a tenant that is paused or at its rate is left out, so that it causes no
+            // alert.
             ready_since_ms: self.ready_since_ms().filter(|_| !is_stopped),
             ready: self.ready(),
             leased: self.leased,
@@ -152,13 +153,19 @@ impl Totals {
         let old = core::mem::replace(stored, new);
         for ((set, old), new) in self.offers.iter_mut().zip(old.offers).zip(new.offers) {
             if old != new {
-                old.iter().for_each(|offer| _ = set.remove(offer));
+                if let Some(offer) = &old {
+                    set.remove(offer);
+                }
                 set.extend(new);
             }
         }
         if old.ready_since_ms != new.ready_since_ms {
-            old.ready_since_ms.into_iter().for_each(|time| self.ready_times.remove(time));
-            new.ready_since_ms.into_iter().for_each(|time| self.ready_times.insert(time));
+            if let Some(time) = old.ready_since_ms {
+                self.ready_times.remove(time);
+            }
+            if let Some(time) = new.ready_since_ms {
+                self.ready_times.insert(time);
+            }
         }
         self.ready = self.ready - old.ready + new.ready;
         self.leased = self.leased - old.leased + new.leased;

@@ -36,7 +36,9 @@ impl TenantQueue {
     }
 
     pub(super) fn add(&mut self, id: u64, delivery: &Delivery) {
-        ready_time(delivery).into_iter().for_each(|time| self.ready_times.insert(time));
+        if let Some(time) = ready_time(delivery) {
+            self.ready_times.insert(time);
+        }
         let order = delivery.order();
         match delivery.state {
             MessageState::Delayed(_) | MessageState::Scheduled(_) => self.subqueues.add_delayed(id, &order),
@@ -47,7 +49,9 @@ impl TenantQueue {
     }
 
     pub(super) fn remove(&mut self, id: u64, delivery: &Delivery) -> RowChange {
-        ready_time(delivery).into_iter().for_each(|time| self.ready_times.remove(time));
+        if let Some(time) = ready_time(delivery) {
+            self.ready_times.remove(time);
+        }
         match delivery.state {
             MessageState::Leased(_) => self.subqueues.end_lease(id, &delivery.order()),
             _ => self.subqueues.remove(id, &delivery.order()),
@@ -62,7 +66,9 @@ impl TenantQueue {
         ready: Option<&Delivery>,
         at: ServedAt,
     ) -> RowChange {
-        ready.and_then(ready_time).into_iter().for_each(|time| self.ready_times.remove(time));
+        if let Some(time) = ready.and_then(ready_time) {
+            self.ready_times.remove(time);
+        }
         self.subqueues.serve(id, order, at)
     }
 

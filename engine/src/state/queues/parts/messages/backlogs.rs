@@ -205,7 +205,9 @@ impl Backlogs {
     pub(super) fn add(&mut self, id: u64, message: &Message) {
         let backlog = self.by_topic.get_mut(&message.topic).expect("every topic has a backlog");
         backlog.stored += 1;
-        backlog.size_class(message.payload_bytes()).into_iter().for_each(|count| *count += 1);
+        if let Some(count) = backlog.size_class(message.payload_bytes()) {
+            *count += 1;
+        }
         backlog.purged += usize::from(id <= backlog.last_purged);
         if message.is_main() {
             backlog.main.insert(id);
@@ -244,17 +246,18 @@ impl Backlogs {
     ) -> (bool, Option<Bytes>) {
         let backlog = self.by_topic.get_mut(&topic).expect("every topic has a backlog");
         backlog.stored -= 1;
-        if backlog.by_size != [0; SIZE_CLASSES] {
-            backlog
-                .size_class(payload_bytes())
-                .into_iter()
-                .for_each(|count| *count = count.saturating_sub(1));
+        if backlog.by_size != [0; SIZE_CLASSES]
+            && let Some(count) = backlog.size_class(payload_bytes())
+        {
+            *count = count.saturating_sub(1);
         }
         backlog.purged -= usize::from(id <= backlog.last_purged);
         let unique = self.options.remove(&id).and_then(|options| {
             backlog.count_dead_letter(id, &options, |count| count - 1);
             backlog.stored_dead_letters -= usize::from(options.origin.is_some());
-            options.first_id.into_iter().for_each(|first_id| _ = self.moved.remove(&(first_id.get(), id)));
+            if let Some(first_id) = options.first_id {
+                self.moved.remove(&(first_id.get(), id));
+            }
             options.unique
         });
         (backlog.main.remove(&id), unique)
@@ -278,14 +281,17 @@ impl Backlogs {
     /// Marks all messages of a topic as purged. None of them has a higher ID than `last`.
     pub(super) fn purge(&mut self, topic: TopicNumber, last: u64) {
         let backlog = self.by_topic.get_mut(&topic).expect("every topic has a backlog");
-        (backlog.purged, backlog.last_purged) = (backlog.stored, last);
+        backlog.purged = backlog.stored;
+        backlog.last_purged = last;
         if !backlog.dead_letters.is_empty() {
             self.dropped.push(core::mem::take(&mut backlog.dead_letters));
         }
     }
 
     pub(super) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
-        self.dropped.drain(..).for_each(|counts| discard(counts, deferred));
+        for counts in self.dropped.drain(..) {
+            discard(counts, deferred);
+        }
     }
 
     pub(super) fn discard(self, deferred: &mut DeferredDrop) {

@@ -137,8 +137,8 @@ struct MemoryRow {
     message: Message,
 }
 
-/// The progress of a snapshot that copies the messages in memory in several slices. It ends with the
-/// message `last`. Messages that are added later have higher IDs and are not part of it.
+/// The progress of a snapshot that copies the messages in memory in several slices. It ends with
+/// the message `last`. Messages that are added later have higher IDs and are not part of it.
 struct SnapshotScan {
     cursor: Option<u64>,
     last: u64,
@@ -525,7 +525,9 @@ impl MessageStore {
             row.message.put(&mut bytes);
             rows.push(FileRow { id, hash: row.hash, offset, payload_bytes: row.message.payload_bytes() });
         }
-        rows.iter().for_each(|row| drop(self.memory.remove(row.id)));
+        for row in &rows {
+            self.memory.remove(row.id);
+        }
         snapshot_chunks::complete(MESSAGES, (shard, first, 0), &mut bytes);
         if bytes.len() < CHUNK_BYTES {
             // Many short chunks would otherwise need far more memory than their length.
@@ -539,7 +541,9 @@ impl MessageStore {
 
     /// Lets the chunks of a new file refer to its mapping, which frees their buffers.
     pub(crate) fn use_mapping(&mut self, file: FileNumber, bytes: &Bytes) {
-        self.chunks.rows.iter_mut().for_each(|(_, chunk)| chunk.mapped.use_mapping(file, bytes));
+        for (_, chunk) in self.chunks.rows.iter_mut() {
+            chunk.mapped.use_mapping(file, bytes);
+        }
     }
 
     fn add_chunk(&mut self, mapped: MappedChunk, rows: Vec<FileRow>) {

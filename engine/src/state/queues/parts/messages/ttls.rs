@@ -85,7 +85,9 @@ impl Ttls {
         if let Some(old) = self.started.insert(id, ttl) {
             self.deadlines.remove(&(old.ends, id));
         }
-        options.into_iter().for_each(|options| self.update_deadline(id, options));
+        if let Some(options) = options {
+            self.update_deadline(id, options);
+        }
     }
 
     /// Starts the TTL of a message, unless it has none, or it has started before.

@@ -17,7 +17,7 @@ mod throughput;
 use bytes::Bytes;
 
 use crate::deferred_drop::DeferredDrop;
-use crate::state::activity::{Activity, DropCause, Tally};
+use crate::state::activity::{Activity, ActivityCounter, DropCause};
 use crate::state::queues::types::{GroupNumber, TopicNumber};
 use summaries::TopicSummaries;
 pub(crate) use summaries::{Amounts, Summary};
@@ -49,7 +49,7 @@ pub(crate) enum Counted<'a> {
 pub(crate) struct Statistics {
     summaries: TopicSummaries,
     throughput: Throughput,
-    counters: Tally,
+    counters: ActivityCounter,
 }
 
 impl Statistics {

@@ -95,6 +95,8 @@ impl Throughput {
     }
 
     pub(super) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
-        self.dropped.drain(..).for_each(|generation| discard(generation, deferred));
+        for generation in self.dropped.drain(..) {
+            discard(generation, deferred);
+        }
     }
 }

@@ -177,13 +177,15 @@ impl Topics {
     /// Moves a group behind the message that `next_new` has returned.
     pub(crate) fn advance(&mut self, (group, id): DeliveryKey) {
         let position = self.position(group);
-        (position.cursor, position.new) = (id, position.new - 1);
+        position.cursor = id;
+        position.new -= 1;
     }
 
     /// Moves a group behind all messages. None of them has a higher ID than `last`.
     pub(crate) fn skip_all(&mut self, group: GroupNumber, last: u64) {
         let position = self.position(group);
-        (position.cursor, position.new) = (last, 0);
+        position.cursor = last;
+        position.new = 0;
         self.save_cursor(group);
     }
 

@@ -137,7 +137,9 @@ impl QueuePlan {
         self.add_id(op);
         let added = self.added.entry(op.topic.clone()).or_default();
         added.messages += 1;
-        op.tenant.iter().for_each(|tenant| *added.of_tenants.entry(tenant.clone()).or_default() += 1);
+        if let Some(tenant) = &*op.tenant {
+            *added.of_tenants.entry(tenant.clone()).or_default() += 1;
+        }
         added.uniques.extend(op.unique.clone());
         self.added_items += 1;
     }

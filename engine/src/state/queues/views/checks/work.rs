@@ -118,11 +118,20 @@ impl View<'_> {
 
     /// Upper bounds for a consumer that asks for `count` messages of a topic now: their number, and
     /// the size of their bodies unless these are small.
+    #[inline(always)]
     pub(crate) fn deliverable(&self, topic: &Bytes, count: u32) -> (usize, usize) {
         let Some(backlog) = self.topics.number(topic).map(|topic| self.messages.backlog(topic)) else {
             return (0, 0);
         };
         (backlog.stored().min(count as usize), backlog.largest_bytes(count).min(FETCH_BYTES_MAX))
+    }
+
+    /// Returns false if `backfill_rows` and `remaining_backfill_rows` are certainly 0.
+    #[inline(always)]
+    pub(crate) fn may_backfill(&self, op: &Op) -> bool {
+        matches!(op, Op::GroupAdd(_))
+            || self.topic_work.has_backfills()
+            || self.topic_work.command_count() > 0
     }
 
     /// Estimates the rows that a command would copy for a new group.
@@ -139,9 +148,6 @@ impl View<'_> {
 
     /// Estimates the rows that the commands in progress will still copy.
     pub(crate) fn remaining_backfill_rows(&self) -> usize {
-        if !self.topic_work.has_backfills() && self.topic_work.command_count() == 0 {
-            return 0;
-        }
         let running = self.topic_work.backfills().map(|(topic, backfill)| {
             self.messages
                 .backlog(topic)

@@ -26,7 +26,9 @@ impl View<'_> {
                 let encoded = (row.own, row.rules.is_paused).to_wire();
                 Item::Tenant { topic: name.clone(), name: tenant.to_bytes(), encoded }.lasting()
             }));
-            self.topics.groups_of(topic.number).iter().for_each(|group| self.list_group(name, *group, items));
+            for group in self.topics.groups_of(topic.number) {
+                self.list_group(name, *group, items);
+            }
         }
         for ((topic, id), row) in self.publisher_ids.iter() {
             if row.message > self.topics.get(*topic).forgotten {

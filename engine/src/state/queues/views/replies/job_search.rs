@@ -3,7 +3,7 @@
 //! Invariants:
 //! - The work of a page is limited. So a page may be empty although later ones have jobs.
 //! - The jobs of a tenant, and those with a key of a tenant, come from an index, unless they are
-//!   dead letters. So does a key alone, if no message has a tenant.
+//!   dead letters. A search by key alone uses the index only if no message has a tenant.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -22,7 +22,7 @@ use crate::state::read_context::ReadContext;
 const EXAMINED_MAX: usize = 16_384;
 /// A search ends its page when it has read this much.
 const READ_BYTES_MAX: usize = 4 << 20;
-/// What a message counts toward this beside its contents.
+/// What each message counts toward `READ_BYTES_MAX` in addition to its contents.
 const MESSAGE_BYTES: usize = 512;
 
 /// The options TENANT, KEY and CONTAINS, and what they have cost so far.
@@ -99,7 +99,8 @@ impl View<'_> {
         Reply::Array([Reply::text(cursor), Reply::Array(jobs)].into())
     }
 
-    /// Reads the message only if its rows cannot tell.
+    /// Returns true if a job matches the search. Its message is read only if the rows of its groups
+    /// do not decide this, because a read may need the disk.
     fn matches(&self, search: &mut Search, id: u64, groups: &[InGroup<'_>]) -> bool {
         let Some(first) = groups.first() else { return false };
         let is_dead = first.state == JobState::Dead;

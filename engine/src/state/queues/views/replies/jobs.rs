@@ -220,7 +220,8 @@ impl View<'_> {
         let first = (0..groups.len()).min_by_key(|at| groups[*at].state)?;
         let id = groups[first].message.id;
         let (size, message) = self.read_for_reply(id, max_body)?;
-        // Each dead letter has its own copy of the body.
+        // Each dead letter has its own copy of the body, which must be read for its reason. So the
+        // number of these reads is limited.
         let mut reads_left = 2 * VALUES_MAX / size.max(1);
         for group in &mut groups {
             if group.message.id == id {

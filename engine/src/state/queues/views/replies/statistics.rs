@@ -25,8 +25,10 @@ impl View<'_> {
     /// Sets the amounts of messages in `activity`. `time` is the present shard time.
     pub(crate) fn measure(&self, time: u64, activity: &mut Activity) {
         let Amounts { ready, delayed, leased, dead } = self.statistics.summaries().total();
-        (activity.messages_ready, activity.messages_delayed) = (ready as u64, delayed as u64);
-        (activity.messages_leased, activity.messages_dead) = (leased as u64, dead as u64);
+        activity.messages_ready = ready as u64;
+        activity.messages_delayed = delayed as u64;
+        activity.messages_leased = leased as u64;
+        activity.messages_dead = dead as u64;
         activity.step_entries = self.steps.entry_count() as u64;
         activity.oldest_ready_ms =
             self.statistics.summaries().ready_since_ms().map_or(0, |since| time.saturating_sub(since));

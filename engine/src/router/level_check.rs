@@ -16,31 +16,31 @@ use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::pending_request::Part;
-use super::wait::Wait;
+use super::wait::WaitReason;
 
 /// The highest level that each member allows.
 pub(crate) type MemberLevels = Vec<(NodeId, FeatureLevel)>;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct LevelGate {
+pub(crate) struct LevelCheck {
     pub known: FeatureLevel,
     /// `None` while the cluster may have a higher level than `known`.
     pub members: Option<MemberLevels>,
 }
 
-impl LevelGate {
+impl LevelCheck {
     pub(crate) const OPEN: Self = Self { known: FeatureLevel::NEWEST, members: None };
 
     /// Adapts the parts of a request to the cluster's level. Returns an error reply if that is
     /// impossible.
     #[inline]
-    pub(super) fn check(&self, parts: &mut [Part]) -> Result<Option<Reply>, Wait> {
+    pub(super) fn check(&self, parts: &mut [Part]) -> Result<Option<Reply>, WaitReason> {
         if self.known >= FeatureLevel::NEWEST {
             return Ok(None);
         }
         for part in parts {
             if part.work.op().is_some_and(|op| op.qualified_level() > self.known) {
-                let members = self.members.as_ref().ok_or(Wait::FeatureLevel)?;
+                let members = self.members.as_ref().ok_or(WaitReason::FeatureLevel)?;
                 if let Some(refusal) = part.work.change(|work| self.adapt(work, members)) {
                     return Ok(Some(refusal));
                 }
@@ -92,9 +92,9 @@ mod tests {
 
     fn refused(needed: u16, known: u16, reports: [u16; 3]) -> Option<String> {
         let members = (1..).map(NodeId).zip(reports.map(FeatureLevel)).collect();
-        let gate = LevelGate { known: FeatureLevel(known), members: Some(members) };
+        let check = LevelCheck { known: FeatureLevel(known), members: Some(members) };
         let op = if needed == 1 { Op::DbSize } else { Op::DeleteUsers(Vec::new()) };
-        let reply = gate.check(&mut [Part::new(ShardId::FIRST, op)]).unwrap()?;
+        let reply = check.check(&mut [Part::new(ShardId::FIRST, op)]).unwrap()?;
         reply.failure().map(ToString::to_string)
     }
 

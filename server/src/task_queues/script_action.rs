@@ -6,9 +6,9 @@ use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::reply::Reply;
 
-/// The next step of a script.
+/// The next action of a script.
 #[derive(Debug)]
-pub enum ScriptStep {
+pub enum ScriptAction {
     /// Send this request to the engine, and pass its reply to the script. Until then, the script
     /// holds this number of further bytes.
     Request(RequestKind, usize),
