@@ -209,7 +209,12 @@ class ThreadRuntime(Runtime):
             self._waiting_for_park.append(parked := ThreadEvent())
             self._wake_background()
             self._wake_driver()
+            thread = self._thread
         parked.block(clock() + _PARKS_WITHIN)
+        with self.mutex:
+            is_ending = not self._has_thread
+        if thread and is_ending:
+            thread.join(_PARKS_WITHIN)
 
     def spawn(self, work: Coroutine[Any, Any, None], name: str) -> Callable[[], object]:
         green.start_for_application(lambda: run(work), name)
@@ -300,6 +305,10 @@ class ThreadRuntime(Runtime):
                     self._driver = me
                 self._is_dozing = bool(has_turn) and not is_parked and self._driver != me
                 self._release_waiting_for_park()
+                if is_parked and _is_uwsgi_master():
+                    # The master forks again and again, so it keeps no thread that it does not need.
+                    self._has_thread = self._is_parked = False
+                    return
             if is_parked:
                 self._background_event.block_without_timeout()
             elif self._driver != me:
