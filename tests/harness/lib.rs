@@ -32,6 +32,6 @@ pub use inline_client::Client;
 pub use ports::{free_ports, next_ports};
 pub use process::{RunOutput, memory_bytes, run};
 pub use programs::{bench_client, binary, cli, repository};
-pub use real_cluster::{Cluster, Place, quorate, quorate_command};
+pub use real_cluster::{Cluster, Place, is_unavailable, quorate, quorate_command};
 pub use scratch::Scratch;
 pub use wait::{micros, millis, poll};

@@ -434,6 +434,13 @@ impl Cluster {
         Some(client)
     }
 
+    /// Sends a read until the node can serve it, and returns the first line of that reply. Any other
+    /// error is returned too, and so is an old value, because a repetition would hide both.
+    #[must_use]
+    pub fn read_when_served(&self, id: usize, line: &str) -> String {
+        poll(line, || Some(self.client(id).ask(line)).filter(|reply| !is_unavailable(reply)))
+    }
+
     /// Connects to a node with RESP, as a Redis client does.
     #[must_use]
     pub fn resp_client(&self, id: usize) -> RespClient {
@@ -546,6 +553,12 @@ impl Drop for Cluster {
             }
         }
     }
+}
+
+/// Returns true for the errors of a node that is starting, or has no leader at the moment.
+#[must_use]
+pub fn is_unavailable(reply: &str) -> bool {
+    ["-CLUSTERDOWN", "-TRYAGAIN", "-LOADING"].iter().any(|code| reply.starts_with(code))
 }
 
 /// The command that runs the command line client with these arguments against a node.

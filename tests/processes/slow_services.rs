@@ -25,8 +25,7 @@ fn leaders_are_elected_if_each_sync_takes_half_a_second() {
     cluster.kill(leader);
     write_through(&cluster, survivor, "SET other w");
     // The disk of the other node has been idle and seems fast, so the new leader may hand over.
-    let read = || Some(cluster.client(survivor).ask("GET k")).filter(|reply| !reply.starts_with('-'));
-    assert_eq!(poll("an answered read", read), "v");
+    assert_eq!(cluster.read_when_served(survivor, "GET k"), "v");
     assert!(cluster.log(survivor).contains("slow disk: a write took"), "{}", cluster.log(survivor));
 }
 

@@ -4,7 +4,7 @@ use quorate_harness::metrics::metric;
 use quorate_harness::raw_connection::request;
 use quorate_harness::resp::RespClient;
 use quorate_harness::users::{PASSWORD, add_user, log_in, log_in_with_frames};
-use quorate_harness::{Cluster, poll};
+use quorate_harness::{Cluster, is_unavailable, poll};
 
 const SECOND_PASSWORD: &str = "the-second-password";
 
@@ -72,7 +72,7 @@ fn users_are_shown_as_in_redis_and_survive_restarts() {
     root.ask(["AUTH", "root", &cluster.secret_file().password()]);
     let mut ask = |line: &str| root.ask(line.split(' ')).text();
     assert_eq!(
-        poll("the users", || Some(ask("ACL USERS")).filter(|reply| !reply.starts_with('-'))),
+        poll("the users", || Some(ask("ACL USERS")).filter(|reply| !is_unavailable(reply))),
         "root ann later"
     );
     let list = format!(
