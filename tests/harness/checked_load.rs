@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 
 use crate::real_cluster::Cluster;
 use crate::wait::poll;
+use crate::waiting_jobs::WaitingJobs;
 
 /// The number of rounds that a client has completed, and its task.
 type Worker = (Arc<AtomicU64>, JoinHandle<Result<(), Error>>);
@@ -34,7 +35,7 @@ impl Load {
     }
 
     /// Like `start`. From level 3 on, the clients also use databases, hashes and the history of
-    /// jobs.
+    /// jobs. From level 4 on, they have tenants, and jobs that wait in steps.
     pub fn start_at_level(
         cluster: &Cluster,
         level: u64,
@@ -88,6 +89,8 @@ async fn work(
     let name = |kind: &str| format!("{prefix}{kind}");
     let (mut round, mut last_token, mut last_id) = (0_u64, 0, 0);
     let mut dead_jobs = Vec::new();
+    let mut waiting =
+        if level >= 4 { Some(WaitingJobs::start(client.clone(), &prefix).await?) } else { None };
     while !stopping.load(Ordering::Relaxed) {
         round += 1;
         let lock = client
@@ -109,6 +112,9 @@ async fn work(
         if level >= 3 {
             dead_jobs.push(write_at_level_3(&client, &prefix, round).await?);
         }
+        if let Some(waiting) = &mut waiting {
+            waiting.play_round().await?;
+        }
         assert!(lock.unlock().await?, "the lock was held all the time");
         rounds.store(round, Ordering::Relaxed);
         if let Some(pace) = pace {
@@ -129,6 +135,9 @@ async fn work(
     }
     if level >= 3 {
         check_at_level_3(&client, &prefix, &dead_jobs).await?;
+    }
+    if let Some(waiting) = waiting {
+        waiting.finish().await?;
     }
     Ok(())
 }

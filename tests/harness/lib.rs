@@ -27,6 +27,7 @@ pub mod small_disk;
 pub mod tls;
 pub mod users;
 mod wait;
+mod waiting_jobs;
 
 pub use inline_client::Client;
 pub use ports::{free_ports, next_ports};

@@ -34,6 +34,8 @@ pub const LEVEL_3: &str = "0.3.0";
 pub const LEVEL_3_COMMIT: &str = "4163ea6a";
 /// The release with feature level 4.
 pub const LEVEL_4: &str = "0.4.0";
+/// The commit of that release.
+pub const LEVEL_4_COMMIT: &str = "f53ea49e";
 /// The feature level of the present programs.
 pub const NEWEST: u64 = FeatureLevel::NEWEST.0 as u64;
 

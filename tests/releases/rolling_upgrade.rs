@@ -5,15 +5,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use quorate_harness::checked_load::Load;
 use quorate_harness::releases::{
-    LEVEL_1, LEVEL_2_COMMIT, LEVEL_3_COMMIT, NEWEST, file_hashes, levels, programs, restore_recorded,
-    status_field, wait_for_level,
+    LEVEL_4_COMMIT, NEWEST, file_hashes, levels, programs, restore_recorded, status_field, wait_for_level,
 };
 use quorate_harness::secret::SecretFile;
-use quorate_harness::{Cluster, Scratch, binary, poll, quorate, run};
+use quorate_harness::{Cluster, Scratch, binary, is_unavailable, poll, quorate, run};
 use rustix::process::Signal;
-
-use quorate_harness::checked_load::Load;
 
 const PASSWORD: &str = "the-password-of-the-application";
 
@@ -23,9 +21,7 @@ struct Release {
     server: OnceLock<PathBuf>,
 }
 
-static RELEASE_1: Release = Release { commit: LEVEL_1, level: 1, server: OnceLock::new() };
-static RELEASE_2: Release = Release { commit: LEVEL_2_COMMIT, level: 2, server: OnceLock::new() };
-static RELEASE_3: Release = Release { commit: LEVEL_3_COMMIT, level: 3, server: OnceLock::new() };
+static RELEASE_4: Release = Release { commit: LEVEL_4_COMMIT, level: 4, server: OnceLock::new() };
 
 impl Release {
     fn server(&self) -> &Path {
@@ -33,29 +29,36 @@ impl Release {
     }
 }
 
-/// Makes a test of each of these functions for each release.
-macro_rules! test_each_release {
-    ($($name:ident),* $(,)?) => {
-        mod from_level_1 {
-            $(#[test] fn $name() { super::$name(&super::RELEASE_1) })*
+/// Makes a module with the tests that suit all releases, and with the further ones that are named.
+macro_rules! test_release {
+    ($module:ident, $release:path $(, $further:ident)* $(,)?) => {
+        mod $module {
+            test_release!(
+                @each $release,
+                a_cluster_with_one_shard_is_upgraded_under_load,
+                a_cluster_with_four_shards_is_upgraded_under_load,
+                a_node_that_was_cut_off_during_the_rise_returns,
+                the_old_release_is_refused_exactly_if_the_level_has_risen,
+                nodes_of_both_releases_found_and_join_one_cluster,
+                commands_on_all_keys_work_between_both_releases
+                $(, $further)*
+            );
         }
-        mod from_level_2 {
-            $(#[test] fn $name() { super::$name(&super::RELEASE_2) })*
-        }
-        mod from_level_3 {
-            $(#[test] fn $name() { super::$name(&super::RELEASE_3) })*
-        }
+    };
+    (@each $release:path, $($name:ident),*) => {
+        $(#[test] fn $name() { crate::rolling_upgrade::$name(&$release) })*
     };
 }
 
-test_each_release!(
-    a_cluster_with_one_shard_is_upgraded_under_load,
-    a_cluster_with_four_shards_is_upgraded_under_load,
-    a_node_that_was_cut_off_during_the_rise_returns,
-    the_old_release_is_refused_after_the_rise,
-    nodes_of_both_releases_found_and_join_one_cluster,
-    commands_on_all_keys_work_between_both_releases,
+test_release!(
+    from_level_4,
+    super::RELEASE_4,
+    a_secured_cluster_is_upgraded_under_load,
+    a_whole_cluster_tries_this_release_and_returns_under_load,
 );
+
+// It uses the macro, so it must follow it.
+mod older_releases;
 
 fn start_old(old: &Release, shards: u16) -> Cluster {
     let mut cluster = Cluster::plan(3);
@@ -125,7 +128,11 @@ fn commands_on_all_keys_work_between_both_releases(old: &Release) {
     for node in [3, 1] {
         let mut client = cluster.resp_client(node);
         let mut ask = |line: &str| {
-            poll(line, || Some(client.ask(line.split(' '))).filter(|reply| !reply.text().starts_with('-')))
+            let is_final = |text: &str| !is_unavailable(text) && !text.starts_with("-INDOUBT");
+            let reply =
+                poll(line, || Some(client.ask(line.split(' '))).filter(|reply| is_final(&reply.text())));
+            assert!(!reply.text().starts_with('-'), "{line}: {}", reply.text());
+            reply
         };
         ask("MSET a 1 b 2 c 3 d 4");
         assert_eq!(ask("KEYS *").elements().len(), 4);
@@ -193,57 +200,7 @@ fn restart_all(cluster: &mut Cluster, load: &mut Load, can_stop: &[&str]) {
     }
 }
 
-#[test]
-fn an_upgraded_cluster_is_secured_under_load() {
-    let mut cluster = start_old(&RELEASE_1, 4);
-    let mut anonymous = Load::start(&cluster, "old:", |plain| plain);
-    restart_all(&mut cluster, &mut anonymous, &["can-stop"]);
-    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
-
-    cluster.secret = Some(SecretFile::generate());
-    cluster.flags = vec!["--allow", "plain-peers,plain-clients,anonymous"];
-    restart_all(&mut cluster, &mut anonymous, &["can-stop"]);
-    let open_to = |cluster: &Cluster, node| {
-        let info = cluster.root(node).ask_all("INFO security");
-        info.split("open_to:").nth(1).and_then(|rest| rest.lines().next()).expect("a field").to_owned()
-    };
-    (1..=3).for_each(|node| assert_eq!(open_to(&cluster, node), "plain-peers,plain-clients,anonymous"));
-
-    assert_eq!(cluster.root(1).ask(&format!("ACL SETUSER app on >{PASSWORD} ~app:* +@all")), "+OK");
-    let (ca, secret) = (cluster.secret_file().ca_path(), cluster.secret_file().path());
-    let mut application = Load::start(&cluster, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD));
-    application.wait_for_progress();
-    anonymous.finish();
-    let counts = format!("MGET {}", (0..6).map(|n| format!("old:{{worker{n}}}count ")).collect::<String>());
-    let counts_before = cluster.client(1).ask_all(&counts);
-
-    cluster.flags.clear();
-    restart_all(
-        &mut cluster,
-        &mut application,
-        &["--secret-file", secret.to_str().expect("text"), "can-stop"],
-    );
-    application.finish();
-    for node in 1..=3 {
-        assert_eq!(open_to(&cluster, node), "");
-        assert!(cluster.client(node).ask(&counts).starts_with("-NOAUTH"));
-        assert_eq!(cluster.root(node).ask_all(&counts), counts_before);
-    }
-    let logs = cluster.logs();
-    assert!(!logs.contains("differ after") && !logs.contains("ERROR"), "{logs}");
-}
-
-#[test]
-fn a_secured_cluster_is_upgraded_under_load_from_level_2() {
-    upgrade_secured_cluster(&RELEASE_2);
-}
-
-#[test]
-fn a_secured_cluster_is_upgraded_under_load_from_level_3() {
-    upgrade_secured_cluster(&RELEASE_3);
-}
-
-fn upgrade_secured_cluster(old: &Release) {
+fn a_secured_cluster_is_upgraded_under_load(old: &Release) {
     let mut cluster = Cluster::plan(3);
     (cluster.shards, cluster.secret) = (4, Some(SecretFile::generate_for(quorate_security::Algorithm::P256)));
     (1..=3).for_each(|node| cluster.set_program(node, old.server()));
@@ -254,6 +211,7 @@ fn upgrade_secured_cluster(old: &Release) {
     let (ca, secret) = (cluster.secret_file().ca_path(), cluster.secret_file().path());
     let mut load =
         Load::start_at_level(&cluster, old.level, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD));
+    load.wait_for_progress();
     restart_all(&mut cluster, &mut load, &["--secret-file", secret.to_str().expect("text"), "can-stop"]);
     (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
     load.finish();
@@ -262,9 +220,7 @@ fn upgrade_secured_cluster(old: &Release) {
 }
 
 /// The old program must read the logs and snapshots that new leaders have written at its level.
-#[test]
-fn a_whole_cluster_from_level_3_tries_this_release_and_returns_under_load() {
-    let old = &RELEASE_3;
+fn a_whole_cluster_tries_this_release_and_returns_under_load(old: &Release) {
     let mut cluster = start_old(old, 4);
     let mut load = Load::start_at_level(&cluster, old.level, "", |plain| plain);
     let limit = ["--max-feature-level", &old.level.to_string()];
@@ -304,7 +260,7 @@ fn assert_node_3_returns(cluster: &mut Cluster) {
     cluster.wait_ready(3);
     stop_safely(cluster, 1);
     write(cluster, 3, "SET last 3");
-    poll("the data", || (cluster.client(3).ask_all("MGET before after") == "1) 1\n2) 2\n").then_some(()));
+    assert_eq!(["GET before", "GET after"].map(|line| cluster.read_when_served(3, line)), ["1", "2"]);
 }
 
 fn a_node_that_was_cut_off_during_the_rise_returns(old: &Release) {
@@ -313,9 +269,14 @@ fn a_node_that_was_cut_off_during_the_rise_returns(old: &Release) {
     assert_node_3_returns(&mut cluster);
 }
 
-fn the_old_release_is_refused_after_the_rise(old: &Release) {
+fn the_old_release_is_refused_exactly_if_the_level_has_risen(old: &Release) {
     let sentence = format!("the cluster has feature level {NEWEST}, but the release on node");
     let mut cluster = rise_without_node_3(old, |cluster| cluster.kill(3));
+    if old.level == NEWEST {
+        // Until the next level begins, there is no rise, and so the way back stays open.
+        start(&mut cluster, 3, old.server(), &[]);
+        return assert_node_3_returns(&mut cluster);
+    }
 
     // The directory of node 3 does not know of the rise, so the other nodes must refuse it.
     cluster.set_program(3, old.server());
@@ -374,33 +335,6 @@ fn nodes_of_both_releases_found_and_join_one_cluster(old: &Release) {
         command.arg(cluster.data_dir(node));
         cluster.spawn_with(node, command);
         cluster.wait_ready(node);
-        poll("a read", || (cluster.client(node).ask("GET k") == "v").then_some(()));
+        assert_eq!(cluster.read_when_served(node, "GET k"), "v");
     }
-}
-
-#[test]
-fn a_scan_continues_on_every_node_during_and_after_the_upgrade() {
-    let mut cluster = start_old(&RELEASE_1, 4);
-    write(
-        &cluster,
-        1,
-        &format!("MSET {}", (0..400).map(|n| format!("key{n} v")).collect::<Vec<_>>().join(" ")),
-    );
-    let (mut cursor, mut keys) = (0, Vec::new());
-    let mut next_page = |cluster: &Cluster, node| {
-        let scan = || cluster.client(node).ask_all(&format!("SCAN {cursor} COUNT 10"));
-        let page = poll("a page", || Some(scan()).filter(|page| page.starts_with("1)")));
-        cursor = page.split_whitespace().nth(1).and_then(|word| word.parse::<u64>().ok()).expect("a cursor");
-        keys.extend(page.split_whitespace().filter(|word| word.starts_with("key")).map(str::to_owned));
-        cursor
-    };
-    for upgraded in 1..=3 {
-        (1..=3).for_each(|node| assert!(next_page(&cluster, node) >= 1 << 56, "old nodes must read it"));
-        upgrade(&mut cluster, upgraded);
-    }
-    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
-    while let next @ 1.. = next_page(&cluster, 1) {
-        assert!(next < 1 << 53);
-    }
-    assert_eq!((keys.len(), keys.iter().collect::<BTreeSet<_>>().len()), (400, 400));
 }
