@@ -415,6 +415,10 @@ bugs! {
     LockDeadlinesOverlooked,
     /// A full node refuses FETCH and SUB.
     FullNodeRefusesWorkers,
+    /// A full node refuses the locks that handlers need.
+    FullNodeRefusesLocks,
+    /// SET with PXAT gets an error.
+    UnixDeadlineRefused,
 
     /// A snapshot does not load if a stored reply has outlasted its client session.
     OrphanedReplyRefused,

@@ -22,6 +22,8 @@ mod leader_leases;
 mod live_messages;
 mod long_pipelines;
 mod partial_partitions;
+#[cfg(feature = "bugs")]
+mod quorum_reads;
 mod rejected_requests;
 mod reservations;
 mod router;

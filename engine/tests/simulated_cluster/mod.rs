@@ -118,6 +118,8 @@ pub(crate) struct SimulatedCluster {
     pub(crate) max_level: FeatureLevel,
     /// Replaces `Config::in_flight_max` at the next start of a node.
     pub(crate) in_flight_max: Option<usize>,
+    /// `Config::quorum_reads` of the nodes that start from now on.
+    pub(crate) quorum_reads: bool,
     /// The log lines of all nodes.
     pub(crate) logs: Vec<(NodeId, String)>,
     /// If set, measures the work of a turn: a function that reads two counters of an engine, and
@@ -168,6 +170,7 @@ impl SimulatedCluster {
             users: BTreeMap::new(),
             max_level: FeatureLevel::NEWEST,
             in_flight_max: None,
+            quorum_reads: false,
             logs: Vec::new(),
             turn_work: None,
         };
@@ -188,6 +191,7 @@ impl SimulatedCluster {
         let letter = (1..).zip(self.zones.bytes()).find(|(at, _)| *at == id);
         config.zone = letter.and_then(|(_, letter)| Zone::parse(&[letter]).ok());
         config.max_level = self.max_level;
+        config.quorum_reads = self.quorum_reads;
         config.in_flight_max = self.in_flight_max.unwrap_or(config.in_flight_max);
         self.users.remove(&node);
         self.nodes.insert(node, Engine::new(self.now, config, recovered));

@@ -113,8 +113,9 @@ impl Plan {
     /// Like `provoke`, for the bugs that need waiting clients or waiting frames.
     fn provoke_by_waits(&mut self, bug: Bug) {
         match bug {
-            Bug::SuspectWakesNobody
-            | Bug::EndedWaitBlocksLock
+            Bug::EndedWaitBlocksLock
+            | Bug::UnixDeadlineRefused
+            | Bug::FullNodeRefusesLocks
             | Bug::LockDeadlinesOverlooked
             | Bug::FullNodeRefusesWorkers => (self.progress, self.clients) = (true, 0),
             Bug::SnapshotOvertakesAppends => {
@@ -204,6 +205,7 @@ impl Plan {
             | Bug::FullNodeRefusesResults
             | Bug::ResultsExhaustReserve
             | Bug::SuspectHoldsForever
+            | Bug::SuspectWakesNobody
             | Bug::SettlementWakesNoCaller
             | Bug::PurgeWakesNoCaller
             | Bug::FirstDeathEndsWait

@@ -31,8 +31,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::ReachIgnored => Property("the leader reaches all members"),
         Bug::NewDirectoryVotes => Property("one leader per term"),
         Bug::ClockCheckedLate => Property("one wrong clock"),
-        Bug::LeaseReadsKept
-        | Bug::StaleReads
+        Bug::StaleReads
         | Bug::RetryAppliedTwice
         | Bug::ReadOvertakesWrites
         | Bug::LostFlush
@@ -50,7 +49,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::LeaseKeptInTransfer
         | Bug::LeaseBeyondHome => Property("one leader within a lease"),
         Bug::LongProbesRepeated | Bug::SnapshotOvertakesAppends => Property("entries are sent once"),
-        Bug::ExpiredByClock | Bug::EarlyExpiry => Property("expiry"),
+        Bug::EarlyExpiry => Property("expiry"),
         Bug::AppliedAfterRejection | Bug::LockOrderIgnored | Bug::WaitAssumed => Property("connection order"),
         Bug::CloseOvertakesRequests => Property("no orphaned locks"),
         Bug::FalseTryAgain | Bug::FalseOom => Property("outcome"),
@@ -134,7 +133,6 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::PublishOvertakesWrites => Property("live messages follow earlier writes"),
         Bug::InterruptedMessageRepeated => Property("live messages"),
         Bug::MissedInvalidation
-        | Bug::OvertakenFillKept
         | Bug::CachedDuringWrite
         | Bug::WriteNoticeMissed
         | Bug::InvalidationPushMissed
@@ -183,10 +181,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::FullNodeRefusesResults | Bug::ResultsExhaustReserve => Property("workers drain a full node"),
         Bug::SuspectHoldsForever => Property("a suspect can wait for another job"),
         Bug::OwnEvictionSettingsUsed => Property("a database that any member protects is kept"),
-        Bug::SuspectWakesNobody => Property(progress::JOBS),
+        Bug::SuspectWakesNobody => Property("the end of a suspect serves its worker"),
         Bug::EndedWaitBlocksLock => Property(progress::LOCKS),
-        Bug::LockDeadlinesOverlooked => Property(progress::TIMERS),
-        Bug::FullNodeRefusesWorkers => Property(progress::FULL_NODE),
+        Bug::LockDeadlinesOverlooked | Bug::UnixDeadlineRefused => Property(progress::TIMERS),
+        Bug::FullNodeRefusesWorkers | Bug::FullNodeRefusesLocks => Property(progress::FULL_NODE),
         Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
 
         Bug::TimersWaitForCrowd => {
@@ -207,9 +205,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::FailuresExhaustReserve | Bug::SlowdownNeverEnds => {
             Test("engine/tests/failing_jobs.rs", "deliberate_bugs_are_found")
         }
-        Bug::SuspectAlwaysExcused => {
-            Test("engine/src/state/queues/commands/tests/waiting_parents.rs", "a_guilty_child_dies_before_its_parents")
-        }
+        Bug::SuspectAlwaysExcused => Test(
+            "engine/src/state/queues/commands/tests/waiting_parents.rs",
+            "a_guilty_child_dies_before_its_parents",
+        ),
         Bug::RefusalEndsAtRouter => {
             Test("tests/simulated/cluster/text_order.rs", "deliberate_bugs_are_found")
         }
@@ -239,7 +238,11 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
             "engine/tests/reservations.rs",
             "a_later_read_of_the_connection_returns_no_older_value_than_the_reservation",
         ),
-        Bug::EarlierInvalidationIgnored => {
+        Bug::LeaseReadsKept => {
+            Test("engine/tests/quorum_reads.rs", "a_leader_whose_clock_has_stood_still_waits_for_a_majority")
+        }
+        Bug::ExpiredByClock => Test("engine/tests/key_expiry.rs", "a_key_expires_by_the_time_of_the_log"),
+        Bug::EarlierInvalidationIgnored | Bug::OvertakenFillKept => {
             Test("engine/tests/cache_model/tests.rs", "every_broken_rule_is_seen")
         }
     }

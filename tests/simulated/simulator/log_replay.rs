@@ -12,10 +12,14 @@ use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
 use quorate_engine::journal::Meta;
 use quorate_engine::state::State;
 use quorate_engine::state::dedup::Lookup;
-use quorate_engine::state::outcome::{Ctx, Outcome, Outcomes, Requester};
+use quorate_engine::state::inventory::content_hash;
+use quorate_engine::state::outcome::{Ctx, Outcome, Outcomes, Push, Requester};
 use quorate_engine::state::work_budget::WorkBudget;
 use quorate_protocol::id::{ClientId, Index, LogPos, ShardId};
 use quorate_protocol::reply::Reply;
+
+use crate::history::message_of;
+use crate::replies::elements;
 
 /// One command, or the work with which an entry begins.
 pub struct Step<'a> {
@@ -46,6 +50,8 @@ pub struct LogReplay {
     state: State,
     bug: ActiveBug,
     unanswered: BTreeMap<RequestId, LogPos>,
+    /// The number of deliveries, by the `content_hash` of their body.
+    deliveries: BTreeMap<u64, u32>,
 }
 
 impl LogReplay {
@@ -53,12 +59,18 @@ impl LogReplay {
     pub fn new(shard: ShardId, meta: &Meta, bug: ActiveBug) -> Self {
         let mut state = State::new(shard, meta);
         state.set_bug(bug);
-        Self { state, bug, unanswered: BTreeMap::new() }
+        Self { state, bug, unanswered: BTreeMap::new(), deliveries: BTreeMap::new() }
     }
 
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    /// Returns how often FETCH and SUB without FULL have delivered a body with this `content_hash`.
+    #[must_use]
+    pub fn deliveries(&self, content: u64) -> u32 {
+        self.deliveries.get(&content).copied().unwrap_or(0)
     }
 
     /// Applies an entry with commands, or the empty entry of a new leader.
@@ -105,8 +117,22 @@ impl LogReplay {
         is_executed
     }
 
+    fn count_deliveries(&mut self, outcome: &Outcome) {
+        let mut count = |body: &Bytes| *self.deliveries.entry(content_hash(body, None)).or_default() += 1;
+        match outcome {
+            Outcome::Push { push: Push::Message(delivery), .. } => count(&delivery.body),
+            Outcome::Reply { reply, .. } => {
+                for (_, _, body) in elements(reply).iter().filter_map(message_of) {
+                    count(&body);
+                }
+            }
+            _ => {}
+        }
+    }
+
     fn settle(&mut self, out: &mut Outcomes) -> BTreeMap<LogPos, Reply> {
         let replies = out.drain(..).filter_map(|outcome| {
+            self.count_deliveries(&outcome);
             let Outcome::Reply { to, reply } = outcome else { return None };
             self.state.dedup.settle(to, &reply);
             Some((self.unanswered.remove(&to.into())?, reply))

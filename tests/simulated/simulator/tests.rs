@@ -32,14 +32,14 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::DoubleGrant, 3),
     (Bug::EarlyExpiry, 9),
     (Bug::ElectionIgnoresDisk, 2),
+    (Bug::EndedWaitBlocksLock, 4),
     (Bug::ExecUnchecked, 3),
-    (Bug::ExpiredByClock, 55),
     (Bug::ExpiredLeaseRenewed, 5),
     (Bug::ExpiryWakesNoReader, 4),
     (Bug::FieldDeleteTakesHash, 2),
     (Bug::FullDiskRefusesDeletes, 2),
-    (Bug::FullNodeRefusesResults, 3),
-    (Bug::FullNodeRefusesWorkers, 2),
+    (Bug::FullNodeRefusesLocks, 11),
+    (Bug::FullNodeRefusesWorkers, 6),
     (Bug::GrantTimesForgotten, 2),
     (Bug::GroupDelPurgesTopic, 2),
     (Bug::GroupDelRepliesFirst, 2),
@@ -48,10 +48,9 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::LeaseBeyondHome, 5),
     (Bug::LeaseBeyondPromise, 10),
     (Bug::LeaseKeptInTransfer, 3),
-    (Bug::LeaseReadsKept, 198),
     (Bug::LeasesNotRestarted, 4),
     (Bug::LevelAssumed, 4),
-    (Bug::LockDeadlinesOverlooked, 5),
+    (Bug::LockDeadlinesOverlooked, 6),
     (Bug::LongLockoutForgotten, 13),
     (Bug::LongProbesRepeated, 10),
     (Bug::LostAck, 2),
@@ -63,7 +62,6 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::MessageFileUnsynced, 2),
     (Bug::MissedInvalidation, 4),
     (Bug::MoveOverwrites, 2),
-    (Bug::OvertakenFillKept, 113),
     (Bug::OwnWriteAssumedDone, 10),
     (Bug::PassingCommandWaits, 4),
     (Bug::PauseLostWithLeader, 11),
@@ -80,8 +78,6 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::SnapshotOvertakesAppends, 4),
     (Bug::StaleAckAccepted, 4),
     (Bug::StaleReads, 11),
-    (Bug::SuspectHoldsForever, 49),
-    (Bug::SuspectWakesNobody, 49),
     (Bug::WaitAssumed, 2),
     (Bug::WatchIgnored, 4),
     (Bug::WriteNoticeMissed, 4),
@@ -122,6 +118,7 @@ fn correct_runs_report_no_violation_and_reach_rare_situations() {
         ("awaited locks", |report| report.progress.count(Sight::AwaitedGrant), 200),
         ("timers across a fault", |report| report.progress.count(Sight::TimerAcrossFault), 5),
         ("results on a full node", |report| report.progress.count(Sight::ResultOnFullNode), 10),
+        ("nodes full of small jobs", |report| report.progress.count(Sight::FullOfSmallJobs), 0),
     ];
     let (mut reports, mut too_rare) = (Vec::new(), Vec::new());
     for seed in 1..=60 {
@@ -156,12 +153,12 @@ fn equal_seeds_give_equal_runs_and_other_seeds_do_not() {
     assert_eq!(run(5, &traced).hash, first.hash, "recording a trace must not change the run");
 }
 
-/// Searches for a run that violates `property` with the bug, and passes without it.
-fn find_in_simulation(bug: Bug, property: &str) -> Result<(), String> {
+/// Searches for a run that violates `property` with the bug, and passes without it. The seed
+/// `known` comes first.
+fn find_in_simulation(bug: Bug, property: &str, known: u64) -> Result<(), String> {
     let only_progress =
         [progress::JOBS, progress::LOCKS, progress::TIMERS, progress::FULL_NODE].contains(&property);
     let settings = Settings { bug: Some(bug), only_progress, ..settings(5) };
-    let known = KNOWN_SEEDS.iter().find(|row| row.0 == bug).map_or(1, |row| row.1);
     let mut seeds = [known].into_iter().chain((1..=SEEDS_MAX).filter(|seed| *seed != known));
     let seed = seeds
         .find(|seed| run(*seed, &settings).violation.is_some_and(|found| found.property == property))
@@ -196,8 +193,9 @@ fn every_deliberate_bug_is_found() {
     let search = || {
         let mut missed = Vec::new();
         while let Some(&bug) = Bug::ALL.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let known = KNOWN_SEEDS.iter().find(|row| row.0 == bug).map_or(1, |row| row.1);
             let found = match expected_check(bug) {
-                ExpectedCheck::Property(property) => find_in_simulation(bug, property),
+                ExpectedCheck::Property(property) => find_in_simulation(bug, property, known),
                 ExpectedCheck::Test(file, test) => find_in_test(bug, file, test),
             };
             missed.extend(found.err().map(|why| format!("{bug:?}: {why}")));
@@ -214,8 +212,13 @@ fn every_deliberate_bug_is_found() {
 
 #[test]
 fn random_applications_find_the_stalls_that_scenarios_were_written_for() {
-    assert_eq!(find_in_simulation(Bug::FullNodeRefusesResults, progress::FULL_NODE), Ok(()));
-    assert_eq!(find_in_simulation(Bug::SuspectHoldsForever, progress::JOBS), Ok(()));
+    assert_eq!(find_in_simulation(Bug::FullNodeRefusesResults, progress::FULL_NODE, 7), Ok(()));
+    assert_eq!(find_in_simulation(Bug::SuspectHoldsForever, progress::JOBS, 44), Ok(()));
+}
+
+#[test]
+fn random_applications_find_a_healthy_job_that_dies() {
+    assert_eq!(find_in_simulation(Bug::KeepCountsAsFailure, progress::JOBS, 3), Ok(()));
 }
 
 #[test]

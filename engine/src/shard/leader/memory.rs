@@ -321,6 +321,7 @@ fn free_bytes(resources: &ShardResources, pending: Growth) -> i64 {
 fn room_for_jobs(cx: &Context<'_>, pending: Growth, op: &Op) -> i64 {
     let (memory, bug) = (cx.resources.memory, cx.config.bug);
     let reserve_bytes = match op {
+        Op::Lock(_) if bug.is(Bug::FullNodeRefusesLocks) => return 0,
         // Locks get only half of the reserve. Otherwise many locks could leave no memory for the
         // results of jobs.
         Op::Lock(_) => results_reserve_bytes(memory) / 2,

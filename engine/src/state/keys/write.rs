@@ -39,6 +39,9 @@ impl Keys {
         }
         let (row, old) = (old, old.and_then(Row::deadline));
         let deadline = deadline(ctx, op.expiry, old);
+        if self.bug.is(Bug::UnixDeadlineRefused) && matches!(deadline, Some(Moment::Unix(_))) {
+            return Reply::error(Code::Err, "invalid expire time");
+        }
         let deadline = deadline.map(|deadline| match deadline {
             Moment::Shard(ms) if self.bug.is(Bug::EarlyExpiry) => Moment::Shard(ms - 1),
             exact => exact,

@@ -311,6 +311,12 @@ impl Checks {
         self.replays.values().map(LogReplay::state)
     }
 
+    /// Returns `LogReplay::deliveries` over all shards.
+    #[must_use]
+    pub fn deliveries(&self, content: u64) -> u32 {
+        self.replays.values().map(|replay| replay.deliveries(content)).sum()
+    }
+
     /// Returns the number of committed entries of each shard.
     #[must_use]
     pub fn committed(&self) -> BTreeMap<ShardId, u64> {

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use super::client::Client;
+use super::failures::Failures;
 use crate::parts::programs::Host;
 
 /// The body of the jobs whose delay outlasts the run. They must hold back no others.
@@ -32,6 +33,7 @@ pub(super) const TENANT_SETTINGS: [&str; 4] =
 pub(super) struct Topic {
     pub name: String,
     pub settings: String,
+    pub max_deliver: u32,
     pub groups: &'static [&'static str],
 }
 
@@ -65,6 +67,7 @@ pub(super) struct Job {
     pub is_stored: Cell<bool>,
     /// The groups in which a handler has succeeded.
     pub handled: RefCell<BTreeSet<&'static str>>,
+    pub failures: RefCell<Failures>,
 }
 
 pub(super) struct Application {
@@ -112,13 +115,11 @@ impl Application {
 fn choose_topic(client: &Client, at: usize, tags: u64) -> Topic {
     let host = &client.host;
     let chosen: Vec<_> = SETTINGS.iter().filter(|_| client.chance(35)).map(|row| host.pick(row)).collect();
+    let max_deliver = host.pick(&[1, 2, 3, 3, 3, 4, 5, 5]);
     Topic {
         name: format!("{TOPIC_PREFIX}{at}{{{}}}", host.random_below(tags)),
-        settings: format!(
-            "DEDUP 600000 MAXDELIVER {} {}",
-            host.pick(&[1, 2, 3, 3, 3, 4, 5, 5]),
-            chosen.join(" ")
-        ),
+        settings: format!("DEDUP 600000 MAXDELIVER {max_deliver} {}", chosen.join(" ")),
+        max_deliver,
         groups: if client.chance(35) { &["default", "second"] } else { &["default"] },
     }
 }
@@ -170,6 +171,7 @@ fn choose_jobs(client: &Client, topics: usize) -> Vec<Job> {
             ending,
             is_stored: Cell::new(false),
             handled: RefCell::default(),
+            failures: RefCell::default(),
         });
     }
 }

@@ -1,28 +1,40 @@
 //! The jobs that the shards hold. They are read from the replayed logs, because a command of the
 //! check could end the stall that it looks for.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use quorate_engine::state::inventory::{Inventory, Item, ListedMessage, content_hash};
 
-use super::application::{Application, DISTANT_JOB, TOPIC_PREFIX};
+use super::application::{Application, DISTANT_JOB, Ending, TOPIC_PREFIX};
 use super::seen::Sight;
+use crate::check::Checks;
 use crate::check::violation::CheckResult;
 use crate::world::World;
 
-/// The contents of each shard.
 #[derive(Default)]
-pub(super) struct Backlog(Vec<Inventory>);
+pub(super) struct Backlog {
+    shards: Vec<Inventory>,
+    /// The names of all keys so far, because results may expire.
+    keys: BTreeSet<Bytes>,
+}
 
 impl Backlog {
     pub(super) fn update(&mut self, world: &World) {
-        self.0.resize_with(world.plan.shards.into(), Inventory::default);
-        self.0
-            .iter_mut()
-            .zip(world.checks.states())
-            .for_each(|(items, state)| *items = state.inventory(items));
+        self.shards.resize_with(world.plan.shards.into(), Inventory::default);
+        for (shard, state) in self.shards.iter_mut().zip(world.checks.states()) {
+            let present = state.inventory(shard);
+            for (item, _) in present.without(shard) {
+                if let Item::Key { key, .. } = item {
+                    self.keys.insert(key.clone());
+                }
+            }
+            *shard = present;
+        }
     }
 
     fn items(&self) -> impl Iterator<Item = &Item> {
-        self.0.iter().flat_map(Inventory::items)
+        self.shards.iter().flat_map(Inventory::items)
     }
 
     /// Returns the jobs, once for each group, and their dead letters.
@@ -39,21 +51,29 @@ impl Backlog {
         self.stored().filter(move |job| job.origin.is_none() && job.content != distant)
     }
 
-    /// Checks that the jobs which are gone were done, unless their options let them vanish.
-    pub(super) fn check_outcomes(&self, application: &Application) -> CheckResult {
+    /// Checks that the jobs which are gone were done, unless their options let them vanish, and that
+    /// each dead letter has a cause.
+    pub(super) fn check_outcomes(&self, application: &Application, checks: &Checks) -> CheckResult {
         for (index, job) in application.jobs.iter().enumerate().filter(|(_, job)| job.is_stored.get()) {
             let (topic, content) = (&application.topics[job.topic], content_of(index));
-            let may_vanish = job.options.contains("UNIQUE")
-                || (job.options.contains("TTL") && !topic.settings.contains("ONEXPIRY DEAD"));
+            let (has_ttl, keeps_expired) =
+                (job.options.contains("TTL"), topic.settings.contains("ONEXPIRY DEAD"));
+            let may_vanish = job.options.contains("UNIQUE") || (has_ttl && !keeps_expired);
+            let needs_no_failures =
+                (has_ttl && keeps_expired) || matches!(job.ending, Ending::Returns("DEAD", _));
             for group in topic.groups {
                 let result = application.result_key(index, group);
-                let is_result =
-                    |item: &Item| matches!(item, Item::Key { key, .. } if key.ends_with(result.as_bytes()));
                 let mut origins = self.stored().filter(|it| it.content == content).flat_map(|it| &it.origin);
                 if origins.any(|origin| origin.group == group) {
+                    let failures = job.failures.borrow().at_most(group, checks.deliveries(content));
+                    if failures < topic.max_deliver && !needs_no_failures {
+                        return Err(format!(
+                            "job {index} is dead in group {group} after at most {failures} failures: {job:?} in {topic:?}"
+                        ));
+                    }
                     application.client.note(Sight::DeadJob);
                 } else if job.handled.borrow().contains(group)
-                    && (!job.has_result || self.items().any(is_result))
+                    && (!job.has_result || self.keys.iter().any(|key| key.ends_with(result.as_bytes())))
                 {
                     application.client.note(Sight::DoneJob);
                 } else if !may_vanish {

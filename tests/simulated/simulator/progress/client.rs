@@ -8,6 +8,7 @@ use std::task::Poll;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::seen::{Seen, Sight};
+use super::small_memory::Shortage;
 use crate::clock::START_UNIX_MS;
 use crate::parts::programs::{Host, Stop, command};
 
@@ -25,6 +26,8 @@ pub(super) type Task<'a> = Pin<Box<dyn Future<Output = Result<(), Stop>> + 'a>>;
 pub(super) struct Client {
     pub host: Host,
     pub seen: RefCell<Seen>,
+    /// `None` if the nodes have memory for everything.
+    pub shortage: Option<Shortage>,
     pub is_node_full: Cell<bool>,
     /// `FAULTS_END_US`, or the later end of a node whose stop or removal had begun by then.
     pub last_fault_us: Cell<u64>,
@@ -34,6 +37,7 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(host: Host) -> Self {
         Self {
+            shortage: (host.random_below(100) < 35).then(|| Shortage::choose(&host)),
             host,
             seen: RefCell::default(),
             is_node_full: Cell::new(false),
@@ -42,7 +46,7 @@ impl Client {
         }
     }
 
-    fn recovered_us(&self) -> u64 {
+    pub(super) fn recovered_us(&self) -> u64 {
         self.last_fault_us.get() + RECOVERY_US
     }
 

@@ -7,6 +7,7 @@
 mod application;
 mod backlog;
 mod client;
+mod failures;
 mod locks;
 mod publisher;
 mod seen;
@@ -46,7 +47,7 @@ pub(crate) fn run(main: &mut World, keep: usize) -> Seen {
         (0..STEPS).for_each(|_| run.step());
         run.examine();
     }
-    let result = run.backlog.check_outcomes(&run.application);
+    let result = run.backlog.check_outcomes(&run.application, &run.world.checks);
     run.world.checks.record_result(JOBS, run.world.time, result);
     let seen = run.application.client.seen.take();
     if let Some(violation) = run.world.checks.violation {
@@ -83,7 +84,7 @@ impl Run {
     fn new(world: World) -> Self {
         let application = Rc::new(Application::new(world.host.clone()));
         let (client, host) = (&application.client, &world.host);
-        let memory = client.chance(35).then(|| SmallMemory::new(&world));
+        let memory = client.shortage.map(|shortage| SmallMemory::new(&world, shortage));
         application.awaits_backlog.set(memory.is_some());
         let mut tasks: Vec<(_, Task<'static>)> = vec![(JOBS, Box::pin(publisher::run(application.clone())))];
         for _ in 0..host.pick(&[1, 1, 2, 3]) {

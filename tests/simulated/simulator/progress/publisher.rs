@@ -10,7 +10,7 @@ use crate::parts::programs::Stop;
 pub(super) async fn run(application: Rc<Application>) -> Result<(), Stop> {
     let (client, host) = (&application.client, &application.client.host);
     let mut paused = Vec::new();
-    for Topic { name, settings, groups } in &application.topics {
+    for Topic { name, settings, groups, .. } in &application.topics {
         insist(client, &format!("QSET {name} {settings}")).await;
         for group in &groups[1..] {
             insist(client, &format!("GROUPADD {name} {group}")).await;

@@ -26,6 +26,8 @@ pub enum Sight {
     /// A timer has fired after its client had lost a connection or a reply.
     TimerAcrossFault,
     FullNode,
+    /// The jobs that have filled the node free less than their results take.
+    FullOfSmallJobs,
     ResultOnFullNode,
 }
 

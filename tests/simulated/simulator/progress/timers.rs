@@ -11,6 +11,8 @@ use crate::replies::{elements, number};
 
 /// A timer may be this late, including the drift of clocks, a tick and some slow syncs.
 const LATE_MS: u64 = 250;
+/// The time for some attempts at a setup, because a node that is being removed refuses each.
+const SETUP_MS: u64 = 5000;
 
 /// The commands that set a timer, one that waits for it, and whether that returns a value.
 type Timer = (&'static [&'static str], &'static str, bool);
@@ -34,14 +36,28 @@ const TIMERS: [Timer; 11] = [
 pub(super) async fn run(client: Rc<Client>) -> Result<(), Stop> {
     while client.has_load() {
         client.host.sleep(RETRY_US).await;
-        if let violation @ Err(Stop::Violation(_)) = check(&client, client.host.pick(&TIMERS)).await {
-            return violation;
+        let timer @ (setup, _, has_value) = client.host.pick(&TIMERS);
+        // After a fault, the same kind is tried again. So one that always fails exceeds the limit.
+        let attempts = client.repeat(async || match set(&client, timer).await {
+            Err(Stop::Fault) => Err(Stop::Fault),
+            end => Ok(end),
+        });
+        if let Some(timer) = client.within(SETUP_MS, &setup.join(", "), attempts).await?? {
+            await_end(&client, timer, has_value).await?;
         }
     }
     Ok(())
 }
 
-async fn check(client: &Client, (setup, wait, has_value): Timer) -> Result<(), Stop> {
+/// A timer that is running.
+struct Running {
+    ms: u64,
+    setup: String,
+    wait: String,
+}
+
+/// Sets a timer with a new name. Returns `None` if a full node refuses it.
+async fn set(client: &Client, (setup, wait, _): Timer) -> Result<Option<Running>, Stop> {
     let ms = 100 + client.host.random_below(client.host.pick(&[500, 4000]));
     let (name, numbers) =
         (client.new_name(), [("<ms>", ms), ("<at>", client.unix_ms() + ms), ("<endless>", ENDLESS_MS)]);
@@ -52,24 +68,39 @@ async fn check(client: &Client, (setup, wait, has_value): Timer) -> Result<(), S
     };
     let mut version = 0;
     for line in setup.iter().map(|line| fill(line)) {
-        let reply = client.within(LATE_MS, &line, client.ask_once(&line)).await??.ok_or(Stop::Fault)?;
-        version = elements(&reply).get(1).map_or(0, number);
-    }
-    if wait == GETV && version == 0 {
-        // The key has expired already.
-        return Ok(());
+        match client.within(LATE_MS, &line, client.ask_once(&line)).await?? {
+            Some(reply) if is_value(&reply) => version = elements(&reply).get(1).map_or(0, number),
+            None if client.shortage.is_some() => return Ok(None),
+            // During a fault, a key may expire before GETV reads it.
+            _ => return Err(Stop::Fault),
+        }
     }
     let wait = fill(wait).replace("<version>", &version.to_string());
-    let what = format!("{}, then {wait}", fill(&setup.join(", ")));
+    Ok(Some(Running { ms, setup: fill(&setup.join(", ")), wait }))
+}
+
+fn is_value(reply: &Reply) -> bool {
+    *elements(reply).first().unwrap_or(reply) != Reply::Nil
+}
+
+async fn await_end(
+    client: &Client,
+    Running { ms, setup, wait }: Running,
+    has_value: bool,
+) -> Result<(), Stop> {
+    let what = format!("{setup}, then {wait}");
     let waiting = async {
         match client.ask_once(&wait).await {
             Ok(reply) => (reply, false),
             Err(_) => (client.ask(&wait).await, true),
         }
     };
-    let (Some(reply), had_fault) = client.within(ms + LATE_MS, &what, waiting).await? else { return Ok(()) };
-    if has_value == (*elements(&reply).first().unwrap_or(&reply) == Reply::Nil) {
-        return Err(Stop::Violation(format!("{what}: returns {reply:?}")));
+    let (reply, had_fault) = client.within(ms + LATE_MS, &what, waiting).await?;
+    match reply {
+        Some(reply) if is_value(&reply) == has_value => {}
+        None if client.shortage.is_some() => return Ok(()),
+        Some(reply) => return Err(Stop::Violation(format!("{what}: returns {reply:?}"))),
+        None => return Err(Stop::Violation(format!("{what}: gets -OOM although no node is full"))),
     }
     client.note(Sight::Timer);
     client.note_if(had_fault, Sight::TimerAcrossFault);

@@ -1,5 +1,6 @@
 //! A worker process. Like those of the libraries, it serves all topics on one connection, extends
-//! the leases of running jobs, and repeats a commit for which there is no room.
+//! the leases of running jobs, and repeats a commit for which there is no room. A refused lock or
+//! step is no failure of the job.
 
 use std::cell::RefCell;
 use std::future::{pending, poll_fn};
@@ -12,7 +13,7 @@ use super::application::{Application, Ending, Job};
 use super::client::{ENDLESS_MS, FAULTS_END_US, RETRY_US, Task, race, unless_full, until};
 use super::locks;
 use super::seen::Sight;
-use super::small_memory::RESULT_MAX_BYTES;
+use super::small_memory::{RESULT_MAX_BYTES, Shortage};
 use crate::history::message_of;
 use crate::parts::programs::{Connection, Stop, command, unless_error};
 use crate::replies::{elements, field, number};
@@ -25,6 +26,26 @@ enum Source {
     Subscription,
     /// FETCH with these options.
     Fetch(&'static str),
+}
+
+/// Why a handler does not reach the end of its work.
+enum Halt {
+    /// QWAIT has ended the delivery.
+    Waits,
+    Stale,
+    /// There is no memory for a lock or an entry.
+    NoReserve,
+    /// There is no memory for a plain PUB, which may not use the reserve.
+    ChildRefused,
+}
+
+/// What a worker knows about a delivery whose handler has ended.
+enum Answer {
+    /// The cluster has confirmed an end that is no failure.
+    Kept,
+    /// The handler has not failed. But the lease may have ended.
+    Healthy,
+    Failed,
 }
 
 struct Worker<'a> {
@@ -63,7 +84,7 @@ pub(super) async fn run(application: Rc<Application>) -> Result<(), Stop> {
 }
 
 impl Worker<'_> {
-    fn crash(&self) -> Result<(), Stop> {
+    fn crash<T>(&self) -> Result<T, Stop> {
         self.application.client.note(Sight::WorkerCrash);
         Err(Stop::Fault)
     }
@@ -118,11 +139,15 @@ impl Worker<'_> {
     }
 
     async fn serve(&self, topic: &str, group: &'static str) -> Result<(), Stop> {
-        let host = &self.application.client.host;
+        let (client, host) = (&self.application.client, &self.application.client.host);
         loop {
+            let asked_us = host.time_us();
             let (id, attempt, index) = self.next_job(topic, group).await?;
+            let (job, start_us) = (&self.application.jobs[index], host.time_us());
+            job.failures.borrow_mut().note_received(group);
             let receipt = format!("{topic} {id}@{attempt} GROUP {group}");
-            if self.application.jobs[index].ending == Ending::Hangs && attempt == 1 {
+            let hangs = job.ending == Ending::Hangs && attempt == 1;
+            if hangs {
                 host.sleep(LEASE_MS * 1100).await;
             }
             let extensions = async {
@@ -131,7 +156,14 @@ impl Worker<'_> {
                     self.ask(&format!("EXTEND {receipt} LEASE {LEASE_MS}")).await?;
                 }
             };
-            race(self.handle(index, group, (id, attempt), &receipt), extensions).await?;
+            let answer = race(self.handle(index, group, (id, attempt), &receipt), extensions).await?;
+            // A push that was there already may have waited for a free handler until its lease ended.
+            let has_kept_lease = !hangs && start_us > asked_us && start_us > client.recovered_us();
+            match answer {
+                Answer::Kept => job.failures.borrow_mut().note_harmless(group),
+                Answer::Healthy if has_kept_lease => job.failures.borrow_mut().note_harmless(group),
+                Answer::Healthy | Answer::Failed => {}
+            }
         }
     }
 
@@ -157,29 +189,37 @@ impl Worker<'_> {
         group: &'static str,
         (id, attempt): (u64, u32),
         receipt: &str,
-    ) -> Result<(), Stop> {
+    ) -> Result<Answer, Stop> {
         let job = &self.application.jobs[index];
-        let is_ready = if job.has_steps && group == "default" {
+        let mut halt = if job.has_steps && group == "default" {
             let delivery = format!("{} {id}@{attempt}", self.application.topics[job.topic].name);
-            let Some(is_ready) = self.replay_steps(job, &delivery).await? else { return Ok(()) };
-            is_ready
+            self.replay_steps(job, &delivery).await?
         } else {
             self.await_child(job).await?
         };
-        let had_memory = is_ready && self.work(job).await?;
-        let options = match job.ending {
-            _ if !had_memory => "DELAY 500",
-            Ending::KillsWorker(attempts) if attempt <= attempts => return self.crash(),
-            Ending::Returns(options, attempts) if attempt <= attempts => options,
-            Ending::Succeeds | Ending::Returns(..) | Ending::Hangs | Ending::KillsWorker(_) => {
-                return self.commit(index, group, receipt).await;
-            }
+        if halt.is_none() {
+            halt = self.work(job).await?;
+        }
+        // Without such room, the job could wait for ever. So it fails, as with a refused child.
+        let has_room = self.application.client.shortage.is_none_or(Shortage::has_room_for_locks);
+        let options = match (halt, job.ending) {
+            (Some(Halt::Waits), _) => return Ok(Answer::Kept),
+            (Some(Halt::Stale), _) => return Ok(Answer::Healthy),
+            (Some(Halt::NoReserve), _) if has_room => "KEEP DELAY 500",
+            (Some(Halt::NoReserve | Halt::ChildRefused), _) => "DELAY 500",
+            (None, Ending::KillsWorker(attempts)) if attempt <= attempts => return self.crash(),
+            (None, Ending::Returns(options, attempts)) if attempt <= attempts => options,
+            (None, _) => return self.commit(index, group, receipt).await.map(|()| Answer::Healthy),
         };
-        self.ask(&format!("NACK {receipt} {options}")).await.map(drop)
+        let is_confirmed = self.ask(&format!("NACK {receipt} {options}")).await? == Reply::Int(1);
+        Ok(match options.starts_with("KEEP") {
+            true if is_confirmed => Answer::Kept,
+            true => Answer::Healthy,
+            false => Answer::Failed,
+        })
     }
 
-    /// Returns `None` if the delivery has ended, and false if there is no memory for an entry.
-    async fn replay_steps(&self, job: &Job, delivery: &str) -> Result<Option<bool>, Stop> {
+    async fn replay_steps(&self, job: &Job, delivery: &str) -> Result<Option<Halt>, Stop> {
         let spawn = self.application.publication_with_parent(job);
         let mut lines = vec![format!("QSTEP {delivery} s v"), format!("QWAIT {delivery} SLEEP s 300")];
         if let Some(spawn) = &spawn {
@@ -187,8 +227,9 @@ impl Worker<'_> {
         }
         for line in lines {
             match self.ask_unless_full(&line).await? {
-                None => return Ok(Some(false)),
-                Some(Reply::Nil | Reply::Int(0)) => return Ok(None),
+                None => return Ok(Some(Halt::NoReserve)),
+                Some(Reply::Nil) => return Ok(Some(Halt::Waits)),
+                Some(Reply::Int(0)) => return Ok(Some(Halt::Stale)),
                 Some(_) => self.application.client.note_if(line.contains("CHILDREN"), Sight::JoinedChild),
             }
             if let Some(child) = job.child.filter(|_| line.contains("PARENT")) {
@@ -196,15 +237,14 @@ impl Worker<'_> {
             }
         }
         self.application.client.note(Sight::ResumedJob);
-        if spawn.is_some() { Ok(Some(true)) } else { self.await_child(job).await.map(Some) }
+        if spawn.is_some() { Ok(None) } else { self.await_child(job).await }
     }
 
-    /// Returns false if there is no memory for the child.
-    async fn await_child(&self, job: &Job) -> Result<bool, Stop> {
+    async fn await_child(&self, job: &Job) -> Result<Option<Halt>, Stop> {
         let Application { client, topics, jobs, .. } = self.application;
-        let Some(child) = job.child else { return Ok(true) };
+        let Some(child) = job.child else { return Ok(None) };
         let Some(id) = self.ask_unless_full(&self.application.publication(child)).await? else {
-            return Ok(false);
+            return Ok(Some(Halt::ChildRefused));
         };
         jobs[child].is_stored.set(true);
         // QGET only reads, so it wakes no consumer.
@@ -215,23 +255,24 @@ impl Worker<'_> {
             has_waited = true;
         }
         client.note_if(has_waited, Sight::AwaitedChild);
-        Ok(true)
+        Ok(None)
     }
 
-    /// Returns false if there is no memory for the lock.
-    async fn work(&self, job: &Job) -> Result<bool, Stop> {
+    async fn work(&self, job: &Job) -> Result<Option<Halt>, Stop> {
         let client = &self.application.client;
         let work = client.host.sleep(client.host.random_below(self.work_max_us));
         if !job.needs_lock {
             work.await;
-            return Ok(true);
+            return Ok(None);
         }
         let request = format!("handlers:{}", client.host.pick(&locks::REQUESTS));
         let line = format!("LOCK {request} OWNER {} TTL 1000 WAIT {ENDLESS_MS}", client.new_name());
-        let Some(Reply::Int(token)) = self.ask_unless_full(&line).await? else { return Ok(false) };
+        let Some(Reply::Int(token)) = self.ask_unless_full(&line).await? else {
+            return Ok(Some(Halt::NoReserve));
+        };
         client.note(Sight::LockInHandler);
         work.await;
-        self.ask_or_error(&locks::unlock(&request, token)).await.map(|_| true)
+        self.ask_or_error(&locks::unlock(&request, token)).await.map(|_| None)
     }
 
     async fn commit(&self, index: usize, group: &'static str, receipt: &str) -> Result<(), Stop> {
@@ -242,13 +283,15 @@ impl Worker<'_> {
         }
         let (key, bytes) =
             (self.application.result_key(index, group), client.host.random_below(RESULT_MAX_BYTES));
-        let next_step = if client.chance(30) {
-            format!("; PUB next:{} m", self.application.topics[job.topic].name)
-        } else {
-            String::new()
-        };
+        let mut commands = vec![format!("ACK {receipt}"), format!("SETRANGE {key} {bytes} x")];
+        if let Some(ms) = client.shortage.and_then(Shortage::result_ttl_ms) {
+            commands.push(format!("PEXPIRE {key} {ms}"));
+        }
+        if client.chance(30) {
+            commands.push(format!("PUB next:{} m", self.application.topics[job.topic].name));
+        }
         // No key of database 1 is evicted.
-        match self.ask_or_error(&format!("/1 ACK {receipt}; SETRANGE {key} {bytes} x{next_step}")).await? {
+        match self.ask_or_error(&format!("/1 {}", commands.join("; "))).await? {
             Reply::Error(failure) if failure.code == Code::ExecAbort => {}
             Reply::Error(_) => return Err(Stop::Fault),
             _ => client.note_if(client.is_node_full.get(), Sight::ResultOnFullNode),

@@ -4,6 +4,7 @@
 mod cluster;
 mod differing_settings;
 mod ended_jobs;
+mod ended_suspect;
 mod failing_job;
 mod full_backlog;
 mod full_node;
@@ -22,7 +23,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 12] = [
+const PROPERTIES: [(&str, Scenario); 13] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -35,6 +36,7 @@ const PROPERTIES: [(&str, Scenario); 12] = [
     ("a step commits once", step_commits::commit_once),
     ("no entry outlives its job", step_commits::end_with_job),
     ("no signal or end of a child is missed", step_waits::run),
+    ("the end of a suspect serves its worker", ended_suspect::run),
 ];
 
 /// Runs all scenarios, and records their verdicts in `world`. One that fails also leaves its trace
