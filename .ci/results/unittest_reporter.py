@@ -37,4 +37,5 @@ if __name__ == "__main__":
     rows: list[str] = []
     report = sys.argv.pop(1)
     sys.path[0] = os.getcwd()
-    unittest.main(module=None, testRunner=unittest.TextTestRunner(resultclass=Result))
+    unittest.TextTestRunner.resultclass = Result  # type: ignore[assignment]
+    unittest.main(module=None)

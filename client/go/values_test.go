@@ -39,7 +39,7 @@ func pick[T any](p parcels, choices ...T) T { return choices[p.IntN(len(choices)
 
 func (p parcels) text() string {
 	if p.isLossy && p.IntN(12) == 0 {
-		return pick(p, "\xff", "caf\xe9", "\xed\xa0\x80")
+		return pick(p, "\xff", "th\xe9", "\xed\xa0\x80")
 	}
 	return pick(p, "", "<grüß 😀>", "\x00\u2028\ufffd", `"3.0\`, "12345678901234567890")
 }
