@@ -521,7 +521,7 @@ pub static TABLE: &[Spec] = &[
         delivered in order. After its TTL, a message is not delivered any more, not even to retry it: it is dropped, or becomes \
         a dead letter (QSET ONEXPIRY). HEADER can be repeated, and needs feature level 3. FULL, TENANT and PARENT need level 4. \
         With PARENT, the message is a child of this job, and a repetition with this name stores nothing.",
-        "the message id; if the same ID was used within the last 2 minutes, or a message with the same UNIQUE text waits for its \
+        "the message id; if the same ID was used within the window of DEDUP, or a message with the same UNIQUE text waits for its \
         first delivery, the id of that message. With FULL, a map: id, duplicate (1 in these two cases, otherwise 0). \
         With PARENT, 0 if the delivery is stale", "O(log n)"),
     row!(106 "PUBLISH" 3 Flags::PUBSUB.union(FAST), NONE, LiveMessages, Never, live_messages::publish_live, "PUBLISH channel message",
