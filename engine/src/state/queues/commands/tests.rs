@@ -11,6 +11,7 @@ mod lifetimes;
 mod limits;
 mod long_work;
 mod order;
+mod random_tenants;
 mod statistics;
 mod steps;
 mod subscriptions;
@@ -161,6 +162,7 @@ impl Queues {
     /// Loads the state from the rows that a snapshot would contain.
     fn reloaded(&mut self) -> Self {
         let mut copy = Self::new(1);
+        copy.set_bug(self.bug);
         copy_rows(self, &mut copy);
         for chunk in self.store().chunks() {
             copy.load_chunk(chunk).expect("the chunk is intact");
