@@ -33,7 +33,7 @@ func Decode(text []byte, into any, isExact bool) error {
 	}
 	decoded := target.Elem()
 	// An integer with more than 308 digits is an error for a float64, but not for a json.Number.
-	if (err == nil || isExact) && !decodesItself(decoded.Type()) {
+	if (err == nil || isExact && !hasInfiniteFloat(text)) && !decodesItself(decoded.Type()) {
 		exact, decoder := reflect.New(decoded.Type()), json.NewDecoder(bytes.NewReader(text))
 		decoder.UseNumber()
 		if err = decoder.Decode(exact.Interface()); err == nil && isExact {
@@ -119,6 +119,15 @@ func hasManyDigits(text []byte) bool {
 	return false
 }
 
+func hasInfiniteFloat(text []byte) (isFound bool) {
+	replaceNumbers(text, func(number string) string {
+		float, _ := strconv.ParseFloat(number, 64)
+		isFound = isFound || math.IsInf(float, 0) && strings.ContainsAny(number, ".eE")
+		return ""
+	})
+	return isFound
+}
+
 func decodesItself(t reflect.Type) bool {
 	return reflect.PointerTo(t).Implements(reflect.TypeFor[json.Unmarshaler]())
 }
@@ -173,8 +182,7 @@ func changesAsFloat(number json.Number) bool {
 		(strconv.FormatFloat(float, 'f', 0, 64) != digits || strconv.FormatFloat(float, 'f', -1, 64) != digits)
 }
 
-// isLarge reports an integer from 2^53 on, or a number that no float64 can hold.
 func isLarge(number json.Number) bool {
 	float, _ := number.Float64()
-	return math.IsInf(float, 0) || !strings.ContainsAny(number.String(), ".eE") && math.Abs(float) >= largeInteger
+	return !strings.ContainsAny(number.String(), ".eE") && math.Abs(float) >= largeInteger
 }

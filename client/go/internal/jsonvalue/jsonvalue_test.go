@@ -157,6 +157,9 @@ func TestAnIntegerOfAnyLengthIsReadExactly(t *testing.T) {
 			t.Errorf("%s: %v, %v", text, back, err)
 		}
 	}
+	if err := Decode([]byte("["+huge+", 1e999]"), new(any), true); err == nil {
+		t.Error("a float beyond the range is read")
+	}
 }
 
 // randomValue also makes its type.
