@@ -434,8 +434,8 @@ impl Cluster {
         Some(client)
     }
 
-    /// Sends a read until the node can serve it, and returns the first line of that reply. Any other
-    /// error is returned too, and so is an old value, because a repetition would hide both.
+    /// Sends a read until the node can serve it, and returns the first line of that reply. Any
+    /// other error is returned too, and so is an old value, because a repetition would hide both.
     #[must_use]
     pub fn read_when_served(&self, id: usize, line: &str) -> String {
         poll(line, || Some(self.client(id).ask(line)).filter(|reply| !is_unavailable(reply)))

@@ -71,7 +71,7 @@ pub(super) struct Effects {
 }
 
 /// What waits for a reply.
-enum Waiter {
+enum ScriptWaiter {
     Runner(QueueName),
     /// EVALSHA of a text that this node does not know.
     Text(EvalRequest, Arc<Ticket>),
@@ -89,7 +89,7 @@ pub(super) struct Scheduler {
     /// They begin after the last event of a call, so that its other scripts share their batch.
     new_runners: Vec<QueueName>,
     contended: LruCache<QueueName, Contention>,
-    waiters: HashMap<Sender, Waiter>,
+    waiters: HashMap<Sender, ScriptWaiter>,
     last_request: u64,
     events: VecDeque<Event>,
     effects: Effects,
@@ -135,14 +135,18 @@ impl Scheduler {
             Event::Begun(ScriptRequest::Eval(request), ticket) => match self.text(&request.eval) {
                 Ok(text) => self.submit(request, text, &ticket, now),
                 Err(sha) => {
-                    self.ask(&ticket, Op::ReadScript(sha), Waiter::Text(request, Arc::clone(&ticket)))
+                    self.ask(&ticket, Op::ReadScript(sha), ScriptWaiter::Text(request, Arc::clone(&ticket)))
                 }
             },
             Event::Begun(ScriptRequest::Load(text), ticket) => {
                 self.effects.jobs.push(Job::Check(text, ticket))
             }
             Event::Begun(ScriptRequest::Exists(shas), ticket) => {
-                self.ask(&ticket, Op::FindScripts(shas.clone()), Waiter::Exists(shas, Arc::clone(&ticket)));
+                self.ask(
+                    &ticket,
+                    Op::FindScripts(shas.clone()),
+                    ScriptWaiter::Exists(shas, Arc::clone(&ticket)),
+                );
             }
             Event::Withdrawn(ticket) => {
                 if let Some(runner) = self.runners.get_mut(&QueueName::of(&ticket)) {
@@ -160,7 +164,7 @@ impl Scheduler {
                 if ticket.begin_commit() {
                     self.library.add(&text);
                     let save = Op::SaveScript(SaveScript { sha: sha_of(&text), text });
-                    self.ask(&ticket, save, Waiter::Load(Arc::clone(&ticket)));
+                    self.ask(&ticket, save, ScriptWaiter::Load(Arc::clone(&ticket)));
                 }
             }
         }
@@ -169,24 +173,26 @@ impl Scheduler {
     fn replied(&mut self, sender: Sender, reply: Reply, now: Now) {
         let Some(waiter) = self.waiters.remove(&sender) else { return };
         match (waiter, reply) {
-            (Waiter::Runner(name), reply) => self.advance(name, now, |runner, _| runner.replied(reply, now)),
-            (Waiter::Text(request, ticket), Reply::Bulk(text)) => {
+            (ScriptWaiter::Runner(name), reply) => {
+                self.advance(name, now, |runner, _| runner.replied(reply, now))
+            }
+            (ScriptWaiter::Text(request, ticket), Reply::Bulk(text)) => {
                 self.library.add(&text);
                 self.submit(request, text, &ticket, now);
             }
-            (Waiter::Text(_, ticket), Reply::Nil) => {
+            (ScriptWaiter::Text(_, ticket), Reply::Nil) => {
                 ticket.reply(Reply::error(Code::NoScript, "No matching script. Please use EVAL."));
             }
-            (Waiter::Load(ticket), reply) => {
+            (ScriptWaiter::Load(ticket), reply) => {
                 ticket.end_commit(true);
                 ticket.reply(reply);
             }
-            (Waiter::Exists(shas, ticket), Reply::Array(stored)) => {
+            (ScriptWaiter::Exists(shas, ticket), Reply::Array(stored)) => {
                 // The shard knows the scripts of SCRIPT LOAD. Only this node knows those of EVAL.
                 let known = |(sha, stored)| self.library.find(sha).map_or(stored, |_| Reply::Int(1));
                 ticket.reply(Reply::Array(shas.iter().zip(stored).map(known).collect()));
             }
-            (Waiter::Text(_, ticket) | Waiter::Exists(_, ticket), error) => ticket.reply(error),
+            (ScriptWaiter::Text(_, ticket) | ScriptWaiter::Exists(_, ticket), error) => ticket.reply(error),
         }
     }
 
@@ -219,7 +225,7 @@ impl Scheduler {
         match (resume(runner, &self.logins), runner.sole_client.clone()) {
             (Need::Round(batch), _) => self.effects.jobs.push(Job::Run(name, batch)),
             (Need::Reply(kind, held_bytes), Some(ticket)) => {
-                self.send(&ticket, kind, held_bytes, Waiter::Runner(name))
+                self.send(&ticket, kind, held_bytes, ScriptWaiter::Runner(name))
             }
             (Need::Reply(kind, _), None) => {
                 let conn = *runner.conn.get_or_insert_with(|| {
@@ -230,7 +236,7 @@ impl Scheduler {
                 self.last_request += 1;
                 let requests = vec![Request { id: self.last_request, kind, client: None, after: None }];
                 self.effects.inputs.push(Input::Requests { conn, requests });
-                self.waiters.insert(Sender::Batch { request: self.last_request }, Waiter::Runner(name));
+                self.waiters.insert(Sender::Batch { request: self.last_request }, ScriptWaiter::Runner(name));
             }
             (Need::Nothing, _) => {
                 self.effects.inputs.extend(runner.conn.map(|conn| Input::Disconnected { conn }));
@@ -242,12 +248,12 @@ impl Scheduler {
         }
     }
 
-    fn ask(&mut self, ticket: &Arc<Ticket>, op: Op, waiter: Waiter) {
+    fn ask(&mut self, ticket: &Arc<Ticket>, op: Op, waiter: ScriptWaiter) {
         self.send(ticket, RequestKind::from(op), 0, waiter);
     }
 
     /// Sends a request through the connection of a client.
-    fn send(&mut self, ticket: &Arc<Ticket>, kind: RequestKind, held_bytes: usize, waiter: Waiter) {
+    fn send(&mut self, ticket: &Arc<Ticket>, kind: RequestKind, held_bytes: usize, waiter: ScriptWaiter) {
         self.waiters.insert(Sender::Client { conn: ticket.conn }, waiter);
         if ticket.is_withdrawn() {
             self.events.push_back(Event::Withdrawn(Arc::clone(ticket)));

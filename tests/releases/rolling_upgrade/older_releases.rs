@@ -1,4 +1,5 @@
-//! Tests upgrades from the releases before the newest one. Only `.ci/run all` builds their programs.
+//! Tests upgrades from the releases before the newest one. Only `.ci/run all` builds their
+//! programs.
 
 use std::collections::BTreeSet;
 use std::sync::OnceLock;

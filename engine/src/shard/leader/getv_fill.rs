@@ -81,7 +81,7 @@ struct Fill {
 #[derive(Debug, PartialEq, Eq)]
 enum FillRole {
     Filler,
-    Waiter,
+    FillWaiter,
     Busy,
 }
 
@@ -118,7 +118,7 @@ impl Fills {
         match self.assign_role(cx.now, key, caller) {
             _ if cx.config.bug.is(Bug::AllClientsFill) => send_filler_role(&caller, cx.output),
             FillRole::Filler => send_filler_role(&caller, cx.output),
-            FillRole::Waiter => cx.output.answer(&read.requester, Response::Waits, None),
+            FillRole::FillWaiter => cx.output.answer(&read.requester, Response::Waits, None),
             FillRole::Busy => {
                 let busy = Reply::error(Code::Busy, "too many GETV FILL requests are waiting; retry later");
                 cx.output.reject(&read.requester, read.attempt, Response::Reply(busy));
@@ -185,7 +185,7 @@ impl Fills {
         }
         if let Some(waiter) = fill.waiters.iter_mut().find(|waiter| waiter.is_same_request(&caller)) {
             waiter.attempt = caller.attempt;
-            return FillRole::Waiter;
+            return FillRole::FillWaiter;
         }
         if fill.waiters.len() >= FILL_WAITERS_MAX || self.waiting >= FILLS_MAX {
             return FillRole::Busy;
@@ -193,7 +193,7 @@ impl Fills {
         fill.waiters.push_back(caller);
         self.waiting += 1;
         self.conns.entry(caller.conn()).or_default().insert(key.clone());
-        FillRole::Waiter
+        FillRole::FillWaiter
     }
 
     fn set_filler(&mut self, now: u64, key: Bytes, filler: Caller, waiters: VecDeque<Caller>) {
@@ -324,7 +324,7 @@ mod tests {
     fn a_key_has_one_filler_at_a_time() {
         let (mut fills, key) = (Fills::default(), Bytes::from_static(b"k"));
         assert_eq!(fills.assign_role(10, &key, caller(1, 1)), FillRole::Filler);
-        assert_eq!(fills.assign_role(11, &key, caller(2, 1)), FillRole::Waiter);
+        assert_eq!(fills.assign_role(11, &key, caller(2, 1)), FillRole::FillWaiter);
         assert_eq!(
             fills.assign_role(11, &key, caller(1, 1)),
             FillRole::Filler,
@@ -332,15 +332,15 @@ mod tests {
         );
         assert_eq!(
             fills.assign_role(12, &key, caller(2, 1)),
-            FillRole::Waiter,
+            FillRole::FillWaiter,
             "a retried request waits once"
         );
         assert_eq!(
             fills.assign_role(12, &key, caller(1, 2)),
-            FillRole::Waiter,
+            FillRole::FillWaiter,
             "another request of the same connection"
         );
-        assert_eq!(fills.assign_role(13, &key, caller(3, 1)), FillRole::Waiter);
+        assert_eq!(fills.assign_role(13, &key, caller(3, 1)), FillRole::FillWaiter);
         assert_eq!((fills.waiting, fills.overdue(109)), (3, None));
         assert_eq!(fills.overdue(110), Some(key.clone()));
         assert!(fills.replace_filler(110, &key).is_some_and(|next| next.is_same_request(&caller(2, 1))));
@@ -369,7 +369,7 @@ mod tests {
         );
         assert_eq!(
             fills.assign_role(21, &key, caller(1, 1)),
-            FillRole::Waiter,
+            FillRole::FillWaiter,
             "another client became the filler"
         );
         assert_eq!(fills.end(&key).len(), 1);
@@ -394,7 +394,7 @@ mod tests {
         let assign_role = |fills: &mut Fills, n: usize| fills.assign_role(10, &key, caller(n as u64, 1));
         assert_eq!(assign_role(&mut fills, 0), FillRole::Filler);
         for n in 1..=FILL_WAITERS_MAX {
-            assert_eq!(assign_role(&mut fills, n), FillRole::Waiter);
+            assert_eq!(assign_role(&mut fills, n), FillRole::FillWaiter);
         }
         assert_eq!(assign_role(&mut fills, FILL_WAITERS_MAX + 1), FillRole::Busy);
         for n in 1..FILLS_MAX as u64 {

@@ -51,8 +51,8 @@ impl Backlog {
         self.stored().filter(move |job| job.origin.is_none() && job.content != distant)
     }
 
-    /// Checks that the jobs which are gone were done, unless their options let them vanish, and that
-    /// each dead letter has a cause.
+    /// Checks that the jobs which are gone were done, unless their options let them vanish, and
+    /// that each dead letter has a cause.
     pub(super) fn check_outcomes(&self, application: &Application, checks: &Checks) -> CheckResult {
         for (index, job) in application.jobs.iter().enumerate().filter(|(_, job)| job.is_stored.get()) {
             let (topic, content) = (&application.topics[job.topic], content_of(index));

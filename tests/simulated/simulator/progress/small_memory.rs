@@ -45,7 +45,8 @@ impl Shortage {
         self.job_bytes == SMALL_JOB_BYTES
     }
 
-    /// A backlog of small jobs drains only as fast as their results expire (docs/operating/memory.md).
+    /// A backlog of small jobs drains only as fast as their results expire
+    /// (docs/operating/memory.md).
     pub(super) fn result_ttl_ms(self) -> Option<u64> {
         self.has_small_jobs().then_some(RESULT_TTL_MS)
     }
@@ -83,7 +84,8 @@ impl SmallMemory {
         }
         let key_bytes: u64 = world.checks.states().map(|state| state.keys.bytes()).sum();
         let data_bytes = key_bytes + backlog.stored().count() as u64 * self.shortage.job_bytes;
-        // Leaders do not know `LARGE_JOB_BYTES`, so they may admit too many jobs. Other data gives way.
+        // Leaders do not know `LARGE_JOB_BYTES`, so they may admit too many jobs. Other data gives
+        // way.
         if is_first || !self.shortage.has_small_jobs() {
             let room_bytes = (CAPACITY_BYTES + self.shortage.excess_bytes).saturating_sub(data_bytes);
             self.other_bytes = self.other_bytes.min(room_bytes);

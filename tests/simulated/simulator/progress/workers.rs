@@ -157,7 +157,8 @@ impl Worker<'_> {
                 }
             };
             let answer = race(self.handle(index, group, (id, attempt), &receipt), extensions).await?;
-            // A push that was there already may have waited for a free handler until its lease ended.
+            // A push that was there already may have waited for a free handler until its lease
+            // ended.
             let has_kept_lease = !hangs && start_us > asked_us && start_us > client.recovered_us();
             match answer {
                 Answer::Kept => job.failures.borrow_mut().note_harmless(group),

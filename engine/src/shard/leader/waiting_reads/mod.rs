@@ -61,7 +61,7 @@ struct PacedOrder {
     since_us: u64,
 }
 
-struct Waiter {
+struct ReadWaiter {
     requester: Requester,
     attempt: u32,
     subject: Subject,
@@ -74,7 +74,7 @@ struct Waiter {
 
 #[derive(Default)]
 pub(in crate::shard) struct WaitingReads {
-    waiters: BTreeMap<RequestKey, Waiter>,
+    waiters: BTreeMap<RequestKey, ReadWaiter>,
     parked: Parked,
     /// The deadlines of the parked reads.
     deadlines: BTreeSet<(u64, RequestKey)>,
@@ -114,7 +114,7 @@ impl WaitingReads {
         }
         let deadline_us = cx.now.saturating_add(wait_ms.saturating_mul(1000));
         let stage = Stage::Confirming;
-        self.insert(Waiter { requester, attempt, subject, after, deadline_us, is_overdue: false, stage });
+        self.insert(ReadWaiter { requester, attempt, subject, after, deadline_us, is_overdue: false, stage });
         true
     }
 
@@ -172,13 +172,13 @@ impl WaitingReads {
         let Some(waiter) = self.remove(key) else { return };
         if !waiter.is_overdue && waiter.subject.revision(cx.applied) == waiter.after {
             self.parked.note_deadline(&waiter.subject, cx.applied);
-            return self.insert(Waiter { stage: Stage::Parked, ..waiter });
+            return self.insert(ReadWaiter { stage: Stage::Parked, ..waiter });
         }
         let reply_bytes = waiter.subject.reply_bytes(cx.applied);
         let is_paced = matches!(waiter.stage, Stage::Paced(_));
         if reply_bytes > WAITING_REPLY_SMALL && !is_paced {
             let stage = Stage::Paced(PacedOrder { reply_bytes, since_us: cx.now });
-            return self.insert(Waiter { stage, ..waiter });
+            return self.insert(ReadWaiter { stage, ..waiter });
         }
         let reply = waiter.subject.reply(cx.applied, time_ms);
         if is_paced {
@@ -189,17 +189,17 @@ impl WaitingReads {
 
     fn confirm_again(&mut self, key: RequestKey, reads: &mut Reads) {
         let Some(waiter) = self.remove(key) else { return };
-        let Waiter { requester, attempt, after, .. } = waiter;
+        let ReadWaiter { requester, attempt, after, .. } = waiter;
         reads.push(Read {
             requester,
             attempt,
             lease_claim: None,
             work: waiter.subject.work(after, 1).into(),
         });
-        self.insert(Waiter { is_overdue: true, stage: Stage::Confirming, ..waiter });
+        self.insert(ReadWaiter { is_overdue: true, stage: Stage::Confirming, ..waiter });
     }
 
-    fn insert(&mut self, waiter: Waiter) {
+    fn insert(&mut self, waiter: ReadWaiter) {
         let key = RequestKey::from(&waiter.requester);
         match waiter.stage {
             Stage::Confirming => {}
@@ -212,7 +212,7 @@ impl WaitingReads {
         self.waiters.insert(key, waiter);
     }
 
-    fn remove(&mut self, key: RequestKey) -> Option<Waiter> {
+    fn remove(&mut self, key: RequestKey) -> Option<ReadWaiter> {
         let waiter = self.waiters.remove(&key)?;
         match waiter.stage {
             Stage::Confirming => {}

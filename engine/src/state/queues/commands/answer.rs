@@ -19,7 +19,6 @@ use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::deliveries::Delivery;
 use crate::state::queues::parts::statistics::Counted;
-use crate::state::queues::parts::steps::job_key;
 use crate::state::queues::types::{
     DeliveryKey, DeliverySeq, GroupNumber, MessageLease, MessageState, Reason,
 };
@@ -71,9 +70,7 @@ impl Queues {
         self.note_answer(conn, group, receipt);
         let key = (group, receipt.id);
         let delivery = self.deliveries.get(key)?;
-        if (!delivery.matches(receipt) || self.steps.has_waited(job_key(key), delivery.attempt))
-            && !self.bug.is(Bug::StaleAckAccepted)
-        {
+        if !self.view().may_answer_row(key, delivery, receipt) && !self.bug.is(Bug::StaleAckAccepted) {
             return None;
         }
         let answered = delivery.answered_by(conn);

@@ -12,29 +12,6 @@ use crate::state::outcome::Ctx;
 use crate::state::queues::types::{DeliveryKey, MessageState, NEVER, TopicNumber};
 
 impl Queues {
-    /// Gives up the messages that the loaded snapshot names and that no message file has provided,
-    /// and removes the rows that refer to them.
-    pub(crate) fn drop_missing_messages(&mut self, ctx: &Ctx) {
-        self.messages.drop_missing();
-        let deliveries = self.deliveries.iter().map(|(key, _)| key);
-        for key in deliveries.filter(|(_, id)| !self.messages.contains(*id)).collect::<Vec<_>>() {
-            self.end_job(ctx, key, JobEnd::Lost);
-        }
-        let jobs = self.steps.jobs().map(|(job, _)| job);
-        for job in jobs.filter(|(id, _)| !self.messages.contains(*id)).collect::<Vec<_>>() {
-            self.steps.end(job);
-        }
-        let uniques: Vec<_> =
-            self.uniques.iter().map(|(key, row)| (key.clone(), row.next, row.first)).collect();
-        for ((topic, text), next, first) in uniques {
-            for id in next.into_iter().chain([first]) {
-                if !self.messages.contains(id) {
-                    self.release_unique(ctx, topic, text.clone(), id);
-                }
-            }
-        }
-    }
-
     /// Replaces the end of each delay for which `to_unix` has a Unix time.
     pub(crate) fn make_delays_absolute(&mut self, to_unix: impl Fn(u64) -> Option<u64>) {
         let absolute = |state: &MessageState| match *state {

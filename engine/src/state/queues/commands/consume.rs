@@ -11,7 +11,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::Queues;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
-use crate::state::queues::parts::consumers::{Subscription, Waiter};
+use crate::state::queues::parts::consumers::{FetchWaiter, Subscription};
 use crate::state::queues::types::{GroupNumber, Receiver};
 use crate::state::queues::views::checks::plan::FetchBudget;
 
@@ -152,10 +152,10 @@ impl Queues {
     }
 }
 
-fn waiter(ctx: &Ctx, requester: &Requester, op: &Fetch, group: GroupNumber) -> Waiter {
+fn waiter(ctx: &Ctx, requester: &Requester, op: &Fetch, group: GroupNumber) -> FetchWaiter {
     let receiver = if op.detached { Receiver::Detached } else { Receiver::Fetch };
     let deadline = ctx.time.saturating_add(op.block);
-    Waiter {
+    FetchWaiter {
         group,
         requester: *requester,
         count: op.count,

@@ -94,7 +94,7 @@ impl Queues {
                     self.change_delivery(key, |row| row.lingers = true);
                 }
             }
-            Due::Waiter(position) => self.end_waiting_fetch(position, out),
+            Due::FetchWaiter(position) => self.end_waiting_fetch(position, out),
             Due::Topic(topic) => {
                 self.topics.end_stay(topic);
                 self.remove_topic_if_idle(ctx.level, topic);

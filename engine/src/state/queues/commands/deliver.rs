@@ -11,7 +11,7 @@ use quorate_protocol::reply::Reply;
 use super::Queues;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, push_reply};
-use crate::state::queues::parts::consumers::{Consumer, Waiter};
+use crate::state::queues::parts::consumers::{Consumer, FetchWaiter};
 use crate::state::queues::parts::deliveries::{Accepts, Delivery, ServedAt};
 use crate::state::queues::parts::messages::Message;
 use crate::state::queues::parts::statistics::Counted;
@@ -56,7 +56,7 @@ impl Queues {
                 }
                 let before = self.dispatch.delivered(ctx);
                 let is_served = match consumer {
-                    Consumer::Waiter(position) => self.serve_waiter(ctx, position, out),
+                    Consumer::FetchWaiter(position) => self.serve_waiter(ctx, position, out),
                     Consumer::Subscription(conn) => self.push(ctx, group, conn, out),
                 };
                 served += self.dispatch.delivered(ctx) - before;
@@ -140,11 +140,11 @@ impl Queues {
     pub(super) fn fetch_ready(
         &mut self,
         ctx: &Ctx,
-        fetch: &Waiter,
+        fetch: &FetchWaiter,
         budget: &mut FetchBudget,
         audience: Audience,
     ) -> Option<Reply> {
-        let &Waiter { group, ref requester, count, lease, receiver, .. } = fetch;
+        let &FetchWaiter { group, ref requester, count, lease, receiver, .. } = fetch;
         let terms =
             LeaseTerms { conn: requester.conn, length: self.topics.lease_length(group, lease), receiver };
         // A replica that sends no reply still needs it in two cases: a client session stores it,

@@ -1,11 +1,13 @@
 //! The end of a job. Whatever the cause, a job leaves a group through `end_job`, which tells each
 //! part. So a new part that has state for a job adds one line there.
 //!
-//! There is one exception. PURGE, QDEL and GROUPDEL take millions of jobs from a group in one log
-//! entry (`end_all_jobs`). Later entries call `end_job` only for those that had a row in the group.
+//! Where millions of jobs end at once, `end_job` is called only for those with a row in a group.
+//! The others are only messages, and are not visited: `end_all_jobs` stands for PURGE, QDEL and
+//! GROUPDEL, and `drop_missing_messages` for a salvage.
 //!
 //! When the last group has ended a job, `delete_message` removes what all groups have shared.
 
+use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::peer::{Push, RemovedJob};
@@ -81,6 +83,29 @@ impl Queues {
     pub(super) fn end_all_jobs(&mut self, topic: TopicNumber) {
         if self.job_changes.is_collecting() && !self.bug.is(Bug::PurgeWakesNoCaller) {
             self.job_changes.add_topic(self.topics.name(topic));
+        }
+    }
+
+    /// Gives up the messages that the loaded snapshot names and that no message file has provided,
+    /// and removes the rows that refer to them.
+    pub(crate) fn drop_missing_messages(&mut self, ctx: &Ctx) {
+        self.messages.drop_missing();
+        let deliveries = self.deliveries.iter().map(|(key, _)| key);
+        for key in deliveries.filter(|(_, id)| !self.messages.contains(*id)).collect::<Vec<_>>() {
+            self.end_job(ctx, key, JobEnd::Lost);
+        }
+        let jobs = self.steps.jobs().map(|(job, _)| job);
+        for job in jobs.filter(|(id, _)| !self.messages.contains(*id)).collect::<Vec<_>>() {
+            self.steps.end(job);
+        }
+        let uniques: Vec<_> =
+            self.uniques.iter().map(|(key, row)| (key.clone(), row.next, row.first)).collect();
+        for ((topic, text), next, first) in uniques {
+            for id in next.into_iter().chain([first]) {
+                if !self.messages.contains(id) {
+                    self.release_unique(ctx, topic, text.clone(), id);
+                }
+            }
         }
     }
 

@@ -8,7 +8,7 @@ use super::Queues;
 use crate::compact_bytes::compact_bytes;
 use crate::state::inventory::Listed;
 use crate::state::ordered_table::take_row;
-use crate::state::queues::parts::consumers::{SubscriptionKey, Waiter};
+use crate::state::queues::parts::consumers::{FetchWaiter, SubscriptionKey};
 use crate::state::queues::parts::deliveries::{Delivery, SubqueueKey};
 use crate::state::queues::parts::messages::{LoadedMessage, MappedChunk};
 use crate::state::queues::parts::topics::Group;
@@ -55,7 +55,7 @@ impl Part for Queues {
                 self.deliveries.insert(key, delivery);
             }
             TableId::Waiters => {
-                let (position, waiter) = take_row::<u64, Waiter>(input)?;
+                let (position, waiter) = take_row::<u64, FetchWaiter>(input)?;
                 self.check_group(waiter.group)?;
                 self.consumers.add_waiter(position, waiter);
             }

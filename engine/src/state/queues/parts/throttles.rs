@@ -19,7 +19,7 @@ use quorate_protocol::wire_struct;
 
 use crate::shard_time::is_over;
 use crate::state::ordered_table::Table;
-use crate::state::queues::types::{GroupNumber, RateWindow, ThrottleRules};
+use crate::state::queues::types::{GroupNumber, RateWindow, ThrottleRules, is_at_max_leased};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 
@@ -95,7 +95,7 @@ impl Throttles {
         self.get(group).is_none_or(|row| {
             !row.rules.is_paused
                 && row.closed_until().is_none()
-                && row.rules.max_leased.is_none_or(|max| leased() < max as usize)
+                && !is_at_max_leased(row.rules.max_leased, leased())
         })
     }
 

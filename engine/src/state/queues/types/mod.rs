@@ -17,4 +17,4 @@ pub(crate) use message_state::{
     DeliverySeq, MessageLease, MessageState, NEVER, Order, Reason, Receiver, Subqueue, shard_time,
 };
 pub(crate) use rate_window::RateWindow;
-pub(crate) use topic::{Settings, TenantThrottle, ThrottleRules, Topic, UsedAttempts};
+pub(crate) use topic::{Settings, TenantThrottle, ThrottleRules, Topic, UsedAttempts, is_at_max_leased};

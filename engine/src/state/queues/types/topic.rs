@@ -110,3 +110,8 @@ pub(crate) struct TenantThrottle {
     pub is_at_rate: bool,
     pub max_leased: Option<u32>,
 }
+
+/// Returns true if MAXLEASED allows no further lease.
+pub(crate) fn is_at_max_leased(max_leased: Option<u32>, leased: usize) -> bool {
+    max_leased.is_some_and(|max| leased >= max as usize)
+}

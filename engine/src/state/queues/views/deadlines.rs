@@ -26,7 +26,7 @@ pub(crate) enum Due {
     Rate(GroupNumber),
     TenantRate(TenantKey),
     SuspectHold(DeliveryKey),
-    Waiter(u64),
+    FetchWaiter(u64),
     /// See `Topic::stays_until`.
     Topic(TopicNumber),
     /// The publisher ID with the first deadline.
@@ -41,12 +41,12 @@ pub(crate) enum AwaitedKind {
     Ttl,
     Rate,
     TenantRate,
-    Waiter,
+    FetchWaiter,
 }
 
 impl AwaitedKind {
     pub(crate) const ALL: [Self; 6] =
-        [Self::Scheduled, Self::LeaseOrDelay, Self::Ttl, Self::Rate, Self::TenantRate, Self::Waiter];
+        [Self::Scheduled, Self::LeaseOrDelay, Self::Ttl, Self::Rate, Self::TenantRate, Self::FetchWaiter];
 }
 
 impl View<'_> {
@@ -80,7 +80,10 @@ impl View<'_> {
             self.throttles.first_deadline().map(|(time, group)| (time, Due::Rate(group))),
             self.tenants.first_deadline().map(|(time, key)| (*time, Due::TenantRate(key.clone()))),
             self.deliveries.first_suspect_hold().map(|(time, key)| (time, Due::SuspectHold(key))),
-            self.consumers.waiters().first_deadline().map(|(time, position)| (time, Due::Waiter(position))),
+            self.consumers
+                .waiters()
+                .first_deadline()
+                .map(|(time, position)| (time, Due::FetchWaiter(position))),
             self.topics.first_deadline().map(|(time, topic)| (time, Due::Topic(topic))),
             self.publisher_ids.first_deadline().map(|(time, _)| (*time, Due::PublisherId)),
         ];
@@ -101,11 +104,11 @@ impl View<'_> {
             AwaitedKind::TenantRate => {
                 self.tenants.newest_due(time).map(|(time, key)| (*time, Due::TenantRate(key.clone())))
             }
-            AwaitedKind::Waiter => self
+            AwaitedKind::FetchWaiter => self
                 .consumers
                 .waiters()
                 .newest_due(time)
-                .map(|(time, position)| (time, Due::Waiter(position))),
+                .map(|(time, position)| (time, Due::FetchWaiter(position))),
         }
     }
 

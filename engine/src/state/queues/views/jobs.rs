@@ -146,9 +146,12 @@ impl View<'_> {
 
     /// Returns true if a receipt names the newest delivery, and QWAIT has not ended it.
     pub(crate) fn may_answer(&self, key: DeliveryKey, receipt: &Receipt) -> bool {
-        self.deliveries
-            .get(key)
-            .is_some_and(|row| row.matches(receipt) && !self.steps.has_waited(job_key(key), row.attempt))
+        self.deliveries.get(key).is_some_and(|row| self.may_answer_row(key, row, receipt))
+    }
+
+    /// Like `may_answer`, for a caller that has the row.
+    pub(crate) fn may_answer_row(&self, key: DeliveryKey, row: &Delivery, receipt: &Receipt) -> bool {
+        row.matches(receipt) && !self.steps.has_waited(job_key(key), row.attempt)
     }
 
     /// Finds the delivery for which QSTEP, QWAIT or PUB with PARENT acts. Only the newest one may,

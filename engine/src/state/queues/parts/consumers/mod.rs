@@ -24,7 +24,7 @@ use crate::state::queues::types::GroupNumber;
 use crate::state::tables::tables;
 pub(crate) use subscriptions::{Subscription, SubscriptionKey};
 use subscriptions::{Subscriptions, UnansweredKey};
-pub(crate) use waiters::Waiter;
+pub(crate) use waiters::FetchWaiter;
 use waiters::Waiters;
 
 /// The search for a consumer passes at most this many that hold a suspect. The others then wait
@@ -34,7 +34,7 @@ const PASSED_CONSUMERS_MAX: usize = 1024;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Consumer {
     /// A waiting FETCH, by its log position.
-    Waiter(u64),
+    FetchWaiter(u64),
     Subscription(ConnId),
 }
 
@@ -98,19 +98,19 @@ impl Consumers {
         let mut subscriptions = self.subscriptions.with_credit(group).take(PASSED_CONSUMERS_MAX);
         Some(match (waiter, subscriptions.find(|rank| !may_refuse || can_take(rank.conn))) {
             (Some(position), Some(rank)) if (0, position) < (rank.unsettled, rank.last_served) => {
-                Consumer::Waiter(position)
+                Consumer::FetchWaiter(position)
             }
             (_, Some(rank)) => Consumer::Subscription(rank.conn),
-            (position, None) => Consumer::Waiter(position?),
+            (position, None) => Consumer::FetchWaiter(position?),
         })
     }
 
     /// `position` is the log position of the FETCH, as a number.
-    pub(crate) fn add_waiter(&mut self, position: u64, waiter: Waiter) {
+    pub(crate) fn add_waiter(&mut self, position: u64, waiter: FetchWaiter) {
         self.waiters.insert(position, waiter);
     }
 
-    pub(crate) fn remove_waiter(&mut self, position: u64) -> Waiter {
+    pub(crate) fn remove_waiter(&mut self, position: u64) -> FetchWaiter {
         self.waiters.remove(position)
     }
 
@@ -172,7 +172,7 @@ impl Consumers {
     pub(crate) fn move_all(&mut self, old: GroupNumber, new: GroupNumber) {
         while let Some(position) = self.waiters.oldest(old) {
             let waiter = self.waiters.remove(position);
-            self.waiters.insert(position, Waiter { group: new, ..waiter });
+            self.waiters.insert(position, FetchWaiter { group: new, ..waiter });
         }
         while let Some(conn) = self.subscriptions.first_of_group(old) {
             let row = self.subscriptions.remove((old, conn)).expect("the row was just seen");

@@ -18,7 +18,7 @@ fn subscribe(consumers: &mut Consumers, client: u64, prefetch: u32) {
 
 fn add_waiter(consumers: &mut Consumers, client: u64, position: u64) {
     let requester = Requester { conn: conn(client), request: 1, client: None };
-    let waiter = Waiter {
+    let waiter = FetchWaiter {
         group: GROUP,
         requester,
         count: 1,
@@ -40,9 +40,9 @@ fn the_consumer_with_the_fewest_messages_is_next() {
     subscribe(&mut consumers, 1, 2);
     add_waiter(&mut consumers, 2, 50);
     assert_eq!(next(&consumers), Some(Consumer::Subscription(conn(1))), "it has waited longer");
-    assert_eq!(consumers.next(GROUP, true, |other| other != conn(1)), Some(Consumer::Waiter(50)));
+    assert_eq!(consumers.next(GROUP, true, |other| other != conn(1)), Some(Consumer::FetchWaiter(50)));
     consumers.begin_push((GROUP, conn(1)), 1);
-    assert_eq!(next(&consumers), Some(Consumer::Waiter(50)));
+    assert_eq!(next(&consumers), Some(Consumer::FetchWaiter(50)));
 }
 
 #[test]

@@ -19,7 +19,7 @@ use crate::state::tables::tables;
 /// A FETCH that waits for messages. The key of this row is the log position of the FETCH, as a
 /// number.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Waiter {
+pub(crate) struct FetchWaiter {
     pub group: u64,
     pub requester: Requester,
     /// The maximum number of messages in the reply.
@@ -34,7 +34,7 @@ pub(crate) struct Waiter {
     pub is_full: bool,
 }
 
-impl Wire for Waiter {
+impl Wire for FetchWaiter {
     fn put(&self, out: &mut Vec<u8>) {
         (self.group, self.requester).put(out);
         (self.count, self.lease).put(out);
@@ -54,7 +54,7 @@ tables! {
     #[cfg_attr(test, derive(PartialEq))]
     pub(crate) struct Waiters {
         replicated {
-            rows: Table<u64, Waiter> = Table::new(TableId::Waiters),
+            rows: Table<u64, FetchWaiter> = Table::new(TableId::Waiters),
         }
         local {
             by_group: BTreeMap<GroupNumber, BTreeSet<u64>>,
@@ -67,7 +67,7 @@ tables! {
 }
 
 impl Waiters {
-    pub(crate) fn get(&self, position: u64) -> &Waiter {
+    pub(crate) fn get(&self, position: u64) -> &FetchWaiter {
         self.rows.get(&position).expect("every indexed waiter has a row")
     }
 
@@ -110,7 +110,7 @@ impl Waiters {
         self.deadlines.first().copied()
     }
 
-    pub(super) fn insert(&mut self, position: u64, waiter: Waiter) {
+    pub(super) fn insert(&mut self, position: u64, waiter: FetchWaiter) {
         self.by_group.entry(waiter.group).or_default().insert(position);
         self.by_conn.insert((waiter.requester.conn, position));
         self.by_client.extend(waiter.requester.client.map(|client| ((client.client, client.seq), position)));
@@ -118,7 +118,7 @@ impl Waiters {
         self.rows.insert(position, waiter);
     }
 
-    pub(super) fn remove(&mut self, position: u64) -> Waiter {
+    pub(super) fn remove(&mut self, position: u64) -> FetchWaiter {
         let waiter = self.rows.remove(&position).expect("every indexed waiter has a row");
         let of_group = self.by_group.get_mut(&waiter.group).expect("every row is indexed");
         if of_group.remove(&position) && of_group.is_empty() {

@@ -20,7 +20,7 @@ use super::rows::{Delivery, ServedAt};
 use super::tenant_queue::TenantQueue;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::multiset::Multiset;
-use crate::state::queues::types::{Tenant, TenantThrottle};
+use crate::state::queues::types::{Tenant, TenantThrottle, is_at_max_leased};
 
 /// The lowest offer is delivered next.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,7 +120,7 @@ impl Share {
 
     fn contribution(&self, bug: ActiveBug) -> Contribution {
         let is_stopped = self.throttle.is_paused || self.throttle.is_at_rate;
-        let is_open = !is_stopped && self.throttle.max_leased.is_none_or(|max| self.leased < max as usize);
+        let is_open = !is_stopped && !is_at_max_leased(self.throttle.max_leased, self.leased);
         let leased = if bug.is(Bug::TenantLeasesIgnored) { 0 } else { self.leased };
         let offer = |accepts| {
             let next = self.queue.subqueues().offer(None, accepts).filter(|_| is_open)?;

@@ -10,7 +10,7 @@ use crate::state::list_page::rows_of_page;
 use crate::state::queues::parts::deliveries::{Delivery, Share};
 use crate::state::queues::parts::tenants::TenantRow;
 use crate::state::queues::types::{
-    DeliveryKey, GroupNumber, MessageState, NEVER, Tenant, TenantThrottle, TopicNumber,
+    DeliveryKey, GroupNumber, MessageState, NEVER, Tenant, TenantThrottle, TopicNumber, is_at_max_leased,
 };
 use crate::state::queues::views::View;
 use crate::state::read_context::{Field, ReadContext, count, map};
@@ -18,10 +18,6 @@ use crate::state::read_context::{Field, ReadContext, count, map};
 /// Returns the name of the first hold that applies.
 fn first_of<const N: usize>(holds: [(bool, &'static str); N]) -> Option<&'static str> {
     holds.into_iter().find(|(applies, _)| *applies).map(|(_, name)| name)
-}
-
-fn is_at_max(max_leased: Option<u32>, leased: usize) -> bool {
-    max_leased.is_some_and(|max| leased >= max as usize)
 }
 
 pub(crate) fn rate_reply(rate: Option<Rate>) -> Reply {
@@ -55,9 +51,9 @@ impl View<'_> {
             (tenant.is_paused, "tenant_pause"),
             (row.is_some_and(|row| rows.waits_for_key(id, row)), "key"),
             (tenant.is_at_rate, "tenant_rate"),
-            (is_at_max(tenant.max_leased, share.map_or(0, Share::leased)), "tenant_maxleased"),
+            (is_at_max_leased(tenant.max_leased, share.map_or(0, Share::leased)), "tenant_maxleased"),
             (throttle.is_some_and(|throttle| throttle.recent.used_up_until(rules.rate).is_some()), "rate"),
-            (is_at_max(rules.max_leased, rows.leased()), "maxleased"),
+            (is_at_max_leased(rules.max_leased, rows.leased()), "maxleased"),
             (self.is_throttled(group), "memory"),
             (is_passed_over, "suspect"),
             (true, "worker"),
@@ -126,7 +122,7 @@ impl View<'_> {
         let hold = first_of([
             (is_paused, "pause"),
             (is_at_rate, "rate"),
-            (is_at_max(max_leased, leased), "maxleased"),
+            (is_at_max_leased(max_leased, leased), "maxleased"),
         ]);
         map([
             ("tenant", Reply::Bulk(name.to_bytes())),
