@@ -289,10 +289,13 @@ impl TopicSettings {
 
     /// Sets the delays before the next delivery of a failed message: after the first failure, after
     /// the second one, and so on. The last delay applies to all further failures. If all delays are
-    /// 0, which is the default, the message is delivered again at once.
+    /// 0, which is the default, or if there are none, the message is delivered again at once.
     #[must_use]
     pub fn backoff(mut self, delays: impl IntoIterator<Item = Duration>) -> Self {
         self.backoff = delays.into_iter().collect();
+        if self.backoff.is_empty() {
+            self.backoff.push(Duration::ZERO);
+        }
         self
     }
 

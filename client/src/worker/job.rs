@@ -145,7 +145,16 @@ impl Job {
     /// # Errors
     /// As [`Job::lock`]. `Usage` if the job holds the lock in another mode.
     pub async fn lock_with(&self, name: impl Into<Bytes>, options: JobLock) -> Result<Option<u64>, Error> {
-        let (name, shards, state) = (name.into(), self.client.transport().shards(), Arc::clone(&self.state));
+        let result = self.request_lock(name.into(), options).await;
+        if result.is_err() {
+            // Some errors come at once. A loop that ignores them could otherwise never be aborted.
+            tokio::task::yield_now().await;
+        }
+        result
+    }
+
+    async fn request_lock(&self, name: Bytes, options: JobLock) -> Result<Option<u64>, Error> {
+        let (shards, state) = (self.client.transport().shards(), Arc::clone(&self.state));
         if shard_of(&name, shards) != shard_of(&self.topic, shards) {
             return Err(Error::Usage(format!(
                 "the lock \"{}\" and the topic \"{}\" are in different shards; give both the same {{tag}}",

@@ -8,6 +8,7 @@ use quorate_protocol::peer::{SnapshotFrame, SnapshotPiece};
 use super::disk::Disk;
 
 /// What follows from an effect.
+#[allow(clippy::large_enum_variant, reason = "each value is matched at once")]
 pub(crate) enum Outcome {
     /// The disk has done its work, and this input tells the engine.
     DiskDone(Input),

@@ -268,6 +268,34 @@ async fn a_deadlock_between_jobs_is_no_failure() {
     assert_eq!((run.await, client.get("done").await), (Ok(()), Ok(Some("2".into()))));
 }
 
+#[tokio::test]
+async fn a_loop_that_ignores_the_errors_of_a_lock_can_be_ended() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster, 1).await;
+    let mut worker = Steered::start(client.worker("jobs"));
+    publish(&client, "jobs", &["a"]).await;
+    let (job, finish) = worker.next("a", 1).await;
+    let _ = finish.send(Ok(job.transaction()));
+    assert_eq!(worker.stop().await, Ok(()));
+    let ignoring = async {
+        for _ in 0..1_000_000 {
+            assert!(job.lock("l").await.is_err(), "the job is over");
+        }
+    };
+    assert!(tokio::time::timeout(Duration::from_millis(1), ignoring).await.is_err());
+}
+
+#[tokio::test]
+async fn an_empty_backoff_removes_the_delays() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster, 1).await;
+    let has_delay = || cluster.client(1).ask_all("QINFO jobs").contains("1) 60000");
+    client.set_topic("jobs", TopicSettings::default().backoff([MINUTE])).await.expect("OK");
+    assert!(has_delay());
+    client.set_topic("jobs", TopicSettings::default().backoff([])).await.expect("OK");
+    assert!(!has_delay());
+}
+
 mod safety {
     use super::*;
 
