@@ -19,7 +19,7 @@ const (
 // GetOrCompute returns the value of a key. If it is missing, one caller in the cluster computes it
 // while the others wait. After an error or 10 s, the next one computes too. The first value is
 // stored, and expires after ttl unless that is 0. A computation during which [Client.Invalidate] was
-// called stores nothing.
+// called stores nothing. Nor does one that finds the cluster full. Both still return their value.
 func (c *Client) GetOrCompute(
 	ctx context.Context, key string, ttl time.Duration, compute func(context.Context) ([]byte, error),
 ) ([]byte, error) {
@@ -53,7 +53,7 @@ func (c *Client) GetOrCompute(
 	}
 	words := append(setWords(key, value, SetOptions{TTL: ttl, IfAbsent: true}), "GET")
 	earlier, err := c.setUnlessChanged(ctx, marker, before.Version, words)
-	if errors.Is(err, ErrConflict) {
+	if errors.Is(err, ErrConflict) || errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) {
 		return value, nil
 	}
 	if isStored = err == nil; !isStored || earlier != nil {

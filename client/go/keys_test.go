@@ -188,3 +188,13 @@ func TestDatabasesSeparateKeysButNotJobs(t *testing.T) {
 	equal(t, must(zero.Do(ctx, "DBSIZE")), any(int64(3)))
 	equal(t, must(caller.RemoveSchedule(ctx, "s")), true)
 }
+
+func TestAComputedValueWithoutRoomIsReturned(t *testing.T) {
+	t.Parallel()
+	q := connect(t, quoratetest.Start(t, "--store-max-memory=1m"), nil)
+	for _, size := range []int{2 << 20, 4} {
+		compute := func(context.Context) ([]byte, error) { return make([]byte, size), nil }
+		equal(t, len(must(q.GetOrCompute(ctx, "report", 0, compute))), size)
+	}
+	equal(t, len(must(q.Get(ctx, "report"))), 4)
+}

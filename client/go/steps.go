@@ -54,8 +54,8 @@ func (d *Delivery) Sleep(ctx context.Context, name string, duration time.Duratio
 }
 
 // WaitFor returns the value of a signal, or [ErrSuspended] until one has come. After the timeout,
-// counted from the first call, it returns [ErrWaitTimeout]. With 0, it waits for ever. The context
-// limits only the call, and not the wait.
+// counted from the first call, it returns [ErrWaitTimeout]. With 0, it waits for ever, and a
+// negative timeout is over at once. The context limits only the call, and not the wait.
 func WaitFor[R any](ctx context.Context, job *Delivery, name string, timeout time.Duration) (R, error) {
 	return valueOf[R](ctx, job, stepsCall{kind: waitCall, name: name}, func(s *steps) ([]byte, error) {
 		found, err := s.signal(ctx, name, with([]string{"SIGNAL", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))...)
@@ -63,7 +63,11 @@ func WaitFor[R any](ctx context.Context, job *Delivery, name string, timeout tim
 			return found.value, err
 		}
 		s.noteFailure(name, "the signal has not come in time")
-		return nil, Reject(fmt.Errorf("%w: %q", ErrWaitTimeout, name))
+		note := ""
+		if s.entry("step", name).value != nil {
+			note = storedNote
+		}
+		return nil, Reject(fmt.Errorf("%w: %q%s", ErrWaitTimeout, name, note))
 	})
 }
 

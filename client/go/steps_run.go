@@ -15,7 +15,11 @@ import (
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
-const failedPrefix = "error:"
+const (
+	failedPrefix = "error:"
+	storedNote   = " (this failure is stored, because the handler made another call after it, so a retry repeats it; " +
+		"publish a new job, or rename the call)"
+)
 
 // entry is a map of QSTEPS.
 type entry struct {
@@ -312,7 +316,8 @@ func (s *steps) valueOfStep(name string) ([]byte, error) {
 		return nil, s.job.ending.decide(invalid("a hook has returned nil although the step %q is not stored", name))
 	}
 	if reason, isFailure := bytes.CutPrefix(stored, []byte(failedPrefix)); isFailure {
-		return nil, stepFailure(name, string(reason))
+		summary, _, _ := bytes.Cut(reason, []byte("\n"))
+		return nil, stepFailure(name, string(summary)+storedNote+string(reason[len(summary):]))
 	}
 	return stored, nil
 }

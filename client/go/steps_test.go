@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -96,4 +97,46 @@ func TestAPanicInAStepFailsTheJobAlsoIfItIsRecoveredAtLevel4(t *testing.T) {
 		return errOf(quorate.Step(ctx, job.Delivery, "pay", func(context.Context) (int, error) { panic(errors.New("no")) }))
 	}, untilEmpty), nil)
 	equal(t, must(topic.Job(ctx, id)).Reason, "a step has panicked")
+}
+
+func TestATimeThatHasPassedMeansNowAtLevel4(t *testing.T) {
+	task := quorate.NewTask[any, bool](client(t), "jobs")
+	handle := must(task.Submit(ctx, nil, nil))
+	background(t, func(ctx context.Context) error {
+		return task.Work(ctx, func(ctx context.Context, job *quorate.Job[any]) (bool, error) {
+			if err := job.Sleep(ctx, "until", -time.Hour); err != nil {
+				return false, err
+			}
+			for _, timeout := range []time.Duration{-time.Hour, -time.Nanosecond, time.Nanosecond} {
+				_, err := quorate.WaitFor[any](ctx, job.Delivery, timeout.String(), timeout)
+				if !errors.Is(err, quorate.ErrWaitTimeout) {
+					return false, err
+				}
+			}
+			return true, nil
+		}, nil)
+	})
+	equal(t, must(handle.Result(within(t, patience))), true)
+}
+
+func TestARepeatedDeathSaysThatTheFailureIsStoredAtLevel4(t *testing.T) {
+	task := quorate.NewTask[string, int](client(t), "jobs")
+	handler := func(ctx context.Context, job *quorate.Job[string]) (int, error) {
+		defer func() { must(quorate.Step(ctx, job.Delivery, "audit", one)) }()
+		if job.Body == "wait" {
+			return quorate.WaitFor[int](ctx, job.Delivery, "truck", time.Hour)
+		}
+		return quorate.Step(ctx, job.Delivery, "ship", func(context.Context) (int, error) {
+			return 0, quorate.Reject(errors.New("no truck"))
+		})
+	}
+	for body, text := range map[string]string{"step": `"ship" has failed: no truck`, "wait": `"truck"`} {
+		handle := must(task.Submit(ctx, body, nil))
+		must(handle.TimeOut(ctx, "truck"))
+		is(t, task.Work(ctx, handler, untilEmpty), nil)
+		equal(t, strings.Contains(must(task.Job(ctx, handle.ID())).Reason, "is stored"), false)
+		must(task.Retry(ctx, handle.ID()))
+		is(t, task.Work(ctx, handler, untilEmpty), nil)
+		is(t, errOf(handle.Result(ctx)), quorate.ErrJobFailed, text+" (this failure is stored", "publish a new job")
+	}
 }

@@ -64,6 +64,12 @@ def seconds(what: str, duration: Duration) -> float:
     return value
 
 
+def time_left(duration: Duration) -> Duration:
+    """A handler may compute a time from a deadline that has passed. That means now."""
+    value = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    return 0 if isinstance(value, int | float) and -math.inf < value < 0 else duration
+
+
 def positive_seconds(what: str, duration: Duration) -> float:
     value = seconds(what, duration)
     if not 0 < value < math.inf:

@@ -28,7 +28,16 @@ from ._arguments import (
 )
 from ._core import Core
 from ._delivery import WrongHandlerError
-from ._errors import ConflictError, Error, InDoubtError, RefusedError, UnavailableError, UsageError, has_cause
+from ._errors import (
+    ConflictError,
+    Error,
+    InDoubtError,
+    RefusedError,
+    UnavailableError,
+    UsageError,
+    has_cause,
+    lacks_room,
+)
 from ._hooks import Hook, publish_with_hooks
 from ._invalidation import MARKER_TTL, is_marker_unusable, marker_of
 from ._io.event_loop import LoopRuntime
@@ -210,7 +219,8 @@ class AsyncClient:
 
         The others wait for this value. If it has not come after `wait`, the next one computes too.
         So does each caller that has reached its time limit. The first result is stored, and expires
-        after `ttl`. A computation during which `invalidate` was called stores nothing.
+        after `ttl`. A computation during which `invalidate` was called stores nothing. Nor does one
+        that finds the cluster full. Both still return their value.
         """
         expiry = time_option(b"PX", "ttl", ttl)
         fill_ms = millis("wait", seconds("wait", wait) or 0.001)
@@ -230,7 +240,9 @@ class AsyncClient:
             raise
         try:
             value = await self._set_unless_changed(marker, version, key, computed, "NX", "GET", *expiry)
-        except ConflictError:
+        except Error as error:
+            if not isinstance(error, ConflictError) and not lacks_room(error):
+                raise
             self._pass_turn(key)
         return computed if value is None else value
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, NamedTuple, Protocol, cast
 
-from ._arguments import Duration, Name, Value, millis, shown, time_option, word
+from ._arguments import Duration, Name, Value, millis, shown, time_left, time_option, word
 from ._errors import UsageError
 from ._job_format import RESULT_HEADER, check_topic, lifetime_ms
 from ._job_lease import JobLease
@@ -192,8 +192,11 @@ class Job(Message):
         return self._calls.call_steps(self, lambda steps: steps.step(word(name), function))
 
     def sleep(self, name: Name, duration: Duration) -> Any:
-        """Leaves the handler, which runs again after this time or a signal with this name."""
-        awaited = [b"SLEEP", word(name), millis("duration", duration)]
+        """Leaves the handler, which runs again after this time or a signal with this name.
+
+        A negative time means now, as it does for `wait_for`, `spawn`, `Retry` and `Postpone`.
+        """
+        awaited = [b"SLEEP", word(name), millis("duration", time_left(duration))]
         return self._calls.call_steps(self, lambda steps: steps.wait(word(name), awaited))
 
     def wait_for(self, name: Name, *, timeout: Duration | None = None) -> Any:
@@ -201,7 +204,8 @@ class Job(Message):
 
         After `timeout`, counted from the first call, it raises `WaitTimeoutError`.
         """
-        limit = time_option(b"TIMEOUT", "timeout", None if timeout == math.inf else timeout)
+        left = None if timeout is None or timeout == math.inf else time_left(timeout)
+        limit = time_option(b"TIMEOUT", "timeout", left)
         awaited = [b"SIGNAL", word(name), *limit]
         return self._calls.call_steps(self, lambda steps: steps.wait(word(name), awaited))
 
@@ -231,9 +235,9 @@ class Job(Message):
             headers={RESULT_HEADER: lifetime_ms({}), **(headers or {})},
             tenant=self.tenant if tenant is None else tenant,
             priority=priority,
-            delay=delay,
+            delay=None if delay is None else time_left(delay),
             at=at,
-            ttl=ttl,
+            ttl=None if ttl is None else time_left(ttl),
         )
 
         async def spawn(steps: StepCalls) -> Child:
@@ -273,27 +277,27 @@ class Child:
         return self._parent._calls.call_steps(self._parent, lambda steps: steps.result(self.name))
 
 
-def _check_delay(delay: Duration) -> None:
-    if int(millis("delay", delay)) > _DELAY_MS_MAX:
+def _checked_delay(delay: Duration) -> Duration:
+    left = time_left(delay)
+    if int(millis("delay", left)) > _DELAY_MS_MAX:
         raise UsageError(f"delay must be 400 days or less, not {delay}")
+    return left
 
 
 class Postpone(Exception):
     """Raise it in a handler to run the job again after `delay`, without a failure."""
 
     def __init__(self, delay: Duration) -> None:
-        _check_delay(delay)
+        self.delay = _checked_delay(delay)
         super().__init__(delay)
-        self.delay = delay
 
 
 class Retry(Exception):
     """Raise it in a handler to let the job fail, and run again after `delay`. Nothing is logged."""
 
     def __init__(self, delay: Duration) -> None:
-        _check_delay(delay)
+        self.delay = _checked_delay(delay)
         super().__init__(delay)
-        self.delay = delay
 
 
 class Reject(Exception):

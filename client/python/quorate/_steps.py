@@ -34,6 +34,10 @@ T = TypeVar("T")
 
 _JOINED_MAX = 1024
 _FAILED = b"error:"
+_IS_STORED = (
+    " (this failure is stored, because the handler made another call after it, so a retry repeats it; "
+    "publish a new job, or rename the call)"
+)
 # A wait in another task or thread than the handler's gives the calls beside it this time to begin.
 _SIBLINGS_BEGIN_WITHIN = 0.05
 _REFUSALS_UNTIL_GIVEN_UP = 10
@@ -96,7 +100,8 @@ class Steps:
             return None
         if entry["state"] == b"timeout" or entry["value"] == TIMED_OUT:
             await self._note_failure(name, "the signal has not come in time")
-            raise WaitTimeoutError(f"the signal {shown(name)!r} has not come in time")
+            note = _IS_STORED if name in self._store.steps else ""
+            raise WaitTimeoutError(f"the signal {shown(name)!r} has not come in time{note}")
         return None if entry["value"] is None else decode_value(entry["value"])
 
     async def spawn(self, name: bytes, publication: list[bytes]) -> int:
@@ -321,7 +326,7 @@ class Steps:
         stored = self._store.steps[name]
         if stored.startswith(_FAILED):
             await self._runtime.pause()  # A loop that reads a failure again must not stop other tasks.
-            raise _failure(name, shown(stored[len(_FAILED) :]))
+            raise _failure(name, shown(stored[len(_FAILED) :]), _IS_STORED)
         return decode_value(stored)
 
     # Waits and children
@@ -356,5 +361,6 @@ def _is_closed(entry: Any) -> bool:
     return entry is not None and entry["state"] != b"open"
 
 
-def _failure(name: bytes, reason: str) -> StepFailedError:
-    return StepFailedError(f"{shown(name)!r} has failed: {reason}", reason)
+def _failure(name: bytes, reason: str, note: str = "") -> StepFailedError:
+    summary, newline, trace = reason.partition("\n")
+    return StepFailedError(f"{shown(name)!r} has failed: {summary}{note}{newline}{trace}", reason)

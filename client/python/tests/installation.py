@@ -75,7 +75,7 @@ class InstallationTest(unittest.TestCase):
             program = self.start(python, "-I", "-Werror", "-c", example)
 
             def has_ended(runs: int = runs, program: "subprocess.Popen[bytes]" = program) -> bool:
-                emails = fields(node.call("QINFO", "emails") or ["messages", 0])["messages"]
+                emails = fields(node.call("QINFO", "{images}emails") or ["messages", 0])["messages"]
                 return emails == runs or program.poll() is not None
 
             poll("the job is done", has_ended)

@@ -5,12 +5,21 @@ import threading
 from datetime import timedelta
 
 import quorate
-from nodes import PATIENCE
+from nodes import PATIENCE, Cluster
 
-from .support import NodeTest, in_thread, shared_node
+from .support import NodeTest, in_thread, server, shared_node
 
 
 class KeysTest(NodeTest):
+    def test_a_computed_value_without_room_is_returned_and_passes_its_turn_on(self) -> None:
+        cluster = Cluster(server(), "--store-max-memory=1m", size=1)
+        self.addCleanup(cluster.close)
+        q = self.connect(f"quorate://{cluster.nodes[0].address}")
+        for value in (bytes(2 << 20), b"fits"):
+            computing = in_thread(lambda value=value: q.get_or_compute(self.name, lambda: value, wait=3600))
+            self.assertEqual(computing.result(PATIENCE), value)
+        self.assertEqual(q.get(self.name), b"fits")
+
     def test_values_are_written_as_text_bytes_or_numbers(self) -> None:
         cases: list[tuple[quorate.Value, bytes]] = [
             ("é", b"\xc3\xa9"),

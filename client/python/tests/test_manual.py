@@ -372,7 +372,7 @@ class ManualTest(PageTest):
         source = "\n".join(parts).replace("port=7411", f"port={self.cluster.nodes[0].port}")
         # The job lasts until the test sends a line.
         program = self.start_program(f"def resize(body): print(body); return input()\n{source}")
-        job = self.q.publish("jobs", "42.png")
+        job = self.q.publish("{images}jobs", "42.png")
         self.assertEqual(next_line(program), "42.png")
         first, *others = self.cluster.nodes
         for node in others:
@@ -383,6 +383,8 @@ class ManualTest(PageTest):
         self.assertIn("will try again", next_line(program))
         for node in others:
             node.start()
-        poll("the job is done", lambda: self.stored_messages("jobs") == 0)
-        self.assertEqual(self.q.get_many(["invoice:7", f"result:jobs:{job}"]), [b"paid", b"small.png"])
-        self.assertEqual((self.bodies("emails"), program.poll()), ([f"job {job} is done"], None))
+        poll("the job is done", lambda: self.stored_messages("{images}jobs") == 0)
+        self.assertEqual(
+            self.q.get_many(["invoice:7", f"result:{{images}}jobs:{job}"]), [b"paid", b"small.png"]
+        )
+        self.assertEqual((self.bodies("{images}emails"), program.poll()), ([f"job {job} is done"], None))

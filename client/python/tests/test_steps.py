@@ -1,8 +1,10 @@
 """Durable steps, beyond the table that tests/libraries/scenarios runs against all libraries."""
 
 import asyncio
+import math
 import sys
 import unittest
+from datetime import timedelta
 
 import quorate
 from nodes import PATIENCE, poll
@@ -93,6 +95,70 @@ class StepTest(NodeTest):
         handle.retry()
         worker.run_until_empty()
         self.assertEqual((handle.result(), calls), (None, ["pay", "ship", "ship"]))
+
+    def test_a_time_that_has_passed_means_now(self) -> None:
+        def handler(job: quorate.Job) -> object:
+            if job.attempt <= 2:
+                raise (quorate.Retry, quorate.Postpone)[job.attempt - 1](-3600)
+            job.sleep("until", timedelta(hours=-1))
+            job.spawn("child", f"{self.name}:children", "", delay=-3600)
+            for timeout in (0, -3600):
+                self.assertRaises(quorate.WaitTimeoutError, job.wait_for, str(timeout), timeout=timeout)
+            for nonsense in (math.nan, -math.inf):
+                self.assertRaises(quorate.UsageError, job.sleep, "nonsense", nonsense)
+            return "done"
+
+        handle = self.q.submit(self.name, "")
+        self.start_worker(self.q.worker(self.name)(handler))
+        self.assertEqual(handle.result(PATIENCE), "done")
+        self.assertEqual([job.state for job in self.q.jobs(f"{self.name}:children")], ["ready"])
+
+    def test_a_ttl_that_is_over_is_refused_only_for_a_new_child(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job: quorate.Job) -> None:
+            job.spawn("old", f"{self.name}:children", "", ttl=3600 if job.attempt == 1 else -1)
+            if job.attempt == 1:
+                raise quorate.Postpone(0)
+            job.step("between", lambda: job.transaction.increment(self.name) and None)
+            job.spawn("new", f"{self.name}:children", "", ttl=-1)
+
+        handle = self.q.submit(self.name, "")
+        self.start_worker(worker)
+        self.assertRaisesRegex(quorate.JobFailedError, "TTL", handle.result, PATIENCE)
+        self.assertEqual((self.q.get(self.name), self.stored_messages(f"{self.name}:children")), (b"1", 1))
+
+    def test_a_repeated_death_says_that_the_failure_is_stored(self) -> None:
+        def ship() -> None:
+            raise quorate.Reject("no truck")
+
+        @self.q.worker(self.name)
+        def worker(job: quorate.Job) -> None:
+            try:
+                job.step("ship", ship) if job.body == b"step" else job.wait_for("truck")
+            finally:
+                job.step("audit", lambda: None)
+
+        for body, text in (("step", "'ship' has failed: no truck"), ("wait", "has not come in time")):
+            handle = self.q.submit(self.name, body)
+            handle.time_out("truck")
+            worker.run_until_empty()
+            self.assertNotIn("is stored", handle.info().reason)
+            handle.retry()
+            worker.run_until_empty()
+            self.assertRegex(handle.info().reason, f"^.*{text} .this failure is stored.*publish a new job")
+
+    def test_without_time_left_only_a_timeout_inside_a_step_reaches_the_undo(self) -> None:
+        async def handler(job: quorate.Job) -> object:
+            try:
+                if job.body == b"inside":
+                    return await job.step("hotel", lambda: asyncio.wait_for(asyncio.Event().wait(), 0))
+                return await asyncio.wait_for(job.step("hotel", asyncio.Event().wait), 0)
+            except quorate.StepFailedError:
+                return await job.step("cancel flight", lambda: "undone")
+
+        self.q.configure_topic(self.name, max_failures=1)
+        self.assertEqual(self.run_async(handler, "inside").result(PATIENCE), "undone")
+        self.assertRegex(self.run_async(handler, "around").info().reason, "^TimeoutError")
 
     def run_async(self, handler, body="") -> quorate.JobHandle:
         async def work() -> None:

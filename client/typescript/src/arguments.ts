@@ -87,6 +87,11 @@ export function millis(what: string, value: number): number {
   return Math.ceil(value);
 }
 
+/** A handler may compute a time from a deadline that has passed. That means now. */
+export function timeLeft<T extends number | undefined>(value: T): T | 0 {
+  return Number.isFinite(value) && value! < 0 ? 0 : value;
+}
+
 export function positiveMillis(what: string, value: number): number {
   if (value === 0) throw new UsageError(`${what} must be more than 0 ms`);
   return millis(what, value);

@@ -20,7 +20,7 @@ import {
   word,
   wordsOf,
 } from "./arguments.js";
-import { ConflictError, hasCode, InDoubtError, messageOf, UsageError } from "./errors.js";
+import { ConflictError, hasCode, InDoubtError, lacksRoom, messageOf, UsageError } from "./errors.js";
 import { type Computed, Fills } from "./fills.js";
 import { type Hook, Hooks } from "./hooks.js";
 import { isMarkerUnusable, MARKER_TTL_MS, markerOf } from "./invalidation.js";
@@ -315,7 +315,8 @@ export class Client {
    * Returns the value of a key. If it is missing, one caller in the cluster computes it, and the
    * others wait for that. The first result is stored. If `compute` throws, the next caller computes
    * at once. Below feature level 3, one of another client does so only after `wait`. A computation
-   * during which `invalidate` was called stores nothing.
+   * during which `invalidate` was called stores nothing. Nor does one that finds the cluster full.
+   * Both still return their value.
    */
   async getOrCompute<Binary extends boolean = false>(
     key: Key,
@@ -337,7 +338,7 @@ export class Client {
         const earlier = await this.#setUnlessChanged(marker, version, words, options);
         return { value: Buffer.isBuffer(earlier) ? earlier : Buffer.from(computed), isStored: true };
       } catch (error) {
-        if (!(error instanceof ConflictError)) throw error;
+        if (!(error instanceof ConflictError) && !lacksRoom(error)) throw error;
         return { value: Buffer.from(computed), isStored: false };
       }
     };

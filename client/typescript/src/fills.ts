@@ -16,7 +16,7 @@ import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { requestFor } from "./protocol/routing.js";
 
-/** The outcome of a computation. It is not stored if its key was invalidated meanwhile. */
+/** The outcome of a computation. It is not stored if its key was invalidated meanwhile, or has no room. */
 export interface Computed {
   value: Buffer;
   isStored: boolean;

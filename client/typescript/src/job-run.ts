@@ -75,6 +75,10 @@ export class JobRun implements Run, StepContext {
   #refusals = 0;
   #refusalTurn: Promise<void> | undefined;
   #hasWarnedOfLoop = false;
+  /** Hooks see a wait as a return, although it has left the handler with an error. */
+  #isSuspended = false;
+  #hasReturned = false;
+  #hasWarnedOfLateCall = false;
 
   constructor(lease: JobLease, crew: RunCrew) {
     this.#lease = lease;
@@ -102,6 +106,7 @@ export class JobRun implements Run, StepContext {
       if (this.#crew.timeLimit !== Infinity) this.#watchTimeLimit();
       const value = await this.#crew.context.runInAsyncScope(this.#callHandler, this);
       if (!this.#endHandler("ended")) return;
+      this.#hasReturned = !this.#isSuspended;
       const commit = this.#onReturn(value);
       if (commit) this.#ending = await commit;
     } catch (thrown) {
@@ -152,6 +157,7 @@ export class JobRun implements Run, StepContext {
     const result = done.catch(async (error) => {
       await (isLate ? this.refuse() : nextTurn());
       if (this.#refusals >= REFUSALS_UNTIL_GIVEN_UP) this.#giveUpLoop();
+      if (this.#hasReturned) return this.#dropLateError(error);
       throw error;
     });
     return JobCall.of(result, (this.#ignoredCalls ??= new Set()));
@@ -183,8 +189,9 @@ export class JobRun implements Run, StepContext {
       try {
         return await handler(job);
       } catch (error) {
-        if (error instanceof Suspended && this.#ending) return undefined;
-        throw error;
+        if (!(error instanceof Suspended && this.#ending)) throw error;
+        this.#isSuspended = true;
+        return undefined;
       }
     });
   }
@@ -281,6 +288,20 @@ export class JobRun implements Run, StepContext {
     const reason = `the job has run for longer than its time limit of ${this.#crew.timeLimit} ms`;
     this.#ending ??= lease.loss === undefined ? failure(lease, error, reason) : afterError(lease, error);
     lease.crew.keeper.end(lease, OVER_LIMIT);
+  }
+
+  /**
+   * Never settles. Nothing may await the function that made this call, as in `forEach(async …)`, and
+   * its rejection would end the process. After an error of the handler, calls do reject, because
+   * `Promise.all` leaves correct code behind, whose `finally` must run.
+   */
+  #dropLateError(error: unknown): Promise<never> {
+    if (!this.#hasWarnedOfLateCall && !this.#ending?.warning) {
+      this.#hasWarnedOfLateCall = true;
+      const message = `a call of ${labelOf(this.#lease.job)} has failed after its handler had returned`;
+      this.#lease.crew.transport.warn(`${message}; await each call`, error);
+    }
+    return new Promise(() => undefined);
   }
 
   #giveUpLoop(): void {

@@ -33,6 +33,9 @@ import { InexactError } from "./values.js";
 
 const JOINED_MAX = 1024;
 const FAILED = "error:";
+const IS_STORED =
+  " (this failure is stored, because the handler made another call after it, so a retry repeats it; " +
+  "publish a new job, or rename the call)";
 
 /** What steps need from their worker. */
 export interface StepCrew {
@@ -66,8 +69,9 @@ export interface Entry {
   id: number | null;
 }
 
-function failure(name: string, reason: string): StepFailedError {
-  return new StepFailedError(`${JSON.stringify(name)} has failed: ${reason}`, reason);
+function failure(name: string, reason: string, note = ""): StepFailedError {
+  const noted = reason.replace(/\n|$/, (endOfSummary) => note + endOfSummary);
+  return new StepFailedError(`${JSON.stringify(name)} has failed: ${noted}`, reason);
 }
 
 function isFailure(stored: Buffer): boolean {
@@ -146,7 +150,8 @@ export class Steps implements StepCalls {
     if (String(state) !== "timeout" && !value?.equals(TIMED_OUT))
       return value && this.#lease.crew.values.decode(name, value);
     this.#thrown.set(name, "the signal has not come in time");
-    throw new WaitTimeoutError(`the signal ${JSON.stringify(name)} has not come in time`);
+    const note = this.#steps.has(name) ? IS_STORED : "";
+    throw new WaitTimeoutError(`the signal ${JSON.stringify(name)} has not come in time${note}`);
   }
 
   async spawn(name: string, words: Word[], headers: number): Promise<number> {
@@ -374,7 +379,7 @@ export class Steps implements StepCalls {
   #valueOfStep(name: string): unknown {
     const stored = this.#steps.get(name);
     if (!stored) throw this.#fail(new UsageError("a step hook has returned without awaiting next"));
-    if (isFailure(stored)) throw failure(name, stored.toString("utf8", FAILED.length));
+    if (isFailure(stored)) throw failure(name, stored.toString("utf8", FAILED.length), IS_STORED);
     return this.#lease.crew.values.decode(name, stored);
   }
 

@@ -7,6 +7,7 @@ import {
   millis,
   optionsCheck,
   text,
+  timeLeft,
   tooManyArguments,
 } from "./arguments.js";
 import { hasCause, JobLostError, lacksRoom, messageOf, UnavailableError, UsageError } from "./errors.js";
@@ -388,10 +389,13 @@ export class Job<Body = unknown> extends Message {
     });
   }
 
-  /** Leaves the handler, which runs again after `duration` ms, or after a signal with this name. */
+  /**
+   * Leaves the handler, which runs again after `duration` ms, or after a signal with this name. A
+   * negative time means now, as it does for `waitFor`, `spawn`, `Retry` and `Postpone`.
+   */
   sleep(name: string, duration: number): Promise<void> {
     return this.#callSteps(async (steps) => {
-      await steps.wait(text("name", name), ["SLEEP", name, String(millis("duration", duration))]);
+      await steps.wait(text("name", name), ["SLEEP", name, String(millis("duration", timeLeft(duration)))]);
     });
   }
 
@@ -402,7 +406,7 @@ export class Job<Body = unknown> extends Message {
       const { timeout, ...others } = options;
       if (Object.keys(others).length > 0) throw new UsageError("the only option of waitFor is { timeout }");
       const awaited = ["SIGNAL", text("name", name)];
-      addTime(awaited, "TIMEOUT", "timeout", timeout === Infinity ? undefined : timeout);
+      addTime(awaited, "TIMEOUT", "timeout", timeout === Infinity ? undefined : timeLeft(timeout));
       return (await steps.wait(name, awaited)) as T;
     });
   }
@@ -427,6 +431,8 @@ export class Job<Body = unknown> extends Message {
       const encoded = this.#lease.crew.values.body(body, options.json);
       const words = publishWords(topic, encoded, {
         ...options,
+        delay: timeLeft(options.delay),
+        ttl: timeLeft(options.ttl),
         tenant: options.tenant ?? this.#lease.row.tenant,
       });
       checkBase(topic);
@@ -500,7 +506,7 @@ export class Retry extends Error {
   constructor(delay: number) {
     super(`run the job again after ${delay} ms`);
     if (arguments.length > 1) throw tooManyArguments("new Retry", 1);
-    this.delay = Math.min(millis("delay", delay), DELAY_MS_MAX);
+    this.delay = Math.min(millis("delay", timeLeft(delay)), DELAY_MS_MAX);
     this.isCut = delay > DELAY_MS_MAX;
   }
 }
@@ -516,7 +522,7 @@ export class Postpone extends Error {
   constructor(delay: number) {
     super(`postpone the job by ${delay} ms`);
     if (arguments.length > 1) throw tooManyArguments("new Postpone", 1);
-    this.delay = millis("delay", delay);
+    this.delay = millis("delay", timeLeft(delay));
     if (delay > DELAY_MS_MAX) throw new UsageError("a job can be postponed by at most 400 days");
   }
 }

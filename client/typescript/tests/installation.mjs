@@ -31,7 +31,7 @@ test("the first example runs by import and by require", { timeout: 180_000 }, as
   for (const [name, source] of Object.entries({ "example.mjs": byImport, "example.cjs": byRequire })) {
     write(name, source.replace("quorate://127.0.0.1", url));
     const child = start(process.execPath, [name], { cwd });
-    assert.equal(await q.ack(await q.fetch("emails", { wait: 60_000 })), 1, name);
+    assert.equal(await q.ack(await q.fetch("{images}emails", { wait: 60_000 })), 1, name);
     child.kill("SIGINT");
     assert.deepEqual([await child.ended, await q.delete("invoice:7")], [[0, null], 1], name);
   }

@@ -227,3 +227,10 @@ nodeTest("a failed computation returns its turn to other clients", async ({ q, n
   );
   assert.equal(await (await open()).getOrCompute(name, () => "up", { wait }), "up");
 });
+
+nodeTest("a computed value without room is returned, and passes its turn on", async ({ name, open }) => {
+  const q = await open((await startCluster(server(), { settings: ["--store-max-memory=1m"] })).url);
+  for (const value of ["x".repeat(2 << 20), "fits"])
+    assert.equal(await q.getOrCompute(name, () => value, { wait: 3_600_000 }), value);
+  assert.equal(await q.get(name), "fits");
+});

@@ -23,13 +23,15 @@ test("the manual shows the first example", () => {
   assert.deepEqual(examples("js", "../../docs/coding/clients.md"), [examples("js")[0]]);
 });
 
-nodeTest("the first example", async ({ q, url }) => {
+nodeTest("the first example", async ({ open }) => {
+  const { url } = await startCluster(server(), { shards: 4 });
+  const q = await open(url);
   const source = examples("js")[0].replace("quorate://127.0.0.1", url);
   const child = start(process.execPath, ["--input-type=module", "-e", source], {
     cwd: PACKAGE,
     env: environment,
   });
-  assert.equal((await q.fetch("emails", { wait: 60_000 }))[0].text(), "done");
+  assert.equal((await q.fetch("{images}emails", { wait: 60_000 }))[0].text(), "done");
   child.kill("SIGINT");
   assert.deepEqual([await child.ended, await q.get("invoice:7")], [[0, null], "paid"]);
 });

@@ -1,7 +1,7 @@
 // Durable steps, beyond the table that tests/libraries/scenarios runs against all libraries.
 
 import assert from "node:assert/strict";
-import { JobGoneError, Transaction, WaitTimeoutError } from "quorate";
+import { JobGoneError, Postpone, Reject, Retry, Transaction, UsageError, WaitTimeoutError } from "quorate";
 import { nodeTest } from "./support.mjs";
 
 nodeTest("a step whose reply is lost commits once", async ({ q, name, open, proxy }) => {
@@ -71,3 +71,69 @@ nodeTest("a step without await fails the job", async ({ q, name }) => {
   await q.worker(name, (job) => void job.step("pay", () => new Promise(() => {}))).runUntilEmpty();
   assert.match((await handle.info()).reason, /await each call/);
 });
+
+nodeTest("a time that has passed means now", async ({ q, name }) => {
+  const past = -3_600_000;
+  const handler = async (job) => {
+    await job.spawn("child", `${name}:children`, "", { delay: past, ttl: job.attempt === 1 ? -past : past });
+    if (job.attempt <= 2) throw new [Retry, Postpone][job.attempt - 1](past);
+    await job.sleep("until", past);
+    for (const timeout of [0, past])
+      await assert.rejects(job.waitFor(`${timeout}`, { timeout }), WaitTimeoutError);
+    for (const nonsense of [NaN, -Infinity])
+      await assert.rejects(job.sleep("nonsense", nonsense), UsageError);
+    return "done";
+  };
+  q.worker(name, handler).run();
+  assert.equal(await (await q.submit(name, "")).result({ timeout: 30_000 }), "done");
+  assert.equal((await q.fetch(`${name}:children`)).length, 1);
+});
+
+nodeTest("a repeated death says that the failure is stored", async ({ q, name }) => {
+  const ship = () => Promise.reject(new Reject("no truck"));
+  const worker = q.worker(name, (job) =>
+    (job.text() === "step" ? job.step("ship", ship) : job.waitFor("truck")).finally(() =>
+      job.step("audit", () => 1),
+    ),
+  );
+  for (const [body, text] of Object.entries({
+    step: '"ship" has failed: no truck',
+    wait: "has not come in time",
+  })) {
+    const handle = await q.submit(name, body);
+    await handle.timeOut("truck");
+    await worker.runUntilEmpty();
+    assert.doesNotMatch((await handle.info()).reason, /is stored/);
+    await handle.retry();
+    await worker.runUntilEmpty();
+    assert.match(
+      (await handle.info()).reason,
+      new RegExp(`^.*${text} .this failure is stored.*publish a new job`),
+    );
+  }
+});
+
+nodeTest(
+  "calls that outlive the return of their handler do not end the process",
+  async ({ q, name, program }) => {
+    await q.configureTopic(name, { maxFailures: 1 });
+    const handles = [];
+    for (const body of ["spawns", "steps", "late"]) handles.push(await q.submit(name, body));
+    const child = program(`
+    const calls = {
+      spawns: (job, n) => job.spawn("child " + n, name + ":children", ""),
+      steps: (job, n) => job.step("step " + n, () => n),
+      late: (job, n) => new Promise((resolve) => job.onOutcome(resolve)).then(() => job.step("step " + n, () => n)),
+    };
+    const lines = [];
+    const other = new quorate.Client(undefined, { onWarning: (line) => lines.push(line) });
+    await other.worker(name, (job) => {
+      [1, 2].forEach(async (n) => void (await calls[job.text()](job, n)));
+      return "ok";
+    }).runUntilEmpty();
+    process.once("beforeExit", () => console.log(lines.filter((line) => /had returned/.test(line)).length));`);
+    assert.deepEqual([await child.line(), await child.ended], ["1", [0, null]]);
+    for (const handle of handles.slice(0, 2)) await assert.rejects(handle.result(), { reason: /await each/ });
+    assert.equal(await handles[2].result(), "ok");
+  },
+);
