@@ -8,7 +8,7 @@ use std::task::Poll;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::seen::{Seen, Sight};
-use super::small_memory::Shortage;
+use super::shortage::Shortage;
 use crate::clock::START_UNIX_MS;
 use crate::parts::programs::{Host, Stop, command};
 

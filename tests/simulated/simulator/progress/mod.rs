@@ -11,6 +11,7 @@ mod failures;
 mod locks;
 mod publisher;
 mod seen;
+mod shortage;
 mod small_memory;
 mod timers;
 mod workers;

@@ -13,7 +13,7 @@ use super::application::{Application, Ending, Job};
 use super::client::{ENDLESS_MS, FAULTS_END_US, RETRY_US, Task, race, unless_full, until};
 use super::locks;
 use super::seen::Sight;
-use super::small_memory::{RESULT_MAX_BYTES, Shortage};
+use super::shortage::{RESULT_MAX_BYTES, Shortage};
 use crate::history::message_of;
 use crate::parts::programs::{Connection, Stop, command, unless_error};
 use crate::replies::{elements, field, number};

@@ -67,7 +67,8 @@ macro_rules! require {
 struct Model {
     has_audit: bool,
     paused: BTreeSet<String>,
-    /// By tenant or `*`, and by the name of the limit: false for OFF. Each limit has only one value.
+    /// By tenant or `*`, and by the name of the limit: false for OFF. Each limit has only one
+    /// value.
     limits: BTreeMap<(String, String), bool>,
     /// By tenant and group: the times of the deliveries under the present RATE.
     deliveries: BTreeMap<(String, &'static str), Vec<u64>>,
