@@ -289,11 +289,12 @@ async fn a_loop_that_ignores_the_errors_of_a_lock_can_be_ended() {
 async fn an_empty_backoff_removes_the_delays() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 1).await;
-    let has_delay = || cluster.client(1).ask_all("QINFO jobs").contains("1) 60000");
-    client.set_topic("jobs", TopicSettings::default().backoff([MINUTE])).await.expect("OK");
-    assert!(has_delay());
+    let delays = async || client.topic_info("jobs").await.expect("a reply").expect("a topic").backoff;
+    let settings = TopicSettings::default().max_deliver(3);
+    client.set_topic("jobs", settings.backoff([MINUTE])).await.expect("OK");
+    assert_eq!(delays().await, [MINUTE]);
     client.set_topic("jobs", TopicSettings::default().backoff([])).await.expect("OK");
-    assert!(!has_delay());
+    assert!(delays().await.iter().all(Duration::is_zero));
 }
 
 mod safety {
