@@ -292,7 +292,8 @@ class Client:
 
         The others wait for this value. If it has not come after `wait`, the next one computes too.
         So does each caller that has reached its time limit. The first result is stored, and expires
-        after `ttl`. A computation during which `invalidate` was called stores nothing.
+        after `ttl`. A computation during which `invalidate` was called stores nothing. Nor does one
+        that finds the cluster full. Both still return their value.
         """
 
         async def computed() -> Value:
