@@ -44,6 +44,19 @@ quorate.connect().worker(name)(print).run()
 
 
 class SignalTest(NodeTest):
+    def test_sigterm_stops_an_idle_worker_although_it_reaches_another_thread(self) -> None:
+        program = self.start_program("""
+import signal, threading
+def terminate():
+    input()
+    signal.pthread_kill(threading.get_ident(), signal.SIGTERM)
+threading.Thread(target=terminate).start()
+q.worker(name)(print).run()
+""")
+        self.q.configure_topic(self.name, max_failures=1)
+        poll("the worker waits", lambda: self.q.call("QINFO", self.name)["waiting"])
+        self.assertEqual((program.communicate("\n", PATIENCE)[0], program.returncode), ("", 0))
+
     def test_a_grant_that_comes_with_the_last_signal_is_given_back(self) -> None:
         def listed(who: str) -> object:
             return self.q.call("LOCKINFO", self.name)[who]

@@ -88,6 +88,7 @@ class _Delivery:
     has_lock: bool = False
     is_in_step: bool = False
     has_abandoned_step: bool = False
+    would_replay_differently: bool = False
 
 
 class _Job:
@@ -160,6 +161,7 @@ class _Job:
                 self._now.has_lock = True
             case p.Raise(name, kind, is_once) if name not in self._raised_once:
                 self._raised_once |= {name} if is_once else set()
+                self._now.would_replay_differently |= is_once and not self._now.is_in_step
                 is_cancellation = kind == "panic" and self._dialect.has_tasks
                 raise _RaisedError("cancellation" if is_cancellation else kind, named(name))
             case p.Hang() if self._program.has_time_limit:
@@ -322,6 +324,9 @@ class _Job:
             if name not in self._children:
                 self._children.add(name)
                 self._failures = 0
+        # Quick children can end before the join, and the delivery then goes on without a replay.
+        if self._now.would_replay_differently and (children.joins or children.reads != "none"):
+            raise _RaceError
         if children.joins:
             for name in names:
                 self._suspend(name, is_endless=name.startswith("endless"))

@@ -7,8 +7,20 @@ from collections.abc import Callable
 from .._protocol.ports import clock
 from . import green
 
-# On Windows, Ctrl-C interrupts no wait, and its handler runs only afterwards.
-SLEEP_MAX = 0.25 if sys.platform == "win32" else 3600.0
+_SLEEP_MAX = 3600.0
+_MAIN_THREAD_SLEEP_MAX = 0.25
+
+
+def sleep_time(deadline: float) -> float:
+    """Returns how long this thread may block at once.
+
+    Only the main thread runs signal handlers, and not each signal ends its wait: none does on
+    Windows, nor one that reaches another thread, or that comes just before the wait.
+    """
+    left = max(deadline - clock(), 0)
+    if left <= _MAIN_THREAD_SLEEP_MAX:
+        return left
+    return _MAIN_THREAD_SLEEP_MAX if green.is_main_thread() else min(left, _SLEEP_MAX)
 
 
 class ThreadEvent:
@@ -24,7 +36,7 @@ class ThreadEvent:
             pass  # It is set already.
 
     def block(self, deadline: float) -> None:
-        while not self._silent.acquire(timeout=min(max(deadline - clock(), 0), SLEEP_MAX)):
+        while not self._silent.acquire(timeout=sleep_time(deadline)):
             if clock() >= deadline:
                 return
 
@@ -53,8 +65,9 @@ class GreenEvent(ThreadEvent):
         woken = hub.semaphore(0)
         self._wake = lambda: hub.post(woken.release)
         try:
-            if self._silent.locked():
-                woken.acquire(timeout=min(max(deadline - clock(), 0), SLEEP_MAX))
+            while self._silent.locked():
+                if woken.acquire(timeout=sleep_time(deadline)) or clock() >= deadline:
+                    break
             self._silent.acquire(blocking=False)
         finally:
             self._wake = None

@@ -28,7 +28,7 @@ from .._protocol.request import Request
 from . import green
 from .dial import Dialer
 from .runtime import Runtime
-from .thread_waits import SLEEP_MAX, GreenEvent, ThreadEvent, wait_readable
+from .thread_waits import GreenEvent, ThreadEvent, sleep_time, wait_readable
 from .wire import SocketWire
 
 T = TypeVar("T")
@@ -357,7 +357,7 @@ class ThreadRuntime(Runtime):
             writes = self._descriptors_with_backlog()
             until = min(self._next_alarm, request.deadline) if request else self._next_alarm
             self._is_polling = True
-        readable = wait_readable(reads, writes, 0 if self._soon else min(max(until - clock(), 0), SLEEP_MAX))
+        readable = wait_readable(reads, writes, 0 if self._soon else sleep_time(until))
         with self.mutex:
             self._is_polling = False
             if reads[-1] in readable:
