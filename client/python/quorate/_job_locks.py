@@ -3,14 +3,16 @@
 import contextlib
 from collections.abc import Callable, Iterator
 
-from ._arguments import shown, word
+from ._arguments import seconds, shown, word
 from ._core import Core
 from ._countdown import Countdown
 from ._errors import DeadlockError, Error, FencedError, LockLostError, UsageError, lacks_room
+from ._io.runtime import Event
 from ._io.transport import Transport
 from ._job_lease import JobLease
 from ._jobs import LockOptions
 from ._locks import AsyncLock
+from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._protocol.routing import shard_of, tag_of, topic_name
 from ._transaction import Transaction
@@ -62,10 +64,33 @@ class JobLocks:
         self._countdown = countdown
         self._on_resume = on_resume
         self._held: dict[bytes, AsyncLock] = {}
+        self._waiting_for_turn: dict[bytes, list[Event]] = {}
+        """For each name that a call is taking, the calls behind it."""
         self._lacks_lock = False
         """Whether the last call of `take` has not got its lock."""
 
     async def take(self, name: bytes, options: LockOptions, transaction: Transaction) -> AsyncLock:
+        """Calls for one name take turns. Otherwise the second would wait for the job's own lock."""
+        runtime, until = self._transport.runtime, clock() + seconds("wait", options.wait)
+        while True:
+            with runtime.mutex:
+                if name not in self._waiting_for_turn:
+                    self._waiting_for_turn[name] = []
+                    break
+                self._waiting_for_turn[name].append(turn := runtime.event())
+            await turn.wait(until)
+            options = options._replace(wait=max(until - clock(), 0))
+            if not options.wait:
+                return await self._take(name, options, transaction)
+        try:
+            return await self._take(name, options, transaction)
+        finally:
+            with runtime.mutex:
+                waiting = self._waiting_for_turn.pop(name)
+            for turn in waiting:
+                turn.set()
+
+    async def _take(self, name: bytes, options: LockOptions, transaction: Transaction) -> AsyncLock:
         lease, held = self._lease, self._held.copy()
         lock = AsyncLock(
             self._core,

@@ -58,6 +58,15 @@ class EndingTest(NodeTest):
 
 
 class OverlapTest(EndingTest):
+    def test_two_calls_for_one_lock_at_once_get_the_same_lock(self) -> None:
+        async def lock_twice(job):
+            first, second = await asyncio.gather(job.lock(self.name), job.lock(self.name))
+            return first.token == second.token
+
+        (handle,) = self.submit()
+        self.run_async(lock_twice)
+        self.assertIs(handle.result(timeout=PATIENCE), True)
+
     def test_two_waits_at_once_make_a_dead_letter_that_shows_timeout(self) -> None:
         async def race(job):
             await first_of(job.wait_for("approval"), job.sleep("deadline", 3600))
