@@ -117,6 +117,11 @@ func TestARunningComputationCannotUndoAnInvalidation(t *testing.T) {
 	for _, marker := range []string{"a{a}:invalidated", "{tag}c:invalidated"} {
 		equal(t, must(q.TTL(ctx, marker)) > 23*time.Hour, true)
 	}
+}
+
+func TestAKeyWithoutAMarkerIsComputedButNotInvalidatedAtLevel4(t *testing.T) {
+	q := connect(t, quoratetest.Start(t, "--shards=4")+"/1", nil)
+	fresh := func(context.Context) ([]byte, error) { return []byte("new"), nil }
 	for _, withoutMarker := range []string{"a{}", strings.Repeat("long", 3000)} {
 		must(q.GetOrCompute(ctx, withoutMarker, 0, fresh))
 		equal(t, q.Invalidate(ctx, withoutMarker) != nil, true)
