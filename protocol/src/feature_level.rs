@@ -168,6 +168,9 @@ pub enum LevelChange {
     JobsSearched,
     /// Jobs can have steps, signals and children: QSTEP, QWAIT, QSIGNAL, QSTEPS, PARENT and RESULT.
     Steps,
+
+    /// Near the limit of memory or disk space, a leader lets only some jobs run (`Work::SetRoom`).
+    JobsWaitForRoom,
 }
 
 impl LevelChange {
@@ -237,6 +240,7 @@ impl LevelChange {
             | Self::Tenants
             | Self::JobsSearched
             | Self::Steps => FeatureLevel(4),
+            Self::JobsWaitForRoom => FeatureLevel(5),
         }
     }
 }
@@ -245,7 +249,7 @@ impl FeatureLevel {
     /// The level with which the log of a shard begins.
     pub const FIRST: Self = Self(1);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self(4);
+    pub const NEWEST: Self = Self(5);
 
     /// Returns true if the change is in effect at this level.
     #[must_use]
