@@ -438,6 +438,8 @@ bugs! {
     SlowdownNeverEnds,
     /// A crash never counts against a suspect while another one lingers on its connection.
     SuspectAlwaysExcused,
+    /// QSTEPS and QSIGNAL reach a dead letter in a topic to which their user has no right.
+    DeadStepsUnprotected,
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,

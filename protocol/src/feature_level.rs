@@ -171,6 +171,12 @@ pub enum LevelChange {
 
     /// Near the limit of memory or disk space, a leader lets only some jobs run (`Work::SetRoom`).
     JobsWaitForRoom,
+    /// QSTEPS and QSIGNAL have the rights of their user, and check them for a dead letter.
+    DeadStepsNeedRights,
+    /// The checks of a transaction know what its earlier commands do to a job.
+    TransactionFollowsJobs,
+    /// A TTL ends in each group on its own, whatever the other groups do with the message.
+    TtlEndsByGroup,
 }
 
 impl LevelChange {
@@ -240,6 +246,9 @@ impl LevelChange {
             | Self::Tenants
             | Self::JobsSearched
             | Self::Steps => FeatureLevel(4),
+            Self::DeadStepsNeedRights | Self::TransactionFollowsJobs | Self::TtlEndsByGroup => {
+                FeatureLevel(5)
+            }
             Self::JobsWaitForRoom => FeatureLevel(5),
         }
     }

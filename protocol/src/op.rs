@@ -2,8 +2,8 @@
 //!
 //! `command` parses a request into an `Op`, nodes forward it to a leader, and shards log and apply
 //! it. Commands that the node or the connection answers itself, such as STATUS and PING, are not
-//! here. `commands.rs` declares and describes each command; `properties.rs`, `routing.rs` and
-//! `needs.rs` derive everything else from the descriptions.
+//! here. `commands.rs` declares and describes each command; `properties.rs`, `routing.rs`,
+//! `needs.rs` and `databases.rs` derive everything else from the descriptions.
 //!
 //! Invariant: an `Op` contains everything that its effect depends on. For example, the parser adds
 //! the default TTL of 30 s to a LOCK without a TTL. So a later release with another default still
@@ -36,6 +36,7 @@ mod write_proof;
 pub(crate) use aborts::split_abort_text;
 pub use aborts::{abort_text, count_unseen_commands};
 pub use commands::{Commands, Multi, Op};
+pub(crate) use description::Takes;
 pub use description::{Change, Merge};
 pub use hash_slots::{DEAD_LETTERS, shard_of, shard_of_key, shard_of_topic, slot_of};
 pub use hashes::{HashChange, HashQuery, HashRead, HashScan, HashWrite, RandomFields};

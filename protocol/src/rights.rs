@@ -19,7 +19,7 @@ use crate::command::{
 use crate::database::Database;
 use crate::limits::NAME_MAX;
 use crate::live_messages::{ChannelKind, ChannelNames, LiveCommand};
-use crate::op::{Need, Op};
+use crate::op::{DeadLetterRights, Need, Op, Takes};
 use crate::reply::{Code, Failure};
 
 /// What a user lacks, with the words of ACL LOG.
@@ -160,19 +160,7 @@ impl Rights {
                     Need::Matching(pattern, access) => self.check_matching(Names::of_glob(pattern), access),
                     Need::Administrator => administrator(),
                 })?;
-                if let Op::Copy(copy) | Op::Move(copy) = op {
-                    copy.database.map_or(Ok(()), |database| self.check_database(database))?;
-                }
-                if matches!(op, Op::AwaitJob(read) if read.result.is_some()) {
-                    // The reply has the value of a key, which the right to QGET does not cover.
-                    find(b"GET").map_or(Ok(()), |get| self.check_verb(get, None))?;
-                }
-                self.qualify_owners(op)?;
-                if let Some((rights, access)) = op.dead_letter_rights_mut()
-                    && !self.has_access(b"", true, access)
-                {
-                    rights.0 = Some(self.patterns(access).cloned().collect());
-                }
+                self.complete(op)?;
             }
             Command::Live(command) => self.check_live(command)?,
             Command::Script(ScriptCommand::Run(eval)) => {
@@ -301,10 +289,39 @@ impl Rights {
         }
     }
 
+    /// Checks what a command needs beyond its names, and adds what it takes from the user.
+    fn complete(&self, op: &mut Op) -> Result<(), Denial> {
+        let access = op.access_to_dead_letters();
+        match op.takes() {
+            Takes::Copy(copy) => copy.database.map_or(Ok(()), |database| self.check_database(database))?,
+            Takes::Owners(owners) => self.qualify_owners(owners)?,
+            Takes::Rights(rights) => *rights = self.dead_letter_rights(access),
+            Takes::RightsAndKey(read) => {
+                // The reply has the value of a key, which the right to QGET does not cover.
+                if let Some(get) = read.result.as_ref().and_then(|_| find(b"GET")) {
+                    self.check_verb(get, None)?;
+                }
+                read.job.rights = self.dead_letter_rights(access);
+            }
+            Takes::Nothing
+            | Takes::Key(_)
+            | Takes::Keys(_)
+            | Takes::TwoKeys(..)
+            | Takes::Pairs(_)
+            | Takes::Scan(_)
+            | Takes::Database(_) => {}
+        }
+        Ok(())
+    }
+
+    fn dead_letter_rights(&self, access: Access) -> DeadLetterRights {
+        let is_limited = !self.has_access(b"", true, access);
+        DeadLetterRights(is_limited.then(|| self.patterns(access).cloned().collect()))
+    }
+
     /// Owner names are global: KEEPALIVE names no lock, and a borrowed name could fake a deadlock.
     /// So the owners of a user without `~*` begin with the name of the user.
-    fn qualify_owners(&self, op: &mut Op) -> Result<(), Denial> {
-        let owners = op.owners_mut();
+    fn qualify_owners(&self, owners: &mut [Bytes]) -> Result<(), Denial> {
         if owners.is_empty() || self.has_access(b"", true, Access::ReadWrite) {
             return Ok(());
         }

@@ -5,6 +5,7 @@
 pub mod added_users;
 pub mod browser;
 pub mod checked_load;
+pub mod command_forms;
 pub mod documented_examples;
 pub mod external_programs;
 pub mod file_corruption;

@@ -1,9 +1,8 @@
 //! Tries every way to another user's things: each command of the table, on each way into a node,
 //! with a foreign name in each position.
 
-mod requests;
-
 use bytes::Bytes;
+use quorate_harness::command_forms::{Word, forms};
 use quorate_harness::metrics::metric;
 use quorate_harness::raw_connection::{Socket, request};
 use quorate_harness::resp::RespClient;
@@ -12,8 +11,6 @@ use quorate_harness::{Client, Cluster, poll};
 use quorate_protocol::command::{TABLE, find, parse};
 use quorate_protocol::frame::RequestFrame;
 use quorate_protocol::reply::Reply;
-
-use requests::{Word, forms};
 
 const OWN: &str = "ann:x";
 const FOREIGN: &str = "bob:x";
@@ -35,12 +32,13 @@ fn own_and_foreign_requests() -> (Vec<String>, Vec<String>) {
         let line = |foreign_at: Option<usize>| {
             let text = |(at, word): (usize, &Word)| match word {
                 Word::Fixed(text) => text.clone(),
-                Word::Name if foreign_at == Some(at) => FOREIGN.to_owned(),
-                Word::Name => format!("{{{OWN}}}{at}"),
+                Word::Id(has_attempt) => if *has_attempt { "1@1" } else { "1" }.to_owned(),
+                Word::Name(_) if foreign_at == Some(at) => FOREIGN.to_owned(),
+                Word::Name(_) => format!("{{{OWN}}}{at}"),
             };
             form.iter().enumerate().map(text).collect::<Vec<_>>().join(" ")
         };
-        let names: Vec<usize> = (0..form.len()).filter(|&at| form[at] == Word::Name).collect();
+        let names: Vec<usize> = (0..form.len()).filter(|&at| matches!(form[at], Word::Name(_))).collect();
         let plain = line(None);
         if let Err(failure) = parse(&words(&plain)) {
             assert!(names.is_empty(), "{plain}: {failure}");

@@ -63,6 +63,9 @@ impl LevelCheck {
         if !self.known.has(LevelChange::Databases) {
             op.simplify_for_one_database();
         }
+        if !self.known.has(LevelChange::DeadStepsNeedRights) {
+            op.drop_rights_to_dead_steps();
+        }
         (op.qualified_level() > self.known).then(|| level_error(op.qualified_level(), self.known, members))
     }
 }

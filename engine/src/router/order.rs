@@ -13,14 +13,17 @@
 //!   with a token: they take effect at once, but the client gets their replies after that of the
 //!   waiting command. They pass an unsent command, or one on a whole topic, only when the shard has
 //!   reported that the command really waits (`check_waiting_command`, `may_pass_unsent`).
+//!   An ACK or NACK passes no unsent command that needs its delivery (`UnsentJobs`).
 //! - Lock commands and EXEC are sent only when every command that the connection sent earlier to
 //!   another shard is answered (`check_other_shards`).
 //! - PUBLISH begins when the shards have answered all earlier commands. Later commands are sent
 //!   meanwhile, except lock commands and EXEC, whose messages must not pass it (`is_settled`,
 //!   `check_delayed_publish`).
 
+use alloc::collections::BTreeSet;
 use core::ops::Range;
 
+use bytes::Bytes;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Reply};
@@ -45,6 +48,26 @@ struct Blocking {
     /// True for a command on a whole topic, such as PURGE. It seldom waits, so an UNLOCK passes it
     /// only if `is_confirmed`. Otherwise the lock could end before the write that it protects.
     is_on_whole_topic: bool,
+}
+
+/// The topics and IDs of the jobs for which unsent commands act, such as QSTEP.
+#[derive(Default)]
+pub(super) struct UnsentJobs(BTreeSet<(Bytes, u64)>);
+
+impl UnsentJobs {
+    pub(super) fn add(&mut self, request: &PendingRequest) {
+        for op in request.parts.iter().filter_map(|part| part.work.op()) {
+            self.0.extend(op.continued_jobs().map(|(topic, id)| (topic.clone(), id)));
+        }
+    }
+
+    /// Returns true if the request would end the delivery of one of these jobs.
+    pub(super) fn is_answered_by(&self, request: &PendingRequest) -> bool {
+        let answered = request.parts.first().and_then(|part| part.work.op()?.answered_deliveries());
+        // Only the default group has steps.
+        let Some((topic, None, receipts)) = answered else { return false };
+        receipts.iter().any(|receipt| self.0.contains(&(topic.clone(), receipt.id)))
+    }
 }
 
 #[derive(Debug, Default)]

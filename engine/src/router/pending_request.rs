@@ -257,8 +257,7 @@ impl PendingRequest {
         // RESET and SESSION CLOSE must follow the writes.
         let Some(op) = first.work.op() else { return Some(Claim::Turn) };
         // A library renews its leases on the connection that also carries its large values.
-        let renews = matches!(op, Op::Renew(_) | Op::KeepAlive(_) | Op::Extend(_));
-        if renews || !self.access.is_logged() || self.in_flight.is_some() {
+        if !self.access.is_logged() || self.in_flight.is_some() || op.renews() {
             return None;
         }
         // The latency of a command that waits says nothing about the link.

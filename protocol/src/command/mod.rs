@@ -41,7 +41,7 @@ pub use client_tracking::{Track, Tracks};
 pub use docs::{command_count, command_docs, command_info, command_list, help, markdown};
 pub use parsed::{
     AclCommand, ClientKill, ClientSwitch, Command, ConnectionCommand, Credentials, Eval, NodeCommand,
-    ScriptCommand, ScriptSource, SlowLogCommand,
+    ScriptCommand, ScriptSource, SlowLogCommand, no_database,
 };
 pub use request::{find_request, parse, parse_as};
 pub use table::{Family, Flags, Resend, Spec, TABLE, find, find_number};

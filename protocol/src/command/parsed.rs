@@ -9,7 +9,7 @@ use crate::id::{ClientId, ShardId};
 use crate::live_messages::LiveCommand;
 use crate::op::{HashQuery, HashRead, Op, RandomFields};
 use crate::peer::SnapshotAt;
-use crate::reply::{Failure, Reply};
+use crate::reply::{Code, Failure, Reply};
 
 /// A command about the cluster that one node answers without asking others. The reply shows what
 /// this node knows, which may be out of date.
@@ -247,17 +247,20 @@ impl Command {
         Some(random)
     }
 
-    /// Qualifies the keys of a command that has just been parsed.
+    /// Qualifies the keys of a command that has just been parsed. `database` is `None` after a
+    /// refused SELECT.
     ///
     /// # Errors
-    /// See `Op::qualify`.
+    /// If the command needs a database and there is none. See also `Op::qualify`.
     #[inline]
-    pub fn qualify(&mut self, database: Database) -> Result<(), Failure> {
+    pub fn qualify(&mut self, database: Option<Database>) -> Result<(), Failure> {
+        let selected = || database.ok_or_else(no_database);
         match self {
-            Self::Op(op) => return op.qualify(database),
-            Self::Connection(ConnectionCommand::CancelFill(key)) => database.qualify(key),
+            Self::Op(op) if database.is_some() || op.needs_database() => return op.qualify(selected()?),
+            Self::Connection(ConnectionCommand::CancelFill(key)) => selected()?.qualify(key),
             Self::Connection(ConnectionCommand::Watch(keys))
             | Self::Script(ScriptCommand::Run(Eval { keys, .. })) => {
+                let database = selected()?;
                 // Libraries pass an empty name for a key that the script does not need.
                 keys.iter_mut().filter(|key| !key.is_empty()).for_each(|key| database.qualify(key));
             }
@@ -265,6 +268,14 @@ impl Command {
         }
         Ok(())
     }
+}
+
+/// The error for a command on keys while its connection has no database.
+#[must_use]
+pub fn no_database() -> Failure {
+    let text = "no database is selected, because a SELECT has failed or its transaction has; send SELECT with a \
+                database from 0 to 15 that this user may use, or correct the database in the URL";
+    Failure { code: Code::Err, text: text.to_owned() }
 }
 
 /// The script that a command names.

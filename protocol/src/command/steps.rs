@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::argument_reader::{Words, check_name, failure, job_id, receipt};
 use super::parsed::{Parsed, op};
 use crate::limits::{ENTRY_NAME_MAX, ENTRY_VALUE_MAX, MANY_MAX};
-use crate::op::{AwaitEntries, Awaited, ListEntries, Op, Pub, Receipt, SetEntry, Spawn};
+use crate::op::{AwaitEntries, Awaited, DeadLetterRights, ListEntries, Op, Pub, Receipt, SetEntry, Spawn};
 use crate::reply::{Code, Failure};
 
 /// Reads `id@attempt`. A plain id would let a consumer act for a job that it has lost.
@@ -30,7 +30,7 @@ fn entry(words: &mut Words<'_>, topic: Bytes, receipt: Receipt) -> Result<Box<Se
         );
         return Err(failure(Code::TooBig, text));
     }
-    Ok(SetEntry { topic, receipt, name, value }.into())
+    Ok(SetEntry { topic, receipt, rights: DeadLetterRights(None), name, value }.into())
 }
 
 pub(super) fn step(words: &mut Words<'_>) -> Parsed {
@@ -68,8 +68,8 @@ pub(super) fn wait(words: &mut Words<'_>) -> Parsed {
 
 pub(super) fn list(words: &mut Words<'_>) -> Parsed {
     let all = i64::MAX.cast_unsigned();
-    let (mut list, mut seen) =
-        (ListEntries { topic: words.topic()?, id: job_id(&words.next()?)?, max_body: all }, 0);
+    let (topic, id) = (words.topic()?, job_id(&words.next()?)?);
+    let (mut list, mut seen) = (ListEntries { topic, id, max_body: all, rights: DeadLetterRights(None) }, 0);
     while words.option(&["MAXBODY"], &mut seen)?.is_some() {
         list.max_body = words.number("MAXBODY", 0, all)?;
     }

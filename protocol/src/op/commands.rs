@@ -1,17 +1,18 @@
 //! Declares each replicated command, together with its description.
 //!
-//! A new command needs its entry here, its row with a parser in `command/table.rs`, its effect in
-//! `engine/src/state`, and, if it has keys, its arm in `databases.rs`. The build fails without any
-//! of them.
+//! A new command needs its entry here, its row with a parser in `command/table.rs`, and its effect
+//! in `engine/src/state`. The build fails without any of them.
+
+use core::slice;
 
 use bytes::Bytes;
 
-use super::description::{Change, Description, Merge, Names, change, read, write};
+use super::description::{Change, Description, Merge, Names, Place, Takes, Wait, change, read, write};
 use super::hashes::{HashChange, HashQuery, HashRead, HashWrite};
-use super::jobs::{AwaitJob, GetJob, JobFilter, JobIds, JobsPage, Pause};
+use super::jobs::{AwaitJob, DeadLetterRights, GetJob, JobFilter, JobIds, JobsPage, Pause};
 use super::keys::{
     Append, BitCount, Copy, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
-    GetEx, GetRange, Incr, IncrByFloat, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl,
+    GetEx, GetRange, Incr, IncrByFloat, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl, When,
 };
 use super::list_page::ListPage;
 use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
@@ -33,6 +34,8 @@ use crate::resources::Demand::{self, Adds, Frees, Little};
 use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 use Names::{AllKeys, AllLocks, AllTopics, Cluster, Key, Keys, Topic, TwoKeys};
+use Place::{Answers, BeforeAnswer, InOrder, Releases, Renews};
+use Wait::{ForChange, ForNodes, ForTurn};
 
 const FIRST: FeatureLevel = FeatureLevel::FIRST;
 const DATABASES: FeatureLevel = LevelChange::Databases.level();
@@ -41,15 +44,16 @@ const STEPS: FeatureLevel = LevelChange::Steps.level();
 /// The tag of `Op::Multi`: the first byte of its encoding.
 const MULTI_TAG: u8 = 57;
 
-/// Declares `Op`. An entry is `Variant(arguments) = tag, "ROW", level => description;`, where ROW
-/// is the name of a row in the command table.
+/// Declares `Op`. An entry is `Variant(arguments) = tag, "ROW", level, takes => description;`,
+/// where ROW is the name of a row in the command table. In `takes`, the arguments are mutable.
 ///
 /// The name of each group becomes a pattern that matches its variants. With these, a `match` that
 /// executes one group can pass over the others without a wildcard, and so cannot miss a command.
 macro_rules! commands {
     ($($(#[$group_doc:meta])* $group:ident {$(
         $(#[$doc:meta])*
-        $variant:ident $(($arguments:ident: $type:ty))? = $tag:literal, $row:literal, $level:expr => $description:expr;
+        $variant:ident $(($arguments:ident: $type:ty))? = $tag:literal, $row:literal, $level:expr,
+            $takes:expr => $description:expr;
     )*})*) => {
         wire_enum! {
             /// A command. Its tag is part of the log format, and is never used again.
@@ -81,6 +85,11 @@ macro_rules! commands {
                 match self { $($(Self::$variant $(($arguments))? => $level,)*)* }
             }
 
+            #[inline(always)]
+            pub(crate) fn takes(&mut self) -> Takes<'_, Self> {
+                match self { $($(Self::$variant $(($arguments))? => $takes,)*)* }
+            }
+
             // Inlined, so that each caller computes only the fields that it reads.
             #[inline(always)]
             pub(super) fn describe(&self) -> Description<'_, Self> {
@@ -94,331 +103,381 @@ commands! {
     /// A pattern for the commands that read keys.
     key_read {
         /// Reads a key.
-        Get(key: Bytes) = 32, "GET", FIRST => read(Key(key)).in_multi().large_reply(true);
+        Get(key: Bytes) = 32, "GET", FIRST, Takes::Key(key) => read(Key(key)).in_multi().large_reply(true);
         /// Returns the value and the version of a key.
-        GetV(key: Bytes) = 58, "GETV", FIRST => read(Key(key)).in_multi().large_reply(true);
+        GetV(key: Bytes) = 58, "GETV", FIRST, Takes::Key(key) =>
+            read(Key(key)).in_multi().uses_version(true).large_reply(true);
         /// GETV with FILL: if the key is missing, one client must write it, and the others wait.
-        FillV(op: FillV) = 61, "GETV", FIRST =>
-            read(Key(&op.key)).delays_others().needs_leader().wait_ms(op.ms).large_reply(true);
+        FillV(op: FillV) = 61, "GETV", FIRST, Takes::Key(&mut op.key) =>
+            read(Key(&op.key)).delays_others().needs_leader().waits(ForTurn, op.ms).large_reply(true);
         /// GETV with AFTER: waits until the key has another version.
-        GetVAfter(op: WaitingRead) = 83, "GETV", LevelChange::WaitingReads.level() =>
-            read(Key(&op.name)).needs_leader().wait_ms(op.wait_ms).large_reply(true);
+        GetVAfter(op: WaitingRead) = 83, "GETV", LevelChange::WaitingReads.level(), Takes::Key(&mut op.name) =>
+            read(Key(&op.name)).needs_leader().waits(ForChange, op.wait_ms).large_reply(true);
         /// Reads keys.
-        MGet(keys: Vec<Bytes>) = 40, "MGET", FIRST =>
+        MGet(keys: Vec<Bytes>) = 40, "MGET", FIRST, Takes::Keys(keys) =>
             read(Keys(keys, Op::MGet, Merge::ByKey)).in_multi().large_reply(true);
         /// Returns a part of a value.
-        GetRange(op: GetRange) = 47, "GETRANGE", FIRST => read(Key(&op.key)).in_multi().large_reply(true);
+        GetRange(op: GetRange) = 47, "GETRANGE", FIRST, Takes::Key(&mut op.key) =>
+            read(Key(&op.key)).in_multi().large_reply(true);
         /// Reads a bit of a value.
-        GetBit(op: GetBit) = 74, "GETBIT", FIRST => read(Key(&op.key)).in_multi();
+        GetBit(op: GetBit) = 74, "GETBIT", FIRST, Takes::Key(&mut op.key) => read(Key(&op.key)).in_multi();
         /// Counts the bits of a value that are 1.
-        BitCount(op: BitCount) = 75, "BITCOUNT", FIRST => read(Key(&op.key)).in_multi();
+        BitCount(op: BitCount) = 75, "BITCOUNT", FIRST, Takes::Key(&mut op.key) =>
+            read(Key(&op.key)).in_multi();
         /// Returns the length of a value.
-        Strlen(key: Bytes) = 46, "STRLEN", FIRST => read(Key(key)).in_multi();
+        Strlen(key: Bytes) = 46, "STRLEN", FIRST, Takes::Key(key) => read(Key(key)).in_multi();
         /// Returns the type of a key.
-        Type(key: Bytes) = 49, "TYPE", FIRST => read(Key(key)).in_multi();
+        Type(key: Bytes) = 49, "TYPE", FIRST, Takes::Key(key) => read(Key(key)).in_multi();
         /// Says how Redis would store a value.
-        Encoding(key: Bytes) = 76, "OBJECT", FIRST => read(Key(key)).in_multi();
+        Encoding(key: Bytes) = 76, "OBJECT", FIRST, Takes::Key(key) => read(Key(key)).in_multi();
         /// Returns the memory of a key.
-        MemoryUsage(key: Bytes) = 77, "MEMORY", FIRST => read(Key(key)).in_multi();
+        MemoryUsage(key: Bytes) = 77, "MEMORY", FIRST, Takes::Key(key) => read(Key(key)).in_multi();
         /// Returns the remaining time of a key.
-        Ttl(op: Ttl) = 38, "TTL", FIRST => read(Key(&op.key)).in_multi();
+        Ttl(op: Ttl) = 38, "TTL", FIRST, Takes::Key(&mut op.key) => read(Key(&op.key)).in_multi();
         /// Returns the deadline of a key as a date.
-        ExpireTime(op: ExpireTime) = 51, "EXPIRETIME", FIRST => read(Key(&op.key)).in_multi();
+        ExpireTime(op: ExpireTime) = 51, "EXPIRETIME", FIRST, Takes::Key(&mut op.key) =>
+            read(Key(&op.key)).in_multi();
         /// Counts the keys that exist.
-        Exists(keys: Vec<Bytes>) = 35, "EXISTS", FIRST => read(Keys(keys, Op::Exists, Merge::Sum)).in_multi();
+        Exists(keys: Vec<Bytes>) = 35, "EXISTS", FIRST, Takes::Keys(keys) =>
+            read(Keys(keys, Op::Exists, Merge::Sum)).in_multi();
         /// Returns the versions of keys, with which EXEC later detects changes.
-        Versions(keys: Vec<Bytes>) = 56, "WATCH", FIRST => read(Keys(keys, Op::Versions, Merge::ByKey));
+        Versions(keys: Vec<Bytes>) = 56, "WATCH", FIRST, Takes::Nothing =>
+            read(Keys(keys, Op::Versions, Merge::ByKey));
         /// The replies to a GET of each key. Unlike MGET, it has an error for a hash.
-        Gets(keys: Vec<Bytes>) = 98, "GET", HASHES => read(Keys(keys, Op::Gets, Merge::ByKey)).large_reply(true);
+        Gets(keys: Vec<Bytes>) = 98, "GET", HASHES, Takes::Nothing =>
+            read(Keys(keys, Op::Gets, Merge::ByKey)).large_reply(true);
         /// Returns a value of any type as it is stored, its version, and 1 if it is a hash.
-        Stored(key: Bytes) = 99, "GETV", HASHES => read(Key(key)).in_multi().large_reply(true);
+        Stored(key: Bytes) = 99, "GETV", HASHES, Takes::Nothing =>
+            read(Key(key)).in_multi().large_reply(true);
         /// Reads a hash.
-        HashRead(op: HashRead) = 100, "HGET", HASHES =>
+        HashRead(op: HashRead) = 100, "HGET", HASHES, Takes::Key(&mut op.key) =>
             read(Key(&op.key)).in_multi().large_reply(!op.query.is_number()).holds(query_bytes(&op.query));
         /// Returns a hash and its version.
-        HashGetV(key: Bytes) = 101, "HGETV", HASHES => read(Key(key)).in_multi().large_reply(true);
+        HashGetV(key: Bytes) = 101, "HGETV", HASHES, Takes::Key(key) =>
+            read(Key(key)).in_multi().uses_version(true).large_reply(true);
         /// HGETV with AFTER: waits until the key has another version.
-        HashGetVAfter(op: WaitingRead) = 102, "HGETV", HASHES =>
-            read(Key(&op.name)).needs_leader().wait_ms(op.wait_ms).large_reply(true);
+        HashGetVAfter(op: WaitingRead) = 102, "HGETV", HASHES, Takes::Key(&mut op.name) =>
+            read(Key(&op.name)).needs_leader().waits(ForChange, op.wait_ms).large_reply(true);
         /// Counts the keys of database 0.
-        DbSize = 52, "DBSIZE", FIRST => read(AllKeys(Merge::Sum));
+        DbSize = 52, "DBSIZE", FIRST, Takes::Database(Op::DbSizeOf) => read(AllKeys(Merge::Sum));
         /// Counts the keys of another database.
-        DbSizeOf(database: Database) = 103, "DBSIZE", DATABASES => read(AllKeys(Merge::Sum));
+        DbSizeOf(database: Database) = 103, "DBSIZE", DATABASES, Takes::Nothing => read(AllKeys(Merge::Sum));
         /// Lists the keys that match a pattern. The client's node reads them as pages of SCAN.
-        Keys(op: Scan) = 104, "KEYS", option_level(op.scope.is_some(), LevelChange::Databases) =>
+        Keys(op: Scan) = 104, "KEYS", option_level(op.scope.is_some(), LevelChange::Databases), Takes::Scan(op) =>
             list(AllKeys(Merge::Concatenate), op.pattern.as_ref());
         /// KEYS in one step, as nodes of earlier releases send it.
-        KeysAtOnce(pattern: Bytes) = 53, "KEYS", FIRST => list(AllKeys(Merge::Concatenate), Some(pattern));
+        KeysAtOnce(pattern: Bytes) = 53, "KEYS", FIRST, Takes::Nothing =>
+            list(AllKeys(Merge::Concatenate), Some(pattern));
         /// Lists keys page by page.
-        Scan(op: Scan) = 54, "SCAN", option_level(op.scope.is_some(), LevelChange::Databases) =>
+        Scan(op: Scan) = 54, "SCAN", option_level(op.scope.is_some(), LevelChange::Databases), Takes::Scan(op) =>
             list(Names::KeysFrom(op.cursor), op.pattern.as_ref());
     }
 
     /// A pattern for the commands that write keys.
     key_write {
         /// Writes a key.
-        Set(op: Set) = 33, "SET", op.when.level() => set(op);
+        Set(op: Set) = 33, "SET", op.when.level(), Takes::Key(&mut op.key) => set(op);
         /// Writes a key only while a lock is held with a certain fencing token.
-        FencedSet(op: FencedSet) = 65, "SET", op.set.when.level() =>
+        FencedSet(op: FencedSet) = 65, "SET", op.set.when.level(), Takes::Key(&mut op.set.key) =>
             set(&op.set).fence(Some(&op.fence)).holds(op.fence.lock.len());
         /// Writes keys.
-        MSet(op: MSet) = 41, "MSET", FIRST => write(Names::Pairs(op), Demand::Keys)
-            .blind(true)
-            .in_multi()
-            .done(if op.absent { Done::Int(1) } else { Done::Ok });
+        MSet(op: MSet) = 41, "MSET", FIRST, Takes::Pairs(op) =>
+            write(Names::Pairs(op), Demand::Keys, InOrder)
+                .blind(true)
+                .in_multi()
+                .done(if op.absent { Done::Int(1) } else { Done::Ok });
         /// Appends to the value of a key.
-        Append(op: Append) = 42, "APPEND", FIRST =>
+        Append(op: Append) = 42, "APPEND", FIRST, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Append(&op.value)).blind(true).in_multi().done(Done::Always);
         /// Overwrites a part of a value. With an empty part it changes nothing, as in Redis.
-        SetRange(op: SetRange) = 43, "SETRANGE", FIRST =>
+        SetRange(op: SetRange) = 43, "SETRANGE", FIRST, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Overwrite(op.offset, &op.value))
                 .blind(true)
                 .in_multi()
                 .done(if op.value.is_empty() { Done::Never } else { Done::Always });
         /// Writes a bit of a value.
-        SetBit(op: SetBit) = 73, "SETBIT", FIRST =>
+        SetBit(op: SetBit) = 73, "SETBIT", FIRST, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Bit(op.offset)).in_multi().done(Done::Always);
         /// Adds to the integer at a key.
-        Incr(op: Incr) = 36, "INCRBY", FIRST =>
+        Incr(op: Incr) = 36, "INCRBY", FIRST, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Add(op.by)).in_multi().done(Done::Always);
         /// Adds to the decimal number at a key.
-        IncrByFloat(op: IncrByFloat) = 72, "INCRBYFLOAT", FIRST =>
+        IncrByFloat(op: IncrByFloat) = 72, "INCRBYFLOAT", FIRST, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::AddFloat(&op.by)).in_multi().done(Done::Always).holds(op.by.len());
         /// Renames a key.
-        Rename(op: Rename) = 70, "RENAME", FIRST => change(TwoKeys(&op.from, &op.to), Change::MoveFrom(&op.from))
-            .blind(true)
-            .in_multi()
-            .done(if op.absent { Done::Int(1) } else { Done::Ok });
+        Rename(op: Rename) = 70, "RENAME", FIRST, Takes::TwoKeys(&mut op.from, &mut op.to) =>
+            change(TwoKeys(&op.from, &op.to), Change::MoveFrom(&op.from))
+                .blind(true)
+                .in_multi()
+                .done(if op.absent { Done::Int(1) } else { Done::Ok });
         /// Copies a key.
-        Copy(op: Copy) = 71, "COPY", FIRST =>
+        Copy(op: Copy) = 71, "COPY", FIRST, Takes::Copy(op) =>
             change(TwoKeys(&op.from, &op.to), Change::CopyFrom(&op.from)).blind(true).in_multi().done(Done::Int(1));
         /// Reads a key and changes its deadline. With PERSIST, the reply does not show whether the
         /// key had one.
-        GetEx(op: GetEx) = 45, "GETEX", FIRST => change(Key(&op.key), Change::Deadline)
-            .in_multi()
-            .large_reply(true)
-            .done(if op.expiry == Expiry::Never { Done::Never } else { Done::Value });
+        GetEx(op: GetEx) = 45, "GETEX", FIRST, Takes::Key(&mut op.key) =>
+            change(Key(&op.key), Change::Deadline)
+                .in_multi()
+                .large_reply(true)
+                .done(if op.expiry == Expiry::Never { Done::Never } else { Done::Value });
         /// Sets the remaining time of a key.
-        Expire(op: Expire) = 37, "EXPIRE", FIRST =>
+        Expire(op: Expire) = 37, "EXPIRE", FIRST, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Deadline).blind(true).in_multi().done(Done::Int(1));
         /// Sets the deadline of a key as a date.
-        ExpireAt(op: ExpireAt) = 50, "EXPIREAT", FIRST =>
+        ExpireAt(op: ExpireAt) = 50, "EXPIREAT", FIRST, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Deadline).blind(true).in_multi().done(Done::Int(1));
         /// Removes the deadline of a key.
-        Persist(key: Bytes) = 48, "PERSIST", FIRST =>
+        Persist(key: Bytes) = 48, "PERSIST", FIRST, Takes::Key(key) =>
             change(Key(key), Change::Deadline).blind(true).in_multi().done(Done::Int(1));
         /// Deletes keys.
-        Del(keys: Vec<Bytes>) = 34, "DEL", FIRST =>
+        Del(keys: Vec<Bytes>) = 34, "DEL", FIRST, Takes::Keys(keys) =>
             change(Keys(keys, Op::Del, Merge::Sum), Change::Remove).blind(true).in_multi();
         /// Deletes a key if its value meets a condition.
-        DelEx(op: DelEx) = 78, "DELEX", LevelChange::ValueConditions.level() =>
+        DelEx(op: DelEx) = 78, "DELEX", LevelChange::ValueConditions.level(), Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Remove)
                 .blind(op.when.value().is_none())
                 .in_multi()
                 .done(Done::Int(1))
                 .holds(length(op.when.value()));
         /// Reads a key and deletes it.
-        GetDel(key: Bytes) = 44, "GETDEL", FIRST =>
+        GetDel(key: Bytes) = 44, "GETDEL", FIRST, Takes::Key(key) =>
             change(Key(key), Change::Remove).in_multi().large_reply(true).done(Done::Value);
         /// Changes a hash.
-        HashWrite(op: HashWrite) = 105, "HSET", HASHES => hash_write(op);
+        HashWrite(op: HashWrite) = 105, "HSET", HASHES, Takes::Key(&mut op.key) => hash_write(op);
         /// Moves a key to another database.
-        Move(op: Copy) = 106, "MOVE", DATABASES =>
+        Move(op: Copy) = 106, "MOVE", DATABASES, Takes::Copy(op) =>
             change(TwoKeys(&op.from, &op.to), Change::MoveFrom(&op.from)).in_multi().done(Done::Int(1));
         /// Deletes the keys of database 0.
-        FlushDb = 55, "FLUSHDB", FIRST => change(AllKeys(Merge::AllOk), Change::Remove);
+        FlushDb = 55, "FLUSHDB", FIRST, Takes::Database(Op::FlushDbOf) =>
+            change(AllKeys(Merge::AllOk), Change::Remove);
         /// Deletes the keys of another database.
-        FlushDbOf(database: Database) = 107, "FLUSHDB", DATABASES => change(AllKeys(Merge::AllOk), Change::Remove);
+        FlushDbOf(database: Database) = 107, "FLUSHDB", DATABASES, Takes::Nothing =>
+            change(AllKeys(Merge::AllOk), Change::Remove);
         /// Deletes the keys of all databases.
-        FlushAll = 108, "FLUSHALL", DATABASES => change(AllKeys(Merge::AllOk), Change::Remove);
+        FlushAll = 108, "FLUSHALL", DATABASES, Takes::Nothing =>
+            change(AllKeys(Merge::AllOk), Change::Remove);
     }
 
     /// A pattern for the reads that may name keys, and that only the leader can answer.
     leader_read {
         /// Shows which nodes cache a key.
-        CacheInfo(key: Bytes) = 39, "CACHEINFO", FIRST => read(Key(key)).needs_leader();
+        CacheInfo(key: Bytes) = 39, "CACHEINFO", FIRST, Takes::Key(key) => read(Key(key)).needs_leader();
         /// QGET with WAIT: waits until a job is dead or gone, or has a result.
-        AwaitJob(op: Box<AwaitJob>) = 110, "QGET", LevelChange::JobsAwaited.level() =>
+        AwaitJob(op: Box<AwaitJob>) = 110, "QGET", LevelChange::JobsAwaited.level(), Takes::RightsAndKey(op) =>
             read(op.result.as_ref().map_or(Topic(&op.job.topic), |key| Names::TopicAndKey(&op.job.topic, key)))
                 .needs_leader()
-                .wait_ms(op.wait_ms)
+                .waits(ForChange, op.wait_ms)
                 .large_reply(true)
                 .holds(op.job.rights.bytes());
         /// Reads and reserves the keys of scripts.
-        Reserve(op: Box<Reserve>) = 89, "EVAL", LevelChange::KeyReservations.level() =>
+        Reserve(op: Box<Reserve>) = 89, "EVAL", LevelChange::KeyReservations.level(), Takes::Nothing =>
             read(Names::KeysOfShard(&op.keys))
                 .delays_others()
                 .needs_leader()
                 .large_reply(true)
                 .holds(list_bytes(&op.reserved));
         /// Ends the reservation that the connection has in the shard of this key.
-        EndReservation(key: Bytes) = 90, "EVAL", LevelChange::KeyReservations.level() =>
+        EndReservation(key: Bytes) = 90, "EVAL", LevelChange::KeyReservations.level(), Takes::Nothing =>
             read(Key(key)).needs_leader();
     }
 
     /// A pattern for the reads that name no key.
     other_read {
         /// Shows the holders and waiters of a lock.
-        LockInfo(name: Bytes) = 4, "LOCKINFO", FIRST => read(Names::Lock(name)).large_reply(true);
+        LockInfo(name: Bytes) = 4, "LOCKINFO", FIRST, Takes::Nothing =>
+            read(Names::Lock(name)).large_reply(true);
         /// LOCKINFO with AFTER: waits until the lock has other holders.
-        LockInfoAfter(op: WaitingRead) = 84, "LOCKINFO", LevelChange::WaitingReads.level() =>
-            read(Names::Lock(&op.name)).needs_leader().wait_ms(op.wait_ms).large_reply(true);
+        LockInfoAfter(op: WaitingRead) = 84, "LOCKINFO", LevelChange::WaitingReads.level(), Takes::Nothing =>
+            read(Names::Lock(&op.name)).needs_leader().waits(ForChange, op.wait_ms).large_reply(true);
         /// Checks whether a lock is held with a certain fencing token.
-        CheckFence(fence: Fence) = 7, "FENCE", FIRST =>
+        CheckFence(fence: Fence) = 7, "FENCE", FIRST, Takes::Nothing =>
             read(Names::Lock(&fence.lock)).in_multi().fence(Some(fence));
         /// Lets its transaction take effect only if no command fails.
-        Strict = 109, "STRICT", LevelChange::StrictTransactions.level() =>
+        Strict = 109, "STRICT", LevelChange::StrictTransactions.level(), Takes::Nothing =>
             read(Names::Transaction).for_all_users().in_multi();
         /// Lists the locks that are held.
-        ListLocks(op: ListLocks) = 8, "LOCKS", FIRST => list(AllLocks(Merge::Concatenate), op.pattern.as_ref());
+        ListLocks(op: ListLocks) = 8, "LOCKS", FIRST, Takes::Nothing =>
+            list(AllLocks(Merge::Concatenate), op.pattern.as_ref());
         /// Lists the owners that wait for locks.
-        LockWaits = 9, "LOCKWAITS", FIRST => read(AllLocks(Merge::Concatenate)).large_reply(true);
+        LockWaits = 9, "LOCKWAITS", FIRST, Takes::Nothing =>
+            read(AllLocks(Merge::Concatenate)).large_reply(true);
         /// LOCKS with CURSOR.
-        LocksPage(op: Box<ListPage>) = 85, "LOCKS", LevelChange::ListCursors.level() => page(op);
+        LocksPage(op: Box<ListPage>) = 85, "LOCKS", LevelChange::ListCursors.level(), Takes::Nothing =>
+            page(Names::LocksFrom(op.cursor.shard), op);
         /// LOCKWAITS with CURSOR.
-        LockWaitsPage(op: Box<ListPage>) = 86, "LOCKWAITS", LevelChange::ListCursors.level() => page(op);
+        LockWaitsPage(op: Box<ListPage>) = 86, "LOCKWAITS", LevelChange::ListCursors.level(), Takes::Nothing =>
+            page(Names::LocksFrom(op.cursor.shard), op);
         /// QLIST with CURSOR.
-        TopicsPage(op: Box<ListPage>) = 87, "QLIST", LevelChange::ListCursors.level() => page(op);
+        TopicsPage(op: Box<ListPage>) = 87, "QLIST", LevelChange::ListCursors.level(), Takes::Nothing =>
+            page(Names::TopicsFrom(op.cursor.shard), op);
         /// QSTATS with CURSOR.
-        TopicStatsPage(op: Box<ListPage>) = 88, "QSTATS", LevelChange::ListCursors.level() => page(op);
+        TopicStatsPage(op: Box<ListPage>) = 88, "QSTATS", LevelChange::ListCursors.level(), Takes::Nothing =>
+            page(Names::TopicsFrom(op.cursor.shard), op);
         /// Describes a topic.
-        QInfo(topic: Bytes) = 23, "QINFO", FIRST => read(Topic(topic));
+        QInfo(topic: Bytes) = 23, "QINFO", FIRST, Takes::Nothing => read(Topic(topic));
         /// Lists topics.
-        ListTopics(op: ListTopics) = 27, "QLIST", FIRST => list(AllTopics(Merge::Concatenate), op.pattern.as_ref());
+        ListTopics(op: ListTopics) = 27, "QLIST", FIRST, Takes::Nothing =>
+            list(AllTopics(Merge::Concatenate), op.pattern.as_ref());
         /// Describes the topics with the most messages.
-        TopicStats(op: ListTopics) = 81, "QSTATS", LevelChange::QueueStatistics.level() =>
+        TopicStats(op: ListTopics) = 81, "QSTATS", LevelChange::QueueStatistics.level(), Takes::Nothing =>
             list(AllTopics(Merge::MostMessagesFirst), op.pattern.as_ref());
         /// Lists the leased messages of a topic, with their consumers.
-        ListLeases(op: ListLeases) = 82, "QLEASES", LevelChange::QueueStatistics.level() =>
+        ListLeases(op: ListLeases) = 82, "QLEASES", LevelChange::QueueStatistics.level(), Takes::Nothing =>
             read(Topic(&op.topic)).large_reply(true);
         /// Shows messages of a topic without delivering them.
-        Peek(op: Peek) = 28, "PEEK", FIRST => read(Topic(&op.topic)).large_reply(true);
+        Peek(op: Peek) = 28, "PEEK", FIRST, Takes::Nothing => read(Topic(&op.topic)).large_reply(true);
         /// PEEK with CURSOR.
-        JobsPage(op: Box<JobsPage>) = 92, "PEEK", page_level(op) => read(Topic(&op.topic))
-            .large_reply(true)
-            .holds(length(op.group.as_ref()) + op.rights.bytes() + op.filter.as_ref().map_or(0, JobFilter::bytes));
+        JobsPage(op: Box<JobsPage>) = 92, "PEEK", page_level(op), Takes::Rights(&mut op.rights) =>
+            read(Topic(&op.topic))
+                .large_reply(true)
+                .holds(length(op.group.as_ref()) + op.rights.bytes() + op.filter.as_ref().map_or(0, JobFilter::bytes));
         /// Lists the tenants of a topic.
-        ListTenants(op: Box<ListTenants>) = 111, "QTENANTS", LevelChange::Tenants.level() =>
+        ListTenants(op: Box<ListTenants>) = 111, "QTENANTS", LevelChange::Tenants.level(), Takes::Nothing =>
             read(Topic(&op.topic)).large_reply(true).holds(4 * NAME_MAX);
         /// Lists the entries of a job.
-        ListEntries(op: ListEntries) = 113, "QSTEPS", STEPS => read(Topic(&op.topic)).large_reply(true);
+        ListEntries(op: ListEntries) = 113, "QSTEPS", steps_level(&op.rights), Takes::Rights(&mut op.rights) =>
+            read(Topic(&op.topic)).large_reply(true).holds(op.rights.bytes());
         /// Describes a job.
-        GetJob(op: GetJob) = 93, "QGET", LevelChange::Jobs.level() =>
+        GetJob(op: GetJob) = 93, "QGET", LevelChange::Jobs.level(), Takes::Rights(&mut op.rights) =>
             read(Topic(&op.topic)).large_reply(true).holds(op.rights.bytes());
         /// Reads the text of a script that the client's node does not know, by its SHA-1.
-        ReadScript(sha: Bytes) = 67, "EVALSHA", FIRST => read(Cluster).for_all_users().large_reply(true).holds(256);
+        ReadScript(sha: Bytes) = 67, "EVALSHA", FIRST, Takes::Nothing =>
+            read(Cluster).for_all_users().large_reply(true).holds(256);
         /// Says for each SHA-1 whether its script is stored.
-        FindScripts(shas: Vec<Bytes>) = 68, "SCRIPT", FIRST => read(Cluster).for_all_users().holds(list_bytes(shas));
+        FindScripts(shas: Vec<Bytes>) = 68, "SCRIPT", FIRST, Takes::Nothing =>
+            read(Cluster).for_all_users().holds(list_bytes(shas));
     }
 
     /// A pattern for transactions, and for the commands that write anything but keys.
     other_write {
         /// Acquires a lock.
-        Lock(op: Lock) = 1, "LOCK", option_level(op.standby, LevelChange::StandbyWaits) => write(Names::Lock(&op.name), Adds)
-            .in_multi()
-            .acquires()
-            .wait_ms(op.wait)
-            .holds(op.name.len() + length(op.owner.as_ref()));
+        Lock(op: Lock) = 1, "LOCK", option_level(op.standby, LevelChange::StandbyWaits),
+            Takes::Owners(op.owner.as_mut_slice()) =>
+            write(Names::Lock(&op.name), Adds, InOrder)
+                .in_multi()
+                .acquires()
+                .waits(ForTurn, op.wait)
+                .holds(op.name.len() + length(op.owner.as_ref()));
         /// Releases a lock.
-        Unlock(op: Unlock) = 2, "UNLOCK", FIRST => held_lock(&op.name, op.owner.as_ref(), op.token);
+        Unlock(op: Unlock) = 2, "UNLOCK", FIRST, Takes::Owners(op.owner.as_mut_slice()) =>
+            held_lock(&op.name, op.owner.as_ref(), op.token, Releases { passes: op.token.is_some() });
         /// Extends the lease of a lock.
-        Renew(op: Renew) = 3, "RENEW", FIRST => held_lock(&op.name, op.owner.as_ref(), op.token);
+        Renew(op: Renew) = 3, "RENEW", FIRST, Takes::Owners(op.owner.as_mut_slice()) =>
+            held_lock(&op.name, op.owner.as_ref(), op.token, Renews { passes: op.token.is_some() });
         /// Makes an exclusive holder of a lock a shared one.
-        Downgrade(op: Downgrade) = 5, "LOCK", FIRST => write(Names::Lock(&op.name), Frees);
+        Downgrade(op: Downgrade) = 5, "LOCK", FIRST, Takes::Nothing =>
+            write(Names::Lock(&op.name), Frees, InOrder);
         /// Extends the leases of all locks of certain owners.
-        KeepAlive(op: KeepAlive) = 6, "KEEPALIVE", FIRST =>
-            write(AllLocks(Merge::Sum), Frees).for_all_users().passes_waiting(true).holds(list_bytes(&op.owners));
+        KeepAlive(op: KeepAlive) = 6, "KEEPALIVE", FIRST, Takes::Owners(&mut op.owners) =>
+            write(AllLocks(Merge::Sum), Frees, Renews { passes: true }).for_all_users().holds(list_bytes(&op.owners));
         /// Takes a lock away from all its holders.
-        ForceUnlock(name: Bytes) = 10, "LOCKFORCE", FIRST => write(Names::Lock(name), Frees);
+        ForceUnlock(name: Bytes) = 10, "LOCKFORCE", FIRST, Takes::Nothing =>
+            write(Names::Lock(name), Frees, InOrder).forced();
 
         /// Publishes a message.
-        Pub(op: Box<Pub>) = 16, "PUB", publish_level(op) => write(Topic(&op.topic), Adds)
-            .blind(true)
-            .in_multi()
-            .fence(op.fence.as_ref())
-            .holds(op.stored_bytes().wrapping_add(length(op.id.as_ref())));
-        /// Receives messages.
-        Fetch(op: Fetch) = 17, "FETCH", option_level(op.full, LevelChange::FullDeliveries) =>
-            write(Topic(&op.topic), Little).in_multi().acquires().wait_ms(op.block).large_reply(true);
-        /// Acknowledges messages.
-        Ack(op: Ack) = 18, "ACK", option_level(op.result.is_some(), LevelChange::Steps) =>
-            write(Topic(&op.topic), if op.result.is_some() { Adds } else { Frees })
+        Pub(op: Box<Pub>) = 16, "PUB", publish_level(op), Takes::Nothing =>
+            write(Topic(&op.topic), Adds, InOrder)
+                .blind(true)
                 .in_multi()
-                .passes_waiting(op.receipts.iter().all(|receipt| receipt.attempt.is_some()))
-                .holds((16 * op.receipts.len()).wrapping_add(length(op.result.as_deref())));
+                .fence(op.fence.as_ref())
+                .holds(op.stored_bytes().wrapping_add(length(op.id.as_ref())));
+        /// Receives messages.
+        Fetch(op: Fetch) = 17, "FETCH", option_level(op.full, LevelChange::FullDeliveries), Takes::Nothing =>
+            write(Topic(&op.topic), Little, InOrder).in_multi().acquires().waits(ForTurn, op.block).large_reply(true);
+        /// Acknowledges messages.
+        Ack(op: Ack) = 18, "ACK", option_level(op.result.is_some(), LevelChange::Steps), Takes::Nothing => ack(op);
         /// Stores a step of a job.
-        Step(op: Box<SetEntry>) = 114, "QSTEP", STEPS => entry(op).passes_waiting(true);
+        Step(op: Box<SetEntry>) = 114, "QSTEP", STEPS, Takes::Nothing =>
+            entry(op, BeforeAnswer(&op.topic, &op.receipt));
         /// Sends a signal to a job.
-        Signal(op: Box<SetEntry>) = 115, "QSIGNAL", STEPS => entry(op);
+        Signal(op: Box<SetEntry>) = 115, "QSIGNAL", steps_level(&op.rights), Takes::Rights(&mut op.rights) =>
+            entry(op, InOrder).holds(op.rights.bytes());
         /// Returns entries of a job, or lets the job wait for them.
-        AwaitEntries(op: Box<AwaitEntries>) = 116, "QWAIT", STEPS =>
-            write(Topic(&op.topic), Adds).passes_waiting(true).large_reply(true).holds(list_bytes(op.awaited.names()));
+        AwaitEntries(op: Box<AwaitEntries>) = 116, "QWAIT", STEPS, Takes::Nothing =>
+            write(Topic(&op.topic), Adds, BeforeAnswer(&op.topic, &op.receipt))
+                .large_reply(true)
+                .holds(list_bytes(op.awaited.names()));
         /// PUB with PARENT.
-        Spawn(op: Box<Spawn>) = 117, "PUB", STEPS => write(Names::ParentAndChild(&op.topic, &op.child.topic), Adds)
-            .fence(op.child.fence.as_ref())
-            .holds(op.child.stored_bytes().wrapping_add(2 * op.name.len()));
+        Spawn(op: Box<Spawn>) = 117, "PUB", STEPS, Takes::Nothing =>
+            write(Names::ParentAndChild(&op.topic, &op.child.topic), Adds, BeforeAnswer(&op.topic, &op.receipt))
+                .fence(op.child.fence.as_ref())
+                .holds(op.child.stored_bytes().wrapping_add(2 * op.name.len()));
         /// Returns a message to its topic, so that it is delivered again.
-        Nack(op: Box<Nack>) = 19, "NACK", nack_level(op) =>
-            delivery(&op.topic, &op.receipt).holds(length(op.reason.as_ref()));
+        Nack(op: Box<Nack>) = 19, "NACK", nack_level(op), Takes::Nothing =>
+            delivery(&op.topic, &op.receipt, Answers(&op.topic, op.group.as_ref(), slice::from_ref(&op.receipt)))
+                .holds(length(op.reason.as_ref()));
         /// Changes the time that a consumer has to acknowledge a message.
-        Extend(op: Extend) = 24, "EXTEND", FIRST => delivery(&op.topic, &op.receipt);
+        Extend(op: Extend) = 24, "EXTEND", FIRST, Takes::Nothing =>
+            delivery(&op.topic, &op.receipt, Renews { passes: op.receipt.attempt.is_some() });
         /// Subscribes to a topic.
-        Sub(op: Sub) = 20, "SUB", option_level(op.full.is_some(), LevelChange::FullDeliveries) =>
-            write(Topic(&op.topic), Little).acquires();
+        Sub(op: Sub) = 20, "SUB", option_level(op.full.is_some(), LevelChange::FullDeliveries), Takes::Nothing =>
+            write(Topic(&op.topic), Little, InOrder).acquires();
         /// Ends a subscription.
-        Unsub(op: Group) = 21, "UNSUB", FIRST => write(Topic(&op.topic), Frees).needs_session(true);
+        Unsub(op: Group) = 21, "UNSUB", FIRST, Takes::Nothing =>
+            write(Topic(&op.topic), Frees, InOrder).needs_session(true);
         /// Changes the settings of a topic.
-        QSet(op: Box<QSet>) = 22, "QSET", settings_level(op) =>
-            write(op.dlq.as_ref().map_or(Topic(&op.topic), |dlq| Names::TwoTopics(&op.topic, dlq)), Adds)
+        QSet(op: Box<QSet>) = 22, "QSET", settings_level(op), Takes::Nothing =>
+            write(op.dlq.as_ref().map_or(Topic(&op.topic), |dlq| Names::TwoTopics(&op.topic, dlq)), Adds, InOrder)
                 .whole_topic(op.max_deliver.is_some() || op.dlq.is_some())
                 .holds(256);
         /// QSET with TENANT.
-        SetTenant(op: Box<SetTenant>) = 112, "QSET", LevelChange::Tenants.level() =>
-            write(Topic(&op.topic), Adds).whole_topic(op.tenant.is_none()).holds(512);
+        SetTenant(op: Box<SetTenant>) = 112, "QSET", LevelChange::Tenants.level(), Takes::Nothing =>
+            write(Topic(&op.topic), Adds, InOrder).whole_topic(op.tenant.is_none()).holds(512);
         /// Removes jobs in any state.
-        RemoveJobs(op: JobIds) = 94, "QREMOVE", removal_level(op) => jobs(op, Frees);
+        RemoveJobs(op: JobIds) = 94, "QREMOVE", removal_level(op), Takes::Rights(&mut op.rights) =>
+            jobs(op, Frees);
         /// Makes delayed jobs and dead letters ready.
-        RetryJobs(op: JobIds) = 95, "QRETRY", LevelChange::Jobs.level() => jobs(op, Adds);
+        RetryJobs(op: JobIds) = 95, "QRETRY", LevelChange::Jobs.level(), Takes::Rights(&mut op.rights) =>
+            jobs(op, Adds);
         /// Stops the deliveries of a topic or a group.
-        Pause(op: Pause) = 96, "QPAUSE", pause_level(op) =>
-            write(Topic(&op.topic), Adds).holds(256 + length(op.group.as_ref().or(op.tenant.as_ref())));
+        Pause(op: Pause) = 96, "QPAUSE", pause_level(op), Takes::Nothing =>
+            write(Topic(&op.topic), Adds, InOrder).holds(256 + length(op.group.as_ref().or(op.tenant.as_ref())));
         /// Ends a pause. A full node accepts this, because consumers free its space.
-        Resume(op: Pause) = 97, "QRESUME", pause_level(op) =>
-            write(Topic(&op.topic), Frees).holds(length(op.group.as_ref().or(op.tenant.as_ref())));
+        Resume(op: Pause) = 97, "QRESUME", pause_level(op), Takes::Nothing =>
+            write(Topic(&op.topic), Frees, InOrder).holds(length(op.group.as_ref().or(op.tenant.as_ref())));
         /// Adds a consumer group to a topic.
-        GroupAdd(op: GroupAdd) = 25, "GROUPADD", FIRST => write(Topic(&op.topic), Adds).whole_topic(op.from_start);
+        GroupAdd(op: GroupAdd) = 25, "GROUPADD", FIRST, Takes::Nothing =>
+            write(Topic(&op.topic), Adds, InOrder).whole_topic(op.from_start);
         /// Removes a consumer group.
-        GroupDel(op: Group) = 26, "GROUPDEL", FIRST => write(Topic(&op.topic), Frees).whole_topic(true);
+        GroupDel(op: Group) = 26, "GROUPDEL", FIRST, Takes::Nothing =>
+            write(Topic(&op.topic), Frees, InOrder).whole_topic(true);
         /// Returns dead letters to the topics from which they came.
-        Redrive(topic: Bytes) = 29, "REDRIVE", FIRST => write(Topic(topic), Adds).whole_topic(true);
+        Redrive(topic: Bytes) = 29, "REDRIVE", FIRST, Takes::Nothing =>
+            write(Topic(topic), Adds, InOrder).whole_topic(true);
         /// Deletes all messages of a topic.
-        Purge(topic: Bytes) = 30, "PURGE", FIRST => write(Topic(topic), Frees).whole_topic(true);
+        Purge(topic: Bytes) = 30, "PURGE", FIRST, Takes::Nothing =>
+            write(Topic(topic), Frees, InOrder).whole_topic(true);
         /// Deletes a topic.
-        QDel(topic: Bytes) = 31, "QDEL", FIRST => write(Topic(topic), Frees).whole_topic(true);
+        QDel(topic: Bytes) = 31, "QDEL", FIRST, Takes::Nothing =>
+            write(Topic(topic), Frees, InOrder).whole_topic(true);
 
         /// Executes a transaction. Its properties follow from those of its commands.
-        Multi(op: Box<Multi>) = 57, "EXEC", op.commands.0.iter().map(Op::level).max().unwrap_or(FIRST) =>
-            write(Names::Transaction, Frees);
+        Multi(op: Box<Multi>) = 57, "EXEC", op.commands.0.iter().map(Op::level).max().unwrap_or(FIRST),
+            Takes::Nothing =>
+            write(Names::Transaction, Frees, InOrder);
         /// Adds, drains or removes a node.
-        Member(op: MemberOp) = 64, "MEMBER", FIRST => write(Cluster, Frees).holds(256);
+        Member(op: MemberOp) = 64, "MEMBER", FIRST, Takes::Nothing =>
+            write(Cluster, Frees, InOrder).holds(256);
         /// MEMBER LEAD.
-        Lead(choice: LeaderChoice) = 91, "MEMBER", LevelChange::Zones.level() =>
-            write(Cluster, Frees).holds(256);
+        Lead(choice: LeaderChoice) = 91, "MEMBER", LevelChange::Zones.level(), Takes::Nothing =>
+            write(Cluster, Frees, InOrder).holds(256);
         /// Stores the text of a script. Libraries load a script to release a lock, and all scripts
         /// together are small, so a node that is short of memory still accepts this.
-        SaveScript(op: SaveScript) = 66, "SCRIPT", FIRST =>
-            write(Cluster, Little).for_all_users().holds(op.sha.len() + op.text.len());
+        SaveScript(op: SaveScript) = 66, "SCRIPT", FIRST, Takes::Nothing =>
+            write(Cluster, Little, InOrder).for_all_users().holds(op.sha.len() + op.text.len());
         /// Removes all scripts.
-        DeleteScripts = 69, "SCRIPT", FIRST => write(Cluster, Frees).holds(256);
+        DeleteScripts = 69, "SCRIPT", FIRST, Takes::Nothing => write(Cluster, Frees, InOrder).holds(256);
         /// Creates or changes a user. A node that is short of memory accepts this too, because it
         /// may take a right away.
-        SetUser(op: SetUser) = 79, "ACL", op.level() =>
-            write(Cluster, Frees).holds(256 + op.rules.len() * (64 + USER_PATTERN_BYTES_MAX))
-                .wait_ms(USER_CHANGE_TIMEOUT);
+        SetUser(op: SetUser) = 79, "ACL", op.level(), Takes::Nothing =>
+            write(Names::Users, Frees, InOrder)
+                .holds(256 + op.rules.len() * (64 + USER_PATTERN_BYTES_MAX))
+                .waits(ForNodes, USER_CHANGE_TIMEOUT);
         /// Deletes users.
-        DeleteUsers(names: Vec<String>) = 80, "ACL", LevelChange::Users.level() =>
-            write(Cluster, Frees).holds(names.iter().map(|name| 32 + name.len()).sum())
-                .wait_ms(USER_CHANGE_TIMEOUT);
+        DeleteUsers(names: Vec<String>) = 80, "ACL", LevelChange::Users.level(), Takes::Nothing =>
+            write(Names::Users, Frees, InOrder)
+                .holds(names.iter().map(|name| 32 + name.len()).sum())
+                .waits(ForNodes, USER_CHANGE_TIMEOUT);
     }
 }
 
@@ -430,6 +489,7 @@ fn set(op: &Set) -> Description<'_, Op> {
     change(Key(&op.key), Change::Set(&op.value))
         .blind(!op.get && op.when.value().is_none())
         .in_multi()
+        .uses_version(matches!(op.when, When::Version(_)))
         .large_reply(op.get)
         .done(op.done())
         .holds(length(op.when.value()))
@@ -458,32 +518,43 @@ fn list<'a>(names: Names<'a, Op>, pattern: Option<&'a Bytes>) -> Description<'a,
 
 /// A command that returns one page of a list.
 #[inline]
-fn page(op: &ListPage) -> Description<'_, Op> {
-    list(Names::Page(op.cursor.shard), op.pattern.as_ref()).holds(op.cursor.name.len())
+fn page<'a>(names: Names<'a, Op>, op: &'a ListPage) -> Description<'a, Op> {
+    list(names, op.pattern.as_ref()).holds(op.cursor.name.len())
 }
 
 /// A command on a lock that is held. Without an owner or a token, the connection must hold it.
 #[inline(always)]
-fn held_lock<'a>(name: &'a Bytes, owner: Option<&Bytes>, token: Option<u64>) -> Description<'a, Op> {
-    let description = write(Names::Lock(name), Frees).in_multi();
-    description.needs_session(token.is_none() && owner.is_none()).passes_waiting(token.is_some())
+fn held_lock<'a>(
+    name: &'a Bytes,
+    owner: Option<&Bytes>,
+    token: Option<u64>,
+    place: Place<'a>,
+) -> Description<'a, Op> {
+    write(Names::Lock(name), Frees, place).in_multi().needs_session(token.is_none() && owner.is_none())
 }
 
 /// A command on a delivered message. Without an attempt, the connection must have received it.
 #[inline(always)]
-fn delivery<'a>(topic: &'a Bytes, receipt: &Receipt) -> Description<'a, Op> {
-    let has_attempt = receipt.attempt.is_some();
-    write(Topic(topic), Frees).in_multi().needs_session(!has_attempt).passes_waiting(has_attempt)
+fn delivery<'a>(topic: &'a Bytes, receipt: &Receipt, place: Place<'a>) -> Description<'a, Op> {
+    write(Topic(topic), Frees, place).in_multi().needs_session(receipt.attempt.is_none())
+}
+
+#[inline(always)]
+fn ack(op: &Ack) -> Description<'_, Op> {
+    let demand = if op.result.is_some() { Adds } else { Frees };
+    write(Topic(&op.topic), demand, Answers(&op.topic, op.group.as_ref(), &op.receipts))
+        .in_multi()
+        .holds((16 * op.receipts.len()).wrapping_add(length(op.result.as_deref())))
 }
 
 #[inline]
 fn jobs(op: &JobIds, demand: Demand) -> Description<'_, Op> {
-    write(Topic(&op.topic), demand).in_multi().holds(8 * op.ids.len() + op.rights.bytes())
+    write(Topic(&op.topic), demand, InOrder).in_multi().holds(8 * op.ids.len() + op.rights.bytes())
 }
 
 #[inline]
-fn entry(op: &SetEntry) -> Description<'_, Op> {
-    write(Topic(&op.topic), Adds).in_multi().holds(op.name.len().wrapping_add(op.value.len()))
+fn entry<'a>(op: &'a SetEntry, place: Place<'a>) -> Description<'a, Op> {
+    write(Topic(&op.topic), Adds, place).in_multi().holds(op.name.len().wrapping_add(op.value.len()))
 }
 
 fn option_level(is_used: bool, change: LevelChange) -> FeatureLevel {
@@ -523,6 +594,10 @@ fn settings_level(op: &QSet) -> FeatureLevel {
     option_level(op.throttle.is_some(), LevelChange::Throttles)
         .max(option_level(op.on_expiry.is_some(), LevelChange::ExpiryShown))
         .max(time_level(op.dedup.max(window).max(backoff)))
+}
+
+fn steps_level(rights: &DeadLetterRights) -> FeatureLevel {
+    if rights.0.is_some() { LevelChange::DeadStepsNeedRights.level() } else { STEPS }
 }
 
 fn removal_level(op: &JobIds) -> FeatureLevel {
@@ -597,7 +672,6 @@ impl Wire for Commands {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::op::When;
 
     #[test]
     fn an_op_is_decoded_as_it_was_encoded() {

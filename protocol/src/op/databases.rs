@@ -1,12 +1,8 @@
 //! Moves a parsed command into the database of its connection.
 
 use super::commands::Op;
-use super::hashes::{HashRead, HashWrite};
-use super::keys::{
-    Append, BitCount, DelEx, Expire, ExpireAt, ExpireTime, FencedSet, FillV, GetBit, GetEx, GetRange, Incr,
-    IncrByFloat, KeyType, Set, SetBit, SetRange, Ttl,
-};
-use super::waiting_reads::WaitingRead;
+use super::description::{Names, Takes};
+use super::keys::KeyType;
 use crate::database::{Database, split};
 use crate::feature_level::{FeatureLevel, LevelChange};
 use crate::long_keys::is_long;
@@ -18,45 +14,15 @@ impl Op {
     /// # Errors
     /// If COPY or MOVE has the same source and destination.
     pub fn qualify(&mut self, database: Database) -> Result<(), Failure> {
-        match self {
-            Self::Get(key)
-            | Self::GetV(key)
-            | Self::Strlen(key)
-            | Self::Type(key)
-            | Self::Encoding(key)
-            | Self::MemoryUsage(key)
-            | Self::Persist(key)
-            | Self::GetDel(key)
-            | Self::CacheInfo(key)
-            | Self::HashGetV(key)
-            | Self::Set(Set { key, .. })
-            | Self::FencedSet(FencedSet { set: Set { key, .. }, .. })
-            | Self::GetVAfter(WaitingRead { name: key, .. })
-            | Self::HashGetVAfter(WaitingRead { name: key, .. })
-            | Self::FillV(FillV { key, .. })
-            | Self::GetRange(GetRange { key, .. })
-            | Self::GetBit(GetBit { key, .. })
-            | Self::BitCount(BitCount { key, .. })
-            | Self::Ttl(Ttl { key, .. })
-            | Self::ExpireTime(ExpireTime { key, .. })
-            | Self::Append(Append { key, .. })
-            | Self::SetRange(SetRange { key, .. })
-            | Self::SetBit(SetBit { key, .. })
-            | Self::Incr(Incr { key, .. })
-            | Self::IncrByFloat(IncrByFloat { key, .. })
-            | Self::GetEx(GetEx { key, .. })
-            | Self::Expire(Expire { key, .. })
-            | Self::ExpireAt(ExpireAt { key, .. })
-            | Self::DelEx(DelEx { key, .. })
-            | Self::HashRead(HashRead { key, .. })
-            | Self::HashWrite(HashWrite { key, .. }) => database.qualify(key),
-            Self::MGet(keys) | Self::Exists(keys) | Self::Del(keys) => {
-                keys.iter_mut().for_each(|key| database.qualify(key));
+        match self.takes() {
+            Takes::Key(key) => database.qualify(key),
+            Takes::Keys(keys) => keys.iter_mut().for_each(|key| database.qualify(key)),
+            Takes::TwoKeys(from, to) => {
+                database.qualify(from);
+                database.qualify(to);
             }
-            Self::AwaitJob(op) => op.result.iter_mut().for_each(|key| database.qualify(key)),
-            Self::MSet(op) => op.pairs.iter_mut().for_each(|(key, _)| database.qualify(key)),
-            Self::Rename(op) => [&mut op.from, &mut op.to].into_iter().for_each(|key| database.qualify(key)),
-            Self::Copy(op) | Self::Move(op) => {
+            Takes::Pairs(op) => op.pairs.iter_mut().for_each(|(key, _)| database.qualify(key)),
+            Takes::Copy(op) => {
                 database.qualify(&mut op.from);
                 op.database.0.take().unwrap_or(database).qualify(&mut op.to);
                 if op.from == op.to {
@@ -64,29 +30,22 @@ impl Op {
                     return Err(Failure { code: Code::Err, text });
                 }
             }
-            Self::Scan(_) | Self::Keys(_) | Self::DbSize | Self::FlushDb if database == Database::FIRST => {}
-            Self::Scan(op) | Self::Keys(op) => op.scope.0.get_or_insert_default().database = database,
-            Self::DbSize => *self = Self::DbSizeOf(database),
-            Self::FlushDb => *self = Self::FlushDbOf(database),
-            Self::FlushAll => {}
-            // No parser returns these. Nodes create them with qualified keys or with a database.
-            Self::Versions(_)
-            | Self::Gets(_)
-            | Self::Stored(_)
-            | Self::Reserve(_)
-            | Self::EndReservation(_)
-            | Self::KeysAtOnce(_)
-            | Self::DbSizeOf(_)
-            | Self::FlushDbOf(_) => {}
-            other_read!() | other_write!() => {
-                debug_assert!(
-                    self.keys().is_empty(),
-                    "{} has keys, so it belongs to another group",
-                    self.name()
-                );
+            Takes::Scan(_) | Takes::Database(_) if database == Database::FIRST => {}
+            Takes::Scan(op) => op.scope.0.get_or_insert_default().database = database,
+            Takes::Database(other_form) => *self = other_form(database),
+            Takes::RightsAndKey(op) => {
+                if let Some(key) = &mut op.result {
+                    database.qualify(key);
+                }
             }
+            Takes::Nothing | Takes::Owners(_) | Takes::Rights(_) => {}
         }
         Ok(())
+    }
+
+    /// Returns true if the command reads or writes keys, so that its connection needs a database.
+    pub(crate) fn needs_database(&self) -> bool {
+        matches!(self.describe().names, Names::AllKeys(_) | Names::KeysFrom(_)) || !self.keys().is_empty()
     }
 
     /// Like `level`, for a command whose keys are qualified. A node of an earlier release may send

@@ -1,16 +1,79 @@
 //! The terms in which `commands.rs` describes a command.
 //!
-//! A description must say what the command names and whether it reads or writes. Each further
-//! property is off unless the description sets it. So unless the description says less, a write
-//! needs the rights to read and to write all that it names.
+//! Each command must say what it `Takes` from its caller, what it `Names`, and whether it reads or
+//! writes. A write of anything but keys must also say its `Place` in the order of its connection.
+//! Each further property is off unless the description sets it. So unless the description says
+//! less, a write needs the rights to read and to write all that it names.
 
 use bytes::Bytes;
 
 use super::hashes::HashChange;
-use super::keys::{Fence, MSet};
+use super::jobs::{AwaitJob, DeadLetterRights};
+use super::keys::{Copy, Fence, MSet, Scan};
+use super::queues::Receipt;
 use super::write_proof::Done;
 use crate::acl::Access;
+use crate::database::Database;
 use crate::resources::Demand;
+
+/// What the client's node adds to a parsed command, because only it knows the caller: the selected
+/// database, the user's name, or the user's rights.
+pub(crate) enum Takes<'a, Op> {
+    /// Also for the commands that only nodes create, whose keys are qualified already.
+    Nothing,
+    /// The database, for this key.
+    Key(&'a mut Bytes),
+    Keys(&'a mut [Bytes]),
+    TwoKeys(&'a mut Bytes, &'a mut Bytes),
+    Pairs(&'a mut MSet),
+    /// The database of the source, and that of the destination unless the command names one.
+    Copy(&'a mut Copy),
+    /// The database whose keys are listed.
+    Scan(&'a mut Scan),
+    /// Outside of database 0, the command is replaced by the result of this function.
+    Database(fn(Database) -> Op),
+    /// The user's name, before these names of lock owners.
+    Owners(&'a mut [Bytes]),
+    /// The user's rights. The command finds jobs, which may be dead letters in another topic.
+    Rights(&'a mut DeadLetterRights),
+    /// The rights for a job, and the database for the key of its result.
+    RightsAndKey(&'a mut AwaitJob),
+}
+
+/// How a command behaves behind one that waits, such as LOCK WAIT (docs/reference/order.md).
+///
+/// Only a command that keeps or gives up what its client holds may pass, because the wait may
+/// depend on it. It must name the token, the owner or the attempt. Otherwise it could mean what the
+/// waiting command is about to get.
+#[derive(Clone, Copy)]
+pub(super) enum Place<'a> {
+    InOrder,
+    /// In order. The command acts for this delivery of the default group, and would be stale after
+    /// its answer. So that answer does not pass it.
+    BeforeAnswer(&'a Bytes, &'a Receipt),
+    /// The command extends leases.
+    Renews {
+        passes: bool,
+    },
+    /// The command releases a lock.
+    Releases {
+        passes: bool,
+    },
+    /// The command ends these deliveries of a topic and a group. It passes if each has an attempt.
+    Answers(&'a Bytes, Option<&'a Bytes>, &'a [Receipt]),
+}
+
+/// What a command may wait for in its shard.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wait {
+    Never,
+    /// For a lock, a message, or the turn to fill a key.
+    ForTurn,
+    /// For a change of what it reads.
+    ForChange,
+    /// Until all nodes have confirmed its effect.
+    ForNodes,
+}
 
 /// The locks, topics or keys on which a command works.
 pub(super) enum Names<'a, Op> {
@@ -36,10 +99,13 @@ pub(super) enum Names<'a, Op> {
     AllKeys(Merge),
     /// The keys from a cursor of SCAN on.
     KeysFrom(u64),
-    /// The locks or topics of this shard, from a cursor on.
-    Page(u16),
-    /// What belongs to the whole cluster: members, users and scripts.
+    /// The locks of this shard, from a cursor on.
+    LocksFrom(u16),
+    /// The topics of this shard, from a cursor on.
+    TopicsFrom(u16),
+    /// What belongs to the whole cluster: members and scripts.
     Cluster,
+    Users,
     /// The names of the commands of a transaction, and its watched keys.
     Transaction,
 }
@@ -97,6 +163,8 @@ pub(super) struct Description<'a, Op> {
     pub change: Option<Change<'a>>,
     pub done: Done,
     pub fence: Option<&'a Fence>,
+    pub place: Place<'a>,
+    pub wait: Wait,
     pub wait_ms: u64,
     pub extra_bytes: usize,
     pub in_multi: bool,
@@ -104,14 +172,15 @@ pub(super) struct Description<'a, Op> {
     pub needs_leader: bool,
     pub needs_session: bool,
     pub acquires: bool,
-    pub passes_waiting: bool,
+    pub uses_version: bool,
+    pub is_forced: bool,
     pub whole_topic: bool,
 }
 
 /// A command that only reads.
 #[inline]
 pub(super) fn read<Op>(names: Names<'_, Op>) -> Description<'_, Op> {
-    Description { is_read: true, access: Some(Access::Read), ..write(names, Demand::Frees) }
+    Description { is_read: true, access: Some(Access::Read), ..write(names, Demand::Frees, Place::InOrder) }
 }
 
 /// A command that changes each key in `names` in the same way; of two keys, the destination.
@@ -123,12 +192,12 @@ pub(super) fn change<'a, Op>(names: Names<'a, Op>, change: Change<'a>) -> Descri
         Change::Deadline => Demand::Little,
         _ => Demand::Keys,
     };
-    Description { change: Some(change), ..write(names, demand) }
+    Description { change: Some(change), ..write(names, demand, Place::InOrder) }
 }
 
 /// Any other command that writes.
 #[inline]
-pub(super) fn write<Op>(names: Names<'_, Op>, demand: Demand) -> Description<'_, Op> {
+pub(super) fn write<'a, Op>(names: Names<'a, Op>, demand: Demand, place: Place<'a>) -> Description<'a, Op> {
     Description {
         names,
         is_read: false,
@@ -138,6 +207,8 @@ pub(super) fn write<Op>(names: Names<'_, Op>, demand: Demand) -> Description<'_,
         change: None,
         done: Done::Never,
         fence: None,
+        place,
+        wait: Wait::Never,
         wait_ms: 0,
         extra_bytes: 0,
         in_multi: false,
@@ -145,7 +216,8 @@ pub(super) fn write<Op>(names: Names<'_, Op>, demand: Demand) -> Description<'_,
         needs_leader: false,
         needs_session: false,
         acquires: false,
-        passes_waiting: false,
+        uses_version: false,
+        is_forced: false,
         whole_topic: false,
     }
 }
@@ -195,8 +267,8 @@ impl<'a, Op> Description<'a, Op> {
 
     /// The command may wait in its shard.
     #[inline]
-    pub(super) fn wait_ms(self, wait_ms: u64) -> Self {
-        Self { wait_ms, ..self }
+    pub(super) fn waits(self, wait: Wait, wait_ms: u64) -> Self {
+        Self { wait, wait_ms, ..self }
     }
 
     /// The command holds this much memory in addition to its topics, its keys and their new values.
@@ -229,10 +301,16 @@ impl<'a, Op> Description<'a, Op> {
         Self { acquires: true, needs_session: true, ..self }
     }
 
-    /// The command's effect cannot depend on the result of an earlier command that still waits.
+    /// The command returns or compares the version of a key.
     #[inline]
-    pub(super) fn passes_waiting(self, passes_waiting: bool) -> Self {
-        Self { passes_waiting, ..self }
+    pub(super) fn uses_version(self, uses_version: bool) -> Self {
+        Self { uses_version, ..self }
+    }
+
+    /// The command takes away what another client holds.
+    #[inline]
+    pub(super) fn forced(self) -> Self {
+        Self { is_forced: true, ..self }
     }
 
     /// The command may move or delete any number of messages, or depends on all of them.

@@ -4,7 +4,6 @@ use bytes::Bytes;
 
 use super::commands::Op;
 use super::description::{Change, Names};
-use super::jobs::DeadLetterRights;
 use crate::acl::Access;
 
 /// A right that a command needs.
@@ -49,32 +48,42 @@ impl Op {
             | Names::AllTopics(_)
             | Names::AllKeys(_)
             | Names::KeysFrom(_)
-            | Names::Page(_) => check(Need::Matching(description.pattern, access)),
+            | Names::LocksFrom(_)
+            | Names::TopicsFrom(_) => check(Need::Matching(description.pattern, access)),
             // A transaction is never the result of parsing. Its commands are checked one by one.
-            Names::Cluster | Names::Transaction => check(Need::Administrator),
+            Names::Cluster | Names::Users | Names::Transaction => check(Need::Administrator),
         }
     }
 
-    /// If the command may reach dead letters in a topic that it does not name: the place for the
-    /// user's patterns, and the access that they must give.
-    pub(crate) fn dead_letter_rights_mut(&mut self) -> Option<(&mut DeadLetterRights, Access)> {
+    /// The access that the command needs to the dead letters that it finds.
+    pub(crate) fn access_to_dead_letters(&self) -> Access {
+        self.describe().access.unwrap_or(Access::ReadWrite)
+    }
+
+    /// Gives a command its form before `LevelChange::DeadStepsNeedRights`, so that the jobs of a
+    /// limited user go on during an upgrade.
+    pub fn drop_rights_to_dead_steps(&mut self) {
         match self {
-            Self::GetJob(op) => Some((&mut op.rights, Access::Read)),
-            Self::AwaitJob(op) => Some((&mut op.job.rights, Access::Read)),
-            Self::JobsPage(op) => Some((&mut op.rights, Access::Read)),
-            Self::RemoveJobs(op) | Self::RetryJobs(op) => Some((&mut op.rights, Access::ReadWrite)),
-            _ => None,
+            Self::Signal(op) => op.rights.0 = None,
+            Self::ListEntries(op) => op.rights.0 = None,
+            Self::Multi(multi) => multi.commands.0.iter_mut().for_each(Self::drop_rights_to_dead_steps),
+            _ => {}
         }
     }
 
-    /// The names of lock owners in the command.
-    pub(crate) fn owners_mut(&mut self) -> &mut [Bytes] {
-        match self {
-            Self::Lock(op) => op.owner.as_mut_slice(),
-            Self::Unlock(op) => op.owner.as_mut_slice(),
-            Self::Renew(op) => op.owner.as_mut_slice(),
-            Self::KeepAlive(op) => &mut op.owners,
-            _ => &mut [],
-        }
+    /// Returns true if the command changes members or users, deletes all keys, or overrides other
+    /// clients. A node with a secret logs who has sent it.
+    #[must_use]
+    pub fn is_administrative(&self) -> bool {
+        let this = self.describe();
+        let needs_administrator =
+            matches!(this.names, Names::Cluster | Names::Users) && this.access.is_some();
+        needs_administrator || this.writes_all() || this.is_forced
+    }
+
+    /// Returns true if the command creates, changes or deletes users.
+    #[must_use]
+    pub fn changes_users(&self) -> bool {
+        matches!(self.describe().names, Names::Users)
     }
 }

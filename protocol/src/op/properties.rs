@@ -6,9 +6,10 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use super::commands::{Op, list_bytes};
-use super::description::{Change, Description, Names};
+use super::description::{Change, Description, Names, Place, Wait};
 use super::hashes::HashRead;
 use super::keys::Fence;
+use super::queues::Receipt;
 use super::write_proof::Done;
 use crate::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX, REDRIVE_TIMEOUT, STORE_ROW, VALUE_MAX};
 use crate::resources::Demand;
@@ -50,7 +51,8 @@ impl Op {
                     | Names::AllLocks(_)
                     | Names::AllTopics(_)
                     | Names::KeysFrom(_)
-                    | Names::Page(_)
+                    | Names::LocksFrom(_)
+                    | Names::TopicsFrom(_)
             )
     }
 
@@ -184,6 +186,14 @@ impl Op {
         this.in_multi && this.wait_ms == 0
     }
 
+    /// Returns true if a script may call the command. A script runs on a copy of its keys, which
+    /// has neither versions nor locks.
+    #[must_use]
+    pub fn may_run_in_script(&self) -> bool {
+        let this = self.describe();
+        self.may_be_queued() && !self.keys().is_empty() && !this.uses_version && this.fence.is_none()
+    }
+
     /// The fencing tokens that are checked before the command is executed. If one of the locks is
     /// not held with its token, the command has no effect.
     pub fn fences(&self) -> impl Iterator<Item = &Fence> {
@@ -207,21 +217,42 @@ impl Op {
     /// (`passes_waiting`).
     #[must_use]
     pub fn is_lock_command(&self) -> bool {
-        self.is_lock_command_with(&self.describe())
-    }
-
-    #[inline(always)]
-    pub(super) fn is_lock_command_with(&self, description: &Description<'_, Self>) -> bool {
-        matches!(description.names, Names::Lock(_) | Names::AllLocks(_) | Names::Transaction)
-            || matches!(self, Self::LocksPage(_) | Self::LockWaitsPage(_))
+        self.describe().is_lock_command()
     }
 
     /// Returns true if the command may be executed while an earlier command of the same connection
-    /// still waits, for example for a lock. This is safe if the command itself names a fencing
-    /// token, a certain delivery of a message, or owners.
+    /// still waits, for example for a lock. `Place` has the rule.
     #[must_use]
     pub fn passes_waiting(&self) -> bool {
-        self.describe().passes_waiting
+        self.describe().passes_waiting()
+    }
+
+    /// The topics and IDs of the jobs for which the command acts, and which must not be answered
+    /// before it.
+    pub fn continued_jobs(&self) -> impl Iterator<Item = (&Bytes, u64)> {
+        self.commands().iter().filter_map(|op| match op.describe().place {
+            Place::BeforeAnswer(topic, receipt) => Some((topic, receipt.id)),
+            _ => None,
+        })
+    }
+
+    /// The topic, the group and the deliveries, if the command is an answer that ends them.
+    #[must_use]
+    pub fn answered_deliveries(&self) -> Option<(&Bytes, Option<&Bytes>, &[Receipt])> {
+        let Place::Answers(topic, group, receipts) = self.describe().place else { return None };
+        Some((topic, group, receipts))
+    }
+
+    /// Returns true if the command extends the leases of locks or of a message.
+    #[must_use]
+    pub fn renews(&self) -> bool {
+        matches!(self.describe().place, Place::Renews { .. })
+    }
+
+    /// Returns true if the command only keeps or gives up locks or messages that its client holds.
+    #[must_use]
+    pub fn keeps_or_gives_up(&self) -> bool {
+        !matches!(self.describe().place, Place::InOrder | Place::BeforeAnswer(..))
     }
 
     /// Returns true if the shard accepts the command only if the node that forwards it has an open
@@ -248,13 +279,16 @@ impl Op {
     /// Returns true for GETV, HGETV and LOCKINFO with AFTER, and for QGET with WAIT.
     #[must_use]
     pub fn is_waiting_read(&self) -> bool {
-        matches!(
-            self,
-            Self::GetVAfter(_) | Self::HashGetVAfter(_) | Self::LockInfoAfter(_) | Self::AwaitJob(_)
-        )
+        self.describe().wait == Wait::ForChange
     }
 
-    /// Changes the time of such a read.
+    /// Returns true if CANCEL can withdraw the command.
+    #[must_use]
+    pub fn is_cancellable(&self) -> bool {
+        matches!(self.describe().wait, Wait::ForTurn | Wait::ForChange)
+    }
+
+    /// Changes the time of a waiting read.
     pub fn set_wait_of_read(&mut self, wait_ms: u64) {
         match self {
             Self::GetVAfter(read) | Self::HashGetVAfter(read) | Self::LockInfoAfter(read) => {
@@ -300,6 +334,20 @@ impl Op {
 }
 
 impl Description<'_, Op> {
+    #[inline(always)]
+    pub(super) fn is_lock_command(&self) -> bool {
+        matches!(self.names, Names::Lock(_) | Names::AllLocks(_) | Names::LocksFrom(_) | Names::Transaction)
+    }
+
+    #[inline(always)]
+    pub(super) fn passes_waiting(&self) -> bool {
+        match self.place {
+            Place::InOrder | Place::BeforeAnswer(..) => false,
+            Place::Renews { passes } | Place::Releases { passes } => passes,
+            Place::Answers(_, _, receipts) => receipts.iter().all(|receipt| receipt.attempt.is_some()),
+        }
+    }
+
     #[inline(always)]
     pub(super) fn writes_all(&self) -> bool {
         !self.is_read && matches!(self.names, Names::AllKeys(_) | Names::KeysFrom(_))

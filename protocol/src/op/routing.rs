@@ -55,8 +55,8 @@ impl Op {
             | Names::Transaction => Home::Together,
             Names::AllLocks(merge) | Names::AllTopics(merge) | Names::AllKeys(merge) => Home::All(merge),
             Names::KeysFrom(cursor) => Home::Cursor(cursor),
-            Names::Page(shard) => Home::Page(shard),
-            Names::Cluster => Home::First,
+            Names::LocksFrom(shard) | Names::TopicsFrom(shard) => Home::Page(shard),
+            Names::Cluster | Names::Users => Home::First,
         }
     }
 
@@ -79,10 +79,11 @@ impl Op {
                 | Names::AllTopics(_)
                 | Names::AllKeys(_)
                 | Names::KeysFrom(_)
-                | Names::Page(_) => {
+                | Names::LocksFrom(_)
+                | Names::TopicsFrom(_) => {
                     all.extend((0..shards).map(ShardId));
                 }
-                Names::Cluster => all.extend([ShardId::FIRST]),
+                Names::Cluster | Names::Users => all.extend([ShardId::FIRST]),
                 Names::Key(_)
                 | Names::TwoKeys(..)
                 | Names::Keys(..)

@@ -3,21 +3,42 @@
 
 use bytes::Bytes;
 
+use super::jobs::DeadLetterRights;
 use super::queues::{Pub, Receipt};
+use crate::wire::{Added, Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 
-wire_struct! {
-    /// The arguments of `QSTEP topic id@attempt name value` and `QSIGNAL topic id name value`.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct SetEntry {
-        /// The topic.
-        pub topic: Bytes,
-        /// The delivery, or for a signal the first or present ID.
-        pub receipt: Receipt,
-        /// The name of the entry.
-        pub name: Bytes,
-        /// Its value.
-        pub value: Bytes,
+/// The arguments of `QSTEP topic id@attempt name value` and `QSIGNAL topic id name value`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SetEntry {
+    /// The topic.
+    pub topic: Bytes,
+    /// The delivery, or for a signal the first or present ID.
+    pub receipt: Receipt,
+    /// For a signal: where the user may read and write.
+    pub rights: DeadLetterRights,
+    /// The name of the entry.
+    pub name: Bytes,
+    /// Its value.
+    pub value: Bytes,
+}
+
+/// The rights stand within the receipt, because an `Added` must precede an `Option`.
+impl Wire for SetEntry {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.topic.put(out);
+        self.receipt.id.put(out);
+        Added(self.rights.0.clone()).put(out);
+        self.receipt.attempt.put(out);
+        self.name.put(out);
+        self.value.put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (topic, id) = Wire::take(input)?;
+        let (Added(patterns), attempt) = Wire::take(input)?;
+        let (name, value) = Wire::take(input)?;
+        Ok(Self { topic, receipt: Receipt { id, attempt }, rights: DeadLetterRights(patterns), name, value })
     }
 }
 
@@ -73,15 +94,39 @@ wire_struct! {
     }
 }
 
-wire_struct! {
-    /// `QSTEPS topic id [MAXBODY n]`: lists the entries of a job.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct ListEntries {
-        /// The first topic of the job, or the one that holds it.
-        pub topic: Bytes,
-        /// The first or the present ID.
-        pub id: u64,
-        /// The reply has at most this many bytes of each value.
-        pub max_body: u64,
+/// `QSTEPS topic id [MAXBODY n]`: lists the entries of a job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListEntries {
+    /// The first topic of the job, or the one that holds it.
+    pub topic: Bytes,
+    /// The first or the present ID.
+    pub id: u64,
+    /// The reply has at most this many bytes of each value; below 2^63.
+    pub max_body: u64,
+    /// Where the user may read.
+    pub rights: DeadLetterRights,
+}
+
+/// This bit of the encoded `max_body` says that the patterns of `rights` follow.
+const HAS_PATTERNS: u64 = 1 << 63;
+
+impl Wire for ListEntries {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.topic.put(out);
+        self.id.put(out);
+        match &self.rights.0 {
+            None => self.max_body.put(out),
+            Some(patterns) => {
+                (self.max_body | HAS_PATTERNS).put(out);
+                patterns.put(out);
+            }
+        }
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (topic, id) = Wire::take(input)?;
+        let max_body = u64::take(input)?;
+        let patterns = if max_body & HAS_PATTERNS == 0 { None } else { Some(Wire::take(input)?) };
+        Ok(Self { topic, id, max_body: max_body & !HAS_PATTERNS, rights: DeadLetterRights(patterns) })
     }
 }

@@ -12,19 +12,7 @@ const SHOWN_MAX: (usize, usize) = (80, 256);
 
 pub(super) fn is_logged(command: &Command) -> bool {
     match command {
-        Command::Op(op) => {
-            matches!(
-                op,
-                Op::SetUser(_)
-                    | Op::DeleteUsers(_)
-                    | Op::Member(_)
-                    | Op::Lead(_)
-                    | Op::FlushAll
-                    | Op::FlushDb
-                    | Op::FlushDbOf(_)
-                    | Op::ForceUnlock(_)
-            )
-        }
+        Command::Op(op) => op.is_administrative(),
         Command::Acl(
             AclCommand::List | AclCommand::Users | AclCommand::GetUser(_) | AclCommand::ResetLog,
         )

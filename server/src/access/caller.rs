@@ -11,11 +11,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_protocol::command::{
-    AclCommand, Command, ConnectionCommand, Family, ScriptCommand, Spec, find_number, find_request,
-    no_such_database, parse_as,
+    AclCommand, Command, ConnectionCommand, Spec, find_number, find_request, no_database, no_such_database,
+    parse_as,
 };
 use quorate_protocol::database::{Database, split};
-use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Failure};
 use quorate_protocol::rights::{Denial, Rights};
 
@@ -80,24 +79,19 @@ impl Caller {
 
     /// Like `parse`, for a request whose command was looked up already.
     pub(crate) fn parse_found(&self, found: Found<'_>) -> Result<Command, Failure> {
-        let spec = found.as_ref().ok().map(|(spec, _)| *spec);
         let mut command = self.parse_plain(found);
-        if let (Some(spec), Ok(command)) = (spec, &mut command) {
-            self.complete(spec, command)?;
+        if let Ok(command) = &mut command {
+            self.complete(command)?;
         }
         command
     }
 
     /// Adds what the words of a request do not say.
-    fn complete(&self, spec: &Spec, command: &mut Command) -> Result<(), Failure> {
+    fn complete(&self, command: &mut Command) -> Result<(), Failure> {
         if let Some(random) = command.random_fields_mut() {
             random.seed = RandomState::new().hash_one(());
         }
-        match self.database {
-            Some(database) => command.qualify(database),
-            None if needs_database(spec, command) => Err(no_database()),
-            None => Ok(()),
-        }
+        command.qualify(self.database)
     }
 
     /// Turns a name in the selected database into a qualified key.
@@ -179,7 +173,7 @@ impl Caller {
         let (spec, args) = find_request(words)?;
         let mut command = parse_as(spec, args)?;
         account.rights().permit(spec, args, &mut command).map_err(|denial| denial.failure)?;
-        self.complete(spec, &mut command)?;
+        self.complete(&mut command)?;
         Ok(command)
     }
 
@@ -232,25 +226,10 @@ impl SecuredCaller {
     }
 }
 
-fn needs_database(spec: &Spec, command: &Command) -> bool {
-    matches!(spec.family, Family::Keys | Family::Hashes)
-        || matches!(
-            command,
-            Command::Script(ScriptCommand::Run(_))
-                | Command::Connection(ConnectionCommand::Watch(_) | ConnectionCommand::CancelFill(_))
-        )
-}
-
-fn no_database() -> Failure {
-    let text = "no database is selected, because a SELECT has failed or its transaction has; send SELECT with a \
-                database from 0 to 15 that this user may use, or correct the database in the URL";
-    Failure { code: Code::Err, text: text.to_owned() }
-}
-
 fn manages_users(command: &Command) -> bool {
     use AclCommand::{Categories, Category, GeneratePassword, WhoAmI};
     match command {
         Command::Acl(command) => !matches!(command, WhoAmI | Categories | Category(_) | GeneratePassword(_)),
-        command => matches!(command, Command::Op(Op::SetUser(_) | Op::DeleteUsers(_))),
+        command => matches!(command, Command::Op(op) if op.changes_users()),
     }
 }

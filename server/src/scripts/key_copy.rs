@@ -13,7 +13,7 @@ use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, REQUEST_MAX, STORE_ROW};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::long_keys::WATCHED_BYTES_MAX;
 use quorate_protocol::op::{
-    Expire, ExpireAt, ExpireTime, Expiry, GetEx, HashChange, HashWrite, Moment, Only, Op, Set, When,
+    Expire, ExpireAt, ExpireTime, Expiry, GetEx, HashChange, HashWrite, Moment, Only, Op, Set,
 };
 use quorate_protocol::reply::{Code, Reply};
 
@@ -130,7 +130,7 @@ impl KeyCopy {
     /// Runs a command of the script, and returns its reply.
     pub(super) fn run(&mut self, words: &[Bytes]) -> Reply {
         match self.caller.parse(CommandName::FirstArgument, words) {
-            Ok(Command::Op(op)) if is_allowed(&op) => self.run_on_keys(op),
+            Ok(Command::Op(op)) if op.may_run_in_script() => self.run_on_keys(op),
             Ok(Command::Connection(ConnectionCommand::Time)) => {
                 let (seconds, micros) = self.time;
                 Reply::Array([seconds, micros].map(|n| Reply::text(n.to_string())).into())
@@ -254,19 +254,4 @@ fn not_allowed() -> Reply {
         "a script can only use PING, ECHO, TIME, PUBLISH and commands that name their keys, without versions or \
          fencing tokens",
     )
-}
-
-/// Returns true for commands that name all their keys. Versions and fencing tokens are left out:
-/// the copy does not have them.
-fn is_allowed(op: &Op) -> bool {
-    let needs_shard = matches!(
-        op,
-        Op::GetV(_)
-            | Op::HashGetV(_)
-            | Op::FillV(_)
-            | Op::CacheInfo(_)
-            | Op::FencedSet(_)
-            | Op::Set(Set { when: When::Version(_), .. })
-    );
-    op.may_be_queued() && !op.keys().is_empty() && !needs_shard
 }

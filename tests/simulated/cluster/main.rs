@@ -26,3 +26,4 @@ mod suspects;
 mod text_order;
 mod waiting_commands;
 mod waiting_reads;
+mod whole_table;

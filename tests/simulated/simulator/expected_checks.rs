@@ -209,6 +209,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
             "engine/src/state/queues/commands/tests/waiting_parents.rs",
             "a_guilty_child_dies_before_its_parents",
         ),
+        Bug::DeadStepsUnprotected => {
+            Test("tests/simulated/cluster/whole_table.rs", "unprotected_steps_are_found")
+        }
         Bug::RefusalEndsAtRouter => {
             Test("tests/simulated/cluster/text_order.rs", "deliberate_bugs_are_found")
         }

@@ -21,15 +21,11 @@ use crate::router::wait::WaitReason;
 
 const REPEAT_US: u64 = 1_000_000;
 
-fn is_cancellable(work: &Work) -> bool {
-    work.is_waiting_read() || matches!(work, Work::Op(Op::Lock(_) | Op::Fetch(_) | Op::FillV(_)))
-}
-
 impl Connection {
     /// Applies CANCEL. The caller then tries to send the request, if it is pending.
     pub(super) fn cancel(&mut self, now: u64, id: u64, ctx: &mut Context) {
         let Some(request) = self.requests.get_mut(&id) else { return };
-        if matches!(&request.parts[..], [part] if is_cancellable(&part.work))
+        if matches!(&request.parts[..], [part] if part.work.op().is_some_and(Op::is_cancellable))
             && !self.cancelled.contains_key(&id)
         {
             request.after = None;

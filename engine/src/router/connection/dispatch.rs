@@ -15,7 +15,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::{Connection, NODE_CONNECTION};
 use crate::deliberate_bugs::Bug;
 use crate::router::context::Context;
-use crate::router::order::Order;
+use crate::router::order::{Order, UnsentJobs};
 use crate::router::pending_request::{
     Access, Kind, Part, PartState, PendingRequest, Sent, session_not_adopted,
 };
@@ -47,11 +47,17 @@ impl Connection {
     /// Sends those pending requests that can be sent now, in order.
     pub(in crate::router) fn dispatch(&mut self, now: u64, ctx: &mut Context) {
         self.publish_delayed(ctx);
-        let (mut from, mut follows_unsent) = (0, false);
+        let mut from = 0;
+        // `None` until a request stays unsent behind a waiting command.
+        let mut unsent: Option<UnsentJobs> = None;
         while let Some(id) = self.pending.first_from(from) {
             from = id + 1;
-            if follows_unsent && !self.order.may_pass_unsent(&self.requests[&id]) {
-                continue;
+            if let Some(unsent) = &mut unsent {
+                let request = &self.requests[&id];
+                if !self.order.may_pass_unsent(request) || unsent.is_answered_by(request) {
+                    unsent.add(request);
+                    continue;
+                }
             }
             match self.advance(now, id, ctx) {
                 Ok(Progress::Sent) => {}
@@ -59,7 +65,9 @@ impl Connection {
                 // reaches them.
                 Ok(Progress::Answered) => drop(self.dependents.remove(&id)),
                 Err(_) if !self.order.is_ordered => {}
-                Err(_) if self.order.has_blocking() && !follows_unsent => follows_unsent = true,
+                Err(_) if self.order.has_blocking() && unsent.is_none() => {
+                    unsent.insert(UnsentJobs::default()).add(&self.requests[&id]);
+                }
                 Err(_) => break,
             }
         }

@@ -399,8 +399,7 @@ fn check_session_memory(cx: &Context<'_>, work: &Work) -> Result<(), Reply> {
 /// load. Requests of nodes, such as the reports of closed connections, may go even further.
 fn reserve_quarters(work: &Work) -> usize {
     match work {
-        Work::Op(Op::Unlock(_) | Op::Renew(_) | Op::KeepAlive(_)) => 1,
-        Work::Op(Op::Ack(_) | Op::Nack(_) | Op::Extend(_)) => 1,
+        Work::Op(op) if op.keeps_or_gives_up() => 1,
         Work::CloseClient(_) => 1,
         Work::CancelFill(_) => 1,
         Work::Op(_) | Work::OpenClient | Work::OpenUserClient(_) => 0,

@@ -7,7 +7,6 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::slice;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::op::{Ack, DEFAULT_GROUP, Extend, Nack, Op, Receipt};
 use quorate_protocol::reply::{Code, Reply};
@@ -177,12 +176,8 @@ impl Queues {
     /// Its ACK counts as an answer even if it has no other effect.
     pub fn note_answers(&mut self, ctx: &Ctx, requester: &Requester, commands: &[Op], out: &mut Outcomes) {
         for op in commands {
-            let (topic, group, receipts) = match op {
-                Op::Ack(op) => (&op.topic, &op.group, &op.receipts[..]),
-                Op::Nack(op) => (&op.topic, &op.group, slice::from_ref(&op.receipt)),
-                _ => continue,
-            };
-            if let Ok(Some(group)) = self.topics.find_group(topic, group.as_ref()) {
+            let Some((topic, group, receipts)) = op.answered_deliveries() else { continue };
+            if let Ok(Some(group)) = self.topics.find_group(topic, group) {
                 for receipt in receipts {
                     self.note_answer(requester.conn, group, receipt);
                 }

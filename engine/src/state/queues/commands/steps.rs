@@ -172,15 +172,17 @@ impl Queues {
         clock: i64,
         out: &mut Outcomes,
     ) {
-        let reply = match self
-            .view()
-            .find_job_key(&op.topic, op.receipt.id)
-            .map(|job| self.store_signal(ctx, job, op, clock))
-        {
-            None => Reply::Nil,
-            Some(Ok(Stored::Now)) => Reply::Int(1),
-            Some(Ok(Stored::Already)) => Reply::Int(0),
-            Some(Err(refusal)) => refusal,
+        let reply = match self.view().find_signalled_job(op) {
+            Ok(Some(job)) => match self.store_signal(ctx, job, op, clock) {
+                Ok(Stored::Now) => Reply::Int(1),
+                Ok(Stored::Already) => Reply::Int(0),
+                Err(refusal) => refusal,
+            },
+            Ok(None) => Reply::Nil,
+            // A transaction was checked before, and cannot fail now. Its FETCH may have found the
+            // job expired since.
+            Err(_) if self.in_transaction => Reply::Nil,
+            Err(refusal) => refusal,
         };
         push_reply(out, *requester, reply);
         self.deliver(ctx, out);

@@ -10,7 +10,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{
-    DEFAULT_GROUP, DeadLetterRights, GetJob, JobIds, OnExpiry, Receipt, holds_dead_letters,
+    DEFAULT_GROUP, DeadLetterRights, GetJob, JobIds, OnExpiry, Receipt, SetEntry, holds_dead_letters,
 };
 use quorate_protocol::reply::{Code, Reply};
 
@@ -175,6 +175,37 @@ impl View<'_> {
                 self.is_unsettled(key).then_some(job_key(key))
             }
         })
+    }
+
+    /// Like `find_job_key`, for a user. The entries of a dead letter belong to the topic that holds
+    /// it.
+    pub(crate) fn find_permitted_job(
+        &self,
+        topic: &Bytes,
+        id: u64,
+        rights: &DeadLetterRights,
+    ) -> Result<Option<JobKey>, Reply> {
+        let job = self.find_job_key(topic, id);
+        if let Some((id, DEAD)) = job
+            && let Some(options) = self.messages.options(id)
+            && !self.bug.is(Bug::DeadStepsUnprotected)
+        {
+            self.check_rights(rights, options.topic())?;
+        }
+        Ok(job)
+    }
+
+    /// Finds the job of a QSIGNAL. A dead letter takes the signal back to the topic in which it has
+    /// failed, so the user needs the rights to that topic too.
+    pub(crate) fn find_signalled_job(&self, op: &SetEntry) -> Result<Option<JobKey>, Reply> {
+        let job = self.find_permitted_job(&op.topic, op.receipt.id, &op.rights)?;
+        if let Some((topic, _)) = job.and_then(|(id, _)| self.messages.origin(id))
+            && !op.rights.cover(topic)
+        {
+            let text = format!("the user has no permissions for the jobs of '{}'", topic.escape_ascii());
+            return Err(Reply::error(Code::NoPerm, text));
+        }
+        Ok(job)
     }
 
     /// Finds the parent of a child, unless it is gone.

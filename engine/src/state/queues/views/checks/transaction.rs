@@ -132,7 +132,9 @@ impl View<'_> {
     }
 
     fn check_signal(&self, op: &SetEntry, plan: &mut QueuePlan) -> Result<(), String> {
-        let Some(job) = self.find_job_key(&op.topic, op.receipt.id) else { return Ok(()) };
+        let Some(job) = self.find_signalled_job(op).map_err(|reply| error_text(&reply))? else {
+            return Ok(());
+        };
         let label = StepEntryKind::Signal.label(&op.name);
         let added = match self.steps.entry(job, &label) {
             None => plan.add_entry(job, label, 1, op.name.len() + op.value.len()),

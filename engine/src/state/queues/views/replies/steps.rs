@@ -60,7 +60,11 @@ pub(crate) fn describe_entry(
 impl View<'_> {
     /// Answers QSTEPS.
     pub(crate) fn list_entries(&self, cx: &ReadContext<'_>, clock: i64, op: &ListEntries) -> Reply {
-        let Some(job) = self.find_job_key(&op.topic, op.id) else { return Reply::Nil };
+        let job = match self.find_permitted_job(&op.topic, op.id, &op.rights) {
+            Ok(Some(job)) => job,
+            Ok(None) => return Reply::Nil,
+            Err(refusal) => return refusal,
+        };
         let row = self.steps.job(job);
         let mut entries = Vec::from_iter(row.into_iter().flat_map(|row| self.steps.entries_of(row.number)));
         entries.sort_by_key(|(_, entry)| entry.position);

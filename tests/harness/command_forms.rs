@@ -5,8 +5,7 @@ use quorate_protocol::command::{Family, Spec};
 /// The values for the placeholders that are no key, lock, topic or channel. An unknown placeholder
 /// fails the test, so that the author of a new command must say which kind it is.
 const VALUES: &[(&str, &str)] = &[
-    ("1", "id n ms s seconds token offset start end index increment count bits unix-seconds unix-ms 0-9"),
-    ("1@1", "id@attempt"),
+    ("1", "n ms s seconds token offset start end index increment count bits unix-seconds unix-ms 0-9"),
     ("0", "cursor database shard version revision"),
     ("word", "field value message text g group owner argument name user password command section pattern"),
     ("string", "type"),
@@ -20,14 +19,17 @@ const VALUES: &[(&str, &str)] = &[
 ];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Word {
+pub enum Word {
     Fixed(String),
-    /// A key, lock, topic or channel, or a pattern or prefix for them.
-    Name,
+    /// A key, lock, topic or channel, or a pattern or prefix for them. Contains the placeholder.
+    Name(String),
+    /// The ID of a job or of a node. With true, it needs an attempt.
+    Id(bool),
 }
 
 /// Returns each form of a command without options, and with each option alone.
-pub(super) fn forms(spec: &Spec) -> Vec<Vec<Word>> {
+#[must_use]
+pub fn forms(spec: &Spec) -> Vec<Vec<Word>> {
     let syntax = spec.syntax.replace('[', " [ ").replace(']', " ] ");
     let mut tokens = syntax.split_whitespace().filter(|token| *token != "...");
     let forms = alternatives(&mut tokens).into_iter().map(|mut form| {
@@ -67,9 +69,11 @@ fn alternatives<'a>(tokens: &mut impl Iterator<Item = &'a str>) -> Vec<Vec<&'a s
 
 fn word(spec: &Spec, token: &str) -> Word {
     match token {
-        "key" | "new-key" | "lock" | "topic" | "dlq" | "channel" | "prefix" => Word::Name,
-        "name" if spec.family == Family::Locks => Word::Name,
-        "pattern" if !["CONFIG", "HSCAN", "QTENANTS"].contains(&spec.name) => Word::Name,
+        "key" | "new-key" | "lock" | "topic" | "dlq" | "channel" | "prefix" => Word::Name(token.to_owned()),
+        "name" if spec.family == Family::Locks => Word::Name(token.to_owned()),
+        "pattern" if !["CONFIG", "HSCAN", "QTENANTS"].contains(&spec.name) => Word::Name(token.to_owned()),
+        "id" => Word::Id(false),
+        "id@attempt" => Word::Id(true),
         _ => {
             let value = VALUES.iter().find(|(_, names)| names.split(' ').any(|name| name == token));
             let is_literal = !token.contains(|c: char| c.is_ascii_lowercase());
