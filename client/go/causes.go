@@ -136,4 +136,11 @@ var unknownToOldNodes = []levelRule{
 	{4, regexp.MustCompile(`^DEDUP must be a number from \d to 2592000000, not \d{10}`)},
 	{4, regexp.MustCompile(`^DELAY must be a number from \d to 2592000000, not \d{10}`)},
 	{4, regexp.MustCompile(`^the time of RATE must be a number from \d to 2592000000, not \d{10}`)},
+	{5, regexp.MustCompile(`^unknown command 'QFIND'`)},
+	{5, regexp.MustCompile(`^unknown command 'QHISTORY'`)},
+	{5, regexp.MustCompile(`^'CHILDREN' is not a message id`)},
+	{5, regexp.MustCompile(`^syntax error: unknown option 'HISTORY'; usage: QSET`)},
+	{5, regexp.MustCompile(`^syntax error: unknown option 'NAME'.*; usage: PUB`)},
+	{5, regexp.MustCompile(`^syntax error: unknown option 'WORKER'; usage: FETCH`)},
+	{5, regexp.MustCompile(`^syntax error: unknown option 'WORKER'; usage: SUB`)},
 }

@@ -149,12 +149,16 @@ impl<K: Ord, V> DequeMap<K, V> {
     /// then.
     fn make_room(&mut self, (block, at): Position) -> Position {
         const HALF: usize = BLOCK / 2;
+        // Rising keys before later ones fill their blocks too. A snapshot is loaded in this order.
+        if at == 0 && block > 0 && self.blocks[block - 1].len() < BLOCK {
+            return (block - 1, self.blocks[block - 1].len());
+        }
         match self.blocks.get_mut(block) {
             Some(elements) if elements.len() < BLOCK => (block, at),
             Some(elements) if at < BLOCK => {
                 let second_half = elements.split_off(HALF);
                 self.blocks.insert(block + 1, second_half);
-                if at < HALF { (block, at) } else { (block + 1, at - HALF) }
+                if at <= HALF { (block, at) } else { (block + 1, at - HALF) }
             }
             _ => {
                 self.blocks.push_back(VecDeque::with_capacity(self.len.min(BLOCK)));
@@ -325,6 +329,12 @@ impl<K: Ord> DequeSet<K> {
 
     pub(crate) fn into_keys(self) -> impl Iterator<Item = K> {
         self.0.into_iter().map(|(key, ())| key)
+    }
+}
+
+impl<K: Ord, V: PartialEq> PartialEq for DequeMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        self.range(..).eq(other.range(..))
     }
 }
 

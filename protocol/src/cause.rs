@@ -187,6 +187,18 @@ pub const UNKNOWN_TO_OLD_NODES: &[(FeatureLevel, &[&str])] = &[
             "the time of RATE must be a number from # to 2592000000, not ##########",
         ],
     ),
+    (
+        FeatureLevel(5),
+        &[
+            "unknown command 'QFIND'",
+            "unknown command 'QHISTORY'",
+            "'CHILDREN' is not a message id",
+            "syntax error: unknown option 'HISTORY'; usage: QSET",
+            "syntax error: unknown option 'NAME'*; usage: PUB",
+            "syntax error: unknown option 'WORKER'; usage: FETCH",
+            "syntax error: unknown option 'WORKER'; usage: SUB",
+        ],
+    ),
 ];
 
 fn begins_with(text: &str, pattern: &str) -> bool {

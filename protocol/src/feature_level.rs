@@ -177,6 +177,18 @@ pub enum LevelChange {
     TransactionFollowsJobs,
     /// A TTL ends in each group on its own, whatever the other groups do with the message.
     TtlEndsByGroup,
+    /// PUB has the option NAME, and QFIND exists.
+    JobNames,
+    /// A topic can have a history: QSET HISTORY, QHISTORY and `Work::DropEvents`.
+    History,
+    /// QREMOVE and QRETRY have the option CHILDREN.
+    ChildrenIncluded,
+    /// A lease stores when it has begun, and the option WORKER of FETCH and SUB.
+    WorkersNamed,
+    /// A shard has a salt, which each delivery with FULL shows.
+    Salt,
+    /// CONTAINS also finds text that JSON has escaped, or that Celery has encoded.
+    EncodedTextFound,
 }
 
 impl LevelChange {
@@ -246,6 +258,12 @@ impl LevelChange {
             | Self::Tenants
             | Self::JobsSearched
             | Self::Steps => FeatureLevel(4),
+            Self::JobNames
+            | Self::History
+            | Self::ChildrenIncluded
+            | Self::WorkersNamed
+            | Self::Salt
+            | Self::EncodedTextFound => FeatureLevel(5),
             Self::DeadStepsNeedRights | Self::TransactionFollowsJobs | Self::TtlEndsByGroup => {
                 FeatureLevel(5)
             }

@@ -236,6 +236,19 @@ pub const ENTRIES_MAX: usize = 10_000;
 pub const ENTRIES_BYTES_MAX: usize = 8 << 20;
 /// The entry of a child counts at least this much for its value, so that a reason always fits.
 pub const CHILD_REASON_BYTES: usize = 256;
+/// The maximum length of the option WORKER of FETCH and SUB.
+pub const WORKER_NAME_MAX: usize = 128;
+/// The maximum number of events in the history of a topic.
+pub const EVENTS_MAX: u32 = 64 << 20;
+/// An event leaves out a message whose body and headers are longer than this.
+pub const EVENT_MESSAGE_BYTES_MAX: usize = 16 << 10;
+/// The steps, signals and children of a job fill its event up to this size.
+pub const EVENT_BYTES_MAX: usize = 64 << 10;
+/// An event has at most this many bytes of each of their values.
+pub const EVENT_VALUE_BYTES_MAX: usize = 1 << 10;
+/// The upper bounds of the buckets in the field `run_times` of QSTATS. A last one takes the rest.
+pub const RUN_TIME_BOUNDS_MS: [u64; 11] =
+    [100, 250, 500, 1000, 2500, 5000, 10_000, 30_000, 60_000, 300_000, 1_800_000];
 /// The maximum length of the name of a tenant.
 pub const TENANT_NAME_MAX: usize = 128;
 /// The maximum number of tenants that a topic has at a time.

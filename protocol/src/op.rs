@@ -16,6 +16,7 @@ mod databases;
 mod description;
 mod hash_slots;
 mod hashes;
+mod history;
 mod jobs;
 mod keys;
 mod list_page;
@@ -40,6 +41,7 @@ pub(crate) use description::Takes;
 pub use description::{Change, Merge};
 pub use hash_slots::{DEAD_LETTERS, shard_of, shard_of_key, shard_of_topic, slot_of};
 pub use hashes::{HashChange, HashQuery, HashRead, HashScan, HashWrite, RandomFields};
+pub use history::{EventOutcome, FindName, HistoryLimits, ListEvents};
 pub use jobs::{
     AwaitJob, DeadLetterRights, GetJob, Headers, JobFilter, JobIds, JobState, JobsPage, OnExpiry, Pause,
     Rate, ThrottleChange, cut_text,

@@ -40,7 +40,7 @@ pub use crate::shared_work::SharedWork;
 pub use crate::snapshot_messages::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 use crate::wire::{Malformed, Wire};
 pub use crate::work::{
-    CancelledRequest, ClientReport, OpenSession, Renewal, UsersConfirmation, UsersPage, Work,
+    CancelledRequest, ClientReport, HistorySize, OpenSession, Renewal, UsersConfirmation, UsersPage, Work,
 };
 use crate::{wire_enum, wire_struct};
 

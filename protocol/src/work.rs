@@ -154,6 +154,20 @@ wire_enum! {
         SetSettings(member: (NodeId, SharedSettings)) = 24,
         /// Returns 1, or 0 if the session of the node has ended.
         ReportClients(report: ClientReport) = 25,
+        /// Drops the oldest events of the longest histories to make room. Returns their number. The
+        /// work of one request is limited, so it may free less than it asks for.
+        DropEvents(wanted: HistorySize) = 27,
+    }
+}
+
+wire_struct! {
+    /// The approximate room that events need on each replica.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct HistorySize {
+        /// Their indexes.
+        pub memory_bytes: u64,
+        /// Their contents, which are in message files or will move there.
+        pub disk_bytes: u64,
     }
 }
 
@@ -191,6 +205,7 @@ impl Work {
             Self::SetZone(_) => LevelChange::Zones.level(),
             Self::SetSettings(_) => LevelChange::SettingsCompared.level(),
             Self::ReportClients(_) => LevelChange::FewerIdleWrites.level(),
+            Self::DropEvents(_) => LevelChange::History.level(),
             Self::Move(_) => LevelChange::SoleMemberMoves.level(),
             Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
             Self::OpenUserClient(_) | Self::SeeUsers(_) | Self::ConfirmUsers(_) => LevelChange::Users.level(),

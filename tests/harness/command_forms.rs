@@ -13,6 +13,7 @@ const VALUES: &[(&str, &str)] = &[
     ("on", "rule"),
     ("yes", "yes"),
     ("ready", "ready"),
+    ("failed", "failed"),
     ("127.0.0.1:1", "ip:port host:peerport"),
     ("return(1)", "script"),
     ("0123456789012345678901234567890123456789", "sha1"),

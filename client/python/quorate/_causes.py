@@ -114,4 +114,11 @@ UNKNOWN_TO_OLD_NODES = [
     (4, r"^DEDUP must be a number from \d to 2592000000, not \d{10}"),
     (4, r"^DELAY must be a number from \d to 2592000000, not \d{10}"),
     (4, r"^the time of RATE must be a number from \d to 2592000000, not \d{10}"),
+    (5, r"^unknown command 'QFIND'"),
+    (5, r"^unknown command 'QHISTORY'"),
+    (5, r"^'CHILDREN' is not a message id"),
+    (5, r"^syntax error: unknown option 'HISTORY'; usage: QSET"),
+    (5, r"^syntax error: unknown option 'NAME'.*; usage: PUB"),
+    (5, r"^syntax error: unknown option 'WORKER'; usage: FETCH"),
+    (5, r"^syntax error: unknown option 'WORKER'; usage: SUB"),
 ]

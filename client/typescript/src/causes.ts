@@ -112,4 +112,11 @@ export const UNKNOWN_TO_OLD_NODES: [number, RegExp][] = [
   [4, /^DEDUP must be a number from \d to 2592000000, not \d{10}/],
   [4, /^DELAY must be a number from \d to 2592000000, not \d{10}/],
   [4, /^the time of RATE must be a number from \d to 2592000000, not \d{10}/],
+  [5, /^unknown command 'QFIND'/],
+  [5, /^unknown command 'QHISTORY'/],
+  [5, /^'CHILDREN' is not a message id/],
+  [5, /^syntax error: unknown option 'HISTORY'; usage: QSET/],
+  [5, /^syntax error: unknown option 'NAME'.*; usage: PUB/],
+  [5, /^syntax error: unknown option 'WORKER'; usage: FETCH/],
+  [5, /^syntax error: unknown option 'WORKER'; usage: SUB/],
 ];

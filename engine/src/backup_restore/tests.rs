@@ -158,7 +158,8 @@ fn full() -> (Old, Vec<u64>) {
     old.run("SUB listened");
     old.run("FETCH awaited BLOCK 60000");
     old.state.begin_entry(FeatureLevel::NEWEST);
-    let id = number(&old.run("PUB slow m HEADER trace 1"));
+    old.run("QSET slow HISTORY 9 60000");
+    let id = number(&old.run("PUB slow m HEADER trace 1 NAME named"));
     for line in ["QSET slow RATE 1 1000", "FETCH slow", &format!("NACK slow {id} REASON why"), "QPAUSE slow"]
     {
         old.run(line);
@@ -203,9 +204,9 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let after = table_rows(&mut state);
     // A restore keeps these tables unchanged: the feature level, keys, payloads, their times, the
     // ids that publishers gave them, the number of the last topic, reasons, throttles, tenants,
-    // steps, scripts, and users.
+    // steps, histories, scripts, and users.
     for table in
-        [207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 627, 628, 630, 631, 701, 801, 802]
+        [207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 627, 628, 630, 631, 640, 701, 801, 802]
             .into_iter()
             .chain(411..=425)
     {

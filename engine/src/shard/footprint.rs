@@ -63,6 +63,7 @@ impl Footprint {
                 + keys * KEY_MEMORY_BYTES
                 + other_rows * ROW_MEMORY_BYTES
                 + excess_bytes
+                + state.history_size().memory_bytes
                 + state.queues.len() as u64 * TOPIC_MEMORY_BYTES
                 + state.queues.view().items() * MESSAGE_MEMORY_BYTES;
             let snapshot_bytes = key_bytes - keys * (STORE_ROW - KEY_SNAPSHOT_BYTES)

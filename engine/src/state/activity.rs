@@ -18,11 +18,13 @@ pub enum DropCause {
     SessionTimeout,
     SessionLimit,
     ReplyLimit,
+    HistoryLimit,
+    HistoryRoom,
 }
 
 impl DropCause {
     /// Each cause with its label in the metrics.
-    pub const LABELS: [(Self, &str); 11] = [
+    pub const LABELS: [(Self, &str); 13] = [
         (Self::MessageTtl, "message_ttl"),
         (Self::NoGroup, "no_group"),
         (Self::Duplicate, "duplicate"),
@@ -34,6 +36,8 @@ impl DropCause {
         (Self::SessionTimeout, "session_timeout"),
         (Self::SessionLimit, "session_limit"),
         (Self::ReplyLimit, "reply_limit"),
+        (Self::HistoryLimit, "history_limit"),
+        (Self::HistoryRoom, "history_room"),
     ];
 }
 

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId};
-use quorate_protocol::op::Headers;
+use quorate_protocol::op::{EventOutcome, Headers};
 
 /// The names of a topic and of one of its groups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +28,17 @@ pub struct ListedMessage {
     /// For a dead letter, the group in which it has failed.
     pub origin: Option<Rc<GroupName>>,
     pub unique: Option<Bytes>,
+}
+
+/// An event in the history of a topic.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ListedEvent {
+    pub id: u64,
+    pub place: Rc<GroupName>,
+    pub first_id: u64,
+    pub outcome: EventOutcome,
+    /// The result of `content_hash`, if the event has the message.
+    pub content: Option<u64>,
 }
 
 /// Something that a client has stored. With other contents, it is another item.
@@ -72,6 +83,12 @@ pub enum Item {
         id: Bytes,
         message: u64,
     },
+    History {
+        topic: Bytes,
+        events: u32,
+        age_ms: u64,
+    },
+    Event(ListedEvent),
     /// Without an `owner`, the lock belongs to `Lifetime::holder`.
     Lock {
         name: Bytes,

@@ -46,7 +46,7 @@ use core::ops::RangeInclusive;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId, ShardId};
 use quorate_protocol::op::{Op, WaitingRead};
-use quorate_protocol::peer::{OpenSession, Renewal, Work};
+use quorate_protocol::peer::{HistorySize, OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::{key_read, key_write, leader_read, other_read, other_write};
@@ -155,6 +155,12 @@ impl State {
 
     pub(crate) fn client_session_count(&self) -> usize {
         self.sessions.client_count()
+    }
+
+    /// The room that all histories need, and that `Work::DropEvents` can free.
+    #[must_use]
+    pub fn history_size(&self) -> HistorySize {
+        self.queues.view().history_size()
     }
 
     /// Returns true if a user exists. Only shard 0 has users.
@@ -395,8 +401,10 @@ impl State {
             }
             Work::SetClock(unix_ms) => {
                 self.keys.set_clock(unix_ms);
+                self.queues.set_clock(ctx, unix_ms);
                 Reply::OK
             }
+            Work::DropEvents(wanted) => Reply::int(self.queues.drop_events(ctx, wanted, out)),
             Work::Forget(node) => Reply::Int(i64::from(self.forget(ctx, node, out))),
             Work::Move(member) => {
                 if let Some(membership) = &mut self.membership {
@@ -652,7 +660,9 @@ impl State {
             Op::ListTenants(list) => self.queues.view().list_tenants(cx, list),
             Op::ListEntries(list) => self.queues.view().list_entries(cx, self.keys.clock(), list),
             Op::Peek(peek) => self.queues.view().peek(peek),
-            Op::JobsPage(page) => self.queues.view().jobs_page(cx, self.keys.clock(), page),
+            Op::JobsPage(page) => self.queues.view().jobs_page(cx, self.level, self.keys.clock(), page),
+            Op::FindName(op) => self.queues.view().find_name(op),
+            Op::ListEvents(op) => self.queues.view().events_page(cx, self.level, op),
             Op::GetJob(op) => self.queues.view().get_job(cx, self.keys.clock(), op),
             Op::AwaitJob(op) => {
                 let job = self.queues.view().get_job(cx, self.keys.clock(), &op.job);

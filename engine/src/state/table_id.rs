@@ -95,6 +95,7 @@ table_ids! {
     QueueCounters = 607,
     Topics = 601,
     Groups = 603,
+    Histories = 640 since History,
     LastServed = 612,
     MessageChunks = 609,
     Messages = 602,

@@ -15,7 +15,7 @@ use crate::op::{
 use crate::reply::{Code, Failure};
 use crate::wire::Added;
 
-const NUMBER_MAX: u64 = i64::MAX.cast_unsigned();
+pub(super) const NUMBER_MAX: u64 = i64::MAX.cast_unsigned();
 
 /// Reads the name and the value of PUB HEADER.
 pub(super) fn header(words: &mut Words<'_>, Headers(headers): &mut Headers) -> Result<(), Failure> {
@@ -90,24 +90,48 @@ pub(super) fn get(words: &mut Words<'_>) -> Parsed {
     }
 }
 
-fn ids(words: &mut Words<'_>) -> Result<JobIds, Failure> {
+/// Reads a topic, its IDs, and the options behind them.
+fn ids(words: &mut Words<'_>, known: &'static [&'static str]) -> Result<JobIds, Failure> {
     let topic = words.topic()?;
+    // The first word is an ID, whatever it looks like.
+    let is_option = |word: &&Bytes| known.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+    let option_count = words.rest.iter().skip(1).rev().take_while(is_option).count();
+    let (ids, options) = words.rest.split_at(words.rest.len() - option_count);
+    words.rest = ids;
     let ids = words.take_up_to(MANY_MAX, "id")?.iter().map(job_id).collect::<Result<_, _>>()?;
-    Ok(JobIds { topic, ids, forget: Added(None), rights: DeadLetterRights(None) })
+    let mut jobs =
+        JobIds { topic, ids, forget: Added(None), children: false, rights: DeadLetterRights(None) };
+    words.rest = options;
+    let mut seen = 0;
+    while let Some(option) = words.option(known, &mut seen)? {
+        match option {
+            "FORGET" => jobs.forget.0 = Some(()),
+            _ => jobs.children = true,
+        }
+    }
+    Ok(jobs)
 }
 
 pub(super) fn remove(words: &mut Words<'_>) -> Parsed {
-    // The first two words are the topic and an ID.
-    let option = words
-        .rest
-        .split_last()
-        .filter(|(last, rest)| rest.len() >= 2 && last.eq_ignore_ascii_case(b"FORGET"));
-    let forget = Added(option.map(|(_, rest)| words.rest = rest));
-    op(Op::RemoveJobs(JobIds { forget, ..ids(words)? }))
+    op(Op::RemoveJobs(ids(words, &["FORGET", "CHILDREN"])?))
 }
 
 pub(super) fn retry(words: &mut Words<'_>) -> Parsed {
-    op(Op::RetryJobs(ids(words)?))
+    op(Op::RetryJobs(ids(words, &["CHILDREN"])?))
+}
+
+/// Reads the value of the option TENANT, KEY or CONTAINS.
+pub(super) fn filter_option(
+    words: &mut Words<'_>,
+    option: &str,
+    filter: &mut JobFilter,
+) -> Result<(), Failure> {
+    match option {
+        "TENANT" => filter.tenant = Some(tenants::name(words)?),
+        "KEY" => filter.key = Some(words.name("message key")?),
+        _ => filter.text = Some(words.name("text of CONTAINS")?),
+    }
+    Ok(())
 }
 
 /// Parses a cursor of PEEK: `from` or `from-last`.
@@ -126,9 +150,7 @@ pub(super) fn peek(words: &mut Words<'_>) -> Parsed {
     let known = &["COUNT", "CURSOR", "STATE", "GROUP", "MAXBODY", "TENANT", "KEY", "CONTAINS"];
     while let Some(option) = words.option(known, &mut seen)? {
         match option {
-            "TENANT" => filter.0.get_or_insert_default().tenant = Some(tenants::name(words)?),
-            "KEY" => filter.0.get_or_insert_default().key = Some(words.name("message key")?),
-            "CONTAINS" => filter.0.get_or_insert_default().text = Some(words.name("text of CONTAINS")?),
+            "TENANT" | "KEY" | "CONTAINS" => filter_option(words, option, filter.0.get_or_insert_default())?,
             "COUNT" => count = Some(words.count("COUNT", FETCH_MAX)?),
             "CURSOR" => cursor = Some(id_range(&words.next()?)?),
             "STATE" => {

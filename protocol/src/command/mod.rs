@@ -17,6 +17,7 @@ mod cluster;
 mod connection;
 mod docs;
 mod hashes;
+mod history;
 mod jobs;
 mod keys;
 mod lists;

@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure, group, integer, receipt, with_advice};
+use super::argument_reader::{Words, check_name, failure, group, integer, receipt, with_advice};
 use super::lists::{ListOptions, list_options};
 use super::parsed::{Parsed, op};
 use super::steps::Parent;
-use super::{jobs, tenants};
+use super::{history, jobs, tenants};
 use crate::aliases;
 use crate::limits::{
     BACKOFF_MAX, FETCH_MAX, LEASES_COUNT, LEASES_COUNT_MAX, MANY_MAX, MAX_DELIVER, PREFETCH, PREFETCH_MAX,
-    PRIORITY_MAX, REASON_BYTES_MAX, TOPIC_MESSAGES_MAX, TOPICS_COUNT, TOPICS_COUNT_MAX,
+    PRIORITY_MAX, REASON_BYTES_MAX, TOPIC_MESSAGES_MAX, TOPICS_COUNT, TOPICS_COUNT_MAX, WORKER_NAME_MAX,
 };
 use crate::op::{
     Ack, DEAD_LETTERS, Extend, Fence, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Op, Pub, QSet,
@@ -19,17 +19,24 @@ use crate::op::{
 use crate::reply::{Code, Failure};
 use crate::wire::Added;
 
+const NAME_EXCLUDES: &str = "NAME excludes ID, UNIQUE and PARENT; the name alone prevents duplicates";
+
 pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
     let topic = words.topic()?;
     let mut publish = Pub::new(topic, words.value("message")?);
     let known = &[
-        "ID", "UNIQUE", "KEY", "PRIORITY", "DELAY", "AT", "TTL", "FENCE", "FULL", "TENANT", "PARENT",
+        "ID", "UNIQUE", "KEY", "PRIORITY", "DELAY", "AT", "TTL", "FENCE", "FULL", "TENANT", "PARENT", "NAME",
         "HEADER",
     ];
     let (mut parent, mut seen) = (None, 0);
     while let Some(option) = words.option(known, &mut seen)? {
         match option {
+            "ID" | "NAME" if publish.id.is_some() => return Err(words.syntax(NAME_EXCLUDES)),
             "ID" => publish.id = Some(words.name("message ID")?),
+            "NAME" => {
+                publish.id = Some(words.name("job name")?);
+                publish.is_name.0 = Some(());
+            }
             "UNIQUE" => publish.unique = Some(words.name("UNIQUE text")?),
             "TENANT" => publish.tenant.0 = Some(tenants::name(words)?),
             "PARENT" => parent = Some(Box::new(Parent::read(words)?)),
@@ -58,23 +65,33 @@ pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
             }
         }
     }
+    if publish.is_name.is_some() && (publish.unique.is_some() || parent.is_some()) {
+        return Err(words.syntax(NAME_EXCLUDES));
+    }
     match parent {
         None => op(Op::Pub(publish.into())),
         Some(parent) => parent.of(publish, words),
     }
 }
 
+fn worker(words: &mut Words<'_>) -> Result<Added<Box<Bytes>>, Failure> {
+    let name = words.next()?;
+    check_name(&name, "worker", WORKER_NAME_MAX)?;
+    Ok(Added(Some(name.into())))
+}
+
 pub(super) fn fetch(words: &mut Words<'_>) -> Parsed {
     let mut fetch = Fetch::new(words.topic()?, 1);
     let mut seen = 0;
     while let Some(option) =
-        words.option(&["GROUP", "COUNT", "BLOCK", "LEASE", "DETACHED", "FULL"], &mut seen)?
+        words.option(&["GROUP", "COUNT", "BLOCK", "LEASE", "DETACHED", "FULL", "WORKER"], &mut seen)?
     {
         match option {
             "GROUP" => fetch.group = group(words)?,
             "COUNT" => fetch.count = words.count("COUNT", FETCH_MAX)?,
             "BLOCK" => fetch.block = words.millis("BLOCK", 0)?,
             "FULL" => fetch.full = true,
+            "WORKER" => fetch.worker = worker(words)?,
             "DETACHED" => fetch.detached = true,
             _ => fetch.lease = Some(words.millis("LEASE", 1)?),
         }
@@ -165,13 +182,13 @@ pub(super) fn extend(words: &mut Words<'_>) -> Parsed {
 }
 
 pub(super) fn subscribe(words: &mut Words<'_>) -> Parsed {
-    let mut sub =
-        Sub { topic: words.topic()?, group: None, prefetch: PREFETCH, full: Added(None), lease: None };
+    let mut sub = Sub::new(words.topic()?, PREFETCH);
     let mut seen = 0;
-    while let Some(option) = words.option(&["GROUP", "PREFETCH", "LEASE", "FULL"], &mut seen)? {
+    while let Some(option) = words.option(&["GROUP", "PREFETCH", "LEASE", "FULL", "WORKER"], &mut seen)? {
         match option {
             "GROUP" => sub.group = group(words)?,
             "FULL" => sub.full.0 = Some(()),
+            "WORKER" => sub.worker = worker(words)?,
             "PREFETCH" => sub.prefetch = words.count("PREFETCH", PREFETCH_MAX)?,
             _ => sub.lease = Some(words.millis("LEASE", 1)?),
         }
@@ -215,6 +232,7 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
         "ONEXPIRY",
         "TENANT",
         "RESET",
+        "HISTORY",
     ];
     let (mut tenant, mut resets, mut max_len, mut seen) = (None, false, None, 0);
     while let Some(option) = words.option(known, &mut seen)? {
@@ -226,6 +244,7 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
             "MAXLEN" if jobs::takes_off(words) => max_len = Some(None),
             "MAXLEN" => max_len = Some(Some(words.number("MAXLEN", 1, TOPIC_MESSAGES_MAX as u64)?)),
             "TENANT" => tenant = Some(tenants::name_or_all(words)?),
+            "HISTORY" => set.history.0 = Some(history::limits(words)?),
             "RESET" => resets = true,
             "RATE" => set.throttle.0.get_or_insert_default().rate = Some(jobs::rate(words)?),
             "MAXLEASED" => {

@@ -9,7 +9,8 @@ use std::sync::LazyLock;
 use super::argument_reader::Words;
 use super::parsed::Parsed;
 use super::{
-    cluster, connection, hashes, jobs, keys, live_messages, locks, queues, scripts, steps, tenants, users,
+    cluster, connection, hashes, history, jobs, keys, live_messages, locks, queues, scripts, steps, tenants,
+    users,
 };
 use crate::op::Op;
 
@@ -320,12 +321,14 @@ pub static TABLE: &[Spec] = &[
         "Checks a fencing token. In a transaction, a stale token aborts the whole transaction.",
         "1 while the lock is held with this token, otherwise 0", "O(log n)"),
     row!(17 "FETCH" -2 WAITS, ONE, Queues, No, queues::fetch,
-        "FETCH topic [GROUP g] [COUNT n] [BLOCK ms] [LEASE ms] [DETACHED] [FULL]",
+        "FETCH topic [GROUP g] [COUNT n] [BLOCK ms] [LEASE ms] [DETACHED] [FULL] [WORKER text]",
         "Receives messages. No other consumer of the group receives them until the lease ends (default 30 s) or the connection \
-        closes. With DETACHED, the messages stay leased when the connection closes. FULL needs feature level 3.",
+        closes. With DETACHED, the messages stay leased when the connection closes. FULL needs feature level 3. \
+        WORKER (level 5) names the consumer for QGET and the history.",
         "`[[id, attempt, body], ...]`, or nil if no message arrives within BLOCK (default 0); -NOGROUP if the group does not exist. \
         With FULL, each delivery is a map: id, attempt, failures, max_deliver (nil for a dead letter), first_id, age, key, headers, \
-        body; for a dead letter also topic, group and reason; from level 4 on, for a message with TTL also expires_in and on_expiry",
+        body; for a dead letter also topic, group and reason; from level 4 on, for a message with TTL also expires_in and on_expiry; \
+        from level 5 on, also salt, and name if the job has one",
         "O(log n) per message"),
     row!(50 "FLUSHALL" -1 WRITE, NONE, Keys, SoleWriter, keys::flush_all, "FLUSHALL [ASYNC | SYNC]",
         "Deletes the keys of all databases, atomically within each shard. Locks and queues stay.", "OK", "O(1) per shard"),
@@ -516,12 +519,13 @@ pub static TABLE: &[Spec] = &[
         "milliseconds; -1 if the key has no deadline, -2 if it does not exist", "O(log n)"),
     row!(16 "PUB" -3 WRITE, ONE, Queues, Id, queues::publish,
         "PUB topic message [ID id] [UNIQUE text] [KEY key] [PRIORITY 0-9] [DELAY ms | AT unix-ms] [TTL ms] [FENCE lock token] \
-        [HEADER name value] [FULL] [TENANT name] [PARENT topic id@attempt name]",
+        [HEADER name value] [FULL] [TENANT name] [PARENT topic id@attempt name] [NAME text]",
         "Publishes a message. The reply comes after a majority has written it to stable storage. Messages with the same KEY are \
         delivered in order. After its TTL, a message is not delivered any more, not even to retry it: it is dropped, or becomes \
         a dead letter (QSET ONEXPIRY). HEADER can be repeated, and needs feature level 3. FULL, TENANT and PARENT need level 4. \
-        With PARENT, the message is a child of this job, and a repetition with this name stores nothing.",
-        "the message id; if the same ID was used within the window of DEDUP, or a message with the same UNIQUE text waits for its \
+        With PARENT, the message is a child of this job, and a repetition with this name stores nothing. \
+        NAME (level 5) is an ID whose window of DEDUP begins when the job ends, and is resent like ID.",
+        "the message id; if the topic knows the ID or NAME, or a message with the same UNIQUE text waits for its \
         first delivery, the id of that message. With FULL, a map: id, duplicate (1 in these two cases, otherwise 0). \
         With PARENT, 0 if the delivery is stale", "O(log n)"),
     row!(106 "PUBLISH" 3 Flags::PUBSUB.union(FAST), NONE, LiveMessages, Never, live_messages::publish_live, "PUBLISH channel message",
@@ -537,12 +541,23 @@ pub static TABLE: &[Spec] = &[
         "Deletes all messages of a topic. Settings, groups and consumers stay.", "the number of deleted messages", "O(groups)"),
     row!(31 "QDEL" 2 WRITE, ONE, Queues, SoleWriter, queues::queue_del, "QDEL topic",
         "Deletes a topic with its messages, settings and groups.", "the number of deleted messages", "O(groups)"),
+    row!(165 "QFIND" 3 READ, ONE, Queues, Read, history::find, "QFIND topic name",
+        "Finds the job that holds a NAME or ID of PUB. It needs feature level 5.",
+        "the first id of the job, as long as a PUB with this name would be a duplicate; otherwise nil", "O(log n)"),
     row!(135 "QGET" -3 READ, ONE, Queues, Read, jobs::get, "QGET topic id [MAXBODY n] [WAIT ms [RESULT key]]",
         "Describes a job, also if it has become a dead letter. MAXBODY cuts the body to n bytes. It needs feature level 3. With WAIT \
         (level 4), the reply comes as soon as the job is dead or gone, or else after ms. RESULT names a key that a worker sets in \
         the transaction of its ACK. The wait then also ends when the first of several groups has done that.",
         "a map: id, first_id, state, failures, reason, reason_age, age, key, priority, headers, size, body, groups, waits_for, \
-        and tenant, steps and parent if it has them; nil if the job is settled, removed or unknown. With RESULT: `[the value of the key, this reply]`", "O(groups * log n)"),
+        and tenant, steps, parent, name and worker if it has them; nil if the job is settled, removed or unknown. With RESULT: `[the value of the key, this reply]`", "O(groups * log n)"),
+    row!(166 "QHISTORY" -2 READ, ONE, Queues, Read, history::list,
+        "QHISTORY topic [CURSOR cursor] [COUNT n] [JOB id] [NAME name] [TENANT name] [KEY key] \
+        [OUTCOME failed|done|dead|removed|expired] [CONTAINS text] [MAXBODY n]",
+        "Lists the events in the history of a topic that match all options, the newest first, by default 100. QSET HISTORY turns \
+        the history on. MAXBODY cuts each body and value. It needs feature level 5.",
+        "`[cursor, [map, ...]]`; a page may be empty before the cursor is 0. Each map has outcome, first_id, name, tenant, key, \
+        group, attempt, worker, reason, published_at, started_at and ended_at; unless the outcome is failed, also headers, body, \
+        size, parent, steps, entries and dlq", "O(log n) per event with JOB or NAME; otherwise O(events), page by page"),
     row!(23 "QINFO" 2 READ, ONE, Queues, Read, queues::queue_info, "QINFO topic", "Describes a topic and its groups.",
         "a map of counts, ages and settings, or nil if the topic does not exist", "O(groups)"),
     row!(133 "QLEASES" -2 READ, ONE, Queues, Read, queues::queue_leases, "QLEASES topic [FROM id] [COUNT n]",
@@ -558,20 +573,22 @@ pub static TABLE: &[Spec] = &[
         "Stops the deliveries to all groups of a topic, or to one. PUB and running jobs go on. It needs feature level 3. \
         With TENANT (level 4), it stops only those of this tenant, in all groups.",
         "OK; -NOGROUP if the group does not exist", "O(groups)"),
-    row!(136 "QREMOVE" -3 WRITE, ONE, Queues, SoleWriter, jobs::remove, "QREMOVE topic id [id ...] [FORGET]",
+    row!(136 "QREMOVE" -3 WRITE, ONE, Queues, SoleWriter, jobs::remove, "QREMOVE topic id [id ...] [FORGET] [CHILDREN]",
         "Removes jobs in any state from all groups, with their dead letters. A consumer that has one can no longer \
-        acknowledge it. It needs feature level 3. With FORGET (level 4), the ID of their PUB can be used again at once.",
-        "the number of removed jobs", "O(groups * log n) per job"),
+        acknowledge it. It needs feature level 3. With FORGET (level 4), the ID or NAME of their PUB can be used again at once. \
+        With CHILDREN (level 5), it also removes their open children, and theirs.",
+        "the number of removed jobs, with the children", "O(groups * log n) per job"),
     row!(139 "QRESUME" -2 WRITE, ONE, Queues, SoleWriter, jobs::resume, "QRESUME topic [GROUP g | TENANT name]",
         "Ends the pause of all groups of a topic, or of one. It needs feature level 3. Only TENANT (level 4) ends the pause of a \
         tenant.",
         "OK; -NOGROUP if the group does not exist", "O(groups)"),
-    row!(137 "QRETRY" -3 WRITE, ONE, Queues, No, jobs::retry, "QRETRY topic id [id ...]",
-        "Makes delayed jobs ready, and returns dead letters to the groups in which they failed. It needs feature level 3.",
-        "the number of jobs that have become ready", "O(groups * log n) per job"),
+    row!(137 "QRETRY" -3 WRITE, ONE, Queues, No, jobs::retry, "QRETRY topic id [id ...] [CHILDREN]",
+        "Makes delayed jobs ready, and returns dead letters to the groups in which they failed. It needs feature level 3. \
+        With CHILDREN (level 5), their failed children run again too, and theirs.",
+        "the number of jobs that have become ready, with the children that will run again", "O(groups * log n) per job"),
     row!(22 "QSET" -2 WRITE, ONE, Queues, SoleWriter, queues::queue_set,
         "QSET topic [LEASE ms] [MAXDELIVER n] [BACKOFF ms ...] [DLQ topic] [DEDUP ms] [MAXLEN n] [KEYLIMIT n] \
-        [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [ONEXPIRY DROP|DEAD] | \
+        [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [ONEXPIRY DROP|DEAD] [HISTORY n ms | HISTORY OFF] | \
         QSET topic TENANT name [RESET] [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [MAXLEN n | MAXLEN OFF]",
         "Changes the settings of a topic: the lease of a delivery (default 30 s), the number of failures that make a message a dead \
         letter (16), the delays before the next deliveries of a failed message (none), the topic for dead letters (topic.dlq), the \
@@ -579,7 +596,9 @@ pub static TABLE: &[Spec] = &[
         same KEY are processed at a time (1). From feature level 3 on, RATE limits the deliveries to each group in any time \
         of ms, and MAXLEASED the messages that its consumers have at a time. From level 4 on, ONEXPIRY says whether a message \
         whose TTL is over is dropped (the default) or becomes a dead letter. With TENANT (level 4), it changes the limits of one \
-        tenant, or for the name `*` the defaults, which apply to each. RESET first forgets the earlier values.",
+        tenant, or for the name `*` the defaults, which apply to each. RESET first forgets the earlier values. \
+        HISTORY (level 5) keeps the newest n failures and ends of jobs, with their bodies, each for at most ms. It is OFF by \
+        default, and OFF deletes them.",
         "OK; -CROSSSLOT if the DLQ belongs to another shard", "O(log n)"),
     row!(161 "QSIGNAL" 5 WRITE, ONE, Queues, No, steps::signal, "QSIGNAL topic id name value",
         "Sends a signal to a job, also before the job waits for it. It needs feature level 4.",
@@ -682,9 +701,9 @@ pub static TABLE: &[Spec] = &[
         -EXECABORT with that command and its error. It needs feature level 4.", "OK, among the replies of EXEC", "O(1)"),
     row!(101 "STRLEN" 2 READ, ONE, Keys, Read, keys::strlen, "STRLEN key", "Returns the length of a value.",
         "bytes; 0 if the key does not exist", "O(log n)"),
-    row!(20 "SUB" -2 WRITE.union(Flags::PUBSUB), ONE, Queues, Idempotent, queues::subscribe, "SUB topic [GROUP g] [PREFETCH n] [LEASE ms] [FULL]",
+    row!(20 "SUB" -2 WRITE.union(Flags::PUBSUB), ONE, Queues, Idempotent, queues::subscribe, "SUB topic [GROUP g] [PREFETCH n] [LEASE ms] [FULL] [WORKER text]",
         "Subscribes to a topic. Messages arrive as `message topic id attempt body`, with at most PREFETCH (default 64) of them and about 16 MiB unacknowledged. \
-        With FULL, they arrive as `delivery topic group map`, with the map of FETCH FULL.",
+        With FULL, they arrive as `delivery topic group map`, with the map of FETCH FULL. WORKER (level 5) is that of FETCH.",
         "OK, then the messages; -NOGROUP if the group does not exist", "O(log n)"),
     row!(111 "SUBSCRIBE" -2 Flags::PUBSUB, NONE, LiveMessages, Idempotent, live_messages::subscribe_channels, "SUBSCRIBE channel [channel ...]",
         "Subscribes to channels. Messages arrive as `message channel message`.",

@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::description::{Change, Description, Merge, Names, Place, Takes, Wait, change, read, write};
 use super::hashes::{HashChange, HashQuery, HashRead, HashWrite};
+use super::history::{FindName, ListEvents};
 use super::jobs::{AwaitJob, DeadLetterRights, GetJob, JobFilter, JobIds, JobsPage, Pause};
 use super::keys::{
     Append, BitCount, Copy, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
@@ -340,6 +341,12 @@ commands! {
         /// Describes a job.
         GetJob(op: GetJob) = 93, "QGET", LevelChange::Jobs.level(), Takes::Rights(&mut op.rights) =>
             read(Topic(&op.topic)).large_reply(true).holds(op.rights.bytes());
+        /// Finds a job by its name.
+        FindName(op: FindName) = 118, "QFIND", LevelChange::JobNames.level(), Takes::Nothing =>
+            read(Topic(&op.topic)).holds(op.name.len());
+        /// Lists the events in the history of a topic.
+        ListEvents(op: Box<ListEvents>) = 119, "QHISTORY", LevelChange::History.level(), Takes::Rights(&mut op.rights) =>
+            read(Topic(&op.topic)).large_reply(true).holds(op.bytes());
         /// Reads the text of a script that the client's node does not know, by its SHA-1.
         ReadScript(sha: Bytes) = 67, "EVALSHA", FIRST, Takes::Nothing =>
             read(Cluster).for_all_users().large_reply(true).holds(256);
@@ -382,7 +389,7 @@ commands! {
                 .fence(op.fence.as_ref())
                 .holds(op.stored_bytes().wrapping_add(length(op.id.as_ref())));
         /// Receives messages.
-        Fetch(op: Fetch) = 17, "FETCH", option_level(op.full, LevelChange::FullDeliveries), Takes::Nothing =>
+        Fetch(op: Fetch) = 17, "FETCH", consumer_level(op.full, op.worker.is_some()), Takes::Nothing =>
             write(Topic(&op.topic), Little, InOrder).in_multi().acquires().waits(ForTurn, op.block).large_reply(true);
         /// Acknowledges messages.
         Ack(op: Ack) = 18, "ACK", option_level(op.result.is_some(), LevelChange::Steps), Takes::Nothing => ack(op);
@@ -410,24 +417,24 @@ commands! {
         Extend(op: Extend) = 24, "EXTEND", FIRST, Takes::Nothing =>
             delivery(&op.topic, &op.receipt, Renews { passes: op.receipt.attempt.is_some() });
         /// Subscribes to a topic.
-        Sub(op: Sub) = 20, "SUB", option_level(op.full.is_some(), LevelChange::FullDeliveries), Takes::Nothing =>
+        Sub(op: Sub) = 20, "SUB", consumer_level(op.full.is_some(), op.worker.is_some()), Takes::Nothing =>
             write(Topic(&op.topic), Little, InOrder).acquires();
         /// Ends a subscription.
         Unsub(op: Group) = 21, "UNSUB", FIRST, Takes::Nothing =>
             write(Topic(&op.topic), Frees, InOrder).needs_session(true);
         /// Changes the settings of a topic.
         QSet(op: Box<QSet>) = 22, "QSET", settings_level(op), Takes::Nothing =>
-            write(op.dlq.as_ref().map_or(Topic(&op.topic), |dlq| Names::TwoTopics(&op.topic, dlq)), Adds, InOrder)
+            write(op.dlq.as_ref().map_or(Topic(&op.topic), |dlq| Names::TwoTopics(&op.topic, dlq)), op.demand(), InOrder)
                 .whole_topic(op.max_deliver.is_some() || op.dlq.is_some())
                 .holds(256);
         /// QSET with TENANT.
         SetTenant(op: Box<SetTenant>) = 112, "QSET", LevelChange::Tenants.level(), Takes::Nothing =>
             write(Topic(&op.topic), Adds, InOrder).whole_topic(op.tenant.is_none()).holds(512);
         /// Removes jobs in any state.
-        RemoveJobs(op: JobIds) = 94, "QREMOVE", removal_level(op), Takes::Rights(&mut op.rights) =>
+        RemoveJobs(op: JobIds) = 94, "QREMOVE", jobs_level(op), Takes::Rights(&mut op.rights) =>
             jobs(op, Frees);
         /// Makes delayed jobs and dead letters ready.
-        RetryJobs(op: JobIds) = 95, "QRETRY", LevelChange::Jobs.level(), Takes::Rights(&mut op.rights) =>
+        RetryJobs(op: JobIds) = 95, "QRETRY", jobs_level(op), Takes::Rights(&mut op.rights) =>
             jobs(op, Adds);
         /// Stops the deliveries of a topic or a group.
         Pause(op: Pause) = 96, "QPAUSE", pause_level(op), Takes::Nothing =>
@@ -577,7 +584,13 @@ fn publish_level(op: &Pub) -> FeatureLevel {
     option_level(op.headers.is_some(), LevelChange::Jobs)
         .max(option_level(op.full.is_some(), LevelChange::DuplicatesShown))
         .max(option_level(op.tenant.is_some(), LevelChange::Tenants))
+        .max(option_level(op.is_name.is_some(), LevelChange::JobNames))
         .max(time_level(delay.max(op.ttl)))
+}
+
+fn consumer_level(is_full: bool, has_worker: bool) -> FeatureLevel {
+    option_level(is_full, LevelChange::FullDeliveries)
+        .max(option_level(has_worker, LevelChange::WorkersNamed))
 }
 
 fn page_level(op: &JobsPage) -> FeatureLevel {
@@ -593,6 +606,7 @@ fn settings_level(op: &QSet) -> FeatureLevel {
     let backoff = op.backoff.iter().flatten().copied().max();
     option_level(op.throttle.is_some(), LevelChange::Throttles)
         .max(option_level(op.on_expiry.is_some(), LevelChange::ExpiryShown))
+        .max(option_level(op.history.is_some(), LevelChange::History))
         .max(time_level(op.dedup.max(window).max(backoff)))
 }
 
@@ -600,8 +614,11 @@ fn steps_level(rights: &DeadLetterRights) -> FeatureLevel {
     if rights.0.is_some() { LevelChange::DeadStepsNeedRights.level() } else { STEPS }
 }
 
-fn removal_level(op: &JobIds) -> FeatureLevel {
-    if op.forget.is_some() { LevelChange::DuplicatesShown } else { LevelChange::Jobs }.level()
+fn jobs_level(op: &JobIds) -> FeatureLevel {
+    LevelChange::Jobs
+        .level()
+        .max(option_level(op.forget.is_some(), LevelChange::DuplicatesShown))
+        .max(option_level(op.children, LevelChange::ChildrenIncluded))
 }
 
 fn length(bytes: Option<&Bytes>) -> usize {

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use crate::acl::NamePattern;
-use crate::wire::Added;
+use crate::wire::{Added, Malformed, Wire};
 use crate::{wire_enum, wire_newtype, wire_struct};
 
 /// The memory of a header or a pattern besides its text.
@@ -105,23 +105,43 @@ wire_struct! {
     }
 }
 
-wire_struct! {
-    /// The arguments of `QREMOVE topic id …` and `QRETRY topic id …`.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct JobIds {
-        /// The first topic of the jobs, or the one that holds them.
-        pub topic: Bytes,
-        /// First or present IDs; 1 to `MANY_MAX`.
-        pub ids: Vec<u64>,
-        /// `FORGET` of QREMOVE: the topic forgets the publisher IDs of the removed jobs.
-        pub forget: Added<()>,
-        /// Where the user may read and write.
-        pub rights: DeadLetterRights,
+/// The arguments of `QREMOVE topic id …` and `QRETRY topic id …`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JobIds {
+    /// The first topic of the jobs, or the one that holds them.
+    pub topic: Bytes,
+    /// First or present IDs; 1 to `MANY_MAX`.
+    pub ids: Vec<u64>,
+    /// `FORGET` of QREMOVE: the topic forgets the publisher IDs and names of the removed jobs.
+    pub forget: Added<()>,
+    /// `CHILDREN`: the command also reaches the children of the jobs, and theirs.
+    pub children: bool,
+    /// Where the user may read and write.
+    pub rights: DeadLetterRights,
+}
+
+impl Wire for JobIds {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.topic.put(out);
+        self.ids.put(out);
+        self.forget.put(out);
+        // Without CHILDREN, this byte is the one with which an `Option` begins.
+        [self.rights.0.is_some(), self.children].put(out);
+        if let Some(patterns) = &self.rights.0 {
+            patterns.put(out);
+        }
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (topic, ids, forget) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
+        let [has_patterns, children] = <[bool; 2]>::take(input)?;
+        let rights = DeadLetterRights(has_patterns.then(|| Wire::take(input)).transpose()?);
+        Ok(Self { topic, ids, forget, children, rights })
     }
 }
 
 wire_struct! {
-    /// The options of PEEK that a job must match.
+    /// The options of PEEK and QHISTORY that a job must match.
     #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub struct JobFilter {
         /// TENANT.

@@ -3,9 +3,11 @@
 use bytes::Bytes;
 
 use super::hash_slots::DEAD_LETTERS;
+use super::history::HistoryLimits;
 use super::jobs::{Headers, OnExpiry, ThrottleChange};
 use super::keys::Fence;
 use crate::limits::PRIORITY;
+use crate::resources::Demand;
 use crate::wire::{Added, Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 
@@ -28,8 +30,9 @@ wire_enum! {
 }
 
 wire_struct! {
-    /// `PUB topic body [ID id] [UNIQUE u] [TENANT t] [KEY k] [PRIORITY n] [DELAY ms | AT unix-ms]
-    /// [TTL ms] [FENCE lock token] [HEADER name value …] [FULL]`: publishes a message.
+    /// `PUB topic body [ID id | NAME text] [UNIQUE u] [TENANT t] [KEY k] [PRIORITY n] [TTL ms]
+    /// [DELAY ms | AT unix-ms] [FENCE lock token] [HEADER name value …] [FULL]`: publishes a
+    /// message.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Pub {
         /// The topic.
@@ -41,6 +44,8 @@ wire_struct! {
         /// An id that the publisher has chosen. If a second message with the same id is sent within
         /// a certain time (QSET DEDUP), it is not published.
         pub id: Option<Bytes>,
+        /// `NAME`: the time of `id` begins only when the job ends.
+        pub is_name: Added<()>,
         /// The option UNIQUE. If a message with the same UNIQUE text already waits in the topic,
         /// this message is not stored.
         pub unique: Option<Bytes>,
@@ -81,6 +86,7 @@ impl Pub {
             body: body.into(),
             full: Added(None),
             id: None,
+            is_name: Added(None),
             unique: None,
             tenant: Added(None),
             key: None,
@@ -115,6 +121,8 @@ pub struct Fetch {
     pub count: u32,
     /// The longest wait for the first message, in milliseconds. 0: no wait.
     pub block: u64,
+    /// `WORKER`: a text that the leases store, such as the host and process of the consumer.
+    pub worker: Added<Box<Bytes>>,
     /// The time that the consumer has to acknowledge each message, in milliseconds. `None`: the
     /// default of the topic.
     pub lease: Option<u64>,
@@ -131,15 +139,16 @@ impl Wire for Fetch {
         self.group.put(out);
         self.count.put(out);
         self.block.put(out);
+        self.worker.put(out);
         self.lease.put(out);
         [self.detached, self.full].put(out);
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (topic, group, count) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
-        let (block, lease) = (Wire::take(input)?, Wire::take(input)?);
+        let (block, worker, lease) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
         let [detached, full] = <[bool; 2]>::take(input)?;
-        Ok(Self { topic, group, count, block, lease, detached, full })
+        Ok(Self { topic, group, count, block, worker, lease, detached, full })
     }
 }
 
@@ -147,7 +156,16 @@ impl Fetch {
     /// A FETCH of up to `count` messages, without other options.
     #[must_use]
     pub fn new(topic: impl Into<Bytes>, count: u32) -> Self {
-        Self { topic: topic.into(), group: None, count, block: 0, lease: None, detached: false, full: false }
+        Self {
+            topic: topic.into(),
+            group: None,
+            count,
+            block: 0,
+            worker: Added(None),
+            lease: None,
+            detached: false,
+            full: false,
+        }
     }
 }
 
@@ -259,6 +277,8 @@ wire_struct! {
     pub struct Sub {
         /// The topic.
         pub topic: Bytes,
+        /// `WORKER`: a text that the leases store, such as the host and process of the consumer.
+        pub worker: Added<Box<Bytes>>,
         /// The consumer group; `None` for the default group.
         pub group: Option<Bytes>,
         /// The maximum number of delivered messages that the subscriber has not acknowledged; 1 to
@@ -269,6 +289,21 @@ wire_struct! {
         /// The time that the consumer has to acknowledge each message, in milliseconds. `None`: the
         /// default of the topic.
         pub lease: Option<u64>,
+    }
+}
+
+impl Sub {
+    /// A SUB with this PREFETCH, and without other options.
+    #[must_use]
+    pub fn new(topic: impl Into<Bytes>, prefetch: u32) -> Self {
+        Self {
+            topic: topic.into(),
+            worker: Added(None),
+            group: None,
+            prefetch,
+            full: Added(None),
+            lease: None,
+        }
     }
 }
 
@@ -300,8 +335,8 @@ wire_struct! {
 
 wire_struct! {
     /// `QSET topic [LEASE ms] [MAXDELIVER n] [BACKOFF ms …] [DLQ t] [DEDUP ms] [MAXLEN n]
-    /// [KEYLIMIT n] [RATE n ms] [MAXLEASED n] [ONEXPIRY DROP|DEAD]`: changes the settings of a
-    /// topic. A setting whose field is `None` does not change.
+    /// [KEYLIMIT n] [RATE n ms] [MAXLEASED n] [ONEXPIRY DROP|DEAD] [HISTORY n ms]`: changes the
+    /// settings of a topic. A setting whose field is `None` does not change.
     #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub struct QSet {
         /// The topic.
@@ -316,6 +351,8 @@ wire_struct! {
         /// The topic for dead letters, in the same shard. The default is the topic's name followed
         /// by `DEAD_LETTERS`.
         pub dlq: Option<Bytes>,
+        /// HISTORY; `Some(None)` is OFF.
+        pub history: Added<Option<HistoryLimits>>,
         /// The time for which the topic remembers the ID of a PUB, in milliseconds. Within this
         /// time, a second PUB with the same ID publishes nothing.
         pub dedup: Option<u64>,
@@ -328,6 +365,14 @@ wire_struct! {
         /// The maximum number of messages with the same key (PUB KEY) that consumers may process at
         /// the same time.
         pub key_limit: Option<u32>,
+    }
+}
+
+impl QSet {
+    /// A full node accepts a QSET that only deletes a history.
+    pub(super) fn demand(&self) -> Demand {
+        let only_off = || Self { topic: self.topic.clone(), history: Added(Some(None)), ..Self::default() };
+        if *self.history == Some(None) && *self == only_off() { Demand::Frees } else { Demand::Adds }
     }
 }
 

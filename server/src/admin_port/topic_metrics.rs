@@ -3,6 +3,7 @@
 //! A node reports the topics of the shards that it leads, so a sum over all nodes is right.
 
 use hyper::StatusCode;
+use quorate_protocol::limits::RUN_TIME_BOUNDS_MS;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::query::{Query, bytes_of, consumers_of, field, number_of, rows_of};
@@ -29,7 +30,8 @@ pub(super) async fn respond(query: &Query<'_>, pattern: &[u8], shared: &Shared) 
         };
     }
     let topics = rows_of(&reply);
-    ok(metrics::CONTENT_TYPE, metrics::encode(of_topics(topics).into_iter().chain(of_groups(topics))))
+    let families = of_topics(topics).into_iter().chain([run_times(topics)]).chain(of_groups(topics));
+    ok(metrics::CONTENT_TYPE, metrics::encode(families))
 }
 
 fn of_topics(topics: &[Reply]) -> [Family; 6] {
@@ -47,6 +49,17 @@ fn of_topics(topics: &[Reply]) -> [Family; 6] {
             topics.iter().map(|topic| (bytes_of(field(topic, "topic")), number_of(field(topic, name)))),
         )
     })
+}
+
+fn run_times(topics: &[Reply]) -> Family {
+    let samples = topics.iter().filter_map(|topic| {
+        let counts: Vec<u64> = rows_of(field(topic, "run_times")).iter().map(number_of).collect();
+        let times =
+            Value::durations(&RUN_TIME_BOUNDS_MS, &counts, number_of(field(topic, "run_time_sum")), 1e3);
+        (!counts.is_empty()).then(|| (bytes_of(field(topic, "topic")), times))
+    });
+    Family::histogram("topic_run_seconds", "The time from a delivery to its ACK, NACK or QWAIT")
+        .by("topic", samples)
 }
 
 fn of_groups(topics: &[Reply]) -> [Family; 4] {

@@ -32,7 +32,8 @@ impl Value {
 
     /// A histogram whose last count has no bound. A second has `per_second` units of the bounds and
     /// of the sum.
-    pub(super) fn durations(bounds: &[u64], counts: &[u64], sum: u64, per_second: f64) -> Self {
+    #[must_use]
+    pub fn durations(bounds: &[u64], counts: &[u64], sum: u64, per_second: f64) -> Self {
         // The library writes the largest number as `+Inf`.
         let bounds = bounds.iter().map(|&bound| bound as f64 / per_second).chain([f64::MAX]);
         Self::Durations(sum as f64 / per_second, bounds.zip(counts.iter().copied()).collect())
@@ -88,7 +89,9 @@ impl Family {
         Self { kind: MetricType::Gauge, ..Self::counter(name, help) }
     }
 
-    pub(super) fn histogram(name: &'static str, help: &'static str) -> Self {
+    /// Durations in buckets. It has no sample yet.
+    #[must_use]
+    pub fn histogram(name: &'static str, help: &'static str) -> Self {
         Self { kind: MetricType::Histogram, ..Self::counter(name, help) }
     }
 

@@ -30,15 +30,18 @@ macro_rules! transcripts {
 transcripts! {
     binary_requests
     causes
+    children
     connections
     databases
     failovers
     fencing_tokens
     hashes
+    history
     job_ends
     keys
     live_messages
     locks
+    names
     queues
     restarts
     scripts

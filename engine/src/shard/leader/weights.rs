@@ -42,6 +42,7 @@ pub(super) fn of_write<'a>(
     let op = match &**work {
         Work::Op(op) => op,
         Work::Cancel(_) => return (CANCEL_WEIGHT, None),
+        Work::DropEvents(_) => return (TURN_WEIGHT, None),
         _ => return (bytes, None),
     };
     let summary = work.summary();
@@ -73,7 +74,10 @@ fn of_locks_and_queues(op: &Op, state: &State) -> usize {
             let (messages, bytes) = state.queues.view().deliverable(topic, *count);
             bytes.max(messages * MESSAGE_WEIGHT)
         }
-        Op::Ack(op) => op.receipts.len() * state.queues.view().group_count(&op.topic) * RECEIPT_WEIGHT,
+        Op::Ack(op) => {
+            op.receipts.len() * state.queues.view().group_count(&op.topic) * RECEIPT_WEIGHT
+                + state.queues.view().events_work(&op.topic, op.group.as_ref(), &op.receipts)
+        }
         Op::Spawn(op) => (state.queues.view().group_count(&op.child.topic) + 2) * MESSAGE_WEIGHT,
         Op::AwaitEntries(op) => {
             let names = op.awaited.names().len();
@@ -99,7 +103,10 @@ pub(super) fn of_read(work: &Work, reply: &Reply, state: &State, time: u64) -> u
         Op::ListLeases(op) => op.count as usize * state.queues.view().group_count(&op.topic) * MESSAGE_WEIGHT,
         Op::GetJob(op) => state.queues.view().job_bytes(op),
         Op::AwaitJob(op) => state.queues.view().job_bytes(&op.job),
-        Op::JobsPage(_) | Op::ListTenants(_) => TURN_WEIGHT,
+        Op::ListEvents(op) if op.job.is_some() || op.name.is_some() => {
+            state.queues.view().indexed_events_bytes(op)
+        }
+        Op::JobsPage(_) | Op::ListTenants(_) | Op::ListEvents(_) => TURN_WEIGHT,
         op if op.is_search() => TURN_WEIGHT,
         _ => 0,
     };

@@ -8,7 +8,6 @@
 use bytes::Bytes;
 use quorate_harness::rng::Rng;
 use quorate_protocol::op::{Ack, Extend, Fetch, GroupAdd, Nack, Op, Pub, QSet, Receipt, Sub};
-use quorate_protocol::wire::Added;
 
 use super::knowledge::Knowledge;
 use super::names::{ORDERED, ORDERED_PREFETCH, SECOND_GROUP, name};
@@ -47,7 +46,7 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {
         ),
         10 => {
             let lease = Some(if rng.chance(500) { 100 + id % 100 } else { 100 + id % 1900 });
-            Op::Sub(Sub { full: Added(None), topic, group: None, prefetch: ORDERED_PREFETCH, lease })
+            Op::Sub(Sub { lease, ..Sub::new(topic, ORDERED_PREFETCH) })
         }
         _ => Op::Fetch(Fetch {
             group,

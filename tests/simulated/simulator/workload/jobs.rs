@@ -6,6 +6,7 @@ use quorate_protocol::op::{
     Ack, Commands, Expiry, Fence, FencedSet, Fetch, Incr, Lock, LockMode, Multi, Op, Pub, Receipt, Set,
     Unlock, When,
 };
+use quorate_protocol::wire::Added;
 
 use super::knowledge::{Held, Knowledge};
 use super::names::{DONE, JOBS, STEPS, WORK_LOCK, fenced_key, name};
@@ -47,6 +48,7 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64, client:
             count: u32::try_from(1 + rng.below(3)).expect("small"),
             block: if rng.chance(300) { rng.below(1000) } else { 0 },
             lease: Some(rng.below(3) * 1000 + 100 + id % 900),
+            worker: Added(None),
             full: false,
         }),
     }

@@ -42,17 +42,12 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {
             count: u32::try_from(1 + rng.below(4)).expect("small"),
             block: if rng.chance(400) { rng.below(2000) } else { 0 },
             lease: Some(rng.below(3) * 1000 + 100 + id % 900),
+            worker: Added(None),
             full: false,
         }),
         15 | 16 if !knowledge.subscribed.contains(&topic) => {
             knowledge.subscribed.push(topic.clone());
-            Op::Sub(Sub {
-                full: Added(None),
-                topic,
-                group: None,
-                prefetch: PREFETCH,
-                lease: Some(rng.below(3) * 1000 + 100 + id % 900),
-            })
+            Op::Sub(Sub { lease: Some(rng.below(3) * 1000 + 100 + id % 900), ..Sub::new(topic, PREFETCH) })
         }
         17 if !knowledge.subscribed.is_empty() => {
             let topic = knowledge.subscribed.swap_remove(rng.index(knowledge.subscribed.len()));

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::op::{Ack, DEFAULT_GROUP, Extend, Nack, Op, Receipt};
 use quorate_protocol::reply::{Code, Reply};
+use smallvec::SmallVec;
 
 use super::Queues;
 use super::failures::Cause;
@@ -23,6 +24,9 @@ use crate::state::queues::types::{
 };
 use crate::state::queues::views::replies::jobs::Returned;
 
+/// The shard times at which the deliveries of an ACK began.
+type StartTimes = SmallVec<[u64; 16]>;
+
 impl Queues {
     /// Applies ACK: settles messages that were processed.
     pub fn ack(&mut self, ctx: &Ctx, requester: &Requester, op: Ack, out: &mut Outcomes) {
@@ -33,9 +37,10 @@ impl Queues {
         };
         let mut settled = 0;
         let mut answered: BTreeMap<ConnId, Vec<DeliverySeq>> = BTreeMap::new();
+        let mut started = StartTimes::new();
         for receipt in &op.receipts {
             let Some((conn, seq)) =
-                self.acknowledge(ctx, requester.conn, group, receipt, op.result.as_deref())
+                self.acknowledge(ctx, requester.conn, group, receipt, op.result.as_deref(), &mut started)
             else {
                 continue;
             };
@@ -48,7 +53,7 @@ impl Queues {
         if settled > 0 {
             self.end_slowdown(group);
             let group = op.group.as_deref().unwrap_or(DEFAULT_GROUP);
-            self.count(ctx, &op.topic, Counted::Acknowledged { group, messages: settled });
+            self.count(ctx, &op.topic, Counted::Acknowledged { group, messages: settled, started: &started });
         }
         push_reply(out, *requester, Reply::int(settled));
         self.dispatch.wake(group);
@@ -65,6 +70,7 @@ impl Queues {
         group: GroupNumber,
         receipt: &Receipt,
         result: Option<&Bytes>,
+        started: &mut StartTimes,
     ) -> Option<(ConnId, DeliverySeq)> {
         self.note_answer(conn, group, receipt);
         let key = (group, receipt.id);
@@ -73,6 +79,9 @@ impl Queues {
             return None;
         }
         let answered = delivery.answered_by(conn);
+        if let Some(start) = delivery.lease_start() {
+            started.push(start.time);
+        }
         if self.bug.is(Bug::AckCrossesGroups) {
             self.give_result_to_parent(ctx, key, result);
             self.remove_job(ctx, self.topics.topic_of(group), receipt.id, &mut Outcomes::new());
@@ -94,6 +103,7 @@ impl Queues {
             return self.refuse(ctx, requester, Reply::error(Code::Err, text), out);
         }
         self.count_return(key.0, &op, out);
+        self.count_run_time(ctx, key);
         let reason = op.reason.0.map(|text| Reason { text, time: ctx.time });
         let returned = if op.dead {
             self.dead_letter(ctx, key, self.deliveries.failures(key) + 1, reason.as_ref());
@@ -129,6 +139,14 @@ impl Queues {
         let until = self.deliveries.lease_end(&MessageLease { until, ..lease });
         push_reply(out, *requester, Reply::int(until.saturating_sub(ctx.time)));
         self.deliver(ctx, out);
+    }
+
+    /// Counts the time of a delivery that NACK or QWAIT is about to end.
+    pub(super) fn count_run_time(&mut self, ctx: &Ctx, key: DeliveryKey) {
+        if let Some(start) = self.deliveries.get(key).and_then(Delivery::lease_start) {
+            let topic = self.topics.topic_name_of(key.0).clone();
+            self.count(ctx, &topic, Counted::Returned { started: start.time });
+        }
     }
 
     fn refuse(&mut self, ctx: &Ctx, requester: &Requester, reply: Reply, out: &mut Outcomes) {

@@ -12,7 +12,9 @@ use quorate_protocol::reply::{Code, Reply};
 use super::Queues;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
-use crate::state::queues::parts::steps::{Parent, StepEntry, StepEntryKind, StepEntryState, job_key};
+use crate::state::queues::parts::steps::{
+    Parent, RESULT_TOO_LARGE, StepEntry, StepEntryKind, StepEntryState, job_key,
+};
 use crate::state::queues::types::DeliveryKey;
 use crate::state::work_budget::WorkBudget;
 
@@ -64,11 +66,7 @@ impl Queues {
                 parent.entry.1,
                 (StepEntryState::Done, result.map(|result| &result[..])),
             ),
-            Err(why) => self.fail_child(
-                ctx,
-                &parent,
-                format!("the result of the child is too large: {why}").as_bytes(),
-            ),
+            Err(why) => self.fail_child(ctx, &parent, format!("{RESULT_TOO_LARGE}: {why}").as_bytes()),
         }
     }
 

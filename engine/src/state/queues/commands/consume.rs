@@ -12,7 +12,7 @@ use super::Queues;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::consumers::{FetchWaiter, Subscription};
-use crate::state::queues::types::{GroupNumber, Receiver};
+use crate::state::queues::types::{GroupNumber, Label, Receiver};
 use crate::state::queues::views::checks::plan::FetchBudget;
 
 impl Queues {
@@ -87,8 +87,9 @@ impl Queues {
             Ok(group) => group,
             Err(refusal) => return push_reply(out, *requester, refusal),
         };
+        let worker = op.worker.as_deref().map(|name| Label::new(name));
         let subscription =
-            Subscription { prefetch: op.prefetch, full: op.full, lease: op.lease, last_served: 0 };
+            Subscription { prefetch: op.prefetch, full: op.full, lease: op.lease, worker, last_served: 0 };
         self.consumers.subscribe((group, requester.conn), subscription);
         self.dispatch.wake(group);
         push_reply(out, *requester, Reply::OK);
@@ -159,6 +160,7 @@ fn waiter(ctx: &Ctx, requester: &Requester, op: &Fetch, group: GroupNumber) -> F
         group,
         requester: *requester,
         count: op.count,
+        worker: op.worker.as_deref().map(|name| Label::new(name)),
         lease: op.lease,
         receiver,
         deadline,

@@ -25,6 +25,7 @@ impl Queues {
         budget: &mut WorkBudget,
         out: &mut Outcomes,
     ) {
+        self.set_clock(ctx, clock);
         if self.messages.start_ages(ctx) {
             self.statistics.mark_all_changed();
         }
@@ -39,6 +40,7 @@ impl Queues {
         self.continue_ended_jobs(ctx, &mut rest);
         self.resume_deliveries(ctx, &mut rest, out);
         self.continue_answered_redrives(ctx, &mut rest);
+        self.remove_due_events(ctx, &mut rest, out);
         self.deliver(ctx, out);
         budget.join(rest);
         while let Some((time, key)) = self.deliveries.first_scheduled() {

@@ -119,8 +119,8 @@ impl Queues {
         self.deliver(ctx, out);
     }
 
-    /// Applies QDEL: deletes all messages, settings and groups of a topic. Consumers of the default
-    /// group continue to wait for messages.
+    /// Applies QDEL: deletes all messages, settings, groups and events of a topic. Consumers of the
+    /// default group continue to wait for messages.
     pub(super) fn delete_topic(
         &mut self,
         ctx: &Ctx,
@@ -144,6 +144,7 @@ impl Queues {
             self.add_default_group(ctx, number);
         }
         self.topics.reset(number);
+        self.history.delete(number);
         self.topics.forget_publisher_ids(number, self.counters.last_id(ctx));
         for group in self.topics.groups_of(number) {
             self.throttles.remove(*group);

@@ -3,10 +3,12 @@
 
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::FETCH_BYTES_MAX;
 use quorate_protocol::peer::{Delivery as Pushed, FullDelivery, Push};
 use quorate_protocol::reply::Reply;
+use quorate_protocol::wire::Added;
 
 use super::Queues;
 use crate::deliberate_bugs::Bug;
@@ -16,7 +18,9 @@ use crate::state::queues::parts::deliveries::{Accepts, Delivery, ServedAt};
 use crate::state::queues::parts::messages::Message;
 use crate::state::queues::parts::statistics::Counted;
 use crate::state::queues::parts::steps::job_key;
-use crate::state::queues::types::{DeliveryKey, GroupNumber, MessageLease, MessageState, Order, Receiver};
+use crate::state::queues::types::{
+    DeliveryKey, GroupNumber, Label, LeaseStart, MessageLease, MessageState, Order, Receiver,
+};
 use crate::state::queues::views::checks::plan::FetchBudget;
 use crate::state::work_budget::WorkBudget;
 
@@ -31,10 +35,11 @@ const SERVED_WHILE_INTERRUPTED_MAX: u32 = 2;
 
 /// To whom a message is leased, and for how many milliseconds.
 #[derive(Clone, Copy)]
-struct LeaseTerms {
+struct LeaseTerms<'a> {
     conn: ConnId,
     length: u64,
     receiver: Receiver,
+    worker: Option<&'a Label>,
 }
 
 impl Queues {
@@ -111,6 +116,7 @@ impl Queues {
             conn,
             length: self.topics.lease_length(group, row.lease),
             receiver: Receiver::Subscription,
+            worker: row.worker.as_ref(),
         };
         let attempt = self.lease_message(ctx, (group, id), size, terms);
         if out.audience == Audience::All {
@@ -145,8 +151,12 @@ impl Queues {
         audience: Audience,
     ) -> Option<Reply> {
         let &FetchWaiter { group, ref requester, count, lease, receiver, .. } = fetch;
-        let terms =
-            LeaseTerms { conn: requester.conn, length: self.topics.lease_length(group, lease), receiver };
+        let terms = LeaseTerms {
+            conn: requester.conn,
+            length: self.topics.lease_length(group, lease),
+            receiver,
+            worker: fetch.worker.as_ref(),
+        };
         // A replica that sends no reply still needs it in two cases: a client session stores it,
         // and in a transaction its size limits the later FETCHes.
         let is_stored = requester.client.is_some();
@@ -224,8 +234,8 @@ impl Queues {
     }
 
     /// Leases the message that `next_message` has returned. Returns the number of this delivery.
-    fn lease_message(&mut self, ctx: &Ctx, key: DeliveryKey, size: u32, terms: LeaseTerms) -> u32 {
-        let LeaseTerms { conn, length, receiver } = terms;
+    fn lease_message(&mut self, ctx: &Ctx, key: DeliveryKey, size: u32, terms: LeaseTerms<'_>) -> u32 {
+        let LeaseTerms { conn, length, receiver, worker } = terms;
         self.deliveries.accompany_suspect(conn);
         self.throttles.count_delivery(key.0, ctx.time);
         let mut row = self.deliveries.get(key).cloned().unwrap_or_else(|| {
@@ -240,7 +250,18 @@ impl Queues {
         }
         self.statistics.mark_changed(key.0);
         let (attempt, seq) = (self.topics.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx, size));
-        let lease = MessageLease { until: ctx.time.saturating_add(length), length, conn, seq, receiver };
+        let start = ctx
+            .level
+            .has(LevelChange::WorkersNamed)
+            .then(|| LeaseStart { time: ctx.time, worker: worker.cloned() });
+        let lease = MessageLease {
+            until: ctx.time.saturating_add(length),
+            length,
+            conn,
+            seq,
+            start: Added(start),
+            receiver,
+        };
         row.attempt = attempt;
         row.state = MessageState::Leased(lease.into());
         self.deliveries.begin_suspect_hold(ctx, conn, key, &mut row);

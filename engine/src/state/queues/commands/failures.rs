@@ -3,7 +3,7 @@
 
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
-use quorate_protocol::op::OnExpiry;
+use quorate_protocol::op::{EventOutcome, OnExpiry};
 
 use super::Queues;
 use super::job_end::JobEnd;
@@ -160,6 +160,9 @@ impl Queues {
                 if self.view().on_expiry(key) == OnExpiry::Dead { Returned::Dead } else { Returned::Dropped };
             self.expire_in_group(ctx, key, failures, reason.as_ref());
             return returned;
+        }
+        if is_failure {
+            self.add_event(ctx, key, EventOutcome::Failed, reason.as_ref().map(|reason| &reason.text));
         }
         let delay = match cause {
             Cause::Rejected(Some(delay)) | Cause::Kept(delay) => delay,

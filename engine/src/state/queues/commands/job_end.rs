@@ -10,6 +10,7 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::op::EventOutcome;
 use quorate_protocol::peer::{Push, RemovedJob};
 
 use super::Queues;
@@ -18,6 +19,9 @@ use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::queues::parts::steps::job_key;
 use crate::state::queues::types::{DeliveryKey, MessageState, Reason, TopicNumber};
 
+/// The reason in the event of `JobEnd::Revived`. Digests depend on this text.
+const REVIVED: &[u8] = b"the dead letter has returned to its topic";
+
 /// Why a job leaves a group.
 pub(super) enum JobEnd<'a> {
     /// Its consumer has sent ACK, perhaps with a result for its parent.
@@ -25,8 +29,9 @@ pub(super) enum JobEnd<'a> {
     /// It moves to the dead letters. `failures` and `reason` include the delivery that has just
     /// ended, if there is one.
     Dead { failures: u32, reason: Option<&'a Reason> },
-    /// Its TTL is over, and its topic drops such jobs.
-    Expired,
+    /// Its TTL is over, and its topic drops such jobs. `reason` is that of the delivery that has
+    /// just ended, if there is one.
+    Expired { reason: Option<&'a Reason> },
     /// QREMOVE has removed it. A consumer that has it is told through the outcomes.
     Removed(&'a mut Outcomes),
     /// Its group was deleted or purged. A consumer that has it is told through the outcomes.
@@ -41,6 +46,9 @@ impl Queues {
     /// Removes a job from a group that has not settled it. The caller must delete the message when
     /// no group needs it; `settle` does both.
     pub(super) fn end_job(&mut self, ctx: &Ctx, key @ (group, id): DeliveryKey, end: JobEnd<'_>) {
+        if !self.history.is_unused() {
+            self.add_event_of_end(ctx, key, &end);
+        }
         let mut dead_letter = None;
         match end {
             JobEnd::Done { result } => self.give_result_to_parent(ctx, key, result),
@@ -48,7 +56,7 @@ impl Queues {
                 dead_letter = Some(self.take_dead_letter(ctx, key, failures, reason));
             }
             JobEnd::Removed(out) | JobEnd::Purged(out) => self.report_removal(ctx, key, out),
-            JobEnd::Expired | JobEnd::Revived | JobEnd::Lost => {}
+            JobEnd::Expired { .. } | JobEnd::Revived | JobEnd::Lost => {}
         }
 
         self.statistics.mark_changed(group);
@@ -66,6 +74,19 @@ impl Queues {
         if let Some(dead_letter) = dead_letter {
             self.add_dead_letter(ctx, dead_letter);
         }
+    }
+
+    fn add_event_of_end(&mut self, ctx: &Ctx, key: DeliveryKey, end: &JobEnd<'_>) {
+        let last = |reason: Option<&Reason>| Some(reason.or(self.deliveries.reason(key))?.text.clone());
+        let (outcome, reason) = match *end {
+            JobEnd::Done { .. } => (EventOutcome::Done, None),
+            JobEnd::Dead { reason, .. } => (EventOutcome::Dead, last(reason)),
+            JobEnd::Expired { reason } => (EventOutcome::Expired, last(reason)),
+            JobEnd::Removed(_) => (EventOutcome::Removed, None),
+            JobEnd::Revived => (EventOutcome::Removed, Some(Bytes::from_static(REVIVED))),
+            JobEnd::Purged(_) | JobEnd::Lost => return,
+        };
+        self.add_event(ctx, key, outcome, reason.as_ref());
     }
 
     /// Ends a job in one group, and deletes its message unless another group needs it. The job must
@@ -97,6 +118,9 @@ impl Queues {
         let jobs = self.steps.jobs().map(|(job, _)| job);
         for job in jobs.filter(|(id, _)| !self.messages.contains(*id)).collect::<Vec<_>>() {
             self.steps.end(job);
+        }
+        for first_id in self.publisher_ids.named_jobs().collect::<Vec<_>>() {
+            self.end_name_if_gone(ctx, first_id);
         }
         let uniques: Vec<_> =
             self.uniques.iter().map(|(key, row)| (key.clone(), row.next, row.first)).collect();
@@ -131,7 +155,11 @@ impl Queues {
 
     /// Deletes a message whose job has ended in all groups.
     pub(super) fn delete_message(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
+        let first_id = self.publisher_ids.has_names().then(|| self.messages.first_id(id).unwrap_or(id));
         let (was_main, unique) = self.messages.remove(topic, id);
+        if let Some(first_id) = first_id {
+            self.end_name_if_gone(ctx, first_id);
+        }
         if was_main {
             self.topics.count_new(topic, id, |new| new - 1);
         }
@@ -139,6 +167,16 @@ impl Queues {
         self.steps.end_message(id);
         if let Some(text) = unique {
             self.release_unique(ctx, topic, text, id);
+        }
+    }
+
+    /// Begins the window of a job's name when its last message is gone. A message that moves is
+    /// stored in its new place before it is deleted in the old one, so the name outlasts the move.
+    fn end_name_if_gone(&mut self, ctx: &Ctx, first_id: u64) {
+        if let Some(&(topic, _)) = self.publisher_ids.name_of(first_id)
+            && !self.view().has_messages_of_job(first_id)
+        {
+            self.publisher_ids.end_name(self.topics.get(topic), first_id, ctx.time);
         }
     }
 

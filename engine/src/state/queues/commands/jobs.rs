@@ -1,6 +1,6 @@
 //! QREMOVE and QRETRY.
 //!
-//! Invariant: a command is checked for all its IDs before it changes anything.
+//! Invariant: a command is checked for all its IDs and their children before it changes anything.
 
 use alloc::vec::Vec;
 use quorate_protocol::limits::MULTI_WORK_MAX;
@@ -13,7 +13,13 @@ use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::steps::job_key;
 use crate::state::queues::types::{MessageState, NEVER, TopicNumber};
+use crate::state::queues::views::descendants::Descendants;
 use crate::state::queues::views::jobs::{JobAction, Located};
+
+const TOO_MANY_JOBS: &str =
+    "nothing was done: these jobs would delay other clients for too long; name fewer at a time";
+const TOO_MANY_CHILDREN: &str = "nothing was done: these jobs would delay other clients for too long; name fewer at \
+    a time, or first name their children, which QSTEPS lists";
 
 impl Queues {
     /// Applies QREMOVE or QRETRY.
@@ -25,22 +31,30 @@ impl Queues {
         action: JobAction,
         out: &mut Outcomes,
     ) {
+        let descendants = self.view().descendants(op, action);
         if !self.in_transaction {
-            if self.view().jobs_work(op, action) > MULTI_WORK_MAX {
-                let text = "nothing was done: these jobs would delay other clients for too long; name fewer at a time";
+            if self.view().named_jobs_work(op, action) + descendants.work > MULTI_WORK_MAX {
+                let text = if op.children { TOO_MANY_CHILDREN } else { TOO_MANY_JOBS };
                 return push_reply(out, *requester, Reply::error(Code::TooBig, text));
             }
-            if let Err(refusal) = self.view().check_jobs(op) {
+            if let Some(refusal) = self.view().check_jobs(op).err().or(descendants.refusal.clone()) {
                 return push_reply(out, *requester, refusal);
             }
         }
-        let mut jobs = 0;
+        let mut jobs = descendants.jobs;
+        self.change_descendants(ctx, descendants, action, out);
         for &id in &op.ids {
             // A NACK of the same transaction may have made a dead letter since the check.
             let is_permitted = |message: &Located| op.rights.cover(self.topics.name(message.topic));
             let messages: Vec<Located> = self.view().find_job(&op.topic, id).filter(is_permitted).collect();
             let mut has_changed = false;
-            self.forget_publisher_ids(op, id);
+            let forgotten: Vec<_> = self.view().forgotten_ids(op, id).cloned().collect();
+            for (topic, _) in &forgotten {
+                // `deliver` then removes the topic if it is empty.
+                if let Some(group) = self.topics.groups_of(*topic).first() {
+                    self.dispatch.wake(*group);
+                }
+            }
             for message in messages {
                 has_changed |= match action {
                     JobAction::Remove => {
@@ -50,18 +64,25 @@ impl Queues {
                     JobAction::Retry => self.retry(ctx, message),
                 };
             }
+            // The events of the removal have needed the name.
+            for (topic, id) in forgotten {
+                self.publisher_ids.remove(self.topics.get(topic), id);
+            }
             jobs += u64::from(has_changed);
         }
         push_reply(out, *requester, Reply::int(jobs));
         self.deliver(ctx, out);
     }
 
-    fn forget_publisher_ids(&mut self, op: &JobIds, id: u64) {
-        for (topic, id) in self.view().forgotten_ids(op, id).cloned().collect::<Vec<_>>() {
-            self.publisher_ids.remove(self.topics.get(topic), id);
-            // `deliver` then removes the topic if it is empty.
-            if let Some(group) = self.topics.groups_of(topic).first() {
-                self.dispatch.wake(*group);
+    fn change_descendants(&mut self, ctx: &Ctx, found: Descendants, action: JobAction, out: &mut Outcomes) {
+        for (parent, labels) in &found.forgotten {
+            self.steps.forget_children(*parent, labels);
+        }
+        // Children go before their parents, so that their events still show them.
+        for message in found.messages.into_iter().rev() {
+            match action {
+                JobAction::Remove => self.remove_job(ctx, message.topic, message.id, out),
+                JobAction::Retry => _ = self.retry(ctx, message),
             }
         }
     }

@@ -11,6 +11,7 @@
 //! | `messages.rs` | adds a message, and changes its state in a group |
 //! | `dead_letters.rs`, `redrive.rs` | messages that fail too often; their way back |
 //! | `ttl.rs` | messages whose TTL is over |
+//! | `events.rs` | adds events to histories, and removes the oldest ones |
 //! | `jobs.rs` | QREMOVE and QRETRY |
 //! | `steps.rs`, `children.rs` | QSTEP, QWAIT and QSIGNAL; PARENT and RESULT |
 //! | `throttles.rs`, `tenants.rs` | QPAUSE and QRESUME; the limits of groups, and of tenants |
@@ -39,6 +40,7 @@ mod deadlines;
 mod deletions;
 mod deliver;
 mod disconnect;
+mod events;
 mod failures;
 mod job_end;
 mod jobs;
@@ -64,6 +66,7 @@ use crate::state::queues::parts::counters::Counters;
 use crate::state::queues::parts::deliveries::Deliveries;
 use crate::state::queues::parts::disconnects::Disconnects;
 use crate::state::queues::parts::dispatch::Dispatch;
+use crate::state::queues::parts::history::History;
 use crate::state::queues::parts::job_changes::JobChanges;
 use crate::state::queues::parts::messages::{MessageStore, Messages};
 use crate::state::queues::parts::publisher_ids::PublisherIds;
@@ -92,6 +95,7 @@ tables! {
             throttles: Throttles,
             tenants: Tenants,
             steps: Steps,
+            history: History,
             topic_work: TopicWork,
             disconnects: Disconnects,
         }
@@ -103,6 +107,8 @@ tables! {
             /// True while a transaction is applied. Its commands were checked before, and messages
             /// are delivered only when it ends.
             in_transaction: bool,
+            /// A copy of `Keys::clock` during a log entry, for the times in events.
+            clock: i64,
             bug: ActiveBug,
         }
     }
@@ -127,6 +133,7 @@ impl Queues {
     #[inline(always)]
     pub(crate) fn view(&self) -> View<'_> {
         View {
+            counters: &self.counters,
             topics: &self.topics,
             messages: &self.messages,
             publisher_ids: &self.publisher_ids,
@@ -136,6 +143,7 @@ impl Queues {
             throttles: &self.throttles,
             tenants: &self.tenants,
             steps: &self.steps,
+            history: &self.history,
             topic_work: &self.topic_work,
             disconnects: &self.disconnects,
             statistics: &self.statistics,
@@ -233,6 +241,7 @@ impl Queues {
         self.consumers.discard_index(deferred);
         self.publisher_ids.discard_index(deferred);
         self.tenants.discard_index(deferred);
+        self.history.discard_index(deferred);
         self.messages.discard_index(deferred);
         self.statistics.discard(deferred);
     }

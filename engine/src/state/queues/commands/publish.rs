@@ -1,4 +1,4 @@
-//! PUB: stores a message, unless an earlier one stands for it (the options ID and UNIQUE).
+//! PUB: stores a message, unless an earlier one stands for it (the options ID, NAME and UNIQUE).
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -65,7 +65,12 @@ impl Queues {
         let topic = self.open_topic(&op.topic);
         self.count(ctx, &op.topic, Counted::Published);
         if let Some(publisher_id) = op.id.take() {
-            self.publisher_ids.add(self.topics.get(topic), publisher_id, id, ctx.time);
+            // A message that no group gets has ended already.
+            if op.is_name.is_some() && !self.topics.groups_of(topic).is_empty() {
+                self.publisher_ids.add_name(self.topics.get(topic), publisher_id, id);
+            } else {
+                self.publisher_ids.add(self.topics.get(topic), publisher_id, id, ctx.time);
+            }
         }
         if self.bug.is(Bug::LostMessage) {
             return self.remove_topic_if_idle(ctx.level, topic);
@@ -162,8 +167,12 @@ impl Queues {
         let topic = self.topics.find(&op.topic)?;
         if let Some(id) = &op.id
             && !self.bug.is(Bug::DedupeIgnored)
-            && let Some(first) = self.publisher_ids.renew(topic, id, ctx.time)
+            && let Some(first) =
+                self.publisher_ids.repeat(topic, id, op.is_name.is_none().then_some(ctx.time))
         {
+            if op.is_name.is_some() && self.view().has_messages_of_job(first) {
+                self.publisher_ids.turn_into_name(topic, id);
+            }
             return Some(first);
         }
         self.view().waiting_duplicate(ctx, topic.number, op.unique.as_ref()?)

@@ -54,7 +54,11 @@ impl Queues {
     ) -> Option<Reply> {
         while let Some(id) = self.next_dead_letter(redrive) {
             let payload_bytes = self.messages.payload_bytes(id).expect("an indexed message is stored");
-            if !budget.take(1 + payload_bytes as usize / MOVED_BYTES_PER_UNIT) {
+            let events = self
+                .history
+                .of_topic(redrive.topic)
+                .map_or(0, |_| self.topics.groups_of(redrive.topic).len());
+            if !budget.take((1 + events) * (1 + payload_bytes as usize / MOVED_BYTES_PER_UNIT)) {
                 return None;
             }
             redrive.next = id + 1;
@@ -112,7 +116,7 @@ impl Queues {
     /// Moves a dead letter back to the group in which it failed. Returns false and does nothing if
     /// a consumer has the dead letter now, or if the group does not exist any more.
     pub(super) fn return_dead_letter(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) -> bool {
-        if self.messages.options(id).is_none_or(|options| options.is_leased()) {
+        if !self.view().may_return(id) {
             return false;
         }
         let message = self.messages.get(id).expect("an indexed message is stored");

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::wire::Malformed;
+use quorate_protocol::wire::{Malformed, Wire};
 
 use super::Queues;
 use crate::compact_bytes::compact_bytes;
@@ -10,7 +10,8 @@ use crate::state::inventory::Listed;
 use crate::state::ordered_table::take_row;
 use crate::state::queues::parts::consumers::{FetchWaiter, SubscriptionKey};
 use crate::state::queues::parts::deliveries::{Delivery, SubqueueKey};
-use crate::state::queues::parts::messages::{LoadedMessage, MappedChunk};
+use crate::state::queues::parts::history::{Event, HistoryRow};
+use crate::state::queues::parts::messages::{LoadedMessage, MappedChunk, Message};
 use crate::state::queues::parts::topics::Group;
 use crate::state::queues::types::{DeliveryKey, GroupNumber, NO_GROUP, NO_TOPIC, Topic, TopicNumber};
 use crate::state::table_id::TableId;
@@ -32,6 +33,11 @@ impl Part for Queues {
                 self.check_topic(group.topic)?;
                 self.insert_group(number, Group { name: compact_bytes(group.name), ..group });
             }
+            TableId::Histories => {
+                let (number, row) = take_row::<u64, HistoryRow>(input)?;
+                row.topic.map_or(Ok(()), |topic| self.check_topic(topic))?;
+                self.history.set_row(number, row);
+            }
             TableId::LastServed => {
                 let (key, served_at) = take_row::<SubqueueKey, _>(input)?;
                 self.check_group(key.0)?;
@@ -44,9 +50,13 @@ impl Part for Queues {
             }
             TableId::Tenants => take_row(input).map(|(key, row)| self.load_tenant(key, row))?,
             TableId::Messages => {
-                let (id, message) = take_row(input)?;
-                let loaded = self.messages.load(id, message)?;
-                self.count_loaded_message(loaded);
+                let (id, message) = take_row::<u64, Message>(input)?;
+                if self.index_if_event(id, &message)? {
+                    self.messages.load_event(id, message)?;
+                } else {
+                    let loaded = self.messages.load(id, message)?;
+                    self.count_loaded_message(loaded);
+                }
             }
             TableId::Deliveries => {
                 let (key, delivery) = take_row::<DeliveryKey, Delivery>(input)?;
@@ -99,10 +109,24 @@ impl Queues {
     /// # Errors
     /// If the chunk is damaged.
     pub fn load_chunk(&mut self, chunk: MappedChunk) -> Result<(), Malformed> {
-        for message in self.messages.load_chunk(chunk)? {
-            self.count_loaded_message(message);
+        for (id, message) in self.messages.load_chunk(chunk)? {
+            if self.index_if_event(id, &message)? {
+                self.messages.count_event(message.body.len());
+            } else {
+                let loaded = self.messages.index_loaded(id, &message)?;
+                self.count_loaded_message(loaded);
+            }
         }
         Ok(())
+    }
+
+    /// Returns true if a loaded row of the message store is an event.
+    fn index_if_event(&mut self, id: u64, row: &Message) -> Result<bool, Malformed> {
+        let is_event = self.history.contains(row.topic);
+        if is_event {
+            self.history.add(row.topic, id, &Event::from_wire(row.body.clone())?);
+        }
+        Ok(is_event)
     }
 
     fn count_loaded_message(&mut self, LoadedMessage { id, topic, is_main }: LoadedMessage) {

@@ -142,6 +142,7 @@ impl Queues {
         let Some(row) = self.deliveries.get(key) else { return };
         let (consumer, seq) = row.answered_by(conn);
         let Some(state) = self.steps.begin_wait(job_key(key), row.attempt, kind, open) else { return };
+        self.count_run_time(ctx, key);
         self.change_delivery(key, |row| row.state = state);
         self.deliveries.restart_leases(ctx, consumer, &[seq], None);
         self.end_slowdown(key.0);

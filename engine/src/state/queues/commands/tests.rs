@@ -5,6 +5,7 @@ mod cluster_faults;
 mod deletions;
 mod files;
 mod groups;
+mod history;
 mod jobs;
 mod leftovers;
 mod lifetimes;
@@ -69,9 +70,17 @@ impl StateMachine for Queues {
             Op::GetJob(op) => {
                 push_reply(out, *requester, self.view().get_job(&ReadContext::at(ctx.time), CLOCK, &op))
             }
-            Op::JobsPage(op) => {
-                push_reply(out, *requester, self.view().jobs_page(&ReadContext::at(ctx.time), CLOCK, &op))
-            }
+            Op::JobsPage(op) => push_reply(
+                out,
+                *requester,
+                self.view().jobs_page(&ReadContext::at(ctx.time), ctx.level, CLOCK, &op),
+            ),
+            Op::FindName(op) => push_reply(out, *requester, self.view().find_name(&op)),
+            Op::ListEvents(op) => push_reply(
+                out,
+                *requester,
+                self.view().events_page(&ReadContext::at(ctx.time), ctx.level, &op),
+            ),
             Op::Extend(op) => self.extend(ctx, requester, &op, out),
             Op::Sub(op) => self.sub(ctx, requester, op, out),
             Op::Unsub(op) => self.unsub(ctx, requester, &op, out),
@@ -131,8 +140,13 @@ impl StateMachine for Queues {
         if self.topics.deleted_groups(0..=TopicNumber::MAX).next().is_none() && !self.topic_work.has_sweeps()
         {
             let is_needed = |id: &u64| {
-                let groups = self.topics.groups_of(self.messages.get(*id).unwrap().topic);
-                groups.iter().any(|group| self.view().is_unsettled((*group, *id)))
+                let topic = self.messages.get(*id).unwrap().topic;
+                self.history.contains(topic)
+                    || self
+                        .topics
+                        .groups_of(topic)
+                        .iter()
+                        .any(|group| self.view().is_unsettled((*group, *id)))
             };
             assert!(self.store().ids().iter().all(is_needed), "every stored message is needed");
         }
@@ -155,8 +169,9 @@ impl Queues {
             copy.publisher_ids == self.publisher_ids,
             copy.throttles == self.throttles,
             copy.tenants == self.tenants,
+            copy.history == self.history,
         ];
-        assert_eq!(indexes_match, [true; 7], "the indexes match the rows");
+        assert_eq!(indexes_match, [true; 8], "the indexes match the rows");
     }
 
     /// Loads the state from the rows that a snapshot would contain.
@@ -219,6 +234,7 @@ fn messages_are_delivered_in_order_until_they_are_acknowledged() {
     assert_eq!(q.send(1, "QINFO jobs"), "(nil)", "an empty topic is removed");
     assert_eq!(q.state.digest(), {
         let mut fresh = Queues::new(1);
+        fresh.counters.init_salt(q.state.counters.salt().unwrap());
         for _ in 0..2 {
             fresh.counters.next_number();
         }

@@ -106,6 +106,11 @@ impl Queues {
                 rules.max_leased = change.max_leased.unwrap_or(rules.max_leased);
             });
         }
+        match *op.history {
+            Some(Some(limits)) => self.history.set_limits(topic, limits, || self.counters.next_number()),
+            Some(None) => self.history.delete(topic),
+            None => {}
+        }
         self.topics.apply_settings(topic, op);
         self.apply_key_limit(topic);
         let rest = (replies_last && self.view().has_failed_messages(topic)).then_some(Stage::MovingFailed);

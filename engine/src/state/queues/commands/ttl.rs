@@ -17,11 +17,12 @@ const EXPIRED: &[u8] = b"the TTL of the message has ended";
 
 impl Queues {
     /// Removes a message whose TTL is over from all groups. No consumer has it. Returns the number
-    /// of new dead letters.
+    /// of groups in which it has become a dead letter or an event.
     pub(super) fn expire_message(&mut self, ctx: &Ctx, id: u64) -> usize {
         let topic = self.messages.options(id).expect("a message with a TTL is indexed").topic();
         self.backfill_early(ctx, topic, id);
         let unsettled: Vec<DeliveryKey> = self.view().unsettled(topic, id).collect();
+        let events = if self.history.of_topic(topic).is_some() { unsettled.len() } else { 0 };
         let mut dead_letters = 0;
         for key in unsettled {
             if self.view().on_expiry(key) == OnExpiry::Dead {
@@ -29,7 +30,7 @@ impl Queues {
                 self.end_job(ctx, key, JobEnd::Dead { failures, reason: Some(&reason) });
                 dead_letters += 1;
             } else {
-                self.end_job(ctx, key, JobEnd::Expired);
+                self.end_job(ctx, key, JobEnd::Expired { reason: None });
             }
         }
         if dead_letters == 0 {
@@ -38,7 +39,7 @@ impl Queues {
         self.wake_groups(topic);
         self.delete_message(ctx, topic, id);
         self.take_next_message(Bug::TtlTakesNextMessage, ctx, topic, id);
-        dead_letters
+        dead_letters.max(events)
     }
 
     /// Removes a message whose TTL is over from one group. `failures` and `reason` include the
@@ -54,7 +55,7 @@ impl Queues {
             _ if self.bug.is(Bug::ReturnedExpiredJobDropped) => self.settle(ctx, key, JobEnd::Lost),
             OnExpiry::Drop => {
                 self.count_expired(ctx, self.topics.topic_of(group), id);
-                self.settle(ctx, key, JobEnd::Expired);
+                self.settle(ctx, key, JobEnd::Expired { reason });
             }
             OnExpiry::Dead => {
                 let reason = self.expiry_reason(ctx, key, reason);

@@ -1,7 +1,9 @@
-//! Issues the numbers of topics, groups and durable jobs, and the IDs of messages.
+//! Issues the numbers of topics, groups and durable jobs, and the IDs of messages. Also has the
+//! salt of the shard.
 //!
 //! Invariants:
 //! - `rows[LAST_NUMBER]` only rises, so no number is issued twice.
+//! - `rows[SALT]` never changes once it exists.
 //! - A new message ID is higher than all earlier ones. It is the log position of its PUB if that
 //!   exceeds `rows[LAST_MESSAGE]`, so an ordinary PUB changes no row here.
 
@@ -16,6 +18,8 @@ const LAST_NUMBER: u8 = 0;
 const LAST_MESSAGE: u8 = 1;
 /// The index of the last log entry before which messages to subscribers may have been lost.
 const PUSHES_LOST: u8 = 2;
+/// Tells the jobs of this shard from those with the same IDs in another cluster.
+const SALT: u8 = 3;
 
 tables! {
     pub(crate) struct Counters {
@@ -43,7 +47,7 @@ impl Counters {
         if serial > self.get(LAST_MESSAGE) { serial } else { self.increase(LAST_MESSAGE, 0) }
     }
 
-    /// The new ID of a message that is moved to another topic.
+    /// The ID of an event, or the new one of a message that is moved to another topic.
     pub(crate) fn next_moved_id(&mut self, ctx: &Ctx) -> u64 {
         self.increase(LAST_MESSAGE, ctx.at.serial() + 1)
     }
@@ -60,6 +64,17 @@ impl Counters {
     /// Returns true if the leader has changed or a link has failed since this log entry.
     pub(crate) fn may_have_lost_pushes(&self, entry: u64) -> bool {
         self.rows.get(&PUSHES_LOST).is_some_and(|lost| entry < *lost)
+    }
+
+    pub(crate) fn salt(&self) -> Option<u64> {
+        self.rows.get(&SALT).copied()
+    }
+
+    /// Does nothing if the shard has a salt.
+    pub(crate) fn init_salt(&mut self, salt: u64) {
+        if self.salt().is_none() {
+            self.rows.insert(SALT, salt);
+        }
     }
 
     fn get(&self, counter: u8) -> u64 {

@@ -12,6 +12,7 @@ pub(super) mod counters;
 pub(super) mod deliveries;
 pub(super) mod disconnects;
 pub(super) mod dispatch;
+pub(super) mod history;
 pub(super) mod job_changes;
 pub(super) mod messages;
 pub(super) mod publisher_ids;

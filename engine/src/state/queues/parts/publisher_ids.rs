@@ -1,11 +1,15 @@
 //! The values of the option ID of PUB. A PUB with a known ID is a duplicate, and renews the time
 //! for which this ID stays known (QSET DEDUP).
 //!
+//! A *name* (the option NAME) is an ID with the deadline `NEVER`. When its job has ended,
+//! `end_name` makes it an ordinary ID.
+//!
 //! QDEL *forgets* the IDs of a topic (`Topic::forgotten`). A sweep then removes their rows in
 //! slices. Before `LevelChange::QueueLimitsRaised`, they stay until their deadlines.
 //!
 //! Invariants:
-//! - `deadlines` and `by_message` have one element for each of `rows`.
+//! - Each of `rows` is in `by_message`. It is in `names` if it is a name, and otherwise in
+//!   `deadlines`. So a job has at most one name.
 //! - `counts[topic].stored` is the number of the topic's `rows`, and `counts[topic].known` the
 //!   number of those with `message > Topic::forgotten`.
 //! - A topic without `rows` is neither in `counts` nor in `sweeps`.
@@ -18,9 +22,9 @@ use quorate_protocol::wire_struct;
 
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
-use crate::deque_map::DequeSet;
+use crate::deque_map::{DequeMap, DequeSet};
 use crate::state::ordered_table::{Table, discard};
-use crate::state::queues::types::{Topic, TopicNumber};
+use crate::state::queues::types::{NEVER, Topic, TopicNumber};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 
@@ -31,7 +35,8 @@ wire_struct! {
     pub struct PublisherId {
         /// The message that was first published with this ID.
         pub message: u64,
-        /// The shard time until which duplicates are detected. Then this row is removed.
+        /// The shard time until which duplicates are detected. Then this row is removed. `NEVER`
+        /// for a name.
         pub until: u64,
     }
 }
@@ -55,6 +60,8 @@ tables! {
             deadlines: DequeSet<(u64, (TopicNumber, Bytes))>,
             /// By the ID of the message, for QREMOVE FORGET.
             by_message: DequeSet<(u64, (TopicNumber, Bytes))>,
+            /// By the first ID of the job.
+            names: DequeMap<u64, (TopicNumber, Bytes)>,
         }
     }
 }
@@ -103,15 +110,56 @@ impl PublisherIds {
 
     /// Stores a new ID that stands for `message`, from the shard time `now` on.
     pub(crate) fn add(&mut self, topic: &Topic, id: Bytes, message: u64, now: u64) {
-        let until = now.saturating_add(topic.settings.dedup.unwrap_or(DEDUPE_WINDOW));
-        self.insert(topic, id, PublisherId { message, until });
+        self.insert(topic, id, PublisherId { message, until: end_of_window(topic, now) });
     }
 
-    /// Returns the message for which a known ID stands, and begins its window again. A forgotten ID
-    /// is removed, so that the PUB can store it anew.
-    pub(crate) fn renew(&mut self, topic: &Topic, id: &Bytes, now: u64) -> Option<u64> {
+    #[inline]
+    pub(crate) fn has_names(&self) -> bool {
+        !self.names.is_empty()
+    }
+
+    /// The topic and the name of the job with this first ID, also if QDEL has forgotten it.
+    pub(crate) fn name_of(&self, first_id: u64) -> Option<&(TopicNumber, Bytes)> {
+        self.names.get(&first_id)
+    }
+
+    /// The first IDs of the jobs with a name.
+    pub(crate) fn named_jobs(&self) -> impl Iterator<Item = u64> {
+        self.names.range(..).map(|(first_id, _)| *first_id)
+    }
+
+    /// Stores the name of a new job.
+    pub(crate) fn add_name(&mut self, topic: &Topic, name: Bytes, message: u64) {
+        self.insert(topic, name, PublisherId { message, until: NEVER });
+    }
+
+    /// Makes a known ID the name of its job, which must exist. Does nothing if the job has a name.
+    pub(crate) fn turn_into_name(&mut self, topic: &Topic, id: &Bytes) {
+        let Some(row) = self.get(topic.number, id) else { return };
+        if self.name_of(row.message).is_none()
+            && let Some(row) = self.remove(topic, id.clone())
+        {
+            self.add_name(topic, id.clone(), row.message);
+        }
+    }
+
+    /// Called when a job has ended at the shard time `now`. Begins the window of its name.
+    pub(crate) fn end_name(&mut self, topic: &Topic, first_id: u64, now: u64) {
+        let Some(key) = self.names.remove(&first_id) else { return };
+        let until = end_of_window(topic, now);
+        self.rows.change(&key, |row| row.until = until);
+        self.deadlines.insert((until, key));
+    }
+
+    /// Returns the message for which a known ID stands. With the present shard time as
+    /// `renewed_at`, its window begins again, unless it is a name. A forgotten ID is removed, so
+    /// that the PUB can store it anew.
+    pub(crate) fn repeat(&mut self, topic: &Topic, id: &Bytes, renewed_at: Option<u64>) -> Option<u64> {
         let row = self.remove(topic, id.clone()).filter(|row| row.message > topic.forgotten)?;
-        self.add(topic, id.clone(), row.message, now);
+        match renewed_at {
+            Some(now) if row.until != NEVER => self.add(topic, id.clone(), row.message, now),
+            _ => self.insert(topic, id.clone(), row.clone()),
+        }
         Some(row.message)
     }
 
@@ -121,7 +169,11 @@ impl PublisherIds {
         counts.stored += 1;
         counts.known += usize::from(row.message > topic.forgotten);
         let key = (topic.number, compact_bytes(id));
-        self.deadlines.insert((row.until, key.clone()));
+        if row.until == NEVER {
+            self.names.insert(row.message, key.clone());
+        } else {
+            self.deadlines.insert((row.until, key.clone()));
+        }
         self.by_message.insert((row.message, key.clone()));
         self.rows.insert(key, row);
     }
@@ -137,7 +189,11 @@ impl PublisherIds {
             self.sweeps.remove(&topic.number);
         }
         let deadline = (row.until, key);
-        self.deadlines.remove(&deadline);
+        if row.until == NEVER {
+            self.names.remove(&row.message);
+        } else {
+            self.deadlines.remove(&deadline);
+        }
         self.by_message.remove(&(row.message, deadline.1));
         Some(row)
     }
@@ -176,7 +232,12 @@ impl PublisherIds {
         discard(self.counts, deferred);
         discard(self.deadlines.into_keys(), deferred);
         discard(self.by_message.into_keys(), deferred);
+        discard(self.names, deferred);
     }
+}
+
+fn end_of_window(topic: &Topic, now: u64) -> u64 {
+    now.saturating_add(topic.settings.dedup.unwrap_or(DEDUPE_WINDOW))
 }
 
 #[cfg(test)]
@@ -186,9 +247,9 @@ mod tests {
     #[test]
     fn a_repetition_renews_the_window() {
         let (mut ids, topic, id) = (PublisherIds::default(), Topic::default(), Bytes::from("a"));
-        assert_eq!(ids.renew(&topic, &id, 0), None);
+        assert_eq!(ids.repeat(&topic, &id, Some(0)), None);
         ids.add(&topic, id.clone(), 7, 0);
-        assert_eq!(ids.renew(&topic, &id, 50), Some(7));
+        assert_eq!(ids.repeat(&topic, &id, Some(50)), Some(7));
         assert_eq!([1, 51].map(|late| ids.count_due(DEDUPE_WINDOW + late, 9)), [0, 1]);
         assert_eq!(ids.of_message(7).count(), 1);
     }

@@ -8,6 +8,8 @@ use super::label::Label;
 pub(crate) type TopicNumber = u64;
 /// The number of a consumer group within its shard, from the same series as the numbers of topics.
 pub(crate) type GroupNumber = u64;
+/// The number of a history, from the same series. Its events have it in place of a topic.
+pub(crate) type HistoryNumber = u64;
 /// Identifies the state of a message in a group: the group's number and the message's ID.
 pub(crate) type DeliveryKey = (GroupNumber, u64);
 /// The option KEY.

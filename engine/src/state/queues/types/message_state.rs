@@ -100,7 +100,20 @@ wire_struct! {
         /// The connection that received the message.
         pub conn: ConnId,
         pub seq: DeliverySeq,
+        /// From `LevelChange::WorkersNamed` on.
+        pub start: Added<LeaseStart>,
         pub receiver: Receiver,
+    }
+}
+
+wire_struct! {
+    /// When a delivery has begun, and for whom.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct LeaseStart {
+        /// The shard time.
+        pub time: u64,
+        /// The option WORKER of the consumer.
+        pub worker: Option<Label>,
     }
 }
 

@@ -9,12 +9,13 @@ mod rate_window;
 mod topic;
 
 pub(crate) use keys::{
-    DeliveryKey, GroupNumber, MessageKey, NO_GROUP, NO_TOPIC, Tenant, TenantKey, TenantScope, TopicNumber,
+    DeliveryKey, GroupNumber, HistoryNumber, MessageKey, NO_GROUP, NO_TOPIC, Tenant, TenantKey, TenantScope,
+    TopicNumber,
 };
 pub(crate) use label::Label;
 pub(crate) use limits::Limits;
 pub(crate) use message_state::{
-    DeliverySeq, MessageLease, MessageState, NEVER, Order, Reason, Receiver, Subqueue, shard_time,
+    DeliverySeq, LeaseStart, MessageLease, MessageState, NEVER, Order, Reason, Receiver, Subqueue, shard_time,
 };
 pub(crate) use rate_window::RateWindow;
 pub(crate) use topic::{Settings, TenantThrottle, ThrottleRules, Topic, UsedAttempts, is_at_max_leased};

@@ -66,7 +66,8 @@ impl View<'_> {
         }
         let due = self.first_due().map(|(time, _)| time);
         let scheduled = self.deliveries.first_scheduled().map(|(time, _)| shard_time(time, clock));
-        due.into_iter().chain(scheduled).min().map(over_at)
+        let event = self.history.first_deadline().map(|(time, _)| time);
+        due.into_iter().chain(scheduled).chain(event).min().map(over_at)
     }
 
     pub(crate) fn first_due(&self) -> Option<(u64, Due)> {
@@ -142,6 +143,8 @@ impl View<'_> {
         let scheduled = self.deliveries.first_scheduled().map(|(time, _)| shard_time(time, clock));
         awaited.map(|(deadline, _)| deadline).chain(scheduled).any(|deadline| is_over(deadline, time))
             || self.is_expiry_awaited(time)
+            // Nobody waits for events, but they are due only once a second, and may be millions.
+            || self.history.first_deadline().is_some_and(|(deadline, _)| is_over(deadline, time))
     }
 
     /// An expired message may become a dead letter, or let a consumer get the next one of its KEY.

@@ -55,6 +55,28 @@ impl View<'_> {
         self.unsettled(topic, id).next().map(|_| Located { topic, id })
     }
 
+    /// Returns true if any message with this first ID is stored.
+    pub(crate) fn has_messages_of_job(&self, first_id: u64) -> bool {
+        self.messages.ids_of_job(first_id).any(|id| self.messages.contains(id))
+    }
+
+    /// The option NAME of the job with this first ID, unless FORGET or QDEL has freed it.
+    #[inline(always)]
+    pub(crate) fn name_of_job(&self, first_id: u64) -> Option<&Bytes> {
+        if !self.publisher_ids.has_names() {
+            return None;
+        }
+        let (topic, name) = self.publisher_ids.name_of(first_id)?;
+        (first_id > self.topics.get(*topic).forgotten).then_some(name)
+    }
+
+    /// Returns true for a dead letter that no consumer has, and whose first group exists.
+    pub(crate) fn may_return(&self, id: u64) -> bool {
+        let origin =
+            self.messages.options(id).filter(|options| !options.is_leased()).and_then(|it| it.origin());
+        origin.is_some_and(|(topic, group)| self.topics.find_named_group(topic, group).is_ok())
+    }
+
     /// Returns true if no group can still run the job: it is dead, or gone.
     pub(crate) fn has_ended(&self, job: &GetJob) -> bool {
         let is_dead = |message: Located| self.messages.origin(message.id).is_some();

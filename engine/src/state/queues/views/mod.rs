@@ -5,12 +5,16 @@
 //! | `topics.rs` | whether a topic exists for clients, and whether it can be removed |
 //! | `groups.rs` | which messages a group has, and whether it may deliver them |
 //! | `jobs.rs` | where a job is, who may answer it, and whether it has failed too often |
+//! | `descendants.rs` | what the option CHILDREN reaches |
+//! | `events.rs` | what an event keeps of a job, and the room that events need |
 //! | `deadlines.rs` | the next deadline of any part |
 //! | `checks/` | whether a command is accepted: limits, transactions, full nodes |
 //! | `replies/` | the commands that only read, and figures for metrics and logs |
 
 pub(super) mod checks;
 pub(super) mod deadlines;
+pub(super) mod descendants;
+pub(super) mod events;
 mod groups;
 pub(super) mod jobs;
 pub(super) mod replies;
@@ -18,8 +22,10 @@ mod topics;
 
 use crate::deliberate_bugs::ActiveBug;
 use crate::state::queues::parts::consumers::Consumers;
+use crate::state::queues::parts::counters::Counters;
 use crate::state::queues::parts::deliveries::Deliveries;
 use crate::state::queues::parts::disconnects::Disconnects;
+use crate::state::queues::parts::history::History;
 use crate::state::queues::parts::messages::Messages;
 use crate::state::queues::parts::publisher_ids::PublisherIds;
 use crate::state::queues::parts::statistics::Statistics;
@@ -36,6 +42,7 @@ use crate::state::queues::types::Limits;
 /// The small methods that each write or each delivery calls are `inline(always)`. Otherwise each
 /// call would have to build this struct.
 pub(crate) struct View<'a> {
+    pub counters: &'a Counters,
     pub topics: &'a Topics,
     pub messages: &'a Messages,
     pub publisher_ids: &'a PublisherIds,
@@ -45,6 +52,7 @@ pub(crate) struct View<'a> {
     pub throttles: &'a Throttles,
     pub tenants: &'a Tenants,
     pub steps: &'a Steps,
+    pub history: &'a History,
     pub topic_work: &'a TopicWork,
     pub disconnects: &'a Disconnects,
     pub statistics: &'a Statistics,

@@ -48,6 +48,7 @@ impl View<'_> {
         let &[group] = self.topics.groups_of(topic) else { return None };
         let is_unused = self.consumers.count(group) == 0
             && self.throttles.rules(group).is_none()
+            && self.history.of_topic(topic).is_none()
             && self.tenants.counts(self.topics.get(topic).tenant_scope()).configured == 0
             && self.topics.group(group).name == DEFAULT_GROUP
             && (self.topics.get(topic).settings == Settings::default()

@@ -6,6 +6,7 @@
 //! step has accepted, but not stored whole.
 
 mod change;
+mod history;
 mod keys;
 mod locks;
 mod queues;
@@ -115,11 +116,12 @@ fn explain(change: &Change<'_>, (item, lifetime): &Listed) -> Option<Path> {
         Item::Field { key, field, .. } => keys::explain(change, key, Some(field), lifetime),
         Item::Group(place) => queues::explain_group(change, place),
         Item::Settings { topic, .. } => queues::explain_settings(change, topic),
-        Item::Tenant { topic, .. } => queues::explain_settings(change, topic),
+        Item::Tenant { topic, .. } | Item::History { topic, .. } => queues::explain_settings(change, topic),
         Item::Throttle { place, .. } => queues::explain_throttle(change, place),
         Item::Message(message) => queues::explain_message(change, message, lifetime),
         Item::Reason { id, place, .. } => queues::explain_reason(change, *id, place),
         Item::PublisherId { topic, message, .. } => queues::explain_id(change, topic, *message, lifetime),
+        Item::Event(event) => history::explain_event(change, event, lifetime),
         Item::Lock { name, token, owner } => locks::explain(change, (name, *token), owner.as_ref(), lifetime),
         Item::NodeSession(node, _) => sessions::explain_node(change, *node, lifetime),
         Item::ClientSession(client) => sessions::explain_client(change, *client, lifetime),

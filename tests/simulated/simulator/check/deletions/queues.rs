@@ -98,9 +98,10 @@ pub(super) fn is_idle(after: &Inventory, place: &GroupName) -> bool {
     place.group == DEFAULT_GROUP
         && after.items().all(|item| match item {
             Item::Group(other) => other.topic != place.topic,
-            Item::Settings { topic, .. } | Item::Tenant { topic, .. } | Item::PublisherId { topic, .. } => {
-                place.topic != topic
-            }
+            Item::Settings { topic, .. }
+            | Item::Tenant { topic, .. }
+            | Item::History { topic, .. }
+            | Item::PublisherId { topic, .. } => place.topic != topic,
             _ => true,
         })
 }

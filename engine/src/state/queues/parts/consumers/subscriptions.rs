@@ -9,16 +9,16 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
+use bytes::Bytes;
 use core::ops::RangeInclusive;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::FETCH_BYTES_MAX;
 use quorate_protocol::op::Receipt;
-use quorate_protocol::wire::Added;
-use quorate_protocol::wire_struct;
+use quorate_protocol::wire::{Added, Malformed, Wire};
 
 use crate::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::{Table, discard};
-use crate::state::queues::types::GroupNumber;
+use crate::state::queues::types::{GroupNumber, Label};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 
@@ -27,21 +27,43 @@ pub(crate) type SubscriptionKey = (GroupNumber, ConnId);
 /// attempt.
 pub(crate) type UnansweredKey = (SubscriptionKey, (u64, u32));
 
-wire_struct! {
-    /// A subscription. The key of this row is (group, connection).
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub struct Subscription {
-        /// PREFETCH: the maximum number of messages that the client has received but not
-        /// acknowledged.
-        pub prefetch: u32,
-        /// The option FULL.
-        pub full: Added<()>,
-        /// The lease of each message in milliseconds; `None` stands for the lease in the topic's
-        /// settings.
-        pub lease: Option<u64>,
-        /// The log position at which the subscription got its last message, as a number. It shows
-        /// which subscription has waited longest.
-        pub last_served: u64,
+/// A subscription. The key of this row is (group, connection).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Subscription {
+    /// PREFETCH: the maximum number of messages that the client has received but not acknowledged.
+    pub prefetch: u32,
+    /// The option FULL.
+    pub full: Added<()>,
+    /// The lease of each message in milliseconds; `None` stands for the lease in the topic's
+    /// settings.
+    pub lease: Option<u64>,
+    /// The option WORKER.
+    pub worker: Option<Label>,
+    /// The log position at which the subscription got its last message, as a number. It shows which
+    /// subscription has waited longest.
+    pub last_served: u64,
+}
+
+impl Wire for Subscription {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.prefetch, self.full).put(out);
+        // Without a worker, this byte is the one with which the `Option` of the lease begins.
+        [self.lease.is_some(), self.worker.is_some()].put(out);
+        if let Some(lease) = self.lease {
+            lease.put(out);
+        }
+        if let Some(worker) = &self.worker {
+            worker.put(out);
+        }
+        self.last_served.put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (prefetch, full) = Wire::take(input)?;
+        let [has_lease, has_worker] = <[bool; 2]>::take(input)?;
+        let lease = has_lease.then(|| Wire::take(input)).transpose()?;
+        let worker = has_worker.then(|| Wire::take(input)).transpose()?;
+        Ok(Self { prefetch, full, lease, worker, last_served: Wire::take(input)? })
     }
 }
 
@@ -160,7 +182,7 @@ impl Subscriptions {
     ) -> Subscription {
         let row = self.rows.change(&key, |row| {
             change(row);
-            *row
+            row.clone()
         });
         let row = row.expect("the caller has seen it");
         self.change_credit(key, |credit| {

@@ -12,7 +12,7 @@ const GROUP: GroupNumber = 1;
 fn subscribe(consumers: &mut Consumers, client: u64, prefetch: u32) {
     consumers.subscribe(
         (GROUP, conn(client)),
-        Subscription { prefetch, full: Added(None), lease: None, last_served: 0 },
+        Subscription { prefetch, full: Added(None), lease: None, worker: None, last_served: 0 },
     );
 }
 
@@ -22,6 +22,7 @@ fn add_waiter(consumers: &mut Consumers, client: u64, position: u64) {
         group: GROUP,
         requester,
         count: 1,
+        worker: None,
         lease: None,
         receiver: Receiver::Fetch,
         deadline: 9,

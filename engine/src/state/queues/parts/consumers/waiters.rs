@@ -6,13 +6,13 @@ use bytes::Bytes;
 use core::ops::RangeInclusive;
 use quorate_protocol::id::{ClientId, ConnId};
 use quorate_protocol::peer::CancelledRequest;
-use quorate_protocol::wire::{Malformed, Wire};
+use quorate_protocol::wire::{Added, Malformed, Wire};
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deque_map::DequeSet;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::outcome::Requester;
-use crate::state::queues::types::{GroupNumber, Receiver};
+use crate::state::queues::types::{GroupNumber, Label, Receiver};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 
@@ -24,6 +24,8 @@ pub(crate) struct FetchWaiter {
     pub requester: Requester,
     /// The maximum number of messages in the reply.
     pub count: u32,
+    /// The option WORKER.
+    pub worker: Option<Label>,
     /// The lease of each message in milliseconds; `None` stands for the lease in the topic's
     /// settings.
     pub lease: Option<u64>,
@@ -37,16 +39,18 @@ pub(crate) struct FetchWaiter {
 impl Wire for FetchWaiter {
     fn put(&self, out: &mut Vec<u8>) {
         (self.group, self.requester).put(out);
-        (self.count, self.lease).put(out);
+        self.count.put(out);
+        (Added(self.worker.clone()), self.lease).put(out);
         [self.receiver == Receiver::Detached, self.is_full].put(out);
         self.deadline.put(out);
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        let ((group, requester), (count, lease)) = (Wire::take(input)?, Wire::take(input)?);
+        let ((group, requester), count) = Wire::take(input)?;
+        let (Added(worker), lease) = Wire::take(input)?;
         let [is_detached, is_full] = <[bool; 2]>::take(input)?;
         let receiver = if is_detached { Receiver::Detached } else { Receiver::Fetch };
-        Ok(Self { group, requester, count, lease, receiver, deadline: Wire::take(input)?, is_full })
+        Ok(Self { group, requester, count, worker, lease, receiver, deadline: Wire::take(input)?, is_full })
     }
 }
 

@@ -7,7 +7,9 @@ use quorate_protocol::op::Receipt;
 use quorate_protocol::wire::{Added, Malformed, Wire};
 use quorate_protocol::wire_struct;
 
-use crate::state::queues::types::{DeliverySeq, MessageKey, MessageLease, MessageState, Order, Tenant};
+use crate::state::queues::types::{
+    DeliverySeq, LeaseStart, MessageKey, MessageLease, MessageState, Order, Tenant,
+};
 
 /// The state of a message in a group.
 ///
@@ -103,6 +105,10 @@ impl Delivery {
 
     pub(crate) fn lease(&self) -> Option<&MessageLease> {
         if let MessageState::Leased(lease) = &self.state { Some(lease) } else { None }
+    }
+
+    pub(crate) fn lease_start(&self) -> Option<&LeaseStart> {
+        self.lease()?.start.as_ref()
     }
 
     /// The consumer and the position of the delivery that the connection `conn` answers. If the

@@ -26,7 +26,14 @@ fn lease_all(deliveries: &mut Deliveries) -> Vec<u64> {
     while let Some(id) = deliveries.of(GROUP).next(None, deliveries.accepts(conn(1))) {
         ids.push(id);
         let seq = DeliverySeq { entry: 100 + ids.len() as u64, number: 1 };
-        let lease = MessageLease { until: 100, length: 100, conn: conn(1), seq, receiver: Receiver::Fetch };
+        let lease = MessageLease {
+            until: 100,
+            length: 100,
+            conn: conn(1),
+            seq,
+            start: Added(None),
+            receiver: Receiver::Fetch,
+        };
         let row = deliveries.get((GROUP, id)).unwrap().clone();
         let leased = Delivery { attempt: 1, state: MessageState::Leased(lease.into()), ..row };
         deliveries.lease((GROUP, id), leased, ServedAt { at: seq.entry, number: 1 });

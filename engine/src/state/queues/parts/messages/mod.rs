@@ -9,6 +9,7 @@
 //!
 //! Invariants:
 //! - A message is in `store` exactly if it is in `backlogs`. It never changes.
+//! - The other rows of `store` are the events of histories, which `events` and `event_bytes` count.
 //! - `ttls` has rows only for stored messages. A message that a consumer has does not expire, so it
 //!   has no deadline there.
 //! - A message lives as long as each PUB that it stands for has asked (`extend_ttl`).
@@ -29,7 +30,7 @@ use quorate_protocol::wire::{Added, Malformed};
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::outcome::Ctx;
-use crate::state::queues::types::{NEVER, NO_TOPIC, Reason, TopicNumber, shard_time};
+use crate::state::queues::types::{HistoryNumber, NEVER, NO_TOPIC, Reason, TopicNumber, shard_time};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 use crate::state::timeline::Timeline;
@@ -55,6 +56,8 @@ tables! {
         }
         local {
             backlogs: Backlogs,
+            events: usize,
+            event_bytes: u64,
             bug: ActiveBug,
         }
     }
@@ -77,7 +80,30 @@ impl Messages {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.store.len()
+        self.store.len() - self.events
+    }
+
+    /// The number of the events of all histories, and the length of their encoded forms.
+    pub(crate) fn event_totals(&self) -> (usize, u64) {
+        (self.events, self.event_bytes)
+    }
+
+    /// Stores an encoded event like a message, so that files and backups contain it too.
+    pub(crate) fn add_event(&mut self, id: u64, history: HistoryNumber, event: Bytes) {
+        self.count_event(event.len());
+        self.store.insert(id, Message { topic: history, options: None, body: event });
+    }
+
+    /// Called for each event in a loaded chunk.
+    pub(crate) fn count_event(&mut self, bytes: usize) {
+        self.events += 1;
+        self.event_bytes += bytes as u64;
+    }
+
+    pub(crate) fn remove_event(&mut self, id: u64) {
+        self.events -= 1;
+        self.event_bytes -= u64::from(self.store.payload_bytes(id).expect("an indexed event is stored"));
+        self.store.delete(id);
     }
 
     pub(crate) fn contains(&self, id: u64) -> bool {
@@ -190,7 +216,7 @@ impl Messages {
 
     #[inline]
     pub(crate) fn add(&mut self, ctx: &Ctx, id: u64, message: Message) {
-        self.times.note(ctx, id, self.store.len() > 0);
+        self.times.note(ctx, id, self.len() > 0);
         self.backlogs.add(id, &message);
         self.store.insert(id, message);
     }
@@ -259,20 +285,28 @@ impl Messages {
 
     /// Adds a message of a snapshot.
     pub(crate) fn load(&mut self, id: u64, message: Message) -> Result<LoadedMessage, Malformed> {
-        if self.contains(id) {
-            return Err(Malformed("a message is stored twice"));
-        }
+        self.check_unused(id)?;
         let loaded = self.index_loaded(id, &message)?;
         self.store.insert(id, message);
         Ok(loaded)
     }
 
-    /// Adds the messages in a chunk of a message file, if the loaded snapshot refers to it.
-    pub(crate) fn load_chunk(&mut self, chunk: MappedChunk) -> Result<Vec<LoadedMessage>, Malformed> {
-        self.store.load_chunk(chunk)?.iter().map(|(id, message)| self.index_loaded(*id, message)).collect()
+    /// Adds an event of a snapshot.
+    pub(crate) fn load_event(&mut self, id: u64, row: Message) -> Result<(), Malformed> {
+        self.check_unused(id).map(|()| self.add_event(id, row.topic, row.body))
     }
 
-    fn index_loaded(&mut self, id: u64, message: &Message) -> Result<LoadedMessage, Malformed> {
+    fn check_unused(&self, id: u64) -> Result<(), Malformed> {
+        if self.contains(id) { Err(Malformed("a message is stored twice")) } else { Ok(()) }
+    }
+
+    /// Returns the rows in a chunk of a message file, if the loaded snapshot refers to it. The
+    /// caller must pass each to `index_loaded` or `count_event`.
+    pub(crate) fn load_chunk(&mut self, chunk: MappedChunk) -> Result<Vec<(u64, Message)>, Malformed> {
+        self.store.load_chunk(chunk)
+    }
+
+    pub(crate) fn index_loaded(&mut self, id: u64, message: &Message) -> Result<LoadedMessage, Malformed> {
         if !self.backlogs.has_topic(message.topic) {
             return Err(NO_TOPIC);
         }
@@ -305,7 +339,9 @@ impl Messages {
     /// Returns true if both have the same indexes.
     #[cfg(test)]
     pub(crate) fn has_indexes_of(&self, other: &Self) -> bool {
-        self.backlogs == other.backlogs && self.ttls == other.ttls
+        self.backlogs == other.backlogs
+            && self.ttls == other.ttls
+            && self.event_totals() == other.event_totals()
     }
 }
 

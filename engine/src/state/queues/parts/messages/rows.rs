@@ -15,6 +15,7 @@ wire_struct! {
     /// as a number, or a higher number if the message was moved from another topic.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Message {
+        /// The number of its topic. An event has that of its history, and is encoded in `body`.
         pub topic: u64,
         /// `None` if all options have their default values, as for most messages.
         pub options: Option<Box<MessageOptions>>,

@@ -30,6 +30,8 @@ pub(crate) use throughput::TopicThroughput;
 const SUMMARIES_PER_TICK: usize = 4;
 const SUMMARIES_PER_TICK_MAX: usize = 256;
 const TOPICS_PER_SUMMARY: usize = 500;
+/// A full node may drop events several times a second. The log has their sum for this time.
+const DROP_LINE_INTERVAL_MS: u64 = 10_000;
 
 /// The number of changed topics that a tick summarizes in a shard with this many topics.
 pub(crate) fn summaries_per_tick(topics: usize) -> usize {
@@ -40,7 +42,16 @@ pub(crate) fn summaries_per_tick(topics: usize) -> usize {
 #[derive(Clone, Copy)]
 pub(crate) enum Counted<'a> {
     Published,
-    Acknowledged { group: &'a [u8], messages: u64 },
+    /// `started` has the shard times at which their deliveries began, as far as they are known.
+    Acknowledged {
+        group: &'a [u8],
+        messages: u64,
+        started: &'a [u64],
+    },
+    /// NACK or QWAIT has ended a delivery that began at this shard time.
+    Returned {
+        started: u64,
+    },
     Redelivered,
     DeadLetter,
 }
@@ -50,6 +61,10 @@ pub(crate) struct Statistics {
     summaries: TopicSummaries,
     throughput: Throughput,
     counters: ActivityCounter,
+    /// The number of events that were dropped for room and are not logged, and the last topic.
+    dropped_events: Option<(u64, Bytes)>,
+    /// The shard time from which the next line about them may be logged.
+    next_drop_line_ms: u64,
 }
 
 impl Statistics {
@@ -77,7 +92,11 @@ impl Statistics {
                 Counted::Published => [&mut all.published, &mut one.published],
                 Counted::Redelivered => [&mut all.redelivered, &mut one.redelivered],
                 Counted::DeadLetter => [&mut all.dead_letters, &mut one.dead_letters],
-                Counted::Acknowledged { group, messages } => {
+                Counted::Returned { started } => return one.count_run(now.saturating_sub(started)),
+                Counted::Acknowledged { group, messages, started } => {
+                    for started in started {
+                        one.count_run(now.saturating_sub(*started));
+                    }
                     all.acknowledged += messages;
                     return one.acknowledge(group, messages);
                 }
@@ -90,6 +109,19 @@ impl Statistics {
 
     pub(crate) fn count_drop(&mut self, cause: DropCause) {
         self.counters.count_drop(cause);
+    }
+
+    pub(crate) fn note_dropped_event(&mut self, topic: &Bytes) {
+        let earlier = self.dropped_events.as_ref().map_or(0, |(events, _)| *events);
+        self.dropped_events = Some((earlier + 1, topic.clone()));
+    }
+
+    /// Returns the dropped events that are not logged yet, if it is time for a line.
+    #[inline]
+    pub(crate) fn take_dropped_events(&mut self, now: u64) -> Option<(u64, Bytes)> {
+        let dropped = self.dropped_events.take_if(|_| now >= self.next_drop_line_ms)?;
+        self.next_drop_line_ms = now + DROP_LINE_INTERVAL_MS;
+        Some(dropped)
     }
 
     /// Returns the counts of all topics since the last call.

@@ -10,7 +10,7 @@ fn only_a_counting_replica_has_counters() {
     statistics.count(0, &topic, 1, Counted::Published);
     statistics.set_counting(true);
     statistics.count(0, &topic, 1, Counted::Published);
-    statistics.count(0, &topic, 1, Counted::Acknowledged { group: b"g", messages: 3 });
+    statistics.count(0, &topic, 1, Counted::Acknowledged { group: b"g", messages: 3, started: &[] });
     let counters = statistics.throughput().of(&topic).unwrap();
     assert_eq!((counters.published, counters.acknowledged_by(b"g")), (1, 3));
     assert_eq!([(); 2].map(|()| statistics.take_counts().acknowledged), [3, 0]);

@@ -4,15 +4,25 @@
 //! are in two generations, which bounds them: when the newer one is full, the older one is dropped.
 //! A topic that is in use moves to the newer one, and so keeps its counters.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::limits::RUN_TIME_BOUNDS_MS;
 
 use crate::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::discard;
 
 /// A generation has room for all existing topics, and for this many removed ones.
 const REMOVED_TOPICS_MAX: usize = 1024;
+
+/// How long consumers have taken from a delivery to its answer.
+#[derive(Default)]
+pub(crate) struct RunTimes {
+    /// The number of answers in each bucket of `RUN_TIME_BOUNDS_MS`; not cumulative.
+    pub counts: [u64; RUN_TIME_BOUNDS_MS.len() + 1],
+    pub sum_ms: u64,
+}
 
 #[derive(Default)]
 pub(crate) struct TopicThroughput {
@@ -22,12 +32,20 @@ pub(crate) struct TopicThroughput {
     pub dead_letters: u64,
     /// The shard time of the last change.
     pub changed_ms: u64,
+    /// `None` until the first answer.
+    pub run_times: Option<Box<RunTimes>>,
     acknowledged_by_group: Vec<(Bytes, u64)>,
 }
 
 impl TopicThroughput {
     pub(crate) fn acknowledged_by(&self, group: &[u8]) -> u64 {
         self.acknowledged_by_group.iter().find(|(name, _)| name == group).map_or(0, |(_, count)| *count)
+    }
+
+    pub(super) fn count_run(&mut self, run_ms: u64) {
+        let times = self.run_times.get_or_insert_default();
+        times.counts[RUN_TIME_BOUNDS_MS.iter().take_while(|bound| **bound < run_ms).count()] += 1;
+        times.sum_ms = times.sum_ms.saturating_add(run_ms);
     }
 
     pub(super) fn acknowledge(&mut self, group: &[u8], messages: u64) {

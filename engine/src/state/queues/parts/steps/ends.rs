@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::Steps;
-use super::rows::{DEAD, DurableJob, JobKey, Parent, StepEntry, StepEntryState};
+use super::rows::{DEAD, DurableJob, JobKey, Parent, StepEntry, StepEntryState, kind_and_name};
 use crate::deliberate_bugs::Bug;
 use crate::state::queues::types::Label;
 use crate::state::work_budget::WorkBudget;
@@ -107,6 +107,32 @@ impl Steps {
             self.put(job, label, StepEntry::new(StepEntryState::Open, None, now));
         }
         parent
+    }
+
+    /// Removes the closed entries of children that are gone. So their parent publishes them again
+    /// when it runs.
+    pub(crate) fn forget_children(&mut self, parent: JobKey, labels: &[Label]) {
+        let Some(number) = self.job(parent).map(|row| row.number) else { return };
+        let (mut positions, mut bytes) = (Vec::new(), 0);
+        for label in labels {
+            if let Some(entry) = self.entries.remove(&(number, label.clone())) {
+                positions.push(entry.position);
+                bytes += entry.bytes() + kind_and_name(label).1.len();
+            }
+        }
+        positions.sort_unstable();
+        let removed_before = |position: u16| {
+            u16::try_from(positions.partition_point(|other| *other < position)).unwrap_or(position)
+        };
+        // The next entry gets the number of entries as its position, so there must be no gaps.
+        let later = self.entries_of(number).filter(|(_, entry)| removed_before(entry.position) > 0);
+        for key in later.map(|(key, _)| key.clone()).collect::<Vec<_>>() {
+            self.entries.change(&key, |entry| entry.position -= removed_before(entry.position));
+        }
+        self.jobs.change(&parent, |row| {
+            row.entries -= removed_before(u16::MAX);
+            row.bytes = row.bytes.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
+        });
     }
 
     /// Opens the entry of a child again, because the child has returned from the dead letters. So

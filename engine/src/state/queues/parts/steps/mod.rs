@@ -32,8 +32,8 @@ use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 use rows::StepEntryKey;
 pub(crate) use rows::{
-    DEAD, DurableJob, JobKey, JobWait, Parent, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key,
-    kind_and_name,
+    DEAD, DurableJob, JobKey, JobWait, Parent, RESULT_TOO_LARGE, StepEntry, StepEntryKind, StepEntryState,
+    WaitKind, job_key, kind_and_name,
 };
 
 tables! {
@@ -78,6 +78,12 @@ impl Steps {
     /// The entries of the job with this `DurableJob::number`, in the order of their labels.
     pub(crate) fn entries_of(&self, number: u64) -> impl Iterator<Item = (&StepEntryKey, &StepEntry)> {
         self.entries.range((number, Label::new(b""))..).take_while(move |((other, _), _)| *other == number)
+    }
+
+    /// The entries of the children of a job, in the order of their names.
+    pub(crate) fn children_of(&self, number: u64) -> impl Iterator<Item = (&Label, &StepEntry)> {
+        let entries = self.entries.range((number, StepEntryKind::Child.label(b""))..);
+        entries.take_while(move |((other, _), _)| *other == number).map(|((_, label), entry)| (label, entry))
     }
 
     pub(crate) fn entry(&self, job: JobKey, label: &Label) -> Option<&StepEntry> {

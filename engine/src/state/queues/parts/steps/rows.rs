@@ -12,6 +12,9 @@ use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, MessageState}
 pub(crate) type JobKey = (u64, GroupNumber);
 /// The number of a `DurableJob`, and the name of an entry behind a byte for its `StepEntryKind`.
 pub(crate) type StepEntryKey = (u64, Label);
+/// How the reason of a child begins that has succeeded, but whose result its parent cannot store.
+/// Digests depend on this text.
+pub(crate) const RESULT_TOO_LARGE: &str = "the result of the child is too large";
 /// The group in the `JobKey` of a dead letter. Its steps belong to no group of its present topic.
 pub(crate) const DEAD: GroupNumber = 0;
 
@@ -155,9 +158,13 @@ impl StepEntry {
         self.deadline(clock).is_some_and(|deadline| is_over(deadline, now))
     }
 
-    /// The ID of the child for which this entry stands.
+    /// The topic and the first ID of the child for which this entry stands.
+    pub(crate) fn child(&self) -> Option<&(Label, u64)> {
+        self.details.as_ref()?.child.as_ref()
+    }
+
     pub(crate) fn child_id(&self) -> Option<u64> {
-        self.details.as_ref()?.child.as_ref().map(|(_, id)| *id)
+        self.child().map(|(_, id)| *id)
     }
 
     /// What the value counts toward the limit of its job. A child reserves room for a reason, so

@@ -17,4 +17,4 @@ pub(crate) mod plan;
 pub(crate) mod references;
 mod room;
 mod transaction;
-mod work;
+pub(super) mod work;

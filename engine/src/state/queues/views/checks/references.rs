@@ -44,6 +44,12 @@ impl References {
                 self.groups.insert(in_key()?);
                 (&self.topics, in_value()?, NO_TOPIC)
             }
+            TableId::Histories => {
+                // An event has this number in place of a topic.
+                self.topics.insert(in_key()?);
+                let Some(topic) = take_row::<u64, Option<u64>>(&mut rows.clone())?.1 else { return Ok(()) };
+                (&self.topics, topic, NO_TOPIC)
+            }
             TableId::Messages => (&self.topics, in_value()?, NO_TOPIC),
             TableId::PublisherIds => (&self.topics, in_key()?, NO_TOPIC),
             TableId::LastServed | TableId::TenantsServed | TableId::Deliveries | TableId::Subscriptions => {

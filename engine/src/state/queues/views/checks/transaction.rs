@@ -14,7 +14,7 @@ use crate::state::outcome::{Ctx, Requester};
 use crate::state::queues::parts::steps::{StepEntryKind, job_key};
 use crate::state::queues::types::{DeliveryKey, MessageState, Tenant};
 use crate::state::queues::views::View;
-use crate::state::queues::views::jobs::Located;
+use crate::state::queues::views::jobs::{JobAction, Located};
 
 const SETTLES_AND_STEPS: &str = "a transaction with QSTEP cannot also ACK, NACK or EXTEND this job";
 
@@ -92,8 +92,15 @@ impl View<'_> {
                 self.check_lease(requester, &op.topic, op.group.as_ref(), &op.receipt, plan)?;
             }
             Op::RemoveJobs(jobs) | Op::RetryJobs(jobs) => {
-                let messages = self.check_jobs(jobs).map_err(|reply| error_text(&reply))?;
-                if matches!(op, Op::RemoveJobs(_)) {
+                let action =
+                    if matches!(op, Op::RemoveJobs(_)) { JobAction::Remove } else { JobAction::Retry };
+                let mut messages = self.check_jobs(jobs).map_err(|reply| error_text(&reply))?;
+                let descendants = self.descendants(jobs, action);
+                if let Some(refusal) = &descendants.refusal {
+                    return Err(error_text(refusal));
+                }
+                messages.extend(descendants.messages);
+                if action == JobAction::Remove {
                     let forgotten = jobs.ids.iter().flat_map(|id| self.forgotten_ids(jobs, *id));
                     plan.forgotten_ids.extend(forgotten.map(|(_, id)| id.clone()));
                     for message in messages {

@@ -11,11 +11,15 @@ use quorate_protocol::op::{JobIds, Nack, OnExpiry, Op, Receipt};
 use crate::state::queues::parts::topic_work::Stage;
 use crate::state::queues::types::DeliveryKey;
 use crate::state::queues::views::View;
-use crate::state::queues::views::jobs::JobAction;
+use crate::state::queues::views::jobs::{JobAction, Located};
 use crate::state::work_budget::NEW_BYTE_WORK;
 
 /// The work of adding, changing or removing the row of a message in one group.
-const ROW_WORK: usize = 3 << 10;
+pub(crate) const ROW_WORK: usize = 3 << 10;
+/// The work of examining or copying a step entry.
+pub(crate) const ENTRY_WORK: usize = 512;
+/// The work of finding a child, and of telling its parent, beside that for its messages.
+pub(crate) const CHILD_WORK: usize = 3 * ROW_WORK;
 /// The work of leasing a message, and of its part of the reply.
 const LEASE_WORK: usize = 6 << 10;
 /// The work of finding out whether a group still needs a message.
@@ -52,24 +56,54 @@ impl View<'_> {
     }
 
     /// Stops counting above `MULTI_WORK_MAX`.
-    pub(crate) fn jobs_work(&self, op: &JobIds, action: JobAction) -> usize {
+    fn jobs_work(&self, op: &JobIds, action: JobAction) -> usize {
+        self.named_jobs_work(op, action) + self.descendants(op, action).work
+    }
+
+    /// Like `jobs_work`, without the children.
+    pub(crate) fn named_jobs_work(&self, op: &JobIds, action: JobAction) -> usize {
         let mut work = op.ids.len() * (ROW_WORK + self.group_count(&op.topic) * 4 * GROUP_WORK);
         let forgotten = op.ids.iter().flat_map(|id| self.forgotten_ids(op, *id));
         work += ROW_WORK * forgotten.take(MULTI_WORK_MAX / ROW_WORK).count();
         for message in op.ids.iter().flat_map(|id| self.find_job(&op.topic, *id)) {
-            let mut keys = self.topics.groups_of(message.topic).iter().map(|group| (*group, message.id));
-            work += keys.clone().map(|key| ROW_WORK + self.key_work(key)).sum::<usize>();
-            if action == JobAction::Remove {
-                work += keys.len() * keys.next().and_then(|key| self.successor_work(key)).unwrap_or(0);
-            } else if self.messages.origin(message.id).is_some() {
-                work += 8 * ROW_WORK
-                    + NEW_BYTE_WORK * self.messages.payload_bytes(message.id).unwrap_or(0) as usize;
-            }
+            work += self.message_work(message, action);
             if work > MULTI_WORK_MAX {
                 break;
             }
         }
         work
+    }
+
+    /// The work of QREMOVE or QRETRY for a message that it has found.
+    pub(crate) fn message_work(&self, message: Located, action: JobAction) -> usize {
+        let mut keys = self.topics.groups_of(message.topic).iter().map(|group| (*group, message.id));
+        let work =
+            keys.clone().map(|key| ROW_WORK + self.key_work(key) + self.event_work(key)).sum::<usize>();
+        if action == JobAction::Remove {
+            work + keys.len() * keys.next().and_then(|key| self.successor_work(key)).unwrap_or(0)
+        } else if self.messages.origin(message.id).is_some() {
+            work + 8 * ROW_WORK
+                + NEW_BYTE_WORK * self.messages.payload_bytes(message.id).unwrap_or(0) as usize
+        } else {
+            work
+        }
+    }
+
+    /// The work of the events that the answers to these deliveries may add.
+    #[inline(always)]
+    pub(crate) fn events_work(&self, topic: &Bytes, group: Option<&Bytes>, receipts: &[Receipt]) -> usize {
+        if self.history.is_unused() {
+            return 0;
+        }
+        let Ok(Some(group)) = self.topics.find_group(topic, group) else { return 0 };
+        receipts.iter().map(|receipt| self.event_work((group, receipt.id))).sum()
+    }
+
+    fn event_work(&self, key: DeliveryKey) -> usize {
+        self.history_of_group(key.0).map_or(0, |_| {
+            let (bytes, entries) = self.event_contents(key);
+            2 * ROW_WORK + NEW_BYTE_WORK * bytes + ENTRY_WORK * entries
+        })
     }
 
     /// The work of moving the message, if a NACK makes it a dead letter.
@@ -86,7 +120,10 @@ impl View<'_> {
         let Ok(Some(group)) = self.topics.find_group(topic, group) else { return 0 };
         let each = ROW_WORK + self.group_count(topic) * GROUP_WORK;
         let keys = receipts.iter().map(|receipt| (group, receipt.id));
-        keys.map(|key| each + self.key_work(key) + self.successor_work(key).unwrap_or(0)).sum()
+        keys.map(|key| {
+            each + self.key_work(key) + self.event_work(key) + self.successor_work(key).unwrap_or(0)
+        })
+        .sum()
     }
 
     /// The work of making the next message with the same UNIQUE text ready in all groups. The

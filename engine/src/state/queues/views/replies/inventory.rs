@@ -6,9 +6,9 @@ use bytes::Bytes;
 use quorate_protocol::op::OnExpiry;
 use quorate_protocol::wire::Wire;
 
-use crate::state::inventory::{GroupName, Item, Lifetime, Listed, ListedMessage, content_hash};
+use crate::state::inventory::{GroupName, Item, Lifetime, Listed, ListedEvent, ListedMessage, content_hash};
 use crate::state::queues::parts::deliveries::Delivery;
-use crate::state::queues::types::{GroupNumber, Settings, Tenant};
+use crate::state::queues::types::{GroupNumber, HistoryNumber, Settings, Tenant};
 use crate::state::queues::views::View;
 
 impl View<'_> {
@@ -26,6 +26,9 @@ impl View<'_> {
                 let encoded = (row.own, row.rules.is_paused).to_wire();
                 Item::Tenant { topic: name.clone(), name: tenant.to_bytes(), encoded }.lasting()
             }));
+            if let Some(history) = self.history.of_topic(topic.number) {
+                self.list_history(name, history, items);
+            }
             for group in self.topics.groups_of(topic.number) {
                 self.list_group(name, *group, items);
             }
@@ -36,6 +39,25 @@ impl View<'_> {
                 items
                     .push(Item::PublisherId { topic, id: id.clone(), message: row.message }.until(row.until));
             }
+        }
+    }
+
+    fn list_history(&self, topic: &Bytes, history: HistoryNumber, items: &mut Vec<Listed>) {
+        let limits = self.history.row(history).limits;
+        items.push(
+            Item::History { topic: topic.clone(), events: limits.events, age_ms: limits.age_ms }.lasting(),
+        );
+        for id in self.history.events(history).ids() {
+            let Some(event) = self.read_event(id) else { continue };
+            let message = event.job.and_then(|job| job.message);
+            let listed = ListedEvent {
+                id,
+                place: Rc::new(GroupName { topic: topic.clone(), group: event.group }),
+                first_id: event.first_id,
+                outcome: event.outcome,
+                content: message.map(|(headers, body)| content_hash(&body, Some(&headers))),
+            };
+            items.push(Item::Event(listed).until(event.time + limits.age_ms));
         }
     }
 

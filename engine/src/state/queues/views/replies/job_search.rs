@@ -7,7 +7,7 @@
 
 use alloc::format;
 use alloc::vec::Vec;
-use memchr::memmem::Finder;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::PAGE_BYTES;
 use quorate_protocol::op::{JobState, JobsPage};
 use quorate_protocol::reply::Reply;
@@ -17,31 +17,31 @@ use crate::state::queues::parts::deliveries::Delivery;
 use crate::state::queues::types::{GroupNumber, MessageKey, Order, Tenant, TopicNumber};
 use crate::state::queues::views::View;
 use crate::state::read_context::ReadContext;
+use crate::text_search::TextSearch;
 
 /// A page examines at most this many pairs of a message and a group.
-const EXAMINED_MAX: usize = 16_384;
+pub(super) const EXAMINED_MAX: usize = 16_384;
 /// A search ends its page when it has read this much.
-const READ_BYTES_MAX: usize = 4 << 20;
+pub(super) const READ_BYTES_MAX: usize = 4 << 20;
 /// What each message counts toward `READ_BYTES_MAX` in addition to its contents.
-const MESSAGE_BYTES: usize = 512;
+pub(super) const MESSAGE_BYTES: usize = 512;
 
 /// The options TENANT, KEY and CONTAINS, and what they have cost so far.
 #[derive(Default)]
 struct Search {
     tenant: Option<Tenant>,
     key: Option<MessageKey>,
-    /// In lower case.
-    text: Option<Finder<'static>>,
+    text: Option<TextSearch>,
     read_bytes: usize,
 }
 
 impl Search {
-    fn new(op: &JobsPage) -> Self {
+    fn new(op: &JobsPage, level: FeatureLevel) -> Self {
         let Some(filter) = &*op.filter else { return Self::default() };
         Self {
             tenant: filter.tenant.as_deref().map(Tenant::new),
             key: filter.key.as_deref().map(MessageKey::new),
-            text: filter.text.as_ref().map(|text| Finder::new(&text.to_ascii_lowercase()).into_owned()),
+            text: filter.text.as_ref().map(|text| TextSearch::new(text, level)),
             read_bytes: 0,
         }
     }
@@ -56,19 +56,28 @@ impl Search {
     }
 
     fn is_found_in(&mut self, text: &[u8]) -> bool {
-        self.read_bytes += text.len();
-        self.text.as_ref().is_none_or(|finder| finder.find(&text.to_ascii_lowercase()).is_some())
+        let Some(search) = &self.text else {
+            self.read_bytes += text.len();
+            return true;
+        };
+        search.is_in(text, &mut self.read_bytes)
     }
 }
 
 impl View<'_> {
     /// Answers PEEK with CURSOR.
-    pub(crate) fn jobs_page(&self, cx: &ReadContext<'_>, clock: i64, op: &JobsPage) -> Reply {
+    pub(crate) fn jobs_page(
+        &self,
+        cx: &ReadContext<'_>,
+        level: FeatureLevel,
+        clock: i64,
+        op: &JobsPage,
+    ) -> Reply {
         let sources = match self.sources(op) {
             Ok(sources) => sources,
             Err(refusal) => return refusal,
         };
-        let (named, mut search) = (self.topics.number(&op.topic), Search::new(op));
+        let (named, mut search) = (self.topics.number(&op.topic), Search::new(op, level));
         let last = op.last.unwrap_or_else(|| self.messages.store().last_id());
         let next = |search: &Search, from| {
             let ids = sources.iter().filter_map(|group| self.next_candidate(*group, op.state, search, from));

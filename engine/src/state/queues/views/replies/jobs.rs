@@ -70,8 +70,16 @@ pub(crate) fn tenant_field(order: &Order) -> Option<Field> {
     Some(("tenant", Reply::Bulk(order.copy_of_tenant()?)))
 }
 
+/// Only a delivery whose consumer has sent the option WORKER has this field.
+pub(crate) fn worker_field(row: Option<&Delivery>) -> Option<Field> {
+    Some(("worker", Reply::Bulk(row?.lease_start()?.worker.as_ref()?.to_bytes())))
+}
+
 fn headers(message: &Message) -> Reply {
-    let pairs = message.details().map_or(&[][..], |details| &details.headers.0);
+    header_map(message.details().map_or(&[][..], |details| &details.headers.0))
+}
+
+pub(super) fn header_map(pairs: &[(Bytes, Bytes)]) -> Reply {
     Reply::Map(
         pairs.iter().map(|(name, value)| (Reply::Bulk(name.clone()), Reply::Bulk(value.clone()))).collect(),
     )
@@ -101,8 +109,11 @@ impl View<'_> {
             ("body", Reply::Bulk(message.body.clone())),
         ];
         let tenant = tenant_field(&order);
-        let is_plain = tenant.is_none() && self.steps.job(job_key(key)).is_none();
-        let further = || tenant.into_iter().chain(self.step_fields(job_key(key)));
+        let name = self.name_field(message.first_id().unwrap_or(id));
+        let salt =
+            ctx.level.has(LevelChange::Salt).then(|| ("salt", Reply::int(self.counters.salt().unwrap_or(0))));
+        let is_plain = tenant.is_none() && name.is_none() && self.steps.job(job_key(key)).is_none();
+        let further = |salt| tenant.into_iter().chain(self.step_fields(job_key(key))).chain(name).chain(salt);
         if let Some(end) =
             self.messages.ttls().end(id).filter(|end| *end < NEVER && ctx.level.has(LevelChange::ExpiryShown))
         {
@@ -112,11 +123,15 @@ impl View<'_> {
                     ("expires_in", Reply::int(end.saturating_sub(ctx.time))),
                     ("on_expiry", Reply::text(self.on_expiry(key).name())),
                 ])
-                .chain(further()));
+                .chain(further(salt)));
         }
         // A dead letter has no TTL.
         let Some(origin) = message.origin() else {
-            return if is_plain { map(fields) } else { map(fields.into_iter().chain(further())) };
+            return if is_plain {
+                map(fields.into_iter().chain(salt))
+            } else {
+                map(fields.into_iter().chain(further(salt)))
+            };
         };
         map(fields
             .into_iter()
@@ -125,7 +140,13 @@ impl View<'_> {
                 ("group", Reply::Bulk(origin.group.clone())),
                 ("reason", reason_text(message.reason())),
             ])
-            .chain(further()))
+            .chain(further(salt)))
+    }
+
+    /// Only a job that has a name has this field.
+    #[inline(always)]
+    fn name_field(&self, first_id: u64) -> Option<Field> {
+        Some(("name", Reply::Bulk(self.name_of_job(first_id)?.clone())))
     }
 
     /// The field `max_deliver`. It is nil for a dead letter, which has no limit.
@@ -232,7 +253,8 @@ impl View<'_> {
             }
         }
         let order = message.first_order();
-        let ids = [("id", Reply::int(id)), ("first_id", Reply::int(message.first_id().unwrap_or(id)))];
+        let first_id = message.first_id().unwrap_or(id);
+        let ids = [("id", Reply::int(id)), ("first_id", Reply::int(first_id))];
         Some(map(ids
             .into_iter()
             .chain(groups[first].summary(cx))
@@ -254,7 +276,9 @@ impl View<'_> {
                 groups
                     .iter()
                     .flat_map(|group| self.step_fields(group.key.map_or((group.message.id, DEAD), job_key))),
-            )))
+            )
+            .chain(self.name_field(first_id))
+            .chain(worker_field(groups[first].row))))
     }
 
     /// Returns the length of a body, and the message with at most `max_body` bytes of it. A short
@@ -285,6 +309,7 @@ impl View<'_> {
         let dlq = is_dead.then(|| self.topics.name(group.message.topic).clone());
         fields.push(("dlq", dlq.map_or(Reply::Nil, Reply::Bulk)));
         fields.push(self.waits_for(group));
+        fields.extend(worker_field(group.row));
         map(fields)
     }
 

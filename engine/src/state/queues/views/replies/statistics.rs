@@ -84,13 +84,34 @@ impl View<'_> {
             }
         }
         ranked.sort_unstable();
-        let rows = ranked.into_iter().take(op.count as usize);
-        bounded_list(rows.map(|(_, name, topic)| self.topic_stats(cx, name, topic)), "use a smaller COUNT")
+        ranked.truncate(op.count as usize);
+        let rows = ranked.iter().map(|(_, name, topic)| self.topic_stats(cx, name, *topic));
+        // The run times do not count toward the limit. Otherwise a COUNT that fits at feature level
+        // 4 could be refused after the upgrade.
+        match bounded_list(rows, "use a smaller COUNT") {
+            Reply::Array(rows) => Reply::Array(
+                rows.into_iter()
+                    .zip(&ranked)
+                    .map(|(row, (_, name, _))| self.with_run_times(row, name))
+                    .collect(),
+            ),
+            refusal => refusal,
+        }
+    }
+
+    /// Adds the fields `run_times` and `run_time_sum`, if a consumer of the topic has answered.
+    fn with_run_times(&self, mut row: Reply, name: &Bytes) -> Reply {
+        let times = self.statistics.throughput().of(name).and_then(|one| one.run_times.as_deref());
+        if let (Reply::Map(fields), Some(times)) = (&mut row, times) {
+            fields.push((Reply::text("run_times"), Reply::Array(times.counts.map(Reply::int).into())));
+            fields.push((Reply::text("run_time_sum"), Reply::int(times.sum_ms)));
+        }
+        row
     }
 
     /// Answers QSTATS with CURSOR: describes the existing topics in the order of their names.
     pub(crate) fn stats_page(&self, cx: &ReadContext<'_>, op: &ListPage) -> Reply {
-        self.page_of(op, |name, topic| self.topic_stats(cx, name, Some(topic)))
+        self.page_of(op, |name, topic| self.with_run_times(self.topic_stats(cx, name, Some(topic)), name))
     }
 
     /// The matching names among which QSTATS chooses. `None` if the comparisons take too long.

@@ -6,6 +6,7 @@ use quorate_protocol::op::ListEntries;
 use quorate_protocol::reply::Reply;
 
 use super::jobs::number;
+use crate::state::queues::parts::history::ParentName;
 use crate::state::queues::parts::steps::{
     DEAD, JobKey, JobWait, Parent, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key, kind_and_name,
 };
@@ -20,6 +21,18 @@ fn copy(bytes: &[u8]) -> Reply {
 /// `wait` is the one in which the job is now. `time` is the present shard time.
 pub(crate) fn describe_entry(
     entry: &StepEntry,
+    label: &Label,
+    (time, clock): (u64, i64),
+    wait: Option<JobWait>,
+    max_body: u64,
+) -> Reply {
+    let size = entry.value.as_ref().map_or(0, |value| value.len());
+    describe_cut_entry((entry, size), label, (time, clock), wait, max_body)
+}
+
+/// Like `describe_entry`, for one whose whole value had `size` bytes.
+pub(super) fn describe_cut_entry(
+    (entry, size): (&StepEntry, usize),
     label: &Label,
     (time, clock): (u64, i64),
     wait: Option<JobWait>,
@@ -48,13 +61,17 @@ pub(crate) fn describe_entry(
         ("name", copy(name)),
         ("state", Reply::Bulk(Bytes::from_static(state.as_bytes()))),
         ("value", entry.value.as_ref().map_or(Reply::Nil, shown)),
-        ("size", count(entry.value.as_ref().map_or(0, |value| value.len()))),
+        ("size", count(size)),
         ("age", Reply::int(time.saturating_sub(entry.time))),
         ("due_in", number(entry.deadline(clock).filter(|_| is_open).map(|end| end.saturating_sub(time)))),
         ("awaited", Reply::Int(is_awaited.into())),
         ("topic", child.map_or(Reply::Nil, |(topic, _)| copy(topic))),
         ("id", number(child.map(|(_, id)| *id))),
     ])
+}
+
+pub(super) fn describe_parent(ParentName { topic, id, name }: ParentName) -> Reply {
+    map([("topic", Reply::Bulk(topic)), ("id", Reply::int(id)), ("name", Reply::Bulk(name))])
 }
 
 impl View<'_> {
@@ -86,24 +103,21 @@ impl View<'_> {
     pub(crate) fn step_fields(&self, job: JobKey) -> impl Iterator<Item = Field> {
         let row = self.steps.job(job);
         let steps = row.filter(|row| row.entries > 0).map(|row| ("steps", Reply::int(row.entries.into())));
-        steps
-            .into_iter()
-            .chain(row.and_then(|row| Some(("parent", self.describe_parent(row.parent.as_ref()?)?))))
+        steps.into_iter().chain(
+            row.and_then(|row| Some(("parent", describe_parent(self.parent_name(row.parent.as_ref()?)?)))),
+        )
     }
 
-    fn describe_parent(&self, parent: &Parent) -> Option<Reply> {
+    /// Returns `None` if the parent is gone.
+    pub(crate) fn parent_name(&self, parent: &Parent) -> Option<ParentName> {
         let topic = match self.find_parent(parent)? {
             (id, DEAD) => &self.messages.origin(id)?.0,
             (_, group) => {
                 self.topics.name(self.topics.try_group(group).filter(|group| !group.is_deleted)?.topic)
             }
         };
-        let name = copy(kind_and_name(&parent.entry.1).1);
-        Some(map([
-            ("topic", Reply::Bulk(topic.clone())),
-            ("id", Reply::int(parent.first_id)),
-            ("name", name),
-        ]))
+        let name = Bytes::copy_from_slice(kind_and_name(&parent.entry.1).1);
+        Some(ParentName { topic: topic.clone(), id: parent.first_id, name })
     }
 
     /// The field `waits_for` of a job that waits for entries.

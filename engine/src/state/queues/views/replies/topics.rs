@@ -11,7 +11,7 @@ use quorate_protocol::op::{ListLeases, ListPage, ListTopics, Peek};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::holds::rate_reply;
-use super::jobs::{reason_text, tenant_field};
+use super::jobs::{reason_text, tenant_field, worker_field};
 use crate::pattern::{literal_prefix, matches_pattern};
 use crate::state::list_page::page;
 use crate::state::queues::parts::messages::Message;
@@ -57,7 +57,10 @@ impl View<'_> {
             ("maxleased", super::jobs::number(throttle.max_leased.map(u64::from))),
             ("on_expiry", Reply::text(settings.on_expiry.unwrap_or_default().name())),
         ];
-        map(fields.into_iter().chain(self.tenant_fields(number)))
+        map(fields
+            .into_iter()
+            .chain(self.tenant_fields(number))
+            .chain(self.history_fields(number).into_iter().flatten()))
     }
 
     /// Describes a group. `None` stands for the group of a topic that was removed as idle.
@@ -118,7 +121,11 @@ impl View<'_> {
                 ("failures", Reply::int(u64::from(delivery.failures))),
                 ("max_deliver", self.shown_max_deliver((group, id))),
             ];
-            Some(map(fields.into_iter().chain(cx.node_and_client(Some(lease.conn))).chain(counts)))
+            Some(map(fields
+                .into_iter()
+                .chain(cx.node_and_client(Some(lease.conn)))
+                .chain(counts)
+                .chain(worker_field(Some(delivery)))))
         };
         Reply::Array(leased.into_iter().take(op.count as usize).filter_map(describe).collect())
     }
