@@ -8,7 +8,7 @@ use quorate_protocol::limits::STORE_ROW;
 
 use super::applied_state::AppliedState;
 use super::message_files::MessageFiles;
-use crate::state::ordered_table::ORDINARY_ROW_BYTES;
+use crate::state::ordered_table::{ORDINARY_ROW_BYTES, ROW_MEMORY_BYTES};
 
 /// The memory of a key beyond what `store-max-memory` counts.
 const KEY_MEMORY_BYTES: u64 = 16;
@@ -18,8 +18,6 @@ const KEY_SNAPSHOT_BYTES: u64 = 32;
 const MESSAGE_MEMORY_BYTES: u64 = 48;
 /// The memory of the indexes of a topic, beyond that of its two rows.
 const TOPIC_MEMORY_BYTES: u64 = 1536;
-/// The memory of any other row with its indexes, for example of a lock.
-pub(super) const ROW_MEMORY_BYTES: u64 = 256;
 
 /// The estimated size of a replica's state.
 #[derive(Debug, Clone, Copy, Default)]

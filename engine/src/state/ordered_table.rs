@@ -25,6 +25,8 @@ use crate::state::table_id::TableId;
 
 /// Estimates of size assume that an encoded row has this length. Tables count what exceeds it.
 pub const ORDINARY_ROW_BYTES: u64 = 128;
+/// The memory of such a row with its indexes, for example of a lock.
+pub const ROW_MEMORY_BYTES: u64 = 256;
 
 /// One slice of a snapshot scan skips at most this many rows that are newer than the snapshot. This
 /// is more than a turn inserts, so the scan ends even while keys are loaded in their order.

@@ -111,6 +111,8 @@ pub struct Plan {
     pub scenarios: bool,
     /// If true, the run ends with `progress/`.
     pub progress: bool,
+    /// If true, `progress/` includes `progress/flows/`.
+    pub flows: bool,
     /// The nodes that lack `--store-evict-databases`, and so would evict from all databases.
     pub evicting_everywhere: Vec<NodeId>,
     /// If true, the run ends with a restart of all nodes on slow disks (`slow_elections.rs`).
@@ -245,6 +247,7 @@ impl Plan {
         (self.deletions, self.floods) = (is_ordinary && rng.chance(400), is_ordinary && rng.chance(100));
         self.progress = is_ordinary && !settings.rot;
         self.scenarios = is_ordinary && rng.chance(300);
+        self.flows = is_ordinary && rng.chance(400);
     }
 
     /// Chooses the faults of volumes, clocks and small clusters.
@@ -391,6 +394,18 @@ impl Plan {
             wrong_clock: self.wrong_clock.or(Some(0)),
             ..self.for_restored_cluster()
         }
+    }
+
+    /// Returns the plan of a third cluster for `progress/flows/`, which tells the nodes their
+    /// resources itself. With `disk_reserve`, it has no faults, because a replica that must fetch
+    /// a snapshot would need more space than that.
+    #[must_use]
+    pub fn for_flows(&self, end: u64, disk_reserve: Option<u64>) -> Self {
+        let mut plan = Self { full_disks: false, disk_reserve, ..self.for_progress(end) };
+        if disk_reserve.is_some() {
+            plan.disable_faults();
+        }
+        plan
     }
 
     /// Changes the plan: machines often lose power, and nodes often take snapshots. If `bit_flips`

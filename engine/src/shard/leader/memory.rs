@@ -24,9 +24,9 @@ use super::invalidation::Invalidations;
 use super::request::ConnKey;
 use super::write_pace::WritePace;
 use crate::deliberate_bugs::Bug;
-use crate::shard::footprint::ROW_MEMORY_BYTES;
 use crate::shard::shortage::{ShardResources, Shortage, margin_bytes, results_reserve_bytes};
 use crate::state::command_batch::Logged;
+use crate::state::ordered_table::ROW_MEMORY_BYTES;
 
 /// The worst case may exceed the limit by one part in this many, if eviction would correct that or
 /// a write seems to need nothing. Otherwise a full shard would take the writes of a key one by one.

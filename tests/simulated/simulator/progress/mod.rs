@@ -8,23 +8,24 @@ mod application;
 mod backlog;
 mod client;
 mod failures;
+mod flows;
 mod locks;
 mod publisher;
 mod seen;
 mod shortage;
 mod small_memory;
+mod tasks;
 mod timers;
 mod workers;
 
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
 
 use crate::check::verdicts::Verdict;
-use crate::parts::programs::Stop;
 use crate::world::World;
 use application::Application;
 use backlog::Backlog;
 use client::{FAULTS_END_US, Task};
+pub use flows::FLOWS;
 pub use seen::{Seen, Sight};
 use small_memory::SmallMemory;
 
@@ -36,7 +37,6 @@ pub const FULL_NODE: &str = "progress: a full node drains";
 /// The time for all jobs after the last fault. Each suspect may hold back others for 10 s, and may
 /// wait for 30 s after each crash of its worker.
 const JOBS_US: u64 = 300_000_000;
-const STEP_MAX_US: u64 = 10_000;
 /// The state of the shards is examined after this number of steps.
 const STEPS: usize = 10;
 
@@ -50,17 +50,26 @@ pub(crate) fn run(main: &mut World, keep: usize) -> Seen {
     }
     let result = run.backlog.check_outcomes(&run.application, &run.world.checks);
     run.world.checks.record_result(JOBS, run.world.time, result);
-    let seen = run.application.client.seen.take();
-    if let Some(violation) = run.world.checks.violation {
+    let (mut world, mut seen) = (run.world, run.application.client.seen.take());
+    if world.checks.violation.is_none() && main.plan.flows {
+        main.trace.count(main.time, &[world.trace.hash()]);
+        let seen_in_flows;
+        (world, seen_in_flows) = flows::run(&main.plan, keep);
+        seen.add(&seen_in_flows);
+        if world.checks.violation.is_none() {
+            main.record_verdict(FLOWS, Verdict::Passed);
+        }
+    }
+    if let Some(violation) = world.checks.violation {
         main.checks.fail(
             violation.property,
             violation.time,
             format!("in the cluster of --only-progress: {}", violation.text),
         );
-        main.trace = run.world.trace;
+        main.trace = world.trace;
         return seen;
     }
-    main.trace.count(main.time, &[run.world.trace.hash()]);
+    main.trace.count(main.time, &[world.trace.hash()]);
     for (property, sight) in
         [(JOBS, Sight::DoneJob), (LOCKS, Sight::Grant), (TIMERS, Sight::Timer), (FULL_NODE, Sight::FullNode)]
     {
@@ -101,29 +110,11 @@ impl Run {
     }
 
     fn step(&mut self) {
-        let world = &mut self.world;
-        if world.time >= FAULTS_END_US && !world.load_stopped {
-            world.end_faults();
-            world.nodes.iter_mut().for_each(|node| node.clock.set_right());
-            self.application
-                .client
-                .seen
-                .borrow_mut()
-                .note(Sight::JobLeftByFaults, self.backlog.open().count() as u64);
+        let client = &self.application.client;
+        if self.world.time >= FAULTS_END_US && !self.world.load_stopped {
+            client.seen.borrow_mut().note(Sight::JobLeftByFaults, self.backlog.open().count() as u64);
         }
-        if !world.host.0.borrow().nodes.iter().all(|node| world.still_runs(*node)) {
-            self.application.client.last_fault_us.set(world.time.max(FAULTS_END_US));
-        }
-        world.update_host();
-        self.tasks.retain_mut(|(property, task)| {
-            let poll = task.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-            if let Poll::Ready(Err(Stop::Violation(text))) = &poll {
-                world.fail(property, text.clone());
-            }
-            poll.is_pending()
-        });
-        world.post_program_inputs();
-        world.run_until(world.time + 1 + world.host.random_below(STEP_MAX_US));
+        tasks::step(&mut self.world, client, &mut self.tasks);
     }
 
     fn examine(&mut self) {

@@ -29,6 +29,13 @@ pub enum Sight {
     /// The jobs that have filled the node free less than their results take.
     FullOfSmallJobs,
     ResultOnFullNode,
+    /// A backlog of jobs with steps has drained, although it needs several times the memory.
+    FlowsInFullMemory,
+    FlowsOnFullDisk,
+    /// Such a backlog has used a part of the reserve.
+    FlowsInReserve,
+    /// A worker has returned a job of it, because a command has found no room for a whole lease.
+    JobWithoutRoom,
 }
 
 /// The sights of one run or many.

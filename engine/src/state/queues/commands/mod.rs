@@ -184,6 +184,12 @@ impl Queues {
         self.messages.backlogs().map(|(_, backlog)| backlog.len()).sum()
     }
 
+    /// An estimate of the memory of all steps, signals and children.
+    #[must_use]
+    pub fn step_bytes(&self) -> u64 {
+        self.steps.memory_bytes()
+    }
+
     /// Must be called before the commands of a transaction are applied. The messages that they make
     /// ready are delivered to waiting consumers only when `deliver_deferred` is called.
     pub fn defer_deliveries(&mut self) {

@@ -26,7 +26,7 @@ use alloc::string::String;
 use quorate_protocol::limits::{CHILD_REASON_BYTES, ENTRIES_BYTES_MAX, ENTRIES_MAX, ENTRY_VALUE_MAX};
 
 use crate::deliberate_bugs::ActiveBug;
-use crate::state::ordered_table::Table;
+use crate::state::ordered_table::{ROW_MEMORY_BYTES, Rows, Table};
 use crate::state::queues::types::Label;
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
@@ -73,6 +73,11 @@ impl Steps {
     /// The number of entries of all jobs.
     pub(crate) fn entry_count(&self) -> usize {
         self.entries.len()
+    }
+
+    /// An estimate of the memory of all jobs and their entries.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        (self.jobs.len() + self.entries.len()) as u64 * ROW_MEMORY_BYTES + self.entries.excess_bytes()
     }
 
     /// The entries of the job with this `DurableJob::number`, in the order of their labels.
