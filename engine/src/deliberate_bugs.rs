@@ -417,6 +417,12 @@ bugs! {
     FullNodeRefusesWorkers,
     /// A full node refuses the locks that handlers need.
     FullNodeRefusesLocks,
+    /// Near the limit of memory, jobs are delivered as usual, so new ones take all room.
+    JobsNeverHeld,
+    /// The oldest jobs may use no more of the reserve than all others.
+    ReserveSharedByAllJobs,
+    /// No new job begins near the limit, although it would send a signal for which others wait.
+    NewJobsAlwaysHeld,
     /// SET with PXAT gets an error.
     UnixDeadlineRefused,
 

@@ -14,6 +14,7 @@ mod failing_jobs;
 mod generated_requests;
 mod getv_fill;
 mod health;
+mod held_jobs;
 mod idle_writes;
 #[cfg(feature = "bugs")]
 mod key_expiry;

@@ -169,7 +169,8 @@ pub enum LevelChange {
     /// Jobs can have steps, signals and children: QSTEP, QWAIT, QSIGNAL, QSTEPS, PARENT and RESULT.
     Steps,
 
-    /// Near the limit of memory or disk space, a leader lets only some jobs run (`Work::SetRoom`).
+    /// Near the limit of memory or disk space, a leader lets only some jobs run (`Work::HoldJobs`).
+    /// A child stores its seniority, and nodes report how much disk space they have.
     JobsWaitForRoom,
     /// QSTEPS and QSIGNAL have the rights of their user, and check them for a dead letter.
     DeadStepsNeedRights,

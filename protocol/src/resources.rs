@@ -3,6 +3,8 @@
 //! A follower cannot refuse a committed command. So replicas report their resources to each other,
 //! and the leader admits only what all of them can store (`LevelChange::ResourcesReported`).
 
+use bytes::Bytes;
+
 use crate::id::ShardId;
 use crate::wire::Added;
 use crate::wire_struct;
@@ -41,6 +43,8 @@ wire_struct! {
         pub eviction: Added<EvictionReport>,
         /// True if the disk has space for the results of jobs. Present together with `eviction`.
         pub has_space_for_jobs: Added<bool>,
+        /// Present from `LevelChange::JobsWaitForRoom` on.
+        pub room: Added<RoomReport>,
         /// True if the disk has no space for new data.
         pub is_disk_full: bool,
         /// The node's memory.
@@ -73,4 +77,53 @@ pub enum Demand {
     Keys,
     /// The command adds locks, messages, topics or groups.
     Adds,
+}
+
+/// The part of a full node's reserve that a command may use. The order is that of rising size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReserveShare {
+    /// The command brings no job closer to its end.
+    None,
+    /// The first step, wait or child of a job.
+    NewJob,
+    /// A LOCK, which a handler may need.
+    Lock,
+    /// A later step, wait or child. Under a `JobHold`, deliveries stop here.
+    BegunJob,
+    /// The same under a `JobHold`, so that a job that was delivered does not wait in its handler.
+    DeliveredJob,
+    /// A transaction with an ACK, or a signal for which a job waits.
+    Result,
+    /// Any command of a job in `JobHold::favored`.
+    FavoredJob,
+    /// Any command of the first of them.
+    OldestJob,
+}
+
+wire_struct! {
+    /// What a leader needs to hold jobs back in time.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct RoomReport {
+        /// The disk space before the reserve. It is negative while the reserve is in use.
+        pub disk_spare_bytes: i64,
+    }
+}
+
+wire_struct! {
+    /// Limits the deliveries of a shard while memory or disk space is short. It concerns each group
+    /// that has jobs which have begun: children, and delivered jobs with steps.
+    #[derive(Debug, Clone, PartialEq, Eq, Default)]
+    pub struct JobHold {
+        /// How many of these jobs may be leased in a group. They come before new ones.
+        pub begun_max: u32,
+        /// How many new jobs may be leased in a group.
+        pub new_max: u32,
+        /// A group also gets new jobs while fewer than this many have begun or are leased.
+        pub under_way_max: u32,
+        /// The group and the ID of the jobs that are delivered before all others, and beyond
+        /// `begun_max`.
+        pub favored: Vec<(u64, u64)>,
+        /// A topic none of whose jobs can end. It is only reported.
+        pub stuck_topic: Option<Bytes>,
+    }
 }

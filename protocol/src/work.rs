@@ -10,7 +10,7 @@ use crate::limits::MESSAGE_OVERHEAD_BYTES;
 use crate::members::SharedSettings;
 use crate::op::{MemberAdd, Op};
 use crate::placement::Zone;
-use crate::resources::Demand;
+use crate::resources::{Demand, JobHold};
 use crate::{wire_enum, wire_struct};
 
 wire_struct! {
@@ -154,6 +154,8 @@ wire_enum! {
         SetSettings(member: (NodeId, SharedSettings)) = 24,
         /// Returns 1, or 0 if the session of the node has ended.
         ReportClients(report: ClientReport) = 25,
+        /// Replaces or ends the hold on the jobs of a shard. Returns OK.
+        HoldJobs(hold: Option<Box<JobHold>>) = 26,
         /// Drops the oldest events of the longest histories to make room. Returns their number. The
         /// work of one request is limited, so it may free less than it asks for.
         DropEvents(wanted: HistorySize) = 27,
@@ -206,6 +208,7 @@ impl Work {
             Self::SetSettings(_) => LevelChange::SettingsCompared.level(),
             Self::ReportClients(_) => LevelChange::FewerIdleWrites.level(),
             Self::DropEvents(_) => LevelChange::History.level(),
+            Self::HoldJobs(_) => LevelChange::JobsWaitForRoom.level(),
             Self::Move(_) => LevelChange::SoleMemberMoves.level(),
             Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
             Self::OpenUserClient(_) | Self::SeeUsers(_) | Self::ConfirmUsers(_) => LevelChange::Users.level(),

@@ -8,14 +8,15 @@ use alloc::format;
 
 use super::local_shards::LocalShards;
 use crate::effect::{Effect, Effects, Level};
-use crate::shard::Shard;
+use crate::shard::{Shard, signed};
 
 #[derive(Debug)]
 pub(super) struct DiskSpace {
     free_bytes: u64,
     reserve_bytes: u64,
     is_full: bool,
-    has_space_for_jobs: bool,
+    /// The space beyond the next snapshot and the reserve.
+    spare_bytes: i64,
     /// The bytes that the node may still take from its leaders: pieces of snapshots, and entries
     /// while the disk is full. They arrive faster than the server measures the disk.
     credit_bytes: u64,
@@ -27,7 +28,7 @@ impl DiskSpace {
             free_bytes: u64::MAX,
             reserve_bytes,
             is_full: false,
-            has_space_for_jobs: true,
+            spare_bytes: i64::MAX,
             credit_bytes: u64::MAX,
         }
     }
@@ -45,9 +46,12 @@ impl DiskSpace {
         self.is_full
     }
 
-    /// Results and locks may use half of the reserve, so that workers can drain a full disk.
-    pub(super) fn has_space_for_jobs(&self) -> bool {
-        self.has_space_for_jobs
+    pub(super) fn spare_bytes(&self) -> i64 {
+        self.spare_bytes
+    }
+
+    pub(super) fn reserve_bytes(&self) -> u64 {
+        self.reserve_bytes
     }
 
     /// The last part of the reserve is for votes, for commands that free space, and for the
@@ -98,7 +102,7 @@ impl DiskSpace {
         let margin =
             if self.is_full { stored.clamp(self.floor_bytes(), self.reserve_bytes / 5 * 2) } else { 0 };
         let needed = self.reserve_bytes + margin + snapshot + accepted;
-        self.has_space_for_jobs = self.free_bytes >= self.reserve_bytes / 2 + snapshot + accepted;
+        self.spare_bytes = signed(self.free_bytes) - signed(self.reserve_bytes + snapshot + accepted);
         let is_full = self.free_bytes < needed;
         match (core::mem::replace(&mut self.is_full, is_full), is_full) {
             (false, true) => {

@@ -12,8 +12,8 @@ use quorate_protocol::resources::{EvictionReport, NodeMemory};
 use super::local_shards::LocalShards;
 use crate::shard::{Shard, margin_bytes};
 
-/// A refusal lets leaders evict for this time, which is enough for all slices of a
-/// `BackgroundEviction`.
+/// A refusal lets leaders evict for this time, which is enough for all slices of the
+/// `EvictionController`.
 const BACKGROUND_EVICTION_US: u64 = 5_000_000;
 /// The server reports each change of the memory within this time.
 const MEASUREMENT_US: u64 = 1_000_000;

@@ -1,7 +1,7 @@
 //! The disk space and the memory of this node and of the other replicas of its shards.
 //!
 //! The server measures both, and replicas report them to each other. From the reports, this module
-//! computes what each shard may admit (`shard/shortage.rs`).
+//! computes what each shard may admit (`shard/room.rs`).
 //!
 //! Invariants:
 //! - A follower with a full disk stores no commands while its shard commits without it. Otherwise
@@ -11,6 +11,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
+use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
@@ -19,7 +20,7 @@ use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{LinkFrame, RaftMessage};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::resources::{EvictionReport, NodeMemory, ResourceReport};
+use quorate_protocol::resources::{EvictionReport, NodeMemory, ResourceReport, RoomReport};
 use quorate_protocol::wire::Added;
 
 use super::disk_space::DiskSpace;
@@ -31,7 +32,7 @@ use crate::consensus::SNAPSHOT;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, Side};
 use crate::journal::Meta;
-use crate::shard::{Shard, ShardResources, Shortage};
+use crate::shard::{Room, Shard, ShardResources, Shortage, margin_bytes, signed};
 
 /// A node repeats its report after this number of ticks.
 pub(super) const RESOURCE_REPORT_TICKS: u64 = 24;
@@ -40,6 +41,15 @@ const REPORT_VALID_US: u64 = 2_000_000;
 const BACKLOG_MIN_BYTES: u64 = 12 << 20;
 /// A node logs that its memory has room again when this has been so for this time.
 const MEMORY_CALM_US: u64 = 10_000_000;
+
+/// What is known of the resources of one node.
+#[derive(Debug, Clone, Copy)]
+struct NodeState {
+    memory: NodeMemory,
+    eviction: EvictionReport,
+    /// Whether the disk is full, and `DiskSpace::spare_bytes`. `None` if the node does not report.
+    disk: Option<(bool, i64)>,
+}
 
 /// The resources of this node, and the reports of other nodes.
 #[derive(Debug)]
@@ -50,8 +60,8 @@ pub(super) struct Resources {
     /// If the log says that the memory is full: the last time at which it was.
     memory_full_at_us: Option<u64>,
     outlook: EvictionOutlook,
-    /// What this node has reported last: `disk_state`, its memory, and its evictions.
-    reported: ([bool; 2], NodeMemory, EvictionReport),
+    /// What this node has reported last.
+    reported: Option<NodeState>,
     /// The newest report of each node, with the time of its arrival.
     reports: BTreeMap<NodeId, (u64, ResourceReport)>,
 }
@@ -64,7 +74,7 @@ impl Resources {
             memory: NodeMemory::UNLIMITED,
             memory_full_at_us: None,
             outlook: EvictionOutlook::default(),
-            reported: ([false, true], NodeMemory::UNLIMITED, EvictionReport::default()),
+            reported: None,
             reports: BTreeMap::new(),
         }
     }
@@ -95,17 +105,40 @@ impl Resources {
         self.reports.insert(peer, (now, report));
     }
 
-    fn disk_state(&self) -> [bool; 2] {
-        [self.disk.is_full(), self.disk.has_space_for_jobs()]
+    fn own_state(&self) -> NodeState {
+        let disk = Some((self.disk.is_full(), self.disk.spare_bytes()));
+        NodeState { memory: self.memory, eviction: self.outlook.report(), disk }
+    }
+
+    /// What a report does not say about eviction is assumed to be as on this node.
+    fn state_of(&self, report: &ResourceReport, age_us: u64, shards: &LocalShards) -> NodeState {
+        let valid = Some(report).filter(|_| age_us < REPORT_VALID_US);
+        let spare_bytes = match (*report.room, report.is_disk_full, *report.has_space_for_jobs) {
+            (Some(room), ..) => room.disk_spare_bytes,
+            (None, false, _) => i64::MAX,
+            (None, true, Some(true)) => 0,
+            (None, true, _) => -signed(self.disk.reserve_bytes()),
+        };
+        NodeState {
+            memory: memory_of(report, age_us, shards),
+            eviction: valid.and_then(|report| *report.eviction).unwrap_or(self.outlook.report()),
+            disk: valid.map(|report| (report.is_disk_full, spare_bytes)),
+        }
     }
 
     /// Returns true if the other nodes must not wait for the next regular report.
     pub(super) fn has_news(&self) -> bool {
-        let ((disk_state, old, eviction), new) = (self.reported, self.memory);
-        disk_state != self.disk_state()
+        let Some(NodeState { memory, eviction, disk: Some((was_full, spare_bytes)) }) = self.reported else {
+            return true;
+        };
+        was_full != self.disk.is_full()
+            || spare_bytes.abs_diff(self.disk.spare_bytes())
+                > spare_bytes.max(0).unsigned_abs() / 8 + self.disk.reserve_bytes() / 32
             || eviction.wants_background_eviction != self.outlook.report().wants_background_eviction
-            || old.is_exhausted != new.is_exhausted
-            || old.free_bytes.abs_diff(new.free_bytes) > old.free_bytes / 8
+            || memory.is_exhausted != self.memory.is_exhausted
+            || memory.free_bytes.abs_diff(self.memory.free_bytes) > memory.free_bytes / 8
+            || memory.excess_bytes.unwrap_or(0).abs_diff(self.memory.excess_bytes.unwrap_or(0))
+                > margin_bytes(memory) / 16
     }
 
     /// Returns true if a follower gets entries faster than it stores and applies them, and has no
@@ -152,82 +185,66 @@ impl Resources {
         let others = self
             .reports
             .iter()
-            .map(|(&node, (at_us, report))| (node, memory_of(report, now - at_us, shards)));
-        let memory: BTreeMap<NodeId, NodeMemory> = others.chain([(self.me, self.memory)]).collect();
+            .map(|(&node, (at_us, report))| (node, self.state_of(report, now - at_us, shards)));
+        let states: BTreeMap<NodeId, NodeState> = others.chain([(self.me, self.own_state())]).collect();
+        let node_step_bytes = shards.values().map(Shard::step_bytes).sum();
         for (_, shard) in shards.iter_mut() {
-            shard.set_resources(self.resources_of(now, level, peers, settings, shard, &memory));
+            shard.set_resources(self.resources_of(level, peers, settings, shard, &states, node_step_bytes));
         }
-    }
-
-    /// Returns whether the disk of a node is full. `None` if the node does not report.
-    fn is_disk_full(&self, now: u64, node: NodeId) -> Option<bool> {
-        if node == self.me {
-            return Some(self.disk.is_full());
-        }
-        let (at, report) = self.reports.get(&node)?;
-        (now < at + REPORT_VALID_US).then_some(report.is_disk_full)
-    }
-
-    fn has_space_for_jobs(&self, now: u64, node: NodeId) -> bool {
-        if node == self.me {
-            return self.disk.has_space_for_jobs();
-        }
-        let valid = self.reports.get(&node).filter(|(at_us, _)| now < at_us + REPORT_VALID_US);
-        valid.is_some_and(|(_, report)| report.has_space_for_jobs.unwrap_or(!report.is_disk_full))
-    }
-
-    /// Returns what a node reports about eviction. For a node without a report, returns the report
-    /// of this node.
-    fn eviction_of(&self, now: u64, node: NodeId) -> EvictionReport {
-        let valid = self.reports.get(&node).filter(|(at_us, _)| now < at_us + REPORT_VALID_US);
-        valid.and_then(|(_, report)| *report.eviction).unwrap_or(self.outlook.report())
     }
 
     fn resources_of(
         &self,
-        now: u64,
         level: FeatureLevel,
         peers: &PeerReports,
         settings: &MemberSettings,
         shard: &Shard,
-        memory: &BTreeMap<NodeId, NodeMemory>,
+        states: &BTreeMap<NodeId, NodeState>,
+        node_step_bytes: u64,
     ) -> ShardResources {
         let (conf, leader) = (shard.consensus().conf(), shard.consensus().leader());
         let nodes =
             || conf.voters.iter().chain(&conf.outgoing).chain(&conf.learners).map(|replica| replica.node);
-        let is_full = |node: &NodeId| self.is_disk_full(now, *node) == Some(true);
-        let lacks_majority = |has_space: &dyn Fn(NodeId) -> bool| {
-            let count = |voters: &[Replica]| voters.iter().filter(|voter| has_space(voter.node)).count();
-            [&conf.voters, &conf.outgoing].iter().any(|it| !it.is_empty() && 2 * count(it) <= it.len())
-        };
-        let full_replica = nodes().find(is_full);
+        let known = || nodes().filter_map(|node| Some((node, *states.get(&node)?)));
+        let disk_of = |node: NodeId| states.get(&node)?.disk;
+        let is_full = |node: &NodeId| disk_of(*node).is_some_and(|(is_full, _)| is_full);
+        let voter_sets = || [&conf.voters, &conf.outgoing].into_iter().filter(|voters| !voters.is_empty());
         let needs_full_replicas = if level.has(LevelChange::ResourcesReported) {
-            lacks_majority(&|node| self.is_disk_full(now, node) == Some(false))
+            let has_space = |voter: &&Replica| disk_of(voter.node).is_some_and(|(is_full, _)| !is_full);
+            voter_sets().any(|voters| 2 * voters.iter().filter(has_space).count() <= voters.len())
         } else {
             // A leader with a full disk keeps its role only if no other node can take it.
             leader.is_some_and(|leader| peers.avoids_leadership(leader))
         };
-        let known = || nodes().filter_map(|node| Some((node, *memory.get(&node)?)));
-        let fullest = known().min_by_key(|(_, memory)| {
+        let full_replica = nodes().find(is_full);
+        let full_disk = leader.filter(is_full).or(full_replica.filter(|_| needs_full_replicas));
+        let of_majority = |voters: &Vec<Replica>| {
+            let mut spare: Vec<i64> =
+                voters.iter().filter_map(|voter| Some(disk_of(voter.node)?.1)).collect();
+            spare.sort_unstable();
+            spare.get(spare.len().saturating_sub(voters.len() / 2 + 1)).copied()
+        };
+        let spare_bytes = voter_sets().filter_map(of_majority).fold(self.disk.spare_bytes(), i64::min);
+        // A disk stays full until it has a margin.
+        let spare_bytes = if full_disk.is_some() { spare_bytes.min(0) } else { spare_bytes.max(1) };
+        let fullest = known().min_by_key(|(_, NodeState { memory, .. })| {
             (!memory.is_exhausted, memory.free_bytes, Reverse(memory.excess_bytes.unwrap_or(u64::MAX)))
         });
-        let (fullest_node, least_memory) = fullest.unwrap_or((self.me, self.memory));
+        let (fullest_node, fullest) = fullest.unwrap_or((self.me, self.own_state()));
         ShardResources {
-            full_disk: leader.filter(is_full).or(full_replica.filter(|_| needs_full_replicas)),
+            full_disk,
             has_full_replica: full_replica.is_some(),
             needs_full_replicas,
-            has_space_for_jobs: self.disk.has_space_for_jobs()
-                && !lacks_majority(&|node| self.has_space_for_jobs(now, node)),
-            is_disk_exhausted: !self.disk.has_space_for(0),
+            disk: Room::of_disk(spare_bytes, self.disk.reserve_bytes(), !self.disk.has_space_for(0)),
             fullest_node,
-            memory: least_memory,
-            eviction_helps: known()
-                .all(|(node, memory)| eviction_helps(memory, self.eviction_of(now, node).evictable_bytes)),
+            memory: fullest.memory,
+            evictable_bytes: fullest.eviction.evictable_bytes,
+            eviction_helps: known().all(|(_, it)| eviction_helps(it.memory, it.eviction.evictable_bytes)),
+            wants_background_eviction: states.values().any(|it| it.eviction.wants_background_eviction),
             key_limit: settings.key_limit(),
             awaits_settings: settings.are_awaited(level, &conf.voters),
-            wants_background_eviction: memory
-                .keys()
-                .any(|node| self.eviction_of(now, *node).wants_background_eviction),
+            step_bytes: [shard.resources().step_bytes[1], shard.step_bytes()],
+            node_step_bytes,
         }
     }
 
@@ -279,13 +296,22 @@ impl Resources {
         fx: &mut Effects,
     ) {
         let replica_bytes = shards.iter().map(|(id, shard)| (id, shard.footprint().memory_bytes)).collect();
-        self.reported = (self.disk_state(), self.memory, self.outlook.report());
-        let ([is_disk_full, has_space_for_jobs], mut memory, eviction) = self.reported;
-        let is_measured = level.has(LevelChange::ShortagesMeasured);
-        memory.excess_bytes.0.take_if(|_| !is_measured);
-        let eviction = Added(is_measured.then_some(eviction));
-        let has_space_for_jobs = Added(is_measured.then_some(has_space_for_jobs));
-        let report = ResourceReport { eviction, has_space_for_jobs, is_disk_full, memory, replica_bytes };
+        self.reported = Some(self.own_state());
+        let (is_measured, disk_spare_bytes) =
+            (level.has(LevelChange::ShortagesMeasured), self.disk.spare_bytes());
+        let report = ResourceReport {
+            eviction: Added(is_measured.then_some(self.outlook.report())),
+            has_space_for_jobs: Added(
+                is_measured.then_some(disk_spare_bytes >= -signed(self.disk.reserve_bytes() / 2)),
+            ),
+            room: Added(level.has(LevelChange::JobsWaitForRoom).then_some(RoomReport { disk_spare_bytes })),
+            is_disk_full: self.disk.is_full(),
+            memory: NodeMemory {
+                excess_bytes: Added(self.memory.excess_bytes.filter(|_| is_measured)),
+                ..self.memory
+            },
+            replica_bytes,
+        };
         self.reports.retain(|node, _| members.get(*node).is_some());
         // A new replica learns of the others only from its snapshot, but it knows its leader.
         let nodes = shards.values().flat_map(|shard| nodes_of(shard).chain(shard.consensus().leader()));

@@ -18,7 +18,7 @@ use super::local_shards::LocalShards;
 use super::snapshot_commands::SnapshotCommands;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{BLOCK, Entry, Recovered};
-use crate::shard::Shard;
+use crate::shard::{Shard, signed};
 use crate::shard_set::ShardSet;
 
 /// A follower that is far behind needs the present snapshot and the log entries after it, so it
@@ -127,7 +127,14 @@ impl SnapshotScheduler {
         // On a full disk, a snapshot is due early, because the journal files that it replaces can
         // then be deleted.
         let has_space = !disk.is_full();
-        let bound = if has_space { floor + live / 2 } else { (live / 2).clamp(floor / 16, floor) };
+        let bound = if has_space {
+            floor + live / 2
+        } else if disk.spare_bytes() > -signed(disk.reserve_bytes() / 4) {
+            (live / 2).clamp(floor / 16, floor)
+        } else {
+            // The log of jobs that have long ended would take the space of those that must end.
+            floor / 16
+        };
         // Bytes that this node has written since the oldest entry of this shard. Each shard is
         // judged by its own oldest entry: if another shard has older entries but cannot take a
         // snapshot (for example, because they are not committed), then a new snapshot of this shard

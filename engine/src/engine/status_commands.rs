@@ -99,7 +99,7 @@ pub(super) fn status(
             ("snapshot", Reply::int(report.snapshot)),
             ("level", level(Some(report.level))),
             ("differs_from", nodes(differing.map(|(_, node)| node))),
-            ("writes", ok_unless(shard.resources().shortage())),
+            ("writes", ok_unless(shard.describe_shortage())),
             ("lag", own.map_or(Reply::Nil, |replica| Reply::int(replica.lag_entries))),
         ])
     };

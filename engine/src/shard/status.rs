@@ -1,5 +1,6 @@
 //! What the engine can ask about a replica, for routes, status reports and metrics.
 
+use alloc::string::{String, ToString};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Index, NodeId, Term};
 use quorate_protocol::peer::{RaftMessage, ReplicaDigest};
@@ -8,7 +9,7 @@ use super::Shard;
 use super::footprint::Footprint;
 use super::leader::Leader;
 use super::metrics::ShardCounters;
-use super::shortage::ShardResources;
+use super::shortage::{ShardResources, describe_stuck_topic};
 use crate::consensus::{Consensus, Role, SNAPSHOT};
 use crate::journal::COMMANDS;
 use crate::state::keys::Keys;
@@ -112,6 +113,17 @@ impl Shard {
 
     pub(crate) fn resources(&self) -> &ShardResources {
         &self.resources
+    }
+
+    /// Says why the shard refuses new data, if it does.
+    pub(crate) fn describe_shortage(&self) -> Option<String> {
+        let (shortage, hold) = (self.resources.shortage()?, self.applied.state.queues.view().job_hold.get());
+        let stuck_topic = hold.and_then(|hold| hold.stuck_topic.as_ref());
+        Some(stuck_topic.map_or_else(|| shortage.to_string(), |topic| describe_stuck_topic(shortage, topic)))
+    }
+
+    pub(crate) fn step_bytes(&self) -> u64 {
+        self.applied.state.queues.step_bytes()
     }
 
     pub(crate) fn footprint(&self) -> Footprint {

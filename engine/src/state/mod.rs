@@ -399,6 +399,10 @@ impl State {
                 self.keys.evict(&keys);
                 Reply::OK
             }
+            Work::HoldJobs(hold) => {
+                self.queues.hold_jobs(ctx, hold.map(|hold| *hold), out);
+                Reply::OK
+            }
             Work::SetClock(unix_ms) => {
                 self.keys.set_clock(unix_ms);
                 self.queues.set_clock(ctx, unix_ms);

@@ -125,6 +125,7 @@ table_ids! {
     DurableJobs = 630 since Steps,
     StepEntries = 631 since Steps,
     EndedDurableJobs = 632 since Steps,
+    JobHold = 633 since JobsWaitForRoom,
 
     Scripts = 701,
 }

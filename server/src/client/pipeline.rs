@@ -153,7 +153,7 @@ impl<C> Pipeline<C> {
     pub(super) fn is_full(&self) -> bool {
         self.pending.len() >= PIPELINE_MAX
             || self.totals.bytes >= bytes_max()
-            || self.totals.expected_reply_bytes >= EXPECTED_BYTES_MAX
+            || self.totals.expected_reply_bytes >= crate::memory::reply_window_bytes(EXPECTED_BYTES_MAX)
     }
 
     pub(super) fn was_used(&self) -> bool {

@@ -6,6 +6,7 @@ use bytes::BytesMut;
 use quorate_engine::effect::InputEnd;
 use quorate_protocol::limits::VALUE_MAX;
 
+use crate::memory::reply_window_bytes;
 pub(super) use crate::os::sockets::ReadResult;
 
 /// The usual size of one read. A pipeline of 64 short messages fits in it: requests that are read
@@ -36,6 +37,6 @@ pub(super) trait Stream {
 
     /// Returns true if so much output is unwritten that no further request may be answered.
     fn is_congested(&self) -> bool {
-        self.unwritten_bytes() >= CONGESTION_BYTES
+        self.unwritten_bytes() >= reply_window_bytes(CONGESTION_BYTES)
     }
 }

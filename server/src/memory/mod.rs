@@ -10,6 +10,7 @@ mod gauge;
 mod limits;
 mod paused_readers;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use quorate_protocol::limits::{CACHE_MEMORY, CLIENT_MEMORY, CLIENT_MEMORY_MIN, V
 
 use crate::os::clock;
 use crate::os::threads;
+use client_memory::ClientMemory;
 use gauge::{Gauge, Headroom};
 use limits::{Limit, ProcessMemory, Source};
 
@@ -39,12 +41,18 @@ const LARGE_WRITE_BYTES: u64 = 4 * VALUE_MAX as u64;
 /// Below this limit, the process uses no huge pages. Their unused parts take about 20 MiB.
 const HUGE_PAGES_LIMIT_BYTES: u64 = 256 << 20;
 
+/// The replies of one connection may take one part in this many of the free memory, and always the
+/// second number of bytes.
+const REPLY_FREE_PARTS: u64 = 16;
+const REPLY_WINDOW_MIN_BYTES: usize = 128 << 10;
+
 /// With this many allocated bytes, the process is about to reach its limit. Clients can take the
 /// rest before the thread measures again, so they compare this number themselves.
 static CRITICAL_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 /// The latest measurements, for the metrics and INFO.
 static RESIDENT_BYTES: AtomicU64 = AtomicU64::new(0);
 static LIMIT_BYTES: AtomicU64 = AtomicU64::new(0);
+static FREE_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
 /// The resident memory of the process without mapped files, as it was last measured.
 #[must_use]
@@ -56,6 +64,14 @@ pub fn resident_bytes() -> u64 {
 #[must_use]
 pub fn limit_bytes() -> Option<u64> {
     Some(LIMIT_BYTES.load(Ordering::Relaxed)).filter(|&bytes| bytes > 0)
+}
+
+/// Reduces a limit for the replies of a connection as the node fills. Otherwise a few long
+/// pipelines would take the reserve that jobs need to end.
+#[must_use]
+pub fn reply_window_bytes(max_bytes: usize) -> usize {
+    let bytes = FREE_BYTES.load(Ordering::Relaxed) / REPLY_FREE_PARTS;
+    usize::try_from(bytes).unwrap_or(max_bytes).max(REPLY_WINDOW_MIN_BYTES).min(max_bytes)
 }
 
 /// Returns true if the process is about to reach its limit, although it takes no new data.
@@ -124,11 +140,19 @@ impl Budgets {
 
 /// Starts the thread that measures the memory until the process ends. It calls `report` after each
 /// change.
-pub fn watch(setting: Option<u64>, report: impl Fn(NodeMemory) + Send + 'static) {
+pub fn watch(setting: Option<u64>, clients: Arc<ClientMemory>, report: impl Fn(NodeMemory) + Send + 'static) {
     let mut watcher = Watcher { setting, rlimits: limits::rlimits(), ..Watcher::default() };
     let mut reported = NodeMemory::UNLIMITED;
     let work = move || loop {
-        let headroom = watcher.measure(clock::mono());
+        let mut headroom = watcher.measure(clock::mono());
+        FREE_BYTES.store(headroom.memory.free_bytes, Ordering::Relaxed);
+        // Buffers of clients are soon free again. They count against the second half of the
+        // reserve, and not against the shares of commands in the first.
+        if let Some(excess_bytes) = &mut headroom.memory.excess_bytes.0
+            && !headroom.memory.is_exhausted
+        {
+            *excess_bytes = excess_bytes.saturating_sub(clients.usage().bytes as u64);
+        }
         if std::mem::replace(&mut reported, headroom.memory) != headroom.memory {
             report(headroom.memory);
         }

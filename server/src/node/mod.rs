@@ -261,7 +261,7 @@ fn shared_state(
     }
     let node = Arc::clone(&shared);
     let report = move |memory| node.engine_queue.post_urgent(Input::Memory(memory), 0);
-    memory::watch(config.max_memory, report);
+    memory::watch(config.max_memory, Arc::clone(&shared.client_memory), report);
     shared
 }
 

@@ -118,6 +118,9 @@ impl Plan {
             | Bug::FullNodeRefusesLocks
             | Bug::LockDeadlinesOverlooked
             | Bug::FullNodeRefusesWorkers => (self.progress, self.clients) = (true, 0),
+            Bug::JobsNeverHeld | Bug::ReserveSharedByAllJobs | Bug::NewJobsAlwaysHeld => {
+                (self.progress, self.flows, self.clients) = (true, true, 0);
+            }
             Bug::SnapshotOvertakesAppends => {
                 self.focus_on_old_log_entries();
                 (self.slow_links, self.lossy, self.fault_interval_us) = (true, true, 100_000);

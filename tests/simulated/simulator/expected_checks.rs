@@ -185,6 +185,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::EndedWaitBlocksLock => Property(progress::LOCKS),
         Bug::LockDeadlinesOverlooked | Bug::UnixDeadlineRefused => Property(progress::TIMERS),
         Bug::FullNodeRefusesWorkers | Bug::FullNodeRefusesLocks => Property(progress::FULL_NODE),
+        Bug::JobsNeverHeld | Bug::ReserveSharedByAllJobs | Bug::NewJobsAlwaysHeld => {
+            Property(progress::FLOWS)
+        }
         Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
 
         Bug::TimersWaitForCrowd => {

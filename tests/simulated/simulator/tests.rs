@@ -118,6 +118,7 @@ fn correct_runs_report_no_violation_and_reach_rare_situations() {
         ("awaited locks", |report| report.progress.count(Sight::AwaitedGrant), 200),
         ("timers across a fault", |report| report.progress.count(Sight::TimerAcrossFault), 5),
         ("results on a full node", |report| report.progress.count(Sight::ResultOnFullNode), 10),
+        ("backlogs of flows in full memory", |report| report.progress.count(Sight::FlowsInFullMemory), 0),
         ("nodes full of small jobs", |report| report.progress.count(Sight::FullOfSmallJobs), 0),
     ];
     let (mut reports, mut too_rare) = (Vec::new(), Vec::new());
@@ -157,7 +158,8 @@ fn equal_seeds_give_equal_runs_and_other_seeds_do_not() {
 /// `known` comes first.
 fn find_in_simulation(bug: Bug, property: &str, known: u64) -> Result<(), String> {
     let only_progress =
-        [progress::JOBS, progress::LOCKS, progress::TIMERS, progress::FULL_NODE].contains(&property);
+        [progress::JOBS, progress::LOCKS, progress::TIMERS, progress::FULL_NODE, progress::FLOWS]
+            .contains(&property);
     let settings = Settings { bug: Some(bug), only_progress, ..settings(5) };
     let mut seeds = [known].into_iter().chain((1..=SEEDS_MAX).filter(|seed| *seed != known));
     let seed = seeds

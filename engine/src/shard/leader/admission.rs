@@ -23,6 +23,7 @@ use quorate_protocol::limits::{CLIENTS_MAX_AT_LEVEL_3, IN_FLIGHT_BYTES_MAX};
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{ForwardedRequest, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::resources::{Demand, ReserveShare};
 
 use super::backfills::fits_with_backfills;
 use super::blocked::{BlockedRequests, Stage};
@@ -30,7 +31,9 @@ use super::context::Context;
 use super::eviction::Eviction;
 use super::growth::Growth;
 use super::invalidation::Invalidations;
+use super::job_holder::JobHolder;
 use super::memory::{Fits, MemoryBudget};
+use super::needs::reserve_share;
 use super::proposals::{HEAVY_WEIGHT, Proposals};
 use super::reads::Reads;
 use super::request::{ConnKey, Request, Write};
@@ -39,7 +42,8 @@ use super::weights;
 use crate::deliberate_bugs::Bug;
 use crate::shard::config::ReplicaConfig;
 use crate::shard::output::PendingOutput;
-use crate::shard::shortage::ShardResources;
+use crate::shard::room::{Verdict, verdict};
+use crate::shard::shortage::{ShardResources, Shortage};
 use crate::state::keys::forecast::pending_values::PendingValues;
 
 /// The parts of the leader to which admission passes requests.
@@ -65,6 +69,7 @@ pub(super) struct Admission {
     pending_values: PendingValues,
     memory: MemoryBudget,
     eviction: Eviction,
+    jobs: JobHolder,
 }
 
 impl Admission {
@@ -76,6 +81,7 @@ impl Admission {
             pending_values: PendingValues::default(),
             memory: MemoryBudget::default(),
             eviction: Eviction::new(u64::from(config.shard.0) << 32 ^ term),
+            jobs: JobHolder::default(),
         }
     }
 
@@ -95,7 +101,7 @@ impl Admission {
             .check_order(cx.config, conn, rejection_epoch)
             .and_then(|()| self.check_load(cx.config, down, work))
             .and_then(|()| check_session_memory(cx, work))
-            .and_then(|()| cx.resources.check_disk_space(cx.config, work));
+            .and_then(|()| self.check_disk_space(cx, down.proposals.growth(), work));
         if let Err(reply) = &checked {
             self.rejected.insert(conn, rejection_epoch);
             self.reservations.end(conn, down.reads);
@@ -123,6 +129,27 @@ impl Admission {
             return Err(Reply::error(Code::Busy, text));
         }
         Ok(())
+    }
+
+    fn check_disk_space(&mut self, cx: &Context<'_>, pending: Growth, work: &Work) -> Result<(), Reply> {
+        let (Some(node), Work::Op(op)) = (cx.resources.full_disk, work) else { return Ok(()) };
+        let share = reserve_share(cx, op);
+        let demand = match share {
+            _ if cx.config.bug.is(Bug::FullDiskRefusesDeletes) => Demand::Adds,
+            None => Demand::Little,
+            Some(_) => op.demand(),
+        };
+        let fill = cx.disk_room(pending).fill(share.unwrap_or(ReserveShare::None), 0, 0);
+        if work.is_read() || verdict(fill, demand, false) == Verdict::Accept {
+            return Ok(());
+        }
+        self.jobs.note_refused(cx.now, op);
+        let text = format!(
+            "shard {} rejects writes: {}; delete data (DEL, FLUSHALL, ACK, PURGE, QDEL), or free some space there",
+            cx.config.shard.0,
+            Shortage::Disk(node)
+        );
+        Err(Reply::error(Code::Busy, text))
     }
 
     /// Processes a checked request, or queues it behind the blocked requests of `conn`.
@@ -182,7 +209,7 @@ impl Admission {
                     return Flow::Blocked;
                 }
                 Fits::No(error) => {
-                    reject_for_memory(cx, &write, error);
+                    self.reject_for_memory(cx, &write, error);
                     return Flow::Left;
                 }
             }
@@ -212,7 +239,10 @@ impl Admission {
             });
         }
         if cx.config.bug.is(Bug::FalseOom) && cx.consensus.last_index().is_multiple_of(7) {
-            reject_for_memory(cx, &write, self.memory.limit_error(cx));
+            self.reject_for_memory(cx, &write, self.memory.limit_error(cx));
+        }
+        if let Some(op) = write.logged.work.op() {
+            self.jobs.note_accepted(cx, op);
         }
         let (weight, forecast) = weights::of_write(&write.logged.work, cx.applied, &self.pending_values);
         if let (Some(op), Some(forecast)) = (write.logged.work.op(), forecast) {
@@ -282,7 +312,7 @@ impl Admission {
                     continue;
                 }
             };
-            let excess = self.memory.bytes_to_evict(cx, pending, needed);
+            let excess = self.memory.eviction.bytes_to_evict(cx, pending, first.map(|_| needed));
             if !self.eviction.can_choose(excess) {
                 return;
             }
@@ -327,9 +357,21 @@ impl Admission {
                     return;
                 }
             }
-            Err(error) => reject_for_memory(cx, &write, error),
+            Err(error) => self.reject_for_memory(cx, &write, error),
         }
         self.resume_behind(cx, down, conn);
+    }
+
+    fn reject_for_memory(&mut self, cx: &mut Context<'_>, write: &Write, error: Reply) {
+        if let Some(op) = write.logged.work.op() {
+            self.jobs.note_refused(cx.now, op);
+        }
+        cx.counters.refused_for_room += 1;
+        cx.output.reject(&write.logged.requester, write.attempt, Response::Reply(error));
+    }
+
+    pub(super) fn hold_jobs(&mut self, cx: &mut Context<'_>, proposals: &mut Proposals) {
+        self.jobs.update(cx, proposals);
     }
 
     /// Returns true if a blocked request can continue.
@@ -345,6 +387,7 @@ impl Admission {
 
     pub(super) fn tick(&mut self, now: u64, reads: &mut Reads) {
         self.reservations.tick(now, reads);
+        self.jobs.tick();
     }
 
     pub(super) fn end_turn(&mut self, invalidations: &Invalidations) {
@@ -424,9 +467,4 @@ fn must_await_invalidation(
 fn claim(write: &mut Write, growth: Growth, down: &mut Downstream<'_>) {
     write.growth = growth;
     down.proposals.claim(growth);
-}
-
-fn reject_for_memory(cx: &mut Context<'_>, write: &Write, error: Reply) {
-    cx.counters.refused_for_room += 1;
-    cx.output.reject(&write.logged.requester, write.attempt, Response::Reply(error));
 }

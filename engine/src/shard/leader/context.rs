@@ -2,12 +2,15 @@
 
 use quorate_protocol::id::NodeId;
 
+use super::growth::Growth;
 use crate::consensus::Consensus;
 use crate::shard::applied_state::AppliedState;
 use crate::shard::config::ReplicaConfig;
 use crate::shard::metrics::ShardCounters;
 use crate::shard::output::PendingOutput;
+use crate::shard::room::{Room, signed};
 use crate::shard::shortage::ShardResources;
+use crate::state::queues::BegunJob;
 
 /// A leader can read the state, but change it only through the log.
 pub(in crate::shard) struct Context<'a> {
@@ -26,5 +29,27 @@ pub(in crate::shard) struct Context<'a> {
 impl Context<'_> {
     pub(super) fn me(&self) -> NodeId {
         self.consensus.me().node
+    }
+
+    pub(super) fn key_bytes(&self) -> i64 {
+        signed(self.applied.state.keys.bytes())
+    }
+
+    /// The memory that the fullest node has when the `pending` commands are applied.
+    pub(super) fn memory_room(&self, pending: Growth) -> Room {
+        Room::of_memory(self.resources.memory).after(pending.certain_bytes() + self.unmeasured_step_bytes())
+    }
+
+    pub(super) fn disk_room(&self, pending: Growth) -> Room {
+        self.resources.disk.after(pending.others + self.unmeasured_step_bytes())
+    }
+
+    /// Workers can store steps faster than nodes measure their resources.
+    fn unmeasured_step_bytes(&self) -> i64 {
+        signed(self.applied.state.queues.step_bytes().saturating_sub(self.resources.step_bytes[0]))
+    }
+
+    pub(super) fn begun_job(&self, key: (u64, u64)) -> Option<BegunJob> {
+        self.applied.state.queues.view().begun_job(key, self.applied.state.keys.clock())
     }
 }

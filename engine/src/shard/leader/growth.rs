@@ -33,6 +33,11 @@ impl Growth {
         if self.estimates == 0 { self.most } else { self.released }
     }
 
+    /// What the commands certainly add.
+    pub(super) fn certain_bytes(self) -> i64 {
+        self.least().max(0) + self.others
+    }
+
     pub(super) fn plus(self, other: Self) -> Self {
         Self {
             most: self.most + other.most,

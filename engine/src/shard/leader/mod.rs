@@ -10,25 +10,28 @@
 
 mod admission;
 mod backfills;
-mod background_eviction;
 mod blocked;
 mod cleanup;
 mod context;
 mod eviction;
+mod eviction_controller;
+mod favored_jobs;
 mod getv_fill;
 mod growth;
 mod invalidation;
+mod job_holder;
 mod long_waits;
 mod memory;
+mod needs;
 mod proposals;
 mod reads;
 mod request;
 mod reservations;
+mod stuck_topic;
 mod time_entries;
 mod transfer;
 mod waiting_reads;
 mod weights;
-mod write_pace;
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -230,6 +233,7 @@ impl Leader {
         admission.resume_ready(cx, &mut down);
         if knows_memory {
             admission.find_memory(cx, &mut down);
+            admission.hold_jobs(cx, down.proposals);
         }
         let Some(cluster_level) = cluster_level else { return };
         self.propose(cx, cluster_level, wall_offset_ms);

@@ -6,8 +6,8 @@
 //!   leader adjusts the window so that an entry is applied about `TARGET_LATENCY_US` after its
 //!   proposal. So a session renewal never waits long behind large values.
 //! - Accepted commands are proposed in the order in which they were accepted. Only the wall clock,
-//!   and requests that open or renew a node session, go first. That is safe, because it does not
-//!   matter if they come before or after any other command.
+//!   the hold on jobs, and requests that open or renew a node session, go first. That is safe,
+//!   because it does not matter if they come before or after any other command.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -105,8 +105,8 @@ struct Proposal {
 
 /// The commands that a leader has accepted but not applied yet.
 pub(in crate::shard) struct Proposals {
-    /// Commands that are proposed before all others: the wall clock, and requests that open or
-    /// renew a node session.
+    /// Commands that are proposed before all others: the wall clock, the hold on jobs, and requests
+    /// that open or renew a node session.
     urgent: Vec<Write>,
     waiting: VecDeque<Write>,
     in_flight: VecDeque<Proposal>,
@@ -248,7 +248,10 @@ impl Proposals {
     /// Adds an accepted command to those that wait to be proposed.
     pub(super) fn push(&mut self, command: Write) {
         self.holds_renewals = false;
-        if matches!(*command.logged.work, Work::Renew(_) | Work::OpenSession(_) | Work::SetClock(_)) {
+        if matches!(
+            *command.logged.work,
+            Work::Renew(_) | Work::OpenSession(_) | Work::SetClock(_) | Work::HoldJobs(_)
+        ) {
             return self.urgent.push(command);
         }
         self.bytes += command.logged.work.weight();

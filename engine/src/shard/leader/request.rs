@@ -52,6 +52,7 @@ pub(super) enum LeaderConn {
     /// evictions.
     CachedEviction,
     WallClock,
+    JobHold,
 }
 
 impl LeaderConn {
@@ -60,6 +61,7 @@ impl LeaderConn {
             Self::Eviction => u64::MAX,
             Self::CachedEviction => u64::MAX - 1,
             Self::WallClock => u64::MAX - 2,
+            Self::JobHold => u64::MAX - 3,
         };
         ConnId { node: me, session: SessionId(0), conn_number }
     }

@@ -141,6 +141,12 @@ impl Locks {
         self.bug = bug;
     }
 
+    /// The number of holders and waiting requests.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.holds.len() + self.waits.len()
+    }
+
     /// Returns true if no lock is held and no request waits.
     #[must_use]
     pub fn is_empty(&self) -> bool {

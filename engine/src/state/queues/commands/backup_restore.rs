@@ -31,6 +31,7 @@ impl Queues {
     pub fn restore(&mut self, level: FeatureLevel) {
         self.topic_work.forget_commands();
         self.consumers.remove_all();
+        self.job_hold.set(None);
         self.deliveries.forget_all_answers();
         let leased = self.deliveries.iter().filter(|(_, delivery)| delivery.lease().is_some());
         let leased: Vec<DeliveryKey> = leased.map(|(key, _)| key).collect();

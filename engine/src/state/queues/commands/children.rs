@@ -5,6 +5,7 @@
 
 use alloc::format;
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::CHILD_REASON_BYTES;
 use quorate_protocol::op::{Spawn, cut_text, holds_dead_letters};
 use quorate_protocol::reply::{Code, Reply};
@@ -49,7 +50,10 @@ impl Queues {
         let parent =
             Parent { first_id: self.messages.first_id(key.1).unwrap_or(key.1), entry: (number, label) };
         if let Some(group) = self.topics.find_group(&child_topic, None)? {
-            self.steps.open_child((id, group), self.counters.next_number(), parent);
+            let seniority = self.steps.job(job_key(key)).map(|job| job.seniority().of_child());
+            let seniority = seniority.filter(|_| ctx.level.has(LevelChange::JobsWaitForRoom));
+            self.steps.open_child((id, group), self.counters.next_number(), parent, seniority);
+            self.note_begun((group, id));
         }
         Ok(id)
     }
@@ -93,5 +97,6 @@ impl Queues {
         {
             self.steps.reopen_child(job, parent.entry.1, ctx.time);
         }
+        self.note_begun(key);
     }
 }

@@ -92,7 +92,7 @@ impl Queues {
         self.consumers.next(group, self.deliveries.has_leased_suspects(), |conn| {
             match self.deliveries.accepts(conn) {
                 Accepts::All => true,
-                accepts => self.deliveries.of(group).next(self.view().next_new(group), accepts).is_some(),
+                accepts => self.view().next_job(group, self.view().next_new(group), accepts).is_some(),
             }
         })
     }
@@ -209,7 +209,7 @@ impl Queues {
         }
         loop {
             let new = self.view().next_new(group);
-            let id = self.deliveries.of(group).next(new, accepts)?;
+            let id = self.view().next_job(group, new, accepts)?;
             let delivery = if new == Some(id) { None } else { self.deliveries.get((group, id)) };
             let failures = delivery.map_or(0, |delivery| delivery.failures);
             let has_failed = failures > 0 && self.view().has_failed((group, id), failures);
@@ -242,7 +242,8 @@ impl Queues {
             self.topics.advance(key);
             Delivery::new(size, Order::MAIN, MessageState::Ready)
         });
-        if row.attempt == 0 {
+        let is_first = row.attempt == 0;
+        if is_first {
             self.throttles.pause_if_slowed(key.0, ctx.time);
         } else if !self.steps.has_waited(job_key(key), row.attempt) {
             let topic = self.topics.topic_name_of(key.0).clone();
@@ -271,6 +272,9 @@ impl Queues {
             self.count_tenant_delivery(ctx, key, tenant);
         }
         self.deliveries.lease(key, row, ServedAt { at, number: seq.number });
+        if is_first {
+            self.note_begun(key);
+        }
         attempt
     }
 

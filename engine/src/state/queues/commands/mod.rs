@@ -15,6 +15,7 @@
 //! | `jobs.rs` | QREMOVE and QRETRY |
 //! | `steps.rs`, `children.rs` | QSTEP, QWAIT and QSIGNAL; PARENT and RESULT |
 //! | `throttles.rs`, `tenants.rs` | QPAUSE and QRESUME; the limits of groups, and of tenants |
+//! | `job_hold.rs` | the hold on jobs while a node is short of room |
 //! | `topics.rs` | creates and removes topics and groups; QSET and GROUPADD |
 //! | `topic_commands.rs` | the order of commands that need many log entries |
 //! | `backfill.rs`, `deletions.rs` | GROUPADD FROM START; GROUPDEL, PURGE and QDEL |
@@ -43,6 +44,7 @@ mod disconnect;
 mod events;
 mod failures;
 mod job_end;
+mod job_hold;
 mod jobs;
 mod messages;
 mod publish;
@@ -68,6 +70,7 @@ use crate::state::queues::parts::disconnects::Disconnects;
 use crate::state::queues::parts::dispatch::Dispatch;
 use crate::state::queues::parts::history::History;
 use crate::state::queues::parts::job_changes::JobChanges;
+use crate::state::queues::parts::job_hold::StoredJobHold;
 use crate::state::queues::parts::messages::{MessageStore, Messages};
 use crate::state::queues::parts::publisher_ids::PublisherIds;
 use crate::state::queues::parts::statistics::{Counted, Statistics, summaries_per_tick};
@@ -96,6 +99,7 @@ tables! {
             tenants: Tenants,
             steps: Steps,
             history: History,
+            job_hold: StoredJobHold,
             topic_work: TopicWork,
             disconnects: Disconnects,
         }
@@ -144,6 +148,7 @@ impl Queues {
             tenants: &self.tenants,
             steps: &self.steps,
             history: &self.history,
+            job_hold: &self.job_hold,
             topic_work: &self.topic_work,
             disconnects: &self.disconnects,
             statistics: &self.statistics,

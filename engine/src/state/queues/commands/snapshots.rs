@@ -92,6 +92,11 @@ impl Part for Queues {
                 let (key, reason) = take_row(input)?;
                 self.deliveries.set_reason(key, &reason, usize::MAX);
             }
+            TableId::DurableJobs => {
+                let ((id, group), row) = take_row(input)?;
+                self.steps.load_job((id, group), row);
+                self.note_begun((group, id));
+            }
             TableId::Throttles => take_row(input).map(|(group, row)| self.throttles.set(group, row))?,
             _ => self.load_unindexed(table, input)?,
         }

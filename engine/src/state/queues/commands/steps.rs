@@ -53,7 +53,12 @@ impl Queues {
         if !self.in_transaction {
             self.steps.check_room(job, 1, bytes).map_err(|text| Reply::error(Code::TooBig, text))?;
         }
-        Ok(self.steps.open(job, || self.counters.next_number()))
+        let (number, key) = (self.steps.open(job, || self.counters.next_number()), (job.1, job.0));
+        // The job no longer counts toward `JobHold::new_max`.
+        if self.note_begun(key) && self.job_hold.get().is_some() {
+            self.dispatch.wake(key.0);
+        }
+        Ok(number)
     }
 
     /// Called for each new step, child or wait. A job that makes progress loses its failures and

@@ -14,6 +14,7 @@ pub(super) mod disconnects;
 pub(super) mod dispatch;
 pub(super) mod history;
 pub(super) mod job_changes;
+pub(super) mod job_hold;
 pub(super) mod messages;
 pub(super) mod publisher_ids;
 pub(super) mod statistics;

@@ -6,6 +6,7 @@ mod label;
 mod limits;
 mod message_state;
 mod rate_window;
+mod seniority;
 mod topic;
 
 pub(crate) use keys::{
@@ -18,4 +19,5 @@ pub(crate) use message_state::{
     DeliverySeq, LeaseStart, MessageLease, MessageState, NEVER, Order, Reason, Receiver, Subqueue, shard_time,
 };
 pub(crate) use rate_window::RateWindow;
+pub(crate) use seniority::Seniority;
 pub(crate) use topic::{Settings, TenantThrottle, ThrottleRules, Topic, UsedAttempts, is_at_max_leased};

@@ -7,10 +7,12 @@
 //! | `jobs.rs` | where a job is, who may answer it, and whether it has failed too often |
 //! | `descendants.rs` | what the option CHILDREN reaches |
 //! | `events.rs` | what an event keeps of a job, and the room that events need |
+//! | `begun_jobs.rs` | which job is next while a node is short of room |
 //! | `deadlines.rs` | the next deadline of any part |
 //! | `checks/` | whether a command is accepted: limits, transactions, full nodes |
 //! | `replies/` | the commands that only read, and figures for metrics and logs |
 
+pub(super) mod begun_jobs;
 pub(super) mod checks;
 pub(super) mod deadlines;
 pub(super) mod descendants;
@@ -26,6 +28,7 @@ use crate::state::queues::parts::counters::Counters;
 use crate::state::queues::parts::deliveries::Deliveries;
 use crate::state::queues::parts::disconnects::Disconnects;
 use crate::state::queues::parts::history::History;
+use crate::state::queues::parts::job_hold::StoredJobHold;
 use crate::state::queues::parts::messages::Messages;
 use crate::state::queues::parts::publisher_ids::PublisherIds;
 use crate::state::queues::parts::statistics::Statistics;
@@ -53,6 +56,7 @@ pub(crate) struct View<'a> {
     pub tenants: &'a Tenants,
     pub steps: &'a Steps,
     pub history: &'a History,
+    pub job_hold: &'a StoredJobHold,
     pub topic_work: &'a TopicWork,
     pub disconnects: &'a Disconnects,
     pub statistics: &'a Statistics,

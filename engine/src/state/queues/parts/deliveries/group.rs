@@ -7,7 +7,7 @@ use quorate_protocol::id::ConnId;
 use super::fair_queue::{Accepts, RowChange};
 use super::rows::{Delivery, ServedAt};
 use super::shares::{Share, Shares};
-use super::tenant_queue::TenantQueue;
+use super::tenant_queue::{BegunId, TenantQueue};
 use crate::deliberate_bugs::ActiveBug;
 use crate::deque_map::DequeSet;
 use crate::multiset::Multiset;
@@ -29,6 +29,9 @@ pub(crate) struct GroupDeliveries {
     holders: Multiset<ConnId>,
     /// The number of rows in the state `MessageState::Ready`, which has no time.
     untimed: usize,
+    /// The number of jobs that have begun, and the leased ones among them.
+    begun: usize,
+    leased_begun: BTreeSet<BegunId>,
     bug: ActiveBug,
 }
 
@@ -88,6 +91,35 @@ impl GroupDeliveries {
         match &self.shares {
             None => offer.map(|(id, _)| id),
             Some(shares) => shares.next(offer, self.leased(), accepts),
+        }
+    }
+
+    pub(crate) fn begun(&self) -> usize {
+        self.begun
+    }
+
+    pub(crate) fn leased_begun(&self) -> &BTreeSet<BegunId> {
+        &self.leased_begun
+    }
+
+    /// The oldest ready jobs that have begun: `count` without a tenant, and `count` of different
+    /// tenants that may get a message.
+    pub(crate) fn ready_begun(&self, count: usize) -> impl Iterator<Item = BegunId> {
+        let of_tenants = self.shares.iter().flat_map(|shares| shares.ready_begun());
+        self.queue.ready_begun().iter().take(count).chain(of_tenants.take(count)).copied()
+    }
+
+    pub(super) fn count_begun(&mut self, change: impl FnOnce(usize) -> usize) {
+        self.begun = change(self.begun);
+    }
+
+    pub(super) fn index_begun(&mut self, job: BegunId, row: &Delivery, is_added: bool) {
+        if row.is_ready() {
+            self.change_queue(row.tenant.as_ref(), |queue| queue.set_ready_begun(job, is_added));
+        } else if row.lease().is_some() && is_added {
+            self.leased_begun.insert(job);
+        } else if row.lease().is_some() {
+            self.leased_begun.remove(&job);
         }
     }
 

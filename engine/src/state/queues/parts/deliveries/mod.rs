@@ -6,6 +6,7 @@
 //! | `group.rs` | the indexes of one group |
 //! | `shares.rs` | which tenant is served next |
 //! | `tenant_queue.rs`, `fair_queue.rs` | which message of a tenant is next: priorities and keys |
+//! | `begun.rs` | the jobs that have begun, which come first on a full node |
 //! | `suspects.rs` | which message is blamed when a consumer vanishes |
 //! | `answers.rs` | how an answer prolongs the other leases of its consumer |
 //! | `reasons.rs` | why each message has last failed |
@@ -18,6 +19,7 @@
 //!   for the main subqueue. So the order is the same after a snapshot is loaded.
 
 mod answers;
+mod begun;
 mod fair_queue;
 mod group;
 mod reasons;
@@ -45,6 +47,7 @@ use crate::state::queues::types::{
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 use answers::Answers;
+use begun::BegunJobs;
 pub(crate) use fair_queue::Accepts;
 use fair_queue::RowChange;
 use group::GroupDeliveries;
@@ -86,6 +89,7 @@ tables! {
             by_conn: BTreeMap<ConnId, DequeSet<(DeliverySeq, DeliveryKey)>>,
             /// The leased suspects, also those with a detached lease.
             suspects: BTreeSet<(ConnId, DeliveryKey)>,
+            begun: BegunJobs,
             bug: ActiveBug,
         }
     }
@@ -292,6 +296,9 @@ impl Deliveries {
         let order = leased.order();
         self.index(key, &leased);
         let ready = self.rows.insert(key, leased.into());
+        if let Some(ready) = &ready {
+            self.index_begun(key, ready, false);
+        }
         let group = self.group(key.0);
         let (change, has_tenants) =
             (group.serve(key.1, &order, ready.as_deref(), served_at), group.has_tenants());
@@ -324,6 +331,7 @@ impl Deliveries {
         let delivery = self.rows.remove(&key)?;
         self.reasons.remove(key);
         let change = self.unindex(key, &delivery);
+        self.forget_begun(key);
         self.store_last_served(key.0, &delivery.order(), change);
         if let Some(tenant) = &delivery.tenant {
             self.forget_tenant_if_empty(key.0, tenant);
@@ -355,6 +363,7 @@ impl Deliveries {
 
     fn index(&mut self, key: DeliveryKey, delivery: &Delivery) {
         self.group(key.0).add(key.1, delivery);
+        self.index_begun(key, delivery, true);
         match &delivery.state {
             MessageState::Ready | MessageState::ReadySince(_) => {}
             MessageState::Delayed(until) => _ = self.deadlines.insert((*until, key)),
@@ -387,6 +396,7 @@ impl Deliveries {
                 }
             }
         }
+        self.index_begun(key, delivery, false);
         self.group(key.0).remove(key.1, delivery)
     }
 
@@ -395,6 +405,7 @@ impl Deliveries {
         discard(self.groups.into_values().flat_map(|group| group.into_items().chain([0])), deferred);
         discard(self.deadlines.into_keys(), deferred);
         discard(self.suspects, deferred);
+        self.begun.discard(deferred);
         discard(self.scheduled.into_keys(), deferred);
         discard(self.by_conn.into_values().flat_map(DequeSet::into_keys), deferred);
     }

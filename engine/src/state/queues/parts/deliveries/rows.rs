@@ -111,6 +111,10 @@ impl Delivery {
         self.lease()?.start.as_ref()
     }
 
+    pub(crate) fn is_ready(&self) -> bool {
+        matches!(self.state, MessageState::Ready | MessageState::ReadySince(_))
+    }
+
     /// The consumer and the position of the delivery that the connection `conn` answers. If the
     /// lease has ended, its position is not known any more, and all leases of `conn` restart.
     pub(crate) fn answered_by(&self, conn: ConnId) -> (ConnId, DeliverySeq) {

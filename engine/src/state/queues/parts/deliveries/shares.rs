@@ -17,7 +17,7 @@ use core::cmp::Reverse;
 
 use super::fair_queue::{Accepts, RowChange};
 use super::rows::{Delivery, ServedAt};
-use super::tenant_queue::TenantQueue;
+use super::tenant_queue::{BegunId, TenantQueue};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::multiset::Multiset;
 use crate::state::queues::types::{Tenant, TenantThrottle, is_at_max_leased};
@@ -47,6 +47,8 @@ impl Offer {
 struct Contribution {
     /// The offer for a connection that accepts no suspects, and the suspect that precedes it.
     offers: [Option<Offer>; 2],
+    /// The oldest ready job that has begun.
+    begun: Option<BegunId>,
     ready_since_ms: Option<u64>,
     ready: usize,
     leased: usize,
@@ -118,9 +120,15 @@ impl Share {
         self.queue.remove(id, delivery)
     }
 
+    /// Returns true unless the tenant's pause or one of its limits holds it back.
+    pub(crate) fn is_open(&self) -> bool {
+        let TenantThrottle { is_paused, is_at_rate, max_leased } = self.throttle;
+        !is_paused && !is_at_rate && !is_at_max_leased(max_leased, self.leased)
+    }
+
     fn contribution(&self, bug: ActiveBug) -> Contribution {
         let is_stopped = self.throttle.is_paused || self.throttle.is_at_rate;
-        let is_open = !is_stopped && !is_at_max_leased(self.throttle.max_leased, self.leased);
+        let is_open = self.is_open();
         let leased = if bug.is(Bug::TenantLeasesIgnored) { 0 } else { self.leased };
         let offer = |accepts| {
             let next = self.queue.subqueues().offer(None, accepts).filter(|_| is_open)?;
@@ -130,6 +138,7 @@ impl Share {
         let suspect = offer(Accepts::All).filter(|any| Some(*any) != ordinary);
         Contribution {
             offers: [ordinary, suspect.map(|offer| Offer { is_ordinary: false, ..offer })],
+            begun: self.queue.ready_begun().first().copied().filter(|_| is_open),
             // The age of a tenant that is paused or at its rate is left out, so that it causes no
             // alert.
             ready_since_ms: self.ready_since_ms().filter(|_| !is_stopped),
@@ -143,6 +152,7 @@ impl Share {
 #[derive(Default, PartialEq)]
 struct Totals {
     offers: [BTreeSet<Offer>; 2],
+    begun: BTreeSet<BegunId>,
     ready_times: Multiset,
     ready: usize,
     leased: usize,
@@ -158,6 +168,12 @@ impl Totals {
                 }
                 set.extend(new);
             }
+        }
+        if old.begun != new.begun {
+            if let Some(job) = &old.begun {
+                self.begun.remove(job);
+            }
+            self.begun.extend(new.begun);
         }
         if old.ready_since_ms != new.ready_since_ms {
             if let Some(time) = old.ready_since_ms {
@@ -198,6 +214,11 @@ impl Shares {
     /// Leaves out the tenants that are paused or at their rate.
     pub(super) fn ready_since_ms(&self) -> Option<u64> {
         self.totals.ready_times.first()
+    }
+
+    /// For each tenant that may get a message, its oldest ready job that has begun.
+    pub(super) fn ready_begun(&self) -> &BTreeSet<BegunId> {
+        &self.totals.begun
     }
 
     /// The ID of the next message. `other` is the offer of the messages without a tenant, and

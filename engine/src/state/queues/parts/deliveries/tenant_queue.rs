@@ -1,14 +1,21 @@
 //! The messages of one tenant in a group, or those without a tenant.
 
+use alloc::collections::BTreeSet;
+
 use super::fair_queue::{FairQueue, RowChange};
 use super::rows::{Delivery, ServedAt};
 use crate::multiset::Multiset;
-use crate::state::queues::types::{MessageState, Order};
+use crate::state::queues::types::{MessageState, Order, Seniority};
 use crate::state::timeline::RESOLUTION_MS;
+
+/// The seniority and the ID of a job that has begun.
+pub(crate) type BegunId = (Seniority, u64);
 
 #[derive(Default, PartialEq)]
 pub(super) struct TenantQueue {
     subqueues: FairQueue,
+    /// These jobs are in `subqueues` too.
+    ready_begun: BTreeSet<BegunId>,
     /// The times in `MessageState::ReadySince`. They are rounded, so that few are different.
     ready_times: Multiset,
 }
@@ -19,7 +26,7 @@ fn ready_time(delivery: &Delivery) -> Option<u64> {
 
 impl TenantQueue {
     pub(super) fn new(key_limit: u32) -> Self {
-        Self { subqueues: FairQueue::new(key_limit), ready_times: Multiset::default() }
+        Self { subqueues: FairQueue::new(key_limit), ..Self::default() }
     }
 
     pub(super) fn subqueues(&self) -> &FairQueue {
@@ -28,6 +35,18 @@ impl TenantQueue {
 
     pub(super) fn subqueues_mut(&mut self) -> &mut FairQueue {
         &mut self.subqueues
+    }
+
+    pub(super) fn ready_begun(&self) -> &BTreeSet<BegunId> {
+        &self.ready_begun
+    }
+
+    pub(super) fn set_ready_begun(&mut self, job: BegunId, is_ready: bool) {
+        if is_ready {
+            self.ready_begun.insert(job);
+        } else {
+            self.ready_begun.remove(&job);
+        }
     }
 
     /// The earliest time in a `MessageState::ReadySince`, rounded down.
@@ -74,6 +93,7 @@ impl TenantQueue {
 
     /// Moves all data out, so that its memory can be freed in slices.
     pub(super) fn into_items(self) -> impl Iterator<Item = u64> + Send + 'static {
-        self.subqueues.into_ids().chain(self.ready_times.into_distinct())
+        let begun = self.ready_begun.into_iter().map(|(_, id)| id);
+        self.subqueues.into_ids().chain(self.ready_times.into_distinct()).chain(begun)
     }
 }

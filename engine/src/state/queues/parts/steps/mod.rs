@@ -24,10 +24,11 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use quorate_protocol::limits::{CHILD_REASON_BYTES, ENTRIES_BYTES_MAX, ENTRIES_MAX, ENTRY_VALUE_MAX};
+use quorate_protocol::wire::Added;
 
 use crate::deliberate_bugs::ActiveBug;
 use crate::state::ordered_table::{ROW_MEMORY_BYTES, Rows, Table};
-use crate::state::queues::types::Label;
+use crate::state::queues::types::{Label, Seniority};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 use rows::StepEntryKey;
@@ -78,6 +79,10 @@ impl Steps {
     /// An estimate of the memory of all jobs and their entries.
     pub(crate) fn memory_bytes(&self) -> u64 {
         (self.jobs.len() + self.entries.len()) as u64 * ROW_MEMORY_BYTES + self.entries.excess_bytes()
+    }
+
+    pub(crate) fn mean_job_bytes(&self) -> u64 {
+        self.memory_bytes() / self.jobs.len().max(1) as u64
     }
 
     /// The entries of the job with this `DurableJob::number`, in the order of their labels.
@@ -154,9 +159,19 @@ impl Steps {
     }
 
     /// Makes a new child durable, so that its end reaches its parent.
-    pub(crate) fn open_child(&mut self, child: JobKey, number: u64, parent: Parent) {
-        self.jobs
-            .insert(child, DurableJob { number, parent: Some(Box::new(parent)), ..DurableJob::default() });
+    pub(crate) fn open_child(
+        &mut self,
+        child: JobKey,
+        number: u64,
+        parent: Parent,
+        seniority: Option<Seniority>,
+    ) {
+        let (parent, child_seniority) = (Some(Box::new(parent)), Added(seniority));
+        self.jobs.insert(child, DurableJob { number, child_seniority, parent, ..DurableJob::default() });
+    }
+
+    pub(crate) fn load_job(&mut self, job: JobKey, row: DurableJob) {
+        self.jobs.insert(job, row);
     }
 
     /// Notes that the delivery `attempt` of a job has made progress, so earlier ones do not count.

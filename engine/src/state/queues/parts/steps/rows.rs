@@ -3,10 +3,11 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use quorate_protocol::limits::CHILD_REASON_BYTES;
+use quorate_protocol::wire::Added;
 use quorate_protocol::{wire_enum, wire_struct};
 
 use crate::shard_time::is_over;
-use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, MessageState};
+use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, MessageState, Seniority};
 
 /// The present ID of a job, and its group or `DEAD`.
 pub(crate) type JobKey = (u64, GroupNumber);
@@ -59,10 +60,22 @@ wire_struct! {
         pub spent_attempts: u32,
         /// The job's last wait.
         pub wait: JobWait,
+        /// For a child, from `LevelChange::JobsWaitForRoom` on.
+        pub child_seniority: Added<Seniority>,
         pub parent: Option<Box<Parent>>,
         /// The signal that has timed out, unless the job has made progress since. If the job dies
         /// of this timeout and is retried, it waits for the signal again.
         pub last_timeout: Option<Label>,
+    }
+}
+
+impl DurableJob {
+    pub(crate) fn seniority(&self) -> Seniority {
+        match (*self.child_seniority, &self.parent) {
+            (Some(seniority), _) => seniority,
+            (None, Some(parent)) => Seniority::of_number(parent.entry.0).of_child(),
+            (None, None) => Seniority::of_number(self.number),
+        }
     }
 }
 

@@ -23,7 +23,7 @@ fn waiting_parent() -> Steps {
     for (name, id) in [("a", 11), ("b", 12)] {
         steps.add_child(PARENT, child_label(name), b"t", id, 0);
     }
-    steps.open_child(CHILD, 101, Parent { first_id: PARENT.0, entry: (number, child_label("a")) });
+    steps.open_child(CHILD, 101, Parent { first_id: PARENT.0, entry: (number, child_label("a")) }, None);
     let awaited = Awaited::Children(["a".into(), "b".into()].into());
     let open = steps.awaited_entries(PARENT, &awaited).unwrap();
     assert_eq!(steps.begin_wait(PARENT, 1, WaitKind::Children, open), Some(MessageState::Delayed(NEVER)));

@@ -1,43 +1,71 @@
-//! Which queue commands a node still accepts when its memory is full (`shard/leader/memory.rs`).
+//! Which share of a full node's reserve a queue command may use (`shard/room.rs`).
 
 use bytes::Bytes;
 use quorate_protocol::op::{Op, Receipt};
+use quorate_protocol::resources::ReserveShare;
 
+use crate::deliberate_bugs::Bug;
 use crate::state::queues::parts::steps::{JobKey, StepEntryKind};
 use crate::state::queues::types::Tenant;
 use crate::state::queues::views::View;
 
+/// Such a signal adds little to the entry that awaits it. So it is not refused because the jobs
+/// that it has let run have taken the share of results.
+const SHORT_SIGNAL_BYTES: usize = 64;
+
 impl View<'_> {
-    /// How many quarters of the reserve for results a command may use on a full node. Jobs that
-    /// have begun get more than new ones, because only their end frees memory. Returns `None` if
-    /// the command needs no memory, and so is always accepted.
-    pub(crate) fn reserve_quarters(&self, op: &Op) -> Option<u64> {
+    /// Returns `None` if the command only changes rows that exist.
+    pub(crate) fn reserve_share(&self, op: &Op) -> Option<ReserveShare> {
         let job_of = |topic, receipt: &Receipt| self.find_job_key(topic, receipt.id);
-        let quarters = |job: Option<JobKey>| {
-            let has_begun = job.is_some_and(|job| self.steps.job(job).is_some());
-            if has_begun { 3 } else { 2 }
+        let of_entry = |job: Option<JobKey>| match job.and_then(|job| self.steps.job(job)) {
+            None => ReserveShare::NewJob,
+            Some(_) if self.job_hold.get().is_none() => ReserveShare::BegunJob,
+            Some(_) => ReserveShare::DeliveredJob.max(self.favored_share(job)),
         };
         Some(match op {
-            Op::Ack(_) => 4,
+            Op::Ack(op) => {
+                let receipts = op.receipts.iter().take(if self.job_hold.get().is_some() { 1 } else { 0 });
+                receipts
+                    .map(|it| self.favored_share(job_of(&op.topic, it)))
+                    .fold(ReserveShare::Result, Ord::max)
+            }
             Op::SetTenant(op) if self.changes_known_tenant(&op.topic, op.tenant.as_ref()) => return None,
             Op::Pause(op)
                 if op.tenant.is_some() && self.changes_known_tenant(&op.topic, op.tenant.as_ref()) =>
             {
                 return None;
             }
-            Op::Step(op) => quarters(job_of(&op.topic, &op.receipt)),
-            Op::Spawn(op) => quarters(job_of(&op.topic, &op.receipt)),
+            Op::Step(op) => of_entry(job_of(&op.topic, &op.receipt)),
+            Op::Spawn(op) => of_entry(job_of(&op.topic, &op.receipt)),
             Op::AwaitEntries(op) => match job_of(&op.topic, &op.receipt) {
                 Some(job) if self.steps.has_entries_for(job, &op.awaited) => return None,
-                job => quarters(job),
+                job => of_entry(job),
             },
             Op::Signal(op) => {
-                let entry = job_of(&op.topic, &op.receipt)
-                    .and_then(|job| self.steps.entry(job, &StepEntryKind::Signal.label(&op.name)));
-                if entry.is_some() { 4 } else { 0 }
+                let job = job_of(&op.topic, &op.receipt);
+                let entry = job.and_then(|job| self.steps.entry(job, &StepEntryKind::Signal.label(&op.name)));
+                match entry {
+                    None => self.favored_share(job),
+                    Some(_) if self.job_hold.get().is_some() && op.value.len() <= SHORT_SIGNAL_BYTES => {
+                        ReserveShare::OldestJob
+                    }
+                    Some(_) => self.favored_share(job).max(ReserveShare::Result),
+                }
             }
-            _ => 0,
+            _ => ReserveShare::None,
         })
+    }
+
+    fn favored_share(&self, job: Option<JobKey>) -> ReserveShare {
+        let hold = self.job_hold.get().filter(|_| !self.bug.is(Bug::ReserveSharedByAllJobs));
+        match hold
+            .zip(job)
+            .and_then(|(hold, (id, group))| hold.favored.iter().position(|key| *key == (group, id)))
+        {
+            None => ReserveShare::None,
+            Some(0) => ReserveShare::OldestJob,
+            Some(_) => ReserveShare::FavoredJob,
+        }
     }
 
     /// Returns true if a command only changes the limits or the pause in a row that exists. A full

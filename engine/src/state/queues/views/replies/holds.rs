@@ -54,7 +54,7 @@ impl View<'_> {
             (is_at_max_leased(tenant.max_leased, share.map_or(0, Share::leased)), "tenant_maxleased"),
             (throttle.is_some_and(|throttle| throttle.recent.used_up_until(rules.rate).is_some()), "rate"),
             (is_at_max_leased(rules.max_leased, rows.leased()), "maxleased"),
-            (self.is_throttled(group), "memory"),
+            (self.is_throttled(group) || self.waits_for_room((group, id)), "memory"),
             (is_passed_over, "suspect"),
             (true, "worker"),
         ])
