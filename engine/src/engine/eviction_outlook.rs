@@ -10,7 +10,7 @@ use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::resources::{EvictionReport, NodeMemory};
 
 use super::local_shards::LocalShards;
-use crate::shard::{Shard, margin_bytes};
+use crate::shard::{Room, Shard, margin_bytes, signed};
 
 /// A refusal lets leaders evict for this time, which is enough for all slices of the
 /// `EvictionController`.
@@ -64,13 +64,6 @@ impl EvictionOutlook {
 
 /// Returns true if the eviction of all evictable keys would leave `margin_bytes` free on a node.
 pub(super) fn eviction_helps(memory: NodeMemory, evictable_bytes: u64) -> bool {
-    // Older nodes do not report `excess_bytes`, so assume the worst: an exhausted node has used its
-    // whole reserve, and a full one half of it. The reserve is at most a third of the capacity.
-    let worst_excess_bytes = match memory {
-        NodeMemory { is_exhausted: true, .. } => memory.capacity_bytes / 3,
-        NodeMemory { free_bytes: 0, .. } => memory.capacity_bytes / 6,
-        _ => 0,
-    };
-    let needed_bytes = memory.excess_bytes.unwrap_or(worst_excess_bytes).saturating_add(margin_bytes(memory));
-    memory.free_bytes.saturating_add(evictable_bytes) >= needed_bytes
+    Room::of_memory(memory).spare_bytes.saturating_add(signed(evictable_bytes))
+        >= signed(margin_bytes(memory))
 }

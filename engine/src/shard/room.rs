@@ -4,6 +4,7 @@
 //! Invariant: a command that frees room is always accepted, so a full node has a way out.
 
 use quorate_protocol::resources::{Demand, NodeMemory, ReserveShare};
+use quorate_protocol::wire::Added;
 
 /// The reserve is divided into this many parts.
 pub(super) const RESERVE_PARTS: i64 = 32;
@@ -75,10 +76,21 @@ pub(crate) struct Room {
 
 impl Room {
     pub(crate) fn of_memory(memory: NodeMemory) -> Self {
-        let spare_bytes = signed(memory.free_bytes).saturating_sub(signed(memory.excess_bytes.unwrap_or(0)));
-        // Older nodes do not report `excess_bytes`. Grant no reserve then, or results could use the
-        // part that FETCH needs.
-        let reserve_bytes = if memory.excess_bytes.is_some() { reserve_bytes(memory) } else { 0 };
+        let reserve_bytes = reserve_bytes(memory);
+        // Older nodes do not report `excess_bytes`, so assume the worst. Otherwise results could
+        // use the part that FETCH needs, and keys could be evicted in vain.
+        let excess_bytes = match memory {
+            NodeMemory { excess_bytes: Added(Some(bytes)), .. } => signed(bytes),
+            NodeMemory { is_exhausted: true, .. } => reserve_bytes,
+            NodeMemory { free_bytes, .. } => {
+                if free_bytes == 0 {
+                    reserve_bytes / 2
+                } else {
+                    0
+                }
+            }
+        };
+        let spare_bytes = signed(memory.free_bytes) - excess_bytes;
         Self { resource: Resource::Memory, spare_bytes, reserve_bytes, is_exhausted: memory.is_exhausted }
     }
 

@@ -204,7 +204,7 @@ impl Admission {
             match fits_with_backfills(cx, down.proposals.growth(), &write.logged, fits) {
                 Fits::Yes(growth) => claim(&mut write, growth, down),
                 Fits::Later(_) => {
-                    self.memory.wait(conn);
+                    self.memory.waiting.push_back(conn);
                     self.blocked.block(conn, write, Stage::FindMemory);
                     return Flow::Blocked;
                 }
@@ -299,7 +299,7 @@ impl Admission {
         while !self.blocked.is_over_budget() {
             let pending = down.proposals.growth();
             let first =
-                self.memory.first_waiting().and_then(|conn| Some((conn, self.blocked.first_write(conn)?)));
+                self.memory.waiting.front().and_then(|&conn| Some((conn, self.blocked.first_write(conn)?)));
             let needed = match first.map(|first| self.memory.fits(cx, pending, down.invalidations, first)) {
                 None => 0,
                 Some(Fits::Later(needed)) => needed,
@@ -345,7 +345,7 @@ impl Admission {
         down: &mut Downstream<'_>,
         found: Result<Growth, Reply>,
     ) {
-        let conn = self.memory.pop_waiting().expect("a write waits");
+        let conn = self.memory.waiting.pop_front().expect("a write waits");
         let Request::Write(mut write) = self.blocked.pop_first(conn) else {
             unreachable!("only writes block")
         };

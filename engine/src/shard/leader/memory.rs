@@ -42,7 +42,7 @@ pub(super) enum Fits {
 #[derive(Debug, Default)]
 pub(super) struct MemoryBudget {
     /// The connections whose first write waits for memory, in the order of arrival.
-    waiting: VecDeque<ConnKey>,
+    pub waiting: VecDeque<ConnKey>,
     pub eviction: EvictionController,
 }
 
@@ -65,7 +65,7 @@ impl MemoryBudget {
             return Fits::Yes(Growth::default());
         }
         let need = Need::of(cx, pending, invalidations, op, bounded);
-        let has_waited = self.first_waiting() == Some(conn);
+        let has_waited = self.waiting.front() == Some(&conn);
         let room = cx.memory_room(pending);
         let spare_bytes = room.spare_bytes.max(0) - kept_free_bytes(cx.resources);
         let is_large_and_unsure = !need.is_settled && need.bytes > spare_bytes.max(NODE_TOLERANCE_BYTES);
@@ -162,18 +162,6 @@ impl MemoryBudget {
             self.eviction.limit_bytes(cx)
         );
         Reply::error(Code::Oom, text)
-    }
-
-    pub(super) fn wait(&mut self, conn: ConnKey) {
-        self.waiting.push_back(conn);
-    }
-
-    pub(super) fn first_waiting(&self) -> Option<ConnKey> {
-        self.waiting.front().copied()
-    }
-
-    pub(super) fn pop_waiting(&mut self) -> Option<ConnKey> {
-        self.waiting.pop_front()
     }
 }
 
