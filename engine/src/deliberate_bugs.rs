@@ -423,6 +423,8 @@ bugs! {
     ReserveSharedByAllJobs,
     /// No new job begins near the limit, although it would send a signal for which others wait.
     NewJobsAlwaysHeld,
+    /// A full node drops no event of a history.
+    HistoryKeptOnFullNode,
     /// SET with PXAT gets an error.
     UnixDeadlineRefused,
 

@@ -7,6 +7,7 @@ mod cluster;
 #[cfg(feature = "bugs")]
 mod crowds;
 mod delayed_appends;
+mod dropped_events;
 mod elections;
 mod eviction;
 mod failing_jobs;

@@ -101,11 +101,13 @@ pub enum ReserveShare {
 }
 
 wire_struct! {
-    /// What a leader needs to hold jobs back in time.
+    /// What a leader needs to drop events and to hold jobs back in time.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
     pub struct RoomReport {
         /// The disk space before the reserve. It is negative while the reserve is in use.
         pub disk_spare_bytes: i64,
+        /// The memory of the histories in all replicas on the node.
+        pub history_bytes: u64,
     }
 }
 

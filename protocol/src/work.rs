@@ -156,9 +156,9 @@ wire_enum! {
         ReportClients(report: ClientReport) = 25,
         /// Replaces or ends the hold on the jobs of a shard. Returns OK.
         HoldJobs(hold: Option<Box<JobHold>>) = 26,
-        /// Drops the oldest events of the longest histories to make room. Returns their number. The
-        /// work of one request is limited, so it may free less than it asks for.
-        DropEvents(wanted: HistorySize) = 27,
+        /// Drops the oldest events of the longest histories, until all together have at most this
+        /// size. Returns their number. The work of one request is limited, so it may drop fewer.
+        DropEvents(kept: HistorySize) = 27,
     }
 }
 

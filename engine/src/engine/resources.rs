@@ -18,7 +18,7 @@ use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{NodeId, Replica, ShardId};
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::members::MemberList;
-use quorate_protocol::peer::{LinkFrame, RaftMessage};
+use quorate_protocol::peer::{HistorySize, LinkFrame, RaftMessage};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resources::{EvictionReport, NodeMemory, ResourceReport, RoomReport};
 use quorate_protocol::wire::Added;
@@ -49,6 +49,15 @@ struct NodeState {
     eviction: EvictionReport,
     /// Whether the disk is full, and `DiskSpace::spare_bytes`. `None` if the node does not report.
     disk: Option<(bool, i64)>,
+    history_bytes: u64,
+}
+
+/// Sums over the replicas on this node.
+#[derive(Debug, Default)]
+struct Totals {
+    step_bytes: u64,
+    histories: HistorySize,
+    deleted_bytes: u64,
 }
 
 /// The resources of this node, and the reports of other nodes.
@@ -60,6 +69,7 @@ pub(super) struct Resources {
     /// If the log says that the memory is full: the last time at which it was.
     memory_full_at_us: Option<u64>,
     outlook: EvictionOutlook,
+    totals: Totals,
     /// What this node has reported last.
     reported: Option<NodeState>,
     /// The newest report of each node, with the time of its arrival.
@@ -74,6 +84,7 @@ impl Resources {
             memory: NodeMemory::UNLIMITED,
             memory_full_at_us: None,
             outlook: EvictionOutlook::default(),
+            totals: Totals::default(),
             reported: None,
             reports: BTreeMap::new(),
         }
@@ -107,7 +118,12 @@ impl Resources {
 
     fn own_state(&self) -> NodeState {
         let disk = Some((self.disk.is_full(), self.disk.spare_bytes()));
-        NodeState { memory: self.memory, eviction: self.outlook.report(), disk }
+        NodeState {
+            memory: self.memory,
+            eviction: self.outlook.report(),
+            disk,
+            history_bytes: self.totals.histories.memory_bytes,
+        }
     }
 
     /// What a report does not say about eviction is assumed to be as on this node.
@@ -123,12 +139,16 @@ impl Resources {
             memory: memory_of(report, age_us, shards),
             eviction: valid.and_then(|report| *report.eviction).unwrap_or(self.outlook.report()),
             disk: valid.map(|report| (report.is_disk_full, spare_bytes)),
+            history_bytes: valid
+                .and_then(|report| *report.room)
+                .map_or(self.totals.histories.memory_bytes, |room| room.history_bytes),
         }
     }
 
     /// Returns true if the other nodes must not wait for the next regular report.
     pub(super) fn has_news(&self) -> bool {
-        let Some(NodeState { memory, eviction, disk: Some((was_full, spare_bytes)) }) = self.reported else {
+        let Some(NodeState { memory, eviction, disk: Some((was_full, spare_bytes)), .. }) = self.reported
+        else {
             return true;
         };
         was_full != self.disk.is_full()
@@ -182,14 +202,21 @@ impl Resources {
     ) {
         self.disk.update(shards, fx);
         self.outlook.update(now, shards, settings.key_limit().evictable);
+        self.totals = Totals::default();
+        for shard in shards.values() {
+            let size = shard.history_size();
+            self.totals.step_bytes += shard.step_bytes();
+            self.totals.histories.memory_bytes += size.memory_bytes;
+            self.totals.histories.disk_bytes += size.disk_bytes;
+            self.totals.deleted_bytes += shard.footprint().deleted_bytes();
+        }
         let others = self
             .reports
             .iter()
             .map(|(&node, (at_us, report))| (node, self.state_of(report, now - at_us, shards)));
         let states: BTreeMap<NodeId, NodeState> = others.chain([(self.me, self.own_state())]).collect();
-        let node_step_bytes = shards.values().map(Shard::step_bytes).sum();
         for (_, shard) in shards.iter_mut() {
-            shard.set_resources(self.resources_of(level, peers, settings, shard, &states, node_step_bytes));
+            shard.set_resources(self.resources_of(level, peers, settings, shard, &states));
         }
     }
 
@@ -200,7 +227,6 @@ impl Resources {
         settings: &MemberSettings,
         shard: &Shard,
         states: &BTreeMap<NodeId, NodeState>,
-        node_step_bytes: u64,
     ) -> ShardResources {
         let (conf, leader) = (shard.consensus().conf(), shard.consensus().leader());
         let nodes =
@@ -244,7 +270,9 @@ impl Resources {
             key_limit: settings.key_limit(),
             awaits_settings: settings.are_awaited(level, &conf.voters),
             step_bytes: [shard.resources().step_bytes[1], shard.step_bytes()],
-            node_step_bytes,
+            node_step_bytes: self.totals.step_bytes,
+            histories: HistorySize { memory_bytes: fullest.history_bytes, ..self.totals.histories },
+            deleted_bytes: self.totals.deleted_bytes,
         }
     }
 
@@ -304,7 +332,10 @@ impl Resources {
             has_space_for_jobs: Added(
                 is_measured.then_some(disk_spare_bytes >= -signed(self.disk.reserve_bytes() / 2)),
             ),
-            room: Added(level.has(LevelChange::JobsWaitForRoom).then_some(RoomReport { disk_spare_bytes })),
+            room: Added(level.has(LevelChange::JobsWaitForRoom).then_some(RoomReport {
+                disk_spare_bytes,
+                history_bytes: self.totals.histories.memory_bytes,
+            })),
             is_disk_full: self.disk.is_full(),
             memory: NodeMemory {
                 excess_bytes: Added(self.memory.excess_bytes.filter(|_| is_measured)),

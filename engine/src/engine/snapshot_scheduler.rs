@@ -101,7 +101,8 @@ impl SnapshotScheduler {
     /// Returns a shard whose files contain much deleted data. Followers do not delay its snapshot,
     /// because they catch up sooner with the new one.
     fn shrunk_shard(&self, now: u64, shards: &mut LocalShards, disk: &DiskSpace) -> Option<ShardId> {
-        let is_full = disk.is_full();
+        // Events of histories are dropped before the disk is full, to prevent that.
+        let is_full = disk.is_full() || disk.spare_bytes() < signed(disk.reserve_bytes() / 2);
         let least_bytes = self.floor_bytes / 4 / u64::from(self.shard_count);
         let mut shrunk = ShardSet::default();
         for (id, shard) in shards.iter_mut() {

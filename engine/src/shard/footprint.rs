@@ -74,11 +74,15 @@ impl Footprint {
         self.raise_peak(self.stored_bytes);
     }
 
+    /// The disk space that a snapshot would free.
+    pub(crate) fn deleted_bytes(&self) -> u64 {
+        self.peak_bytes.saturating_sub(self.stored_bytes)
+    }
+
     /// Returns true if a snapshot would have freed more than `bytes` at each call for `delay_us`.
     /// The delay lets a long deletion continue, so that few snapshots follow it.
     pub(super) fn has_shrunk(&mut self, now: u64, bytes: u64, delay_us: u64) -> bool {
-        let Self { peak_bytes, stored_bytes, shrunk_since_us, .. } = self;
-        let has_shrunk = peak_bytes.saturating_sub(*stored_bytes) > bytes;
+        let (has_shrunk, shrunk_since_us) = (self.deleted_bytes() > bytes, &mut self.shrunk_since_us);
         *shrunk_since_us = has_shrunk.then(|| shrunk_since_us.unwrap_or(now));
         shrunk_since_us.is_some_and(|since_us| now >= since_us + delay_us)
     }

@@ -5,6 +5,7 @@ use alloc::string::String;
 use core::fmt;
 
 use quorate_protocol::id::NodeId;
+use quorate_protocol::peer::HistorySize;
 use quorate_protocol::resources::NodeMemory;
 
 use super::config::MemoryLimit;
@@ -69,6 +70,10 @@ pub(crate) struct ShardResources {
     pub key_limit: MemoryLimit,
     /// True while too few of these settings are known to evict anything.
     pub awaits_settings: bool,
+    /// The memory of all histories on the fullest node, and their disk space on this one.
+    pub histories: HistorySize,
+    /// The disk space that the next snapshots on this node will free.
+    pub deleted_bytes: u64,
     /// `Queues::step_bytes` of this shard at the last two updates. `memory` includes the first.
     pub step_bytes: [u64; 2],
     /// The same for all shards on this node, at the last update.
@@ -90,6 +95,8 @@ impl ShardResources {
             wants_background_eviction: false,
             key_limit,
             awaits_settings: true,
+            histories: HistorySize::default(),
+            deleted_bytes: 0,
             step_bytes: [u64::MAX; 2],
             node_step_bytes: 0,
         }

@@ -3,6 +3,7 @@
 use alloc::string::{String, ToString};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Index, NodeId, Term};
+use quorate_protocol::peer::HistorySize;
 use quorate_protocol::peer::{RaftMessage, ReplicaDigest};
 
 use super::Shard;
@@ -120,6 +121,10 @@ impl Shard {
         let (shortage, hold) = (self.resources.shortage()?, self.applied.state.queues.view().job_hold.get());
         let stuck_topic = hold.and_then(|hold| hold.stuck_topic.as_ref());
         Some(stuck_topic.map_or_else(|| shortage.to_string(), |topic| describe_stuck_topic(shortage, topic)))
+    }
+
+    pub(crate) fn history_size(&self) -> HistorySize {
+        self.applied.state.history_size()
     }
 
     pub(crate) fn step_bytes(&self) -> u64 {

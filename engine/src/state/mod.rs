@@ -408,7 +408,7 @@ impl State {
                 self.queues.set_clock(ctx, unix_ms);
                 Reply::OK
             }
-            Work::DropEvents(wanted) => Reply::int(self.queues.drop_events(ctx, wanted, out)),
+            Work::DropEvents(kept) => Reply::int(self.queues.drop_events(ctx, kept, out)),
             Work::Forget(node) => Reply::Int(i64::from(self.forget(ctx, node, out))),
             Work::Move(member) => {
                 if let Some(membership) = &mut self.membership {

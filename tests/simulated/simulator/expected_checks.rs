@@ -188,6 +188,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::JobsNeverHeld | Bug::ReserveSharedByAllJobs | Bug::NewJobsAlwaysHeld => {
             Property(progress::FLOWS)
         }
+        Bug::HistoryKeptOnFullNode => Test("engine/tests/dropped_events.rs", "the_deliberate_bug_is_found"),
         Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
 
         Bug::TimersWaitForCrowd => {

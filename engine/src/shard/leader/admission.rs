@@ -70,6 +70,8 @@ pub(super) struct Admission {
     memory: MemoryBudget,
     eviction: Eviction,
     jobs: JobHolder,
+    /// True from a tick until `make_room`.
+    is_tick_due: bool,
 }
 
 impl Admission {
@@ -82,6 +84,7 @@ impl Admission {
             memory: MemoryBudget::default(),
             eviction: Eviction::new(u64::from(config.shard.0) << 32 ^ term),
             jobs: JobHolder::default(),
+            is_tick_due: false,
         }
     }
 
@@ -370,8 +373,13 @@ impl Admission {
         cx.output.reject(&write.logged.requester, write.attempt, Response::Reply(error));
     }
 
-    pub(super) fn hold_jobs(&mut self, cx: &mut Context<'_>, proposals: &mut Proposals) {
-        self.jobs.update(cx, proposals);
+    /// Drops events and holds jobs back, if memory or disk space is short.
+    pub(super) fn make_room(&mut self, cx: &mut Context<'_>, proposals: &mut Proposals) {
+        let is_tick = core::mem::take(&mut self.is_tick_due);
+        if is_tick && !cx.config.bug.is(Bug::HistoryKeptOnFullNode) {
+            self.memory.eviction.history.drop_events(cx, proposals);
+        }
+        self.jobs.update(cx, is_tick, proposals);
     }
 
     /// Returns true if a blocked request can continue.
@@ -387,7 +395,7 @@ impl Admission {
 
     pub(super) fn tick(&mut self, now: u64, reads: &mut Reads) {
         self.reservations.tick(now, reads);
-        self.jobs.tick();
+        self.is_tick_due = true;
     }
 
     pub(super) fn end_turn(&mut self, invalidations: &Invalidations) {

@@ -3,6 +3,7 @@
 //!
 //! | cause | what is evicted |
 //! |---|---|
+//! | a node has little memory or disk space left | first, old events (`history_eviction.rs`) |
 //! | a write exceeds `store-max-memory` | the excess |
 //! | a write has the verdict `Evict` | twice what it adds, so that the shortage ends |
 //! | a full node has refused a command, or writes pause | a slice of the keys in each `SLICE_US` |
@@ -17,6 +18,7 @@ use quorate_protocol::resources::ReserveShare;
 
 use super::context::Context;
 use super::growth::Growth;
+use super::history_eviction::HistoryEviction;
 use crate::shard::room::{Room, margin_bytes, signed};
 use crate::shard::shortage::ShardResources;
 
@@ -36,6 +38,7 @@ struct Slices {
 
 #[derive(Debug, Default)]
 pub(super) struct EvictionController {
+    pub history: HistoryEviction,
     /// The limit for the keys while a write evicts for a node. It is below the configured one.
     lowered_limit_bytes: Option<i64>,
     slices: Option<Slices>,
@@ -118,7 +121,8 @@ impl EvictionController {
         let for_limit =
             if can_reach_limit { self.excess_bytes(cx, pending, waiting.unwrap_or(0)) } else { 0 };
         let has_paused_writes = self.has_paused() && waiting.is_some();
-        let is_wanted = cx.resources.wants_background_eviction || has_paused_writes;
+        let is_wanted = (cx.resources.wants_background_eviction || has_paused_writes)
+            && !self.history.makes_room(cx, pending, 0);
         if !(is_wanted && cx.resources.eviction_helps && cx.resources.lacks_room()) {
             self.slices = None;
         } else if waiting.is_none() || has_paused_writes {

@@ -22,7 +22,7 @@ use super::proposals::Proposals;
 use super::request::LeaderConn;
 use super::stuck_topic::StuckTopic;
 use crate::deliberate_bugs::Bug;
-use crate::shard::room::{Room, signed};
+use crate::shard::room::{Room, margin_bytes, signed};
 use crate::state::queues::JobActivity;
 
 const STALL_US: u64 = 2_000_000;
@@ -37,7 +37,6 @@ const UNDER_WAY_MAX: u32 = 16;
 pub(super) struct JobHolder {
     /// The hold that this leader has proposed, until it is applied.
     proposed: Option<Option<JobHold>>,
-    is_tick_due: bool,
     /// `None` while the nodes are far from their limits.
     shortage: Option<JobShortage>,
     stuck: StuckTopic,
@@ -60,10 +59,6 @@ struct JobShortage {
 }
 
 impl JobHolder {
-    pub(super) fn tick(&mut self) {
-        self.is_tick_due = true;
-    }
-
     #[inline]
     pub(super) fn note_accepted(&mut self, cx: &Context<'_>, op: &Op) {
         let Some(shortage) = &mut self.shortage else { return };
@@ -82,8 +77,7 @@ impl JobHolder {
     }
 
     /// Proposes a new hold, if the present one does not suit the room any more.
-    pub(super) fn update(&mut self, cx: &mut Context<'_>, proposals: &mut Proposals) {
-        let is_tick = core::mem::take(&mut self.is_tick_due);
+    pub(super) fn update(&mut self, cx: &mut Context<'_>, is_tick: bool, proposals: &mut Proposals) {
         let state = &cx.applied.state;
         if !(is_tick || self.shortage.is_some())
             || !state.level().has(LevelChange::JobsWaitForRoom)
@@ -190,9 +184,14 @@ struct JobRoom {
 
 impl JobRoom {
     fn of(cx: &Context<'_>, pending: Growth) -> Self {
-        // A refused step makes the leaders evict.
+        // Events make way for steps, and a refused step makes the leaders evict keys.
+        let history_bytes =
+            cx.resources.histories.memory_bytes.saturating_sub(margin_bytes(cx.resources.memory));
         let evictable_bytes = if cx.resources.can_evict() { signed(cx.resources.evictable_bytes) } else { 0 };
-        Self { memory: cx.memory_room(pending).after(-evictable_bytes), disk: cx.disk_room(pending) }
+        Self {
+            memory: cx.memory_room(pending).after(-evictable_bytes - signed(history_bytes)),
+            disk: cx.disk_room(pending),
+        }
     }
 
     /// A step takes disk space twice: in the log, and in the next snapshot.

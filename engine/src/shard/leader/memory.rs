@@ -77,6 +77,9 @@ impl MemoryBudget {
             let limit_bytes = self.eviction.limit_for_write(cx, pending, need.bytes);
             match self.judge_on_nodes(cx, room, op, need, limit_bytes.is_some()) {
                 Verdict::Accept => {}
+                _ if self.eviction.history.makes_room(cx, pending, need.written_bytes) => {
+                    return Fits::Later(0);
+                }
                 Verdict::Evict => self.eviction.set_lowered_limit(limit_bytes),
                 Verdict::Refuse => return Fits::No(full_node_error(cx)),
             }

@@ -18,6 +18,7 @@ mod eviction_controller;
 mod favored_jobs;
 mod getv_fill;
 mod growth;
+mod history_eviction;
 mod invalidation;
 mod job_holder;
 mod long_waits;
@@ -233,7 +234,7 @@ impl Leader {
         admission.resume_ready(cx, &mut down);
         if knows_memory {
             admission.find_memory(cx, &mut down);
-            admission.hold_jobs(cx, down.proposals);
+            admission.make_room(cx, down.proposals);
         }
         let Some(cluster_level) = cluster_level else { return };
         self.propose(cx, cluster_level, wall_offset_ms);

@@ -6,8 +6,8 @@
 //!   leader adjusts the window so that an entry is applied about `TARGET_LATENCY_US` after its
 //!   proposal. So a session renewal never waits long behind large values.
 //! - Accepted commands are proposed in the order in which they were accepted. Only the wall clock,
-//!   the hold on jobs, and requests that open or renew a node session, go first. That is safe,
-//!   because it does not matter if they come before or after any other command.
+//!   what makes room on a full node, and requests that open or renew a node session, go first. That
+//!   is safe, because it does not matter if they come before or after any other command.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -105,7 +105,7 @@ struct Proposal {
 
 /// The commands that a leader has accepted but not applied yet.
 pub(in crate::shard) struct Proposals {
-    /// Commands that are proposed before all others: the wall clock, the hold on jobs, and requests
+    /// Commands that are proposed before all others: the wall clock, what makes room, and requests
     /// that open or renew a node session.
     urgent: Vec<Write>,
     waiting: VecDeque<Write>,
@@ -250,7 +250,11 @@ impl Proposals {
         self.holds_renewals = false;
         if matches!(
             *command.logged.work,
-            Work::Renew(_) | Work::OpenSession(_) | Work::SetClock(_) | Work::HoldJobs(_)
+            Work::Renew(_)
+                | Work::OpenSession(_)
+                | Work::SetClock(_)
+                | Work::HoldJobs(_)
+                | Work::DropEvents(_)
         ) {
             return self.urgent.push(command);
         }

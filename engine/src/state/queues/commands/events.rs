@@ -80,13 +80,11 @@ impl Queues {
     }
 
     /// Applies `Work::DropEvents`, and returns the number of dropped events.
-    pub(crate) fn drop_events(&mut self, ctx: &Ctx, wanted: HistorySize, out: &mut Outcomes) -> u64 {
-        let (before, mut dropped) = (self.view().history_size(), 0);
+    pub(crate) fn drop_events(&mut self, ctx: &Ctx, kept: HistorySize, out: &mut Outcomes) -> u64 {
+        let mut dropped = 0;
         while let Some(history) = self.history.longest().filter(|_| dropped < DROPPED_AT_ONCE_MAX) {
             let size = self.view().history_size();
-            if before.memory_bytes - size.memory_bytes >= wanted.memory_bytes
-                && before.disk_bytes - size.disk_bytes >= wanted.disk_bytes
-            {
+            if size.memory_bytes <= kept.memory_bytes && size.disk_bytes <= kept.disk_bytes {
                 break;
             }
             if let Some(topic) = self.history.row(history).topic {

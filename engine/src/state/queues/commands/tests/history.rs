@@ -96,8 +96,12 @@ fn the_longest_history_loses_its_oldest_events_and_the_log_has_their_sum() {
     }
     let one = q.state.view().history_size().memory_bytes / 8;
     let drop = |q: &mut Script<Queues>, memory_bytes, disk_bytes, expected| {
-        let wanted = HistorySize { memory_bytes, disk_bytes };
-        q.event(|queues, ctx, out| assert_eq!(queues.drop_events(ctx, wanted, out), expected));
+        let size = q.state.view().history_size();
+        let kept = HistorySize {
+            memory_bytes: size.memory_bytes.saturating_sub(memory_bytes),
+            disk_bytes: size.disk_bytes.saturating_sub(disk_bytes),
+        };
+        q.event(|queues, ctx, out| assert_eq!(queues.drop_events(ctx, kept, out), expected));
     };
     drop(&mut q, 2 * one + 1, 0, 3);
     assert_eq!([bodies(&mut q, "long").join(" "), bodies(&mut q, "short").join(" ")], ["m5 m4 m3", "m1 m0"]);

@@ -1,0 +1,109 @@
+//! Decides how large the histories of a shard may be while memory or disk space is short.
+//!
+//! Events go before any key is evicted, and before any command is refused. So they go as soon as a
+//! resource has less than its margin left, but only if they take enough to end the shortage.
+//! Otherwise the histories stop growing when a quarter of the margin is left.
+
+use quorate_protocol::peer::{HistorySize, Work};
+
+use super::context::Context;
+use super::growth::Growth;
+use super::proposals::Proposals;
+use super::request::LeaderConn;
+use crate::shard::room::{margin_bytes, signed};
+
+/// Nodes report freed memory within the first time. Files go only after a snapshot.
+const MEMORY_SLICE_US: u64 = 100_000;
+const DISK_SLICE_US: u64 = 10_000_000;
+
+/// What one resource lacks, and what the histories of a node take of it.
+#[derive(Clone, Copy)]
+struct Lack {
+    missing_bytes: i64,
+    margin_bytes: i64,
+    node_bytes: u64,
+}
+
+impl Lack {
+    fn of_memory(cx: &Context<'_>, pending: Growth, needed_bytes: i64) -> Self {
+        // This is more than the margin of the keys, so that events go first.
+        let margin_bytes = signed(margin_bytes(cx.resources.memory)) / 4 * 5;
+        let missing_bytes =
+            margin_bytes.max(needed_bytes).saturating_sub(cx.memory_room(pending).spare_bytes);
+        Self { missing_bytes, margin_bytes, node_bytes: cx.resources.histories.memory_bytes }
+    }
+
+    fn of_disk(cx: &Context<'_>) -> Self {
+        let (disk, margin_bytes) = (cx.resources.disk, cx.resources.disk.reserve_bytes / 2);
+        let spare_bytes = disk.spare_bytes.saturating_add(signed(cx.resources.deleted_bytes));
+        Self {
+            missing_bytes: margin_bytes - spare_bytes,
+            margin_bytes,
+            node_bytes: cx.resources.histories.disk_bytes,
+        }
+    }
+
+    /// With a smaller history, the shortage would be back at once.
+    fn ends_without_events(self) -> bool {
+        self.missing_bytes > 0
+            && signed(self.node_bytes) >= self.missing_bytes.saturating_add(self.margin_bytes / 2)
+    }
+}
+
+/// The most that the histories of this shard may take of one resource.
+#[derive(Debug, Default)]
+struct Limit {
+    bytes: Option<u64>,
+    next_slice_us: u64,
+}
+
+impl Limit {
+    /// Each shard gives up its part of what is missing.
+    fn update(&mut self, now: u64, lack: Lack, own_bytes: u64, slice_us: u64) -> u64 {
+        if now < self.next_slice_us {
+            return self.bytes.unwrap_or(u64::MAX);
+        }
+        if lack.ends_without_events() {
+            let part = u128::from(own_bytes) * u128::from(lack.missing_bytes.unsigned_abs())
+                / u128::from(lack.node_bytes);
+            self.bytes = Some(own_bytes.saturating_sub(u64::try_from(part + 1).unwrap_or(u64::MAX)));
+            self.next_slice_us = now + slice_us;
+        } else {
+            let is_full = lack.missing_bytes > lack.margin_bytes / 4 * 3;
+            self.bytes = is_full.then(|| self.bytes.unwrap_or(own_bytes));
+        }
+        self.bytes.unwrap_or(u64::MAX)
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct HistoryEviction {
+    memory: Limit,
+    disk: Limit,
+    /// The most that a write has waited for since the last tick.
+    needed_bytes: i64,
+}
+
+impl HistoryEviction {
+    /// Returns true if a write of this size should wait, because events will make room for it.
+    pub(super) fn makes_room(&mut self, cx: &Context<'_>, pending: Growth, bytes: i64) -> bool {
+        let makes_room = Lack::of_memory(cx, pending, bytes).ends_without_events();
+        if makes_room {
+            self.needed_bytes = self.needed_bytes.max(bytes);
+        }
+        makes_room
+    }
+
+    /// Called once in each tick. `Work::DropEvents` names a size, so it may be repeated.
+    pub(super) fn drop_events(&mut self, cx: &Context<'_>, proposals: &mut Proposals) {
+        let own = cx.applied.state.history_size();
+        let memory = Lack::of_memory(cx, proposals.growth(), core::mem::take(&mut self.needed_bytes));
+        let kept = HistorySize {
+            memory_bytes: self.memory.update(cx.now, memory, own.memory_bytes, MEMORY_SLICE_US),
+            disk_bytes: self.disk.update(cx.now, Lack::of_disk(cx), own.disk_bytes, DISK_SLICE_US),
+        };
+        if own.memory_bytes > kept.memory_bytes || own.disk_bytes > kept.disk_bytes {
+            proposals.push(LeaderConn::Eviction.write(cx.me(), Work::DropEvents(kept)));
+        }
+    }
+}
