@@ -3,7 +3,7 @@
 // A [Client] changes to another node when its node fails, and each write still takes effect once.
 // It has keys, hashes, transactions ([Tx]), locks ([Lock]) and elections. A [Topic] has typed jobs,
 // and a [Task] also has their results. The cluster needs feature level 3. Calls and options that
-// need level 4 say so.
+// need a higher level say so.
 //
 // Each pointer to options may be nil, and a zero field selects its default. Later versions add
 // fields to structs, so name the fields that you set.
@@ -72,7 +72,7 @@ type Client struct {
 	brake          brake // For waiting requests. The places of a link limit the others.
 	sessions       sessions
 	locks          lockTable
-	level          level
+	level4, level5 level
 	removals       removals
 	resultWaiters  atomic.Int64 // The callers that poll for the result of a job.
 	warnedOfValues sync.Map     // The keys are a use and a fault.

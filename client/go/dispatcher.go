@@ -211,14 +211,24 @@ func (p *dispatcher) fill(ctx context.Context) {
 	}
 	count := min(min(free, idsMax)+ahead-len(p.ready), p.countMax)
 	words := p.command("FETCH", "COUNT", decimal(count), "BLOCK", millis(block), "LEASE", millis(p.Lease), "FULL")
-	r := &request{words: with(words, p.Detached, "DETACHED"), lane: jobLane, waits: true}
+	words = with(words, p.Detached, "DETACHED")
 	fetched := make(chan []message, 1)
 	p.fetched = fetched
-	p.answers.start(func() { fetched <- p.fetch(ctx, r) })
+	p.answers.start(func() { fetched <- p.fetch(ctx, words) })
 }
 
-func (w *worker) fetch(ctx context.Context, r *request) []message {
-	reply, err := w.client.fetch(ctx, r, w.source, &w.answers)
+func (w *worker) fetch(ctx context.Context, words []string) []message {
+	var r *request
+	var reply any
+	send := func(words []string) (err error) {
+		r = &request{words: words, lane: jobLane, waits: true}
+		reply, err = w.client.fetch(ctx, r, w.source, &w.answers)
+		return err
+	}
+	err := w.client.level5.choose(
+		func() error { return send(append(words, "WORKER", workerName())) },
+		func() error { return send(words) },
+	)
 	if err != nil && !w.client.outlast(ctx, err, "fetch jobs", w.topic) {
 		w.end(ctx, err)
 	}

@@ -102,19 +102,15 @@ type levelRule struct {
 	pattern *regexp.Regexp
 }
 
-// refusal explains an error without fields. No other function reads such a text.
+// refusal explains an error without fields.
 func refusal(code, text string) *ServerError {
 	e, rest := &ServerError{Code: code, Message: text}, text
 	if abort := abortPrefix.FindStringSubmatch(text); abort != nil {
 		rest = text[len(abort[0]):]
 		e.Command, _ = strconv.Atoi(abort[1])
 	}
-	for _, rule := range unknownToOldNodes {
-		if (code == "ERR" || code == "EXECABORT") && rule.pattern.MatchString(rest) {
-			e.Message += fmt.Sprintf("; this command needs feature level %d, so upgrade all nodes", rule.level)
-			e.Cause = CauseNeedsLevel
-			return e
-		}
+	if e.explainOldNode(0) {
+		return e
 	}
 	for _, rule := range causeRules {
 		if slices.Contains(strings.Fields(rule.codes), code) && rule.pattern.MatchString(rest) {
@@ -123,6 +119,22 @@ func refusal(code, text string) *ServerError {
 		}
 	}
 	return e
+}
+
+// explainOldNode reports whether a node with at least this level has refused what a later one adds.
+func (e *ServerError) explainOldNode(level int) bool {
+	if e.Code != "ERR" && e.Code != "EXECABORT" {
+		return false
+	}
+	rest := e.Message[len(abortPrefix.FindString(e.Message)):]
+	for _, rule := range unknownToOldNodes {
+		if rule.level > level && rule.pattern.MatchString(rest) {
+			e.Message += fmt.Sprintf("; this command needs feature level %d, so upgrade all nodes", rule.level)
+			e.Cause = CauseNeedsLevel
+			return true
+		}
+	}
+	return false
 }
 
 // errorIn returns nil unless the reply is an error.
@@ -139,12 +151,15 @@ func errorOf(frame wire.Frame) error {
 		return errorIn(frame.Reply)
 	}
 	fields := wire.As[wire.Map](frame.Reply)
-	return &ServerError{
+	e := &ServerError{
 		Code:    cmp.Or(fields.Text("code"), "ERR"),
 		Message: fields.Text("text"),
 		Cause:   Cause(fields.Text("cause")),
 		Command: int(fields.Int("command")),
 	}
+	// Nodes explain errors from level 4 on, but take a command of a later level for bad syntax.
+	e.explainOldNode(4)
+	return e
 }
 
 // causeOf also returns the number of the command.

@@ -105,16 +105,16 @@ func ExampleTask() {
 
 func ExampleTopic_RemoveWith() {
 	reminders := quorate.NewTopic[string](q, "reminders")
-	// An ID prevents a second job only for this time.
+	// A name prevents a second job while the first one exists, and for this time after its end.
 	if err := reminders.Configure(ctx, quorate.TopicSettings{Dedup: 24 * time.Hour}); err != nil {
 		log.Fatal(err)
 	}
-	options := &quorate.PublishOptions{ID: "order:7", Delay: time.Hour}
+	options := &quorate.PublishOptions{Name: "order:7", Delay: time.Hour}
 	id, err := reminders.Publish(ctx, "pay", options)
 	if err != nil {
 		log.Fatal(err)
 	}
-	// Without ForgetID, the next job with this ID would be a duplicate, and not be stored.
+	// Without ForgetID, the next job with this name would be a duplicate, and not be stored.
 	if _, err := reminders.RemoveWith(ctx, &quorate.RemoveOptions{ForgetID: true}, id); err != nil {
 		log.Fatal(err)
 	}
@@ -122,6 +122,49 @@ func ExampleTopic_RemoveWith() {
 	fmt.Println(again.Duplicate, err)
 	// Output: false <nil>
 }
+
+func ExampleTopic_History() {
+	const week = 7 * 24 * time.Hour
+	orders := quorate.NewTopic[string](q, "orders")
+	// The sender of the webhook retries for a week.
+	err := orders.Configure(ctx, quorate.TopicSettings{Dedup: week, History: 1_000_000, HistoryFor: week})
+	if err != nil {
+		log.Fatal(err)
+	}
+	for range 2 { // The repetition stores nothing.
+		if _, err := orders.Publish(ctx, "tea", &quorate.PublishOptions{Name: "order:17", Tenant: "acme"}); err != nil {
+			log.Fatal(err)
+		}
+	}
+	if err := orders.Work(ctx, charge, &quorate.WorkOptions{UntilEmpty: true}); err != nil {
+		log.Fatal(err)
+	}
+
+	handle, err := orders.Find(ctx, "order:17") // Or ErrNotFound.
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(handle.State(ctx))
+	for event, err := range orders.History(ctx, quorate.HistoryFilter{Tenant: "acme"}) { // The newest first.
+		if err != nil {
+			log.Fatal(err)
+		}
+		fmt.Println(event.Name, event.Outcome, event.Attempt)
+	}
+	// Output:
+	// done <nil>
+	// order:17 done 1
+}
+
+func charge(ctx context.Context, job *quorate.Job[string]) error {
+	key, err := job.IdempotencyKey("charge") // The same in each attempt, so the bank charges once.
+	if err != nil {
+		return err
+	}
+	return callBank(ctx, job.Body, key)
+}
+
+func callBank(context.Context, string, string) error { return nil }
 
 func ExampleDelivery_Lock() {
 	lines := quorate.NewTopic[string](q, "{journal}lines")

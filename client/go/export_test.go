@@ -8,3 +8,6 @@ func (l *Lock) Suspend(duration time.Duration) {
 	defer l.lease.mu.Unlock()
 	l.lease.validUntilWall = l.lease.validUntilWall.Add(-duration)
 }
+
+// IdempotencyKeyOf takes the salt, the topic, the group, the first id and the label.
+var IdempotencyKeyOf = idempotencyKey

@@ -3,9 +3,15 @@ package quorate
 import (
 	"cmp"
 	"context"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
+
+const workerBytesMax = 128
 
 // source is where a consumer gets its messages.
 type source struct{ topic, group string }
@@ -18,11 +24,21 @@ func (s source) groupName() string { return cmp.Or(s.group, "default") }
 
 // receiptOf returns id@attempt for a row of FETCH. An answer that names it is safe to repeat.
 func receiptOf(row any) string {
+	id, attempt := wire.At(row, 0), wire.At(row, 1)
 	if full, ok := row.(wire.Map); ok {
-		return decimal(full.Int("id")) + "@" + decimal(full.Int("attempt"))
+		id, attempt = full.Get("id"), full.Get("attempt")
 	}
-	return decimal(wire.As[int64](wire.At(row, 0))) + "@" + decimal(wire.As[int64](wire.At(row, 1)))
+	var buffer [48]byte // Each job needs a receipt, so only the result is allocated.
+	text := append(strconv.AppendInt(buffer[:0], wire.As[int64](id), 10), '@')
+	return string(strconv.AppendInt(text, wire.As[int64](attempt), 10))
 }
+
+// workerName is what leases and events show of this process.
+var workerName = sync.OnceValue(func() string {
+	host, _ := os.Hostname()
+	pid := ":" + decimal(os.Getpid())
+	return strings.ToValidUTF8(host[:min(len(host), workerBytesMax-len(pid))], "") + pid
+})
 
 // fetch sends a FETCH. If the caller leaves, work in cleanups gives late messages back.
 func (c *Client) fetch(ctx context.Context, r *request, from source, cleanups *group) (any, error) {

@@ -3,7 +3,6 @@ package quorate
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"sync"
 	"sync/atomic"
@@ -11,8 +10,6 @@ import (
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
-
-const progressWithin = 5 * time.Second
 
 // Job is what a handler gets.
 type Job[T any] struct {
@@ -22,14 +19,15 @@ type Job[T any] struct {
 
 // Delivery is a [Job] without its body. Its methods work until the handler returns.
 //
-// Jobs of two topics can have the same ID. So a name for a job, such as an idempotency key, needs
-// Topic and ID, and the worker's group if there are several.
+// Jobs of two topics can have the same ID. So a key or a lock that is named after a job needs Topic and
+// ID, and the worker's group if there are several. For other systems, use [Delivery.IdempotencyKey].
 type Delivery struct {
 	Topic       string
 	ID          int64 // The id that Publish has returned.
 	Attempt     int   // The number of this delivery, from 1.
 	Failures    int   // The earlier deliveries that were failures.
 	LastAttempt bool  // A failure now makes the job a dead letter.
+	Name        string
 	Key         string
 	Tenant      string
 	Age         time.Duration // From the publication to the delivery.
@@ -50,6 +48,7 @@ type Delivery struct {
 	hasReturned  atomic.Bool
 	hasSucceeded atomic.Bool // The handler has returned nil, and no late call was reported yet.
 	limit        countdown
+	progress     progressState
 	steps        atomic.Pointer[steps]
 
 	locking turn // Held during Lock.
@@ -190,32 +189,6 @@ func (d *Delivery) checkShard(ctx context.Context, name string) error {
 	shards, err := d.worker.client.shardCount(ctx)
 	if err == nil && wire.Shard(name, shards) != wire.Shard(topic, shards) {
 		return invalid("the lock %q is in another shard than its job; put {%s} into its name", name, wire.Tag(topic))
-	}
-	return err
-}
-
-// SetProgress stores a value as JSON, for [Handle.Progress]. It returns [ErrJobLost] if the job was
-// removed. An outage or a full cluster is only logged, so that it does not fail the job.
-func (d *Delivery) SetProgress(ctx context.Context, value any) error {
-	if d.worker == nil {
-		return errNoWorker
-	}
-	text, err := d.worker.client.encodeJSON(subject{use: asProgress}, value)
-	if err != nil {
-		return err
-	}
-	set := []string{"SET", beside(d.Topic, "progress", decimal(d.ID)), "json:" + text, "PX", lifetimeIn(d.Headers)}
-	r, _ := new(Tx).request(d.worker.client, set, d.renewal())
-	r.reportsFullDisk = true
-	limited, cancel := context.WithTimeout(ctx, progressWithin)
-	defer cancel()
-	switch err = d.worker.client.execOwn(limited, r); {
-	case hasCause(err, CauseDeliveryEnded):
-		d.lease.lose("it was removed, or its lease has ended")
-		return fmt.Errorf("%w: it was removed, or its lease has ended", ErrJobLost)
-	case ctx.Err() == nil && (isTransient(err) || hasCause(err, CauseDiskFull) || errors.Is(err, context.DeadlineExceeded)):
-		d.log().WarnContext(ctx, "quorate: the progress of a job is not stored", "error", err)
-		return nil
 	}
 	return err
 }

@@ -22,6 +22,7 @@ func (w *worker) begin(m message) *Delivery {
 		ID:           m.row.Int("first_id"),
 		Attempt:      int(m.row.Int("attempt")),
 		Failures:     int(m.row.Int("failures")),
+		Name:         m.row.Text("name"),
 		Key:          m.row.Text("key"),
 		Tenant:       m.row.Text("tenant"),
 		Age:          fromMillis(m.row.Int("age")),
@@ -179,6 +180,7 @@ func (d *Delivery) answer(err error) {
 	if v.nack.isNeedless {
 		return
 	}
+	d.keepProgress(context.Background())
 	if err := d.worker.client.nack(d.worker.source, d.row, v.nack); err != nil {
 		d.log().Warn("quorate: cannot return a job, so it waits for the end of its lease", "error", err)
 	}
@@ -207,6 +209,9 @@ func (d *Delivery) commit(result string) error {
 		}
 		key := beside(d.Topic, "result", decimal(d.ID))
 		further = append(further, []string{"SET", key, result, "NX", "PX", lifetimeIn(d.Headers)})
+		if d.mayHaveProgress() {
+			further = append(further, []string{"PEXPIRE", d.progressKey(), lifetimeIn(d.Headers)})
+		}
 	}
 	r, err := d.tx.request(c, further...)
 	if err != nil {
@@ -268,6 +273,7 @@ func (d *Delivery) callListener(listener func(error), err error) {
 
 func (d *Delivery) release() {
 	d.lease.end(nil)
+	d.progress.stopTimer()
 	if d.stopWatching != nil {
 		d.stopWatching()
 	}

@@ -5,13 +5,13 @@ import (
 	"time"
 )
 
-// level is what a client knows of the feature level of its cluster. It is at least 3.
+// level is what a client knows of one feature level above 3: whether its cluster lacks it.
 //
 // The level can rise at any time. So a client sends the newest form of a command, and learns from a
 // refusal. For a moment it then goes straight to the older form.
 type level struct{ refusedAt atomic.Pointer[time.Time] }
 
-// isRefused takes the error of a request that needs level 4, and reports whether the cluster lacks it.
+// isRefused takes the error of a request that needs this level, and reports whether the cluster lacks it.
 func (l *level) isRefused(err error) bool {
 	if !hasCause(err, CauseNeedsLevel) {
 		return false
@@ -22,11 +22,11 @@ func (l *level) isRefused(err error) bool {
 }
 
 // choose calls one of the two, or the second after a refusal of the first.
-func (l *level) choose(atLevel4, atLevel3 func() error) error {
+func (l *level) choose(newer, older func() error) error {
 	if at := l.refusedAt.Load(); at == nil || time.Since(*at) > time.Second {
-		if err := atLevel4(); !l.isRefused(err) {
+		if err := newer(); !l.isRefused(err) {
 			return err
 		}
 	}
-	return atLevel3()
+	return older()
 }

@@ -66,7 +66,7 @@ func (c *Client) nack(to source, row any, n nack) error {
 		return err
 	}
 	if n.backsOff || n.delay > level3DelayMax || full.Get("expires_in") != nil {
-		return c.level.choose(atLevel4, atLevel3)
+		return c.level4.choose(atLevel4, atLevel3)
 	}
 	return atLevel3()
 }

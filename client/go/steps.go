@@ -104,7 +104,7 @@ func (c *Child[R]) Result(ctx context.Context) (R, error) {
 }
 
 // Spawn publishes a child of a job, once. By default, it has the tenant of its parent. It can have
-// no ID, Unique or Key. With several shards, both topics need one {tag}.
+// no Name, ID, Unique or Key. With several shards, both topics need one {tag}.
 //
 // If ctx ends while the request is on its way, the error also matches [ErrInDoubt]. Another Spawn with
 // this name is safe.
@@ -118,6 +118,9 @@ func (t *Task[T, R]) Spawn(ctx context.Context, parent *Delivery, name string, b
 			return err
 		}
 		o := orZero(options)
+		if o.Name != "" {
+			return s.reject("the child %q has the option Name; leave it out, because Spawn publishes a child once", name)
+		}
 		o.ResultTTL, o.Tenant = cmp.Or(o.ResultTTL, resultTTL), cmp.Or(o.Tenant, parent.Tenant)
 		return t.publish(ctx, body, o, func(ctx context.Context, words []string) error {
 			reply, err := s.send(ctx, nil, append(words, "PARENT", parent.Topic, parent.receipt, name)...)
@@ -196,27 +199,4 @@ func (tx *Tx) Signal(topic string, id int64, name string, value any) {
 	} else {
 		tx.addCommand(txCommand{[]string{"QSIGNAL", topic, decimal(id), name}, &encoded})
 	}
-}
-
-// removeWithChildren removes each job before its children, so that it does not see them fail.
-func (t *Topic[T]) removeWithChildren(ctx context.Context, options RemoveOptions, ids []int64) (int, error) {
-	var children []entry
-	for _, id := range ids {
-		rows, err := call[[]any](ctx, t.client, read("QSTEPS", t.name, decimal(id), "MAXBODY", "0"))
-		if err != nil {
-			return 0, err
-		}
-		for _, row := range rows {
-			if found := entryOf(row); found.kind == "child" && found.state == "open" {
-				children = append(children, found)
-			}
-		}
-	}
-	count, err := t.RemoveWith(ctx, &RemoveOptions{ForgetID: options.ForgetID}, ids...)
-	for _, child := range children {
-		if err == nil {
-			_, err = NewTopic[[]byte](t.client, child.topic).RemoveWith(ctx, &RemoveOptions{Children: true}, child.id)
-		}
-	}
-	return count, err
 }

@@ -374,6 +374,7 @@ func (s *steps) adoptResultKey(ctx context.Context, child entry) error {
 func (s *steps) wait(ctx context.Context, awaited []string) error {
 	d := s.job
 	d.holdBack(ctx)
+	d.keepProgress(ctx)
 	if err := s.prepare(ctx); err != nil {
 		return err
 	}

@@ -40,7 +40,7 @@ func (t *Task[T, R]) Submit(ctx context.Context, body T, options *PublishOptions
 		if o.ID == "" && o.Unique == "" {
 			return withFull()
 		}
-		return t.client.level.choose(withFull, func() (err error) {
+		return t.client.level4.choose(withFull, func() (err error) {
 			h.id, err = call[int64](ctx, t.client, write(words...))
 			return err
 		})
@@ -68,9 +68,9 @@ type Handle[R any] struct {
 // ID names the job for life.
 func (h *Handle[R]) ID() int64 { return h.id }
 
-// Duplicate reports whether [Task.Submit] has stored nothing, because of the option ID or Unique.
-// The handle then follows the earlier job, which may be done or removed. This is not known with
-// these options below feature level 4, nor for a handle from [Task.Handle].
+// Duplicate reports whether [Task.Submit] has stored nothing, because of the option Name, ID or
+// Unique. The handle then follows the earlier job, which may be done or removed. This is not known
+// with these options below feature level 4, nor for a handle from [Task.Handle] or [Task.Find].
 func (h *Handle[R]) Duplicate() (isDuplicate, isKnown bool) { return h.isDuplicate, h.isDuplicateKnown }
 
 // Result waits for the value that the handler has returned, also through retries and outages. If
@@ -82,7 +82,7 @@ func (h *Handle[R]) Result(ctx context.Context) (R, error) {
 	pace := pollPace{step: 100 * time.Millisecond}
 	for {
 		var seen sight
-		err := h.client.level.choose(
+		err := h.client.level4.choose(
 			func() error { return h.wait(ctx, &seen) },
 			func() error { return h.poll(ctx, &pace, &seen) },
 		)
@@ -139,16 +139,25 @@ func (h *Handle[R]) poll(ctx context.Context, pace *pollPace, seen *sight) error
 // Info is like [Topic.Job].
 func (h *Handle[R]) Info(ctx context.Context) (JobInfo, error) { return h.ofTopic().Job(ctx, h.id) }
 
-// Cancel removes the job, so that no handler can commit it. It returns false if the job is done or
-// gone. The options may be nil.
+// Cancel removes the job and its progress, so that no handler can commit it. It returns false if the
+// job is done or gone. The options may be nil.
 func (h *Handle[R]) Cancel(ctx context.Context, options *RemoveOptions) (bool, error) {
 	count, err := h.ofTopic().RemoveWith(ctx, options, h.id)
+	if count > 0 {
+		// The job is removed whatever happens to this key, for which the user may lack the right.
+		limited, cancel := context.WithTimeout(ctx, progressWithin)
+		defer cancel()
+		_, _ = h.client.send(limited, read("DEL", h.key("progress")).shared())
+	}
 	return count > 0, err
 }
 
 // Retry makes a delayed job or a dead letter ready now. It returns false for any other job.
-func (h *Handle[R]) Retry(ctx context.Context) (bool, error) {
-	count, err := h.ofTopic().Retry(ctx, h.id)
+func (h *Handle[R]) Retry(ctx context.Context) (bool, error) { return h.RetryWith(ctx, nil) }
+
+// RetryWith is like [Handle.Retry], with options. It also returns true if only children run again.
+func (h *Handle[R]) RetryWith(ctx context.Context, options *RetryOptions) (bool, error) {
+	count, err := h.ofTopic().RetryWith(ctx, options, h.id)
 	return count > 0, err
 }
 
@@ -167,13 +176,18 @@ func (h *Handle[R]) Progress(ctx context.Context, into any) error {
 	return nil
 }
 
-// State returns the state of the job.
+// State returns the state of the job. It is [JobDone] for as long as the job has a result, or an event
+// with [OutcomeDone] in the history.
 func (h *Handle[R]) State(ctx context.Context) (JobState, error) {
 	info, err := h.info(ctx)
 	if err != nil {
 		return "", err
 	}
-	switch isDone, err := asBool(h.client.send(ctx, read("EXISTS", h.key("result")).shared())); {
+	isDone, err := asBool(h.client.send(ctx, read("EXISTS", h.key("result")).shared()))
+	if err == nil && !isDone && info.State == "" {
+		isDone, err = h.isDoneInHistory(ctx)
+	}
+	switch {
 	case err != nil:
 		return "", err
 	case isDone:

@@ -24,8 +24,12 @@ func NewTopic[T any](client *Client, name string) *Topic[T] { return &Topic[T]{c
 
 // PublishOptions are the options of a job.
 type PublishOptions struct {
-	// ID makes a repetition within the topic's Dedup time return the first job and store nothing, even
-	// if that job is done or removed. [Topic.PublishFull] and [Handle.Duplicate] tell the caller.
+	// Name makes a repetition return the first job and store nothing: for as long as that job exists,
+	// also as a dead letter, and then for the topic's Dedup time. [Task.Find] finds the job by it. It
+	// has up to 1 KiB, excludes ID and Unique, and needs feature level 5.
+	Name string
+	// ID is like Name, but its Dedup time begins at once, and so can end while the job still exists.
+	// For both, [Topic.PublishFull] and [Handle.Duplicate] tell the caller of a repetition.
 	ID string
 	// Unique merges the job into one with the same text that has not begun.
 	Unique string
@@ -46,8 +50,8 @@ type PublishOptions struct {
 	Headers map[string]string
 	// Fence makes the call fail with ErrFenced unless this lock is still held.
 	Fence *Lock
-	// ResultTTL is how long the result and the progress stay. With Submit, the default is 1 hour.
-	// Otherwise the default is to store no result.
+	// ResultTTL is how long the result and the progress stay after the job is done. With Submit, the
+	// default is 1 hour. Otherwise the default is to store no result.
 	ResultTTL time.Duration
 }
 
@@ -63,8 +67,8 @@ func (t *Topic[T]) Publish(ctx context.Context, body T, options *PublishOptions)
 // Publication is the result of [Topic.PublishFull].
 type Publication struct {
 	ID int64
-	// Duplicate means that nothing was stored, because of the option ID or Unique. The id is then
-	// that of the earlier job.
+	// Duplicate means that nothing was stored, because of the option Name, ID or Unique. The id is
+	// then that of the earlier job.
 	Duplicate bool
 }
 
@@ -80,7 +84,7 @@ func (t *Topic[T]) PublishFull(ctx context.Context, body T, options *PublishOpti
 }
 
 func (t *Topic[T]) sendFull(ctx context.Context, words []string, o PublishOptions) (Publication, error) {
-	reply, err := t.client.send(ctx, write(with(words, o.ID != "" || o.Unique != "", "FULL")...))
+	reply, err := t.client.send(ctx, write(with(words, o.Name != "" || o.ID != "" || o.Unique != "", "FULL")...))
 	if full, ok := reply.(wire.Map); ok {
 		return Publication{full.Int("id"), full.Int("duplicate") == 1}, err
 	}
@@ -102,11 +106,15 @@ func (t *Topic[T]) PublishTx(ctx context.Context, tx *Tx, body T, options *Publi
 }
 
 func (t *Topic[T]) publish(ctx context.Context, body T, o PublishOptions, send func(context.Context, []string) error) error {
+	if o.Name != "" && (o.ID != "" || o.Unique != "") {
+		return invalid("Name excludes ID and Unique; the name alone prevents duplicates")
+	}
 	stored, err := encodeBody(t.client, subject{use: asBody}, body)
 	if err != nil {
 		return err
 	}
 	words := with([]string{"PUB", t.name, stored}, o.ID != "", "ID", o.ID)
+	words = with(words, o.Name != "", "NAME", o.Name)
 	words = with(words, o.Unique != "", "UNIQUE", o.Unique)
 	words = with(words, o.Key != "", "KEY", o.Key)
 	words = with(words, o.Tenant != "", "TENANT", o.Tenant)
@@ -143,8 +151,8 @@ type TopicSettings struct {
 	Backoff []time.Duration
 	// DeadLetters is the topic for dead letters. The default is the topic's name and ".dlq".
 	DeadLetters string
-	// Dedup is how long the ID of a job is remembered. The default is 2 minutes. Make it as long as
-	// the sender retries.
+	// Dedup is how long a Name is remembered after the end of its job, and an ID after the publication.
+	// The default is 2 minutes. Make it as long as the sender retries.
 	Dedup time.Duration
 	// MaxLength makes publishing fail with ErrFull.
 	MaxLength int
@@ -159,11 +167,20 @@ type TopicSettings struct {
 	// OnExpiry says what happens to a job at the end of its TTL. The default is [OnExpiryDrop]. It
 	// needs feature level 4.
 	OnExpiry OnExpiry
+	// History keeps this many of the newest events for [Topic.History], each for at most HistoryFor. Set
+	// both, to at most 67,108,864 and 400 days. Events have the bodies and steps of jobs that have ended,
+	// so by default there are none. A History of -1 deletes them, and ends that. It needs feature level 5.
+	History    int
+	HistoryFor time.Duration
 }
 
 // Configure changes the settings of the topic.
 func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
 	throttle, err := throttleWords(s.Rate, s.RatePer, s.MaxLeased)
+	if err != nil {
+		return err
+	}
+	history, err := historyWords(s.History, s.HistoryFor)
 	if err != nil {
 		return err
 	}
@@ -182,6 +199,7 @@ func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
 	words = with(words, s.KeyLimit != 0, "KEYLIMIT", decimal(s.KeyLimit))
 	words = append(words, throttle...)
 	words = with(words, s.OnExpiry != "", "ONEXPIRY", string(s.OnExpiry))
+	words = append(words, history...)
 	if len(words) == 2 {
 		return nil
 	}
@@ -208,8 +226,8 @@ const (
 	JobDelayed JobState = "delayed"
 	JobLeased  JobState = "leased"
 	JobDead    JobState = "dead"
-	JobDone    JobState = "done" // It has a result.
-	JobGone    JobState = "gone" // There is neither a job nor a result.
+	JobDone    JobState = "done" // It has a result, or the history says so.
+	JobGone    JobState = "gone" // There is no job, and nothing says that it is done.
 )
 
 // JobInfo describes a job that the cluster has.
@@ -225,6 +243,8 @@ type JobInfo struct {
 	Body     []byte // Not decoded, because a wrong body may be why the job is dead.
 	Tenant   string
 	WaitsFor string // Why a ready or delayed job does not run, such as "key". It needs feature level 4.
+	Name     string
+	Worker   string // The host and process that have a leased job, as host:pid. It needs feature level 5.
 }
 
 func jobInfo(reply any) JobInfo {
@@ -241,6 +261,8 @@ func jobInfo(reply any) JobInfo {
 		Body:     wire.As[[]byte](row.Get("body")),
 		Tenant:   row.Text("tenant"),
 		WaitsFor: row.Text("waits_for"),
+		Name:     row.Text("name"),
+		Worker:   row.Text("worker"),
 	}
 }
 
@@ -280,24 +302,26 @@ func (t *Topic[T]) Search(ctx context.Context, f JobFilter) iter.Seq2[JobInfo, e
 }
 
 // Remove removes up to 1,024 jobs in any state, and returns how many it found. A handler that has
-// one cannot commit. Their [PublishOptions.ID] stays in use; [Topic.RemoveWith] can free it.
+// one cannot commit. Their Name or ID stays in use for the Dedup time; [Topic.RemoveWith] can free it.
 func (t *Topic[T]) Remove(ctx context.Context, ids ...int64) (int, error) {
 	return t.changeJobs(ctx, "QREMOVE", ids)
 }
 
 // RemoveOptions are the options of [Topic.RemoveWith].
 type RemoveOptions struct {
-	// ForgetID frees the [PublishOptions.ID] of each removed job, so that the next job with this ID
+	// ForgetID frees the [PublishOptions.Name] or ID of each removed job, so that the next job with it
 	// is stored. It needs feature level 4.
 	ForgetID bool
-	// Children also removes the children that have not ended, and theirs. It needs feature level 4.
+	// Children also removes the children that have not ended, and theirs. They do not count as found.
+	// It needs feature level 4. Below level 5, or beyond about 40,000 jobs, it takes several requests,
+	// and misses a child that is spawned meanwhile.
 	Children bool
 }
 
 // RemoveWith is like [Topic.Remove], with options.
 func (t *Topic[T]) RemoveWith(ctx context.Context, options *RemoveOptions, ids ...int64) (int, error) {
 	if orZero(options).Children {
-		return t.removeWithChildren(ctx, *options, ids)
+		return t.removeWithChildren(ctx, options.ForgetID, ids)
 	}
 	return t.changeJobs(ctx, "QREMOVE", ids, with(nil, orZero(options).ForgetID, "FORGET")...)
 }
@@ -305,6 +329,19 @@ func (t *Topic[T]) RemoveWith(ctx context.Context, options *RemoveOptions, ids .
 // Retry makes up to 1,024 delayed jobs or dead letters ready, and returns how many it found.
 func (t *Topic[T]) Retry(ctx context.Context, ids ...int64) (int, error) {
 	return t.changeJobs(ctx, "QRETRY", ids)
+}
+
+// RetryOptions are the options of [Topic.RetryWith].
+type RetryOptions struct {
+	// Children also revives each failed child, and theirs, unless its parent has dealt with the error. A
+	// dead letter returns with its steps, and a child that is gone is spawned again. Without it, a job
+	// that has died of a child's failure dies again. It needs feature level 5.
+	Children bool
+}
+
+// RetryWith is like [Topic.Retry], with options. The count includes the children that will run again.
+func (t *Topic[T]) RetryWith(ctx context.Context, options *RetryOptions, ids ...int64) (int, error) {
+	return t.changeJobs(ctx, "QRETRY", ids, with(nil, orZero(options).Children, "CHILDREN")...)
 }
 
 func (t *Topic[T]) changeJobs(ctx context.Context, command string, ids []int64, options ...string) (int, error) {

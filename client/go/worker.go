@@ -89,7 +89,7 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 			}
 			return "", Reject(err)
 		}
-		_, wantsResult := d.Headers[resultHeader]
+		wantsResult := d.hasResultHeader()
 		result, err := handler(ctx, job)
 		if err != nil || !wantsResult && !d.isChild() || d.isDeadLetter {
 			return "", err
@@ -208,7 +208,7 @@ func (w *worker) waitForLevel(ctx context.Context) error {
 	for {
 		probe := read("EXEC", "0", "1", "STRICT")
 		_, err := c.send(ctx, probe)
-		if w.UntilEmpty || ctx.Err() != nil || !c.level.isRefused(err) && !isTransient(err) {
+		if w.UntilEmpty || ctx.Err() != nil || !c.level4.isRefused(err) && !isTransient(err) {
 			return err
 		}
 		if time.Since(warnedAt) > time.Minute {

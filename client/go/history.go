@@ -1,0 +1,204 @@
+package quorate
+
+// Finding jobs by their names, and what has happened to them.
+
+import (
+	"context"
+	"iter"
+	"time"
+
+	"github.com/quorate/quorate/client/go/internal/wire"
+)
+
+// Outcome says what a [JobEvent] is about.
+type Outcome string
+
+// The outcomes of a job in a group. Only the first one does not end it there.
+const (
+	OutcomeFailed  Outcome = "failed" // It will run again. The last failure is OutcomeDead instead.
+	OutcomeDone    Outcome = "done"
+	OutcomeDead    Outcome = "dead"
+	OutcomeRemoved Outcome = "removed"
+	OutcomeExpired Outcome = "expired"
+)
+
+// JobEvent is a failure or the end of a job in one group. A field that does not apply is zero.
+type JobEvent struct {
+	Outcome           Outcome
+	FirstID           int64 // The id that Publish has returned.
+	Name, Tenant, Key string
+	Group             string
+	Attempt           int    // The job's latest delivery, or 0 if it had none.
+	Worker            string // The host and process that had the job, as host:pid.
+	Reason            string // Of the failure. The first line is a summary.
+
+	PublishedAt time.Time
+	StartedAt   time.Time // When the worker got the job.
+	EndedAt     time.Time
+
+	// An event with OutcomeFailed lacks the fields from here on.
+
+	// Headers and Body are nil if they exceed 16 KiB together, or without the right to read DLQ.
+	Headers map[string]string
+	Body    []byte // Not decoded, because a wrong body may be why the job is dead.
+	Size    int    // Of the body, also if that is nil.
+	Parent  *JobParent
+	Steps   int        // The number of the job's steps, waits and children.
+	Entries []JobEntry // As many of these as fit into 64 KiB.
+	DLQ     string     // The topic to which a dead letter has moved.
+}
+
+// JobParent is the job that has spawned a child.
+type JobParent struct {
+	Topic string
+	ID    int64
+	Name  string // The name that the child had in [Task.Spawn].
+}
+
+// JobEntry is a step, a wait or a child, as it was at the end of its job.
+type JobEntry struct {
+	Kind  string // "step", "signal", "sleep" or "child".
+	Name  string
+	State string // "open", "done", "failed" or "timeout".
+	Value []byte // The first KiB of what was stored, such as `json:42` or `error:no truck`.
+	Size  int    // Of the whole value.
+	Topic string // Of a child.
+	ID    int64  // Of a child.
+}
+
+// HistoryFilter selects events. A zero field selects all.
+type HistoryFilter struct {
+	Job               int64 // An id that Publish has returned.
+	Name, Tenant, Key string
+	Outcome           Outcome
+	// Contains is a text in the body or the reason. The case of ASCII letters does not matter.
+	Contains string
+}
+
+// History yields the events that match, the newest first. An error is the last element. A topic has
+// events only while [TopicSettings.History] is set. It needs feature level 5.
+func (t *Topic[T]) History(ctx context.Context, f HistoryFilter) iter.Seq2[JobEvent, error] {
+	options := with(nil, f.Job != 0, "JOB", decimal(f.Job))
+	options = with(options, f.Name != "", "NAME", f.Name)
+	options = with(options, f.Tenant != "", "TENANT", f.Tenant)
+	options = with(options, f.Key != "", "KEY", f.Key)
+	options = with(options, f.Outcome != "", "OUTCOME", string(f.Outcome))
+	options = with(options, f.Contains != "", "CONTAINS", f.Contains)
+	return t.client.events(ctx, t.name, options...)
+}
+
+// History is like [Topic.History], for the events of this job.
+func (h *Handle[R]) History(ctx context.Context) iter.Seq2[JobEvent, error] {
+	return h.client.events(ctx, h.topic, "JOB", decimal(h.id))
+}
+
+// Find returns the handle of the job that holds a [PublishOptions.Name], or else of the newest one
+// with this name in the history. If there is none, it returns [ErrNotFound]. It needs feature level 5.
+func (t *Task[T, R]) Find(ctx context.Context, name string) (*Handle[R], error) {
+	if name == "" {
+		return nil, invalid("the name of the job is empty")
+	}
+	id, err := call[int64](ctx, t.client, read("QFIND", t.name, name))
+	if err == nil && id == 0 {
+		id, err = t.client.jobOfNewestEvent(ctx, t.name, "NAME", name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	if id == 0 {
+		return nil, ErrNotFound
+	}
+	return t.Handle(id), nil
+}
+
+// Find is like [Task.Find], for a topic whose type of result is not known.
+func (t *Topic[T]) Find(ctx context.Context, name string) (*Handle[any], error) {
+	return NewTask[T, any](t.client, t.name).Find(ctx, name)
+}
+
+// isDoneInHistory is false below feature level 5, where no topic has a history.
+func (h *Handle[R]) isDoneInHistory(ctx context.Context) (bool, error) {
+	var id int64
+	err := h.client.level5.choose(func() (err error) {
+		id, err = h.client.jobOfNewestEvent(ctx, h.topic, "JOB", decimal(h.id), "OUTCOME", string(OutcomeDone))
+		return err
+	}, func() error { return nil })
+	return id != 0, err
+}
+
+// jobOfNewestEvent returns 0 if no event matches.
+func (c *Client) jobOfNewestEvent(ctx context.Context, topic string, options ...string) (int64, error) {
+	for event, err := range c.events(ctx, topic, append(options, "COUNT", "1", "MAXBODY", "0")...) {
+		return event.FirstID, err
+	}
+	return 0, nil
+}
+
+func (c *Client) events(ctx context.Context, topic string, options ...string) iter.Seq2[JobEvent, error] {
+	return pages(ctx, c, jobEvent, func(cursor string) *request {
+		return read(append([]string{"QHISTORY", topic, "CURSOR", cursor}, options...)...)
+	})
+}
+
+func jobEvent(reply any) JobEvent {
+	row := wire.As[wire.Map](reply)
+	event := JobEvent{
+		Outcome:     Outcome(row.Text("outcome")),
+		FirstID:     row.Int("first_id"),
+		Name:        row.Text("name"),
+		Tenant:      row.Text("tenant"),
+		Key:         row.Text("key"),
+		Group:       row.Text("group"),
+		Attempt:     int(row.Int("attempt")),
+		Worker:      row.Text("worker"),
+		Reason:      row.Text("reason"),
+		PublishedAt: timeIn(row, "published_at"),
+		StartedAt:   timeIn(row, "started_at"),
+		EndedAt:     timeIn(row, "ended_at"),
+		Headers:     headersIn(row),
+		Body:        wire.As[[]byte](row.Get("body")),
+		Size:        int(row.Int("size")),
+		Steps:       int(row.Int("steps")),
+		DLQ:         row.Text("dlq"),
+	}
+	if parent, ok := row.Get("parent").(wire.Map); ok {
+		event.Parent = &JobParent{Topic: parent.Text("topic"), ID: parent.Int("id"), Name: parent.Text("name")}
+	}
+	for _, entry := range wire.As[[]any](row.Get("entries")) {
+		event.Entries = append(event.Entries, jobEntry(entry))
+	}
+	return event
+}
+
+func jobEntry(reply any) JobEntry {
+	row := wire.As[wire.Map](reply)
+	return JobEntry{
+		Kind:  row.Text("kind"),
+		Name:  row.Text("name"),
+		State: row.Text("state"),
+		Value: wire.As[[]byte](row.Get("value")),
+		Size:  int(row.Int("size")),
+		Topic: row.Text("topic"),
+		ID:    row.Int("id"),
+	}
+}
+
+func timeIn(row wire.Map, field string) time.Time {
+	if unixMs, ok := row.Get(field).(int64); ok {
+		return time.UnixMilli(unixMs)
+	}
+	return time.Time{}
+}
+
+func historyWords(events int, lifetime time.Duration) ([]string, error) {
+	switch {
+	case events == 0 && lifetime == 0:
+		return nil, nil
+	case events == -1 && lifetime == 0:
+		return []string{"HISTORY", "OFF"}, nil
+	case events > 0 && lifetime >= time.Millisecond:
+		return []string{"HISTORY", decimal(events), millis(lifetime)}, nil
+	}
+	return nil, invalid("History is %d and HistoryFor is %v; set both, such as 100_000 and 24*time.Hour, "+
+		"or only History to -1, which deletes the history", events, lifetime)
+}

@@ -1,0 +1,123 @@
+package quorate
+
+// The progress of a job is a key with the lifetime of its result. So that it lasts as long as the
+// job, a delivery that has written it gives it the longest lifetime before it could expire, and before
+// the job waits or returns. The job's commit, or Handle.Cancel, ends that.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+	"sync/atomic"
+	"time"
+
+	"github.com/quorate/quorate/client/go/internal/wire"
+)
+
+const progressWithin = 5 * time.Second
+
+// progressState is what one delivery has done with the key.
+type progressState struct {
+	isWritten atomic.Bool
+	// It calls keepProgress. It is nil unless the key has the short lifetime of a write.
+	timer atomic.Pointer[time.Timer]
+}
+
+// SetProgress stores a value as JSON, for [Handle.Progress]. It returns [ErrJobLost] if the job was
+// removed. An outage or a full cluster is only logged, so that it does not fail the job.
+//
+// The value lasts as long as the job, and then for its [PublishOptions.ResultTTL]. For a job that
+// stores no result, it lasts 1 hour.
+func (d *Delivery) SetProgress(ctx context.Context, value any) error {
+	if d.worker == nil {
+		return errNoWorker
+	}
+	text, err := d.worker.client.encodeJSON(subject{use: asProgress}, value)
+	if err != nil {
+		return err
+	}
+	r := d.whileLeased("SET", d.progressKey(), "json:"+text, "PX", lifetimeIn(d.Headers))
+	limited, cancel := context.WithTimeout(ctx, progressWithin)
+	defer cancel()
+	err = d.worker.client.execOwn(limited, r)
+	if err == nil || r.mayHaveRun || r.abandoned != nil {
+		d.noteShortProgress()
+	}
+	switch {
+	case hasCause(err, CauseDeliveryEnded):
+		d.lease.lose("it was removed, or its lease has ended")
+		return fmt.Errorf("%w: it was removed, or its lease has ended", ErrJobLost)
+	case ctx.Err() == nil && mayPassForProgress(err):
+		d.log().WarnContext(ctx, "quorate: the progress of a job is not stored", "error", err)
+		return nil
+	}
+	return err
+}
+
+func mayPassForProgress(err error) bool {
+	return isTransient(err) || hasCause(err, CauseDiskFull) || errors.Is(err, context.DeadlineExceeded)
+}
+
+func (d *Delivery) progressKey() string { return beside(d.Topic, "progress", decimal(d.ID)) }
+
+// whileLeased returns a request that does nothing after the end of the delivery.
+func (d *Delivery) whileLeased(words ...string) *request {
+	r, _ := new(Tx).request(d.worker.client, words, d.renewal())
+	r.reportsFullDisk = true
+	return r
+}
+
+// noteShortProgress plans keepProgress. Other jobs than those with a result are acknowledged in
+// batches, so nothing would end the long lifetime of their keys.
+func (d *Delivery) noteShortProgress() {
+	if !d.hasResultHeader() || d.isDeadLetter {
+		return
+	}
+	d.progress.isWritten.Store(true)
+	lifetimeMs, _ := strconv.ParseInt(lifetimeIn(d.Headers), 10, 64)
+	timer := time.AfterFunc(max(fromMillis(lifetimeMs)/3, period), func() {
+		if c := d.worker.client; d.lease.ctx.Err() == nil && c.work.enter() {
+			defer c.work.leave()
+			d.keepProgress(d.lease.ctx)
+		}
+	})
+	if earlier := d.progress.timer.Swap(timer); earlier != nil {
+		earlier.Stop()
+	}
+}
+
+// stopTimer reports whether the key has its short lifetime.
+func (p *progressState) stopTimer() bool {
+	timer := p.timer.Swap(nil)
+	if timer != nil {
+		timer.Stop()
+	}
+	return timer != nil
+}
+
+// keepProgress gives the key the longest lifetime, unless it has that or was not written.
+func (d *Delivery) keepProgress(ctx context.Context) {
+	if !d.progress.stopTimer() {
+		return
+	}
+	r := d.whileLeased("PEXPIRE", d.progressKey(), millis(delayMax))
+	r.isCleanup = true
+	ctx, cancel := context.WithTimeout(ctx, progressWithin)
+	defer cancel()
+	if err := d.worker.client.execOwn(ctx, r); mayPassForProgress(err) || isCancellation(ctx, err) {
+		d.noteShortProgress()
+	}
+}
+
+// mayHaveProgress reports whether the commit must end the long lifetime of the key.
+func (d *Delivery) mayHaveProgress() bool {
+	// A dead letter returns with a new id, and begins at attempt 1 again.
+	isFirstDelivery := d.Attempt == 1 && wire.As[wire.Map](d.row).Int("id") == d.ID
+	return d.hasResultHeader() && (!isFirstDelivery || d.progress.isWritten.Load())
+}
+
+func (d *Delivery) hasResultHeader() bool {
+	_, found := d.Headers[resultHeader]
+	return found
+}
