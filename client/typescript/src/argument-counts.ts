@@ -29,8 +29,8 @@ const CLIENT: Counts<Client, "close"> = {
   exists: 2, increment: 3, expire: 3, ttl: 2, scan: 2, follow: 2,
   getField: 3, getHash: 2, getHashVersioned: 2, setFields: 3, deleteFields: 3, incrementField: 4, followHash: 2,
   lock: 2, tryLock: 2, withLock: 3, campaign: 3, leader: 2, followLeader: 2, join: 3, members: 2, followMembers: 2,
-  addHook: 1, publish: 3, publishFull: 3, publishMany: 3, submit: 3, job: 2, jobs: 2, tenants: 2,
-  removeJobs: 3, retryJobs: 3, pauseTopic: 2, resumeTopic: 2, configureTopic: 2, configureTenant: 3,
+  addHook: 1, publish: 3, publishFull: 3, publishMany: 3, submit: 3, job: 2, findJob: 3, jobs: 2, history: 2,
+  tenants: 2, removeJobs: 3, retryJobs: 3, pauseTopic: 2, resumeTopic: 2, configureTopic: 2, configureTenant: 3,
   worker: 3, schedules: 2, removeSchedule: 3, fetch: 2, ack: 2, nack: 2, extend: 3,
 };
 
@@ -38,17 +38,17 @@ type Internal = "switchToDatabase0" | "take" | "putBack" | "checkValues" | "seal
 // prettier-ignore
 const TRANSACTION: Counts<Transaction, Internal> = {
   watch: 2, fence: 1, set: 3, expire: 2, delete: 1, increment: 2, setFields: 2, deleteFields: 2, incrementField: 3,
-  publish: 3, removeJobs: 3, retryJobs: 2, signal: 4, ack: 1, call: 2,
+  publish: 3, removeJobs: 3, retryJobs: 3, signal: 4, ack: 1, call: 2,
 };
 
 // prettier-ignore
 const JOB: Counts<Job, "setProgress" | "text" | "parse" | "seal"> = {
-  onOutcome: 1, lock: 2, step: 2, sleep: 2, waitFor: 2, spawn: 4, join: 1,
+  onOutcome: 1, idempotencyKey: 1, lock: 2, step: 2, sleep: 2, waitFor: 2, spawn: 4, join: 1,
 };
 
 // prettier-ignore
 const HANDLE: Counts<JobHandle> = {
-  result: 1, progress: 1, state: 1, info: 1, cancel: 1, signal: 3, timeOut: 2, retry: 1,
+  result: 1, progress: 1, state: 1, info: 1, history: 1, cancel: 1, signal: 3, timeOut: 2, retry: 1,
 };
 
 const WORKER: Counts<Worker> = { schedule: 2, run: 1, runUntilEmpty: 1, stop: 1 };
@@ -60,6 +60,7 @@ const ADVICE: Record<string, string> = {
   "transaction.deleteFields": 'for several fields, use deleteFields(key, ["a", "b"])',
   "transaction.retryJobs": "for several jobs, use retryJobs(topic, [1, 2])",
   "transaction.call": 'use call("SET", ["a", "b"])',
+  "job.idempotencyKey": "put all parts into one label",
   "job.step": "use job.step(name, () => work(argument, { signal }))",
   "job.join": "use job.join([...some, ...others])",
 };

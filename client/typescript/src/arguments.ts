@@ -116,6 +116,16 @@ export function addRate(words: Word[], rate: TopicOptions["rate"]): void {
   else if (rate !== undefined) throw new TypeError("rate must be [deliveries, milliseconds] or false");
 }
 
+export function addHistory(words: Word[], history: TopicOptions["history"]): void {
+  if (history === undefined) return;
+  if (history === false) return void words.push("HISTORY", "OFF");
+  if (!Array.isArray(history) || history.length !== 2) {
+    throw new TypeError("history must be [events, milliseconds], such as [100_000, 86_400_000], or false");
+  }
+  const events = count("the events of history", history[0]);
+  words.push("HISTORY", String(events), String(positiveMillis("the time of history", history[1])));
+}
+
 export function fenceWords(fence: Fence): Word[] {
   if ((fence as Fence | null)?.token === undefined) {
     throw new TypeError("fence must be a lock that was acquired, or an object with its name and token");

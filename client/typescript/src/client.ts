@@ -1,6 +1,7 @@
 // The calls of a client.
 
 import {
+  addHistory,
   addLimit,
   addOption,
   addRate,
@@ -29,7 +30,8 @@ import { now, unlessAborted } from "./io/time.js";
 import { Transport, warnOnConsole } from "./io/transport.js";
 import { checkBase, LIFETIME_MAX_MS, LIFETIME_MS, RESULT_HEADER } from "./job-format.js";
 import { JobHandle } from "./job-handle.js";
-import { type JobInfo, jobInfo } from "./job-info.js";
+import { historyFilter, type JobEvent, jobEvent, newestEvent } from "./job-history.js";
+import { type JobInfo, jobInfo, pages } from "./job-info.js";
 import { LeaseKeeper } from "./leases.js";
 import { type Claim, claimOf, LockTable } from "./lock-table.js";
 import { Lock } from "./lock.js";
@@ -37,6 +39,7 @@ import { Memberships } from "./memberships.js";
 import {
   ACK_IDS_MAX,
   answerWords,
+  childrenFlag,
   countHeaders,
   type Delivery,
   extendWords,
@@ -44,6 +47,7 @@ import {
   type Message,
   MESSAGE_OPTIONS,
   nackWords,
+  nameWord,
   type Published,
   published,
   publishWords,
@@ -71,6 +75,7 @@ import type {
   Entries,
   FetchOptions,
   GroupOptions,
+  HistoryOptions,
   JobId,
   JobsOptions,
   JoinOptions,
@@ -81,6 +86,7 @@ import type {
   PublishOptions,
   ReadOptions,
   RemoveOptions,
+  RetryOptions,
   SetOptions,
   SubmitOptions,
   TenantOptions,
@@ -132,7 +138,18 @@ const checkJobs = optionsCheck<JobsOptions>(
   "maxBody",
   ...CALL,
 );
-const checkRemove = optionsCheck<RemoveOptions>("forgetId", ...CALL);
+const checkHistory = optionsCheck<HistoryOptions>(
+  "job",
+  "name",
+  "tenant",
+  "key",
+  "outcome",
+  "contains",
+  "maxBody",
+  ...CALL,
+);
+const checkRemove = optionsCheck<RemoveOptions>("forgetId", "children", ...CALL);
+const checkRetry = optionsCheck<RetryOptions>("children", ...CALL);
 const checkGroup = optionsCheck<GroupOptions>("group", ...CALL);
 const checkPause = optionsCheck<PauseOptions>("group", "tenant", ...CALL);
 const checkTenant = optionsCheck<TenantOptions>("rate", "maxLeased", "maxLength", "reset", ...CALL);
@@ -143,6 +160,7 @@ const checkTopic = optionsCheck<TopicOptions>(
   "maxLength",
   "keyLimit",
   "dedup",
+  "history",
   "lease",
   "rate",
   "maxLeased",
@@ -668,7 +686,8 @@ export class Client {
     checkBase(topic);
     if (!isGiven) words.push("HEADER", RESULT_HEADER, lifetime);
     const headers = countHeaders(options) + Number(!isGiven);
-    const full = mayBeDuplicate(options) ? "if known" : "never";
+    // The refusal of a name must not count as one of FULL, which has a lower level.
+    const full = options.name !== undefined ? "always" : mayBeDuplicate(options) ? "if known" : "never";
     const { id, duplicate } = published(await this.#publish(words, headers, options, full));
     return new JobHandle(this.#transport, this.#values, topic, id, full === "never" ? false : duplicate);
   }
@@ -676,6 +695,32 @@ export class Client {
   /** Returns the handle for the id from `submit` or `publish`. It sends nothing. */
   job<Result = unknown, Progress = unknown>(topic: string, id: JobId): JobHandle<Result, Progress> {
     return new JobHandle(this.#transport, this.#values, topic, id);
+  }
+
+  /**
+   * Returns the handle of the newest job with this `name`, or null. It finds a job that exists, for
+   * `dedup` after its end, and while the topic's history has it. It needs feature level 5.
+   */
+  async findJob<Result = unknown, Progress = unknown>(
+    topic: string,
+    name: Value,
+    options: CallOptions = {},
+  ): Promise<JobHandle<Result, Progress> | null> {
+    checkCall(options);
+    const send = this.#senderToDatabase0(options);
+    const holder = (await send(["QFIND", text("topic", topic), nameWord(name)])) as number | null;
+    const id = holder ?? (await newestEvent(send, topic, { name }))?.firstId;
+    return id === undefined ? null : this.job(topic, id);
+  }
+
+  /**
+   * Yields the failures and ends of a topic's jobs, the newest first. There are none until
+   * `configureTopic` gets the option `history`. It needs feature level 5.
+   */
+  async *history(topic: string, options: HistoryOptions = {}): AsyncGenerator<JobEvent, void, undefined> {
+    checkHistory(options);
+    for await (const page of this.#pages("QHISTORY", topic, historyFilter(options), options))
+      yield* untilAborted(page.map(jobEvent), options);
   }
 
   /** Yields the jobs of a topic, the oldest first. It reads them in pages, and delivers none. */
@@ -701,7 +746,7 @@ export class Client {
       yield* untilAborted(page.map(tenantInfo), options);
   }
 
-  /** Removes jobs in any state, and returns their number. A running handler cannot commit. */
+  /** Removes jobs in any state, and returns their number with children. A running handler cannot commit. */
   async removeJobs(
     topic: string,
     ids: JobId | Iterable<JobId>,
@@ -711,10 +756,10 @@ export class Client {
     return await this.#changeJobs("QREMOVE", topic, ids, options, removalFlags(options));
   }
 
-  /** Makes dead and delayed jobs ready, and returns their number. */
-  async retryJobs(topic: string, ids: JobId | Iterable<JobId>, options: CallOptions = {}): Promise<number> {
-    checkCall(options);
-    return await this.#changeJobs("QRETRY", topic, ids, options);
+  /** Makes dead and delayed jobs ready, and returns their number with children. */
+  async retryJobs(topic: string, ids: JobId | Iterable<JobId>, options: RetryOptions = {}): Promise<number> {
+    checkRetry(options);
+    return await this.#changeJobs("QRETRY", topic, ids, options, childrenFlag(options));
   }
 
   /** Stops the deliveries of a topic. Publishing goes on, and so do the jobs that workers have. */
@@ -755,6 +800,7 @@ export class Client {
       const delays = options.backoff.map((delay: number) => String(millis("backoff", delay) || 1));
       words.push("BACKOFF", ...(delays.length > 0 ? delays : ["0"]));
     }
+    addHistory(words, options.history);
     addRate(words, options.rate);
     addLimit(words, "MAXLEASED", "maxLeased", options.maxLeased);
     if (![undefined, "drop", "dead"].includes(options.onExpiry)) {
@@ -947,7 +993,7 @@ export class Client {
     topic: string,
     ids: JobId | Iterable<JobId>,
     options: CallOptions,
-    flags: string[] = [],
+    flags: string[],
   ): Promise<number> {
     const writes: Word[][] = [];
     for (const rest = idWords(ids); rest.length > 0;)
@@ -963,19 +1009,8 @@ export class Client {
     await this.#send(requestFor(words), options);
   }
 
-  async *#pages(
-    command: string,
-    topic: string,
-    filter: Word[],
-    options: CallOptions,
-  ): AsyncGenerator<RawReply[]> {
-    let cursor = "0";
-    do {
-      const words = [command, text("topic", topic), "CURSOR", cursor, ...filter];
-      const [next, page] = (await this.#read(words, options)) as [Buffer, RawReply[]];
-      yield page;
-      cursor = next.toString();
-    } while (cursor !== "0");
+  #pages(command: string, topic: string, filter: Word[], options: CallOptions): AsyncGenerator<RawReply[]> {
+    return pages((words) => this.#read(words, options), command, topic, filter);
   }
 
   async #acquire(claim: Claim): Promise<Lock> {

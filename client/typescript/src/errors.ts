@@ -103,22 +103,28 @@ const CLASSES = new Map<string | undefined, typeof RefusedError>([
 
 /** Returns the error for an error that the node has explained (CLIENT CAUSES). */
 export function refusalWith(code: string, text: string, cause?: string, command?: number): RefusedError {
+  const level = levelUnknownToNode(code, text);
+  if (level) {
+    text = `${text.trimEnd()}; this call needs feature level ${level}, so upgrade the cluster`;
+    cause = "needs_level";
+  }
   const Class = CLASSES.get(code) ?? CLASSES.get(cause) ?? RefusedError;
   return Object.assign(new Class(`${code} ${text}`, code), cause && { cause }, command && { command });
 }
 
-/** Returns the error for an error without fields. No other function reads such a text. */
+/** Returns the error for an error without fields, from its text. */
 export function refusal(code: string, text: string): RefusedError {
   const [abort = "", digits] = ABORT.exec(text) ?? [];
-  const [rest, command] = [text.slice(abort.length), Number(digits)];
-  const mayBeUnknown = code === "ERR" || code === "EXECABORT";
-  const level = mayBeUnknown && UNKNOWN_TO_OLD_NODES.find(([, pattern]) => pattern.test(rest))?.[0];
-  if (level) {
-    const advice = `this call needs feature level ${level}, so upgrade the cluster`;
-    return refusalWith(code, `${text.trimEnd()}; ${advice}`, "needs_level", command);
-  }
+  const rest = text.slice(abort.length);
   const rule = RULES.find(([, codes, pattern]) => codes.split(" ").includes(code) && pattern.test(rest));
-  return refusalWith(code, text, rule?.[0], command);
+  return refusalWith(code, text, rule?.[0], Number(digits));
+}
+
+/** An old node takes what a later level adds for a mistake, also if it explains its errors. */
+function levelUnknownToNode(code: string, text: string): number | undefined {
+  if (code !== "ERR" && code !== "EXECABORT") return undefined;
+  const rest = text.replace(ABORT, "");
+  return UNKNOWN_TO_OLD_NODES.find(([, pattern]) => pattern.test(rest))?.[0];
 }
 
 export function hasCause(error: unknown, ...causes: Cause[]): boolean {

@@ -33,6 +33,7 @@ export {
 } from "./errors.js";
 export type { Hook, OutgoingMessage } from "./hooks.js";
 export type { JobHandle } from "./job-handle.js";
+export type { JobEntry, JobEvent } from "./job-history.js";
 export type { JobGroupInfo, JobInfo } from "./job-info.js";
 export {
   type Child,
@@ -59,9 +60,11 @@ export type {
   Fence,
   FetchOptions,
   GroupOptions,
+  HistoryOptions,
   JobId,
   JobInfoOptions,
   JobLockOptions,
+  JobOutcome,
   JobsOptions,
   JobState,
   JoinOptions,
@@ -73,6 +76,7 @@ export type {
   PublishOptions,
   ReadOptions,
   RemoveOptions,
+  RetryOptions,
   ScheduleOptions,
   SetOptions,
   SpawnOptions,

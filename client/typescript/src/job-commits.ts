@@ -1,6 +1,7 @@
 // Sends the commits and the steps of a worker's jobs, and repeats those that find no room.
 
 import {
+  AuthError,
   ConflictError,
   FencedError,
   hasCause,
@@ -12,6 +13,7 @@ import {
 import type { Hooks } from "./hooks.js";
 import { after, Bell, now, onAbort } from "./io/time.js";
 import { afterLackOfRoom, afterLostLock, type Ending, TOO_LATE, withoutFailure } from "./job-endings.js";
+import { progressExpiry } from "./job-progress.js";
 import { type JobCrew, type JobLease, labelOf, Reject } from "./job.js";
 import { ENDED } from "./leases.js";
 import { RELEASED } from "./lock-table.js";
@@ -55,8 +57,16 @@ export class Commits {
     try {
       const replies = await hooks.around(transaction.publications, async (rewrite) => {
         // The ACK aborts a repetition, so this needs no session.
-        const next = (): Request => (request = transaction.request("repeat", last, rewrite, isStrict));
-        return execReplies(await this.send(lease, next), isStrict);
+        const sendWith = (commands: Word[][]): Promise<RawReply> =>
+          this.send(lease, () => (request = transaction.request("repeat", commands, rewrite, isStrict)));
+        const expiry = store ? progressExpiry(lease) : [];
+        if (expiry.length === 0) return execReplies(await sendWith(last), isStrict);
+        const reply = await sendWith([...last, ...expiry]).catch((error) => {
+          // A worker that writes no progress needs no right to its key.
+          if (!(error instanceof AuthError)) throw error;
+          return sendWith(last);
+        });
+        return execReplies(reply, isStrict);
       });
       locks?.onCommit(ofLocks.length);
       for (const reply of replies) {

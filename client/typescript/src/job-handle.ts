@@ -1,16 +1,25 @@
 // Follows and steers one job, from any process.
 
 import { addOption, CALL, flag, jobId, optionsCheck, text } from "./arguments.js";
-import { JobFailedError, JobGoneError, UnavailableError } from "./errors.js";
+import {
+  AuthError,
+  hasCause,
+  JobFailedError,
+  JobGoneError,
+  TooLargeError,
+  UnavailableError,
+} from "./errors.js";
 import { now, TIMER_MAX_MS } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { keyOf, TIMED_OUT } from "./job-format.js";
-import { type JobInfo, jobInfo } from "./job-info.js";
+import { historyFilter, type JobEvent, jobEvent, newestEvent } from "./job-history.js";
+import { type JobInfo, jobInfo, pages } from "./job-info.js";
+import { deleteProgress } from "./job-progress.js";
 import type { Entry } from "./job-steps.js";
 import { labelOf } from "./job.js";
-import { removalFlags } from "./messages.js";
+import { childrenFlag, removalFlags } from "./messages.js";
 import { WAIT_MAX_MS } from "./observers.js";
-import type { CallOptions, CancelOptions, JobId, JobInfoOptions, JobState } from "./options.js";
+import type { CallOptions, CancelOptions, JobId, JobInfoOptions, JobState, RetryOptions } from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { requestFor } from "./protocol/routing.js";
@@ -23,10 +32,12 @@ const STEP_MAX_MS = 1000;
 const CHECKS_PER_SECOND = 200;
 const CHECKS_PER_SECOND_MIN = 20;
 const GAP_PER_LAG = 30;
+const EXPLAIN_WITHIN_MS = 3000;
 const GONE = "it was removed, has expired or never existed, or its result has expired or was not stored";
 
 const checkCall = optionsCheck<CallOptions>(...CALL);
 const checkCancel = optionsCheck<CancelOptions>("forgetId", "children", ...CALL);
+const checkRetry = optionsCheck<RetryOptions>("children", ...CALL);
 const checkInfo = optionsCheck<JobInfoOptions>("maxBody", ...CALL);
 
 /** The stored result, and the reply to QGET. */
@@ -41,11 +52,23 @@ function gapBetweenChecks(callers: number, lag: number): number {
   return Math.max(at(CHECKS_PER_SECOND), Math.min(lag * GAP_PER_LAG, at(CHECKS_PER_SECOND_MIN)));
 }
 
+function endOf({ outcome, endedAt }: JobEvent): string | undefined {
+  const at = endedAt.toISOString();
+  return {
+    done: `it was done at ${at}; a result is stored only after submit, and only for its resultTtl`,
+    dead: `it died at ${at}, and its dead letter is gone`,
+    removed: `it was removed at ${at}`,
+    expired: `it expired at ${at}`,
+    // A purge has ended it later, and has left no event.
+    failed: undefined,
+  }[outcome];
+}
+
 function restOf(until: number): number {
   return Math.max(Math.min(until - now(), TIMER_MAX_MS), 1);
 }
 
-/** A job that `Client.submit` or `Client.job` has returned. It needs feature level 3. */
+/** A job that `submit`, `job` or `findJob` of a client has returned. It needs feature level 3. */
 export class JobHandle<Result = unknown, Progress = unknown> {
   /** The topic to which the job was submitted. */
   readonly topic: string;
@@ -71,8 +94,8 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   }
 
   /**
-   * True if `submit` stored nothing because of `id` or `unique`: this is the earlier job. It is
-   * null if that is unknown: for a handle from `Client.job`, and below feature level 4.
+   * True if `submit` stored nothing because of `name`, `id` or `unique`: this is the earlier job.
+   * It is null if that is unknown: for a handle from another call, and below feature level 4.
    */
   get duplicate(): boolean | null {
     return this.#duplicate;
@@ -100,7 +123,8 @@ export class JobHandle<Result = unknown, Progress = unknown> {
           this.#poll(key, pace, until, signal),
         );
         if (stored) return this.#values.decode(key, stored) as Result;
-        this.#throwIfEnded(job);
+        if (job === null) throw await this.#goneError(GONE, until, signal);
+        this.#throwIfDead(job);
       } catch (error) {
         if (!(error instanceof UnavailableError) || signal?.aborted) throw error;
         cause = error;
@@ -119,13 +143,17 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     return stored && (this.#values.decode(key, stored) as Progress);
   }
 
-  /** Returns the state. It is "done" while a result is stored, and "gone" if nothing is known. */
+  /**
+   * Returns the state. It is "done" while a result is stored or the topic's history says so, and
+   * "gone" if nothing is known. So a job can be done although its result has expired.
+   */
   async state(options: CallOptions = {}): Promise<JobState | "done" | "gone"> {
     checkCall(options);
     // In the other order, a job that commits between the reads would seem to be gone.
     const info = await this.info({ ...options, maxBody: 0 });
     const isDone = await this.#send(["EXISTS", keyOf(this.topic, "result", this.id)], options);
-    return isDone ? "done" : (info?.state ?? "gone");
+    if (isDone) return "done";
+    return info?.state ?? ((await this.#isDoneInHistory(options)) ? "done" : "gone");
   }
 
   /** Returns the job with its failures and their last reason, or null if it is done or gone. */
@@ -137,23 +165,33 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     return reply === null ? null : jobInfo(reply);
   }
 
-  /** Removes the job, so that a running handler cannot commit. False if it is done or gone. */
+  /**
+   * Returns the job's failures and ends, the newest first. There are none until `configureTopic`
+   * gets the option `history`. It needs feature level 5.
+   */
+  async history(options: JobInfoOptions = {}): Promise<JobEvent[]> {
+    checkInfo(options);
+    const filter = historyFilter({ job: this.id, maxBody: options.maxBody });
+    const events: JobEvent[] = [];
+    for await (const page of pages((words) => this.#send(words, options), "QHISTORY", this.topic, filter))
+      events.push(...page.map(jobEvent));
+    return events;
+  }
+
+  /**
+   * Removes the job with its progress, so that a running handler cannot commit. Returns false if it
+   * is done or gone.
+   */
   async cancel(options: CancelOptions = {}): Promise<boolean> {
     checkCancel(options);
-    const { timeout, signal } = options;
-    const job = [this.topic, String(this.id)];
-    const entries =
-      flag("children", options.children) && (await this.#send(["QSTEPS", ...job, "MAXBODY", "0"], options));
-    const count = await this.#send(["QREMOVE", ...job, ...removalFlags(options)], options);
-    for (const { kind, state, topic, id } of (entries || []) as unknown as Entry[]) {
-      if (String(kind) !== "child" || String(state) !== "open") continue;
-      await new JobHandle(this.#transport, this.#values, String(topic), id!).cancel({
-        children: true,
-        timeout,
-        signal,
+    if (!flag("children", options.children)) return await this.#remove(options);
+    const oneByOne = (): Promise<boolean> => this.#removeOneByOne(options);
+    const atOnce = (): Promise<boolean> =>
+      this.#remove(options).catch((error) => {
+        if (!(error instanceof TooLargeError)) throw error;
+        return oneByOne();
       });
-    }
-    return Boolean(count);
+    return await this.#transport.level.choose(5, atOnce, oneByOne);
   }
 
   /**
@@ -170,10 +208,42 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     return await this.#signal(name, TIMED_OUT, options);
   }
 
-  /** Makes a dead or delayed job ready. Returns false for any other state. */
-  async retry(options: CallOptions = {}): Promise<boolean> {
-    checkCall(options);
-    return Boolean(await this.#send(["QRETRY", this.topic, String(this.id)], options));
+  /** Makes a dead or delayed job ready. Returns false if nothing has changed. */
+  async retry(options: RetryOptions = {}): Promise<boolean> {
+    checkRetry(options);
+    return Boolean(
+      await this.#send(["QRETRY", this.topic, String(this.id), ...childrenFlag(options)], options),
+    );
+  }
+
+  async #isDoneInHistory(options: CallOptions): Promise<boolean> {
+    try {
+      const send = (words: Word[]): Promise<RawReply> => this.#send(words, options);
+      return (await newestEvent(send, this.topic, { job: this.id, outcome: "done" })) !== undefined;
+    } catch (error) {
+      // A user may have the rights to single commands, and none to QHISTORY.
+      if (!hasCause(error, "needs_level") && !(error instanceof AuthError)) throw error;
+      return false;
+    }
+  }
+
+  async #remove(options: CancelOptions): Promise<boolean> {
+    const words = ["QREMOVE", this.topic, String(this.id), ...removalFlags(options)];
+    if (!(await this.#send(words, options))) return false;
+    await deleteProgress(this.#transport, this.topic, this.id);
+    return true;
+  }
+
+  async #removeOneByOne(options: CancelOptions): Promise<boolean> {
+    const { timeout, signal } = options;
+    const entries = await this.#send(["QSTEPS", this.topic, String(this.id), "MAXBODY", "0"], options);
+    const isRemoved = await this.#remove({ ...options, children: false });
+    for (const { kind, state, topic, id } of (entries ?? []) as unknown as Entry[]) {
+      if (String(kind) !== "child" || String(state) !== "open") continue;
+      const child = new JobHandle(this.#transport, this.#values, String(topic), id!);
+      await child.cancel({ children: true, timeout, signal });
+    }
+    return isRemoved;
   }
 
   async #signal(name: string, stored: Word, options: CallOptions): Promise<boolean> {
@@ -181,8 +251,8 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     const words = ["QSIGNAL", this.topic, String(this.id), text("name", name), stored];
     const reply = await this.#send(words, options);
     if (reply !== null) return Boolean(reply);
-    const why = "it is done, was removed, has expired or is unknown";
-    throw new JobGoneError(`${labelOf(this)} is gone: ${why}`, why);
+    const guess = "it is done, was removed, has expired or is unknown";
+    throw await this.#goneError(guess, now() + (options.timeout ?? Infinity), options.signal);
   }
 
   async #poll(
@@ -210,8 +280,17 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     }
   }
 
-  #throwIfEnded(job: RawReply): void {
-    if (job === null) throw new JobGoneError(`${labelOf(this)} is gone: ${GONE}`, GONE);
+  /** The job is gone in any case. The history may only say it better than `guess`. */
+  async #goneError(guess: string, until: number, signal?: AbortSignal): Promise<JobGoneError> {
+    const send = (words: Word[]): Promise<RawReply> =>
+      this.#send(words, { timeout: Math.min(restOf(until), EXPLAIN_WITHIN_MS), signal });
+    const event = await newestEvent(send, this.topic, { job: this.id }).catch(() => undefined);
+    signal?.throwIfAborted();
+    const why = (event && endOf(event)) ?? guess;
+    return new JobGoneError(`${labelOf(this)} is gone: ${why}`, why);
+  }
+
+  #throwIfDead(job: RawReply): void {
     const info = jobInfo(job);
     if (info.state !== "dead") return;
     const reason = info.reason ?? "no reason was stored";

@@ -1,8 +1,9 @@
 // What the cluster knows about a job: the replies to QGET and PEEK.
 
+import { text } from "./arguments.js";
 import { textsOf } from "./messages.js";
 import type { JobState } from "./options.js";
-import type { RawReply } from "./protocol/frames.js";
+import type { RawReply, Word } from "./protocol/frames.js";
 
 /** A job, as one consumer group has it. What does not apply is null. */
 export interface JobGroupInfo {
@@ -32,12 +33,14 @@ export interface JobGroupInfo {
   dlq: string | null;
   /** Why a ready or delayed job does not run, such as `"key"`. It needs feature level 4. */
   waitsFor?: string | null;
+  /** The worker that has it, as `host:pid`. It is missing unless one has named itself. */
+  worker?: string;
 }
 
 /** A job. Its `state` is the first of leased, ready, delayed and dead that a group has. */
 export interface JobInfo extends Pick<
   JobGroupInfo,
-  "state" | "failures" | "reason" | "reasonAge" | "waitsFor"
+  "state" | "failures" | "reason" | "reasonAge" | "waitsFor" | "worker"
 > {
   /** The present id. It changes when the job dies, and when a dead letter is retried. */
   id: number;
@@ -45,6 +48,8 @@ export interface JobInfo extends Pick<
   firstId: number;
   /** The milliseconds since it was published, if that is known. */
   age: number | null;
+  /** The option `name` of its message, if it has one. */
+  name?: string;
   /** The option `key` of its message. */
   key: string | null;
   /** The option `tenant` of its message, if it has one. */
@@ -61,7 +66,25 @@ export interface JobInfo extends Pick<
   groups: JobGroupInfo[];
 }
 
-function fieldsOf(map: object): object {
+export type Sender = (words: Word[]) => Promise<RawReply>;
+
+/** Follows the cursor of a command. A page can be empty before the last one. */
+export async function* pages(
+  send: Sender,
+  command: string,
+  topic: string,
+  filter: Word[],
+): AsyncGenerator<RawReply[]> {
+  let cursor = "0";
+  do {
+    const words = [command, text("topic", topic), "CURSOR", cursor, ...filter];
+    const [next, page] = (await send(words)) as [Buffer, RawReply[]];
+    yield page;
+    cursor = next.toString();
+  } while (cursor !== "0");
+}
+
+export function fieldsOf(map: object): object {
   return Object.fromEntries(
     Object.entries(map).map(([name, value]) => [
       name.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase()),

@@ -27,6 +27,7 @@ export function doubledDelay(times: number): number {
 /** Returns true if the delivery had ended before, so that the NACK has changed nothing. */
 export async function sendNack(lease: JobLease, nack: Nack): Promise<boolean> {
   const { row, crew } = lease;
+  if (lease.progress) await lease.progress.keep();
   // Below feature level 3, a job has no first id, and NACK no reason.
   if (row.first_id === undefined) nack = { ...nack, reason: undefined };
   const needsLevel4 = nack.backoff || hasLongDelay(nack) || row.expires_in !== undefined;

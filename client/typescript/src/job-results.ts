@@ -6,7 +6,7 @@ import type { Row } from "./messages.js";
 import type { Word } from "./protocol/frames.js";
 import { InexactError, type Values } from "./values.js";
 
-interface Delivered {
+export interface Delivered {
   readonly job: { readonly topic: string; readonly assumedFirstId: number };
   readonly row: Row;
   readonly crew: { readonly values: Values };

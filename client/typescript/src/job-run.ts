@@ -11,7 +11,14 @@ import { types } from "node:util";
 import { messageOf, UsageError } from "./errors.js";
 import { nextTurn, now, TimerAlarm } from "./io/time.js";
 import type { CommitCrew, Commits } from "./job-commits.js";
-import { afterError, type Ending, failure, type Return, withoutFailure } from "./job-endings.js";
+import {
+  afterError,
+  afterLackOfRoom,
+  type Ending,
+  failure,
+  type Return,
+  withoutFailure,
+} from "./job-endings.js";
 import { JobCall } from "./job-locks.js";
 import { isSubmitted, resultWords } from "./job-results.js";
 import { type StepContext, type StepCrew, Steps } from "./job-steps.js";
@@ -121,6 +128,10 @@ export class JobRun implements Run, StepContext {
   decide(ending: Return): unknown {
     this.#ending ??= ending;
     return this.#ending.error ?? ending.error;
+  }
+
+  waitForLevel(refusal: Error): unknown {
+    return this.decide(afterLackOfRoom(this.#lease, refusal));
   }
 
   checkOpen(): void {

@@ -391,6 +391,7 @@ export class Steps implements StepCalls {
     // QWAIT can end the delivery, and a misuse could then no longer make a dead letter. So the other
     // side of a race must begin first, also if it is inside an async function.
     await nextTurn();
+    if (this.#lease.progress) await this.#lease.progress.keep();
     this.#checkMayGoOn();
     const endOf = (reply: RawReply): Return | undefined => {
       if (reply !== null) return reply === 0 ? stale() : undefined;

@@ -5,6 +5,7 @@
 // that it does not wait behind a slow one while other workers are idle. A topic with limits or
 // tenants is not fetched ahead.
 
+import { hostname } from "node:os";
 import { ClosedError, isTransient, messageOf } from "./errors.js";
 import { now, TimerAlarm } from "./io/time.js";
 import { type Transport, WITHDRAWN } from "./io/transport.js";
@@ -34,6 +35,8 @@ const LATE_PAUSE_MS = 100;
 const ERROR_PAUSE_MS = 1000;
 // Handlers that never wait would otherwise keep the event loop from sending answers and renewals.
 const TURN_MS = 10;
+// With the process id, the name of a worker then fits into its 128 bytes.
+const HOST_BYTES_MAX = 112;
 
 export interface Consumer {
   readonly source: Source;
@@ -59,6 +62,7 @@ export class JobSupply {
     // The reply with this job may have come in the same read, and must be handled first.
     onPush: (push: RawReply) => void setImmediate(() => this.#onPush(push)),
   };
+  readonly #name = `${Buffer.from(hostname()).toString("utf8", 0, HOST_BYTES_MAX)}:${process.pid}`;
   readonly #ready = new Fifo<JobLease>();
   readonly #running = new Set<JobLease>();
   readonly #finishedAt = new Fifo<number>();
@@ -101,6 +105,7 @@ export class JobSupply {
   finish(lease: JobLease, answer: Answer, time = now()): void {
     this.#running.delete(lease);
     this.#keeper.drop(lease);
+    lease.progress?.stop();
     lease.locks?.end(lease.error("it has ended"));
     this.#isAckLate ||= answer === "ack" && lease.isLate(time);
     if (time - lease.startedAt < QUICK_JOB_MS) {
@@ -180,12 +185,14 @@ export class JobSupply {
   }
 
   async #fetchJobs(count: number): Promise<void> {
-    const isFull = (this.#isFetchFull = this.#transport.level.mayReach(3));
+    const { level } = this.#transport;
+    const isFull = (this.#isFetchFull = level.mayReach(3));
+    const isNamed = isFull && level.mayReach(5);
     const request = this.#consumer.source.fetch(
       this.#transport,
       count,
       isFull ? BLOCK_MAX_MS - (Date.now() % MINUTE_MS) : OLD_BLOCK_MS,
-      isFull,
+      isNamed ? ["FULL", "WORKER", this.#name] : isFull ? ["FULL"] : [],
     );
     request.undo = (reply) => {
       this.#receive(rowsOf(reply));
@@ -198,7 +205,7 @@ export class JobSupply {
       this.#receive(rows);
     } catch (error) {
       // Without FULL, it is the connection's database that needs the level.
-      const isExpected = (isFull && this.#transport.level.isRefused(3, error)) || this.#isStopping;
+      const isExpected = (isFull && level.isRefused(isNamed ? 5 : 3, error)) || this.#isStopping;
       if (!isExpected && messageOf(error) !== WITHDRAWN) this.#onFetchError(error);
       await request.settled;
     }

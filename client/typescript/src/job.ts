@@ -10,11 +10,21 @@ import {
   timeLeft,
   tooManyArguments,
 } from "./arguments.js";
-import { hasCause, JobLostError, lacksRoom, messageOf, UnavailableError, UsageError } from "./errors.js";
+import {
+  hasCause,
+  JobLostError,
+  lacksRoom,
+  messageOf,
+  refusalWith,
+  UnavailableError,
+  UsageError,
+} from "./errors.js";
+import { idempotencyKey } from "./idempotency-key.js";
 import { nextTurn, now } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { checkBase, LIFETIME_MS, RESULT_HEADER } from "./job-format.js";
 import { JobLocks } from "./job-locks.js";
+import { ProgressKeeper, progressTimeout } from "./job-progress.js";
 import { progressWords } from "./job-results.js";
 import { ENDED, Lease, type LeaseKeeper } from "./leases.js";
 import type { LockLease, LockTable } from "./lock-table.js";
@@ -33,9 +43,6 @@ import type { Word } from "./protocol/frames.js";
 import type { TopicShard } from "./topic-shard.js";
 import { Transaction } from "./transaction.js";
 import type { Values } from "./values.js";
-
-// Progress is not worth that a handler stands still during an outage.
-const PROGRESS_WITHIN_MS = 3000;
 
 const NO_LONGER_LEASED = "it was removed, or its lease or connection has ended";
 
@@ -77,6 +84,8 @@ export interface Run {
   call<T>(work: () => Promise<T>): Promise<T>;
   /** Resolves when a call after the end may throw. For an endless loop of such calls, that is never. */
   refuse(): Promise<void>;
+  /** Returns the job without a failure, because it needs an upgrade. Returns the error to throw. */
+  waitForLevel(refusal: Error): unknown;
   /** Answers now, because the worker's grace is over. */
   abort(): void;
 }
@@ -126,6 +135,8 @@ export class JobLease extends Lease {
   run!: Run;
   shard: TopicShard | undefined;
   locks: JobLocks | undefined;
+  /** It is set when the handler writes progress. */
+  progress: ProgressKeeper | undefined;
   /** The plain locks under which the handler seems to have written to its transaction. */
   plainLocks: Set<LockLease> | undefined;
   #listeners: ((error: unknown) => unknown)[] | undefined;
@@ -201,10 +212,11 @@ async function writeProgress(lease: JobLease, value: unknown): Promise<void> {
   if (lease.loss !== undefined) throw lease.signal.reason;
   const request = new Transaction().request("read", [lease.renewal(), progressWords(lease, value)]);
   request.reportsFullDisk = true;
+  if (!lease.job.isSealed) (lease.progress ??= new ProgressKeeper(lease)).onWrite();
   // A late job may still commit. Its renewal decides whether it is lost.
   const wasLate = lease.isLate(now());
   try {
-    await transport.send(request.inDatabase0(), Math.min(PROGRESS_WITHIN_MS, transport.timeout));
+    await transport.send(request.inDatabase0(), progressTimeout(transport));
   } catch (error) {
     if (error instanceof UnavailableError || lacksRoom(error)) {
       return transport.warn(`the progress of ${labelOf(lease.job)} is not stored: ${messageOf(error)}`);
@@ -251,11 +263,32 @@ export class Job<Body = unknown> extends Message {
   /**
    * The id from `publish` or `submit`, also after a retry of its dead letter. Needs level 3.
    *
-   * Jobs of two topics can have the same id. So in a name, such as an idempotency key, add `topic`,
-   * and `group` if there are several.
+   * Jobs of two topics can have the same id. So in the name of a key or a lock, add `topic`, and
+   * `group` if there are several. For another system, use `idempotencyKey`.
    */
   get firstId(): number {
     return known("firstId", this.#lease.row.first_id);
+  }
+
+  /** The option `name` of the message, or null. */
+  get name(): string | null {
+    return this.#lease.row.name?.toString() ?? null;
+  }
+
+  /**
+   * Returns a UUID with which another system can drop a repeated request. It stays the same in each
+   * attempt, after a retry of the dead letter and after a restore. Each job, group and label has its own.
+   *
+   * Below feature level 5 it throws, and the job waits for the upgrade without a failure.
+   */
+  idempotencyKey(label: string): string {
+    text("the label", label);
+    const { row, run } = this.#lease;
+    if (row.salt === undefined) {
+      const why = "job.idempotencyKey needs feature level 5, so upgrade the cluster";
+      throw run.waitForLevel(refusalWith("ERR", why, "needs_level"));
+    }
+    return idempotencyKey([row.salt, this.topic, this.group ?? "default", this.firstId, label]);
   }
 
   /** The option `key` of the message, or null. It needs feature level 3. */
@@ -317,6 +350,8 @@ export class Job<Body = unknown> extends Message {
   /**
    * Stores a JSON value for `JobHandle.progress`. It throws `JobLostError` if the job was removed
    * or lost. During an outage, it drops the value after 3 s, with a warning.
+   *
+   * The progress of a submitted job stays while the job exists, and for `resultTtl` after it is done.
    */
   setProgress(value: unknown): Promise<void> {
     const lease = this.#lease;

@@ -13,12 +13,20 @@ import {
 import { UsageError } from "./errors.js";
 import type { Transport } from "./io/transport.js";
 import { shorten } from "./job-format.js";
-import type { ConsumerOptions, NackOptions, PublishOptions, RemoveOptions, Value } from "./options.js";
+import type {
+  ConsumerOptions,
+  NackOptions,
+  PublishOptions,
+  RemoveOptions,
+  RetryOptions,
+  Value,
+} from "./options.js";
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 
 export const ACK_IDS_MAX = 1024;
 export const MESSAGE_OPTIONS = [
+  "name",
   "id",
   "unique",
   "key",
@@ -78,7 +86,7 @@ export class Message implements Delivery {
 export interface Published {
   /** The id of the message. For a duplicate, it is that of the earlier message. */
   readonly id: number;
-  /** True if nothing was stored, because of `id` or `unique`. */
+  /** True if nothing was stored, because of `name`, `id` or `unique`. */
   readonly duplicate: boolean;
 }
 
@@ -99,6 +107,9 @@ export interface Row {
   /** The number of its entries, if it has any. */
   steps?: number;
   parent?: unknown;
+  name?: Buffer;
+  /** Each job has it from feature level 5 on. */
+  salt?: number;
   /** Only a dead letter has these three. */
   topic?: Buffer | null;
   group?: Buffer;
@@ -126,9 +137,23 @@ export function countHeaders({ headers }: PublishOptions): number {
   return headers ? Object.keys(headers).length : 0;
 }
 
+/** Refuses what would give different jobs one name, so that all but the first were dropped. */
+export function nameWord(name: Value): Word {
+  if (typeof name === "number" && !Number.isSafeInteger(name))
+    throw new UsageError(`a number as a name must be whole and below 2^53, not ${name}; pass a string`);
+  if (typeof name === "string" && /\p{Surrogate}/u.test(name))
+    throw new UsageError("a name must not have half of a surrogate pair");
+  return word(name);
+}
+
 /** The headers come last, so that hooks can replace them. */
 export function publishWords(topic: string, body: Word, options: PublishOptions): Word[] {
   const words = ["PUB", text("topic", topic), body];
+  if (options.name !== undefined) {
+    if (options.id !== undefined || options.unique !== undefined)
+      throw new UsageError("name excludes id and unique; the name alone prevents duplicates");
+    words.push("NAME", nameWord(options.name));
+  }
   addOption(words, "ID", options.id);
   addOption(words, "UNIQUE", options.unique);
   addOption(words, "KEY", options.key);
@@ -144,8 +169,8 @@ export function publishWords(topic: string, body: Word, options: PublishOptions)
   return options.headers === undefined ? words : addHeaders(words, options.headers);
 }
 
-export function mayBeDuplicate({ id, unique }: PublishOptions): boolean {
-  return id !== undefined || unique !== undefined;
+export function mayBeDuplicate({ name, id, unique }: PublishOptions): boolean {
+  return name !== undefined || id !== undefined || unique !== undefined;
 }
 
 /** Reads the reply to PUB. Only that to PUB FULL tells of a duplicate. */
@@ -155,8 +180,13 @@ export function published(reply: RawReply): { id: number; duplicate: boolean | n
   return { id, duplicate: duplicate === 1 };
 }
 
-export function removalFlags({ forgetId }: RemoveOptions): string[] {
-  return flag("forgetId", forgetId) ? ["FORGET"] : [];
+export function childrenFlag({ children }: RetryOptions | RemoveOptions): string[] {
+  return flag("children", children) ? ["CHILDREN"] : [];
+}
+
+/** CHILDREN comes first, so that an old node names it in its refusal. */
+export function removalFlags(options: RemoveOptions): string[] {
+  return [...childrenFlag(options), ...(flag("forgetId", options.forgetId) ? ["FORGET"] : [])];
 }
 
 export function receipt({ id, attempt }: Delivery): string {
@@ -240,12 +270,8 @@ export class Source {
   }
 
   /** Returns a request that gives its messages back if the caller has left. */
-  fetch(transport: Transport, count: number, wait: number, isFull = false): Request {
-    const request = Request.waiting(
-      [...this.#words, "COUNT", String(count), ...(isFull ? ["FULL"] : [])],
-      "BLOCK",
-      wait,
-    );
+  fetch(transport: Transport, count: number, wait: number, options: Word[] = []): Request {
+    const request = Request.waiting([...this.#words, "COUNT", String(count), ...options], "BLOCK", wait);
     request.undo = (reply) => this.messages(reply).forEach((message) => void giveBack(transport, message));
     return request;
   }

@@ -3,6 +3,9 @@
 /** The state of a job that is in its topic, or is a dead letter. */
 export type JobState = "ready" | "delayed" | "leased" | "dead";
 
+/** What an event of a history reports. After `"failed"`, the job runs again. */
+export type JobOutcome = "failed" | "done" | "dead" | "removed" | "expired";
+
 /** The name of a key. Text is stored as UTF-8. */
 export type Key = string | Uint8Array;
 
@@ -137,9 +140,15 @@ export type JobLockOptions = Omit<LockOptions, "owner" | "signal">;
 /** The options of a message. */
 export interface MessageOptions {
   /**
+   * Names the job, for `findJob`. A further message with this name is dropped while the job exists,
+   * also as a dead letter, and for `dedup` of `configureTopic` after its end. A name has 1 to 1,024
+   * bytes, and covers all tenants of its topic. It excludes `id` and `unique`, and needs feature level 5.
+   */
+  name?: Value | undefined;
+  /**
    * A further message with this id is dropped, also if the first one is done or removed.
    * `publishFull` and `submit` tell whether that has happened. This lasts for `dedup` of
-   * `configureTopic`, by default 2 minutes. Make it as long as the sender retries.
+   * `configureTopic`, by default 2 minutes, even if the job takes longer. So prefer `name`.
    */
   id?: Value | undefined;
   /** Only one message with this text waits for its first delivery. */
@@ -176,12 +185,12 @@ export interface PublishOptions extends MessageOptions, CallOptions {
 
 /** The options of `submit`. */
 export interface SubmitOptions extends PublishOptions {
-  /** The result and the progress expire after so many milliseconds. The default is 1 hour. */
+  /** The result and the progress expire so many milliseconds after the job is done. Default: 1 hour. */
   resultTtl?: number | undefined;
 }
 
 /** The options of `Job.spawn`. By default, a child has the tenant of its parent. */
-export type SpawnOptions = Omit<MessageOptions, "id" | "unique" | "key">;
+export type SpawnOptions = Omit<MessageOptions, "name" | "id" | "unique" | "key">;
 
 /** The options of `Job.waitFor`. */
 export interface WaitOptions {
@@ -191,17 +200,31 @@ export interface WaitOptions {
 
 /** The options of `JobHandle.cancel`. */
 export interface CancelOptions extends RemoveOptions {
-  /** Also removes the children that have not ended, and theirs. It needs feature level 4. */
+  /**
+   * Also removes the children that have not ended, and theirs, all at one moment. At feature level 4,
+   * and for more than about 40,000, they go one by one, and one that is spawned meanwhile can stay.
+   */
+  children?: boolean | undefined;
+}
+
+/** The options of `retryJobs` and `JobHandle.retry`. */
+export interface RetryOptions extends CallOptions {
+  /**
+   * Also revives each failed child whose error the job has not caught, and theirs. A child that is
+   * gone is spawned again. It needs feature level 5.
+   */
   children?: boolean | undefined;
 }
 
 /** The options of `removeJobs`. */
 export interface RemoveOptions extends CallOptions {
-  /** The option `id` of a removed job can be used again at once. It needs feature level 4. */
+  /** The `name` or `id` of a removed job can be used again at once. It needs feature level 4. */
   forgetId?: boolean | undefined;
+  /** Also removes the children that have not ended, and theirs. It needs feature level 5. */
+  children?: boolean | undefined;
 }
 
-/** The options of `JobHandle.info`. */
+/** The options of `JobHandle.info` and `JobHandle.history`. */
 export interface JobInfoOptions extends CallOptions {
   /** Returns at most so many bytes of a body. */
   maxBody?: number | undefined;
@@ -231,6 +254,22 @@ export interface JobsOptions extends JobInfoOptions, GroupOptions {
   contains?: Value | undefined;
 }
 
+/** The options of `history`. An event must match all that are given. */
+export interface HistoryOptions extends JobInfoOptions {
+  /** Only events of the job with this first id. */
+  job?: JobId | undefined;
+  /** Only events of jobs with this name. */
+  name?: Value | undefined;
+  /** Only events of this tenant. */
+  tenant?: Value | undefined;
+  /** Only events of jobs with this key. */
+  key?: Value | undefined;
+  /** Only events with this outcome. */
+  outcome?: JobOutcome | undefined;
+  /** Only events with this text in their body or reason. This reads each event. */
+  contains?: Value | undefined;
+}
+
 /** The settings for `configureTopic`. Those that are not given stay as they are. */
 export interface TopicOptions extends CallOptions {
   /** So many failures make a message a dead letter. The default is 16. */
@@ -246,8 +285,16 @@ export interface TopicOptions extends CallOptions {
   maxLength?: number | undefined;
   /** So many messages with the same key are delivered at a time. The default is 1. */
   keyLimit?: number | undefined;
-  /** For so many milliseconds, the `id` of a message is remembered. The default is 2 minutes. */
+  /**
+   * For so many milliseconds, a `name` is remembered after the end of its job, and an `id` after its
+   * publication. The default is 2 minutes. Make it as long as the sender retries.
+   */
   dedup?: number | undefined;
+  /**
+   * Keeps the newest events of jobs, each for at most so many milliseconds. They include bodies and
+   * the values of steps, so it is off by default. False deletes them. It needs feature level 5.
+   */
+  history?: readonly [events: number, milliseconds: number] | false | undefined;
   /** The default lease of `fetch`, in milliseconds. The default is 30 s. */
   lease?: number | undefined;
   /** Each group gets at most so many deliveries in so many milliseconds. False ends the limit. */

@@ -18,6 +18,7 @@ import { ConflictError, UsageError } from "./errors.js";
 import { mayHaveLargeNumber } from "./json.js";
 import {
   ackWords,
+  childrenFlag,
   countHeaders,
   type Delivery,
   MESSAGE_OPTIONS,
@@ -31,6 +32,7 @@ import type {
   Key,
   MessageOptions,
   RemoveOptions,
+  RetryOptions,
   SetOptions,
   Value,
 } from "./options.js";
@@ -53,7 +55,8 @@ export type Rewrite = (command: Word[]) => Word[];
 export const SET_OPTIONS = ["ttl", "keepTtl", "ifAbsent", "ifVersion", "ifValue"] as const;
 
 const checkSet = optionsCheck<SetOptions>(...SET_OPTIONS);
-const checkRemove = optionsCheck<RemoveOptions>("forgetId");
+const checkRemove = optionsCheck<RemoveOptions>("forgetId", "children");
+const checkRetry = optionsCheck<RetryOptions>("children");
 const checkMessage = optionsCheck<MessageOptions>(...MESSAGE_OPTIONS);
 
 /**
@@ -171,15 +174,17 @@ export class Transaction {
   removeJobs(
     topic: string,
     ids: JobId | Iterable<JobId>,
-    options: Pick<RemoveOptions, "forgetId"> = {},
+    options: Pick<RemoveOptions, "forgetId" | "children"> = {},
   ): this {
     checkRemove(options);
     return this.#addForJobs("QREMOVE", topic, idWords(ids), removalFlags(options));
   }
 
   /** Makes dead and delayed jobs ready, as `Client.retryJobs` does. */
-  retryJobs(topic: string, ids: JobId | Iterable<JobId>): this {
-    return this.#addForJobs("QRETRY", topic, idWords(ids));
+  retryJobs(topic: string, ids: JobId | Iterable<JobId>, options: Pick<RetryOptions, "children"> = {}): this {
+    if (typeof options !== "object") throw new TypeError("for several jobs, use retryJobs(topic, [1, 2])");
+    checkRetry(options);
+    return this.#addForJobs("QRETRY", topic, idWords(ids), childrenFlag(options));
   }
 
   /** Sends a signal to a job. The reply is 1, 0 if it is too late, or null if the job is gone. */
@@ -263,7 +268,7 @@ export class Transaction {
     return new Request(words, resend, name);
   }
 
-  #addForJobs(command: string, topic: string, ids: string[], flags: string[] = []): this {
+  #addForJobs(command: string, topic: string, ids: string[], flags: string[]): this {
     return this.#add(ids.length > 0 ? [command, text("topic", topic), ...ids, ...flags] : undefined);
   }
 

@@ -93,8 +93,8 @@ nodeTest("each call obeys its signal while no node answers", async ({ q, name, o
   const message = { topic: name, id: 1, attempt: 1 };
   const argumentsOf = {
     "": "connect result progress state info cancel retry release",
-    a: "get getVersioned invalidate delete exists ttl scan follow getHash getHashVersioned followHash lock tryLock leader followLeader members followMembers jobs tenants pauseTopic resumeTopic schedules fetch timeOut",
-    "a a": "set getField deleteFields campaign join publish publishFull submit removeSchedule signal",
+    a: "get getVersioned invalidate delete exists ttl scan follow getHash getHashVersioned followHash lock tryLock leader followLeader members followMembers jobs history tenants pauseTopic resumeTopic schedules fetch timeOut",
+    "a a": "set getField deleteFields campaign join publish publishFull submit findJob removeSchedule signal",
     "a 1": "increment expire removeJobs retryJobs",
     "a a 1": "incrementField",
   };
@@ -126,7 +126,8 @@ nodeTest("each call obeys its signal while no node answers", async ({ q, name, o
       (each) => !["close", "addHook", "job", "worker"].includes(each),
     )) {
       const options = method.startsWith("configure") ? { signal, maxLength: 1 } : { signal };
-      const result = object[method](...lists[method], options);
+      const list = method === "history" && object !== other ? [] : lists[method];
+      const result = object[method](...list, options);
       calls.push(result.next?.() ?? result);
     }
   }

@@ -71,6 +71,7 @@ test("both kinds of module have strict types", async () => {
     declare function instrument(client: Client): Client;
     declare const q: Client, worker: Worker, parts: number[], signal: AbortSignal;
     declare function render(part: number, options: { signal: AbortSignal }): Promise<string>;
+    declare function pay(order: string, key: string): Promise<void>;
     declare function lead(options: SetOptions): Promise<void>;
     export async function first() {${body}}
     ${blocks.join("\n")}

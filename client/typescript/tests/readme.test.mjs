@@ -15,8 +15,20 @@ function runExample(source, names) {
   return new Function(`${compiled}; return example;`)()(names);
 }
 
-const [connecting, hashes, locks, workers, results, steps, steering, hooks, schedules, elections, ...others] =
-  examples("ts");
+const [
+  connecting,
+  hashes,
+  locks,
+  workers,
+  results,
+  named,
+  steps,
+  steering,
+  hooks,
+  schedules,
+  elections,
+  ...others
+] = examples("ts");
 assert.deepEqual(others, []);
 
 test("the manual shows the first example", () => {
@@ -80,6 +92,15 @@ nodeTest("the examples of steering, hooks and results", async ({ q }) => {
   assert.deepEqual([await job.state(), await job.cancel()], ["ready", true]);
   for (const source of [hooks, results]) await runExample(source, names);
   assert.deepEqual(lines, ["shop", { words: 2 }]);
+});
+
+nodeTest("the example of names and history", async ({ q }) => {
+  const [lines, payments] = [[], []];
+  const names = { q, pay: (order) => payments.push(order), console: { log: (...line) => lines.push(line) } };
+  await runExample(named, names);
+  assert.deepEqual([lines[0], lines[1].slice(0, 2)], [["done"], ["order:17", "done"]]);
+  await runExample(named, names);
+  assert.deepEqual(payments, ["17"]);
 });
 
 nodeTest("the example of steps", async ({ q, warnings }) => {

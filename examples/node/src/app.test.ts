@@ -38,6 +38,23 @@ void test("an empty text is rejected", async () => {
   assert.deepEqual(await get(path), { state: "dead", progress: null, reason: "the text is empty" });
 });
 
+void test("a repeated request gets the first job, which stays done without its result", async () => {
+  await q.configureTopic("reports", { history: [100, 3_600_000] });
+  const post = async (): Promise<number> => {
+    const request = app.inject().post("/reports").headers({ "idempotency-key": "once" });
+    return (await request.body({ text: "one" })).json<{ id: number }>().id;
+  };
+  const id = await post();
+  await worker.runUntilEmpty();
+  assert.deepEqual([await post(), (await q.findJob("reports", "once"))?.id], [id, id]);
+  await q.delete(`reports{reports}:result:${id}`);
+  assert.deepEqual(await get(`/reports/${id}`), {
+    state: "done",
+    progress: { step: "counting" },
+    result: null,
+  });
+});
+
 void test("a report can be cancelled", async () => {
   const path = await order("never mind");
   assert.deepEqual((await app.inject().delete(path)).json(), { cancelled: true });

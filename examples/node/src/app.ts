@@ -1,7 +1,7 @@
 // A service that counts the words of texts in jobs.
 
 import Fastify from "fastify";
-import { Client, InDoubtError, type Job, JobError, Reject, UnavailableError } from "quorate";
+import { Client, InDoubtError, type Job, JobError, JobGoneError, Reject, UnavailableError } from "quorate";
 import { instrument } from "quorate/opentelemetry";
 
 type Order = { text: string };
@@ -20,7 +20,7 @@ export const q = instrument(new Client(undefined, { strict: true, exactValues: t
 // The grace ends before Kubernetes would kill the process, so a long job returns without a failure.
 export const worker = q.worker("reports", countWords, { json: true, concurrency: 8, grace: 20_000 });
 worker.schedule("hourly", { every: 3_600_000, body: { text: "the hourly report" } });
-// A caller may repeat its request for an hour, which is also how long a result stays.
+// A caller may repeat its request until an hour after the job has ended. So long does a result stay.
 app.addHook("onReady", () => q.configureTopic("reports", { rate: [10, 1000], dedup: 3_600_000 }));
 app.addHook("onClose", () => q.close());
 // Otherwise `close` waits for a caller that keeps its connection after the answer.
@@ -38,8 +38,8 @@ const schema = {
 };
 
 app.post<Create>("/reports", { schema }, async (request, reply) => {
-  const id = request.headers["idempotency-key"];
-  const job = await q.submit<Report>("reports", { text: request.body.text }, { json: true, id });
+  const name = request.headers["idempotency-key"];
+  const job = await q.submit<Report>("reports", { text: request.body.text }, { json: true, name });
   try {
     return request.query.wait ? await job.result({ timeout: 30_000 }) : { id: job.id };
   } catch (error) {
@@ -51,7 +51,8 @@ app.post<Create>("/reports", { schema }, async (request, reply) => {
 app.get<ById>("/reports/:id(^\\d{1,18}$)", async (request) => {
   const job = q.job<Report>("reports", request.params.id);
   const state = await job.state();
-  if (state === "done") return { state, progress: await job.progress(), result: await job.result() };
+  if (state === "done")
+    return { state, progress: await job.progress(), result: await job.result().catch(nullIfGone) };
   return { state, progress: await job.progress(), reason: summary((await job.info())?.reason) };
 });
 
@@ -67,6 +68,12 @@ app.setErrorHandler((error, _, reply) => {
   }
   return reply.send(error);
 });
+
+/** If the topic has a history, a job stays done after its result has expired. */
+function nullIfGone(error: unknown): null {
+  if (!(error instanceof JobGoneError)) throw error;
+  return null;
+}
 
 /** The other lines of a reason have the stack, which is for operators. */
 function summary(reason: string | null | undefined): string | null {

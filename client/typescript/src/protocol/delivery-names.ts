@@ -36,4 +36,8 @@ export const NAMES = {
   body: new EncodedName("body"),
 };
 
+/** Each delivery begins with these fields. Others may follow. */
 export const DELIVERY_FIELDS = Object.keys(NAMES).length;
+
+/** From feature level 5 on, each delivery ends with it. */
+export const SALT = new EncodedName("salt");

@@ -2,7 +2,7 @@
 
 import { refusal, type RefusedError, refusalWith } from "../errors.js";
 import { crc32 } from "./checksums.js";
-import { DELIVERY_FIELDS, type EncodedName, NAMES } from "./delivery-names.js";
+import { DELIVERY_FIELDS, type EncodedName, NAMES, SALT } from "./delivery-names.js";
 
 /** An argument of a command. Text is sent as UTF-8. */
 export type Word = string | Buffer;
@@ -235,10 +235,13 @@ export class FrameReader {
 
   #map(depth: number): RawReply {
     const length = this.#length(depth);
-    const delivery = length === DELIVERY_FIELDS && this.#delivery(depth + 1);
-    if (delivery) return delivery;
-    const map: Record<string, RawReply> = {};
-    for (let index = 0; index < length; index++) {
+    const delivery = length >= DELIVERY_FIELDS && this.#delivery(depth + 1);
+    const map: Record<string, RawReply> = delivery || {};
+    for (let index = delivery ? DELIVERY_FIELDS : 0; index < length; index++) {
+      if (delivery && this.#skipName(SALT)) {
+        map.salt = this.#reply(depth + 1);
+        continue;
+      }
       const name = ((this.#reply(depth + 1) ?? malformed()) as Word).toString();
       const value = this.#reply(depth + 1);
       if (name !== "__proto__") map[name] = value;
@@ -247,8 +250,8 @@ export class FrameReader {
     return map;
   }
 
-  /** Reads the map of FETCH FULL, several times quicker than `#map`. Returns nothing for others. */
-  #delivery(depth: number): RawReply | undefined {
+  /** Reads the first fields of FETCH FULL, several times quicker than `#map`. Others give nothing. */
+  #delivery(depth: number): Record<string, RawReply> | undefined {
     const start = this.#at;
     this.#isDelivery = true;
     const map = {
@@ -268,12 +271,17 @@ export class FrameReader {
   }
 
   #field(name: EncodedName, depth: number): RawReply {
+    this.#isDelivery &&= this.#skipName(name);
+    return this.#isDelivery ? this.#reply(depth) : null;
+  }
+
+  /** Returns whether the name comes next. */
+  #skipName(name: EncodedName): boolean {
     const at = this.#at;
     const view = (this.#view ??= new DataView(this.#bytes.buffer, this.#bytes.byteOffset));
-    this.#isDelivery &&= at + name.length <= this.#frameEnd && name.isAt(view, at);
-    if (!this.#isDelivery) return null;
+    if (at + name.length > this.#frameEnd || !name.isAt(view, at)) return false;
     this.#at = at + name.length;
-    return this.#reply(depth);
+    return true;
   }
 
   /** Returns the position of the skipped bytes. */

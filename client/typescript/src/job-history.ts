@@ -1,0 +1,130 @@
+// The history of a topic: QHISTORY, and its events.
+
+import { addOption, jobId } from "./arguments.js";
+import { fieldsOf, pages, type Sender } from "./job-info.js";
+import { nameWord, textsOf } from "./messages.js";
+import type { HistoryOptions, JobOutcome } from "./options.js";
+import type { RawReply, Word } from "./protocol/frames.js";
+
+/** A job has failed in a consumer group, or has left it. What does not apply is null. */
+export interface JobEvent {
+  /** What has happened. An event `"failed"` has none of the fields from `headers` on. */
+  outcome: JobOutcome;
+  /** The id that `publish` or `submit` has returned. */
+  firstId: number;
+  /** The option `name` of its message. */
+  name: string | null;
+  /** The option `tenant` of its message. */
+  tenant: string | null;
+  /** The option `key` of its message. */
+  key: string | null;
+  /** The consumer group. */
+  group: string;
+  /** The number of its latest delivery, or 0 if it had none. */
+  attempt: number;
+  /** The worker that had the job, as `host:pid`. */
+  worker: string | null;
+  /** Why it has failed. The first line is a summary. */
+  reason: string | null;
+  /** When it was published. */
+  publishedAt: Date | null;
+  /** When its worker got it. */
+  startedAt: Date | null;
+  /** The time of this event. */
+  endedAt: Date;
+  /** Its headers, decoded as UTF-8. They are null whenever `body` is. */
+  headers: Record<string, string> | null;
+  /**
+   * The body, or its first `maxBody` bytes. It is null above 16 KiB, and for a dead letter whose
+   * topic the user may not read.
+   */
+  body: Buffer | null;
+  /** The length of the whole body, in bytes. Above 16 KiB, it includes the headers. */
+  size: number | null;
+  /** The job that has spawned it, and its name there. */
+  parent: { topic: string; id: number; name: string } | null;
+  /** The number of its steps, signals, sleeps and children. */
+  steps: number | null;
+  /** As many of these as fit into 64 KiB, steps first. */
+  entries: JobEntry[];
+  /** The topic that got the dead letter. */
+  dlq: string | null;
+}
+
+/** A step, signal, sleep or child, as it was when its job ended. */
+export interface JobEntry {
+  /** Which call has made it. */
+  kind: "step" | "signal" | "sleep" | "child";
+  /** Its name in its job. */
+  name: string;
+  /** Only a child can have `"failed"`, and only a signal `"timeout"`. */
+  state: "open" | "done" | "failed" | "timeout";
+  /** The stored value, such as `json:17` or `error:why`, cut to 1 KiB. Or the reason of a child. */
+  value: Buffer | null;
+  /** The length of the whole value, in bytes. */
+  size: number | null;
+  /** For how many milliseconds it had been in this state. */
+  age: number | null;
+  /** The milliseconds that were left of a timeout or a sleep. */
+  dueIn: number | null;
+  /** Whether the job was waiting for it. */
+  awaited: boolean;
+  /** The topic of a child. */
+  topic: string | null;
+  /** The id of a child. */
+  id: number | null;
+}
+
+interface EventRow {
+  published_at: number | null;
+  started_at: number | null;
+  ended_at: number;
+  headers?: Record<string, Buffer> | null;
+  parent?: object | null;
+  entries?: { value: Buffer | null; awaited: number | null }[];
+}
+
+function dateOf(time: number | null): Date | null {
+  return time === null ? null : new Date(time);
+}
+
+export function jobEvent(reply: RawReply): JobEvent {
+  const row = reply as unknown as EventRow;
+  return {
+    ...{ body: null, size: null, steps: null, dlq: null },
+    ...fieldsOf(row),
+    publishedAt: dateOf(row.published_at),
+    startedAt: dateOf(row.started_at),
+    endedAt: new Date(row.ended_at),
+    headers: row.headers ? textsOf(row.headers) : null,
+    parent: row.parent ? fieldsOf(row.parent) : null,
+    entries: (row.entries ?? []).map((entry) => ({
+      ...fieldsOf(entry),
+      value: entry.value,
+      awaited: Boolean(entry.awaited),
+    })),
+  } as JobEvent;
+}
+
+export function historyFilter(options: HistoryOptions): Word[] {
+  const words: Word[] = [];
+  if (options.job !== undefined) addOption(words, "JOB", jobId(options.job));
+  if (options.name !== undefined) addOption(words, "NAME", nameWord(options.name));
+  addOption(words, "TENANT", options.tenant);
+  addOption(words, "KEY", options.key);
+  addOption(words, "OUTCOME", options.outcome);
+  addOption(words, "CONTAINS", options.contains);
+  addOption(words, "MAXBODY", options.maxBody);
+  return words;
+}
+
+/** Returns the newest event that matches, without its body. */
+export async function newestEvent(
+  send: Sender,
+  topic: string,
+  options: HistoryOptions,
+): Promise<JobEvent | undefined> {
+  const filter = [...historyFilter({ ...options, maxBody: 0 }), "COUNT", "1"];
+  for await (const [event] of pages(send, "QHISTORY", topic, filter)) if (event) return jobEvent(event);
+  return undefined;
+}
