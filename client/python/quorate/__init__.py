@@ -33,6 +33,7 @@ from ._errors import (
     UsageError,
     WaitTimeoutError,
 )
+from ._history import JobEntry, JobEvent, JobParent
 from ._hooks import Hook, Publication
 from ._job_handles import AsyncJobHandle
 from ._job_info import JobGroupInfo, JobInfo
@@ -65,12 +66,15 @@ __all__ = [
     "Hook",
     "InDoubtError",
     "Job",
+    "JobEntry",
     "JobError",
+    "JobEvent",
     "JobFailedError",
     "JobGoneError",
     "JobGroupInfo",
     "JobHandle",
     "JobInfo",
+    "JobParent",
     "Lock",
     "LockLostError",
     "LockTimeoutError",

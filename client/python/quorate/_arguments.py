@@ -111,12 +111,25 @@ def limit_option(name: bytes, limit: int | None) -> list[bytes]:
     return option(name, "OFF" if limit is False else limit)
 
 
+def count_and_time_option(
+    name: bytes, unit: str, setting: tuple[int, Duration] | Literal[False] | None
+) -> list[bytes]:
+    """Returns RATE or HISTORY. `unit` says what the number counts."""
+    if setting is None or setting is False:
+        return limit_option(name, setting)
+    what = name.decode().lower()
+    if not isinstance(setting, tuple | list) or len(setting) != 2:
+        raise TypeError(f"{what} must be ({unit}, seconds) or False, not {setting!r}")
+    return [name, word(setting[0]).removesuffix(b".0"), millis(what, setting[1])]
+
+
 def rate_option(rate: tuple[int, Duration] | Literal[False] | None) -> list[bytes]:
-    if rate is None or rate is False:
-        return limit_option(b"RATE", rate)
-    if not isinstance(rate, tuple | list) or len(rate) != 2:
-        raise TypeError(f"rate must be (jobs, seconds) or False, not {rate!r}")
-    return [b"RATE", word(rate[0]), millis("rate", rate[1])]
+    return count_and_time_option(b"RATE", "jobs", rate)
+
+
+def job_flags(*, children: bool, forget_id: bool = False) -> list[bytes]:
+    """An old node names the first flag that it lacks, so the newest comes first."""
+    return [b"CHILDREN"] * children + [b"FORGET"] * forget_id
 
 
 def header_options(headers: Mapping[str, Value]) -> list[bytes]:

@@ -14,7 +14,9 @@ from ._arguments import (
     Fence,
     Name,
     Value,
+    count_and_time_option,
     fence_option,
+    job_flags,
     limit_option,
     millis,
     option,
@@ -38,6 +40,7 @@ from ._errors import (
     has_cause,
     lacks_room,
 )
+from ._history import EventOutcome, JobEvent, job_event, newest_event, rows
 from ._hooks import Hook, publish_with_hooks
 from ._invalidation import MARKER_TTL, is_marker_unusable, marker_of
 from ._io.event_loop import LoopRuntime
@@ -449,6 +452,7 @@ class AsyncClient:
         *,
         json: bool = False,
         headers: Mapping[str, Value] | None = None,
+        name: Value | None = None,
         id: Value | None = None,
         unique: Value | None = None,
         key: Value | None = None,
@@ -463,9 +467,10 @@ class AsyncClient:
 
         - `json`: encodes the body as JSON. Otherwise it is text, bytes or a number.
         - `headers`: at most 32, with 8 KiB together. They need feature level 3.
-        - `id`: a further message with this id is dropped, also if the first one is done or removed.
-          `publish_full` tells whether that has happened. This lasts for `dedup` of
-          `configure_topic`, by default 2 minutes. Make it as long as the sender retries.
+        - `name`: a further message with this name is dropped while this one exists, also as a dead
+          letter, and for `dedup` of `configure_topic` after its end. Make that as long as the
+          sender retries. See `publish_full` and `find_job`. It needs feature level 5.
+        - `id`: like `name`, but `dedup` counts from its last use, also if the message still waits.
         - `unique`: only one message with this text waits for its first delivery.
         - `key`: messages with the same key are delivered in order, one at a time.
         - `tenant`: whose job it is. Tenants share the handlers fairly, and can have limits of their
@@ -481,6 +486,7 @@ class AsyncClient:
             body,
             json=json,
             headers=headers,
+            name=name,
             id=id,
             unique=unique,
             key=key,
@@ -502,6 +508,7 @@ class AsyncClient:
         *,
         json: bool = False,
         headers: Mapping[str, Value] | None = None,
+        name: Value | None = None,
         id: Value | None = None,
         unique: Value | None = None,
         key: Value | None = None,
@@ -514,13 +521,14 @@ class AsyncClient:
     ) -> Published:
         """Like `publish`, but also tells whether the message was a duplicate.
 
-        With `id` or `unique`, it needs feature level 4.
+        With `id` or `unique`, it needs feature level 4, and with `name` level 5.
         """
         single = transaction_with(self._core.values).publish(
             topic,
             body,
             json=json,
             headers=headers,
+            name=name,
             id=id,
             unique=unique,
             key=key,
@@ -530,7 +538,7 @@ class AsyncClient:
             at=at,
             ttl=ttl,
         )
-        is_full = id is not None or unique is not None
+        is_full = name is not None or id is not None or unique is not None
         words = only_command(single) + fence_option(fence) + [b"FULL"] * is_full
         (reply,) = await publish_with_hooks(self._core.hooks, [words], self._write_each)
         if is_full:
@@ -545,6 +553,7 @@ class AsyncClient:
         result_ttl: Duration = 3600,
         json: bool = False,
         headers: Mapping[str, Value] | None = None,
+        name: Value | None = None,
         id: Value | None = None,
         unique: Value | None = None,
         key: Value | None = None,
@@ -558,8 +567,8 @@ class AsyncClient:
         """Publishes a job whose result is kept, with the options of `publish`. Returns its handle.
 
         The handler returns a JSON value or bytes. This result commits with the job, and expires
-        after `result_ttl`. It needs feature level 3. With `id` or `unique`, look at the handle's
-        `duplicate`.
+        after `result_ttl`. It needs feature level 3. With `name`, `id` or `unique`, look at the
+        handle's `duplicate`.
         """
         check_topic(word(topic))
         single = transaction_with(self._core.values).publish(
@@ -567,6 +576,7 @@ class AsyncClient:
             body,
             json=json,
             headers={**(headers or {}), RESULT_HEADER: lifetime_header(result_ttl)},
+            name=name,
             id=id,
             unique=unique,
             key=key,
@@ -576,9 +586,9 @@ class AsyncClient:
             at=at,
             ttl=ttl,
         )
-        is_full = id is not None or unique is not None
+        is_full = name is None and (id is not None or unique is not None)
         send = self._publish_full_if_known if is_full else self._write_each
-        words = only_command(single) + fence_option(fence)
+        words = only_command(single) + fence_option(fence) + [b"FULL"] * (name is not None)
         (reply,) = await publish_with_hooks(self._core.hooks, [words], send)
         duplicate = None if is_full else False
         if isinstance(reply, dict):
@@ -588,6 +598,36 @@ class AsyncClient:
     def job(self, topic: Name, id: int | str) -> AsyncJobHandle:
         """Returns the handle for an id from `submit` or `publish`. It sends nothing."""
         return AsyncJobHandle(self._core, self._timeout, word(topic), job_id(id))
+
+    async def find_job(self, topic: Name, name: Value) -> AsyncJobHandle | None:
+        """Returns the handle of the newest job with this `name`, or None. It needs feature level 5.
+
+        It finds a job for as long as the name makes a duplicate, and then in the topic's history.
+        """
+        if (id := await self.call("QFIND", topic, name)) is not None:
+            return self.job(topic, id)
+        event = await newest_event(self._send_in_database_0, word(topic), b"NAME", word(name))
+        return None if event is None else self.job(topic, event.first_id)
+
+    async def history(
+        self,
+        topic: Name,
+        *,
+        name: Value | None = None,
+        tenant: Value | None = None,
+        key: Value | None = None,
+        outcome: EventOutcome | None = None,
+        contains: Value | None = None,
+    ) -> AsyncIterator[JobEvent]:
+        """Yields the failures and ends of a topic's jobs that match all options, the newest first.
+
+        A topic has none without `history` of `configure_topic`. `contains` is that of `jobs`. It
+        needs feature level 5.
+        """
+        options = option(b"NAME", name) + option(b"TENANT", tenant) + option(b"KEY", key)
+        options += option(b"OUTCOME", outcome) + option(b"CONTAINS", contains)
+        async for row in self._rows(b"QHISTORY", topic, options):
+            yield job_event(row)
 
     async def jobs(
         self,
@@ -608,24 +648,31 @@ class AsyncClient:
         """
         options = option(b"STATE", state) + option(b"GROUP", group) + option(b"TENANT", tenant)
         options += option(b"KEY", key) + option(b"CONTAINS", contains)
-        async for row in self._rows("PEEK", topic, options):
+        async for row in self._rows(b"PEEK", topic, options):
             yield job_info(row)
 
     async def tenants(self, topic: Name, *, group: Name | None = None) -> AsyncIterator[TenantInfo]:
         """Yields the tenants that have jobs, limits or a pause, by name. It needs level 4."""
-        async for row in self._rows("QTENANTS", topic, option(b"GROUP", group)):
+        async for row in self._rows(b"QTENANTS", topic, option(b"GROUP", group)):
             yield tenant_info(row)
 
-    async def remove_jobs(self, topic: Name, *ids: int | str, forget_id: bool = False) -> int:
+    async def remove_jobs(
+        self, topic: Name, *ids: int | str, forget_id: bool = False, children: bool = False
+    ) -> int:
         """Removes jobs in any state, and returns their number. It needs feature level 3.
 
-        With `forget_id`, the option `id` of each can be used again at once. That needs level 4.
+        With `forget_id`, the `name` or `id` of each can be used again at once. That needs level 4.
+        With `children` (level 5), it also removes and counts their children that have not ended.
         """
-        return await self._change_jobs(b"QREMOVE", topic, ids, *[b"FORGET"] * forget_id)
+        flags = job_flags(children=children, forget_id=forget_id)
+        return await self._change_jobs(b"QREMOVE", topic, ids, *flags)
 
-    async def retry_jobs(self, topic: Name, *ids: int | str) -> int:
-        """Makes delayed and dead jobs ready, and returns their number. It needs feature level 3."""
-        return await self._change_jobs(b"QRETRY", topic, ids)
+    async def retry_jobs(self, topic: Name, *ids: int | str, children: bool = False) -> int:
+        """Makes delayed and dead jobs ready, and returns their number. It needs feature level 3.
+
+        `children` is that of a handle's `retry`. The children that will run again count too.
+        """
+        return await self._change_jobs(b"QRETRY", topic, ids, *job_flags(children=children))
 
     async def pause_topic(
         self, topic: Name, *, group: Name | None = None, tenant: Value | None = None
@@ -667,6 +714,7 @@ class AsyncClient:
         rate: tuple[int, Duration] | Literal[False] | None = None,
         max_leased: int | Literal[False] | None = None,
         on_expiry: Literal["drop", "dead"] | None = None,
+        history: tuple[int, Duration] | Literal[False] | None = None,
     ) -> None:
         """Changes the given settings of a topic, for all clients. A topic works without this call.
 
@@ -676,12 +724,14 @@ class AsyncClient:
         - `dead_letters`: the topic for dead letters (`TOPIC.dlq`).
         - `max_length`: a further message is refused with the code `"QFULL"`.
         - `key_limit`: so many messages with the same key are delivered at a time (1).
-        - `dedup`: how long the `id` of `publish` is remembered (2 minutes).
+        - `dedup`: how long a `name` is remembered after its job, or an `id` (2 minutes).
         - `lease`: the default lease of `fetch` (30 s).
         - `rate`: with `(10, 60)`, each group gets at most 10 deliveries in any 60 s.
         - `max_leased`: each group has at most so many deliveries at a time.
         - `on_expiry`: with `"dead"`, a message whose `ttl` is over becomes a dead letter. The
           default is `"drop"`. It needs feature level 4.
+        - `history`: with `(1000, 3600)`, the newest 1,000 failures and ends of jobs are kept for an
+          hour, with bodies and step values. False, the default, deletes them. It needs level 5.
 
         `rate` and `max_leased` need feature level 3, and False switches them off.
         """
@@ -691,6 +741,7 @@ class AsyncClient:
         words += option(b"MAXLEN", max_length) + option(b"KEYLIMIT", key_limit)
         words += time_option(b"DEDUP", "dedup", dedup) + time_option(b"LEASE", "lease", lease)
         words += limit_option(b"MAXLEASED", max_leased) + rate_option(rate) + option(b"ONEXPIRY", on_expiry)
+        words += count_and_time_option(b"HISTORY", "events", history)
         if backoff is not None:
             # The cluster takes 0 for "not set", and a worker would then choose its own delays.
             delays = [millis("backoff", seconds("backoff", delay) or 0.001) for delay in backoff]
@@ -868,14 +919,8 @@ class AsyncClient:
     def _send_in_database_0(self, words: list[bytes]) -> Awaitable[Any]:
         return self._send(routing.request_for(words).in_database_0())
 
-    async def _rows(self, command: str, topic: Name, options: list[bytes]) -> AsyncIterator[Any]:
-        cursor = b"0"
-        while True:
-            cursor, rows = await self.call(command, topic, "CURSOR", cursor, *options)
-            for row in rows:
-                yield row
-            if cursor == b"0":
-                return
+    def _rows(self, command: bytes, topic: Name, options: list[bytes]) -> AsyncIterator[Any]:
+        return rows(lambda words: self._send(Request(words, Resend.READ)), command, word(topic), options)
 
     async def _publish_full_if_known(self, commands: list[list[bytes]]) -> list[Any]:
         """Sends one PUB with FULL or, below feature level 4, without it."""

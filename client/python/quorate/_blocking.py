@@ -153,7 +153,7 @@ class Lock:
 
 
 class JobHandle:
-    """A job as its caller sees it, from `Client.submit` or `Client.job`."""
+    """A job as its caller sees it, from `submit`, `job` or `find_job` of a `Client`."""
 
     def __init__(self, inner: AsyncJobHandle) -> None:
         self._inner = inner
@@ -173,9 +173,9 @@ class JobHandle:
 
     @property
     def duplicate(self) -> bool | None:
-        """True if `submit` stored nothing because of `id` or `unique`: this is the earlier job.
+        """True if this is an earlier job with the same `name`, `id` or `unique`.
 
-        It is None if that is unknown: for a handle from `job`, and below feature level 4.
+        It is None if that is unknown: for a handle that is not from `submit`, and below level 4.
         """
         return self._inner.duplicate
 
@@ -183,6 +183,7 @@ class JobHandle:
     progress = _blocking(AsyncJobHandle.progress)
     state = _blocking(AsyncJobHandle.state)
     info = _blocking(AsyncJobHandle.info)
+    history = _blocking(AsyncJobHandle.history)
     cancel = _blocking(AsyncJobHandle.cancel)
     retry = _blocking(AsyncJobHandle.retry)
     signal = _blocking(AsyncJobHandle.signal)
@@ -191,6 +192,11 @@ class JobHandle:
 
 def _submitted(submitting: Coroutine[Any, Any, AsyncJobHandle]) -> JobHandle:
     return JobHandle(run(submitting))
+
+
+def _found(finding: Coroutine[Any, Any, AsyncJobHandle | None]) -> JobHandle | None:
+    inner = run(finding)
+    return None if inner is None else JobHandle(inner)
 
 
 @contextmanager
@@ -342,6 +348,8 @@ class Client:
     publish_many = _blocking(AsyncClient.publish_many)
     submit = _adapted(AsyncClient.submit, _submitted)
     job = _adapted(AsyncClient.job, JobHandle)
+    find_job = _adapted(AsyncClient.find_job, _found)
+    history = _iterating(AsyncClient.history)
     jobs = _iterating(AsyncClient.jobs)
     tenants = _iterating(AsyncClient.tenants)
     remove_jobs = _blocking(AsyncClient.remove_jobs)

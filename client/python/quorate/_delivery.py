@@ -16,13 +16,15 @@ from . import _outcomes as outcomes
 from ._arguments import Name, word
 from ._countdown import Countdown
 from ._decision import Decision
-from ._errors import Error, UsageError
+from ._errors import Error, UsageError, lacking_level
 from ._hooks import around_handle
 from ._io.runtime import is_cancellation
 from ._job_context import current_job
+from ._job_format import idempotency_key, to_json
 from ._job_lease import JobLease
 from ._job_locks import JobLocks
-from ._job_values import parse_body, result_command, store_progress
+from ._job_progress import Progress
+from ._job_values import parse_body, result_command
 from ._jobs import NOT_PARSED, Job, Listener, LockOptions, StepCalls, Suspended, new_job
 from ._outcomes import Outcome
 from ._protocol.ports import clock
@@ -47,6 +49,7 @@ class Delivery:
     _countdown: Countdown | None = None
     _locks: JobLocks | None = None
     _steps: Steps | None = None
+    _progress: Progress | None = None
     _unawaited: UnawaitedCalls | None = None
     _hook_context: Context | None = None
     """The variables that hooks have set for the handler."""
@@ -120,6 +123,8 @@ class Delivery:
                 outcome = outcomes.NEEDS_ACK
             else:
                 outcome = await self._commit()
+            if self._progress and outcome.error:
+                await self._progress.keep()
         finally:
             self._finish(outcome)
         if error is not None and any(map(_ends_worker, outcomes.leaves(error))):
@@ -131,6 +136,8 @@ class Delivery:
             self._decision.is_closed = True
             self.lease.keeper.end(self.lease, why)
             decided = self._decision.outcome
+        if self._progress:
+            self._progress.keep_in_background()
         if outcome and (not decided or decided.is_cancellation):
             self._finish(outcome)
         else:
@@ -146,8 +153,15 @@ class Delivery:
             _call_listeners(listeners, self._outcome)
 
     def set_progress(self, value: object) -> object:
-        worker = self._worker
-        return worker.handler.present(store_progress(self.lease, value, worker.core.values, worker.timeout))
+        return self._worker.handler.present(self._store_progress(value))
+
+    def idempotency_key(self, label: bytes) -> str:
+        lease, message = self.lease, self.lease.message
+        if not lease.has_detail("salt"):
+            # Any other key would change with the upgrade, and the effect would be repeated.
+            raise self._decision.decide(outcomes.without_room(lease, lacking_level("idempotency_key", 5)))
+        group = message.group or b"default"
+        return idempotency_key(lease.row["salt"], message.topic, group, lease.row["first_id"], label)
 
     def take_lock(self, name: Name, options: LockOptions) -> object:
         worker = self._worker
@@ -169,6 +183,13 @@ class Delivery:
                 self._steps = steps
         return self._worker.handler.present(unawaited.note(call(steps)))
 
+    async def _store_progress(self, value: object) -> None:
+        stored = b"json:" + to_json(value)
+        self._worker.core.values.check("progress", value)
+        with self._worker.runtime.mutex:
+            progress = self._progress = self._progress or Progress(self.lease, self._worker.timeout)
+        await progress.store(stored)
+
     def warn_of_early_release(self) -> None:
         if not self._worker.has_warned_of_lock:
             self._worker.has_warned_of_lock = True
@@ -189,6 +210,10 @@ class Delivery:
     def release_locks(self) -> None:
         if self._locks:
             self._locks.release()
+
+    async def keep_progress(self) -> None:
+        if self._progress:
+            await self._progress.keep()
 
     async def outcome_of(self, error: BaseException) -> Outcome:
         """Says what an error of the handler, of a step or of the commit means for the job."""

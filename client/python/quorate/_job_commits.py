@@ -9,9 +9,10 @@ from typing import Any
 from . import _outcomes as outcomes
 from ._core import Core
 from ._decision import Decision
-from ._errors import ConflictError, Error, RefusedError, TooLargeError, has_cause, lacks_room
+from ._errors import AuthError, ConflictError, Error, RefusedError, TooLargeError, has_cause, lacks_room
 from ._hooks import publish_with_hooks
 from ._job_lease import JobLease
+from ._job_progress import expiry_after_commit
 from ._jobs import Reject
 from ._messages import ack_words
 from ._outcomes import Outcome
@@ -33,7 +34,13 @@ class Committer:
         self._is_stopping = is_stopping
 
     async def commit(
-        self, lease: JobLease, transaction: Transaction, result: list[bytes] | None, variables: Context | None
+        self,
+        lease: JobLease,
+        transaction: Transaction,
+        result: list[bytes] | None,
+        variables: Context | None,
+        *,
+        expires_progress: bool = True,
     ) -> Outcome:
         """Raises the errors that are failures of the job. A NACK after a commit changes nothing.
 
@@ -41,6 +48,8 @@ class Committer:
         """
         message, strict = lease.message, self._core.is_strict
         storing = [*switch_to_database_0(transaction, self._transport.database), result] if result else []
+        if expiry := result and expires_progress and expiry_after_commit(lease):
+            storing.append(expiry)
         for_parent = [b"RESULT", result[2]] if result and lease.has_detail("parent") else []
         commands = [*transaction._commands, *storing, ack_words([message]) + for_parent]
         attempts: list[Request] = []
@@ -60,6 +69,9 @@ class Committer:
         except RefusedError as error:
             if _may_commit_later(error, strict):
                 return outcomes.lost(lease, lease.loss) if lease.loss else outcomes.without_room(lease, error)
+            if expiry and isinstance(error, AuthError):
+                # A user whose jobs have no progress need not have the right to its key.
+                return await self.commit(lease, transaction, result, variables, expires_progress=False)
             if result and isinstance(error, TooLargeError):
                 raise Reject(f"the result and the job's transaction are too large: {error}") from None
             # The transaction may also answer another message.

@@ -1,11 +1,13 @@
-"""How bodies, results and progress are stored. Clients in other languages share this format.
+"""The formats of bodies, results, progress and idempotency keys, which all libraries share.
 
-docs/reference/workers.md describes it.
+docs/reference/workers.md describes them.
 """
 
+import hashlib
 import json
 import logging
 import math
+import uuid
 from typing import Any, NoReturn
 
 from ._arguments import Duration, millis, positive_seconds, word
@@ -19,6 +21,7 @@ _DEFAULT_LIFETIME_MS = 3_600_000
 _LIFETIME_DIGITS_MAX = 15
 _KEY_BYTES_MAX = 1024
 _ID_MAX = (1 << 63) - 1
+_KEY_NAMESPACE = bytes.fromhex("6f1d3c528a474b9e9c152e7a0d5b84f3")
 
 log = logging.getLogger("quorate")
 
@@ -73,6 +76,15 @@ def result_key(topic: bytes, first_id: int) -> bytes:
 
 def progress_key(topic: bytes, first_id: int) -> bytes:
     return b"%s:progress:%d" % (prefix_beside(topic), first_id)
+
+
+def idempotency_key(salt: int, topic: bytes, group: bytes, first_id: int, label: bytes) -> str:
+    """Returns a UUID of version 5. Before Python 3.12, `uuid5` takes no bytes."""
+    name = b"".join(
+        b"%d:%s" % (len(part), part) for part in (word(salt), topic, group, word(first_id), label)
+    )
+    digest = hashlib.sha1(_KEY_NAMESPACE + name, usedforsecurity=False).digest()
+    return str(uuid.UUID(bytes=digest[:16], version=5))
 
 
 def check_topic(topic: bytes) -> None:

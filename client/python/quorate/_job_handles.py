@@ -1,13 +1,23 @@
 """Follows and steers one job by its id. The blocking `JobHandle` wraps the same code."""
 
+import contextlib
 import functools
 import logging
 import math
 from typing import Any, Literal, NamedTuple
 
-from ._arguments import Duration, Name, seconds, shown, word
+from ._arguments import Duration, Name, job_flags, seconds, shown, word
 from ._core import Core
-from ._errors import JobFailedError, JobGoneError, UnavailableError
+from ._errors import (
+    AuthError,
+    Error,
+    JobFailedError,
+    JobGoneError,
+    RefusedError,
+    TooLargeError,
+    UnavailableError,
+)
+from ._history import JobEvent, job_event, newest_event, rows
 from ._job_format import TIMED_OUT, decode_value, encode_value, progress_key, result_key
 from ._job_info import JobInfo, StoredState, job_info
 from ._observers import WAIT_MAX
@@ -18,6 +28,12 @@ from ._protocol.routing import request_for
 # A timeout that is almost over still gives a read this time.
 _READ_WITHIN_MIN = 1.0
 _GONE = "it was removed, has expired or is unknown, or its result has expired or was never stored"
+_ENDS = {
+    "done": "it was done at {}",
+    "dead": "it became a dead letter at {}, which is no longer there",
+    "removed": "it was removed at {}",
+    "expired": "it has expired at {}",
+}
 
 log = logging.getLogger("quorate")
 
@@ -51,7 +67,7 @@ class _Pace:
 
 
 class AsyncJobHandle:
-    """A job as its caller sees it, from `AsyncClient.submit` or `AsyncClient.job`."""
+    """A job as its caller sees it, from `submit`, `job` or `find_job` of an `AsyncClient`."""
 
     def __init__(
         self, core: Core, timeout: float, topic: bytes, id: int, duplicate: bool | None = None
@@ -77,9 +93,9 @@ class AsyncJobHandle:
 
     @property
     def duplicate(self) -> bool | None:
-        """True if `submit` stored nothing because of `id` or `unique`: this is the earlier job.
+        """True if this is an earlier job with the same `name`, `id` or `unique`.
 
-        It is None if that is unknown: for a handle from `job`, and below feature level 4.
+        It is None if that is unknown: for a handle that is not from `submit`, and below level 4.
         """
         return self._duplicate
 
@@ -97,7 +113,7 @@ class AsyncJobHandle:
                 sight = await self._core.transport.level.choose(4, wait, poll)
                 if sight.result is not None:
                     return decode_value(sight.result)
-                self._raise_if_ended(sight.job)
+                await self._raise_if_ended(sight.job, until)
             except UnavailableError as error:
                 log.info("cannot read the result of %s: %s", self._label(), error)
                 outage = error
@@ -110,31 +126,51 @@ class AsyncJobHandle:
         return None if stored is None else decode_value(stored)
 
     async def state(self) -> StoredState | Literal["done", "gone"]:
-        """Returns ready, delayed, leased or dead; done if there is a result; or else gone."""
+        """Returns ready, delayed, leased, dead, done or gone.
+
+        A job is done for as long as its result or the history of its topic shows that.
+        """
         # In the other order, a job that commits between the reads would seem to be gone.
         row = await self._send(self._get_without_body())
         if await self._send([b"EXISTS", result_key(self._topic, self._id)]):
             return "done"
-        return job_info(row).state if row else "gone"
+        if row:
+            return job_info(row).state
+        return "done" if await self._newest_event(math.inf, b"OUTCOME", b"done") else "gone"
 
     async def info(self) -> JobInfo | None:
         """Returns the job with its state, reason and body, or None if it is done or gone."""
         row = await self._send([b"QGET", self._topic, word(self._id)])
         return job_info(row) if row else None
 
+    async def history(self) -> list[JobEvent]:
+        """Returns the failures and the end of the job, the newest first. It needs feature level 5.
+
+        There are none without `history` of `configure_topic`.
+        """
+        events = rows(self._send, b"QHISTORY", self._topic, [b"JOB", word(self._id)])
+        return [job_event(row) async for row in events]
+
     async def cancel(self, *, forget_id: bool = False, children: bool = False) -> bool:
         """Removes the job, so that no handler can commit it. Returns False if it is not there.
 
-        With `forget_id`, its option `id` can be used again at once. With `children`, the children
-        that have not ended are removed too, and theirs. Both need feature level 4.
+        With `forget_id`, its `name` or `id` can be used again at once. With `children`, the
+        children that have not ended are removed too, and theirs. Both need feature level 4. Below
+        level 5, or with more than about 40,000 of them, a child that is spawned meanwhile can stay.
         """
-        words = [b"QSTEPS", self._topic, word(self._id), b"MAXBODY", b"0"]
-        entries = await self._send(words) if children else None
-        count = await self._send([b"QREMOVE", self._topic, word(self._id), *[b"FORGET"] * forget_id])
-        for entry in entries or ():
-            if (entry["kind"], entry["state"]) == (b"child", b"open"):
-                child = AsyncJobHandle(self._core, self._timeout, entry["topic"], entry["id"])
-                await child.cancel(children=True)
+        if children:
+            at_once = functools.partial(self._remove, children=True, forget_id=forget_id)
+            one_by_one = functools.partial(self._remove_one_by_one, forget_id)
+            try:
+                count = await self._core.transport.level.choose(5, at_once, one_by_one)
+            except TooLargeError:
+                count = await one_by_one()
+        else:
+            count = await self._remove(forget_id=forget_id)
+        if count:
+            # The job is removed, also if its progress has to expire by itself.
+            with contextlib.suppress(Error):
+                await self._send([b"DEL", progress_key(self._topic, self._id)], clock())
         return bool(count)
 
     async def signal(self, name: Name, value: object = None) -> bool:
@@ -151,15 +187,31 @@ class AsyncJobHandle:
         """Like `signal`, but the `wait_for` raises `WaitTimeoutError`. So a test need not wait."""
         return await self._signal(name, TIMED_OUT)
 
-    async def retry(self) -> bool:
-        """Makes a delayed job or a dead letter ready now. Returns False for any other job."""
-        return bool(await self._send([b"QRETRY", self._topic, word(self._id)]))
+    async def retry(self, *, children: bool = False) -> bool:
+        """Makes a delayed job or a dead letter ready now. Returns False if nothing will run again.
+
+        With `children`, its failed children run again too, and theirs, unless their parent has
+        caught the failure. No finished child is repeated. That needs feature level 5.
+        """
+        return bool(await self._send([b"QRETRY", self._topic, word(self._id), *job_flags(children=children)]))
+
+    async def _remove(self, *, children: bool = False, forget_id: bool) -> int:
+        flags = job_flags(children=children, forget_id=forget_id)
+        return int(await self._send([b"QREMOVE", self._topic, word(self._id), *flags]))
+
+    async def _remove_one_by_one(self, forget_id: bool) -> int:
+        entries = await self._send([b"QSTEPS", self._topic, word(self._id), b"MAXBODY", b"0"])
+        count = await self._remove(forget_id=forget_id)
+        for entry in entries or ():
+            if (entry["kind"], entry["state"]) == (b"child", b"open"):
+                child = AsyncJobHandle(self._core, self._timeout, entry["topic"], entry["id"])
+                await child.cancel(children=True)
+        return count
 
     async def _signal(self, name: Name, stored: bytes) -> bool:
         reply = await self._send([b"QSIGNAL", self._topic, word(self._id), word(name), stored])
         if reply is None:
-            why = "it is done, was removed, has expired or is unknown"
-            raise JobGoneError(f"{self._label()} is gone: {why}", why)
+            raise await self._gone("it is done, was removed, has expired or is unknown", math.inf)
         return bool(reply)
 
     async def _wait(self, until: float) -> _Sight:
@@ -176,9 +228,29 @@ class AsyncJobHandle:
         # The job may have committed between the two reads.
         return _Sight(await self._send([b"GET", key], until) if _has_ended(row) else None, row)
 
-    def _raise_if_ended(self, row: Any) -> None:
+    async def _newest_event(self, until: float, *options: bytes) -> JobEvent | None:
+        """Returns None also if the cluster or the user's rights are from before histories."""
+        level, send = self._core.transport.level, functools.partial(self._send, until=until)
+        try:
+            if level.may_reach(5):
+                return await newest_event(send, self._topic, b"JOB", word(self._id), *options)
+        except RefusedError as error:
+            if not level.is_refused(5, error) and not isinstance(error, AuthError):
+                raise
+        return None
+
+    async def _gone(self, guess: str, until: float, if_done: str = "") -> JobGoneError:
+        """Says how the job has ended. Without a history, there is only `guess`."""
+        why = guess
+        with contextlib.suppress(Error):
+            if (event := await self._newest_event(until)) and event.outcome in _ENDS:
+                why = _ENDS[event.outcome].format(f"{event.ended_at:%Y-%m-%d %H:%M:%S} UTC")
+                why += if_done if event.outcome == "done" else ""
+        return JobGoneError(f"{self._label()} is gone: {why}", why)
+
+    async def _raise_if_ended(self, row: Any, until: float) -> None:
         if row is None:
-            raise JobGoneError(f"{self._label()} is gone: {_GONE}", _GONE)
+            raise await self._gone(_GONE, until, ", but its result has expired or was never stored")
         if _has_ended(row):
             reason = job_info(row).reason or "no reason is stored"
             raise JobFailedError(f"{self._label()} has failed: {reason}", reason)

@@ -27,6 +27,7 @@ class JobGroupInfo:
     dlq: bytes | None
     """The topic that holds the dead letter."""
     waits_for: str | None = None
+    worker: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,6 +55,9 @@ class JobInfo:
     tenant: bytes | None = None
     waits_for: str | None = None
     """Why a ready or delayed job does not run, such as `"key"`. It needs feature level 4."""
+    name: bytes | None = None
+    worker: str | None = None
+    """The host and the process that have the job now. It needs feature level 5."""
 
 
 def job_info(row: dict[str, Any]) -> JobInfo:
@@ -70,4 +74,4 @@ def _converted(name: str, value: Any) -> Any:
         return None
     if name in ("age", "reason_age", "due_in", "ttl"):
         return value / 1000
-    return shown(value) if name in ("state", "reason", "waits_for") else value
+    return shown(value) if name in ("state", "reason", "waits_for", "worker") else value

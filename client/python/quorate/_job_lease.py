@@ -5,6 +5,7 @@ from typing import Any
 from ._arguments import shown
 from ._errors import UsageError
 from ._job_answers import Nack
+from ._job_format import RESULT_HEADER
 from ._leases import Lease
 from ._messages import Message, extend_words, receipt
 from ._protocol.ports import clock
@@ -21,6 +22,7 @@ class JobLease(Lease):
     """Is set when the handler has learned of the loss, and so may have given up."""
     announced_nack: Nack | None = None
     """The log and the listeners are told of this answer, so a stop must not send another one."""
+    has_written_progress = False
 
     @property
     def label(self) -> str:
@@ -39,6 +41,13 @@ class JobLease(Lease):
 
     def has_detail(self, name: str) -> bool:
         return self.row is not None and name in self.row
+
+    def has_result(self) -> bool:
+        """Returns whether anybody has asked for the value of the handler."""
+        row = self.row
+        return (
+            bool(row) and (RESULT_HEADER in row["headers"] or "parent" in row) and not self.is_dead_letter()
+        )
 
     def is_dead_letter(self) -> bool:
         return self.row is not None and self.row["max_deliver"] is None

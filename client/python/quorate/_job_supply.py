@@ -25,7 +25,7 @@ from ._io.runtime import Event
 from ._job_answers import Answers, Nack
 from ._job_lease import JobLease
 from ._leases import LeaseKeeper
-from ._messages import ACK_IDS_MAX, Message, Source, idle_block
+from ._messages import ACK_IDS_MAX, Message, Source, idle_block, worker_name
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._transaction import strict_probe
@@ -79,7 +79,9 @@ class JobSupply:
         self._finished_at: deque[float] = deque(maxlen=_PREFETCH_MAX)
         self._fetch: Request | None = None
         self._fetch_at = 0.0
-        self._is_fetch_full = False
+        self._fetch_level = 0
+        """The feature level that the options of the last FETCH need, or 0."""
+        self._worker_name = worker_name()
         self._awaits_strict = needs_strict
         self._warn_of_level_at = 0.0
         self._may_prefetch = False
@@ -188,9 +190,12 @@ class JobSupply:
         is_low = len(self._ready) < free + (ahead + 1) // 2 and self._ready_bytes < _PREFETCH_BYTES_MAX
         if is_low and len(self._answers.acks) + self._answers.unanswered < ACK_IDS_MAX:
             count = min(free + ahead - len(self._ready), _FETCH_COUNT_MAX)
-            full = self._is_fetch_full = self._transport.level.may_reach(3)
+            self._fetch_level = next(filter(self._transport.level.may_reach, (5, 3)), 0)
+            full, name = self._fetch_level >= 3, self._worker_name if self._fetch_level >= 5 else None
             block = idle_block() if full else _BLOCK_WITHOUT_CANCEL
-            self._fetch = self._source.fetch(self._transport, count, block, self._timeout, full=full)
+            self._fetch = self._source.fetch(
+                self._transport, count, block, self._timeout, full=full, worker=name
+            )
             self._transport.start(self._fetch, self._timeout, self._on_fetched)
 
     def _on_strict_probe(self, probe: Request) -> None:
@@ -218,8 +223,8 @@ class JobSupply:
     def _on_fetched(self, request: Request) -> None:
         self._fetch, now = None, clock()
         # Without FULL, it is the connection's database that needs the level.
-        lacks_full = self._is_fetch_full and self._transport.level.is_refused(3, request.error)
-        if request.error and not (lacks_full or self.is_stopping):
+        lacks_level = self._fetch_level and self._transport.level.is_refused(self._fetch_level, request.error)
+        if request.error and not (lacks_level or self.is_stopping):
             self._on_fetch_error(request.error)
         rows = request.reply or []
         if rows and not isinstance(rows[0], dict) and not self.is_stopping:

@@ -57,6 +57,8 @@ class JobCalls(Protocol):
 
     def on_outcome(self, listener: Listener) -> None: ...
 
+    def idempotency_key(self, label: bytes) -> str: ...
+
     def take_lock(self, name: Name, options: LockOptions) -> object: ...
 
     def set_progress(self, value: object) -> object: ...
@@ -102,8 +104,8 @@ class Job(Message):
     def first_id(self) -> int:
         """The id that the publisher got. A dead letter keeps it. It needs feature level 3.
 
-        Jobs of two topics can have the same id. So in a name, such as an idempotency key, add
-        `topic`, and `group` if there are several.
+        Jobs of two topics can have the same id. So in the name of a key or lock, add `topic`, and
+        `group` if there are several. For other systems, use `idempotency_key`.
         """
         return int(self._lease.detail("first_id"))
 
@@ -112,6 +114,11 @@ class Job(Message):
         """The `key` of `publish`. It needs feature level 3."""
         key: bytes | None = self._lease.detail("key")
         return key
+
+    @property
+    def name(self) -> bytes | None:
+        """The `name` of `publish`."""
+        return self._lease.row.get("name") if self._lease.row else None
 
     @property
     def tenant(self) -> bytes | None:
@@ -139,6 +146,17 @@ class Job(Message):
             topic=row["topic"], group=row["group"], reason=row["reason"] and shown(row["reason"])
         )
 
+    def idempotency_key(self, label: Name) -> str:
+        """Returns a UUID by which another system recognizes the repetition of an action.
+
+        It is the same in each delivery of this job, also after a retry of its dead letter. It
+        differs for any other job, group, topic, cluster or `label`, such as "charge" and "refund".
+        An async handler does not await it.
+
+        Below feature level 5, this ends the delivery, and the job waits for the upgrade.
+        """
+        return self._calls.idempotency_key(word(label))
+
     def on_outcome(self, listener: Callable[[BaseException | None], object]) -> None:
         """Calls a function when this delivery has ended, for example to end the span of a trace.
 
@@ -150,6 +168,8 @@ class Job(Message):
 
     def set_progress(self, value: object) -> Any:
         """Stores a JSON value for `progress` of the job's handle. An async handler awaits this.
+
+        For a job from `submit` or `spawn`, it lasts as long as the job, and then as its result.
 
         If the job was removed or lost, nothing is stored, and `lost` is true afterwards. An outage
         is only logged. It needs feature level 3.

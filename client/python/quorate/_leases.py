@@ -37,6 +37,7 @@ class Lease:
     """A weak reference to the object without which nobody will end the lease."""
     waits: tuple[Request, ...] = ()
     """The requests for locks that end with it."""
+    on_renewed: Callable[[], None] | None = None
 
     def __init__(self, keeper: "LeaseKeeper", renewal: list[bytes], ttl: float, begun_at: float) -> None:
         self.keeper = keeper
@@ -231,6 +232,8 @@ class LeaseKeeper:
             lease.renew_at = clock() + lease.ttl / 12 + _RETRY_PAUSE
         elif request.reply:
             lease.restart(request.sent_at)
+            if lease.on_renewed:
+                lease.on_renewed()
         else:
             self.lose(lease, "its lease has ended, or another client has released it")
             return

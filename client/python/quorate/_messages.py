@@ -1,16 +1,19 @@
 """Messages of topics, and the commands that answer them."""
 
+import os
+import socket
 import time
 from dataclasses import dataclass
 from typing import Any
 
-from ._arguments import Duration, millis, time_option, word
+from ._arguments import Duration, millis, option, time_option, word
 from ._io.transport import Transport
 from ._protocol.request import Request, Resend, waiting
 from ._reasons import fitted
 
 ACK_IDS_MAX = 1024
 _IDLE_BLOCK_MAX = 600.0
+_WORKER_BYTES_MAX = 128
 
 
 def idle_block() -> float:
@@ -20,6 +23,12 @@ def idle_block() -> float:
     whole minute, where those of all workers share these writes.
     """
     return _IDLE_BLOCK_MAX - time.time() % 60
+
+
+def worker_name() -> bytes:
+    """Returns the host and the id of this process, for the history of its jobs."""
+    pid = b":%d" % os.getpid()
+    return socket.gethostname().encode(errors="replace")[: _WORKER_BYTES_MAX - len(pid)] + pid
 
 
 @dataclass(frozen=True)
@@ -42,7 +51,7 @@ class Published:
     id: int
     """The id of the message. For a duplicate, it is that of the earlier message."""
     duplicate: bool
-    """True if nothing was stored, because of `id` or `unique`."""
+    """True if nothing was stored, because of `name`, `id` or `unique`."""
 
 
 def receipt(message: Message) -> bytes:
@@ -86,12 +95,19 @@ class Source:
     detached: bool = False
 
     def fetch(
-        self, transport: Transport, count: int, wait: float, timeout: float, *, full: bool = False
+        self,
+        transport: Transport,
+        count: int,
+        wait: float,
+        timeout: float,
+        *,
+        full: bool = False,
+        worker: bytes | None = None,
     ) -> Request:
         """Returns a request that gives its messages back if the caller has left."""
         words = [b"FETCH", self.topic, *_group(self.group), b"COUNT", word(count)]
         words += time_option(b"LEASE", "lease", self.lease) + [b"DETACHED"] * self.detached
-        request = waiting(words + [b"FULL"] * full, b"BLOCK", wait)
+        request = waiting(words + [b"FULL"] * full + option(b"WORKER", worker), b"BLOCK", wait)
 
         def give_back(reply: list[Any] | None) -> None:
             for message in self.messages(reply):

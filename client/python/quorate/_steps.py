@@ -58,6 +58,8 @@ class StepHost(Protocol):
 
     def release_locks(self) -> None: ...
 
+    async def keep_progress(self) -> None: ...
+
     async def outcome_of(self, error: BaseException) -> Outcome: ...
 
 
@@ -337,6 +339,7 @@ class Steps:
             await self._runtime.pause()
         else:
             await self._runtime.event().wait(clock() + _SIBLINGS_BEGIN_WITHIN)
+        await self._host.keep_progress()
         await self._store.wait(awaited)
 
     def _has_ended(self, child: bytes) -> bool:

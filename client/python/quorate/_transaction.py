@@ -12,6 +12,7 @@ from ._arguments import (
     Name,
     Value,
     header_options,
+    job_flags,
     millis,
     option,
     pair_words,
@@ -117,6 +118,7 @@ class Transaction:
         *,
         json: bool = False,
         headers: Mapping[str, Value] | None = None,
+        name: Value | None = None,
         id: Value | None = None,
         unique: Value | None = None,
         key: Value | None = None,
@@ -129,8 +131,8 @@ class Transaction:
         """Publishes a message, with the options of the client's `publish`."""
         if at is not None and at.utcoffset() is None:
             raise UsageError("at needs a time zone, for example datetime.now(timezone.utc)")
-        options = option(b"ID", id) + option(b"UNIQUE", unique) + option(b"KEY", key)
-        options += option(b"TENANT", tenant)
+        options = option(b"NAME", name) + option(b"ID", id) + option(b"UNIQUE", unique)
+        options += option(b"KEY", key) + option(b"TENANT", tenant)
         options += option(b"PRIORITY", priority) + time_option(b"DELAY", "delay", delay)
         options += option(b"AT", None if at is None else math.ceil(round(at.timestamp() * 1000, 3)))
         options += time_option(b"TTL", "ttl", ttl)
@@ -141,13 +143,16 @@ class Transaction:
             self._check_value("body", body)
         return self.call("PUB", topic, stored, *options)
 
-    def remove_jobs(self, topic: Name, *ids: int | str, forget_id: bool = False) -> "Transaction":
+    def remove_jobs(
+        self, topic: Name, *ids: int | str, forget_id: bool = False, children: bool = False
+    ) -> "Transaction":
         """Removes jobs, as the client's `remove_jobs` does. Without ids, it adds no command."""
-        return self.call("QREMOVE", topic, *map(job_id, ids), *[b"FORGET"] * forget_id) if ids else self
+        flags = job_flags(children=children, forget_id=forget_id)
+        return self.call("QREMOVE", topic, *map(job_id, ids), *flags) if ids else self
 
-    def retry_jobs(self, topic: Name, *ids: int | str) -> "Transaction":
-        """Makes delayed jobs and dead letters ready. Without ids, it adds no command."""
-        return self.call("QRETRY", topic, *map(job_id, ids)) if ids else self
+    def retry_jobs(self, topic: Name, *ids: int | str, children: bool = False) -> "Transaction":
+        """Retries jobs, as the client's `retry_jobs` does. Without ids, it adds no command."""
+        return self.call("QRETRY", topic, *map(job_id, ids), *job_flags(children=children)) if ids else self
 
     def signal(self, topic: Name, id: int | str, name: Name, value: object = None) -> "Transaction":
         """Signals a job. The reply is 1, 0 if it is too late, or None if the job is gone."""
