@@ -13,6 +13,7 @@ mod fields;
 mod health;
 mod hot_scripts;
 mod jobs;
+mod key_count;
 mod list_cursors;
 mod live_messages;
 mod long_keys;

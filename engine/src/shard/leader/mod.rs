@@ -37,6 +37,7 @@ mod weights;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::cache::{CacheMessage, Grant};
+use quorate_protocol::database::Database;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ConnId, Index, NodeId, Replica, Term};
 use quorate_protocol::op::Op;
@@ -363,8 +364,15 @@ impl Leader {
                 // These commands read all keys, and some may have expired since the last applied
                 // entry. They use the time of that entry. So a key that is missing in one reply
                 // cannot appear again in a later one.
-                Work::Op(Op::KeysAtOnce(_) | Op::Scan(_) | Op::DbSize | Op::DbSizeOf(_)) => {
-                    applied.state.read(applied.time_ms, &read.work)
+                Work::Op(Op::KeysAtOnce(_) | Op::Scan(_)) => applied.state.read(applied.time_ms, &read.work),
+                Work::Op(op @ (Op::DbSize | Op::DbSizeOf(_))) => {
+                    let database = if let Op::DbSizeOf(database) = op { *database } else { Database::FIRST };
+                    let max = weights::COUNTED_KEYS_PER_TURN;
+                    let Some(count) = applied.state.keys.count_live(database, applied.time_ms, max) else {
+                        self.reads.continue_in_next_turn(read);
+                        continue;
+                    };
+                    Reply::int(count as u64)
                 }
                 work => applied.state.read(time_ms, work),
             };

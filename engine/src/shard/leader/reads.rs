@@ -185,6 +185,12 @@ impl Reads {
         self.slow.entry(read.requester.conn.into()).or_default().push_front(read);
     }
 
+    /// Takes a read of `pop_ready` back that has used up this turn without finishing.
+    pub(super) fn continue_in_next_turn(&mut self, read: Read) {
+        self.turn_weight += TURN_WEIGHT;
+        self.hold_back(read);
+    }
+
     fn raise_floor(&mut self, floor: Index) {
         self.floor = floor;
         let later = self.confirmed.split_off(&(floor + 1));

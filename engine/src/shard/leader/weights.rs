@@ -17,6 +17,8 @@ use crate::state::keys::forecast::pending_values::PendingValues;
 /// A turn answers reads of about this weight, and applies about as much. That takes a few
 /// milliseconds.
 pub(super) const TURN_WEIGHT: usize = 8 << 20;
+/// In one turn, DBSIZE counts this many expired keys that still have a row.
+pub(super) const COUNTED_KEYS_PER_TURN: usize = 4096;
 /// The weight of each lock that a KEEPALIVE extends.
 const KEPT_LOCK_WEIGHT: usize = 256;
 /// The weight of each message that a FETCH or SUB delivers, and of a PUB for each further group.

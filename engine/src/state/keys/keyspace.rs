@@ -10,6 +10,7 @@ use quorate_protocol::database::{Database, DatabaseSet};
 use quorate_protocol::op::Moment;
 use quorate_protocol::wire::{Malformed, Wire};
 
+use super::expired_count::ExpiredCount;
 use super::row::{ByDeadline, Row};
 use crate::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::{Rows, Table};
@@ -38,6 +39,8 @@ pub(super) struct Keyspace {
     pub absolute: BTreeSet<ByDeadline>,
     /// The keys with a deadline in shard time (EXPIRE).
     pub relative: BTreeSet<ByDeadline>,
+    /// For `absolute` and for `relative`.
+    pub expired: [ExpiredCount; 2],
     /// The indexes from before a flush, whose memory is not freed yet.
     dropped: Vec<BTreeSet<ByDeadline>>,
     /// The memory that the keys use.
@@ -48,11 +51,12 @@ pub(super) struct Keyspace {
 
 impl Keyspace {
     fn new(database: Database) -> Self {
-        let (absolute, relative, dropped) = Default::default();
+        let (absolute, relative, expired, dropped) = Default::default();
         Self {
             rows: Table::new(TableId::of_keys(database)),
             absolute,
             relative,
+            expired,
             dropped,
             bytes: 0,
             hashes: 0,
@@ -78,7 +82,9 @@ impl Keyspace {
             self.unindex(old);
         }
         if let Some((deadline, row)) = indexed {
-            self.deadlines_like(deadline).insert(row);
+            let (rows, expired) = self.deadlines_like(deadline);
+            expired.note_added(&row);
+            rows.insert(row);
         }
         old.map(|(old, _)| old)
     }
@@ -95,13 +101,18 @@ impl Keyspace {
         self.bytes -= row.cost();
         self.hashes -= usize::from(row.is_hash());
         if let Some(deadline) = row.deadline() {
-            let existed = self.deadlines_like(deadline).remove(row.by_deadline());
+            let (rows, expired) = self.deadlines_like(deadline);
+            expired.note_removed(row.by_deadline());
+            let existed = rows.remove(row.by_deadline());
             assert!(existed, "every deadline is indexed");
         }
     }
 
-    fn deadlines_like(&mut self, deadline: Moment) -> &mut BTreeSet<ByDeadline> {
-        if matches!(deadline, Moment::Shard(_)) { &mut self.relative } else { &mut self.absolute }
+    fn deadlines_like(&mut self, deadline: Moment) -> (&mut BTreeSet<ByDeadline>, &mut ExpiredCount) {
+        match deadline {
+            Moment::Unix(_) => (&mut self.absolute, &mut self.expired[0]),
+            Moment::Shard(_) => (&mut self.relative, &mut self.expired[1]),
+        }
     }
 
     /// Removes all keys. Freeing a million rows takes a large part of a second, so it is done later
@@ -109,6 +120,7 @@ impl Keyspace {
     pub(super) fn flush(&mut self) {
         self.rows.remove_all();
         self.dropped.extend([&mut self.absolute, &mut self.relative].map(core::mem::take));
+        self.expired = Default::default();
         self.bytes = 0;
         self.hashes = 0;
     }

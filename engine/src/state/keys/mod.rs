@@ -19,6 +19,7 @@
 
 mod backup_restore;
 pub mod eviction;
+mod expired_count;
 pub mod forecast;
 mod hashes;
 mod keyspace;
@@ -53,7 +54,7 @@ use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
 use crate::state::work_budget::{NEWEST_DEADLINES, WorkBudget};
-use keyspace::{Deadlines, Keyspace, Keyspaces, Touched};
+use keyspace::{Keyspace, Keyspaces, Touched};
 pub(crate) use row::check_key_row;
 use row::{ByDeadline, Row};
 use undo::UndoLog;
@@ -179,13 +180,18 @@ impl Keys {
         )
     }
 
-    /// Answers DBSIZE. Keys that have expired at the shard time `time` may still have a row.
-    fn count_live(&self, database: Database, time: u64) -> Reply {
-        let expired = |(rows, kind): Deadlines<'_>| {
-            rows.iter().take_while(|row| is_over(self.shard_time(kind(row.deadline_ms())), time)).count()
-        };
+    /// The number of keys in a database at the shard time `time`. Expired keys may still have a
+    /// row. If there are more than `max` new ones in an index, the result is `None`, and the next
+    /// call continues to count them.
+    #[must_use]
+    pub fn count_live(&self, database: Database, time: u64, max: usize) -> Option<usize> {
         let space = &self.spaces[database];
-        Reply::int((space.rows.len() - space.deadlines().into_iter().map(expired).sum::<usize>()) as u64)
+        let mut live = space.rows.len();
+        for ((rows, kind), expired) in space.deadlines().into_iter().zip(&space.expired) {
+            live -=
+                expired.advance(rows, |row| is_over(self.shard_time(kind(row.deadline_ms())), time), max)?;
+        }
+        Some(live)
     }
 
     /// The first shard time at which a key expires.

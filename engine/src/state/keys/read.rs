@@ -93,8 +93,8 @@ impl Keys {
                     error => error,
                 }
             }
-            Op::DbSize => self.count_live(Database::FIRST, time),
-            Op::DbSizeOf(database) => self.count_live(*database, time),
+            Op::DbSize => self.size(Database::FIRST, time),
+            Op::DbSizeOf(database) => self.size(*database, time),
             Op::Keys(scan) => self.keys_at_once(scan, time),
             Op::KeysAtOnce(pattern) => self.keys_at_once(&Scan::of_keys(pattern.clone()), time),
             Op::Scan(scan) => self.scan(scan, time, self.level),
@@ -104,6 +104,11 @@ impl Keys {
                 Reply::error(Code::Err, "this command does not read keys")
             }
         }
+    }
+
+    /// Answers DBSIZE at once. A leader calls `count_live` in slices instead.
+    fn size(&self, database: Database, time: u64) -> Reply {
+        Reply::int(self.count_live(database, time, usize::MAX).unwrap_or(0) as u64)
     }
 
     /// Applies a transaction (EXEC) that only reads.
