@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::history::History;
 use super::json::{identity, to_json};
 use super::node::Node;
-use super::query::{Query, bytes_of, field, number_of, rows_of};
+use super::query::{Query, bytes_of, field, is_held, number_of, rows_of};
 use super::schedules;
 use crate::os::clock;
 
@@ -125,9 +125,7 @@ fn put_oldest_groups_first(topic: &mut Reply) {
     };
     let count = groups.len();
     if count > INNER_ROWS_MAX {
-        groups.sort_by_key(|group| {
-            (number_of(field(group, "paused")), Reverse(number_of(field(group, "age"))))
-        });
+        groups.sort_by_key(|group| (is_held(group), Reverse(number_of(field(group, "age")))));
     }
     fields.push((Reply::text("group_count"), Reply::int(count as u64)));
 }

@@ -142,3 +142,8 @@ pub(super) fn bytes_of(reply: &Reply) -> &[u8] {
 pub(super) fn number_of(reply: &Reply) -> u64 {
     if let Reply::Int(number) = reply { u64::try_from(*number).unwrap_or(0) } else { 0 }
 }
+
+/// Returns true if the messages of a group wait on purpose. An older leader reports only a pause.
+pub(super) fn is_held(group: &Reply) -> bool {
+    number_of(field(group, "paused")) > 0 || !bytes_of(field(group, "held_by")).is_empty()
+}

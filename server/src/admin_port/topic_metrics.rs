@@ -6,7 +6,7 @@ use hyper::StatusCode;
 use quorate_protocol::limits::RUN_TIME_BOUNDS_MS;
 use quorate_protocol::reply::{Code, Reply};
 
-use super::query::{Query, bytes_of, consumers_of, field, number_of, rows_of};
+use super::query::{Query, bytes_of, consumers_of, field, is_held, number_of, rows_of};
 use super::response::{Response, ok, text};
 use crate::metrics::{self, Family, Value};
 use crate::shared_state::Shared;
@@ -76,8 +76,8 @@ fn of_groups(topics: &[Reply]) -> [Family; 4] {
         for (state, name) in [("ready", "ready"), ("delayed", "delayed"), ("leased", "unacknowledged")] {
             messages.add(&[labels[0], labels[1], ("state", state.as_bytes())], number(name));
         }
-        // No alert may take a paused group for a stalled one.
-        age.add(&labels, Value::from_ms(if number("paused") == 0 { number("age") } else { 0 }));
+        // No alert may take a group that waits on purpose for a stalled one.
+        age.add(&labels, Value::from_ms(if is_held(group) { 0 } else { number("age") }));
         consumers.add(&labels, consumers_of(group));
         acknowledged.add(&labels, number("acknowledged"));
     }

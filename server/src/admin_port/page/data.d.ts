@@ -94,6 +94,7 @@ export interface Group {
   age: number;
   paused?: 0 | 1;
   consumers?: number;
+  held_by?: string;
 }
 
 /** See schedules.rs. The rule and the time are null if the viewer cannot read the key. */

@@ -8,7 +8,7 @@ import { isSearch, searchOf, showSearch } from "./search.js";
 import { showTenants } from "./tenants.js";
 import { byId, count, element, exactly, hasFailed, line, muted, name, note, plural, roughly } from "./view.js";
 import { show, table } from "./view.js";
-import { GROUP_TITLES, groupCells, pausedBadge } from "./work.js";
+import { GROUP_TITLES, groupCells, holdBadge } from "./work.js";
 
 /** @typedef {import("./data.d.ts").TopicData} TopicData */
 /** @typedef {import("./routes.js").Place} Place */
@@ -49,7 +49,7 @@ function showGroups(data, { topic, state }) {
       ? actionButton(data, "Resume", { action: "resume", ...own })
       : actionButton(data, "Pause", { action: "pause", ...own });
     const place = { topic, state, group: groups.length > 1 && !data.stats?.is_dlq ? group.group : undefined };
-    const title = line(place.group ? link(place, name(group.group)) : name(group.group), ...pausedBadge(group));
+    const title = line(place.group ? link(place, name(group.group)) : name(group.group), ...holdBadge(group));
     const cells = groupCells(group, place, Boolean(data.stats?.is_dlq));
     return [title, ...cells, line(...(groups.length > 1 ? button : []))];
   });

@@ -39,14 +39,20 @@ function waited(ms) {
 /** @type {(amount: number) => Content} */
 export const amount = (amount) => (amount === 0 ? muted("0") : count(amount));
 
+/** @type {Record<string, string>} */
+const HOLDS = { rate: "at its rate", maxleased: "at its limit", tenant: "tenants held", key: "waits for keys" };
+
 /** @type {(group: Group) => Content[]} */
-export const pausedBadge = (group) => (group.paused ? [badge("unknown", "paused")] : []);
+export function holdBadge({ paused, held_by: hold }) {
+  if (paused) return [badge("unknown", "paused")];
+  return hold ? [badge("unknown", HOLDS[hold] ?? hold)] : [];
+}
 
 export const GROUP_TITLES = ["#Oldest ready", "#Consumers", "#Ready", "#Leased", "#Delayed"];
 
 /** @type {(group: Group, place: import("./routes.js").Place, isDlq: boolean) => Content[]} */
 export function groupCells(group, place, isDlq) {
-  const mayWait = isDlq || group.paused;
+  const mayWait = isDlq || group.paused || group.held_by;
   const consumers = group.consumers ?? group.subscriptions + group.waiting;
   const isUnserved = group.ready > 0 && consumers + group.unacknowledged === 0 && group.age >= LONG_WAIT_MS;
   /** @type {(state: string, jobs: number) => Content} */
@@ -87,12 +93,12 @@ function topicRows(topic, before, seconds) {
   ];
   const [first] = topic.groups;
   if (first?.group === "default" && topic.groups.length === 1) {
-    const label = line(...title, ...pausedBadge(first));
+    const label = line(...title, ...holdBadge(first));
     return [{ key, cells: [label, amount(topic.messages), ...groupCells(first, place, isDlq), ...totals] }];
   }
   const groups = topic.groups.map((group) => {
     const acknowledged = before?.groups.find((earlier) => earlier.group === group.group)?.acknowledged;
-    const label = line(muted("↳ group"), name(group.group), ...pausedBadge(group));
+    const label = line(muted("↳ group"), name(group.group), ...holdBadge(group));
     const own = groupCells(group, { ...place, group: group.group }, isDlq);
     const cells = [label, "", ...own, "", rate(group.acknowledged, acknowledged), ""];
     return { key: `${key}\n${group.group}`, cells };
@@ -230,7 +236,7 @@ export function longWaits(data) {
   const [topics, waits] = [data.topics, waitsOf(data)];
   const queues = hasFailed(topics) ? [] : topics.rows.filter((topic) => !topic.is_dlq);
   const ages = queues.flatMap(({ topic, groups }) =>
-    groups.flatMap(({ age, paused }) => (paused ? [] : { topic, age })),
+    groups.flatMap(({ age, paused, held_by }) => (paused || held_by ? [] : { topic, age })),
   );
   const [topic] = ages.toSorted((a, b) => b.age - a.age);
   const requests = hasFailed(waits) ? [] : waits.rows.filter((wait) => !wait.standby);

@@ -141,6 +141,7 @@ impl Queues {
         for group in self.topics.live_and_deleted_groups(topic) {
             self.deliveries.set_key_limit(group, limit);
         }
+        self.statistics.mark_changed(topic);
     }
 
     /// Begins a GROUPADD. Either replies, or returns the work that comes before the reply.

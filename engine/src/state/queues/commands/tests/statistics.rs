@@ -80,3 +80,42 @@ fn messages_of_level_1_wait_from_the_rise() {
         assert_eq!((field(&mut q, "jobs", "age"), measured(&q).oldest_ready_ms), ("2000".into(), 2000));
     }
 }
+
+#[test]
+fn messages_that_wait_on_purpose_cause_no_alert() {
+    for (hold, option, name, end) in [
+        ("QPAUSE t", "", "pause", "QRESUME t"),
+        ("QSET t RATE 1 900000", "", "rate", "QSET t RATE OFF"),
+        ("QSET t MAXLEASED 1", "", "maxleased", "QSET t MAXLEASED 2"),
+        ("QSET t KEYLIMIT 1", " KEY k", "key", "QSET t KEYLIMIT 2"),
+        ("QSET t KEYLIMIT 1", " KEY k TENANT a", "key", "QSET t KEYLIMIT 2"),
+        ("QPAUSE t TENANT a", " TENANT a", "tenant", "QRESUME t TENANT a"),
+        ("QSET t TENANT a RATE 1 900000", " TENANT a", "tenant", "QSET t TENANT a RESET"),
+        ("QSET t TENANT * MAXLEASED 1", " TENANT a", "tenant", "QSET t TENANT * RESET"),
+    ] {
+        let (mut q, publish) = (queues(), format!("PUB t m{option}"));
+        for line in [hold, &publish, &publish, "FETCH t LEASE 900000"] {
+            q.send(1, line);
+        }
+        q.advance(60_000);
+        assert_eq!((measured(&q).oldest_ready_ms, field(&mut q, "t", "held_by")), (0, name.into()), "{hold}");
+        assert_eq!(q.state.view().describe_wait(q.ctx.time, 0..=q.ctx.time), None, "{hold}");
+        q.send(1, end);
+        assert_eq!(measured(&q).oldest_ready_ms, 60_000, "after {end}");
+        assert!(!q.send(1, "QINFO t").contains("held_by"), "after {end}");
+    }
+}
+
+#[test]
+fn a_tenant_at_its_limit_hides_no_other_one_and_adds_no_age() {
+    let mut q = queues();
+    for line in
+        ["QSET t TENANT a MAXLEASED 1", "PUB t m TENANT a", "PUB t m TENANT a", "FETCH t LEASE 900000"]
+    {
+        q.send(1, line);
+    }
+    q.advance(60_000);
+    q.send(1, "PUB t m TENANT b");
+    q.advance(2000);
+    assert_eq!(measured(&q).oldest_ready_ms, 2000);
+}

@@ -63,7 +63,7 @@ impl GroupDeliveries {
     }
 
     /// The earliest time in a `MessageState::ReadySince`, rounded down. Tenants that are paused or
-    /// at their rate do not count.
+    /// at a limit do not count.
     pub(crate) fn ready_since_ms(&self) -> Option<u64> {
         self.queue
             .ready_since_ms()

@@ -127,7 +127,6 @@ impl Share {
     }
 
     fn contribution(&self, bug: ActiveBug) -> Contribution {
-        let is_stopped = self.throttle.is_paused || self.throttle.is_at_rate;
         let is_open = self.is_open();
         let leased = if bug.is(Bug::TenantLeasesIgnored) { 0 } else { self.leased };
         let offer = |accepts| {
@@ -139,9 +138,9 @@ impl Share {
         Contribution {
             offers: [ordinary, suspect.map(|offer| Offer { is_ordinary: false, ..offer })],
             begun: self.queue.ready_begun().first().copied().filter(|_| is_open),
-            // The age of a tenant that is paused or at its rate is left out, so that it causes no
+            // The age of a tenant that is paused or at a limit is left out, so that it causes no
             // alert.
-            ready_since_ms: self.ready_since_ms().filter(|_| !is_stopped),
+            ready_since_ms: self.ready_since_ms().filter(|_| is_open),
             ready: self.ready(),
             leased: self.leased,
         }
@@ -211,7 +210,7 @@ impl Shares {
         self.totals.ready
     }
 
-    /// Leaves out the tenants that are paused or at their rate.
+    /// Leaves out the tenants that are paused or at a limit.
     pub(super) fn ready_since_ms(&self) -> Option<u64> {
         self.totals.ready_times.first()
     }

@@ -13,13 +13,11 @@ use crate::state::queues::views::View;
 use crate::state::read_context::ReadContext;
 
 impl View<'_> {
-    /// Each group of a topic with its `ready_since_ms`, for alerts. Paused groups are left out,
-    /// because their messages wait on purpose.
-    pub(crate) fn unpaused_ready_since(
-        &self,
-        topic: TopicNumber,
-    ) -> impl Iterator<Item = (u64, GroupNumber)> {
-        let groups = self.topics.groups_of(topic).iter().filter(|group| !self.throttles.is_paused(**group));
+    /// Each group of a topic with its `ready_since_ms`, for alerts. Groups whose messages wait on
+    /// purpose are left out.
+    pub(crate) fn unheld_ready_since(&self, topic: TopicNumber) -> impl Iterator<Item = (u64, GroupNumber)> {
+        let groups =
+            self.topics.groups_of(topic).iter().filter(|group| self.hold_of_group(**group).is_none());
         groups.filter_map(|&group| Some((self.ready_since_ms(&[group])?, group)))
     }
 
@@ -38,7 +36,7 @@ impl View<'_> {
     pub(crate) fn describe_wait(&self, time: u64, began: RangeInclusive<u64>) -> Option<String> {
         let topic = self.statistics.summaries().last_ready_since(*began.end())?;
         let (since, group) =
-            self.unpaused_ready_since(topic).filter(|(since, _)| began.contains(since)).max()?;
+            self.unheld_ready_since(topic).filter(|(since, _)| began.contains(since)).max()?;
         Some(format!(
             "a message has waited {} s in the topic \"{}\", whose group \"{}\" has {} ready messages, {} leased ones \
              and {} consumers; see quorate show queues",

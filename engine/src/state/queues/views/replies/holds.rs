@@ -1,4 +1,4 @@
-//! Says what a job or a tenant waits for, and answers QTENANTS.
+//! Says what a job, a group or a tenant waits for, and answers QTENANTS.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -7,7 +7,7 @@ use quorate_protocol::reply::Reply;
 
 use super::jobs::number;
 use crate::state::list_page::rows_of_page;
-use crate::state::queues::parts::deliveries::{Delivery, Share};
+use crate::state::queues::parts::deliveries::{Accepts, Delivery, Share};
 use crate::state::queues::parts::tenants::TenantRow;
 use crate::state::queues::types::{
     DeliveryKey, GroupNumber, MessageState, NEVER, Tenant, TenantThrottle, TopicNumber, is_at_max_leased,
@@ -57,6 +57,24 @@ impl View<'_> {
             (self.is_throttled(group) || self.waits_for_room((group, id)), "memory"),
             (is_passed_over, "suspect"),
             (true, "worker"),
+        ])
+    }
+
+    /// The setting that keeps all ready messages of a group from its consumers. They then wait on
+    /// purpose, and cause no alert.
+    pub(crate) fn hold_of_group(&self, group: GroupNumber) -> Option<&'static str> {
+        if self.ready(group) == 0 {
+            return None;
+        }
+        let (rows, throttle) = (self.deliveries.of(group), self.throttles.get(group));
+        let rules = throttle.map(|throttle| throttle.rules).unwrap_or_default();
+        let offers_nothing = rows.next(self.next_new(group), Accepts::All).is_none();
+        first_of([
+            (rules.is_paused, "pause"),
+            (throttle.is_some_and(|throttle| throttle.recent.used_up_until(rules.rate).is_some()), "rate"),
+            (is_at_max_leased(rules.max_leased, rows.leased()), "maxleased"),
+            (offers_nothing && rows.has_tenants() && self.ready_since_ms(&[group]).is_none(), "tenant"),
+            (offers_nothing, "key"),
         ])
     }
 

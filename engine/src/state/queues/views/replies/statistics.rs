@@ -55,7 +55,7 @@ impl View<'_> {
             name,
             messages,
             amounts,
-            ready_since_ms: self.unpaused_ready_since(topic).map(|(since, _)| since).min(),
+            ready_since_ms: self.unheld_ready_since(topic).map(|(since, _)| since).min(),
         }
     }
 

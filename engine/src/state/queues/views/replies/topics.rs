@@ -83,11 +83,14 @@ impl View<'_> {
     }
 
     /// The last fields of a group. RESP2 clients may read the earlier ones by their positions.
-    pub(crate) fn consumer_fields(&self, group: Option<GroupNumber>) -> [Field; 2] {
+    pub(crate) fn consumer_fields(&self, group: Option<GroupNumber>) -> impl Iterator<Item = Field> {
+        let hold = group.and_then(|group| self.hold_of_group(group));
         [
             ("paused", Reply::Int(group.is_some_and(|group| self.throttles.is_paused(group)).into())),
             ("consumers", count(group.map_or(0, |group| self.consuming_connections(group)))),
         ]
+        .into_iter()
+        .chain(hold.map(|hold| ("held_by", Reply::text(hold))))
     }
 
     /// The number of connections that subscribe to a group, wait for it, or have its messages.
