@@ -448,6 +448,10 @@ bugs! {
     SuspectAlwaysExcused,
     /// QSTEPS and QSIGNAL reach a dead letter in a topic to which their user has no right.
     DeadStepsUnprotected,
+    /// A transaction checks each command on a job as if the commands before it had no effect.
+    ChecksIgnoreEarlierCommands,
+    /// A lease or a step in one group keeps a message from expiring in the others.
+    GroupsShareTtl,
 
     /// PUBLISH sends its message before the earlier writes of its connection are committed.
     PublishOvertakesWrites,

@@ -18,6 +18,10 @@ mod health;
 mod held_jobs;
 mod idle_writes;
 #[cfg(feature = "bugs")]
+mod job_pairs;
+#[cfg(feature = "bugs")]
+mod key_count;
+#[cfg(feature = "bugs")]
 mod key_expiry;
 #[cfg(feature = "bugs")]
 mod leader_leases;
@@ -29,8 +33,12 @@ mod quorum_reads;
 mod rejected_requests;
 mod reservations;
 mod router;
+#[cfg(feature = "bugs")]
+mod separate_groups;
 mod shortages;
 mod simulated_cluster;
+#[cfg(feature = "bugs")]
+mod single_shard;
 mod snapshot_commands;
 mod snapshots_and_compaction;
 #[cfg(feature = "bugs")]

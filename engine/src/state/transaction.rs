@@ -2,9 +2,10 @@
 //!
 //! Before the first command, EXEC checks the whole transaction against the current state: watched
 //! keys, fencing tokens, the message deliveries that ACK, NACK and EXTEND name, the owners of
-//! locks, and all limits. If one check fails, then no command takes effect. Otherwise ACK, NACK and
-//! EXTEND are applied first, and the other commands follow in order. Waiting requests of other
-//! clients get released locks and new messages only at the end of the transaction.
+//! locks, and all limits. The check of a command on a job knows what the commands before it do to
+//! this job. If one check fails, then no command takes effect. Otherwise ACK, NACK and EXTEND are
+//! applied first, and the other commands follow in order. Waiting requests of other clients get
+//! released locks and new messages only at the end of the transaction.
 //!
 //! Invariants:
 //! - After the checks, only a command on a key can get an error (INCR of a value that is not a
@@ -144,6 +145,7 @@ impl State {
         let has_forecast = ctx.level.has(LevelChange::TransactionForecast);
         let forecast = has_forecast.then(|| self.check_work(commands, ctx.time)).transpose()?;
         let (mut locks, mut queues) = (LockPlan::default(), QueuePlan::new(commands));
+        self.queues.view().plan_answers(ctx, commands, &mut queues);
         // If a client repeats a transaction that was successful, then its deliveries have ended,
         // and so may its locks. The client must learn that the job is done, so deliveries are
         // checked first.

@@ -213,6 +213,8 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
             "engine/src/state/queues/commands/tests/waiting_parents.rs",
             "a_guilty_child_dies_before_its_parents",
         ),
+        Bug::ChecksIgnoreEarlierCommands => Test("engine/tests/job_pairs.rs", "blind_checks_are_found"),
+        Bug::GroupsShareTtl => Test("engine/tests/separate_groups.rs", "a_shared_ttl_is_found"),
         Bug::DeadStepsUnprotected => {
             Test("tests/simulated/cluster/whole_table.rs", "unprotected_steps_are_found")
         }

@@ -213,7 +213,7 @@ impl Queues {
             let delivery = if new == Some(id) { None } else { self.deliveries.get((group, id)) };
             let failures = delivery.map_or(0, |delivery| delivery.failures);
             let has_failed = failures > 0 && self.view().has_failed((group, id), failures);
-            if !has_failed && !self.messages.ttls().is_over(id, ctx.time) {
+            if !has_failed && !self.view().is_expired((group, id), ctx.time) {
                 return Some((id, self.messages.payload_bytes(id).expect("a ready message is stored")));
             }
             if !self.dispatch.try_skip(ctx) {
@@ -224,7 +224,7 @@ impl Queues {
                 self.dead_letter(ctx, (group, id), failures, None);
                 continue;
             }
-            // The message still exists because a consumer of another group has it, or because
+            // The message still exists because another group keeps it, or because
             // `expire` has not come to it yet.
             if new == Some(id) {
                 self.topics.advance((group, id));

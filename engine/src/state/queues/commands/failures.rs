@@ -155,7 +155,7 @@ impl Queues {
             self.dead_letter(ctx, key, failures, reason.as_ref());
             return Returned::Dead;
         }
-        if self.messages.ttls().is_over(key.1, ctx.time) {
+        if self.view().is_expired(key, ctx.time) {
             let returned =
                 if self.view().on_expiry(key) == OnExpiry::Dead { Returned::Dead } else { Returned::Dropped };
             self.expire_in_group(ctx, key, failures, reason.as_ref());

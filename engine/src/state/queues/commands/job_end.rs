@@ -64,6 +64,8 @@ impl Queues {
             self.job_changes.add_job(self.topics.topic_name_of(group), id, self.messages.first_id(id));
         }
         self.steps.end(job_key(key));
+        // This group may have kept an expired message that another one could not give up alone.
+        self.messages.review_ttl(id);
         if let Some(row) = self.deliveries.remove(key) {
             self.uncount_lease(key, &row);
             if let Some(tenant) = &row.tenant {
@@ -193,7 +195,7 @@ impl Queues {
                 }
             }
             if state == MessageState::Ready {
-                self.messages.start_ttl(next, ctx.time);
+                self.messages.start_ttl(ctx, next);
             }
         }
         self.delete_if_settled(ctx, topic, next);

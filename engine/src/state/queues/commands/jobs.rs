@@ -44,7 +44,7 @@ impl Queues {
         let mut jobs = descendants.jobs;
         self.change_descendants(ctx, descendants, action, out);
         for &id in &op.ids {
-            // A NACK of the same transaction may have made a dead letter since the check.
+            // In a transaction, the job may have become a dead letter since the check.
             let is_permitted = |message: &Located| op.rights.cover(self.topics.name(message.topic));
             let messages: Vec<Located> = self.view().find_job(&op.topic, id).filter(is_permitted).collect();
             let mut has_changed = false;

@@ -65,7 +65,7 @@ impl Queues {
         }
 
         if *state == MessageState::Ready {
-            self.messages.start_ttl(id, ctx.time);
+            self.messages.start_ttl(ctx, id);
         }
     }
 
@@ -89,7 +89,11 @@ impl Queues {
     pub(super) fn change_delivery(&mut self, key: DeliveryKey, change: impl FnOnce(&mut Delivery)) {
         let mut delivery = self.deliveries.get(key).expect("the caller has seen it").clone();
         self.uncount_lease(key, &delivery);
+        let was_leased = delivery.lease().is_some();
         change(&mut delivery);
+        if was_leased && delivery.lease().is_none() {
+            self.messages.review_ttl(key.1);
+        }
         self.count_lease(key, &delivery);
         self.deliveries.replace(key, delivery);
         self.statistics.mark_changed(key.0);
@@ -98,12 +102,12 @@ impl Queues {
     /// Makes a delayed message ready.
     pub(super) fn end_delay(&mut self, ctx: &Ctx, key: DeliveryKey) {
         self.change_delivery(key, |delivery| delivery.state = MessageState::Ready.beginning(ctx));
-        self.messages.start_ttl(key.1, ctx.time);
+        self.messages.start_ttl(ctx, key.1);
         self.dispatch.wake(key.0);
     }
 
     /// Must be called for each row that is stored with a lease. The lease uses the credit of its
-    /// subscription, and keeps the message from expiry and from REDRIVE.
+    /// subscription, and keeps the message from REDRIVE.
     pub(super) fn count_lease(&mut self, (group, id): DeliveryKey, delivery: &Delivery) {
         let Some(lease) = delivery.lease() else { return };
         if lease.receiver == Receiver::Subscription {

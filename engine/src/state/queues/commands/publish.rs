@@ -149,9 +149,7 @@ impl Queues {
         {
             if first <= self.topics.get(topic).purged {
                 self.delete_message(ctx, topic, first);
-            } else if self.messages.ttls().is_over(first, ctx.time)
-                && self.messages.options(first).is_some_and(|options| !options.is_leased())
-            {
+            } else if self.messages.ttls().is_due(first, ctx.time) {
                 self.expire_message(ctx, first);
             } else {
                 return;

@@ -1,5 +1,5 @@
 //! The option TTL of PUB: a message that no consumer has when its time is over is dropped, or
-//! becomes a dead letter (QSET ONEXPIRY).
+//! becomes a dead letter (QSET ONEXPIRY). Each group decides this on its own.
 
 use alloc::vec::Vec;
 use quorate_protocol::limits::REASON_BYTES_MAX;
@@ -16,12 +16,15 @@ use crate::state::queues::types::{DeliveryKey, Reason, TopicNumber};
 const EXPIRED: &[u8] = b"the TTL of the message has ended";
 
 impl Queues {
-    /// Removes a message whose TTL is over from all groups. No consumer has it. Returns the number
+    /// Removes a message whose TTL is over from the groups that do not keep it. Returns the number
     /// of groups in which it has become a dead letter or an event.
     pub(super) fn expire_message(&mut self, ctx: &Ctx, id: u64) -> usize {
         let topic = self.messages.options(id).expect("a message with a TTL is indexed").topic();
         self.backfill_early(ctx, topic, id);
         let unsettled: Vec<DeliveryKey> = self.view().unsettled(topic, id).collect();
+        if unsettled.iter().any(|key| self.view().keeps_expired(*key)) {
+            return self.expire_in_other_groups(ctx, topic, id, &unsettled);
+        }
         let events = if self.history.of_topic(topic).is_some() { unsettled.len() } else { 0 };
         let mut dead_letters = 0;
         for key in unsettled {
@@ -40,6 +43,35 @@ impl Queues {
         self.delete_message(ctx, topic, id);
         self.take_next_message(Bug::TtlTakesNextMessage, ctx, topic, id);
         dead_letters.max(events)
+    }
+
+    /// Like `expire_message`, while a group keeps the message.
+    fn expire_in_other_groups(
+        &mut self,
+        ctx: &Ctx,
+        topic: TopicNumber,
+        id: u64,
+        unsettled: &[DeliveryKey],
+    ) -> usize {
+        let (has_history, mut stored) = (self.history.of_topic(topic).is_some(), 0);
+        for &key in unsettled {
+            if self.view().keeps_expired(key) {
+                continue;
+            }
+            if self.view().is_new(key) {
+                // A cursor cannot leave out one message. The group drops it when it comes to it, or
+                // when no group keeps it any more.
+                if self.view().next_new(key.0) != Some(id) {
+                    continue;
+                }
+                self.topics.advance(key);
+                self.topics.save_cursor(key.0);
+            }
+            stored += usize::from(has_history || self.view().on_expiry(key) == OnExpiry::Dead);
+            self.expire_in_group(ctx, key, self.deliveries.failures(key), None);
+        }
+        self.messages.note_ttl_applied(id);
+        stored
     }
 
     /// Removes a message whose TTL is over from one group. `failures` and `reason` include the

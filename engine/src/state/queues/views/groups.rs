@@ -64,12 +64,14 @@ impl View<'_> {
     }
 
     /// Returns true if a backfill must give a group a row for a message. The main subqueue needs no
-    /// rows, and a message that REDRIVE has returned belongs to one group only.
+    /// rows, and a message that REDRIVE has returned belongs to one group only. An expired one may
+    /// have left the new group already.
     #[inline(always)]
     pub(crate) fn needs_copy(&self, topic: TopicNumber, key @ (_, id): DeliveryKey) -> bool {
         !self.messages.backlog(topic).main().contains(&id)
             && self.messages.options(id).is_none_or(|options| !options.is_redriven())
             && !self.deliveries.contains(key)
+            && self.messages.ttls().by_group(id).is_none_or(|by_group| !by_group.has_ended)
     }
 
     /// Returns true if a group of the topic has a message that `next_failed_message` returns.

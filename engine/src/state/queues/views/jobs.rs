@@ -16,10 +16,11 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::View;
 use crate::deliberate_bugs::Bug;
+use crate::shard_time::is_over;
 use crate::state::outcome::Ctx;
 use crate::state::queues::parts::deliveries::Delivery;
 use crate::state::queues::parts::steps::{DEAD, JobKey, JobWait, Parent, job_key};
-use crate::state::queues::types::{DeliveryKey, TopicNumber};
+use crate::state::queues::types::{DeliveryKey, NEVER, TopicNumber};
 
 /// After this many deliveries that were no failures, a fault of the cluster counts as one. A job
 /// can take its machine down, with the node on it, and must become a dead letter in the end.
@@ -36,6 +37,14 @@ pub(crate) struct Located {
 pub(crate) enum JobAction {
     Remove,
     Retry,
+}
+
+pub(crate) fn check_dead_letter_rights(rights: &DeadLetterRights, topic: &[u8]) -> Result<(), Reply> {
+    if rights.cover(topic) {
+        return Ok(());
+    }
+    let text = format!("the user has no permissions for the dead letters in '{}'", topic.escape_ascii());
+    Err(Reply::error(Code::NoPerm, text))
 }
 
 impl View<'_> {
@@ -85,12 +94,7 @@ impl View<'_> {
     }
 
     pub(crate) fn check_rights(&self, rights: &DeadLetterRights, topic: TopicNumber) -> Result<(), Reply> {
-        let name = self.topics.name(topic);
-        if rights.cover(name) {
-            return Ok(());
-        }
-        let text = format!("the user has no permissions for the dead letters in '{}'", name.escape_ascii());
-        Err(Reply::error(Code::NoPerm, text))
+        check_dead_letter_rights(rights, self.topics.name(topic))
     }
 
     /// The messages that a QREMOVE or QRETRY names, if the user may change them all.
@@ -154,6 +158,29 @@ impl View<'_> {
         ctx.level.has(LevelChange::SuspectsLinger)
             && self.deliveries.get(key).is_some_and(has_run_often)
             && !self.bug.is(Bug::SuspectAlwaysExcused)
+    }
+
+    /// The shard time at which the TTL of a message ends in a group, if it has started.
+    #[inline]
+    pub(crate) fn ttl_end(&self, key @ (_, id): DeliveryKey) -> Option<u64> {
+        let end = self.messages.ttls().end(id)?;
+        Some(if self.has_lost_ttl(key) { NEVER } else { end })
+    }
+
+    #[inline]
+    pub(crate) fn is_expired(&self, key: DeliveryKey, time: u64) -> bool {
+        self.ttl_end(key).is_some_and(|end| is_over(end, time))
+    }
+
+    fn has_lost_ttl(&self, key: DeliveryKey) -> bool {
+        self.messages.ttls().by_group(key.1).is_some_and(|by_group| by_group.has_progress)
+            && self.steps.job(job_key(key)).is_some()
+    }
+
+    /// Returns true if a message stays in a group although its TTL is over: a consumer has it, or
+    /// the job has made progress there.
+    pub(crate) fn keeps_expired(&self, key: DeliveryKey) -> bool {
+        self.deliveries.get(key).is_some_and(|row| row.lease().is_some()) || self.has_lost_ttl(key)
     }
 
     /// What happens to a message in a group if it has a TTL, and that is over.

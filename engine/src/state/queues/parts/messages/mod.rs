@@ -10,8 +10,7 @@
 //! Invariants:
 //! - A message is in `store` exactly if it is in `backlogs`. It never changes.
 //! - The other rows of `store` are the events of histories, which `events` and `event_bytes` count.
-//! - `ttls` has rows only for stored messages. A message that a consumer has does not expire, so it
-//!   has no deadline there.
+//! - `ttls` has rows only for stored messages.
 //! - A message lives as long as each PUB that it stands for has asked (`extend_ttl`).
 
 mod backlogs;
@@ -231,7 +230,7 @@ impl Messages {
     }
 
     /// Changes the number of groups in which a consumer has a message. A lease keeps a message from
-    /// expiry and from REDRIVE.
+    /// REDRIVE.
     pub(crate) fn count_leases(&mut self, id: u64, change: impl FnOnce(usize) -> usize) {
         if let Some(options) = self.backlogs.count_leases(id, change) {
             self.ttls.update_deadline(id, options);
@@ -240,9 +239,11 @@ impl Messages {
 
     /// Starts the TTL of a message that can be delivered now. Does nothing if it has started
     /// before.
-    pub(crate) fn start_ttl(&mut self, id: u64, now: u64) {
+    pub(crate) fn start_ttl(&mut self, ctx: &Ctx, id: u64) {
         if let Some(options) = self.backlogs.options(id) {
-            self.ttls.start(id, options, now);
+            let ends_by_group =
+                ctx.level.has(LevelChange::TtlEndsByGroup) && !self.bug.is(Bug::GroupsShareTtl);
+            self.ttls.start(id, options, ctx.time, ends_by_group);
         }
     }
 
@@ -271,10 +272,35 @@ impl Messages {
         self.ttls.extend(id, options, LongerTtl { length_ms, until });
     }
 
-    /// Lets a message stay however long it waits.
+    /// Lets a job that has made progress stay in the default group, however long it waits.
     pub(crate) fn cancel_ttl(&mut self, id: u64) {
-        if let Some(options) = self.backlogs.options(id).filter(|options| options.ttl().is_some()) {
+        let Some(options) = self.backlogs.options(id).filter(|options| options.ttl().is_some()) else {
+            return;
+        };
+        if self.ttls.by_group(id).is_some() {
+            self.ttls.change_by_group(id, options, |by_group| by_group.has_progress = true);
+        } else {
             self.ttls.extend(id, options, LongerTtl { length_ms: NEVER, until: NEVER });
+        }
+    }
+
+    /// Notes that a message whose TTL is over has left each group that can give it up now.
+    pub(crate) fn note_ttl_applied(&mut self, id: u64) {
+        if let Some(options) = self.backlogs.options(id) {
+            self.ttls.change_by_group(id, options, |by_group| {
+                by_group.has_ended = true;
+                by_group.is_applied = true;
+            });
+        }
+    }
+
+    /// Makes an applied TTL due again, because a group may no longer keep its message.
+    #[inline]
+    pub(crate) fn review_ttl(&mut self, id: u64) {
+        if self.ttls.by_group(id).is_some_and(|by_group| by_group.is_applied)
+            && let Some(options) = self.backlogs.options(id)
+        {
+            self.ttls.change_by_group(id, options, |by_group| by_group.is_applied = false);
         }
     }
 

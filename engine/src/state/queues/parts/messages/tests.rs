@@ -25,7 +25,7 @@ fn a_removed_message_leaves_nothing_but_its_time() {
     let keyed =
         MessageOptions { key: Some("k".into()), unique: Some("u".into()), ..MessageOptions::default() };
     let mut messages = with_messages(&[with_ttl(50), Some(keyed)]);
-    messages.start_ttl(1, 1000);
+    messages.start_ttl(&ctx_at(1, 1000), 1);
     assert_eq!(messages.remove(TOPIC, 1), (true, None));
     assert_eq!(messages.remove(TOPIC, 2), (false, Some("u".into())));
     assert!(messages.has_indexes_of(&with_messages(&[])));
@@ -33,11 +33,12 @@ fn a_removed_message_leaves_nothing_but_its_time() {
 }
 
 #[test]
-fn a_ttl_starts_once_and_has_no_deadline_during_a_lease() {
+fn a_ttl_starts_once_and_at_level_4_has_no_deadline_during_a_lease() {
     let mut messages = with_messages(&[with_ttl(50)]);
     assert_eq!(messages.ttls().first_deadline(), None);
-    messages.start_ttl(1, 1000);
-    messages.start_ttl(1, 2000);
+    let level = quorate_protocol::feature_level::FeatureLevel(4);
+    messages.start_ttl(&Ctx { level, ..ctx_at(1, 1000) }, 1);
+    messages.start_ttl(&ctx_at(1, 2000), 1);
     messages.count_leases(1, |leases| leases + 1);
     assert_eq!(messages.ttls().first_deadline(), None);
     messages.count_leases(1, |leases| leases - 1);

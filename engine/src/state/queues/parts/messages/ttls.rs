@@ -1,6 +1,10 @@
 //! When the TTLs of messages end. A TTL starts when its message can first be delivered.
+//!
+//! Invariant: a row of `started` is in `deadlines` unless `GroupExpiry::is_applied`. A row without
+//! `by_group` is there unless a consumer of any group has the message.
 
 use alloc::vec::Vec;
+use quorate_protocol::wire::Added;
 use quorate_protocol::wire_struct;
 
 use super::backlogs::IndexedOptions;
@@ -18,9 +22,25 @@ wire_struct! {
     pub struct MessageTtl {
         /// The shard time after which the message is dropped, unless a consumer has it.
         pub ends: u64,
+        /// `None` if the TTL has started before `LevelChange::TtlEndsByGroup`. A lease or a step in
+        /// one group then keeps the message in all groups.
+        pub by_group: Added<GroupExpiry>,
         /// True if a group has dropped the message, so that `Topic::expired` counts it. Another
         /// group may still have it.
         pub is_counted: bool,
+    }
+}
+
+wire_struct! {
+    /// What a TTL needs in order to end in each group on its own.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct GroupExpiry {
+        /// True if the job has made progress in the default group, where it so has no TTL.
+        pub has_progress: bool,
+        /// True if the message has expired while a group has kept it.
+        pub has_ended: bool,
+        /// True if it has left each group that could give it up, and nothing has changed since.
+        pub is_applied: bool,
     }
 }
 
@@ -44,7 +64,6 @@ tables! {
             longer: Table<u64, LongerTtl> = Table::new(TableId::LongerTtls),
         }
         local {
-            /// Only of messages that are not leased, because a leased message does not expire.
             deadlines: DequeSet<(u64, u64)>,
         }
     }
@@ -60,6 +79,31 @@ impl Ttls {
     /// The shard time at which the TTL of a message ends, if it has started.
     pub(crate) fn end(&self, id: u64) -> Option<u64> {
         self.started.get(&id).map(|ttl| ttl.ends)
+    }
+
+    /// Returns true if the deadline of a message has passed, but no log entry has come to it yet.
+    pub(crate) fn is_due(&self, id: u64, time: u64) -> bool {
+        self.end(id).is_some_and(|end| is_over(end, time) && self.deadlines.contains(&(end, id)))
+    }
+
+    pub(crate) fn by_group(&self, id: u64) -> Option<GroupExpiry> {
+        *self.started.get(&id)?.by_group
+    }
+
+    /// Does nothing unless the TTL has started, and ends by group.
+    pub(super) fn change_by_group(
+        &mut self,
+        id: u64,
+        options: &IndexedOptions,
+        change: impl FnOnce(&mut GroupExpiry),
+    ) {
+        let Some(old) = self.by_group(id) else { return };
+        let mut new = old;
+        change(&mut new);
+        if new != old {
+            self.started.change(&id, |ttl| ttl.by_group = Added(Some(new)));
+            self.update_deadline(id, options);
+        }
     }
 
     /// The deadline that has passed last before the shard time `time`.
@@ -91,11 +135,12 @@ impl Ttls {
     }
 
     /// Starts the TTL of a message, unless it has none, or it has started before.
-    pub(super) fn start(&mut self, id: u64, options: &IndexedOptions, time: u64) {
+    pub(super) fn start(&mut self, id: u64, options: &IndexedOptions, time: u64, ends_by_group: bool) {
         let Some(ttl) = options.ttl().filter(|_| !self.started.contains(&id)) else { return };
         let longer = self.longer.remove(&id).unwrap_or_default();
         let ends = time.saturating_add(ttl.max(longer.length_ms)).max(longer.until);
-        self.insert(id, MessageTtl { ends, is_counted: false }, Some(options));
+        let by_group = Added(ends_by_group.then(GroupExpiry::default));
+        self.insert(id, MessageTtl { ends, by_group, is_counted: false }, Some(options));
     }
 
     pub(super) fn extend(&mut self, id: u64, options: &IndexedOptions, longer: LongerTtl) {
@@ -110,7 +155,7 @@ impl Ttls {
     /// Called when a lease of the message has begun or ended.
     pub(super) fn update_deadline(&mut self, id: u64, options: &IndexedOptions) {
         let Some(ttl) = self.started.get(&id) else { return };
-        if options.is_leased() {
+        if ttl.by_group.map_or(options.is_leased(), |by_group| by_group.is_applied) {
             self.deadlines.remove(&(ttl.ends, id));
         } else {
             self.deadlines.insert((ttl.ends, id));

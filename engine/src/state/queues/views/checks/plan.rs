@@ -18,6 +18,8 @@ pub(crate) struct QueuePlan {
     pub(super) settled: BTreeSet<DeliveryKey>,
     /// The deliveries that a QSTEP names.
     pub(super) stepped: BTreeSet<DeliveryKey>,
+    /// `None` if no check needs it, and before `LevelChange::TransactionFollowsJobs`.
+    pub(super) jobs: Option<JobPlan>,
     /// The steps and signals that get a value, and for each job the new entries and bytes.
     entries: BTreeSet<(JobKey, Label)>,
     entry_sums: BTreeMap<JobKey, (usize, usize)>,
@@ -40,6 +42,30 @@ pub(crate) struct QueuePlan {
     /// The topics from which the transaction fetches messages. A fetched message does not wait any
     /// more, so a later PUB with the same UNIQUE text may store another one.
     fetched: BTreeSet<Bytes>,
+}
+
+/// What the commands of a transaction do to jobs (`earlier_commands.rs`).
+#[derive(Debug, Default)]
+pub(super) struct JobPlan {
+    /// The shard time of the transaction.
+    pub(super) time: u64,
+    /// The deliveries whose jobs leave their groups by ACK or NACK.
+    pub(super) ended: BTreeSet<DeliveryKey>,
+    /// Those that become dead letters, each behind its first ID.
+    pub(super) dying: BTreeSet<(u64, DeliveryKey)>,
+    /// The messages that a QREMOVE has named so far.
+    pub(super) removed: BTreeSet<u64>,
+    /// The messages that a QRETRY has named so far.
+    pub(super) retried: BTreeSet<u64>,
+    /// The groups of the FETCH commands so far.
+    pub(super) fetched: BTreeSet<GroupNumber>,
+}
+
+impl JobPlan {
+    pub(super) fn dying(&self, first_id: u64) -> impl Iterator<Item = DeliveryKey> {
+        let from_id = self.dying.range((first_id, (0, 0))..);
+        from_id.take_while(move |(id, _)| *id == first_id).map(|(_, key)| *key)
+    }
 }
 
 /// What the PUBs of a transaction add to a topic.
@@ -91,6 +117,10 @@ impl QueuePlan {
         let sums = self.entries.insert((job, label)).then(|| self.entry_sums.entry(job).or_default())?;
         *sums = (sums.0 + entries, sums.1 + bytes);
         Some(*sums)
+    }
+
+    pub(super) fn entry_sums_mut(&mut self, job: JobKey) -> &mut (usize, usize) {
+        self.entry_sums.entry(job).or_default()
     }
 
     pub(crate) fn frees_id_of(&self, op: &Pub) -> bool {

@@ -22,7 +22,7 @@ fn error_text(reply: &Reply) -> String {
     reply.failure().map_or_else(String::new, |failure| failure.text.clone())
 }
 
-fn ended_delivery(receipt: &Receipt) -> String {
+pub(super) fn ended_delivery(receipt: &Receipt) -> String {
     let attempt = receipt.attempt.map_or_else(String::new, |attempt| format!("@{attempt}"));
     format!(
         "the delivery {}{attempt} has ended; the message is settled, a dead letter, or was delivered again",
@@ -70,9 +70,13 @@ impl View<'_> {
                 }
             }
             Op::Fetch(fetch) => {
-                self.topics
+                let group = self
+                    .topics
                     .find_group(&fetch.topic, fetch.group.as_ref())
                     .map_err(|reply| error_text(&reply))?;
+                if let Some(jobs) = &mut plan.jobs {
+                    jobs.fetched.extend(group);
+                }
             }
             Op::Nack(nack) => {
                 let key =
@@ -100,6 +104,12 @@ impl View<'_> {
                     return Err(error_text(refusal));
                 }
                 messages.extend(descendants.messages);
+                if let Some(planned) = &mut plan.jobs {
+                    self.check_dying_jobs(jobs, planned).map_err(|reply| error_text(&reply))?;
+                    let named =
+                        if action == JobAction::Remove { &mut planned.removed } else { &mut planned.retried };
+                    named.extend(messages.iter().map(|message| message.id));
+                }
                 if action == JobAction::Remove {
                     let forgotten = jobs.ids.iter().flat_map(|id| self.forgotten_ids(jobs, *id));
                     plan.forgotten_ids.extend(forgotten.map(|(_, id)| id.clone()));
@@ -123,6 +133,9 @@ impl View<'_> {
         if plan.settled.contains(&key) {
             return Err(SETTLES_AND_STEPS.to_owned());
         }
+        if let Some(jobs) = &plan.jobs {
+            self.check_still_running(key, op, jobs)?;
+        }
         plan.stepped.insert(key);
         // For MAXLEN, a step does not count its own job, just as an ACK does not.
         self.plan_removal(&op.topic, key, plan);
@@ -139,13 +152,16 @@ impl View<'_> {
     }
 
     fn check_signal(&self, op: &SetEntry, plan: &mut QueuePlan) -> Result<(), String> {
-        let Some(job) = self.find_signalled_job(op).map_err(|reply| error_text(&reply))? else {
-            return Ok(());
+        let found = match &plan.jobs {
+            Some(jobs) => self.find_planned_job(op, jobs),
+            None => self.find_signalled_job(op),
         };
+        let Some(job) = found.map_err(|reply| error_text(&reply))? else { return Ok(()) };
         let label = StepEntryKind::Signal.label(&op.name);
+        let is_reopened = plan.jobs.as_ref().is_some_and(|jobs| self.may_reopen(job, &label, jobs));
         let added = match self.steps.entry(job, &label) {
             None => plan.add_entry(job, label, 1, op.name.len() + op.value.len()),
-            Some(entry) if entry.is_open() => plan.add_entry(job, label, 0, op.value.len()),
+            Some(entry) if entry.is_open() || is_reopened => plan.add_entry(job, label, 0, op.value.len()),
             Some(_) => None,
         };
         added.map_or(Ok(()), |(entries, bytes)| self.steps.check_room(job, entries, bytes))

@@ -8,7 +8,7 @@ use quorate_protocol::wire::Wire;
 
 use crate::state::inventory::{GroupName, Item, Lifetime, Listed, ListedEvent, ListedMessage, content_hash};
 use crate::state::queues::parts::deliveries::Delivery;
-use crate::state::queues::types::{GroupNumber, HistoryNumber, Settings, Tenant};
+use crate::state::queues::types::{DeliveryKey, GroupNumber, HistoryNumber, Settings, Tenant};
 use crate::state::queues::views::View;
 
 impl View<'_> {
@@ -69,16 +69,21 @@ impl View<'_> {
             items.push(Item::Throttle { place: place.clone(), encoded: rules.to_wire() }.lasting());
         }
         for (id, delivery) in self.deliveries.rows_from(group, 0) {
-            items.extend(self.listed_message(&place, id, Some(delivery)));
+            items.extend(self.listed_message(&place, (group, id), Some(delivery)));
             if let Some(reason) = self.deliveries.reason((group, id)) {
                 items.push(Item::Reason { id, place: place.clone(), text: reason.text.clone() }.lasting());
             }
         }
         let new = self.messages.backlog(row.topic).main().range(self.topics.cursor(group) + 1..);
-        items.extend(new.filter_map(|id| self.listed_message(&place, *id, None)));
+        items.extend(new.filter_map(|id| self.listed_message(&place, (group, *id), None)));
     }
 
-    fn listed_message(&self, place: &Rc<GroupName>, id: u64, delivery: Option<&Delivery>) -> Option<Listed> {
+    fn listed_message(
+        &self,
+        place: &Rc<GroupName>,
+        key @ (_, id): DeliveryKey,
+        delivery: Option<&Delivery>,
+    ) -> Option<Listed> {
         let (message, lease) = (self.messages.get(id)?, delivery.and_then(Delivery::lease));
         let listed = ListedMessage {
             id,
@@ -91,9 +96,6 @@ impl View<'_> {
             unique: message.unique().cloned(),
         };
         let (holder, leased_until) = lease.map(|lease| (lease.conn, lease.until)).unzip();
-        Some((
-            Item::Message(listed),
-            Lifetime { deadline: self.messages.ttls().end(id), holder, leased_until },
-        ))
+        Some((Item::Message(listed), Lifetime { deadline: self.ttl_end(key), holder, leased_until }))
     }
 }

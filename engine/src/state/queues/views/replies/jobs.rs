@@ -115,7 +115,7 @@ impl View<'_> {
         let is_plain = tenant.is_none() && name.is_none() && self.steps.job(job_key(key)).is_none();
         let further = |salt| tenant.into_iter().chain(self.step_fields(job_key(key))).chain(name).chain(salt);
         if let Some(end) =
-            self.messages.ttls().end(id).filter(|end| *end < NEVER && ctx.level.has(LevelChange::ExpiryShown))
+            self.ttl_end(key).filter(|end| *end < NEVER && ctx.level.has(LevelChange::ExpiryShown))
         {
             return map(fields
                 .into_iter()
@@ -157,8 +157,7 @@ impl View<'_> {
     /// Answers NACK FULL. Client sessions store this reply.
     pub(crate) fn describe_return(&self, ctx: &Ctx, key: DeliveryKey, returned: Returned) -> Reply {
         let is_dropped_after = |delay_ms| {
-            self.on_expiry(key) == OnExpiry::Drop
-                && self.messages.ttls().is_over(key.1, ctx.time.saturating_add(delay_ms))
+            self.on_expiry(key) == OnExpiry::Drop && self.is_expired(key, ctx.time.saturating_add(delay_ms))
         };
         let (state, due_in, is_dropped) = match returned {
             Returned::After(0) => ("ready", None, false),
