@@ -83,6 +83,20 @@ func TestTLSAndLogin(t *testing.T) {
 	is(t, errOf(quorate.Connect(ctx, url, nil)), quorate.ErrAuth, "certificate")
 	is(t, errOf(quorate.Connect(ctx, "quorates://ops:wrong@"+node, trusting)), quorate.ErrAuth, "password")
 	is(t, errOf(quorate.Connect(ctx, "quorates://"+node, trusting)), quorate.ErrAuth, "NOAUTH", "user:password@")
+
+	// A job that reports no progress needs no right to that key, also in a later attempt.
+	ops := connect(t, url, trusting)
+	must(ops.Do(ctx, "ACL", "SETUSER", "narrow", "on", ">a-long-password-too", "~jobs", "~jobs{jobs}:result:*", "+@all"))
+	task := quorate.NewTask[int, int](connect(t, "quorates://narrow:a-long-password-too@"+node, trusting), "jobs")
+	handle := must(task.Submit(ctx, 1, nil))
+	is(t, task.Work(ctx, func(_ context.Context, j *job) (int, error) {
+		if j.Attempt == 1 {
+			return 0, quorate.Postpone(0)
+		}
+		return j.Attempt, nil
+	}, untilEmpty), nil)
+	equal(t, must(handle.State(ctx)), quorate.JobDone)
+	equal(t, must(must(task.Submit(ctx, 1, nil)).Cancel(ctx, nil)), true)
 }
 
 // It is not parallel, because it looks at all goroutines.

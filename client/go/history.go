@@ -116,13 +116,16 @@ func (t *Topic[T]) Find(ctx context.Context, name string) (*Handle[any], error) 
 	return NewTask[T, any](t.client, t.name).Find(ctx, name)
 }
 
-// isDoneInHistory is false below feature level 5, where no topic has a history.
+// isDoneInHistory is false below feature level 5, and for a user who may not read the history.
 func (h *Handle[R]) isDoneInHistory(ctx context.Context) (bool, error) {
 	var id int64
 	err := h.client.level5.choose(func() (err error) {
 		id, err = h.client.jobOfNewestEvent(ctx, h.topic, "JOB", decimal(h.id), "OUTCOME", string(OutcomeDone))
 		return err
 	}, func() error { return nil })
+	if codeOf(err) == "NOPERM" {
+		return false, nil
+	}
 	return id != 0, err
 }
 

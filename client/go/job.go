@@ -19,8 +19,9 @@ type Job[T any] struct {
 
 // Delivery is a [Job] without its body. Its methods work until the handler returns.
 //
-// Jobs of two topics can have the same ID. So a key or a lock that is named after a job needs Topic and
-// ID, and the worker's group if there are several. For other systems, use [Delivery.IdempotencyKey].
+// Jobs of two topics can have the same ID. So a key or a lock that is named after a job needs
+// Topic and ID, and the worker's group if there are several. For other systems, use
+// [Delivery.IdempotencyKey].
 type Delivery struct {
 	Topic       string
 	ID          int64 // The id that Publish has returned.

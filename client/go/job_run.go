@@ -157,7 +157,7 @@ func (d *Delivery) conclude(end handlerEnd) {
 		d.hasSucceeded.Store(true)
 		// In a batch, the ACK could come after the next FETCH, and the job would count against its tenant.
 		if needsAck = end.result == "" && d.tx.length() == 0 && d.Tenant == ""; !needsAck {
-			err = d.commit(end.result)
+			err = d.commit(end.result, end.result != "" && d.mayHaveProgress())
 		}
 		d.answer(err)
 	}
@@ -199,7 +199,7 @@ func (d *Delivery) wake(chosen error) {
 }
 
 // commit needs no session, because the ACK aborts a repetition. The lease is renewed meanwhile.
-func (d *Delivery) commit(result string) error {
+func (d *Delivery) commit(result string, expiresProgress bool) error {
 	c := d.worker.client
 	further := [][]string{d.worker.command("ACK", d.receipt)}
 	if result != "" {
@@ -209,7 +209,7 @@ func (d *Delivery) commit(result string) error {
 		}
 		key := beside(d.Topic, "result", decimal(d.ID))
 		further = append(further, []string{"SET", key, result, "NX", "PX", lifetimeIn(d.Headers)})
-		if d.mayHaveProgress() {
+		if expiresProgress {
 			further = append(further, []string{"PEXPIRE", d.progressKey(), lifetimeIn(d.Headers)})
 		}
 	}
@@ -222,6 +222,9 @@ func (d *Delivery) commit(result string) error {
 	switch cause, command := causeOf(err); {
 	case err == ErrConflict:
 		return returning(err, nack{keeps: true})
+	// A worker that reports no progress needs no right to that key.
+	case expiresProgress && codeOf(err) == "NOPERM":
+		return d.commit(result, false)
 	// The transaction may also answer another message.
 	case cause == CauseDeliveryEnded && command > d.tx.commandCount():
 		if r.mayHaveRun {
@@ -244,6 +247,11 @@ func (d *Delivery) commit(result string) error {
 		}
 	}
 	return err
+}
+
+func (d *Delivery) storesResult() bool {
+	_, hasHeader := d.Headers[resultHeader]
+	return !d.isDeadLetter && (hasHeader || d.isChild())
 }
 
 func (d *Delivery) isChild() bool { return wire.As[wire.Map](d.row).Get("parent") != nil }

@@ -11,7 +11,8 @@ import (
 // refusal. For a moment it then goes straight to the older form.
 type level struct{ refusedAt atomic.Pointer[time.Time] }
 
-// isRefused takes the error of a request that needs this level, and reports whether the cluster lacks it.
+// isRefused takes the error of a request that needs this level, and reports whether the cluster
+// lacks it.
 func (l *level) isRefused(err error) bool {
 	if !hasCause(err, CauseNeedsLevel) {
 		return false

@@ -307,7 +307,7 @@ func TestProgressLastsAsLongAsItsJobAtLevel4(t *testing.T) {
 		return time.Duration(must(q.Do(ctx, "PTTL", fmt.Sprint("jobs{jobs}:progress:", id))).(int64)) * time.Millisecond
 	}
 	isLong := func(id int64) bool { return lifetime(id) > 399*24*time.Hour }
-	isRepaired := false
+	isRepaired, wasKept := false, false
 	handler := func(ctx context.Context, j *quorate.Job[string]) (any, error) {
 		if isRepaired {
 			return nil, nil
@@ -322,7 +322,8 @@ func TestProgressLastsAsLongAsItsJobAtLevel4(t *testing.T) {
 			return nil, quorate.RetryAfter(time.Hour, nil)
 		case "runs":
 			eventually(t, func() bool { return isLong(j.ID) || lifetime(j.ID) < 0 })
-			return isLong(j.ID), nil
+			wasKept = isLong(j.ID)
+			return nil, nil
 		}
 		return nil, quorate.Reject(nil)
 	}
@@ -339,8 +340,30 @@ func TestProgressLastsAsLongAsItsJobAtLevel4(t *testing.T) {
 		equal(t, lifetime(handle.ID()).Round(time.Hour), time.Hour)
 	}
 	isRepaired = false
-	handle := must(task.Submit(ctx, "runs", &quorate.PublishOptions{ResultTTL: 9 * time.Second}))
+	handle := must(task.Submit(ctx, "runs", &quorate.PublishOptions{ResultTTL: time.Second}))
 	is(t, task.Work(ctx, handler, untilEmpty), nil)
-	equal(t, must(handle.Result(ctx)), true)
+	equal(t, wasKept, true)
 	equal(t, isLong(handle.ID()), false)
+}
+
+func TestAPipelineThatIsTooLargeForOneCommandIsCancelledInPartsAtLevel5(t *testing.T) {
+	q := client(t)
+	task, leaves := quorate.NewTask[int, any](q, "jobs"), quorate.NewTask[[]byte, any](q, "leaves")
+	// Each group gets an event with the large body, which adds to the work of the removal.
+	for i := range 32 {
+		must(q.Do(ctx, "GROUPADD", "leaves", i))
+	}
+	must(q.Do(ctx, "GROUPADD", "leaves", "default"))
+	is(t, leaves.Configure(ctx, quorate.TopicSettings{History: 1, HistoryFor: time.Hour}), nil)
+	parent := must(task.Submit(ctx, 0, nil))
+	is(t, task.Work(ctx, func(ctx context.Context, j *job) (any, error) {
+		if j.Body == 0 {
+			atOnce(4, func(i int) { must(task.Spawn(ctx, j.Delivery, fmt.Sprint(i), 70, nil)) })
+		}
+		atOnce(j.Body, func(i int) { must(leaves.Spawn(ctx, j.Delivery, fmt.Sprint(i), make([]byte, 16_000), nil)) })
+		return quorate.WaitFor[any](ctx, j.Delivery, "never", 0)
+	}, untilEmpty), nil)
+	is(t, errOf(q.Do(ctx, "QREMOVE", "jobs", parent.ID(), "CHILDREN")), quorate.ErrTooLarge)
+	equal(t, must(parent.Cancel(ctx, removeChildren)), true)
+	equal(t, field(q, "QINFO", "jobs", "messages")+field(q, "QINFO", "leaves", "messages"), 0)
 }

@@ -3,6 +3,9 @@ package quorate
 // The progress of a job is a key with the lifetime of its result. So that it lasts as long as the
 // job, a delivery that has written it gives it the longest lifetime before it could expire, and before
 // the job waits or returns. The job's commit, or Handle.Cancel, ends that.
+//
+// A job without a result is acknowledged in a batch, so nothing would end the long lifetime. Its key
+// is only renewed while it runs.
 
 import (
 	"context"
@@ -28,7 +31,7 @@ type progressState struct {
 // removed. An outage or a full cluster is only logged, so that it does not fail the job.
 //
 // The value lasts as long as the job, and then for its [PublishOptions.ResultTTL]. For a job that
-// stores no result, it lasts 1 hour.
+// stores no result, it lasts up to 1 hour beyond this delivery.
 func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 	if d.worker == nil {
 		return errNoWorker
@@ -37,7 +40,7 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 	if err != nil {
 		return err
 	}
-	r := d.whileLeased("SET", d.progressKey(), "json:"+text, "PX", lifetimeIn(d.Headers))
+	r := d.whileLeased("SET", d.progressKey(), "json:"+text, "PX", millis(d.shortProgressLifetime()))
 	limited, cancel := context.WithTimeout(ctx, progressWithin)
 	defer cancel()
 	err = d.worker.client.execOwn(limited, r)
@@ -68,15 +71,20 @@ func (d *Delivery) whileLeased(words ...string) *request {
 	return r
 }
 
-// noteShortProgress plans keepProgress. Other jobs than those with a result are acknowledged in
-// batches, so nothing would end the long lifetime of their keys.
+func (d *Delivery) resultLifetime() time.Duration {
+	ms, _ := strconv.ParseInt(lifetimeIn(d.Headers), 10, 64)
+	return fromMillis(ms)
+}
+
+// shortProgressLifetime outlasts the lease of a worker that dies.
+func (d *Delivery) shortProgressLifetime() time.Duration {
+	return max(d.resultLifetime(), 2*d.lease.ttl)
+}
+
+// noteShortProgress plans keepProgress.
 func (d *Delivery) noteShortProgress() {
-	if !d.hasResultHeader() || d.isDeadLetter {
-		return
-	}
 	d.progress.isWritten.Store(true)
-	lifetimeMs, _ := strconv.ParseInt(lifetimeIn(d.Headers), 10, 64)
-	timer := time.AfterFunc(max(fromMillis(lifetimeMs)/3, period), func() {
+	timer := time.AfterFunc(max(d.resultLifetime()/3, time.Second), func() {
 		if c := d.worker.client; d.lease.ctx.Err() == nil && c.work.enter() {
 			defer c.work.leave()
 			d.keepProgress(d.lease.ctx)
@@ -96,28 +104,27 @@ func (p *progressState) stopTimer() bool {
 	return timer != nil
 }
 
-// keepProgress gives the key the longest lifetime, unless it has that or was not written.
+// keepProgress renews a key that this delivery has left with its short lifetime.
 func (d *Delivery) keepProgress(ctx context.Context) {
 	if !d.progress.stopTimer() {
 		return
 	}
-	r := d.whileLeased("PEXPIRE", d.progressKey(), millis(delayMax))
+	lifetime := d.shortProgressLifetime()
+	if d.storesResult() {
+		lifetime = max(lifetime, delayMax)
+	}
+	r := d.whileLeased("PEXPIRE", d.progressKey(), millis(lifetime))
 	r.isCleanup = true
 	ctx, cancel := context.WithTimeout(ctx, progressWithin)
 	defer cancel()
-	if err := d.worker.client.execOwn(ctx, r); mayPassForProgress(err) || isCancellation(ctx, err) {
+	err := d.worker.client.execOwn(ctx, r)
+	if err == nil && !d.storesResult() || mayPassForProgress(err) || isCancellation(ctx, err) {
 		d.noteShortProgress()
 	}
 }
 
-// mayHaveProgress reports whether the commit must end the long lifetime of the key.
+// mayHaveProgress reports whether this delivery or an earlier one may have written the key.
 func (d *Delivery) mayHaveProgress() bool {
 	// A dead letter returns with a new id, and begins at attempt 1 again.
-	isFirstDelivery := d.Attempt == 1 && wire.As[wire.Map](d.row).Int("id") == d.ID
-	return d.hasResultHeader() && (!isFirstDelivery || d.progress.isWritten.Load())
-}
-
-func (d *Delivery) hasResultHeader() bool {
-	_, found := d.Headers[resultHeader]
-	return found
+	return d.progress.isWritten.Load() || d.Attempt > 1 || wire.As[wire.Map](d.row).Int("id") != d.ID
 }

@@ -168,8 +168,9 @@ type TopicSettings struct {
 	// needs feature level 4.
 	OnExpiry OnExpiry
 	// History keeps this many of the newest events for [Topic.History], each for at most HistoryFor. Set
-	// both, to at most 67,108,864 and 400 days. Events have the bodies and steps of jobs that have ended,
-	// so by default there are none. A History of -1 deletes them, and ends that. It needs feature level 5.
+	// both, to at most 67,108,864 and 400 days. It is off by default, because events have the bodies and
+	// steps of jobs that have ended. A History of -1 deletes all events and turns it off. It needs
+	// feature level 5.
 	History    int
 	HistoryFor time.Duration
 }

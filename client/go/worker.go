@@ -89,9 +89,9 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 			}
 			return "", Reject(err)
 		}
-		wantsResult := d.hasResultHeader()
+		wantsResult := d.storesResult()
 		result, err := handler(ctx, job)
-		if err != nil || !wantsResult && !d.isChild() || d.isDeadLetter {
+		if err != nil || !wantsResult {
 			return "", err
 		}
 		stored, err := encodeResult(t.client, subject{use: asResult}, result)
