@@ -2,7 +2,7 @@
 
 import logging
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Annotated
 
 from fastapi import Body, FastAPI, Header, HTTPException, Path, Request
@@ -30,7 +30,7 @@ worker.schedule("hourly", every=3600, body={"text": "the hourly report"})
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    # A caller may repeat its request for an hour, which is also how long a result stays.
+    # A caller may repeat its request until an hour after the job. A result stays as long.
     await q.configure_topic("reports", rate=(10, 1), dedup=3600)
     async with q, worker.running():
         yield
@@ -45,7 +45,7 @@ IdempotencyKey = Annotated[str | None, Header(min_length=1, max_length=255)]
 async def create(
     text: Annotated[str, Body(embed=True)], wait: bool = False, idempotency_key: IdempotencyKey = None
 ) -> object:
-    job = await q.submit("reports", {"text": text}, json=True, id=idempotency_key)
+    job = await q.submit("reports", {"text": text}, json=True, name=idempotency_key)
     try:
         return await job.result(timeout=30) if wait else {"id": job.id}
     except quorate.JobError as error:
@@ -59,7 +59,9 @@ async def show(id: ReportId) -> object:
     job = q.job("reports", id)
     state = await job.state()
     if state == "done":
-        return {"state": state, "progress": await job.progress(), "result": await job.result()}
+        # With a history, a job is still done after its result has expired.
+        with suppress(quorate.JobGoneError):
+            return {"state": state, "progress": await job.progress(), "result": await job.result()}
     info = await job.info()
     return {"state": state, "progress": await job.progress(), "reason": info and summary(info.reason)}
 

@@ -8,23 +8,32 @@ ORDERS, PRICES, MAILS = "{shop}orders", "{shop}prices", "{shop}mails"
 APPROVAL_SECONDS = 24 * 3600
 # The longest time after which a sender repeats an order. A later repetition would be charged again.
 RETRY_SECONDS = 7 * 24 * 3600
+# The newest million failures and ends of orders, for 30 days. It keeps their bodies and steps.
+HISTORY = (1_000_000, 30 * 24 * 3600)
 CENTS = {"tea": 450, "cup": 1200, "pot": 3900}
 
 q = quorate.Client(strict=True, exact_values=True)
 
 
 def place(number: int, items: list[str]) -> quorate.JobHandle:
-    """The `id` drops a repeated request, and the `key` lets `decide` find the job."""
-    # By default, a topic forgets an `id` after 2 minutes. No order may come before this setting.
-    q.configure_topic(ORDERS, dedup=RETRY_SECONDS)
-    return q.submit(ORDERS, {"number": number, "items": items}, json=True, id=number, key=number)
+    """The `name` drops a repeated request while the order exists, and for `dedup` after that."""
+    # No order may end before these settings. By default, a name lasts only 2 minutes longer.
+    q.configure_topic(ORDERS, dedup=RETRY_SECONDS, history=HISTORY)
+    order = {"number": number, "items": items}
+    return q.submit(ORDERS, order, json=True, name=f"order:{number}", result_ttl=RETRY_SECONDS)
+
+
+def find(number: int) -> quorate.JobHandle | None:
+    return q.find_job(ORDERS, f"order:{number}")
 
 
 def decide(number: int, is_approved: bool) -> bool:
-    """Returns False if the order is unknown, or was decided before."""
-    return any(
-        q.job(ORDERS, job.first_id).signal("approval", is_approved) for job in q.jobs(ORDERS, key=number)
-    )
+    """Returns False if the order is unknown, has ended, or was decided before."""
+    order = find(number)
+    try:
+        return order is not None and order.signal("approval", is_approved)
+    except quorate.JobGoneError:
+        return False
 
 
 @q.worker(ORDERS, json=True, concurrency=16)
@@ -50,18 +59,15 @@ def prices(job: quorate.Job) -> int:
     return CENTS[job.data]
 
 
-def book(job: quorate.Job, event: str, amount: int = 1) -> None:
-    job.transaction.increment_field(f"{{shop}}order:{job.data['number']}", event, amount)
-
-
-def idempotency_key(job: quorate.Job, step: str) -> str:
-    """A step can call the bank twice. The key has the topic, because ids repeat among topics."""
-    return f"{job.topic.decode()}/{job.first_id}/{step}"
+def book(job: quorate.Job, total: str, amount: int = 1) -> None:
+    """Adds to one of the shop's totals, exactly once."""
+    job.transaction.increment_field("{shop}totals", total, amount)
 
 
 def charge(job: quorate.Job) -> str:
     book(job, "charges")
-    return bank.charge(job.data["number"], idempotency_key(job, "charge"))
+    # A step can call the bank twice. The key is the same then.
+    return bank.charge(job.data["number"], job.idempotency_key("charge"))
 
 
 def ship(job: quorate.Job, total: int) -> str:
@@ -72,7 +78,7 @@ def ship(job: quorate.Job, total: int) -> str:
 
 def refund(job: quorate.Job, payment: str) -> str:
     book(job, "refunds")
-    bank.refund(payment, idempotency_key(job, "refund"))
+    bank.refund(payment, job.idempotency_key("refund"))
     job.transaction.publish(MAILS, f"We have refunded {payment}.")
     return "refunded"
 

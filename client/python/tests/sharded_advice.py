@@ -232,7 +232,7 @@ class PaymentsTest(ShardedTest):
             web.post("/orders/7/approval", json={"approved": True})
         self.finish(jobs)
         self.assertEqual((self.bank.counts(), place().id), ({"charge": 1}, jobs[0].id))
-        self.assertEqual(self.q.get_hash("{shop}order:7"), {"charges": b"1", "shipped_cents": b"450"})
+        self.assertEqual(self.q.get_hash("{shop}totals"), {"charges": b"1", "shipped_cents": b"450"})
         self.assert_ids_last(shop.ORDERS, hours=7 * 24)
 
     def test_safety_of_the_repeated_requests_in_the_guides(self):
@@ -240,6 +240,7 @@ class PaymentsTest(ShardedTest):
             ("steps.md", "Store a step", "orders"),
             ("steps.md", "Wait for a signal", "expenses"),
             ("exactly-once.md", "If the sender repeats its request", "{bank}deposits"),
+            ("jobs.md", "Give a job a name", "invoices"),
             ("jobs.md", "Cancel a job and submit it again", "mails"),
         ):
             with self.subTest(heading):

@@ -149,7 +149,7 @@ class ManualTest(PageTest):
 
         self.execute("Delays, priorities and duplicates")
         self.assertEqual(self.q.call("QINFO", "mails")["dedup"], 86_400_000)
-        self.q.publish("mails", "receipt", id="order:17")
+        self.q.publish("mails", "receipt", name="order:17")
         self.q.publish("search", "rebuild index", unique="index")
         self.assertEqual(
             [self.bodies("mails"), self.bodies("search")],
@@ -197,16 +197,22 @@ class ManualTest(PageTest):
         shop = self.execute("Store a step")
         shop["charge"] = lambda _, key: seen.append(key)
         handle = self.execute("Test without sleeping", worker=shop["worker"])["handle"]
-        self.assertEqual(set(seen), {f"orders/{handle.id}/charge"})
+        self.assertEqual((len(set(seen)), handle.state()), (1, "done"))
         run("Commit a step with keys, locks and messages", "{shop}orders")
         self.assertEqual((q.get("{shop}reserved"), self.bodies("{shop}mails")), (b"1", ["reserved"]))
         names = self.execute("Wait for a signal")
         names["worker"].run_until_empty()
-        self.assertEqual(q.job("expenses", names["info"].first_id).result(), {"by": "accounting"})
+        self.assertEqual((names["is_in_time"], names["expense"].result()), (True, {"by": "accounting"}))
         self.execute("Test a timeout", worker=names["worker"])
         album, worker = run("Do work in parallel", "{photos}albums", '["a", "bc"]')
         self.assertEqual([info.priority for info in q.jobs("{photos}resize")], [9, 9])
-        q.worker("{photos}resize")(lambda job: len(job.body)).run_until_empty()
+        q.nack(*q.fetch("{photos}resize"), dead=True)
+        resize = q.worker("{photos}resize")(lambda job: len(job.body))
+        resize.run_until_empty()
+        worker.run_until_empty()
+        self.assertEqual(album.state(), "dead")
+        self.execute("Retry or cancel a job with its children")
+        resize.run_until_empty()
         worker.run_until_empty()
         self.assertEqual(album.result(), [1, 2])
 
@@ -271,6 +277,8 @@ class ManualTest(PageTest):
         seen = []
         bad = self.q.submit("reports", "no JSON")
         shop = self.execute("Get a result")
+        self.execute("Give a job a name")
+        self.execute("See what has happened")
         self.execute("Find, retry and remove jobs", print=lambda id, reason: seen.append(id))
         self.assertEqual((seen, bad.state()), ([bad.id], "ready"))
         self.execute("Cancel a job and submit it again")
@@ -306,7 +314,7 @@ class ManualTest(PageTest):
         job, calls = self.q.publish(jobs, "44.png"), []
 
         def update_database(_, idempotency_key, token):
-            calls.append((idempotency_key, token, self.holders(f"{jobs}/{job}")[0]["token"]))
+            calls.append((idempotency_key, token, self.holders(idempotency_key)[0]["token"]))
             if len(calls) == 1:
                 raise quorate.Reject("the reply of the database is lost")
 
@@ -315,7 +323,7 @@ class ManualTest(PageTest):
         self.q.retry_jobs(jobs, job)
         worker.run_until_empty()
         keys, tokens, held_tokens = zip(*calls, strict=True)
-        self.assertEqual((keys, tokens), ((f"{jobs}/{job}",) * max(len(calls), 2), held_tokens))
+        self.assertEqual((keys, tokens), (keys[:1] * max(len(calls), 2), held_tokens))
         self.assertEqual(self.bodies(emails), ["done"])
 
     def test_elections(self):

@@ -11,7 +11,9 @@ from stage import Stage
 
 _ROOT = Path(__file__).resolve().parents[3]
 _ORDERS = 1000
-_OLD = (_ROOT / "examples" / "orders" / "pipeline.py").read_text()
+_EXAMPLE = (_ROOT / "examples" / "orders" / "pipeline.py").read_text()
+# In the totals, a lost step could hide a doubled one.
+_OLD = _EXAMPLE.replace('"{shop}totals"', '"{shop}order:" + str(job.data["number"])')
 _APPROVAL = "        if job.wait_for("
 _NEW = _OLD.replace(_APPROVAL, f'        job.step("screen", lambda: book(job, "screens"))\n{_APPROVAL}')
 # Of five orders, one has an unknown item, and one is declined.
@@ -89,7 +91,7 @@ def _expected(number: int) -> dict[str, str]:
 
 
 def orders(stage: Stage) -> list[str]:
-    assert _NEW != _OLD
+    assert _NEW != _OLD != _EXAMPLE
     with ExitStack() as cleanup:
         shop = Shop(stage.cluster, cleanup)
         shop.begin("place", 0, _ORDERS)
