@@ -428,6 +428,19 @@ bugs! {
     /// SET with PXAT gets an error.
     UnixDeadlineRefused,
 
+    /// On a node without a replica, a waiting request gets an error when its leader changes.
+    WaitEndsWithLeader,
+    /// A node never asks whether a request still waits, although its reply may have been lost.
+    WaitsNeverChecked,
+    /// A waiting request stays in its shard after its client has got an error.
+    FailedWaitKept,
+    /// A withdrawal takes a lock or a job although its client has asked for it again.
+    RepeatedWaitWithdrawn,
+    /// A leader with a stalled disk hands over although its successor needs a stalled disk too.
+    StalledLeaderAlwaysResigns,
+    /// Leadership returns to a disk after each of its stalls.
+    StallsForgotten,
+
     /// A snapshot does not load if a stored reply has outlasted its client session.
     OrphanedReplyRefused,
     /// The hash of a long value lacks the zeros with which SETRANGE fills a gap.

@@ -25,11 +25,11 @@ use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::peer::{ClientReport, OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
 
-use crate::closed_connections::ClosedConnections;
 use crate::deliberate_bugs::ActiveBug;
 use crate::effect::{Effect, Effects, Level, ReleaseOutcome};
 use crate::journal::Meta;
-use crate::router::{InternalRequest, REPORTED_CLIENTS_MAX, Router};
+use crate::release_reports::ReleaseReports;
+use crate::router::{InternalRequest, REPORTED_CLIENTS_MAX, Release, Router};
 use crate::shard_set::ShardSet;
 use crate::shard_time::{RENEWAL_LEAD_US, whole_second_us};
 use crate::state::outcome::EndedBy;
@@ -86,7 +86,7 @@ pub(crate) struct NodeSessions {
     client_reports: u64,
     /// The shards that have not answered a `ClientReport`. A second one could overtake it.
     reporting: ShardSet,
-    closed: ClosedConnections,
+    releases: ReleaseReports,
     /// The wall clock minus the time of the node.
     wall_offset_ms: i64,
     renunciation: Renunciation,
@@ -110,7 +110,7 @@ impl NodeSessions {
             renew_clients_at_us: BTreeMap::new(),
             client_reports: 0,
             reporting: ShardSet::default(),
-            closed: ClosedConnections::default(),
+            releases: ReleaseReports::default(),
             wall_offset_ms: 0,
             renunciation: Renunciation::None,
             is_announcing: false,
@@ -161,7 +161,8 @@ impl NodeSessions {
             }
         }
         self.users.announce_validity(fx);
-        is_urgent |= !self.closed.is_empty() && self.closed.send(now, self.cluster_level, router);
+        self.releases.add_withdrawals(router);
+        is_urgent |= !self.releases.is_empty() && self.releases.send(now, self.cluster_level, router);
         is_urgent |= router.has_resumed_clients() && self.renew_resumed_clients(now, router);
         is_urgent |= self.cluster_level.has(LevelChange::Users) && self.users.send_request(now, router);
         is_urgent
@@ -265,15 +266,16 @@ impl NodeSessions {
         router: &mut Router,
     ) {
         for (shard, conn) in closed {
-            self.closed.add(shard, conn, by);
+            self.releases.add(shard, Release::Connection(conn, by));
         }
-        self.closed.send(now, self.cluster_level, router);
+        self.releases.add_withdrawals(router);
+        self.releases.send(now, self.cluster_level, router);
     }
 
-    /// Returns true if the shards know of all closed connections.
+    /// Returns true if the shards know of all closed connections and withdrawn requests.
     #[must_use]
-    pub(crate) fn has_reported_closed(&self) -> bool {
-        self.closed.is_empty()
+    pub(crate) fn has_reported_releases(&self) -> bool {
+        self.releases.is_empty()
     }
 
     /// Asks shard 0 to treat all former replicas of this node as lost. Returns the node's new life,
@@ -346,11 +348,11 @@ impl NodeSessions {
                 let life = number_in(reply).and_then(|life| u32::try_from(life).ok());
                 self.renunciation = life.map_or(Renunciation::None, |life| Renunciation::Granted { life });
             }
-            InternalRequest::CloseConnection(shard, conn, by) => {
-                self.closed.note_reply(shard);
+            InternalRequest::Release(shard, release) => {
+                self.releases.note_reply(shard);
                 if matches!(ReleaseOutcome::of(reply), ReleaseOutcome::Failed) {
-                    self.closed.add(shard, conn, by);
-                    self.closed.pause(shard, now + RETRY_US);
+                    self.releases.add(shard, release);
+                    self.releases.pause(shard, now + RETRY_US);
                 }
             }
         }

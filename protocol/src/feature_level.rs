@@ -172,6 +172,9 @@ pub enum LevelChange {
     /// Near the limit of memory or disk space, a leader lets only some jobs run (`Work::HoldJobs`).
     /// A child stores its seniority, and nodes report how much disk space they have.
     JobsWaitForRoom,
+    /// Locks and leases name the request that got them, so that a node can take it back after its
+    /// client has got an error (`Work::Withdraw`).
+    FailedWaitsWithdrawn,
     /// QSTEPS and QSIGNAL have the rights of their user, and check them for a dead letter.
     DeadStepsNeedRights,
     /// The checks of a transaction know what its earlier commands do to a job.
@@ -268,7 +271,7 @@ impl LevelChange {
             Self::DeadStepsNeedRights | Self::TransactionFollowsJobs | Self::TtlEndsByGroup => {
                 FeatureLevel(5)
             }
-            Self::JobsWaitForRoom => FeatureLevel(5),
+            Self::JobsWaitForRoom | Self::FailedWaitsWithdrawn => FeatureLevel(5),
         }
     }
 }

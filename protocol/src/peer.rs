@@ -40,7 +40,8 @@ pub use crate::shared_work::SharedWork;
 pub use crate::snapshot_messages::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 use crate::wire::{Malformed, Wire};
 pub use crate::work::{
-    CancelledRequest, ClientReport, HistorySize, OpenSession, Renewal, UsersConfirmation, UsersPage, Work,
+    CancelledRequest, ClientReport, HistorySize, OpenSession, Renewal, UsersConfirmation, UsersPage,
+    WithdrawnRequest, Work,
 };
 use crate::{wire_enum, wire_struct};
 
@@ -353,6 +354,19 @@ pub struct ForwardedRequest {
     /// What the shard must do: a command of a client, or a task of a node, such as renewing its
     /// session.
     pub work: SharedWork,
+}
+
+impl ForwardedRequest {
+    /// With this bit in its number, a `Work::SeeIndex` asks whether the request without the bit
+    /// still waits in the shard. If so, the reply is OK instead of an index. A leader before 0.5.0
+    /// always returns an index, so the question needs no feature level.
+    pub const WAIT_CHECK: u64 = 1 << 63;
+
+    /// Returns the request about which the request with this number asks, if any.
+    #[must_use]
+    pub fn checked_wait(request: u64) -> Option<u64> {
+        request.checked_sub(Self::WAIT_CHECK)
+    }
 }
 
 impl Wire for ForwardedRequest {

@@ -120,7 +120,7 @@ wire_enum! {
         Renounce(node: NodeId) = 11,
         /// Returns a log index that covers every write that was acknowledged before this request.
         /// SNAPSHOT uses it to wait until the snapshot contains these writes. This is a read, which
-        /// is not logged.
+        /// is not logged. See also `ForwardedRequest::WAIT_CHECK`.
         SeeIndex = 12,
         /// Removes keys to free memory. Each key comes with the version that it had when it was
         /// chosen. If its version has changed since, because the key was written, it is not
@@ -159,6 +159,9 @@ wire_enum! {
         /// Drops the oldest events of the longest histories, until all together have at most this
         /// size. Returns their number. The work of one request is limited, so it may drop fewer.
         DropEvents(kept: HistorySize) = 27,
+        /// Takes back a LOCK or FETCH whose client has got an error: ends its wait, or releases
+        /// what it has got. Returns OK.
+        Withdraw(withdrawn: Box<WithdrawnRequest>) = 28,
     }
 }
 
@@ -186,7 +189,24 @@ wire_struct! {
     }
 }
 
+wire_struct! {
+    /// The request that a `Work::Withdraw` names.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct WithdrawnRequest {
+        /// The attempt that has failed.
+        pub request: CancelledRequest,
+        /// The name and the OWNER of a LOCK. `None` for a FETCH.
+        pub lock: Option<(Bytes, Option<Bytes>)>,
+    }
+}
+
 impl Work {
+    /// The connection of a client whose earlier requests this request of a node must not overtake.
+    #[must_use]
+    pub fn followed_conn(&self) -> Option<ConnId> {
+        if let Self::Withdraw(withdrawn) = self { Some(withdrawn.request.conn) } else { self.ended_conn() }
+    }
+
     /// The connection whose end this request reports.
     #[must_use]
     pub fn ended_conn(&self) -> Option<ConnId> {
@@ -213,6 +233,7 @@ impl Work {
             Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
             Self::OpenUserClient(_) | Self::SeeUsers(_) | Self::ConfirmUsers(_) => LevelChange::Users.level(),
             Self::Cancel(_) | Self::CancelFill(_) => LevelChange::CancelledWaits.level(),
+            Self::Withdraw(_) => LevelChange::FailedWaitsWithdrawn.level(),
             Self::CloseClient(_) => LevelChange::MoreClientSessions.level(),
             _ => FeatureLevel::FIRST,
         }

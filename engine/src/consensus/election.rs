@@ -161,6 +161,10 @@ impl ElectionTimer {
         self.backoff.begin_election(term);
     }
 
+    pub(super) fn await_slow_votes(&mut self) {
+        self.backoff.await_slow_votes();
+    }
+
     /// Passes a tick to the `raft` crate, or holds it back, or campaigns.
     pub(super) fn tick(
         &mut self,

@@ -7,7 +7,8 @@
 //! The delay is twice the time that this write took: the disks of a cluster are usually alike, and
 //! a vote may wait behind another write. If that is too short, elections fail, and each one doubles
 //! the delay. The delay rises with the rank, so that after a split vote one replica is a whole
-//! write ahead of the others.
+//! write ahead of the others. A candidate with a fast disk that needs the vote of a stalled one
+//! takes the longest delay at once.
 //!
 //! Invariant: on fast disks, the first election after the loss of a leader is not delayed.
 
@@ -34,11 +35,13 @@ pub(super) struct ElectionBackoff {
     write_ticks: usize,
     /// The time since this write.
     waited_ticks: usize,
+    /// True if this replica is a candidate, and a vote that it needs waits for a stalled disk.
+    awaits_slow_votes: bool,
 }
 
 impl ElectionBackoff {
     pub(super) fn new(term: Term) -> Self {
-        Self { led_term: term, backoff_ticks: 0, write_ticks: 0, waited_ticks: 0 }
+        Self { led_term: term, backoff_ticks: 0, write_ticks: 0, waited_ticks: 0, awaits_slow_votes: false }
     }
 
     /// Called when the replica begins to write a new term or vote.
@@ -50,6 +53,11 @@ impl ElectionBackoff {
             _ => (2 * self.backoff_ticks).clamp(8 * ELECTION_TICKS, DELAY_TICKS_MAX),
         };
         *self = Self { backoff_ticks, ..Self::new(self.led_term) };
+    }
+
+    /// Lasts until the next election begins.
+    pub(super) fn await_slow_votes(&mut self) {
+        self.awaits_slow_votes = true;
     }
 
     /// Processes a tick without a leader. Returns true if the election timeout stands still.
@@ -64,6 +72,7 @@ impl ElectionBackoff {
         let delay_ticks = (2 * write_ticks).max(self.backoff_ticks).min(DELAY_TICKS_MAX);
         let rank_ticks = (2 * write_ticks.max(self.backoff_ticks)).min(RANK_TICKS_MAX);
         self.waited_ticks <= delay_ticks + rank_ticks * rank.min(RANK_MAX)
+            || (self.awaits_slow_votes && self.waited_ticks <= DELAY_TICKS_MAX)
     }
 }
 

@@ -32,6 +32,8 @@ const _: () =
 pub(super) struct Candidates<'a> {
     pub(super) me: NodeId,
     pub(super) fitness: Fitness,
+    /// True if `reports` show whether other disks have stalled together with that of this node.
+    pub(super) knows_other_disks: bool,
     pub(super) reports: &'a PeerReports,
     pub(super) health: &'a HealthWatch,
 }
@@ -45,6 +47,12 @@ impl Candidates<'_> {
         self.health.reach(node) != Reach::Less
     }
 
+    /// Returns true if a shard could commit without this node, and without another impaired one.
+    fn has_willing_majority(&self, voters: &[Replica]) -> bool {
+        let willing = voters.iter().filter(|voter| voter.node != self.me && self.is_willing(voter.node));
+        self.knows_other_disks && 2 * willing.count() > voters.len()
+    }
+
     /// Returns the nodes that would be better leaders of a shard than this one, the best first.
     fn better_leaders(&self, id: ShardId, wanted: &[NodeId], rules: &PlacementRules) -> Vec<NodeId> {
         let willing = || wanted.iter().copied().filter(|node| self.is_willing(*node));
@@ -54,7 +62,8 @@ impl Candidates<'_> {
         let is_worthwhile = |(at, node): &(usize, NodeId)| *at == 0 || !is_wanted || gains_zone(*node);
         let is_chosen = rules.leader_zone.is_some() || rules.chosen_leaders.contains_key(&id);
         let stays = self.fitness == Fitness::SlowDisk && is_wanted && !is_chosen;
-        let first = willing().enumerate().find(|(_, node)| self.reaches_enough(*node));
+        let is_trusted = |node: &NodeId| is_chosen || !is_wanted || !self.health.may_stall_again(*node);
+        let first = willing().filter(is_trusted).enumerate().find(|(_, node)| self.reaches_enough(*node));
         let preferred =
             first.filter(is_worthwhile).map(|(_, node)| node).filter(|node| *node != self.me && !stays);
         willing().filter(|node| self.health.reach(*node) == Reach::More).chain(preferred).collect()
@@ -80,11 +89,16 @@ pub(super) fn balance(
     let may_lead = |node| is_willing(node) && candidates.reaches_enough(node);
     for (id, shard) in shards.iter_mut() {
         let wanted = members.placement().voters(id);
-        shard.set_election_priority(rank(wanted, me), fitness == Fitness::Unfit);
+        shard.set_election_priority(rank(wanted, me), fitness.avoids_leadership());
         shard.compact();
         let is_lost = |replica: Replica| replica.life() < life(replica.node) || reports.is_lost(id, replica);
         let has_changed = shard.balance(now, wanted, is_lost, life, |node| reports.is_in_contact(now, node));
-        if fitness == Fitness::Unfit {
+        if fitness == Fitness::StalledDisk
+            && !candidates.has_willing_majority(&shard.consensus().conf().voters)
+        {
+            continue;
+        }
+        if fitness.avoids_leadership() {
             // A leader that some members do not reach is better than none.
             let _ = shard.transfer_leadership(now, may_lead) || shard.transfer_leadership(now, is_willing);
         } else if !has_changed && may_transfer {

@@ -15,6 +15,7 @@ mod lag_log;
 mod leaders;
 mod reach;
 mod replicas;
+mod stalled_peers;
 mod stop_risk;
 mod zone_risk;
 
@@ -23,7 +24,7 @@ use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::health::{HealthReport, Impairment, ReplicaHealth};
-use quorate_protocol::id::{NodeId, ShardId};
+use quorate_protocol::id::{NodeId, Replica, ShardId};
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{LedShard, LinkFrame, RaftFrame};
 
@@ -47,6 +48,7 @@ use leaders::Leaders;
 pub(super) use reach::Reach;
 use reach::{CurrentReports, ReachComparison};
 use replicas::{CommitHistory, Evidence};
+use stalled_peers::StalledPeers;
 use stop_risk::StopCheck;
 pub use stop_risk::StopRisk;
 use zone_risk::ZoneCheck;
@@ -61,8 +63,17 @@ pub(super) enum Fitness {
     Fit,
     /// On a slow disk, an election costs more than a preferred leader is worth.
     SlowDisk,
-    /// The node avoids leadership: it is about to stop, or its disk is full or has stalled.
+    /// The node avoids leadership. But it keeps a shard whose writes would need a stalled disk
+    /// under any leader.
+    StalledDisk,
+    /// The node avoids leadership: it is about to stop, or its disk is full or hangs.
     Unfit,
+}
+
+impl Fitness {
+    pub(super) fn avoids_leadership(self) -> bool {
+        matches!(self, Self::StalledDisk | Self::Unfit)
+    }
 }
 
 /// The parts of the engine that a check of the health reads.
@@ -96,6 +107,7 @@ pub(super) struct HealthWatch {
     history: CommitHistory,
     lag_log: LagLog,
     impaired_nodes: ImpairedNodes,
+    stalled_peers: StalledPeers,
     stop_check: StopCheck,
     /// `None` in a cluster without zones.
     pub(super) survives_zone_loss: Option<Result<(), ZoneRisk>>,
@@ -125,6 +137,7 @@ impl HealthWatch {
             history: CommitHistory::default(),
             lag_log: LagLog::default(),
             impaired_nodes: ImpairedNodes::default(),
+            stalled_peers: StalledPeers::default(),
             stop_check: StopCheck::new(meta.shards),
             survives_zone_loss: None,
             reports: BTreeMap::new(),
@@ -156,7 +169,8 @@ impl HealthWatch {
         self.stop_check.set_required(now, led.shard, from, led.required.clone());
     }
 
-    pub(super) fn receive_report(&mut self, from: NodeId, report: HealthReport) {
+    pub(super) fn receive_report(&mut self, now: u64, from: NodeId, report: HealthReport) {
+        self.stalled_peers.note(now, from, report.impairment == Some(Impairment::SlowDisk));
         self.reports.insert(from, report);
     }
 
@@ -309,13 +323,28 @@ impl HealthWatch {
 /// Results.
 impl HealthWatch {
     pub(super) fn fitness(&self, is_stopping: bool, is_disk_full: bool) -> Fitness {
-        if is_stopping || is_disk_full || self.disk_speed.is_stalled() {
+        if is_stopping || is_disk_full || self.disk_speed.hangs() {
             Fitness::Unfit
+        } else if self.disk_speed.is_stalled() {
+            Fitness::StalledDisk
         } else if self.disk_speed.is_slow() {
             Fitness::SlowDisk
         } else {
             Fitness::Fit
         }
+    }
+
+    /// Returns true if the disk of another node has stalled repeatedly, and not long ago.
+    pub(super) fn may_stall_again(&self, node: NodeId) -> bool {
+        self.stalled_peers.may_stall_again(self.last_tick_us, node) && !self.bug.is(Bug::StallsForgotten)
+    }
+
+    /// Returns true if the disk of this node is fast, but an election among these voters needs a
+    /// stalled one.
+    pub(super) fn needs_slow_vote(&self, voters: &[Replica]) -> bool {
+        let reports = || voters.iter().filter_map(|voter| self.reports.get(&voter.node));
+        let stalled = reports().filter(|report| report.impairment == Some(Impairment::SlowDisk)).count();
+        stalled > 0 && 2 * (reports().count() - stalled) <= voters.len() && !self.disk_speed.is_stalled()
     }
 
     /// Returns true if this node has recently heard from a leader of shard 0, and can reach it.

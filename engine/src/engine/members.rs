@@ -152,6 +152,11 @@ impl Members {
         core::mem::take(&mut self.is_unwritten).then(|| self.list.clone())
     }
 
+    /// Makes the node write its stored list once more, which tests the disk and changes nothing.
+    pub(super) fn write_again(&mut self) {
+        self.is_unwritten |= self.list.version > 0;
+    }
+
     /// Sends the list to a node that has reported `version`, if that is older.
     pub(super) fn send_if_newer(&self, to: NodeId, version: Index, fx: &mut Effects) {
         if version < self.list.version {

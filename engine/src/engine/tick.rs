@@ -7,7 +7,8 @@ use super::health::{DIGEST_TICKS, Fitness, Observed};
 use super::peer_reports::REPORT_TICKS;
 use super::resources::RESOURCE_REPORT_TICKS;
 use super::{Engine, Phase, warning};
-use crate::consensus::HEARTBEAT_TICKS;
+use crate::consensus::{HEARTBEAT_TICKS, Role};
+use crate::deliberate_bugs::Bug;
 use crate::effect::{Effect, Effects, Level};
 use crate::timing::{ELECTION_TIMEOUT, Timing};
 
@@ -19,6 +20,10 @@ impl Engine {
         let timing = self.choose_timing(now, fx);
         let is_heartbeat_due = self.ticks.is_multiple_of(HEARTBEAT_TICKS as u64);
         for (_, shard) in self.shards.iter_mut() {
+            let consensus = shard.consensus();
+            if consensus.role() == Role::Candidate && self.health.needs_slow_vote(&consensus.conf().voters) {
+                shard.await_slow_votes();
+            }
             shard.tick(now, is_heartbeat_due, timing);
         }
         // All shards must check their deadlines.
@@ -27,9 +32,12 @@ impl Engine {
         self.watch_resources(now, fx);
         self.health.set_timing(timing);
         self.health.tick(now, self.writes.oldest_start(), &self.led_shards, &mut self.notices);
+        if self.health.disk_speed.needs_test(now) {
+            self.members.write_again();
+        }
         if self.ticks.is_multiple_of(REPORT_TICKS) {
             self.check_health(now, fx);
-            self.manage_replicas(now);
+            self.manage_replicas(now, timing);
         }
         self.members.announce_move(now, self.levels.known(), &mut self.router);
         self.announce_level(fx);
@@ -88,7 +96,7 @@ impl Engine {
         }
     }
 
-    fn manage_replicas(&mut self, now: u64) {
+    fn manage_replicas(&mut self, now: u64, timing: Timing) {
         let (fitness, leads_first_shard) = (self.fitness(), self.leads_first_shard());
         let Self { meta, shards, members, peer_reports, router, .. } = self;
         let may_transfer = self.ticks.is_multiple_of(TRANSFER_TICKS);
@@ -106,11 +114,21 @@ impl Engine {
         if let Some(work) = members.announcement() {
             self.sessions.announce(now, work, router);
         }
-        let candidates = Candidates { me: meta.node, fitness, reports: peer_reports, health: &self.health };
+        let knows_other_disks = self.health.disk_speed.can_compare(now, timing);
+        let candidates = Candidates {
+            me: meta.node,
+            fitness,
+            knows_other_disks,
+            reports: peer_reports,
+            health: &self.health,
+        };
         balance(now, may_transfer, shards, members, &candidates);
     }
 
     pub(super) fn fitness(&self) -> Fitness {
-        self.health.fitness(self.phase == Phase::Resigning, self.resources.disk().is_full())
+        match self.health.fitness(self.phase == Phase::Resigning, self.resources.disk().is_full()) {
+            Fitness::StalledDisk if self.bug.is(Bug::StalledLeaderAlwaysResigns) => Fitness::Unfit,
+            fitness => fitness,
+        }
     }
 }

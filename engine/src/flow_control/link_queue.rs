@@ -5,7 +5,7 @@
 //! pieces, and small frames between the pieces.
 //!
 //! Invariant: the requests, replies and pushes of a connection stay in order, and the report of its
-//! end follows its requests.
+//! end or of a withdrawal follows its requests.
 
 use alloc::collections::btree_map::Entry;
 use alloc::collections::{BTreeMap, VecDeque};
@@ -147,7 +147,7 @@ impl LinkQueue {
         match frame {
             LinkFrame::Forward(Forward { shard, term, conn, rejection_epoch, requests }) => {
                 let describe = |ForwardedRequest { work, .. }: &_| {
-                    (work.ended_conn().unwrap_or(conn).conn_number, work.weight())
+                    (work.followed_conn().unwrap_or(conn).conn_number, work.weight())
                 };
                 self.add_items(requests, describe, |requests| {
                     LinkFrame::Forward(Forward { shard, term, conn, rejection_epoch, requests })

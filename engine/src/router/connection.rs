@@ -6,9 +6,8 @@
 //!   session, which prevents a second effect. Or the first attempt certainly has no effect, because
 //!   the local replica has applied an entry of a newer term and has not found the write in the log
 //!   before.
-//! - A request such as LOCK WAIT is in the log while it waits. If the leader fails meanwhile, a
-//!   node with a replica of the shard need not send the request again: its own replica reports the
-//!   outcome when it applies the log.
+//! - A request such as LOCK WAIT is in the log while it waits. So it outlasts its leader, and is
+//!   not sent again (`waits.rs`).
 //! - A request can name only a client session that its connection has opened or resumed, and only
 //!   such sessions are kept alive. A connection cannot resume the session of another user: it looks
 //!   ended. So only the opening of a session must tell the shard about the user.
@@ -20,6 +19,7 @@ mod cancel;
 mod dispatch;
 mod responses;
 mod timeouts;
+mod waits;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -222,7 +222,7 @@ impl Connection {
     pub(super) fn skipped(&mut self, shard: ShardId) {
         let parts = self.requests.iter_mut().flat_map(|(_, request)| &mut request.parts);
         for part in parts.filter(|part| part.shard == shard) {
-            part.waits = false;
+            part.doubt_wait();
             part.may_miss_outcome = true;
         }
     }

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use quorate_protocol::id::{Boot, ClientId, ConnId, NodeId, SessionId, ShardId, Term};
-use quorate_protocol::peer::{Forward, ForwardedRequest, Work};
+use quorate_protocol::peer::{Forward, ForwardedRequest, WithdrawnRequest, Work};
 use quorate_protocol::reply::Reply;
 
 use super::connected_clients::ConnectedClients;
@@ -54,6 +54,7 @@ pub(super) struct Output {
     run_length: usize,
     /// Each `Work::Cancel` that the connection of the node must send.
     pub(super) cancels: Vec<(ShardId, Work)>,
+    pub(super) withdrawals: Vec<(ShardId, WithdrawnRequest)>,
     pub(super) effects: Effects,
     pub(super) internal_replies: Vec<(InternalRequest, u64, Reply)>,
     pub(super) snapshot_tasks: Vec<(u64, u64, SnapshotTask)>,

@@ -31,7 +31,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::{Boot, ClientId, ConnId, NodeId, SessionId, ShardId, Term};
 use quorate_protocol::op::shard_of_topic;
-use quorate_protocol::peer::{Answer, Forward, Push, Response, Work};
+use quorate_protocol::peer::{Answer, Forward, Push, Response, WithdrawnRequest, Work};
 use quorate_protocol::reply::Reply;
 
 use crate::cache::client::CacheClient;
@@ -47,7 +47,7 @@ use connection::{Connection, NODE_CONNECTION};
 use context::{Context, Output};
 pub(crate) use level_check::{LevelCheck, MemberLevels, level_error};
 use pending_request::PendingRequest;
-pub use pending_request::{InternalRequest, LiveTask, SnapshotTask};
+pub use pending_request::{InternalRequest, LiveTask, Release, SnapshotTask};
 use routes::Routes;
 use standstill::Standstill;
 use sweep::Sweep;
@@ -248,6 +248,7 @@ impl Router {
             self.ctx.output.effects.push(Effect::Close { conn, reason: reason.into() });
             // Only the leader knows waiting reads, so they do not end with the session.
             let has_reads = self.connections.get(&conn).is_some_and(|it| it.may_wait_to_read(shard));
+            self.withdraw_unanswered(conn);
             to_notify.extend(self.disconnected(conn).into_iter().filter(|(to, _)| *to != shard || has_reads));
         }
         to_notify
@@ -299,6 +300,13 @@ impl Router {
             self.clients(client.shard()).replace(Some(*client), None);
         }
         conn.close(&mut self.ctx)
+    }
+
+    /// Called before `disconnected` if the connection ends because of this node.
+    pub(crate) fn withdraw_unanswered(&mut self, conn_number: u64) {
+        if let Some(conn) = self.connections.get(&conn_number) {
+            conn.withdraw_unanswered(&mut self.ctx);
+        }
     }
 
     /// See `Input::InputEnded`.
@@ -466,6 +474,7 @@ impl Router {
         self.next_checked = clients.next().unwrap_or(0);
         for number in [NODE_CONNECTION].into_iter().chain(checked) {
             let Some(conn) = self.connections.get_mut(&number) else { continue };
+            conn.check_waits(&mut self.ctx);
             conn.time_out_sent(now, &mut self.ctx);
             conn.time_out_pending(now, &mut self.ctx);
             conn.repeat_cancels(now, &mut self.ctx);
@@ -514,6 +523,11 @@ impl Router {
     /// Returns the requests that must be sent to the leaders of shards, and removes them here.
     pub fn take_forwards(&mut self) -> Vec<(NodeId, Forward)> {
         core::mem::take(&mut self.ctx.output.forwards)
+    }
+
+    /// Returns the requests that their shards must take back.
+    pub(crate) fn take_withdrawals(&mut self) -> Vec<(ShardId, WithdrawnRequest)> {
+        core::mem::take(&mut self.ctx.output.withdrawals)
     }
 
     /// Moves the router's new effects to `fx`.

@@ -9,7 +9,7 @@ use quorate_protocol::id::{ClientId, ClientSeq, ConnId, Index, NodeId, SessionId
 use quorate_protocol::limits::REDRIVE_TIMEOUT;
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::op::{Group, Op, shard_of_key};
-use quorate_protocol::peer::{SharedWork, SnapshotAt, UsersConfirmation, Work};
+use quorate_protocol::peer::{SharedWork, SnapshotAt, UsersConfirmation, WithdrawnRequest, Work};
 use quorate_protocol::reply::{Code, Reply};
 use smallvec::SmallVec;
 
@@ -31,8 +31,8 @@ pub enum InternalRequest {
     RenewClients(ShardId, Vec<ClientId>),
     /// Reports that these client sessions have come or gone.
     ReportClients(ShardId, Vec<ClientId>),
-    /// Reports that a connection has closed.
-    CloseConnection(ShardId, ConnId, EndedBy),
+    /// Reports that a connection has closed, or withdraws a request.
+    Release(ShardId, Release),
     /// Removes a leaving member from the member list, because it holds no replica any more.
     ForgetMember(NodeId),
     /// Declares all former replicas of this node lost, because this node cannot read their records.
@@ -45,6 +45,25 @@ pub enum InternalRequest {
     /// Reads changed users for this node's copy.
     ReadUsers,
     ConfirmUsers(UsersConfirmation),
+}
+
+/// What a shard must release, because no client can use it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Release {
+    Connection(ConnId, EndedBy),
+    Request(Box<WithdrawnRequest>),
+}
+
+/// What the node knows of a request that has begun to wait in its shard (`connection/waits.rs`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum ShardWait {
+    Confirmed,
+    /// The reply may have been lost.
+    Unconfirmed,
+    /// The node has asked the leader whether the request still waits.
+    Checking,
+    /// The leader has said no, at `Sent::at_us`. The reply may be on its way from the former one.
+    Ended,
 }
 
 /// The leader to which a part was sent, and when.
@@ -74,9 +93,9 @@ pub(super) struct Part {
     /// True if the part was sent before and got no response, so that it may have taken effect
     /// already. If it is refused now, the client must not be promised that it had no effect.
     pub(super) maybe_applied: bool,
-    /// True if the shard has accepted the request, which now waits there for a lock or a message.
+    /// Set if the shard has accepted the request, which now waits there for a lock or a message.
     /// It is in the log, so it survives a change of the leader.
-    pub(super) waits: bool,
+    pub(super) wait: Option<ShardWait>,
     /// True if the local replica may have skipped the log entry of this part, because it installed
     /// a snapshot instead. So even if the replica has reported no outcome, the part may have taken
     /// effect.
@@ -95,7 +114,7 @@ impl Part {
             work: work.into(),
             attempt: 0,
             maybe_applied: false,
-            waits: false,
+            wait: None,
             may_miss_outcome: true,
             state: PartState::Pending,
         }
@@ -107,6 +126,13 @@ impl Part {
 
     pub(super) fn is_sent(&self) -> bool {
         matches!(self.state, PartState::Sent(_))
+    }
+
+    /// Notes that the reply to a waiting request may have been lost.
+    pub(super) fn doubt_wait(&mut self) {
+        if matches!(self.wait, Some(ShardWait::Confirmed | ShardWait::Checking)) {
+            self.wait = Some(ShardWait::Unconfirmed);
+        }
     }
 
     /// Returns how the part was sent, if it waits for a response of this shard.

@@ -5,14 +5,16 @@
 //! - The leader replies to the connections of all nodes. Every other replica also replies, but only
 //!   to the connections of its own node. So a client on such a node gets its reply even if the
 //!   leader fails.
+//! - A former leader still replies to all nodes for the entries that it has proposed. The next one
+//!   may have applied them as a follower, and then a node without a replica would get no reply.
 //! - Entries that were in the log when the node started cause no replies. The connections of this
 //!   node ended with the restart. Clients of other nodes have got their replies from other
 //!   replicas, or learn that the outcome is unknown.
 //! - An entry can cause messages to subscribers and lines for the node's log output. Only the
-//!   leader that proposed the entry sends them, so none is sent twice.
+//!   replica that proposed the entry sends them, so none is sent twice.
 
 use bytes::Bytes;
-use quorate_protocol::id::{Index, LogPos, NodeId};
+use quorate_protocol::id::{Index, LogPos, NodeId, Term};
 use quorate_protocol::limits::REPLY_MAX;
 use quorate_protocol::peer::{Push, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
@@ -36,6 +38,8 @@ pub(super) struct Applier<'a> {
     pub bug: ActiveBug,
     /// The last index that was in the log when the node started.
     pub replayed: Index,
+    /// The last term in which this replica has led since the node started.
+    pub led_term: Option<Term>,
     pub applied: &'a mut AppliedState,
     pub leader: Option<&'a mut Leader>,
     pub output: &'a mut PendingOutput,
@@ -106,8 +110,15 @@ impl Applier<'_> {
         self.leader.as_ref().is_some_and(|leader| leader.term() == self.applied.term)
     }
 
+    /// Like `is_proposer`, but the term may have ended.
+    fn has_proposed(&self) -> bool {
+        self.led_term == Some(self.applied.term)
+    }
+
     fn audience(&self, answered: impl FnOnce() -> Option<Requester>) -> Audience {
-        if !self.is_proposer() && self.applied.index <= self.replayed {
+        if self.has_proposed() {
+            Audience::All
+        } else if self.applied.index <= self.replayed {
             Audience::Empty
         } else if self.leader.is_some() {
             Audience::All
@@ -186,7 +197,7 @@ impl Applier<'_> {
                     // the node of the client sends this message too.
                     let is_repeatable = matches!(push, Push::Lost(_) | Push::Removed(_));
                     let is_local = to.node == self.me && self.applied.index > self.replayed;
-                    if is_proposer || (is_repeatable && is_local) {
+                    if self.has_proposed() || (is_repeatable && is_local) {
                         self.output.push(to, push);
                     }
                 }

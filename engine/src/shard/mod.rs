@@ -106,6 +106,8 @@ pub(crate) struct Shard {
     config: ReplicaConfig,
     consensus: Consensus,
     leader: Option<Leader>,
+    /// The last term in which this replica has led.
+    led_term: Option<Term>,
 
     applied: AppliedState,
     state_status: StateStatus,
@@ -190,6 +192,7 @@ impl Shard {
             config,
             consensus,
             leader: None,
+            led_term: None,
             applied: AppliedState::before_first_entry(State::new(config.shard, meta), config.bug),
             state_status: StateStatus::Whole,
             replayed: 0,
@@ -452,6 +455,7 @@ impl Shard {
             me: self.consensus.me().node,
             bug: self.config.bug,
             replayed: self.replayed,
+            led_term: self.led_term,
             applied: &mut self.applied,
             leader: self.leader.as_mut(),
             output: &mut self.output,
@@ -486,6 +490,7 @@ impl Shard {
         self.end_term();
         if led_term.is_some() {
             self.counters.led += 1;
+            self.led_term = led_term;
             self.leader = Some(Leader::new(now, &self.config, &self.consensus, &self.applied));
         }
     }

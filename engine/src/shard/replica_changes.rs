@@ -94,6 +94,11 @@ impl Shard {
         self.consensus.conf().voters.len() > 1
     }
 
+    /// See `Consensus::await_slow_votes`.
+    pub(crate) fn await_slow_votes(&mut self) {
+        self.consensus.await_slow_votes();
+    }
+
     /// Sets the rank of this replica in elections: rank 0 campaigns first. A passive replica
     /// campaigns only if no other replica is elected for a long time.
     pub(crate) fn set_election_priority(&mut self, rank: usize, passive: bool) {

@@ -50,7 +50,8 @@ wire_struct! {
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Executed {
         /// The connection on which the client has sent the request last, and the number of the
-        /// request on this connection. The reply goes there.
+        /// request on this connection. The reply goes there. The number is 0 after another attempt
+        /// has got the reply of a waiting request.
         pub requester: Requester,
         /// The reply; `None` while the request still waits, for example for a lock.
         pub reply: Option<Reply>,
@@ -117,6 +118,29 @@ impl Dedup {
     #[must_use]
     pub fn is_retry(&self, seq: &ClientSeq) -> bool {
         self.executed.contains(&(seq.client, seq.seq))
+    }
+
+    /// Returns the row of a request, unless the client has repeated it since this attempt.
+    pub(super) fn latest_attempt(&self, requester: &Requester) -> Option<&Executed> {
+        let ClientSeq { client, seq, .. } = requester.client?;
+        self.executed.get(&(client, seq)).filter(|row| row.requester.is_same_attempt(requester))
+    }
+
+    /// Notes that another attempt has got the stored reply, so that the first one can no longer be
+    /// withdrawn. The row changes only once, because each change hashes the whole reply.
+    pub(super) fn note_repetition(&mut self, requester: &Requester) {
+        let Some(ClientSeq { client, seq, .. }) = requester.client else { return };
+        let is_first =
+            |row: &Executed| row.requester.request > 0 && !row.requester.is_same_attempt(requester);
+        if self.executed.get(&(client, seq)).is_some_and(is_first) && !self.bug.is(Bug::RepeatedWaitWithdrawn)
+        {
+            self.executed.change(&(client, seq), |row| row.requester.request = 0);
+        }
+    }
+
+    /// Removes a request whose effect was taken back.
+    pub(super) fn forget(&mut self, ClientSeq { client, seq, .. }: ClientSeq) {
+        self.remove_requests(client, (client, seq)..=(client, seq));
     }
 
     /// The number of requests that are stored for a client session: at most `CLIENT_WINDOW`.

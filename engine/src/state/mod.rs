@@ -36,6 +36,7 @@ mod transaction;
 #[cfg(test)]
 mod transcript;
 pub mod users;
+mod withdrawal;
 pub mod work_budget;
 
 use alloc::boxed::Box;
@@ -395,6 +396,7 @@ impl State {
                 self.queues.cancel(ctx, &request, out);
                 Reply::Nil
             }
+            Work::Withdraw(withdrawn) => self.withdraw(ctx, &withdrawn, out),
             Work::Evict(keys) => {
                 self.keys.evict(&keys);
                 Reply::OK
@@ -477,6 +479,11 @@ impl State {
     /// lock. The command is not executed again. But if it is a LOCK or RENEW, then later messages
     /// about this lock go to the connection of the retry.
     pub fn apply_repeated(&mut self, requester: &Requester, work: &Work) {
+        if self.level.has(LevelChange::FailedWaitsWithdrawn)
+            && matches!(work, Work::Op(op) if op.wait_ms() > 0)
+        {
+            self.dedup.note_repetition(requester);
+        }
         match work {
             Work::Op(Op::Multi(multi)) => {
                 for op in &multi.commands.0 {

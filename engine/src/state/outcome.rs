@@ -33,6 +33,15 @@ wire_struct! {
     }
 }
 
+impl Requester {
+    /// Returns true if both name the same request of the same connection. The session of its node
+    /// may differ.
+    pub(crate) fn is_same_attempt(&self, other: &Self) -> bool {
+        let attempt = |of: &Self| (of.conn.node, of.conn.conn_number, of.request);
+        attempt(self) == attempt(other)
+    }
+}
+
 /// The log position, the time and the level at which a command is applied. They are equal on every
 /// replica.
 #[derive(Debug, Clone, Copy)]

@@ -161,6 +161,10 @@ impl Users {
         out.push(Outcome::Waits { to: requester });
     }
 
+    pub(super) fn is_waiting(&self, requester: &Requester) -> bool {
+        self.waiting.iter().any(|(_, change)| change.requester.is_same_attempt(requester))
+    }
+
     /// Notes the version of a node's copy. Returns false if the session has ended.
     pub(super) fn confirm(&mut self, of: UsersConfirmation, sessions: &Sessions, out: &mut Outcomes) -> bool {
         if sessions.live_session(of.node) != Some(of.session) {

@@ -121,6 +121,13 @@ impl Plan {
             Bug::JobsNeverHeld | Bug::ReserveSharedByAllJobs | Bug::NewJobsAlwaysHeld => {
                 (self.progress, self.flows, self.clients) = (true, true, 0);
             }
+            Bug::WaitsNeverChecked => {
+                (self.progress, self.clients, self.nodes, self.shards) = (true, 0, 5, 4);
+                (self.partitions, self.link_cuts, self.fault_interval_us) = (false, true, 4000);
+                (self.crashes, self.membership, self.spares, self.disk_losses) = (false, false, 0, false);
+                (self.pauses, self.lossy, self.node_stops) = (false, false, false);
+                (self.slow_disks, self.full_disks, self.mapped_bit_flips) = (false, false, false);
+            }
             Bug::SnapshotOvertakesAppends => {
                 self.focus_on_old_log_entries();
                 (self.slow_links, self.lossy, self.fault_interval_us) = (true, true, 100_000);
@@ -234,6 +241,11 @@ impl Plan {
             | Bug::ChildSpawnedTwice
             | Bug::ChildWakesNoParent
             | Bug::RemovedChildUnreported
+            | Bug::WaitEndsWithLeader
+            | Bug::FailedWaitKept
+            | Bug::RepeatedWaitWithdrawn
+            | Bug::StalledLeaderAlwaysResigns
+            | Bug::StallsForgotten
             | Bug::LevelAssumed
             | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
             _ => self.provoke_cache_bug(bug),

@@ -3,6 +3,7 @@
 use quorate_engine::deliberate_bugs::Bug;
 
 use crate::progress;
+use crate::scenarios::{failed_waits, handovers, slow_disks};
 
 /// What must find a bug, and must pass without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -189,6 +190,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
             Property(progress::FLOWS)
         }
         Bug::HistoryKeptOnFullNode => Test("engine/tests/dropped_events.rs", "the_deliberate_bug_is_found"),
+        Bug::WaitEndsWithLeader => Property(handovers::PROPERTY),
+        Bug::FailedWaitKept | Bug::RepeatedWaitWithdrawn => Property(failed_waits::PROPERTY),
+        Bug::WaitsNeverChecked => Property(progress::LOCKS),
+        Bug::StalledLeaderAlwaysResigns | Bug::StallsForgotten => Property(slow_disks::PROPERTY),
         Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
 
         Bug::TimersWaitForCrowd => {

@@ -28,6 +28,7 @@ pub use check::verdicts::Verdicts;
 pub use check::violation::Violation;
 pub use quorate_engine::deliberate_bugs::Bug;
 pub use run_plan::{Plan, Settings};
+pub use scenarios::is_checked_by_scenario;
 
 use std::collections::BTreeSet;
 
@@ -93,7 +94,8 @@ pub struct Report {
 pub fn run(seed: u64, settings: &Settings) -> Report {
     let mut world = World::new(Plan::new(seed, settings), settings.keep);
     let end = world.plan.end;
-    if !settings.only_progress
+    let is_whole = !settings.only_progress && settings.only_scenario.is_none();
+    if is_whole
         && world.run_until(end)
         && !settings.idle
         && world.finish_and_audit()
@@ -111,14 +113,16 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
             }
         }
     }
-    if !settings.only_progress && world.plan.scenarios && world.checks.violation.is_none() {
-        scenarios::run(&mut world, settings.keep);
+    let all_scenarios = (is_whole && world.plan.scenarios && world.checks.violation.is_none()).then_some("");
+    if let Some(text) = settings.only_scenario.as_deref().or(all_scenarios) {
+        scenarios::run(&mut world, text, settings.keep);
     }
-    if !settings.only_progress && world.plan.floods {
+    if is_whole && world.plan.floods {
         let result = floods::run(&world.plan, &mut world.checks.deletion_paths);
         world.checks.record_result(deletions::PROPERTY, world.time, result);
     }
-    let checks_progress = (world.plan.progress || settings.only_progress) && world.checks.violation.is_none();
+    let checks_progress =
+        ((is_whole && world.plan.progress) || settings.only_progress) && world.checks.violation.is_none();
     let progress =
         if checks_progress { progress::run(&mut world, settings.keep) } else { progress::Seen::default() };
     Report {

@@ -37,6 +37,9 @@ struct Args {
     /// Run only the checks of progress
     #[arg(long)]
     only_progress: bool,
+    /// Run only the scenarios whose property contains this text
+    #[arg(long)]
+    only_scenario: Option<String>,
     /// Enable a deliberate bug
     #[arg(long, value_parser = deliberate_bugs::parse)]
     bug: Option<Bug>,
@@ -65,6 +68,7 @@ fn main() -> ExitCode {
         idle: false,
         rot: args.rot,
         only_progress: args.only_progress,
+        only_scenario: args.only_scenario.clone(),
     };
     let seeds = args.seeds.clone().unwrap_or(args.seed..args.seed + 1);
     let Some(runs) = run_all(seeds, &args, &settings) else { return ExitCode::FAILURE };
@@ -90,7 +94,7 @@ attempts of programs: {} complete, {} interrupted by faults",
         println!("undecided in more than {UNDECIDED_MAX_PERCENT} % of their runs: {undecided:?}");
         return ExitCode::FAILURE;
     }
-    if args.seeds.is_none() {
+    if args.seeds.is_none() || args.only_scenario.is_some() {
         return ExitCode::SUCCESS;
     }
     let idle = Settings { nodes: Some(3), seconds: 60, idle: true, ..Settings::default() };
@@ -162,6 +166,8 @@ fn describe(seed: u64, args: &Args, violation: &quorate_sim::Violation) -> Strin
     let nodes = args.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
     let bug = args.bug.map(|bug| format!(" --bug {}", deliberate_bugs::name(bug))).unwrap_or_default();
     let only = if args.only_progress { " --only-progress" } else { "" };
+    let only =
+        args.only_scenario.as_ref().map_or(only.into(), |text| format!("{only} --only-scenario {text:?}"));
     let without = if args.without_bug { " --without-bug" } else { "" };
     format!(
         "seed {seed}: violation of \"{}\" at {:.6} simulated seconds: {}. To replay it, run: cargo run --release -p quorate-sim -- --seed {seed} --seconds {}{nodes}{bug}{without}{only} --trace 200",

@@ -33,6 +33,8 @@ pub struct Settings {
     pub idle: bool,
     /// True if the run consists only of the checks of `progress/`.
     pub only_progress: bool,
+    /// If set, the run consists only of those `scenarios/` whose property contains this text.
+    pub only_scenario: Option<String>,
 }
 
 /// The properties of the cluster, its clients and its faults in one simulation run.
@@ -236,6 +238,11 @@ impl Plan {
             // which is a case that the simulator must test too.
             self.nodes = 7;
         }
+        let may_grow = settings.nodes.is_none() && !settings.idle && self.bug.is_none() && self.nodes == 3;
+        if may_grow && self.shards > 1 && Rng::new(self.seed, 19).chance(300) {
+            // Two of the five nodes have no replica of each further shard.
+            self.nodes = 5;
+        }
         self.live_messages = !settings.idle && self.bug.is_none() && Rng::new(self.seed, 11).chance(500);
         let (mut rng, is_ordinary) = (Rng::new(self.seed, 13), !settings.idle && self.bug.is_none());
         (self.upgrade, self.redrives) = (is_ordinary && rng.chance(400), is_ordinary && rng.chance(500));
@@ -377,6 +384,18 @@ impl Plan {
             missing_volumes: false,
             ..self.for_restored_cluster()
         }
+    }
+
+    /// Changes the plan of a scenario: two of five nodes have no replica of each further shard.
+    #[must_use]
+    pub fn for_handovers(&self) -> Self {
+        Self { nodes: 5, shards: 4, deletions: false, segment: 1 << 20, ..self.clone() }
+    }
+
+    /// Changes the plan of a scenario: no snapshot and no new segment adds syncs to a write.
+    #[must_use]
+    pub fn for_slow_disks(&self) -> Self {
+        Self { nodes: 3, deletions: false, segment: 4 << 20, log_floor: 64 << 20, ..self.clone() }
     }
 
     /// Returns the plan of a second cluster for `progress/`, which has the same kinds of faults

@@ -78,6 +78,7 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::SnapshotOvertakesAppends, 4),
     (Bug::StaleAckAccepted, 4),
     (Bug::StaleReads, 11),
+    (Bug::StallsForgotten, 2),
     (Bug::WaitAssumed, 2),
     (Bug::WatchIgnored, 4),
     (Bug::WriteNoticeMissed, 4),
@@ -160,7 +161,8 @@ fn find_in_simulation(bug: Bug, property: &str, known: u64) -> Result<(), String
     let only_progress =
         [progress::JOBS, progress::LOCKS, progress::TIMERS, progress::FULL_NODE, progress::FLOWS]
             .contains(&property);
-    let settings = Settings { bug: Some(bug), only_progress, ..settings(5) };
+    let only_scenario = quorate_sim::is_checked_by_scenario(property).then(|| property.to_owned());
+    let settings = Settings { bug: Some(bug), only_progress, only_scenario, ..settings(5) };
     let mut seeds = [known].into_iter().chain((1..=SEEDS_MAX).filter(|seed| *seed != known));
     let seed = seeds
         .find(|seed| run(*seed, &settings).violation.is_some_and(|found| found.property == property))

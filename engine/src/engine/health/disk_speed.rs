@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::string::String;
 
 use crate::effect::Level;
+use crate::timing::Timing;
 
 /// A disk is slow if `SLOW_WRITES` writes in a row each take longer than this.
 const SLOW_WRITE_US: u64 = 100_000;
@@ -12,8 +13,19 @@ const SLOW_WRITES: usize = 3;
 const WARNING_INTERVAL_US: u64 = 60_000_000;
 /// A disk has stalled if one write takes longer than this.
 const STALLED_WRITE_US: u64 = 1_000_000;
-/// After such a write, the node avoids leadership for this time.
+/// The other nodes have got the same entry. This long after the beginning of a stall, they have
+/// reported whether their disks have stalled too.
+const COMPARISON_US: u64 = 300_000;
+/// A disk hangs if one write takes longer than this. Then the clients of its leader get errors.
+const HUNG_WRITE_US: u64 = 5_000_000;
+/// After a stalled write, the node avoids leadership for this time, and until a write is quick.
 const RECOVERY_US: u64 = 10_000_000;
+
+#[derive(Debug, Clone, Copy)]
+struct Stall {
+    since_us: u64,
+    until_us: u64,
+}
 
 /// The speed of this node's disk.
 #[derive(Debug, Default)]
@@ -22,7 +34,9 @@ pub(crate) struct DiskSpeed {
     writes_us: [u64; SLOW_WRITES],
     /// While the log says that the disk is slow: the time of the next line.
     next_line_us: Option<u64>,
-    stalled_until: Option<u64>,
+    stall: Option<Stall>,
+    /// For how long the oldest unfinished write has lasted.
+    unfinished_us: Option<u64>,
 }
 
 impl DiskSpeed {
@@ -43,17 +57,35 @@ impl DiskSpeed {
 
     /// Returns true if the node should not lead, because it would delay all writes of its shards.
     pub(super) fn is_stalled(&self) -> bool {
-        self.stalled_until.is_some()
+        self.stall.is_some()
+    }
+
+    /// Returns true if the other nodes have had time to report a stall that began with this one.
+    pub(crate) fn can_compare(&self, now: u64, timing: Timing) -> bool {
+        self.stall.is_some_and(|stall| now > timing.with_round_trips(stall.since_us + COMPARISON_US, 1))
+    }
+
+    pub(super) fn hangs(&self) -> bool {
+        self.unfinished_us.is_some_and(|us| us > HUNG_WRITE_US)
+    }
+
+    /// Returns true if the node must write something. An idle disk does not show its speed.
+    pub(crate) fn needs_test(&self, now: u64) -> bool {
+        self.unfinished_us.is_none() && self.stall.is_some_and(|stall| now > stall.until_us)
     }
 
     /// Processes a tick, and returns a line for the log if one is due. `oldest_write` is the time
     /// at which the oldest unfinished write began.
     pub(super) fn tick(&mut self, now: u64, oldest_write: Option<u64>) -> Option<(Level, String)> {
-        if oldest_write.is_some_and(|since| now > since + STALLED_WRITE_US) {
-            if self.stalled_until.replace(now + RECOVERY_US).is_none() {
-                return Some((Level::Warn, "slow disk: transferring leadership to other nodes".into()));
+        self.unfinished_us = oldest_write.map(|since| now - since);
+        let is_quick = self.writes_us[0] <= STALLED_WRITE_US;
+        if self.unfinished_us.is_some_and(|us| us > STALLED_WRITE_US) {
+            let since_us = self.stall.map_or(now, |stall| stall.since_us);
+            if self.stall.replace(Stall { since_us, until_us: now + RECOVERY_US }).is_none() {
+                let text = "slow disk: transferring leadership to other nodes, if their disks are faster";
+                return Some((Level::Warn, text.into()));
             }
-        } else if self.stalled_until.take_if(|until| now > *until).is_some() {
+        } else if self.stall.take_if(|stall| now > stall.until_us && is_quick).is_some() {
             return Some((Level::Info, "the disk has recovered: this node accepts leadership again".into()));
         }
         if self.next_line_us.is_some_and(|due_us| now < due_us) {

@@ -252,7 +252,7 @@ fn send(
         usage.may_fill |= matches!(part.work.op(), Some(Op::FillV(_)));
         usage.waiting_reads += u32::from(part.work.is_waiting_read());
         part.attempt += 1;
-        part.waits = false;
+        part.wait = None;
         part.may_miss_outcome = !(route.has_local_replica && route.reports_outcomes);
         part.state = PartState::Sent(Sent { to, term, at_us: now });
         let cache = claim_cache(now, conn, part, !access.is_logged() && !skips_cache, ctx);

@@ -12,7 +12,7 @@ use alloc::vec::Vec;
 use quorate_protocol::cache::Grant;
 use quorate_protocol::id::{ClientId, ShardId};
 use quorate_protocol::op::count_unseen_commands;
-use quorate_protocol::peer::{Answer, Response};
+use quorate_protocol::peer::{Answer, ForwardedRequest, Response};
 use quorate_protocol::reply::Reply;
 
 use super::Connection;
@@ -21,7 +21,7 @@ use crate::effect::Effect;
 use crate::router::context::Context;
 use crate::router::granted_reply::{fill_cache, fill_cache_with_batch};
 use crate::router::pending_request::{
-    Access, Kind, LiveTask, Part, PartState, Sent, in_doubt, session_ended,
+    Access, Kind, LiveTask, Part, PartState, Sent, ShardWait, in_doubt, session_ended,
 };
 use crate::state::dedup::checked_reply;
 
@@ -30,6 +30,9 @@ impl Connection {
     #[inline]
     pub(in crate::router) fn receive(&mut self, now: u64, answer: Answer, ctx: &mut Context) {
         let Answer { request: id, shard, attempt, response, grant, .. } = answer;
+        if let Some(checked) = ForwardedRequest::checked_wait(id) {
+            return self.receive_check(now, (checked, shard, attempt), &response, ctx);
+        }
         let reply = match response {
             Response::Reply(reply) => Some(reply),
             Response::Moved => None,
@@ -46,7 +49,7 @@ impl Connection {
         self.receive_reply(now, (id, shard, attempt), reply, &grant, ctx);
     }
 
-    fn sent_part(&mut self, id: u64, shard: ShardId) -> Option<(&mut Part, Sent)> {
+    pub(super) fn sent_part(&mut self, id: u64, shard: ShardId) -> Option<(&mut Part, Sent)> {
         self.requests
             .get_mut(&id)?
             .parts
@@ -136,8 +139,9 @@ impl Connection {
 
     fn receive_wait(&mut self, now: u64, id: u64, shard: ShardId, ctx: &mut Context) {
         let Some((part, _)) = self.sent_part(id, shard) else { return };
-        // A read that waits is not in the log.
-        if !core::mem::replace(&mut part.waits, !part.work.is_read()) {
+        if part.wait.is_none() {
+            // A read that waits is not in the log.
+            part.wait = (!part.work.is_read()).then_some(ShardWait::Confirmed);
             self.send_cancel(now, id, ctx);
         }
         if self.order.is_blocking(id) {
@@ -188,6 +192,9 @@ impl Connection {
             let Some(reply) = self.reply_by_kind(id, ctx) else { return };
             reply
         };
+        if matches!(reply, Reply::Error(_)) {
+            self.withdraw_failed(id, ctx);
+        }
         let effects = &mut ctx.output.effects;
         let is_first = self.requests.first_key_value().is_some_and(|(first, _)| *first == id);
         if self.order.is_ordered && (!is_first || self.pending.first() == Some(id)) {

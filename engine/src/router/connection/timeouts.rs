@@ -10,11 +10,12 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::responses::PartStates;
 use super::{Connection, NODE_CONNECTION};
+use crate::deliberate_bugs::Bug;
 use crate::deque_map::DequeMap;
 use crate::router::context::Context;
 use crate::router::id_runs::IdRuns;
 use crate::router::pending_request::{
-    Access, Kind, Part, PartState, PendingRequest, Sent, in_doubt, unanswered_read,
+    Access, Kind, Part, PartState, PendingRequest, Sent, ShardWait, in_doubt, unanswered_read,
 };
 use crate::router::routes::Routes;
 use crate::shard_set::ShardSet;
@@ -51,8 +52,9 @@ impl Cause {
     /// `reply_due_us` is the time by which a leader that still leads must have replied.
     fn concerns(self, now: u64, part: &Part, sent: Sent, ctx: &Context, reply_due_us: u64) -> bool {
         let route = ctx.routes.get(part.shard);
-        // A waiting request is in the log, so a local replica replies even if the leader fails.
-        let needs_leader = !(part.waits && route.has_local_replica);
+        // A waiting request is in the log, so it outlasts its leader.
+        let needs_leader =
+            part.wait.is_none() || (ctx.bug.is(Bug::WaitEndsWithLeader) && !route.has_local_replica);
         match self {
             Self::LinkDown(peer) => needs_leader && sent.to == peer,
             Self::Timeout => {
@@ -64,15 +66,19 @@ impl Cause {
                     wait_us = wait_us.min(ctx.timing.with_round_trips(FORMER_LEADER_US, 3));
                 }
                 let is_late = now > route.since_us.max(sent.at_us) + wait_us;
-                (needs_leader && is_former_leader && is_late) || now > reply_due_us
+                let has_ended = part.wait == Some(ShardWait::Ended);
+                (is_late && (has_ended || (needs_leader && is_former_leader))) || now > reply_due_us
             }
-            Self::NewerTerm => !part.may_miss_outcome && !part.waits && sent.term < route.applied_term,
+            Self::NewerTerm => {
+                !part.may_miss_outcome && part.wait.is_none() && sent.term < route.applied_term
+            }
         }
     }
 }
 
 impl Connection {
     pub(in crate::router) fn link_down(&mut self, now: u64, peer: NodeId, ctx: &mut Context) {
+        self.doubt_waits(peer);
         self.stop_awaiting(now, Cause::LinkDown(peer), ctx);
     }
 
@@ -107,7 +113,9 @@ impl Connection {
                 let usage = self.order.shards.get_mut(part.shard).expect("a request was sent to the shard");
                 let bulk_us = ctx.bulk_received_us.get(&sent.to).map_or(0, |at_us| *at_us);
                 let progress_us = usage.replied_at_us.max(bulk_us.min(sent.at_us + BEHIND_BULK_MAX_US));
-                let reply_due_us = sent.at_us.max(progress_us).saturating_add(patience_us);
+                // Each change of the leader can delay the end of a wait.
+                let changed_us = if part.wait.is_some() { ctx.routes.get(part.shard).since_us } else { 0 };
+                let reply_due_us = sent.at_us.max(progress_us).max(changed_us).saturating_add(patience_us);
                 let is_ordered_read = is_ordered && request.access == Access::Read;
                 let must_follow = is_ordered_read && read_again.contains(part.shard);
                 if !must_follow && !cause.concerns(now, part, sent, ctx, reply_due_us) {

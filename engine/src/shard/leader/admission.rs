@@ -97,7 +97,9 @@ impl Admission {
         request: &ForwardedRequest,
     ) -> Result<(), Reply> {
         let work = &request.work;
-        if keeps_sessions(work) && !cx.config.bug.is(Bug::RenewalRefusedUnderLoad) {
+        // A node checks each of its waits once. A rejection would end the wait with an error.
+        let is_wait_check = ForwardedRequest::checked_wait(request.request).is_some();
+        if is_wait_check || (keeps_sessions(work) && !cx.config.bug.is(Bug::RenewalRefusedUnderLoad)) {
             return Ok(());
         }
         let checked = self

@@ -192,15 +192,12 @@ impl Leader {
         if work.op().is_some() {
             self.cleanup.note_request(cx.now);
         }
-        let mut ordered_with = conn;
         if let Some(closed) = work.ended_conn() {
             self.admission.forget_conn(closed.into());
             self.close_reads(cx.now, closed, cx.output);
-            // The end of a connection must take effect after all requests of that connection.
-            if !cx.config.bug.is(Bug::CloseOvertakesRequests) {
-                ordered_with = closed;
-            }
         }
+        let followed = work.followed_conn().filter(|_| !cx.config.bug.is(Bug::CloseOvertakesRequests));
+        let ordered_with = followed.unwrap_or(conn);
         let request = if work.is_read() && !is_logged {
             let lease_claim = if let CacheClaim::Lease(claim) = cache { Some(claim) } else { None };
             let read = Read { requester, attempt, lease_claim, work };
@@ -357,6 +354,9 @@ impl Leader {
                     if self.fills.is_filler(key, read.requester.conn.into()) {
                         self.fills.hand_over(cx.now, self.lease_until, key, &mut self.reads, cx.output);
                     }
+                    Reply::OK
+                }
+                Work::SeeIndex if read.checked_wait().is_some_and(|it| applied.state.is_waiting(&it)) => {
                     Reply::OK
                 }
                 Work::SeeIndex => Reply::int(applied.index),

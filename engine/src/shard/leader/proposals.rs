@@ -121,8 +121,7 @@ pub(in crate::shard) struct Proposals {
     /// Limits the weight of `in_flight`.
     window: Window,
     target_latency_us: u64,
-    /// True if a LOCK that must wait is not delayed any longer: a tick has come, or a lease or a
-    /// key expires.
+    /// True if no command is delayed any longer: a tick has come, or a lease or a key expires.
     is_delay_over: bool,
     /// True while only renewals of nodes wait, and the regular entry is near.
     holds_renewals: bool,
@@ -199,15 +198,16 @@ impl Proposals {
 
     /// Returns true if commands can be proposed now. While this node writes many commands to its
     /// disk, further ones are collected for the next entry. They would have to wait for the disk
-    /// anyway, and all nodes have less work with one entry than with many.
+    /// anyway, and all nodes have less work with one entry than with many. They are collected only
+    /// until the next tick, or they would wait for a slow disk here and then for another one.
     ///
     /// For the same reason, a LOCK that must wait for the present holder is written together with
     /// the next command, for example the UNLOCK of this holder, or else at the next tick.
     pub(super) fn can_propose(&self, consensus: &Consensus, applied: &AppliedState) -> bool {
         self.has_next()
             && !self.holds_renewals
-            && (!self.is_busy() || consensus.is_synced())
-            && (self.is_delay_over || !self.must_all_wait(&applied.state.locks))
+            && (self.is_delay_over
+                || ((!self.is_busy() || consensus.is_synced()) && !self.must_all_wait(&applied.state.locks)))
     }
 
     pub(super) fn end_delay(&mut self) {

@@ -3,7 +3,7 @@
 use core::num::NonZeroU64;
 use core::ops::RangeInclusive;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
-use quorate_protocol::peer::{Principal, Response, SharedWork, Work};
+use quorate_protocol::peer::{ForwardedRequest, Principal, Response, SharedWork, Work};
 
 use super::growth::Growth;
 use crate::shard::output::PendingOutput;
@@ -80,6 +80,13 @@ pub(super) struct Read {
     /// `None` if the node of the client does not want to cache the value.
     pub lease_claim: Option<LeaseClaim>,
     pub work: SharedWork,
+}
+
+impl Read {
+    /// The request of which this read asks whether it still waits.
+    pub(super) fn checked_wait(&self) -> Option<Requester> {
+        Some(Requester { request: ForwardedRequest::checked_wait(self.requester.request)?, ..self.requester })
+    }
 }
 
 /// A request that the leader must write to the log.

@@ -11,6 +11,7 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
+use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId};
 use quorate_protocol::limits::LOCK_HOLDERS_MAX;
@@ -20,11 +21,11 @@ use quorate_protocol::reply::Reply;
 
 use super::Locks;
 use super::name::Name;
-use super::rows::{Hold, Key, LockWait, Owner};
+use super::rows::{Hold, Key, LockWait, Owner, owner_of};
 use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::activity::DropCause;
-use crate::state::outcome::{Ctx, Outcomes, push_reply};
+use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::work_budget::WorkBudget;
 
 /// The cost of releasing a lock or withdrawing a waiting request, in units of `WorkBudget`.
@@ -74,24 +75,46 @@ impl Locks {
         }
     }
 
-    /// Withdraws a cancelled request, if it waits for a lock.
-    pub(crate) fn cancel(&mut self, ctx: &Ctx, cancelled: &CancelledRequest, out: &mut Outcomes) {
+    pub(crate) fn is_waiting(&self, requester: &Requester) -> bool {
+        self.index.waits_by_request.of(&(requester.conn, requester.request)).next().is_some()
+    }
+
+    /// Releases a lock if only the reply to this request says that the owner has it. Returns true
+    /// if it has.
+    pub(crate) fn take_back(
+        &mut self,
+        ctx: &Ctx,
+        requester: &Requester,
+        name: &Bytes,
+        owner: Option<&Bytes>,
+        out: &mut Outcomes,
+    ) -> bool {
+        let Some((key, hold)) = self.find_hold(&owner_of(owner, requester), &Name::from(name)) else {
+            return false;
+        };
+        let is_of_request = hold.requester() == Some(requester.conn)
+            && hold.terms.request.is_some_and(|request| request.get() == requester.request);
+        if is_of_request {
+            self.lose_hold(&key, out);
+            self.grant(ctx, &key.0, out);
+        }
+        is_of_request
+    }
+
+    /// Withdraws a cancelled request and returns true, if it waits for a lock.
+    pub(crate) fn cancel(&mut self, ctx: &Ctx, cancelled: &CancelledRequest, out: &mut Outcomes) -> bool {
         let requester = |key: &Key| self.waits.get(key).expect("every index entry has a row").requester;
         let key = match &cancelled.client {
             Some(client) => {
                 let is_same = |key: &&Key| requester(key).client.is_some_and(|other| other.seq == client.seq);
                 self.index.waits_by_client.of(&client.client).find(is_same).cloned()
             }
-            None => self
-                .index
-                .waits_by_conn
-                .of(&cancelled.conn)
-                .find(|key| requester(key).request == cancelled.request)
-                .cloned(),
+            None => self.index.waits_by_request.of(&(cancelled.conn, cancelled.request)).next().cloned(),
         };
-        let Some(key) = key else { return };
+        let Some(key) = key else { return false };
         push_reply(out, self.remove_wait(&key).requester, Reply::Nil);
         self.grant(ctx, &key.0, out);
+        true
     }
 
     /// Continues to release and grant the locks that earlier log entries have left, because one
@@ -261,7 +284,8 @@ impl Locks {
             let LockWait { owner, requester, mode, ttl, notify, standby, since, .. } = self.remove_wait(&key);
             standing.counts.waits -= 1;
             let deadline = owner.lease_end(ctx.time, ttl);
-            let hold = Hold::new(ctx, owner, requester.conn, deadline, mode, notify);
+            let request = standing.own.is_none().then_some(requester.request);
+            let hold = Hold::new(ctx, owner, requester.conn, deadline, mode, notify, request);
             let token = self.hold(ctx, name, hold, standing);
             let waited_ms = since.filter(|_| !standby).map_or(0, |since| ctx.time.saturating_sub(since));
             self.activity.count(|counters| counters.count_grant(waited_ms));

@@ -184,7 +184,7 @@ impl Locks {
             // The owner holds the lock already, and keeps its fencing token. The lease may become
             // longer, but not shorter.
             let deadline = hold.deadline.max(owner.lease_end(ctx.time, op.ttl));
-            self.extend(key, deadline, op.notify.then_some(requester.conn));
+            self.renew_hold(key, deadline, op.notify.then_some(requester.conn));
             return push_reply(out, *requester, Reply::int(key.1));
         }
         if standing.counts.waits > 0
@@ -197,7 +197,8 @@ impl Locks {
                 return push_reply(out, *requester, too_many_locks());
             }
             let deadline = owner.lease_end(ctx.time, op.ttl);
-            let hold = Hold::new(ctx, owner, requester.conn, deadline, op.mode, op.notify);
+            let request = (op.wait > 0 && !upgrades).then_some(requester.request);
+            let hold = Hold::new(ctx, owner, requester.conn, deadline, op.mode, op.notify, request);
             let token = self.hold(ctx, &name, hold, standing);
             self.activity.count(|counters| counters.count_grant(0));
             push_reply(out, *requester, Reply::int(token));
@@ -323,7 +324,7 @@ impl Locks {
             Some((key, hold)) if !is_over(hold.deadline, ctx.time) => {
                 let ttl = if op.ttl == 0 { hold.owner.default_ttl() } else { op.ttl };
                 let deadline = hold.owner.lease_end(ctx.time, ttl);
-                self.extend(&key, deadline, hold.terms.notify.map(|_| requester.conn));
+                self.renew_hold(&key, deadline, hold.terms.notify.map(|_| requester.conn));
                 push_reply(out, *requester, Reply::int(ttl));
             }
             _ => push_reply(out, *requester, Reply::Nil),
@@ -343,7 +344,7 @@ impl Locks {
         if let Some((key, hold)) = self.requested_hold(requester, owner, name, token)
             && hold.terms.notify.is_some()
         {
-            self.extend(&key, hold.deadline, Some(requester.conn));
+            self.extend(&key, hold.deadline, |terms| Terms { notify: Some(requester.conn), ..terms });
         }
         let request = |requester: &Requester| requester.client.map(|client| (client.client, client.seq));
         if let Some(key) = self.find_wait(&owner_of(owner, requester), name) {
@@ -369,8 +370,15 @@ impl Locks {
             }
             Some(LockMode::Exclusive) => {
                 let Hold { owner, deadline, terms } = hold.expect("it has a mode");
-                let hold =
-                    Hold::new(ctx, owner, requester.conn, deadline, LockMode::Shared, terms.notify.is_some());
+                let hold = Hold::new(
+                    ctx,
+                    owner,
+                    requester.conn,
+                    deadline,
+                    LockMode::Shared,
+                    terms.notify.is_some(),
+                    None,
+                );
                 let standing = self.standing(&hold.owner, &key.0);
                 Reply::int(self.hold(ctx, &key.0, hold, standing))
             }
@@ -399,8 +407,7 @@ impl Locks {
             }
             extended += 1;
             if hold.deadline < deadline {
-                let notify = hold.terms.notify;
-                self.extend(key, deadline, notify);
+                self.extend(key, deadline, |terms| terms);
             }
         }
         Reply::int(extended)
@@ -653,11 +660,22 @@ impl Locks {
         self.index.waits_by_owner.find(owner, name).cloned()
     }
 
-    /// Changes the lease of a holder, and the connection that gets a message if the lock is lost.
-    fn extend(&mut self, key: &Key, deadline: u64, notify: Option<ConnId>) {
+    /// Applies a LOCK or RENEW of a holder, which then knows of its lock. `notify` gets a message
+    /// if the lock is lost.
+    fn renew_hold(&mut self, key: &Key, deadline: u64, notify: Option<ConnId>) {
+        let keeps_request = self.bug.is(Bug::RepeatedWaitWithdrawn);
+        self.extend(key, deadline, |terms| Terms {
+            notify,
+            request: terms.request.filter(|_| keeps_request),
+            ..terms
+        });
+    }
+
+    /// Changes the lease and the terms of a holder.
+    fn extend(&mut self, key: &Key, deadline: u64, change: impl FnOnce(Terms) -> Terms) {
         let hold = self.holds.get(key).expect("the caller has seen the holder");
         let before = hold.deadline;
-        let terms = self.index.replace_terms(&hold.terms, Terms { notify, ..*hold.terms });
+        let terms = self.index.replace_terms(&hold.terms, change(*hold.terms));
         self.holds.change(key, |hold| {
             hold.deadline = deadline;
             hold.terms = terms;

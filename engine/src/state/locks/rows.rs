@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::num::NonZeroU64;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::{DURATION_MAX, LOCK_TTL};
@@ -85,10 +86,14 @@ pub(super) struct Terms {
     /// The connection whose request got the lock. `None` if it is the owner, and before
     /// `LevelChange::Ages`.
     pub requester: Option<ConnId>,
+    /// The number of the LOCK WAIT that got the lock, as long as the owner can know of the lock
+    /// only from its reply. `None` if the owner held the lock before, or has asked for it again.
+    pub request: Option<NonZeroU64>,
 }
 
 impl Hold {
-    /// The row for a grant to a request of the connection `conn`.
+    /// The row for a grant to a request of the connection `conn`. `request` is its number, if it
+    /// can be withdrawn.
     pub(super) fn new(
         ctx: &Ctx,
         owner: Owner,
@@ -96,9 +101,13 @@ impl Hold {
         deadline: u64,
         mode: LockMode,
         notify: bool,
+        request: Option<u64>,
     ) -> Self {
         let is_recorded = matches!(owner, Owner::Named(_)) && ctx.level.has(LevelChange::Ages);
-        let terms = Terms { mode, notify: notify.then_some(conn), requester: is_recorded.then_some(conn) };
+        let request =
+            request.filter(|_| ctx.level.has(LevelChange::FailedWaitsWithdrawn)).and_then(NonZeroU64::new);
+        let terms =
+            Terms { mode, notify: notify.then_some(conn), requester: is_recorded.then_some(conn), request };
         Self { owner, deadline, terms: Arc::new(terms) }
     }
 
@@ -110,21 +119,25 @@ impl Hold {
 
 impl Wire for Hold {
     fn put(&self, out: &mut Vec<u8>) {
-        let Terms { mode, notify, requester } = &*self.terms;
+        let Terms { mode, notify, requester, request } = &*self.terms;
         self.owner.put(out);
         mode.put(out);
         self.deadline.put(out);
-        [notify.is_some(), requester.is_some()].put(out);
+        [notify.is_some(), requester.is_some(), request.is_some()].put(out);
         for conn in notify.iter().chain(requester) {
             conn.put(out);
+        }
+        if let Some(request) = request {
+            request.get().put(out);
         }
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (owner, mode, deadline) = (Owner::take(input)?, LockMode::take(input)?, u64::take(input)?);
-        let [has_notify, has_requester] = <[bool; 2]>::take(input)?;
+        let [has_notify, has_requester, has_request] = <[bool; 3]>::take(input)?;
         let (notify, requester) = (take_if(has_notify, input)?, take_if(has_requester, input)?);
-        Ok(Self { owner, deadline, terms: Arc::new(Terms { mode, notify, requester }) })
+        let request = take_if(has_request, input)?.and_then(NonZeroU64::new);
+        Ok(Self { owner, deadline, terms: Arc::new(Terms { mode, notify, requester, request }) })
     }
 }
 

@@ -89,6 +89,7 @@ pub(super) struct Index {
     pub(super) holds_by_owner: KeysBy<Owner>,
     pub(super) waits_by_owner: KeysBy<Owner>,
     pub(super) waits_by_conn: KeysBy<ConnId>,
+    pub(super) waits_by_request: KeysBy<(ConnId, u64)>,
     pub(super) waits_by_client: KeysBy<ClientId>,
 }
 
@@ -173,6 +174,7 @@ impl Index {
         self.wait_starts.extend(wait.since.filter(|_| !wait.standby).map(|since| (since, key.clone())));
         self.waits_by_owner.insert(&wait.owner, key);
         self.waits_by_conn.insert(&wait.requester.conn, key);
+        self.waits_by_request.insert(&(wait.requester.conn, wait.requester.request), key);
         if let Some(seq) = wait.requester.client {
             self.waits_by_client.insert(&seq.client, key);
         }
@@ -185,6 +187,7 @@ impl Index {
         }
         self.waits_by_owner.remove(&wait.owner, key);
         self.waits_by_conn.remove(&wait.requester.conn, key);
+        self.waits_by_request.remove(&(wait.requester.conn, wait.requester.request), key);
         if let Some(seq) = wait.requester.client {
             self.waits_by_client.remove(&seq.client, key);
         }
@@ -201,6 +204,7 @@ impl Index {
         discard(self.holds_by_owner.0, deferred);
         discard(self.waits_by_owner.0, deferred);
         discard(self.waits_by_conn.0, deferred);
+        discard(self.waits_by_request.0, deferred);
         discard(self.waits_by_client.0, deferred);
     }
 

@@ -163,6 +163,10 @@ impl Connection {
         self.last_request
     }
 
+    pub(crate) fn is_open(&self) -> bool {
+        self.host.0.borrow().open.contains_key(&self.conn)
+    }
+
     /// Waits until `take` finds something, or the connection is lost.
     fn receive<T, F>(&self, take: F) -> impl Future<Output = Result<T, Stop>> + use<T, F>
     where

@@ -9,6 +9,7 @@ mod backlog;
 mod client;
 mod failures;
 mod flows;
+mod interrupted_waits;
 mod locks;
 mod publisher;
 mod seen;
@@ -102,6 +103,9 @@ impl Run {
         }
         for _ in 0..host.pick(&[0, 3, 5, locks::CLIENTS_MAX]) {
             tasks.push((LOCKS, Box::pin(locks::run(client.clone()))));
+        }
+        for _ in 0..interrupted_waits::CLIENTS {
+            tasks.push((LOCKS, Box::pin(interrupted_waits::run(client.clone()))));
         }
         for _ in 0..host.pick(&[1, 2, 6]) {
             tasks.push((TIMERS, Box::pin(timers::run(client.clone()))));

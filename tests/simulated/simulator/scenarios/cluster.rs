@@ -1,9 +1,10 @@
 //! The cluster of a scenario, which has no clients and no faults but those of the scenario.
 
 use quorate_engine::consensus::Role;
-use quorate_engine::effect::{Input, NodeMemory, Request};
+use quorate_engine::effect::{Input, NodeMemory, Request, RequestKind};
 use quorate_harness::rng::Rng;
-use quorate_protocol::op::shard_of_topic;
+use quorate_protocol::id::{ClientId, ClientSeq, ShardId};
+use quorate_protocol::op::{shard_of, shard_of_topic};
 use quorate_protocol::peer::RemovedJob;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::Added;
@@ -22,7 +23,7 @@ pub(super) const CAPACITY_BYTES: u64 = 1 << 20;
 pub(super) const REPORT_US: u64 = 1_000_000;
 /// After a restart, the nodes have a leader and their sessions within this time.
 pub(super) const RECOVERY_US: u64 = 8_000_000;
-const STEP_US: u64 = 5000;
+pub(super) const STEP_US: u64 = 5000;
 const TIMEOUT_US: u64 = 30_000_000;
 
 pub(super) struct Cluster {
@@ -31,10 +32,14 @@ pub(super) struct Cluster {
     /// A node with `CAPACITY_BYTES`, and the bytes that it needs for other data than keys.
     pub small_node: Option<(usize, u64)>,
     last_conn: u64,
+    last_name: u64,
+    keep: usize,
 }
 
 pub(super) struct Connection {
-    at: usize,
+    pub at: usize,
+    /// The client session in which the connection sends its requests, with their numbers.
+    pub session: Option<ClientId>,
     conn: u64,
     last_request: u64,
 }
@@ -44,7 +49,62 @@ impl Cluster {
     pub(super) fn new(plan: Plan, rng: Rng, keep: usize) -> Self {
         let mut world = World::new(plan, keep);
         world.load_stopped = true;
-        Self { world, rng, small_node: None, last_conn: FIRST_PROGRAM_CONN }
+        Self { world, rng, small_node: None, last_conn: FIRST_PROGRAM_CONN, last_name: 0, keep }
+    }
+
+    /// Replaces the cluster, before any time has passed.
+    pub(super) fn replace_plan(&mut self, plan: Plan) {
+        self.world = World::new(plan, self.keep);
+        self.world.load_stopped = true;
+    }
+
+    /// Returns an unused name in a shard. Its tag also covers the names that begin with it.
+    pub(super) fn new_name(&mut self, shard: ShardId) -> String {
+        loop {
+            self.last_name += 1;
+            let name = format!("{{n{}}}", self.last_name);
+            if shard_of(name.as_bytes(), self.world.plan.shards) == shard {
+                return name;
+            }
+        }
+    }
+
+    pub(super) fn leader(&self, shard: ShardId) -> Option<usize> {
+        let leads =
+            |at: &usize| self.world.reports_of(*at).any(|it| it.shard == shard && it.role == Role::Leader);
+        (0..self.world.nodes.len()).find(leads)
+    }
+
+    /// Returns the running nodes with a replica of a shard.
+    pub(super) fn holders(&self, shard: ShardId) -> Vec<usize> {
+        let holds = |at: &usize| self.world.reports_of(*at).any(|it| it.shard == shard);
+        (0..self.world.nodes.len()).filter(holds).collect()
+    }
+
+    pub(super) fn has_preferred_leaders(&self) -> bool {
+        self.world.plan.voters().all(|(shard, voters)| self.leader(shard) == Some(voters[0]))
+    }
+
+    /// Lets a new cluster run until no leader moves any more, and all nodes have their links.
+    pub(super) fn wait_for_preferred_leaders(&mut self) -> CheckResult {
+        self.wait_until("the preferred nodes lead", TIMEOUT_US, Self::has_preferred_leaders)?;
+        self.run_for(REPORT_US)
+    }
+
+    pub(super) fn wait_until(
+        &mut self,
+        what: &str,
+        limit_us: u64,
+        holds: impl Fn(&Self) -> bool,
+    ) -> CheckResult {
+        let deadline = self.world.time + limit_us;
+        while !holds(self) {
+            if self.world.time > deadline {
+                return Err(format!("not within {limit_us} us: {what}"));
+            }
+            self.run_for(REPORT_US / 10)?;
+        }
+        Ok(())
     }
 
     pub(super) fn any_node(&mut self) -> usize {
@@ -89,9 +149,7 @@ impl Cluster {
     /// that, a reply does not get lost.
     pub(super) fn restart_leader_of(&mut self, topic: &str) -> CheckResult {
         let shard = shard_of_topic(topic.as_bytes(), self.world.plan.shards);
-        let leads =
-            |at: &usize| self.world.reports_of(*at).any(|it| it.shard == shard && it.role == Role::Leader);
-        let leader = (0..self.world.nodes.len()).find(leads).ok_or("the topic has no leader")?;
+        let leader = self.leader(shard).ok_or("the topic has no leader")?;
         self.restart(leader, 2_000_000);
         self.run_for(RECOVERY_US)
     }
@@ -108,9 +166,48 @@ impl Cluster {
     }
 
     pub(super) fn connect(&mut self, at: usize) -> Connection {
+        self.open(at, true)
+    }
+
+    fn open(&mut self, at: usize, ordered: bool) -> Connection {
         self.last_conn += 1;
-        self.world.post(at, Input::Connected { conn: self.last_conn, ordered: true, user: None });
-        Connection { at, conn: self.last_conn, last_request: 0 }
+        self.world.post(at, Input::Connected { conn: self.last_conn, ordered, user: None });
+        self.world.host.0.borrow_mut().open.insert(self.last_conn, (at, self.world.nodes[at].life));
+        Connection { at, session: None, conn: self.last_conn, last_request: 0 }
+    }
+
+    /// Opens an ordered connection, a binary one, or one with a client session in this shard.
+    pub(super) fn connect_in_any_way(&mut self, at: usize, shard: ShardId) -> Result<Connection, String> {
+        let way = self.rng.below(3);
+        let mut connection = self.open(at, way == 0);
+        if way == 2 {
+            let request = self.post_kind(&mut connection, RequestKind::OpenClient(shard));
+            let reply = self.reply_within(request, TIMEOUT_US)?.unwrap_or(Reply::Nil);
+            let id = elements(&reply).first().ok_or_else(|| format!("SESSION OPEN gets {reply:?}"))?;
+            connection.session = Some(ClientId(number(id)));
+        }
+        Ok(connection)
+    }
+
+    /// Repeats the last request of a connection's client session at another node, until it
+    /// succeeds.
+    pub(super) fn repeat_in_session(&mut self, first: &Connection, at: usize, line: &str) -> CheckResult {
+        let (client, deadline) = (first.session.ok_or("there is no session")?, self.world.time + TIMEOUT_US);
+        while self.world.time < deadline {
+            let mut connection = self.open(at, false);
+            let resume = self.post_kind(&mut connection, RequestKind::ResumeClient(client));
+            self.reply_within(resume, TIMEOUT_US)?;
+            (connection.session, connection.last_request) = (Some(client), first.last_request - 1);
+            if self.send(&mut connection, line)?.failure().is_none() {
+                return Ok(());
+            }
+        }
+        Err(format!("{line} fails for half a minute"))
+    }
+
+    /// Returns false if the node has closed the connection.
+    pub(super) fn is_open(&self, connection: &Connection) -> bool {
+        self.world.host.0.borrow().open.contains_key(&connection.conn)
     }
 
     pub(super) fn close(&mut self, connection: &Connection) {
@@ -125,11 +222,20 @@ impl Cluster {
 
     /// Sends a command, and returns the numbers of its connection and its request.
     pub(super) fn post(&mut self, connection: &mut Connection, line: &str) -> (u64, u64) {
+        self.post_kind(connection, command(line))
+    }
+
+    fn post_kind(&mut self, connection: &mut Connection, kind: RequestKind) -> (u64, u64) {
         connection.last_request += 1;
         let (conn, id) = (connection.conn, connection.last_request);
-        let requests = vec![Request { id, kind: command(line), client: None, after: None }];
+        let client = connection.session.map(|client| ClientSeq { client, seq: id, lowest: id });
+        let requests = vec![Request { id, kind, client, after: None }];
         self.world.post(connection.at, Input::Requests { conn, requests });
         (conn, id)
+    }
+
+    pub(super) fn take_reply(&mut self, request: (u64, u64)) -> Option<Reply> {
+        self.world.host.0.borrow_mut().replies.remove(&request)
     }
 
     pub(super) fn reply_within(
@@ -140,7 +246,7 @@ impl Cluster {
         let deadline = self.world.time + time_us;
         while self.world.time < deadline {
             self.run_for(STEP_US)?;
-            if let Some(reply) = self.world.host.0.borrow_mut().replies.remove(&request) {
+            if let Some(reply) = self.take_reply(request) {
                 return Ok(Some(reply));
             }
         }

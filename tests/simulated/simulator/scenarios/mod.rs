@@ -5,10 +5,13 @@ mod cluster;
 mod differing_settings;
 mod ended_jobs;
 mod ended_suspect;
+pub(crate) mod failed_waits;
 mod failing_job;
 mod full_backlog;
 mod full_node;
+pub(crate) mod handovers;
 mod late_founder;
+pub(crate) mod slow_disks;
 mod step_commits;
 mod step_waits;
 mod tenant_limits;
@@ -23,7 +26,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 13] = [
+const PROPERTIES: [(&str, Scenario); 16] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -37,12 +40,21 @@ const PROPERTIES: [(&str, Scenario); 13] = [
     ("no entry outlives its job", step_commits::end_with_job),
     ("no signal or end of a child is missed", step_waits::run),
     ("the end of a suspect serves its worker", ended_suspect::run),
+    (handovers::PROPERTY, handovers::run),
+    (failed_waits::PROPERTY, failed_waits::run),
+    (slow_disks::PROPERTY, slow_disks::run),
 ];
 
-/// Runs all scenarios, and records their verdicts in `world`. One that fails also leaves its trace
-/// there, with the last `keep` events.
-pub(crate) fn run(world: &mut World, keep: usize) {
-    for ((property, scenario), stream) in PROPERTIES.into_iter().zip(83..) {
+#[must_use]
+pub fn is_checked_by_scenario(property: &str) -> bool {
+    PROPERTIES.iter().any(|(checked, _)| *checked == property)
+}
+
+/// Runs the scenarios whose property contains `text`, and records their verdicts in `world`. One
+/// that fails also leaves its trace there, with the last `keep` events.
+pub(crate) fn run(world: &mut World, text: &str, keep: usize) {
+    let chosen = PROPERTIES.into_iter().zip(83..).filter(|((property, _), _)| property.contains(text));
+    for ((property, scenario), stream) in chosen {
         let mut cluster = Cluster::new(world.plan.for_scenario(), Rng::new(world.plan.seed, stream), keep);
         let result = scenario(&mut cluster);
         world.checks.deletion_paths.append(&mut cluster.world.checks.deletion_paths);

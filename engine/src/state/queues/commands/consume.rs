@@ -1,6 +1,7 @@
 //! FETCH, SUB and UNSUB.
 
 use alloc::format;
+use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{CONSUMERS_MAX, FETCH_BYTES_MAX};
@@ -9,10 +10,11 @@ use quorate_protocol::peer::CancelledRequest;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Queues;
+use super::failures::Cause;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::consumers::{FetchWaiter, Subscription};
-use crate::state::queues::types::{GroupNumber, Label, Receiver};
+use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, Receiver};
 use crate::state::queues::views::checks::plan::FetchBudget;
 
 impl Queues {
@@ -69,12 +71,32 @@ impl Queues {
         self.dispatch.wake(waiter.group);
     }
 
-    /// Ends the wait of a cancelled request, if it is a waiting FETCH.
-    pub(crate) fn cancel(&mut self, ctx: &Ctx, cancelled: &CancelledRequest, out: &mut Outcomes) {
-        if let Some(position) = self.consumers.waiters().find(cancelled) {
-            self.end_waiting_fetch(position, out);
-            self.deliver(ctx, out);
+    /// Ends the wait of a cancelled request and returns true, if it is a waiting FETCH.
+    pub(crate) fn cancel(&mut self, ctx: &Ctx, cancelled: &CancelledRequest, out: &mut Outcomes) -> bool {
+        let Some(position) = self.consumers.waiters().find(cancelled) else { return false };
+        self.end_waiting_fetch(position, out);
+        self.deliver(ctx, out);
+        true
+    }
+
+    /// Returns true for a waiting FETCH, and for an unfinished command on a whole topic.
+    pub(crate) fn is_waiting(&self, requester: &Requester) -> bool {
+        let fetch = CancelledRequest { conn: requester.conn, request: requester.request, client: None };
+        self.consumers.waiters().find(&fetch).is_some()
+            || self
+                .topic_work
+                .commands_from(0)
+                .any(|(_, command)| command.requester.is_same_attempt(requester))
+    }
+
+    /// Returns the messages that a FETCH has got, without a failure. Returns true if it had any.
+    pub(crate) fn take_back(&mut self, ctx: &Ctx, requester: &Requester, out: &mut Outcomes) -> bool {
+        let keys: Vec<DeliveryKey> = self.deliveries.fetched_by(requester.conn, requester.request).collect();
+        for key in &keys {
+            self.return_message(ctx, *key, Cause::Aborted, None);
         }
+        self.deliver(ctx, out);
+        !keys.is_empty()
     }
 
     /// Applies SUB: the connection receives the messages of a group without further requests.

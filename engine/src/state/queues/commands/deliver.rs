@@ -37,6 +37,8 @@ const SERVED_WHILE_INTERRUPTED_MAX: u32 = 2;
 #[derive(Clone, Copy)]
 struct LeaseTerms<'a> {
     conn: ConnId,
+    /// The number of the FETCH.
+    request: Option<u64>,
     length: u64,
     receiver: Receiver,
     worker: Option<&'a Label>,
@@ -114,6 +116,7 @@ impl Queues {
         let row = self.consumers.serve((group, conn), ctx.at.serial());
         let terms = LeaseTerms {
             conn,
+            request: None,
             length: self.topics.lease_length(group, row.lease),
             receiver: Receiver::Subscription,
             worker: row.worker.as_ref(),
@@ -153,6 +156,7 @@ impl Queues {
         let &FetchWaiter { group, ref requester, count, lease, receiver, .. } = fetch;
         let terms = LeaseTerms {
             conn: requester.conn,
+            request: Some(requester.request),
             length: self.topics.lease_length(group, lease),
             receiver,
             worker: fetch.worker.as_ref(),
@@ -235,7 +239,8 @@ impl Queues {
 
     /// Leases the message that `next_message` has returned. Returns the number of this delivery.
     fn lease_message(&mut self, ctx: &Ctx, key: DeliveryKey, size: u32, terms: LeaseTerms<'_>) -> u32 {
-        let LeaseTerms { conn, length, receiver, worker } = terms;
+        let LeaseTerms { conn, request, length, receiver, worker } = terms;
+        let request = Added(request.filter(|_| ctx.level.has(LevelChange::FailedWaitsWithdrawn)));
         self.deliveries.accompany_suspect(conn);
         self.throttles.count_delivery(key.0, ctx.time);
         let mut row = self.deliveries.get(key).cloned().unwrap_or_else(|| {
@@ -261,6 +266,7 @@ impl Queues {
             conn,
             seq,
             start: Added(start),
+            request,
             receiver,
         };
         row.attempt = attempt;

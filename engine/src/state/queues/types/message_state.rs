@@ -102,6 +102,9 @@ wire_struct! {
         pub seq: DeliverySeq,
         /// From `LevelChange::WorkersNamed` on.
         pub start: Added<LeaseStart>,
+        /// The number of the FETCH on `conn`, from `LevelChange::FailedWaitsWithdrawn` on.
+        /// The encoding is unambiguous because a lease with this field also has `start`.
+        pub request: Added<u64>,
         pub receiver: Receiver,
     }
 }

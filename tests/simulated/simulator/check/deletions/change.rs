@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use quorate_engine::state::inventory::{Inventory, Item, Listed};
 use quorate_protocol::id::ConnId;
 use quorate_protocol::op::Op;
-use quorate_protocol::peer::Work;
+use quorate_protocol::peer::{WithdrawnRequest, Work};
 use quorate_protocol::reply::Reply;
 
 use crate::log_replay::Step;
@@ -26,7 +26,7 @@ paths! {
     Overwrite, Delete, Rename, FieldDelete, FlushDb, FlushAll, KeyExpiry, Eviction,
     Ack, Remove, Forget, Purge, QDel, GroupDel, DeadLetter, Redrive, MessageTtl,
     NoGroup, DuplicateId, DuplicateUnique, DedupWindow, NewReason, ReasonLimit, NewSettings, IdleTopic,
-    Unlock, ForceUnlock, ModeChange, LockLease, LockDisconnect, NodeSessionEnd,
+    Unlock, ForceUnlock, ModeChange, LockLease, LockDisconnect, NodeSessionEnd, Withdrawal,
     SessionClose, SessionTimeout, SessionLimit, ReplyConfirmed, ReplyLimit,
     ScriptFlush, ScriptLimit, UserDelete,
 }
@@ -47,6 +47,10 @@ pub(super) struct Change<'a> {
 impl Change<'_> {
     pub(super) fn work(&self) -> Option<&Work> {
         self.step.command.filter(|_| self.step.is_executed).map(|logged| &logged.work)
+    }
+
+    pub(super) fn withdrawn(&self) -> Option<&WithdrawnRequest> {
+        if let Some(Work::Withdraw(withdrawn)) = self.work() { Some(withdrawn) } else { None }
     }
 
     pub(super) fn by_command(&self, explain: impl Fn(&Op) -> Option<Path>) -> Option<Path> {

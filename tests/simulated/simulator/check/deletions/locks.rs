@@ -27,7 +27,12 @@ pub(super) fn explain(
         Op::ForceUnlock(forced) if forced == name => Some(Path::ForceUnlock),
         _ => None,
     });
+    let is_withdrawn = change.withdrawn().is_some_and(|withdrawn| {
+        withdrawn.lock.as_ref().is_some_and(|(of, by)| of == name && by.as_ref() == owner)
+            && lifetime.holder.is_none_or(|conn| conn == withdrawn.request.conn)
+    });
     by_command
+        .or(is_withdrawn.then_some(Path::Withdrawal))
         .or(change.is_over(lifetime.deadline).then_some(Path::LockLease))
         .or(has_new_token.then_some(Path::ModeChange))
         .or_else(|| change.has_ended(lifetime.holder?).then_some(Path::LockDisconnect))

@@ -63,6 +63,7 @@ pub(super) fn explain_message(
         && lifetime.holder.is_none_or(|conn| {
             change.is_over(lifetime.leased_until)
                 || change.has_ended(conn)
+                || change.withdrawn().is_some_and(|withdrawn| withdrawn.request.conn == conn)
                 || change.commands.iter().any(|(op, _)| is_returned(op))
         });
     by_command.or_else(|| explain_move(change, message)).or(has_expired.then_some(Path::MessageTtl))

@@ -28,6 +28,10 @@ pub(super) fn explain_reply(change: &Change<'_>, client: ClientId, seq: u64) -> 
     if request(change).is_some_and(|of| of.client == client && seq < of.lowest) {
         return Some(Path::ReplyConfirmed);
     }
+    let withdrawn = change.withdrawn().and_then(|withdrawn| withdrawn.request.client);
+    if withdrawn.is_some_and(|of| (of.client, of.seq) == (client, seq)) {
+        return Some(Path::Withdrawal);
+    }
     let (_, lifetime) = change.gone.iter().find(|(item, _)| *item == Item::ClientSession(client))?;
     explain_client(change, client, lifetime)
 }

@@ -63,6 +63,8 @@ tables! {
         local {
             by_group: BTreeMap<GroupNumber, BTreeSet<u64>>,
             by_conn: BTreeSet<(ConnId, u64)>,
+            /// The connection, the number of the request, and the position.
+            by_request: BTreeSet<(ConnId, u64, u64)>,
             /// By client session and sequence number.
             by_client: BTreeMap<(ClientId, u64), u64>,
             deadlines: DequeSet<(u64, u64)>,
@@ -96,7 +98,11 @@ impl Waiters {
         match cancelled.client {
             Some(client) => self.by_client.get(&(client.client, client.seq)).copied(),
             None => {
-                self.of_conn(cancelled.conn).find(|at| self.get(*at).requester.request == cancelled.request)
+                let CancelledRequest { conn, request, .. } = *cancelled;
+                self.by_request
+                    .range((conn, request, 0)..=(conn, request, u64::MAX))
+                    .next()
+                    .map(|found| found.2)
             }
         }
     }
@@ -117,6 +123,7 @@ impl Waiters {
     pub(super) fn insert(&mut self, position: u64, waiter: FetchWaiter) {
         self.by_group.entry(waiter.group).or_default().insert(position);
         self.by_conn.insert((waiter.requester.conn, position));
+        self.by_request.insert((waiter.requester.conn, waiter.requester.request, position));
         self.by_client.extend(waiter.requester.client.map(|client| ((client.client, client.seq), position)));
         self.deadlines.insert((waiter.deadline, position));
         self.rows.insert(position, waiter);
@@ -129,6 +136,7 @@ impl Waiters {
             self.by_group.remove(&waiter.group);
         }
         self.by_conn.remove(&(waiter.requester.conn, position));
+        self.by_request.remove(&(waiter.requester.conn, waiter.requester.request, position));
         if let Some(client) = waiter.requester.client {
             self.by_client.remove(&(client.client, client.seq));
         }
@@ -140,6 +148,7 @@ impl Waiters {
         discard(self.by_group.into_values().flatten(), deferred);
         discard(self.by_client, deferred);
         discard(self.by_conn, deferred);
+        discard(self.by_request, deferred);
         discard(self.deadlines.into_keys(), deferred);
     }
 }

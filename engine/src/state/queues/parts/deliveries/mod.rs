@@ -13,7 +13,7 @@
 //!
 //! Invariants:
 //! - Each of `rows` is indexed in `groups`. Depending on its state, it is also in `deadlines` or
-//!   `scheduled`, in `by_conn`, and in `suspects`.
+//!   `scheduled`, in `by_conn` or `detached`, and in `suspects`.
 //! - Each key of `reasons` is a key of `rows`.
 //! - `last_served` and `tenants_served` have rows only for subqueues and tenants with messages, and
 //!   for the main subqueue. So the order is the same after a snapshot is loaded.
@@ -55,6 +55,9 @@ use reasons::Reasons;
 pub(crate) use rows::{Delivery, Evidence, ServedAt, Suspicion};
 pub(crate) use shares::Share;
 
+/// See `Deliveries::fetched_by`.
+const SEARCHED_LEASES_MAX: usize = 4096;
+
 /// Deliveries by the time at which their state ends.
 pub(crate) type Timers = DequeSet<(u64, DeliveryKey)>;
 /// A subqueue of a group, and its tenant.
@@ -87,6 +90,8 @@ tables! {
             scheduled: Timers,
             /// The leases that end with their connection, in the order in which it received them.
             by_conn: BTreeMap<ConnId, DequeSet<(DeliverySeq, DeliveryKey)>>,
+            /// The other leases, by the connection and the number of their FETCH.
+            detached: BTreeSet<(ConnId, u64, DeliveryKey)>,
             /// The leased suspects, also those with a detached lease.
             suspects: BTreeSet<(ConnId, DeliveryKey)>,
             begun: BegunJobs,
@@ -174,8 +179,20 @@ impl Deliveries {
         self.suspects_of(conn).min_by_key(|(_, row)| row.lease().map(|lease| lease.seq)).map(|(key, _)| key)
     }
 
-    pub(crate) fn leased_to(&self, conn: ConnId) -> impl Iterator<Item = DeliveryKey> {
+    pub(crate) fn leased_to(&self, conn: ConnId) -> impl DoubleEndedIterator<Item = DeliveryKey> {
         self.by_conn.get(&conn).into_iter().flat_map(|leases| leases.range(..)).map(|(_, key)| *key)
+    }
+
+    /// The leases that one FETCH has got. Of those that end with their connection, only the newest
+    /// are examined, so that the search is short.
+    pub(crate) fn fetched_by(&self, conn: ConnId, request: u64) -> impl Iterator<Item = DeliveryKey> {
+        let is_of_request = move |key: &DeliveryKey| {
+            self.get(*key).and_then(Delivery::lease).is_some_and(|lease| *lease.request == Some(request))
+        };
+        let detached =
+            self.detached.range((conn, request, (0, 0))..(conn, request.saturating_add(1), (0, 0)));
+        let attached = self.leased_to(conn).rev().take(SEARCHED_LEASES_MAX).filter(is_of_request);
+        detached.map(|(.., key)| *key).chain(attached)
     }
 
     /// The shard time at which a lease ends, after the answers to earlier deliveries.
@@ -375,6 +392,8 @@ impl Deliveries {
                 }
                 if lease.receiver != Receiver::Detached {
                     self.by_conn.entry(lease.conn).or_default().insert((lease.seq, key));
+                } else if let Some(request) = *lease.request {
+                    self.detached.insert((lease.conn, request, key));
                 }
             }
         }
@@ -388,6 +407,9 @@ impl Deliveries {
             MessageState::Leased(lease) => {
                 self.deadlines.remove(&(lease.until, key));
                 self.suspects.remove(&(lease.conn, key));
+                if let (Receiver::Detached, Some(request)) = (lease.receiver, *lease.request) {
+                    self.detached.remove(&(lease.conn, request, key));
+                }
                 if let Some(leases) = self.by_conn.get_mut(&lease.conn)
                     && leases.remove(&(lease.seq, key))
                     && leases.is_empty()
@@ -406,6 +428,7 @@ impl Deliveries {
         discard(self.deadlines.into_keys(), deferred);
         discard(self.suspects, deferred);
         self.begun.discard(deferred);
+        discard(self.detached, deferred);
         discard(self.scheduled.into_keys(), deferred);
         discard(self.by_conn.into_values().flat_map(DequeSet::into_keys), deferred);
     }

@@ -32,6 +32,7 @@ fn lease_all(deliveries: &mut Deliveries) -> Vec<u64> {
             conn: conn(1),
             seq,
             start: Added(None),
+            request: Added(None),
             receiver: Receiver::Fetch,
         };
         let row = deliveries.get((GROUP, id)).unwrap().clone();

@@ -1,0 +1,94 @@
+//! Tells the shards of closed connections and of withdrawn requests, so that they release their
+//! locks, messages and waits.
+//!
+//! Invariants:
+//! - A report is repeated until it succeeds, also after the node has lost its session. Only the
+//!   leader knows waiting reads, so they do not end with the session.
+//! - Few reports are on their way at a time. So when all clients leave at once, the commands of
+//!   others do not queue up behind their reports.
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::id::ShardId;
+use quorate_protocol::peer::Work;
+
+use crate::router::{InternalRequest, Release, Router};
+use crate::state::outcome::EndedBy;
+
+/// The most unanswered reports for one shard.
+const UNANSWERED_MAX: usize = 512;
+
+#[derive(Default)]
+struct Reports {
+    unsent: VecDeque<Release>,
+    unanswered: usize,
+    paused_until_us: u64,
+}
+
+/// Has only the shards with unfinished reports.
+#[derive(Default)]
+pub(crate) struct ReleaseReports(BTreeMap<ShardId, Reports>);
+
+impl ReleaseReports {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, shard: ShardId, release: Release) {
+        self.0.entry(shard).or_default().unsent.push_back(release);
+    }
+
+    /// Adds the requests that the router has withdrawn.
+    pub(crate) fn add_withdrawals(&mut self, router: &mut Router) {
+        for (shard, withdrawn) in router.take_withdrawals() {
+            self.add(shard, Release::Request(Box::new(withdrawn)));
+        }
+    }
+
+    pub(crate) fn note_reply(&mut self, shard: ShardId) {
+        self.0.entry(shard).and_modify(|reports| reports.unanswered -= 1);
+    }
+
+    pub(crate) fn pause(&mut self, shard: ShardId, until_us: u64) {
+        self.0.entry(shard).or_default().paused_until_us = until_us;
+    }
+
+    /// Returns true if it has sent a report.
+    pub(crate) fn send(&mut self, now: u64, level: FeatureLevel, router: &mut Router) -> bool {
+        let mut has_sent = false;
+        self.0.retain(|&shard, reports| {
+            while now >= reports.paused_until_us
+                && reports.unanswered < UNANSWERED_MAX
+                && let Some(release) = reports.unsent.pop_front()
+            {
+                let Some(work) = work_for(&release, level) else { continue };
+                router.request_internally(now, shard, work, InternalRequest::Release(shard, release));
+                reports.unanswered += 1;
+                has_sent = true;
+            }
+            reports.unanswered > 0 || !reports.unsent.is_empty()
+        });
+        has_sent
+    }
+}
+
+/// Returns the request that comes nearest to a release at this level.
+fn work_for(release: &Release, level: FeatureLevel) -> Option<Work> {
+    match release {
+        Release::Connection(conn, EndedBy::Node) if level.has(LevelChange::ClusterFaultsNotCounted) => {
+            Some(Work::AbortConn(*conn))
+        }
+        Release::Connection(conn, _) => Some(Work::CloseConn(*conn)),
+        Release::Request(withdrawn) if level.has(LevelChange::FailedWaitsWithdrawn) => {
+            Some(Work::Withdraw(withdrawn.clone()))
+        }
+        // This ends the wait, but takes no grant back. A client session would store the reply nil,
+        // and a repetition of the request would then not wait.
+        Release::Request(withdrawn) => {
+            let can_cancel = level.has(LevelChange::CancelledWaits) && withdrawn.request.client.is_none();
+            can_cancel.then_some(Work::Cancel(withdrawn.request))
+        }
+    }
+}
