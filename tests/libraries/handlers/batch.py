@@ -11,7 +11,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Mapping
 
-from case import Case, Fault, topic_of
+from case import Case, Fault, Sequel, topic_of
 from nodes import Cluster
 from program import Program
 from worker_process import BrokenWorkerError, Event, WorkerProcess
@@ -34,7 +34,15 @@ def run_programs(cluster: Cluster, command: list[str], programs: Mapping[str, Pr
         fault = batch.run(command)
         ended = _trace(fault, batch, cluster, command) if fault else batch.cases
         waiting = [name for name in waiting if all(case.handler != name for case in ended)]
+        _run_sequels(cluster, command, [case for case in ended if not case.sequel])
         yield from ended
+
+
+def _run_sequels(cluster: Cluster, command: list[str], cases: list[Case]) -> None:
+    batch = _Batch(cluster, [sequel for case in cases if (sequel := case.plan_sequel())])
+    if fault := batch.run(command):
+        for case in batch.cases:
+            case.fault = fault
 
 
 def _trace(fault: Fault, batch: "_Batch", cluster: Cluster, command: list[str]) -> list[Case]:
@@ -114,7 +122,7 @@ class _Batch:
         while self._waiting or self._quiet_ticks:
             while self._waiting and self._busy_cases() < _PROGRAMS_AT_ONCE:
                 self._quiet_ticks[case := self._waiting.pop()] = 0
-                case.begin(self._cluster)
+                case.begin(self._cluster, self._clock)
             self._tick(process)
             if self._is_interrupted:
                 return
@@ -158,7 +166,8 @@ class _Batch:
     def _note(self, event: Event) -> None:
         self._counts[event.event] += 1
         if case := self._by_topic.get(topic_of(event)):
-            self._is_interrupted |= case.program.is_interrupted and not case.events
+            if case.program.is_interrupted and not case.events and not isinstance(case, Sequel):
+                self._is_interrupted = True
             case.note(event)
             if case in self._quiet_ticks:
                 self._quiet_ticks[case] = 0

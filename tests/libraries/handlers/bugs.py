@@ -4,6 +4,7 @@ from program import Children, Hang, Lock, Poll, Program, Raise, Sleep, Step, Wai
 
 _STEP = Step("step1", (Write("write2"),))
 _SLEEP = Sleep("sleep3")
+_DIES_OF_A_CHILD = Program((Children(("child1", "bad2")),))
 
 BUGS = {
     "forget_steps": (Program((_STEP, _SLEEP)), "a step commits twice"),
@@ -25,4 +26,12 @@ BUGS = {
     "fail_at_once": (Program((Poll((_SLEEP,)),)), "the worker is frozen"),
     "block_the_loop": (Program((_SLEEP,)), "the worker is frozen"),
     "die_of_sigterm": (Program((Lock(), Hang())), "the worker has crashed"),
+    "lose_names": (Program((_SLEEP,)), "a delivery has another name"),
+    "key_from_present_id": (_DIES_OF_A_CHILD, "a delivery has another idempotency key"),
+    "delete_history": (Program((_STEP,)), "the history has other ends"),
+    "omit_worker": (Program((_STEP,)), "an event does not name its worker"),
+    "reverse_history": (Program((Raise("error1"),)), "the library finds another job or history"),
+    "submit_without_name": (_DIES_OF_A_CHILD, "a repeated request is no duplicate"),
+    "retry_without_children": (_DIES_OF_A_CHILD, "the job ends as 'dead' instead of 'done'"),
+    "cancel_without_children": (Program((Children(("endless1",)),)), "a cancellation leaves a job"),
 }

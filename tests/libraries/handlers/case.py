@@ -1,19 +1,25 @@
 """The job of one program: the part of the outside world in it, and what was seen of it."""
 
+import functools
 import itertools
 import re
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from model import TIME_LIMIT
+from named_jobs import idempotency_key, salt_beside
 from nodes import Cluster, fields
 from program import Children, Program, Wait, walk
 from worker_process import Event
 
 _TOPIC = re.compile(r"\{case-\d+\}")
 _LOCK_BUSY_MS = 150
+_DAY_MS = 86_400_000
 _numbers = itertools.count(1)
+
+Verb = Literal["look", "retry", "cancel"]
+_VERBS: dict[str, Verb] = {"done": "look", "dead": "retry", "waits": "cancel"}
 
 
 class Fault(NamedTuple):
@@ -33,6 +39,14 @@ class JobState:
     """Without those whose failure is stored."""
 
 
+class StoredEvent(NamedTuple):
+    """An event in the history of the topic."""
+
+    outcome: str
+    worker: str | None
+    stored_steps: tuple[str, ...]
+
+
 def topic_of(event: Event) -> str:
     named = _TOPIC.search(event.text)
     return event.topic or (named[0] if named else "")
@@ -44,7 +58,8 @@ class Case:
     program: Program
     topic: str = field(default_factory=lambda: f"{{case-{next(_numbers)}}}")
     events: list[Event] = field(default_factory=list)
-    children: Counter[str] = field(default_factory=Counter)
+    children: dict[int, str] = field(default_factory=dict)
+    """The names of the children, by their first ids."""
     settled: JobState | None = None
     """The state in which the job has come to rest, or hangs."""
     final: JobState = JobState("unknown")
@@ -55,6 +70,12 @@ class Case:
     id: int = 0
     next_id: int = 0
     """Of a plain job that follows on the same topic, and takes the same lock."""
+    key: str = ""
+    """The idempotency key that each delivery must report."""
+    history: list[StoredEvent] = field(default_factory=list)
+    """The newest event comes first."""
+    open_children: int = 0
+    sequel: "Sequel | None" = None
 
     def named(self, event: str) -> list[Event]:
         return [each for each in self.events if each.event == event]
@@ -80,15 +101,19 @@ class Case:
         hanging = {event.attempt for event in self.named("hangs")}
         return not self.program.has_time_limit and bool(hanging & self.open_deliveries)
 
-    def begin(self, cluster: Cluster) -> None:
-        cluster.call("QSET", self.topic, "MAXDELIVER", self.program.max_failures, "BACKOFF", 1)
+    def begin(self, cluster: Cluster, clock: str) -> None:
+        settings = "MAXDELIVER", self.program.max_failures, "BACKOFF", 1, "HISTORY", 1000, _DAY_MS
+        cluster.call("QSET", self.topic, *settings)
         cluster.call("SET", "text", "no number")
         if self.program.is_lock_busy:
             cluster.call("LOCK", self.topic, "OWNER", "runner", "TTL", _LOCK_BUSY_MS)
         early = [it.name for it in walk(self.program.body) if isinstance(it, Wait) and "early" in it.name]
         if early:
             cluster.call("QPAUSE", self.topic)
-        self.id = self._submit(cluster, "program")
+        self.id = self._submit(cluster, "program", "NAME", "program")
+        self.key = idempotency_key(_salt(cluster), self.topic, self.id, "began")
+        # After its end, only the history knows the name of the job.
+        cluster.call("QSET", self.topic, "DEDUP", 1)
         if early:
             for name in early:
                 self._signal(cluster, name)
@@ -110,7 +135,7 @@ class Case:
             return True
         if state.state in ("done", "gone", "dead", "waits") and not self.open_deliveries:
             self.settled = state
-            self.next_id = self._submit(cluster, "next")
+            self.next_id = self._submit(cluster, "next", "ID", "next")
         return False
 
     def give_up(self, cluster: Cluster) -> None:
@@ -128,23 +153,41 @@ class Case:
         counts = fields(cluster.call("HGETALL", self.topic))
         self.commits = Counter({name: int(count) for name, count in counts.items()})
         self.commits.update(cluster.bodies(f"{self.topic}:out"))
+        _, events = cluster.call("QHISTORY", self.topic, "JOB", self.id, "COUNT", 1000)
+        self.history = [
+            StoredEvent(it["outcome"], it["worker"], _stored_steps(list(map(fields, it.get("entries", ())))))
+            for it in map(fields, events)
+        ]
+        if self.children:
+            info = fields(cluster.call("QINFO", f"{self.topic}:children") or [])
+            self.open_children = info.get("messages", 0)
+
+    def plan_sequel(self) -> "Sequel | None":
+        if self.next_id and not self.fault and self.final.state in _VERBS:
+            self.sequel = Sequel(
+                self.handler, self.program, self.topic, before=self, id=self.id, key=self.key
+            )
+        return self.sequel
+
+    def _is_bad(self, child: str) -> bool:
+        return child.startswith("bad")
 
     def _run_children(self, cluster: Cluster) -> None:
         if not any(isinstance(it, Children) for it in walk(self.program.body)):
             return
         topic = f"{self.topic}:children"
-        for id, attempt, name in (
-            cluster.call("FETCH", topic, "COUNT", 100, "LEASE", 86_400_000, "DETACHED") or ()
-        ):
-            self.children[name] += 1
-            if name.startswith("bad"):
-                cluster.call("NACK", topic, f"{id}@{attempt}", "DEAD", "REASON", name)
+        rows = cluster.call("FETCH", topic, "COUNT", 100, "LEASE", _DAY_MS, "DETACHED", "FULL")
+        for child in map(fields, rows or ()):
+            name, delivery = child["body"], f"{child['id']}@{child['attempt']}"
+            self.children[child["first_id"]] = name
+            if self._is_bad(name):
+                cluster.call("NACK", topic, delivery, "DEAD", "REASON", name)
             elif not name.startswith("endless"):
-                cluster.call("ACK", topic, f"{id}@{attempt}", "RESULT", _value_of(name))
+                cluster.call("ACK", topic, delivery, "RESULT", _value_of(name))
 
-    def _submit(self, cluster: Cluster, body: str) -> int:
+    def _submit(self, cluster: Cluster, body: str, *options: str) -> int:
         header = ("HEADER", "quorate-result", 3_600_000) if self.program.wants_result else ()
-        return int(cluster.call("PUB", self.topic, body, "ID", body, *header))
+        return int(cluster.call("PUB", self.topic, body, *options, *header))
 
     def _signal(self, cluster: Cluster, name: str) -> None:
         cluster.call("QSIGNAL", self.topic, self.id, name, _value_of(name))
@@ -163,8 +206,46 @@ class Case:
             job["reason"] or "",
             job["failures"],
             tuple(it["name"] for it in awaited),
-            tuple(it["name"] for it in entries if it["kind"] == "step" and it["value"].startswith("json:")),
+            _stored_steps(entries),
         )
+
+
+@dataclass(eq=False, kw_only=True)
+class Sequel(Case):
+    """What follows in a new process: the library finds the job by its name, and acts on it.
+
+    It retries a dead job, whose bad children are repaired now, and cancels one that waits.
+    """
+
+    before: Case
+
+    @property
+    def verb(self) -> Verb:
+        return _VERBS[self.before.final.state]
+
+    def note(self, event: Event) -> None:
+        if not re.search(rf"\bjob[ =]{self.before.next_id}\b", event.text):
+            super().note(event)
+
+    def begin(self, cluster: Cluster, clock: str) -> None:
+        """The clock's jobs run in their order, so this one is over at the next tick."""
+        self.children = dict(self.before.children)
+        cluster.call("PUB", clock, f"{self.verb} {self.topic}")
+
+    def advance(self, cluster: Cluster) -> bool:
+        return self.verb != "retry" or super().advance(cluster)
+
+    def _is_bad(self, child: str) -> bool:
+        return False
+
+
+@functools.cache
+def _salt(cluster: Cluster) -> int:
+    return salt_beside(cluster, "{any}")
+
+
+def _stored_steps(entries: list[dict[str, Any]]) -> tuple[str, ...]:
+    return tuple(it["name"] for it in entries if it["kind"] == "step" and it["value"].startswith("json:"))
 
 
 def _value_of(name: str) -> str:

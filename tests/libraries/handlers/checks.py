@@ -2,12 +2,13 @@
 
 import itertools
 import re
+import socket
 from collections import Counter
 from collections.abc import Iterator
 
 import model
 import program as p
-from case import Case, Fault
+from case import Case, Fault, Sequel
 from dialects import Dialect
 from model import Prediction, predict
 
@@ -19,19 +20,26 @@ _MISUSES = (model.OVERLAP, model.LOCK_OUTSIDE, model.NAME_TWICE, model.NOT_AWAIT
 
 
 def faults_of(case: Case, dialect: Dialect) -> list[Fault]:
+    """The faults of the sequel come last."""
     if case.fault:
         return [case.fault]
-    faults = [Fault("a call returns a wrong value", event.text) for event in case.named("wrong")]
+    faults = list(_check_steering(case)) if isinstance(case, Sequel) else []
+    if isinstance(case, Sequel) and case.verb != "retry":
+        return faults
+    faults += [Fault("a call returns a wrong value", event.text) for event in case.named("wrong")]
     for check in (_check_end, _check_log, _check_outcomes, _check_commits, _check_cancelled):
         faults += check(case)
     if prediction := prediction_for(case, dialect):
         faults += _compare(case, prediction)
-    return [*faults, *_check_reason(case)]
+    faults += [*_check_reason(case), *_check_identity(case), *_check_history(case)]
+    return faults + (faults_of(case.sequel, dialect) if case.sequel else [])
 
 
 def prediction_for(case: Case, dialect: Dialect) -> Prediction | None:
     """Returns None also if a slow machine has changed the order of the program's timers."""
-    prediction = predict(case.program, dialect)
+    if isinstance(case, Sequel) and not prediction_for(case.before, dialect):
+        return None
+    prediction = predict(case.program, dialect, is_retried=isinstance(case, Sequel))
     if not prediction or case.named("outlasted"):
         return None
     if case.named("restart") and any(map(_counts_in_the_process, p.walk(case.program.body))):
@@ -95,6 +103,9 @@ def _check_outcomes(case: Case) -> Iterator[Fault]:
 def _check_commits(case: Case) -> Iterator[Fault]:
     steps = [it for it in p.walk(case.program.body) if isinstance(it, p.Step)]
     uses = Counter(step.name for step in steps)
+    stored_steps = next((event.stored_steps for event in case.history if event.outcome == "done"), None)
+    if case.final.state in ("dead", "waits"):
+        stored_steps = case.final.stored_steps
     for step in steps:
         for at, write in enumerate(step.body):
             if not isinstance(write, p.Write):
@@ -102,16 +113,48 @@ def _check_commits(case: Case) -> Iterator[Fault]:
             counts = {name: count for name, count in case.commits.items() if _bare(name) == write.name}
             if max(counts.values(), default=0) > 1:
                 yield Fault("a step commits twice", step.name)
-            if at == 0 and uses[step.name] == 1 and case.final.state in ("dead", "waits"):
-                stored = {name for name in case.final.stored_steps if _bare(name) == step.name}
+            if at == 0 and uses[step.name] == 1 and stored_steps is not None:
+                stored = {name for name in stored_steps if _bare(name) == step.name}
                 if stored != {name.replace(write.name, step.name) for name in counts}:
                     yield Fault("a step and its writes commit apart", step.name)
-    if twice := [name for name, count in case.children.items() if count > 1]:
+    if twice := [name for name, count in Counter(case.children.values()).items() if count > 1]:
         yield Fault("a child is published twice", str(twice))
 
 
+def _check_identity(case: Case) -> Iterator[Fault]:
+    for name, _, key in {event.text.partition(" ") for event in case.named("began")}:
+        if name != "program":
+            yield Fault("a delivery has another name", name)
+        if key != case.key:
+            yield Fault("a delivery has another idempotency key", f"expected {case.key}, got {key}")
+
+
+def _check_history(case: Case) -> Iterator[Fault]:
+    expected = [case.final.state] * (case.final.state in ("done", "dead"))
+    expected += ["dead"] * isinstance(case, Sequel)
+    if (ends := [event.outcome for event in case.history if event.outcome != "failed"]) != expected:
+        yield Fault("the history has other ends", f"expected {expected}, got {ends}")
+    for worker in {event.worker for event in case.history}:
+        if not re.fullmatch(rf"{re.escape(socket.gethostname())}:\d+", worker or ""):
+            yield Fault("an event does not name its worker", str(worker))
+
+
+def _check_steering(case: Sequel) -> Iterator[Fault]:
+    """Compares what the library has found, and what a cancellation has left."""
+    state = {"look": "done", "retry": "dead", "cancel": "delayed"}[case.verb]
+    expected = " ".join([str(case.id), state, *(event.outcome for event in case.before.history)])
+    if (found := [event.text for event in case.named("found")])[:1] != [expected]:
+        yield Fault("the library finds another job or history", f"expected {expected}, got {found}")
+    if case.verb != "look" and [event.text for event in case.named("duplicate")][:1] != [str(case.id)]:
+        yield Fault("a repeated request is no duplicate")
+    if case.verb == "cancel" and (
+        case.open_children or [it.outcome for it in case.history[:1]] != ["removed"]
+    ):
+        yield Fault("a cancellation leaves a job", f"{case.open_children} children stay")
+
+
 def _check_cancelled(case: Case) -> Iterator[Fault]:
-    effects = set(map(_bare, [*case.children, *case.commits]))
+    effects = set(map(_bare, [*case.children.values(), *case.commits]))
     for statement in p.walk(case.program.body):
         if isinstance(statement, p.Around) and statement.form == "cancelled":
             for name in effects.intersection(_effects_of_calls(statement.body)):
@@ -174,8 +217,8 @@ def _compare(case: Case, prediction: Prediction) -> Iterator[Fault]:
         yield Fault("SIGTERM does not return the job without a failure", str(final))
     if case.commits != prediction.commits:
         yield Fault("other writes commit", f"expected {dict(prediction.commits)}, got {dict(case.commits)}")
-    if set(case.children) != prediction.children:
-        yield Fault("other children exist", f"expected {set(prediction.children)}, got {set(case.children)}")
+    if (children := set(case.children.values())) != prediction.children:
+        yield Fault("other children exist", f"expected {set(prediction.children)}, got {children}")
 
 
 def _summary(case: Case) -> str:

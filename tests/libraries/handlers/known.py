@@ -1,4 +1,4 @@
-"""Programs that have found a fault. Those of the seeds change with the generator."""
+"""Programs that have found a fault, or test a rule. Those of seeds change with the generator."""
 
 from dialects import Dialect
 from program import (
@@ -33,6 +33,9 @@ _PROGRAMS = {
     "late_cancellation": Program((CancelLater(),)),
     "cancelled_spawn": Program((Around("cancelled", (Children(("child1",)),)),)),
     "caught_rejection": Program((Try((Step("step1", (Raise("error2", "reject"),)),), "failures", _UNDO),)),
+    "revived_child": Program((Step("step1", (Write("write2"),)), Children(("child3", "bad4")))),
+    "undone_child": Program((Try((Children(("bad1",)),), "failures", _UNDO), Children(("bad2",)))),
+    "cancelled_family": Program((Children(("child1", "endless2")),)),
     "time_limit": Program((Step("step1", (Write("write2"), Hang())),), has_time_limit=True),
     "sigterm": Program((Step("step1", (Write("write2"),)), Write("write3"), Hang())),
 }

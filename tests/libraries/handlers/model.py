@@ -42,9 +42,14 @@ class Prediction:
     """How often a step stalls until its timeout. If fewer do, a timeout has come too early."""
 
 
-def predict(program: p.Program, dialect: Dialect) -> Prediction | None:
+def predict(program: p.Program, dialect: Dialect, *, is_retried: bool = False) -> Prediction | None:
+    """With `is_retried`, the job first dies, and is then retried with its children."""
+    job = _Job(program, dialect)
     try:
-        return _Job(program, dialect).run()
+        if is_retried:
+            job.run()
+            job.retry()
+        return job.run()
     except _RaceError:
         return None
 
@@ -101,6 +106,8 @@ class _Job:
         self._begun_waits: set[str] = set()
         self._closed_waits: set[str] = set()
         self._children: set[str] = set()
+        self._revived: set[str] | None = None
+        """After a retry: the children that run again, and have not been awaited since."""
         self._commits: Counter[str] = Counter()
         self._raised_once: set[str] = set()
         self._timed_steps = 0
@@ -116,6 +123,14 @@ class _Job:
             if end.outcome not in ("fails", "returns", "resumes"):
                 children = frozenset(self._children)
                 return Prediction(end.outcome, end.reason, self._commits, children, self._timed_steps)
+
+    def retry(self) -> None:
+        """A new process takes over. Each bad child is repaired, unless its error is stored."""
+        if any(name.startswith("timed") and name not in self._stored for name in self._closed_waits):
+            raise _RaceError  # The wait opens again, unless the job has made progress since.
+        self._revived = {name for name in self._children if name.startswith("bad")} - self._stored.keys()
+        self._failures = self._timed_steps = 0
+        self._raised_once.clear()
 
     def _deliver(self) -> _DecidedError:
         self._now = _Delivery()
@@ -327,6 +342,15 @@ class _Job:
         # Quick children can end before the join, and the delivery then goes on without a replay.
         if self._now.would_replay_differently and (children.joins or children.reads != "none"):
             raise _RaceError
+        if (
+            self._revived
+            and self._revived.intersection(names)
+            and (children.joins or children.reads != "none")
+        ):
+            # A wait for these would reset the job's failures, and store its caught errors.
+            if self._failures or self._now.caught.keys() - self._stored.keys():
+                raise _RaceError
+            self._revived.difference_update(names)
         if children.joins:
             for name in names:
                 self._suspend(name, is_endless=name.startswith("endless"))
@@ -334,7 +358,7 @@ class _Job:
             raise _RaceError
         for name in names if children.reads != "none" else ():
             self._suspend(name, is_endless=name.startswith("endless"))
-            if name.startswith("bad"):
+            if name.startswith("bad") and (self._revived is None or name in self._stored):
                 raise self._failure(name, named(name))
 
     def _together(self, form: p.Combinator, branches: tuple[p.Block, ...]) -> None:

@@ -65,7 +65,8 @@ def describe(library: Library, case: Case) -> str:
     }
     lines = [f"With {', '.join(text for text, applies in settings.items() if applies)}:", ""]
     lines.append(textwrap.indent(library.render(case.handler, program).expandtabs(4), "    "))
-    for event in case.events[:_EVENTS_SHOWN_MAX]:
+    later = case.sequel.events if case.sequel else []
+    for event in case.events[:_EVENTS_SHOWN_MAX] + later[:_EVENTS_SHOWN_MAX]:
         attempt = f"attempt {event.attempt} " if event.attempt else ""
         lines.append(f"| {attempt}{event.event} {event.text.partition(chr(10))[0]}")
     lines += [
@@ -85,7 +86,10 @@ def check_library(cluster: Cluster, library: Library, programs: Mapping[str, Pro
     predicted = sum(prediction_for(case, library.dialect) is not None for case in cases)
     verdict = f"{sum(map(len, by_kind.values()))} FAILED" if by_kind else "ok"
     ends = ", ".join(f"{count} {state}" for state, count in states.most_common())
-    summary = f"{len(cases)} programs ({predicted} predicted): {ends}"
+    retries = [case.sequel for case in cases if case.sequel and case.sequel.verb == "retry"]
+    predicted_retries = sum(prediction_for(retry, library.dialect) is not None for retry in retries)
+    summary = f"{len(cases)} programs ({predicted} predicted): {ends}; "
+    summary += f"{len(retries)} retries ({predicted_retries} predicted)"
     print(f"{library.name:12}{verdict} {time.monotonic() - begun_at:5.1f} s  {summary}", flush=True)
     for kind, failed in by_kind.items():
         print(

@@ -9,6 +9,7 @@ import wait_scenarios
 from arguments import arguments, long_delays
 from deploy import deploy
 from load import Load
+from named_jobs import named_jobs
 from nodes import Node, at_once, fields, poll
 from orders import orders
 from outcomes import outcomes, outcomes_at_level_3
@@ -143,6 +144,7 @@ FOR_ALL_CLUSTERS: list[Scenario] = [
     rolling_restart,
     holder_cut_off,
     *job_scenarios.ALL,
+    named_jobs,
     wait_scenarios.abandoned_requests,
     wait_scenarios.frozen_candidates,
     wait_scenarios.members_return,

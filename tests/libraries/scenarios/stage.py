@@ -54,12 +54,18 @@ class Stage:
         stage.drivers = self.drivers
         return stage
 
-    def connect(self, client: str, nodes: Sequence[Node | Proxy] = (), *, is_strict: bool = False) -> Driver:
-        """Starts a driver, which uses the first of `nodes`. By default, that is a follower."""
+    def connect(
+        self, client: str, nodes: Sequence[Node | Proxy] = (), *, is_strict: bool = False, user_of: str = ""
+    ) -> Driver:
+        """Starts a driver, which uses the first of `nodes`. By default, that is a follower.
+
+        With `user_of`, it logs in as the user of that client.
+        """
         hosts = ",".join(node.address for node in nodes or [*self.followers, self.leader])
         settings = {"QUORATE_URL": f"quorate://{hosts}"}
         if self.cluster.ca_file:
-            login = self.cluster.add_user(self.user(client), f"{self.user(client)}:")
+            user = self.user(user_of or client)
+            login = self.cluster.add_user(user, f"{user}:")
             settings = {
                 "QUORATE_URL": f"quorates://{login}{hosts}",
                 "QUORATE_CA_FILE": str(self.cluster.ca_file),

@@ -7,7 +7,16 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
 import quorate
-from python_common import GRACE, STALL, in_thread, load, note_delivery, note_end_of_stall, report
+from python_common import (
+    GRACE,
+    STALL,
+    in_thread,
+    load,
+    note_delivery,
+    note_end_of_stall,
+    note_finding,
+    report,
+)
 
 
 async def first_of(*branches: Awaitable[object]) -> object:
@@ -59,8 +68,18 @@ async def handle(handler: Callable[[quorate.Job], Awaitable[object]], job: quora
     return "done"
 
 
-async def tick(job: quorate.Job) -> None:
-    report("tick")
+async def tick_or_steer(q: quorate.AsyncClient, job: quorate.Job) -> None:
+    if not job.body:
+        report("tick")
+        return
+    verb, topic = job.body.decode().split()
+    if not (handle := await q.find_job(topic, "program")):
+        return
+    note_finding(handle, await handle.state(), await handle.history())
+    if verb != "look":
+        if (again := await q.submit(topic, "program", name="program")).duplicate:
+            report("duplicate", text=str(again.id), topic=topic)
+        await (handle.retry if verb == "retry" else handle.cancel)(children=True)
 
 
 async def main() -> None:
@@ -71,7 +90,8 @@ async def main() -> None:
             q.worker(topic, grace=GRACE, **options)(functools.partial(handle, handler))
             for handler, topic, options in plans
         ]
-        await asyncio.gather(*(worker.run() for worker in [*workers, q.worker(sys.argv[2])(tick)]))
+        workers.append(q.worker(sys.argv[2])(functools.partial(tick_or_steer, q)))
+        await asyncio.gather(*(worker.run() for worker in workers))
 
 
 if __name__ == "__main__":

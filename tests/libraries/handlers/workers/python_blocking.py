@@ -9,7 +9,16 @@ from collections.abc import Callable
 from typing import Any
 
 import quorate
-from python_common import GRACE, STALL, in_thread, load, note_delivery, note_end_of_stall, report
+from python_common import (
+    GRACE,
+    STALL,
+    in_thread,
+    load,
+    note_delivery,
+    note_end_of_stall,
+    note_finding,
+    report,
+)
 
 Work = Callable[[], object]
 
@@ -54,6 +63,20 @@ def handle(handler: Callable[[quorate.Job], object], job: quorate.Job) -> str:
     return "done"
 
 
+def tick_or_steer(q: quorate.Client, job: quorate.Job) -> None:
+    if not job.body:
+        report("tick")
+        return
+    verb, topic = job.body.decode().split()
+    if not (handle := q.find_job(topic, "program")):
+        return
+    note_finding(handle, handle.state(), handle.history())
+    if verb != "look":
+        if (again := q.submit(topic, "program", name="program")).duplicate:
+            report("duplicate", text=str(again.id), topic=topic)
+        (handle.retry if verb == "retry" else handle.cancel)(children=True)
+
+
 def main() -> None:
     helpers: list[Callable[..., Any]] = [in_thread, all_of, first_of, group_of, stall, hang]
     plans = load({"time": time} | {helper.__name__: helper for helper in helpers})
@@ -63,7 +86,7 @@ def main() -> None:
             for handler, topic, options in plans
         ]
         runs = [in_thread(worker.run) for worker in workers]
-        q.worker(sys.argv[2])(lambda job: report("tick")).run()
+        q.worker(sys.argv[2])(functools.partial(tick_or_steer, q)).run()
         for worker, run in zip(workers, runs, strict=True):
             worker.stop()  # SIGTERM has missed a thread that had not begun.
             run.result()

@@ -1,12 +1,15 @@
-"""Deliberate bugs, with which ../bugs.py tests the checks. Each wraps a public call of asyncio."""
+"""Deliberate bugs, with which ../bugs.py tests the checks. Most wrap a public call of asyncio."""
 
+import json
 import logging
 import signal
+import sys
 from collections.abc import Callable
 from typing import Any
 
 import quorate
-from quorate import Job
+from quorate import AsyncJobHandle, Job
+from quorate._messages import Source
 
 
 def _wrap(owner: type, name: str, wrapper: Callable[..., object]) -> None:
@@ -92,3 +95,49 @@ def die_of_sigterm() -> None:
         return real(job, name)
 
     _wrap(Job, "lock", lock)
+
+
+def lose_names() -> None:
+    Job.name = property(lambda job: job.body if job.attempt == 1 else None)  # type: ignore[assignment, method-assign]
+
+
+def key_from_present_id() -> None:
+    def key(real: Any, job: Job, label: str) -> object:
+        return real(job, label if job.id == job.first_id else f"{label} {job.id}")
+
+    _wrap(Job, "idempotency_key", key)
+
+
+def delete_history() -> None:
+    async def step(real: Any, job: Job, *args: object) -> object:
+        await quorate.AsyncClient().configure_topic(job.topic, history=False)
+        return await real(job, *args)
+
+    _wrap(Job, "step", step)
+
+
+def omit_worker() -> None:
+    def fetch(real: Any, source: Source, *args: object, worker: object, **options: object) -> object:
+        is_first_plan = source.topic.decode() == json.loads(sys.argv[3])[0]["topic"]
+        return real(source, *args, worker=None if is_first_plan else worker, **options)
+
+    _wrap(Source, "fetch", fetch)
+
+
+def reverse_history() -> None:
+    async def history(real: Any, handle: AsyncJobHandle) -> object:
+        return (await real(handle))[::-1]
+
+    _wrap(AsyncJobHandle, "history", history)
+
+
+def submit_without_name() -> None:
+    _wrap(quorate.AsyncClient, "submit", lambda real, *args, name: real(*args, delay=3600))
+
+
+def retry_without_children() -> None:
+    _wrap(AsyncJobHandle, "retry", lambda real, handle, children: real(handle))
+
+
+def cancel_without_children() -> None:
+    _wrap(AsyncJobHandle, "cancel", lambda real, handle, children: real(handle))

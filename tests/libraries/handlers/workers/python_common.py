@@ -71,8 +71,17 @@ def note_delivery(job: quorate.Job) -> None:
         _ended.add((job.topic, job.attempt))
         report("outcome", job, "" if error is None else repr(error))
 
-    report("began", job, failures=job.failures)
+    report(
+        "began", job, f"{(job.name or b'').decode()} {job.idempotency_key('began')}", failures=job.failures
+    )
     job.on_outcome(note_outcome)
+
+
+def note_finding(
+    handle: quorate.JobHandle | quorate.AsyncJobHandle, state: str, events: list[quorate.JobEvent]
+) -> None:
+    words = [str(handle.id), state, *(event.outcome for event in events)]
+    report("found", text=" ".join(words), topic=handle.topic.decode())
 
 
 def note_end_of_stall(job: quorate.Job) -> None:

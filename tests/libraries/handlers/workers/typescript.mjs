@@ -71,13 +71,26 @@ async function handle(handler, job) {
     await job.lock(job.topic);
     return "done";
   }
-  report("began", job, "", { failures: job.failures });
+  report("began", job, `${job.name} ${job.idempotencyKey("began")}`, { failures: job.failures });
   job.onOutcome((error) => {
     ended.add(job);
     report("outcome", job, error === undefined ? "" : String(error));
   });
   await handler(job);
   return "done";
+}
+
+async function tickOrSteer(job) {
+  const [verb, topic] = job.text().split(" ");
+  if (!verb) return report("tick");
+  const found = await q.findJob(topic, "program");
+  if (!found) return;
+  const outcomes = (await found.history()).map((event) => event.outcome);
+  report("found", { topic }, [found.id, await found.state(), ...outcomes].join(" "));
+  if (verb === "look") return;
+  const again = await q.submit(topic, "program", { name: "program" });
+  if (again.duplicate) report("duplicate", { topic }, String(again.id));
+  await found[verb]({ children: true });
 }
 
 const handlers = await import(pathToFileURL(programs));
@@ -92,6 +105,6 @@ const workers = JSON.parse(plans).map(({ handler, topic, concurrency, time_limit
 const stop = new AbortController();
 setMaxListeners(0, stop.signal);
 process.once("SIGTERM", () => stop.abort());
-workers.push(q.worker(clock, () => report("tick")));
+workers.push(q.worker(clock, tickOrSteer));
 await Promise.all(workers.map((worker) => worker.run({ signal: stop.signal })));
 await q.close();

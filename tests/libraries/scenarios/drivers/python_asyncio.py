@@ -6,6 +6,7 @@ import sys
 import time
 from collections import defaultdict
 
+import python_flows as flows
 import python_tables as tables
 from python_events import PAUSE, report, report_failure
 from python_flows import Flow
@@ -154,6 +155,18 @@ async def flow(stop: asyncio.Event, topic: str) -> None:
         return await Flow(job).play(job.data)
 
     await run_until(stop, worker)
+
+
+async def keep(stop: asyncio.Event, topic: str) -> None:
+    await flows.keep(q, topic)
+
+
+async def order(stop: asyncio.Event, topic: str, name: str, script: str) -> None:
+    await flows.order(q, topic, name, script)
+
+
+async def steer(stop: asyncio.Event, topic: str, name: str, verb: str) -> None:
+    await flows.steer(q, topic, name, verb)
 
 
 async def ask(stop: asyncio.Event, topic: str, body: str) -> None:

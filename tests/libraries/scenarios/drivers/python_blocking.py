@@ -6,6 +6,7 @@ import threading
 import time
 from collections import defaultdict
 
+import python_flows as flows
 import python_tables as tables
 from python_events import PAUSE, report, report_failure
 from python_flows import Flow, run_blocking
@@ -150,6 +151,18 @@ def flow(stop: threading.Event, topic: str) -> None:
         return run_blocking(Flow(job, run_blocking).play(job.data))
 
     run_until(stop, worker)
+
+
+def keep(stop: threading.Event, topic: str) -> None:
+    run_blocking(flows.keep(q, topic))
+
+
+def order(stop: threading.Event, topic: str, name: str, script: str) -> None:
+    run_blocking(flows.order(q, topic, name, script))
+
+
+def steer(stop: threading.Event, topic: str, name: str, verb: str) -> None:
+    run_blocking(flows.steer(q, topic, name, verb))
 
 
 def ask(stop: threading.Event, topic: str, body: str) -> None:

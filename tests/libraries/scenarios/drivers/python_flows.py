@@ -1,4 +1,4 @@
-"""Runs the scripts of step_outcomes.py in both Python drivers."""
+"""Runs the scripts of step_outcomes.py and the calls of named_jobs.py in both Python drivers."""
 
 import functools
 import inspect
@@ -23,6 +23,24 @@ def run_blocking(work: Coroutine[Any, Any, object]) -> object:
 
 async def _value_of(result: object) -> Any:
     return await result if inspect.isawaitable(result) else result
+
+
+async def keep(q: Any, topic: str) -> None:
+    await _value_of(q.configure_topic(topic, history=(1000, 3600), dedup=0.001))
+    report("kept", topic)
+
+
+async def order(q: Any, topic: str, name: str, script: str) -> None:
+    job = await _value_of(q.submit(topic, script, name=name))
+    report("ordered", topic, job.id, int(job.duplicate))
+
+
+async def steer(q: Any, topic: str, name: str, verb: str) -> None:
+    job = await _value_of(q.find_job(topic, name))
+    state, events = await _value_of(job.state()), await _value_of(job.history())
+    if verb != "look":
+        await _value_of(getattr(job, verb)(children=True))
+    report("steered", topic, job.id, state, *(event.outcome for event in events))
 
 
 class Flow:
@@ -52,6 +70,8 @@ class Flow:
                 return await _value_of(job.wait_for(name, timeout=argument / 1000 or None))
             case "result":
                 return await _value_of(self._children[name].result())
+            case "key":
+                return job.idempotency_key(name)
             case "sleep":
                 await _value_of(job.sleep(name, argument / 1000))
             case "spawn":

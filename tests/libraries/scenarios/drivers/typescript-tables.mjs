@@ -82,6 +82,7 @@ async function play(job, script, children = new Map()) {
       }),
     wait: (name, timeout) => job.waitFor(name, { timeout: timeout || undefined }),
     result: (name) => children.get(name).result(),
+    key: async (label) => job.idempotencyKey(label),
     sleep: (name, time) => job.sleep(name, time),
     spawn: async (name, body) =>
       void children.set(name, await job.spawn(name, `${job.topic}:child`, body, { json: true })),
@@ -100,6 +101,23 @@ async function play(job, script, children = new Map()) {
 
 export const activitiesOf = (q) => ({
   flow: (stop, topic) => q.worker(topic, (job) => play(job, job.data), { json: true }).run({ signal: stop }),
+
+  async keep(stop, topic) {
+    await q.configureTopic(topic, { history: [1000, 3_600_000], dedup: 1 });
+    report("kept", topic);
+  },
+
+  async order(stop, topic, name, script) {
+    const job = await q.submit(topic, script, { name });
+    report("ordered", topic, job.id, Number(job.duplicate));
+  },
+
+  async steer(stop, topic, name, verb) {
+    const job = await q.findJob(topic, name);
+    const [state, events] = [await job.state(), await job.history()];
+    if (verb !== "look") await job[verb]({ children: true });
+    report("steered", topic, job.id, state, ...events.map((event) => event.outcome));
+  },
 
   async obey(stop, topic, lease, limit) {
     const handle = async (job) => {

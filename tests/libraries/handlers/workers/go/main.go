@@ -71,7 +71,9 @@ func (p plan) handle(ctx context.Context, job *quorate.Job[[]byte]) (string, err
 		_, err := job.Lock(ctx, job.Topic)
 		return "done", err
 	}
-	event{Event: "began", Topic: job.Topic, Attempt: job.Attempt, Failures: job.Failures}.report()
+	key, err := job.IdempotencyKey("began")
+	check(err)
+	event{"began", job.Name + " " + key, job.Topic, job.Attempt, job.Failures}.report()
 	job.OnOutcome(func(err error) {
 		ended.Store(job.Delivery, true)
 		if err == nil {
@@ -83,8 +85,48 @@ func (p plan) handle(ctx context.Context, job *quorate.Job[[]byte]) (string, err
 	return "done", handlers[p.Handler](ctx, job.Delivery)
 }
 
-func tick(context.Context, *quorate.Job[[]byte]) error {
-	event{Event: "tick"}.report()
+func tickOrSteer(ctx context.Context, job *quorate.Job[[]byte]) error {
+	verb, topic, _ := strings.Cut(string(job.Body), " ")
+	if verb == "" {
+		event{Event: "tick"}.report()
+		return nil
+	}
+	task := quorate.NewTask[[]byte, string](client, topic)
+	handle, err := task.Find(ctx, "program")
+	if err == nil {
+		err = reportFinding(ctx, handle, topic)
+	}
+	if err != nil || verb == "look" {
+		return err
+	}
+	again, err := task.Submit(ctx, []byte("program"), &quorate.PublishOptions{Name: "program"})
+	if err != nil {
+		return err
+	}
+	if isDuplicate, _ := again.Duplicate(); isDuplicate {
+		event{Event: "duplicate", Text: fmt.Sprint(again.ID()), Topic: topic}.report()
+	}
+	if verb == "retry" {
+		_, err = handle.RetryWith(ctx, &quorate.RetryOptions{Children: true})
+	} else {
+		_, err = handle.Cancel(ctx, &quorate.RemoveOptions{Children: true})
+	}
+	return err
+}
+
+func reportFinding(ctx context.Context, handle *quorate.Handle[string], topic string) error {
+	state, err := handle.State(ctx)
+	if err != nil {
+		return err
+	}
+	text := fmt.Sprintf("%d %s", handle.ID(), state)
+	for found, err := range handle.History(ctx) {
+		if err != nil {
+			return err
+		}
+		text += " " + string(found.Outcome)
+	}
+	event{Event: "found", Text: text, Topic: topic}.report()
 	return nil
 }
 
@@ -108,6 +150,6 @@ func main() {
 			check(quorate.NewTask[[]byte, string](client, p.Topic).Work(ctx, p.handle, options))
 		}()
 	}
-	check(quorate.NewTopic[[]byte](client, os.Args[1]).Work(ctx, tick, nil))
+	check(quorate.NewTopic[[]byte](client, os.Args[1]).Work(ctx, tickOrSteer, nil))
 	workers.Wait()
 }

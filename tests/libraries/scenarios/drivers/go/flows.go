@@ -62,6 +62,8 @@ func (f flowRun) call(ctx context.Context, verb, name string, argument any) (val
 		return quorate.WaitFor[any](ctx, f.Delivery, name, duration)
 	case "result":
 		return f.children[name].Result(ctx)
+	case "key":
+		return f.IdempotencyKey(name)
 	case "sleep":
 		return nil, f.Sleep(ctx, name, duration)
 	case "spawn":

@@ -28,6 +28,7 @@ var activities = map[string]func(stop context.Context, name string, args []strin
 	"count": count, "publish": publish, "work": work, "contend": contend, "hold": hold, "follow": follow,
 	"put": put, "visit": visit, "campaign": campaign, "join": join, "handle": handle,
 	"obey": obey, "flow": flow, "ask": ask, "attempt": attempt, "serve": serve,
+	"keep": keep, "order": order, "steer": steer,
 }
 
 func main() {
