@@ -7,7 +7,7 @@
 //! parses a request into an `op`, whatever its format. `reply` defines the replies, and `cause`
 //! says why an error has occurred. Nodes exchange the messages in `peer`, `cache` and
 //! `snapshot_messages`, encoded as in `wire`. `acl` defines users, and `rights` decides what they
-//! may do. `limits` holds all limits.
+//! may do. `limits` holds all limits. `inspection` combines reads into answers for operators.
 //!
 //! This crate does no I/O and reads no clock.
 #![warn(missing_docs)]
@@ -24,11 +24,13 @@ pub mod feature_level;
 pub mod frame;
 pub mod health;
 pub mod id;
+pub mod inspection;
 pub mod limits;
 pub mod live_messages;
 pub mod long_keys;
 pub mod members;
 pub mod op;
+pub mod pattern;
 pub mod peer;
 pub mod peer_framing;
 pub mod placement;

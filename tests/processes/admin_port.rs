@@ -13,8 +13,8 @@ use quorate_harness::users::{PASSWORD, add_user};
 use quorate_harness::{Cluster, poll};
 use serde_json::{Value, json};
 
-const ROUTES_WITH_NAMES: [&str; 5] =
-    ["/", "/page/jobs?topic=t", "/page/main.js", "/page/data", "/metrics/topics"];
+const ROUTES_WITH_NAMES: [&str; 6] =
+    ["/", "/page/jobs?topic=t", "/page/search", "/page/main.js", "/page/data", "/metrics/topics"];
 const LOCALHOST: &str = "Host: localhost\r\n";
 const FROM_PAGE: &str = "Quorate-Page: 1\r\nSec-Fetch-Site: same-origin\r\n";
 
@@ -247,6 +247,49 @@ fn by_default_the_content_of_jobs_stays_in_the_node_and_actions_are_off() {
 }
 
 #[test]
+fn by_default_neither_the_history_nor_a_search_shows_the_content_of_jobs() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    client.ask("QSET t HISTORY 10 3600000");
+    let id =
+        client.ask("PUB t SECRET-BODY NAME SECRET-NAME KEY SECRET-KEY TENANT acme HEADER token SECRET-VALUE");
+    client.ask_all("FETCH t");
+    client.ask(&format!("NACK t {id} REASON SECRET-REASON"));
+    client.ask_all("FETCH t WORKER web-1");
+    client.ask(&format!("QSTEP t {id}@2 charge SECRET-STEP"));
+    let get = |path: &str| {
+        let response = request(&cluster, 1, false, path, LOCALHOST);
+        assert!(!response.contains("SECRET"), "{response}");
+        json_of(&response)
+    };
+    for (state, newest_event) in [("leased", "failed"), ("done", "done")] {
+        let data = get(&format!("/page/jobs?topic=t&state=leased&id={id}"));
+        assert_eq!(data["past"]["events"][0]["outcome"], newest_event);
+        assert!(data.to_string().contains("web-1") && data.to_string().contains("charge"), "{data}");
+        assert_eq!(get("/page/search?match=*&tenant=acme")["found"]["rows"][0]["state"], state);
+        client.ask(&format!("ACK t {id}"));
+    }
+    for field in ["name", "key", "contains"] {
+        assert_eq!(get(&format!("/page/search?match=*&{field}=SECRET-NAME"))["found"]["code"], "NOPERM");
+    }
+    assert_eq!(get("/page/jobs?topic=t&reason=%3Cid%3E")["page"]["code"], "NOPERM");
+}
+
+#[test]
+fn a_signal_needs_json_and_is_logged_without_its_value() {
+    let cluster = with_full_access(Cluster::plan(1));
+    let id = cluster.client(1).ask("PUB t x");
+    let signal = |rest: &str| {
+        act(&cluster, &format!("action=signal&topic=t&id={id}&{rest}"), &format!("{LOCALHOST}{FROM_PAGE}"))
+    };
+    for wrong in ["name=ok", "value=1", "name=ok&value=yes"] {
+        assert_eq!(status(&signal(wrong)), "400", "{wrong}");
+    }
+    assert_eq!(json_of(&signal("name=ok&value=%22SECRET%22")), 1);
+    assert_eq!(actions_until(&cluster, &format!("QSIGNAL t {id} ok")).len(), 1);
+}
+
+#[test]
 fn only_the_page_itself_can_act_and_each_action_is_logged() {
     let cluster = with_full_access(Cluster::plan(1));
     let remove = format!("action=remove&topic=t&id={}", cluster.client(1).ask("PUB t x"));
@@ -308,6 +351,8 @@ fn jobs_and_actions_need_the_rights_of_the_viewer_also_to_the_dead_letters() {
         let seen =
             request(&cluster, 1, true, &format!("/page/jobs?{job}&state=dead"), &login(user, PASSWORD));
         assert_eq!(seen.contains("SECRET"), user == "reader", "{seen}");
+        let found = request(&cluster, 1, true, "/page/search?match=*", &login(user, PASSWORD));
+        assert_eq!(found.contains("SECRET"), user == "reader", "{found}");
         assert_eq!(json_of(&seen)["actions"] == json!([]), user != "narrow", "{seen}");
         for action in ["retry", "remove"] {
             assert_eq!(act_as(user, action)["code"], "NOPERM", "{user}");

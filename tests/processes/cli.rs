@@ -2,6 +2,7 @@
 
 mod databases;
 mod dialog;
+mod history;
 mod import;
 mod input;
 mod jobs;

@@ -5,12 +5,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::{MATCH_WORK, NAME_MAX, VALUES_MAX};
 use quorate_protocol::op::{HashQuery, HashScan, RandomFields};
+use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::reply::{Code, Reply};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::format::{Fields, count, get, get_many, search_work, tree_search_work, value_reply};
 use super::stored::Hash;
-use crate::pattern::matches_pattern;
 
 /// The most that an element adds to `Reply::weight` besides its bytes.
 const ELEMENT_BYTES: usize = 48;

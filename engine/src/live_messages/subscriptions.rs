@@ -11,11 +11,11 @@ use core::mem::take;
 use bytes::Bytes;
 use quorate_protocol::limits::{CHANNELS_MAX, VALUES_MAX};
 use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveDelivery, LiveMessage, LiveRequest};
+use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::pattern::matches_pattern;
 use crate::router::Router;
 use crate::turn_budget::{TurnBudget, delivery_work};
 

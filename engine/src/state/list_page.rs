@@ -13,9 +13,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::{MATCH_WORK, PAGE_BYTES};
 use quorate_protocol::op::{ListCursor, ListPage};
+use quorate_protocol::pattern::{literal_prefix, matches_pattern};
 use quorate_protocol::reply::Reply;
-
-use crate::pattern::{literal_prefix, matches_pattern};
 
 /// The work of a page, in comparisons of a byte with a pattern.
 const PAGE_WORK: usize = MATCH_WORK / 4;

@@ -1,7 +1,8 @@
-//! The actions of the status page: retry, remove, pause and resume.
+//! The actions of the status page: retry, remove, signal, pause and resume.
 //!
 //! Invariant: an action is logged before it is sent, and regardless of the limit on log lines. So a
-//! viewer who closes the connection early still leaves a line.
+//! viewer who closes the connection early still leaves a line. The line lacks the value of a
+//! signal.
 
 use hyper::StatusCode;
 use hyper::http::request::Parts;
@@ -16,13 +17,15 @@ use super::viewer::Origin;
 #[derive(Clone, Copy)]
 enum Object {
     Job,
+    Wait,
     Topic,
 }
 
 /// The name that the page uses, the command, and what it changes.
-const ACTIONS: [(&str, &str, Object); 4] = [
+const ACTIONS: [(&str, &str, Object); 5] = [
     ("retry", "QRETRY", Object::Job),
     ("remove", "QREMOVE", Object::Job),
+    ("signal", "QSIGNAL", Object::Wait),
     ("pause", "QPAUSE", Object::Topic),
     ("resume", "QRESUME", Object::Topic),
 ];
@@ -31,6 +34,7 @@ const ACTIONS: [(&str, &str, Object); 4] = [
 pub(super) fn permitted(query: &Query<'_>, topic: &[u8]) -> Vec<&'static str> {
     let permitted = ACTIONS.into_iter().filter(|(_, command, object)| match object {
         Object::Job => query.may_send(&[command.as_bytes(), topic, b"1"]),
+        Object::Wait => query.may_send(&[command.as_bytes(), topic, b"1", b"name", b"value"]),
         Object::Topic => query.may_send(&[command.as_bytes(), topic]),
     });
     permitted.map(|(name, ..)| name).collect()
@@ -41,30 +45,51 @@ pub(super) async fn respond(request: &Parts, origin: Origin, query: &Query<'_>) 
     let given = parameter(request, "action").unwrap_or_default();
     let action = ACTIONS.into_iter().find(|(name, ..)| given == name);
     let (Some((_, command, object)), Some(topic)) = (action, name_parameter(request, "topic")) else {
-        return text(StatusCode::BAD_REQUEST, "name a topic, and the action retry, remove, pause or resume");
+        return text(
+            StatusCode::BAD_REQUEST,
+            "name a topic, and the action retry, remove, signal, pause or resume",
+        );
     };
     let id = parameter(request, "id");
     let [group, tenant] = ["group", "tenant"].map(|name| name_parameter(request, name));
+    let signal = signal_of(request);
     let mut words = vec![command.as_bytes(), &topic];
     match (object, &id, &group, &tenant) {
         // Only numbers are passed on. The command could take any other word for one of its options.
         (Object::Job, Some(ids), None, None) if ids.iter().all(|byte| b"0123456789,".contains(byte)) => {
             words.extend(ids.split(|byte| *byte == b','));
+            if parameter(request, "children").is_some() {
+                words.push(b"CHILDREN");
+            }
+        }
+        (Object::Wait, Some(id), None, None) => {
+            let Some((name, value)) = &signal else {
+                return text(StatusCode::BAD_REQUEST, "a signal takes a name, and a value in JSON");
+            };
+            words.extend([&id[..], name, value]);
         }
         (Object::Topic, None, Some(group), None) => words.extend([&b"GROUP"[..], group]),
         (Object::Topic, None, None, Some(tenant)) => words.extend([&b"TENANT"[..], tenant]),
         (Object::Topic, None, None, None) => {}
         _ => {
-            let help = "retry and remove take ids; pause and resume may take a group or a tenant";
+            let help = "retry, remove and signal take ids; pause and resume may take a group or a tenant";
             return text(StatusCode::BAD_REQUEST, help);
         }
     }
     let log = || {
         let who = query.user().map_or("a viewer without a login".to_owned(), |name| format!("user {name}"));
-        let words: Vec<String> = words.iter().map(|word| quoted(word)).collect();
+        let shown = words.len() - usize::from(matches!(object, Object::Wait));
+        let words: Vec<String> = words[..shown].iter().map(|word| quoted(word)).collect();
         tracing::info!("{who} at {} sends {} from the status page", origin.address, words.join(" "));
     };
     ok("application/json", to_json(&query.change(&words, log).await, 0).to_string())
+}
+
+/// The name of a signal, and its value in the format of the libraries.
+fn signal_of(request: &Parts) -> Option<(Vec<u8>, Vec<u8>)> {
+    let value = parameter(request, "value")?;
+    serde_json::from_slice::<serde_json::Value>(&value).ok()?;
+    Some((name_parameter(request, "name")?, [&b"json:"[..], &value].concat()))
 }
 
 /// Returns a word so that it cannot pass for several words, or for another line.

@@ -3,17 +3,15 @@
 //! Invariant: without full access, no search looks at keys, bodies or reasons. Its hits would show
 //! what the page hides.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
 use hyper::http::request::Parts;
-use quorate_protocol::limits::FETCH_MAX;
+use quorate_protocol::inspection::{ReasonCounts, has_reason, literal_part};
+use quorate_protocol::limits::{FETCH_MAX, NAME_MAX};
 use quorate_protocol::reply::{Code, Reply};
 use serde_json::{Value, json};
 
 use super::json::to_json;
-use super::names::{printable, printable_lines, whole_characters};
+use super::names::{printable, printable_lines};
 use super::parameters::{name_parameter, parameter};
 use super::query::{Query, bytes_of, field, number_of, rows_of};
 use crate::os::clock;
@@ -21,8 +19,6 @@ use crate::os::clock;
 /// PEEK may return fewer jobs than there are. It is repeated at most this often and this long.
 const PEEKS_MAX: usize = 64;
 const PEEKS_TIME_MAX_US: u64 = 1_000_000;
-/// Reasons count as equal if their first lines agree in this many bytes.
-const SUMMARY_BYTES: usize = 160;
 const REASONS_MAX: usize = 20;
 
 pub(super) struct Search<'a> {
@@ -49,10 +45,13 @@ impl Search<'_> {
 
     /// The present ids of the next jobs, for an action on all of them.
     pub(super) async fn ids(&self) -> Value {
-        let mut ids = Vec::new();
-        let add = |job: &Reply| ids.push(number_of(field(job, "id")).to_string());
+        let (mut ids, mut has_steps) = (Vec::new(), false);
+        let add = |job: &Reply| {
+            ids.push(number_of(field(job, "id")).to_string());
+            has_steps |= number_of(field(job, "steps")) > 0;
+        };
         let next = self.page(4 * FETCH_MAX as usize, 0, add).await;
-        next.map_or_else(|error| error, |next| json!({ "ids": ids, "next": next }))
+        next.map_or_else(|error| error, |next| json!({ "ids": ids, "has_steps": has_steps, "next": next }))
     }
 
     /// Counts the oldest dead letters by the first line of their reason.
@@ -60,11 +59,11 @@ impl Search<'_> {
         if !self.has_full_access || !self.state().eq_ignore_ascii_case(b"dead") {
             return Value::Null;
         }
-        let mut counts = BTreeMap::<Vec<u8>, u64>::new();
-        let count = |job: &Reply| *counts.entry(summary(job).to_vec()).or_default() += 1;
+        let mut counts = ReasonCounts::default();
+        let count = |job: &Reply| counts.add(reason_of(job));
         let Ok(next) = self.run(None, FETCH_MAX as usize, 0, count).await else { return Value::Null };
-        let (jobs, mut counts) = (counts.values().sum::<u64>(), Vec::from_iter(counts));
-        counts.sort_by_key(|(_, count)| Reverse(*count));
+        let counts = counts.groups();
+        let jobs: u64 = counts.iter().map(|(_, jobs)| jobs).sum();
         let row = |(line, jobs): &(Vec<u8>, u64)| json!({ "reason": printable(line), "text": printable_lines(line), "jobs": jobs });
         let rows = Vec::from_iter(counts.iter().take(REASONS_MAX).map(row));
         json!({ "rows": rows, "jobs": jobs, "has_more": next.is_some() })
@@ -90,7 +89,9 @@ impl Search<'_> {
             let [Reply::Bulk(next), Reply::Array(jobs)] = rows_of(&reply) else {
                 return Err(to_json(&reply, 0));
             };
-            for job in jobs.iter().filter(|job| reason.as_ref().is_none_or(|line| line == summary(job))) {
+            for job in
+                jobs.iter().filter(|job| reason.as_ref().is_none_or(|line| has_reason(reason_of(job), line)))
+            {
                 visit(job);
                 missing = missing.saturating_sub(1);
             }
@@ -105,8 +106,10 @@ impl Search<'_> {
     fn options(&self, reason: Option<&[u8]>) -> Result<Vec<(&'static str, Vec<u8>)>, Reply> {
         let [group, tenant, key] = ["group", "tenant", "key"].map(|name| name_parameter(self.request, name));
         // The cluster cannot compare first lines, but it can leave out most other jobs.
-        let text = parameter(self.request, "contains").as_deref().or(reason).map(<[u8]>::to_vec);
-        if !self.has_full_access && (key.is_some() || text.is_some()) {
+        let part = reason.map(literal_part).filter(|part| !part.is_empty());
+        let part = part.map(|part| &part[..part.len().min(NAME_MAX)]);
+        let text = parameter(self.request, "contains").as_deref().or(part).map(<[u8]>::to_vec);
+        if !self.has_full_access && (key.is_some() || text.is_some() || reason.is_some()) {
             return Err(Reply::error(
                 Code::NoPerm,
                 "a search by key or text needs a node with --page-access full",
@@ -118,7 +121,6 @@ impl Search<'_> {
     }
 }
 
-fn summary(job: &Reply) -> &[u8] {
-    let line = bytes_of(field(job, "reason")).split(|byte| *byte == b'\n').next().unwrap_or_default();
-    whole_characters(&line[..line.len().min(SUMMARY_BYTES)], line.len())
+fn reason_of(job: &Reply) -> &[u8] {
+    bytes_of(field(job, "reason"))
 }

@@ -1,16 +1,29 @@
 //! What the JSON responses for the status page have in common.
 
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
 use super::names::printable;
 use super::node::Node;
 use super::query::{Query, bytes_of};
+use crate::os::clock;
 
 /// The line at the top of the page.
 pub(super) fn identity(query: &Query<'_>, node: &Node) -> String {
     let user = query.user().map(|name| format!(" · user {name}")).unwrap_or_default();
     format!("node {} · version {}{user}", node.own.0.0, env!("CARGO_PKG_VERSION"))
+}
+
+/// Returns true if the cluster has names, histories and the option CHILDREN.
+pub(super) fn has_level_5(node: &Node) -> bool {
+    node.shared.counts.lock().feature_level.has(LevelChange::History)
+}
+
+/// The present time in milliseconds since 1970. The page derives times of day from it and an age.
+pub(super) fn now_ms() -> u64 {
+    let (seconds, micros) = clock::wall();
+    1000 * seconds + micros / 1000
 }
 
 /// Converts a reply. Each array in it keeps at most `elements_max` elements.

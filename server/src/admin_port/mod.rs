@@ -7,6 +7,8 @@
 //! - The port has its own thread, so handshakes and large responses delay no client.
 
 mod actions;
+mod cluster_search;
+mod content;
 mod history;
 mod job_search;
 mod jobs;
@@ -14,12 +16,15 @@ mod json;
 mod listener;
 mod names;
 mod node;
+mod open_job;
 mod page_data;
 mod parameters;
 mod query;
 mod response;
 mod routes;
 mod schedules;
+mod tenants;
+mod timed_reader;
 mod topic_metrics;
 mod viewer;
 

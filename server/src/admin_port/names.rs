@@ -39,6 +39,11 @@ pub(super) fn whole_characters(beginning: &[u8], size: usize) -> &[u8] {
     }
 }
 
+/// Returns the pattern that matches only this name.
+pub(super) fn as_pattern(name: &[u8]) -> Vec<u8> {
+    name.iter().flat_map(|byte| b"*?[\\".contains(byte).then_some(b'\\').into_iter().chain([*byte])).collect()
+}
+
 /// The inverse of `printable`. A backslash that begins no escape stands for itself.
 pub(super) fn from_printable(mut text: &[u8]) -> Vec<u8> {
     let mut name = Vec::new();

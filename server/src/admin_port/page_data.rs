@@ -5,9 +5,9 @@
 
 use std::cmp::Reverse;
 
-use quorate_engine::pattern::matches_pattern;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::{LOCKINFO_MAX, MATCH_WORK};
+use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 

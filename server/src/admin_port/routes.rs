@@ -13,14 +13,14 @@ use super::parameters::parameter;
 use super::query::Query;
 use super::response::{Response, ok, text};
 use super::viewer::{self, Origin};
-use super::{actions, jobs, page_data, topic_metrics};
+use super::{actions, cluster_search, jobs, page_data, topic_metrics};
 use crate::metrics;
 
 /// An event loop that runs no task for this time counts as dead.
 const EVENT_LOOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The path, the type and the content of each file of the status page.
-const PAGE_FILES: [(&str, &str, &str); 14] = [
+const PAGE_FILES: [(&str, &str, &str); 17] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/page/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
@@ -29,6 +29,9 @@ const PAGE_FILES: [(&str, &str, &str); 14] = [
     ("/page/work.js", JAVASCRIPT, include_str!("page/work.js")),
     ("/page/topic.js", JAVASCRIPT, include_str!("page/topic.js")),
     ("/page/job.js", JAVASCRIPT, include_str!("page/job.js")),
+    ("/page/steps.js", JAVASCRIPT, include_str!("page/steps.js")),
+    ("/page/history.js", JAVASCRIPT, include_str!("page/history.js")),
+    ("/page/finder.js", JAVASCRIPT, include_str!("page/finder.js")),
     ("/page/tenants.js", JAVASCRIPT, include_str!("page/tenants.js")),
     ("/page/search.js", JAVASCRIPT, include_str!("page/search.js")),
     ("/page/actions.js", JAVASCRIPT, include_str!("page/actions.js")),
@@ -59,7 +62,7 @@ pub(super) async fn respond(request: &Parts, origin: Origin, node: &Node, histor
         "/livez" => return text(StatusCode::OK, "alive"),
         "/readyz" => return readiness(request, node),
         "/metrics" => return ok(metrics::CONTENT_TYPE, metrics::text(&node.shared, &node.client_registry)),
-        "/metrics/topics" | "/page/data" | "/page/jobs" | "/page/job-ids" => {}
+        "/metrics/topics" | "/page/data" | "/page/jobs" | "/page/job-ids" | "/page/search" => {}
         _ if file.is_some() => {}
         _ => {
             let help = "unknown path; use /, /livez, /readyz, /metrics or /metrics/topics";
@@ -79,6 +82,7 @@ pub(super) async fn respond(request: &Parts, origin: Origin, node: &Node, histor
     match path {
         "/page/data" => ok("application/json", page_data::json(&query, &pattern, node, history).await),
         "/page/jobs" | "/page/job-ids" => jobs::respond(request, &query, node).await,
+        "/page/search" => cluster_search::respond(request, &query, node).await,
         _ => topic_metrics::respond(&query, &pattern, &node.shared).await,
     }
 }

@@ -117,7 +117,7 @@ pub struct NodeFlags {
     #[arg(long, env = "QUORATE_SCRIPTS", value_parser = choice::<Switch>())]
     pub(super) scripts: Option<Switch>,
     /// With full, the status page shows the bodies of jobs and why they failed, and can retry,
-    /// remove, pause and resume [default: limited].
+    /// remove, signal, pause and resume [default: limited].
     #[arg(long, env = "QUORATE_PAGE_ACCESS", value_parser = choice::<PageAccess>())]
     pub(super) page_access: Option<PageAccess>,
     /// Highest feature level to which this node lets the cluster rise; keeps the way back to an

@@ -28,6 +28,24 @@ fn an_operator_finds_reads_and_steers_jobs() {
 }
 
 #[test]
+fn support_finds_what_has_happened_to_a_job() {
+    let Some(browser) = Browser::find() else { return };
+    let mut cluster = Cluster::plan(1);
+    (cluster.shards, cluster.flags) = (4, vec!["--page-access", "full"]);
+    cluster.spawn_all();
+    browser.check("history", &describe(&cluster));
+}
+
+#[test]
+fn jobs_are_found_and_retried_at_level_4() {
+    let Some(browser) = Browser::find() else { return };
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--page-access", "full", "--max-feature-level", "4"];
+    cluster.spawn_all();
+    browser.check("level 4", &describe(&cluster));
+}
+
+#[test]
 fn a_user_logs_in_over_tls_and_sees_its_own_names() {
     let Some(browser) = Browser::find() else { return };
     let mut cluster = Cluster::plan_secured(1);

@@ -11,7 +11,7 @@ use super::{Running, fails, run_cli, signal, stdout};
 
 /// Pastes a hint of `output` into a shell.
 #[track_caller]
-fn follow(output: &RunOutput, purpose: &str) -> RunOutput {
+pub(super) fn follow(output: &RunOutput, purpose: &str) -> RunOutput {
     let start = format!("quorate: {purpose}: quorate --server ");
     let hint = output.err.lines().find_map(|line| line.strip_prefix(&start));
     let line = format!("\"$0\" --server {}", hint.unwrap_or_else(|| panic!("{purpose}: {output:?}")));
@@ -23,7 +23,7 @@ fn follow(output: &RunOutput, purpose: &str) -> RunOutput {
     next
 }
 
-fn json(cluster: &Cluster, words: &[&str]) -> Value {
+pub(super) fn json(cluster: &Cluster, words: &[&str]) -> Value {
     let output = run_cli(cluster, &[&["-o", "json"], words].concat());
     assert!(
         !output.out.trim_end().contains(char::is_control) && !output.err.contains("quorate: "),

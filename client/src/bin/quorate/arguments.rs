@@ -136,7 +136,7 @@ pub(crate) enum Verb {
         #[command(subcommand)]
         what: ShowVerb,
     },
-    /// Find, show, retry or remove the jobs of a topic.
+    /// Find, show, signal, retry or remove jobs.
     Job {
         /// The subcommand.
         #[command(subcommand)]

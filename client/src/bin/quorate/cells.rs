@@ -1,6 +1,7 @@
 //! Formats names, texts, numbers and durations for tables.
 
 use quorate_client::reply::Reply;
+use quorate_protocol::backup::format_utc;
 
 use crate::fields::field;
 
@@ -54,6 +55,11 @@ pub(crate) fn is_printable(character: char) -> bool {
 
 pub(crate) fn number(number: Option<u64>) -> String {
     number.map_or_else(|| "-".to_owned(), |number| number.to_string())
+}
+
+/// Takes milliseconds since 1970.
+pub(crate) fn time(ms: Option<u64>) -> String {
+    ms.map_or_else(|| "-".to_owned(), format_utc)
 }
 
 /// Shows the two largest units.

@@ -26,4 +26,14 @@ impl Hints<'_> {
         let arguments = if has_dash { format!("{flags} --{words}") } else { words + &flags };
         self.screen.note(&format!("{purpose}: {} {verb}{arguments}", self.program));
     }
+
+    /// Like `suggest`, for a command of the cluster. No word of it is taken for a flag.
+    pub(crate) fn suggest_command(&self, purpose: &str, words: &[&[u8]]) {
+        if words.iter().any(|word| word.contains(&0)) || self.screen.is_json() {
+            return;
+        }
+        let dashes = if words.iter().any(|word| word.starts_with(b"-")) { " --" } else { "" };
+        let words: String = words.iter().map(|word| format!(" {}", quoted(word))).collect();
+        self.screen.note(&format!("{purpose}: {}{dashes}{words}", self.program));
+    }
 }

@@ -2,14 +2,18 @@
 
 use bytes::Bytes;
 use clap::Subcommand;
+use quorate_protocol::inspection::STATES;
+use quorate_security::input;
 
 use crate::shell_words::word;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobVerb {
+    /// Search many topics for jobs, dead letters and the events of their history, newest first.
+    Find(JobSearch),
     /// List the jobs of a topic, oldest first. For its dead letters, add --state dead.
     List(JobList),
-    /// Count the dead letters of a topic by the first line of their reason.
+    /// Count the dead letters of a topic by the first line of their reason, without its ids.
     Reasons {
         /// The topic.
         #[arg(value_parser = word())]
@@ -17,8 +21,19 @@ pub(crate) enum JobVerb {
         #[command(flatten)]
         filter: JobFilter,
     },
-    /// Show a job: its state in each group, its headers, body and steps, and why it has failed.
-    Show(JobId),
+    /// Show a job: its state in each group, its headers, body and steps, why it has failed, and its
+    /// history.
+    Show {
+        /// The topic.
+        #[arg(value_parser = word())]
+        topic: Bytes,
+        /// The id that the publisher got, or the present id.
+        #[arg(value_parser = job_id, required_unless_present = "name")]
+        id: Option<u64>,
+        /// The NAME of the job, instead of its id.
+        #[arg(long, value_parser = word(), conflicts_with = "id")]
+        name: Option<Bytes>,
+    },
     /// Give a value to a job that waits for a signal, or end its sleep.
     Signal {
         #[command(flatten)]
@@ -31,14 +46,23 @@ pub(crate) enum JobVerb {
         value: String,
     },
     /// Make dead letters and delayed jobs ready.
-    Retry(JobSelection),
+    Retry {
+        #[command(flatten)]
+        jobs: JobSelection,
+        /// Also run their failed children again, and theirs. `job show` says which.
+        #[arg(long)]
+        children: bool,
+    },
     /// Remove jobs in any state. A handler that works on one can no longer commit.
     Remove {
         #[command(flatten)]
         jobs: JobSelection,
-        /// Also free the ID of PUB, so that a new job with this ID is stored and is no duplicate.
+        /// Also free the ID or NAME of PUB, so that a new job with it is no duplicate.
         #[arg(long)]
         forget_id: bool,
+        /// Also remove their open children, and theirs. Dead letters stay.
+        #[arg(long)]
+        children: bool,
     },
 }
 
@@ -59,9 +83,38 @@ pub(crate) struct JobFilter {
     /// Only the jobs with this text in their body or reason. The case of A to Z does not matter.
     #[arg(long, value_name = "TEXT", value_parser = word())]
     pub(crate) contains: Option<Bytes>,
-    /// Only the jobs whose reason has exactly this first line.
+    /// Only the jobs whose reason has exactly this first line. In it, `<id>` stands for any id.
     #[arg(long, value_name = "LINE", value_parser = word())]
     pub(crate) reason: Option<Bytes>,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct JobSearch {
+    /// Only the topics that match this pattern, such as 'shop:*'. Default: all that the user may
+    /// read, up to 1,000.
+    #[arg(value_parser = word())]
+    pub(crate) pattern: Option<Bytes>,
+    /// Only the jobs with this NAME.
+    #[arg(long, value_parser = word())]
+    pub(crate) name: Option<Bytes>,
+    /// Only the jobs of this tenant.
+    #[arg(long, value_parser = word())]
+    pub(crate) tenant: Option<Bytes>,
+    /// Only the jobs with this KEY.
+    #[arg(long, value_parser = word())]
+    pub(crate) key: Option<Bytes>,
+    /// Only the jobs with this text in their body or reason. The case of A to Z does not matter.
+    #[arg(long, value_name = "TEXT", value_parser = word())]
+    pub(crate) contains: Option<Bytes>,
+    /// Only the jobs in this state; from `done` on, those with such an event.
+    #[arg(long, ignore_case = true, value_parser = STATES)]
+    pub(crate) state: Option<String>,
+    /// List at most this many jobs.
+    #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub(crate) count: u16,
+    /// Stop the search after this time, such as 2m; a number alone means milliseconds.
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = input::milliseconds)]
+    pub(crate) timeout: u64,
 }
 
 #[derive(Debug, clap::Args)]
@@ -95,9 +148,12 @@ pub(crate) struct JobSelection {
     #[arg(value_parser = word())]
     pub(crate) topic: Bytes,
     /// The id that the publisher got, which names the job in all groups, or the present id.
-    #[arg(value_name = "ID", value_parser = job_id, required_unless_present = "all")]
+    #[arg(value_name = "ID", value_parser = job_id, required_unless_present_any = ["all", "name"])]
     #[arg(conflicts_with_all = ["all", "yes", "JobFilter"])]
     pub(crate) ids: Vec<u64>,
+    /// The NAME of one job, instead of its id.
+    #[arg(long, value_parser = word(), conflicts_with_all = ["ids", "all", "yes", "JobFilter"])]
+    pub(crate) name: Option<Bytes>,
     /// All jobs that `job list` finds with the same flags. They are counted first.
     #[arg(long)]
     pub(crate) all: bool,
@@ -114,7 +170,7 @@ pub(crate) enum QueueVerb {
     Pause(Deliveries),
     /// End a pause.
     Resume(Deliveries),
-    /// List the tenants of a topic with their jobs and limits, the longest backlog first.
+    /// List the tenants of a topic with their jobs, dead letters and limits, the largest first.
     Tenants(TenantList),
 }
 

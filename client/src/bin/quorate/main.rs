@@ -44,6 +44,7 @@ mod snapshot;
 mod status;
 mod survey;
 mod tenants;
+mod timed_reader;
 mod transaction;
 mod unknown_verbs;
 mod user;

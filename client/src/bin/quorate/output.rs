@@ -136,6 +136,18 @@ pub(crate) fn heading(names: &[&str]) -> Vec<String> {
     names.iter().map(|&name| name.to_owned()).collect()
 }
 
+/// Removes those of the named columns in which no row has a value. The first row is the heading.
+pub(crate) fn drop_empty_columns(table: &mut [Vec<String>], optional: &[&str]) {
+    for name in optional {
+        let at = table.first().and_then(|names| names.iter().position(|it| it == name));
+        if let Some(at) = at.filter(|at| table[1..].iter().all(|row| row[*at] == "-")) {
+            for row in &mut *table {
+                row.remove(at);
+            }
+        }
+    }
+}
+
 fn columns(rows: &[Vec<String>]) -> String {
     let count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |at: usize| rows.iter().filter_map(|row| row.get(at)).map(|cell| cell.width()).max();

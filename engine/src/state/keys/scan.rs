@@ -17,10 +17,10 @@ use bytes::Bytes;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::{MATCH_WORK, NAME_MAX, PAGE_BYTES, SCANNED_KEYS_MAX};
 use quorate_protocol::op::{Cursor, KeyType, Scan, ScanScope};
+use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::{Keys, Row};
-use crate::pattern::matches_pattern;
 
 impl Keys {
     /// Answers SCAN. The reply contains the cursor for the next call. After the last key of this

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use core::ops::RangeInclusive;
 use quorate_protocol::limits::{LOCKINFO_MAX, MATCH_WORK};
 use quorate_protocol::op::{ListLocks, ListPage, LockMode};
+use quorate_protocol::pattern::{literal_prefix, matches_pattern};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Locks;
 use super::name::Name;
 use super::rows::{Hold, Key, LockWait, NO_DEADLINE, Owner};
-use crate::pattern::{literal_prefix, matches_pattern};
 use crate::state::activity::Activity;
 use crate::state::list_page::page;
 use crate::state::read_context::{Field, ReadContext, bounded_list, count, map};

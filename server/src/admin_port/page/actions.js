@@ -7,14 +7,23 @@ import { byId, count, element, hasFailed, plural, show } from "./view.js";
 /** @typedef {import("./data.d.ts").Failure} Failure */
 /**
  * `subject` names the job, group, tenant or topic in a sentence. `search` selects many jobs.
+ * `name` is that of a signal or a sleep.
  * @typedef {{ action: import("./data.d.ts").ActionName, subject: string, topic?: string, id?: string,
- *   group?: string, tenant?: string, search?: import("./routes.js").Place }} Action
+ *   group?: string, tenant?: string, search?: import("./routes.js").Place, children?: boolean, name?: string,
+ *   isSleep?: boolean }} Action
  * @typedef {[import("./view.js").Tone, string]} Outcome
  */
 
-const DONE = { retry: "is ready again", remove: "is removed", pause: "is paused", resume: "is resumed" };
+const DONE = {
+  retry: "is ready again",
+  remove: "is removed",
+  signal: "is sent",
+  pause: "is paused",
+  resume: "is resumed",
+};
 const NOT_RETRIED = "is no longer dead or delayed, its group is deleted, or a consumer of the DLQ holds it";
 const UNKNOWN = "The outcome is unknown; look at the state before you try again";
+const WITH_CHILDREN = "Their failed children run again too, unless a parent has caught the error.";
 const FILTERS = /** @type {const} */ ([
   ["group", "in the group"],
   ["tenant", "of the tenant"],
@@ -38,7 +47,7 @@ export function actionButton(data, label, action) {
   button.dataset.action = JSON.stringify(action);
   button.ariaLabel = `${label}: ${action.subject}`;
   // Pause becomes Resume, and keeps the focus.
-  return [keyed(action.id || action.search ? `${action.action} ${action.id}` : "pause", button)];
+  return [keyed(action.id || action.search ? `${label} ${action.id}` : "pause", button)];
 }
 
 /** @type {(...outcome: Outcome) => void} */
@@ -49,64 +58,98 @@ function report(tone, text) {
 
 /**
  * Returns the reply, or throws an error whose message is a sentence for the viewer.
- * @type {(values: Record<string, string | undefined>) => Promise<number | string>}
+ * @type {(values: Record<string, string | undefined>) => Promise<number | string | null>}
  */
 async function post(values) {
-  const reply = /** @type {Failure | number | string} */ (
+  const reply = /** @type {Failure | number | string | null} */ (
     await request("POST", "action", values).catch((/** @type {Error} */ error) => {
       throw new Error(`${error.message}.${error instanceof NoAnswer ? ` ${UNKNOWN}.` : ""}`);
     })
   );
-  if (typeof reply !== "object") return reply;
-  throw new Error(`${reply.code === "INDOUBT" ? UNKNOWN : "Nothing was changed"}: ${reply.error}.`);
+  if (reply === null || typeof reply !== "object") return reply;
+  const text = `${reply.code === "INDOUBT" ? UNKNOWN : "Nothing was changed"}: ${reply.error}.`;
+  throw new Error(text, { cause: reply.code });
 }
 
 /** @type {(action: Action) => Promise<Outcome | undefined>} */
-async function actOnOne({ subject, action, topic, id, group, tenant }) {
+async function signal({ subject, action, topic, id, name, isSleep }) {
+  const question = `Send the ${subject} with this value in JSON, such as true, 17 or "a text":`;
+  const value = isSleep ? (confirm(`End the ${subject} now?`) ? "null" : null) : prompt(question, "true");
+  if (value === null) return undefined;
+  try {
+    JSON.parse(value);
+  } catch {
+    return ["bad", 'Nothing was sent: the value is not JSON. Write a text in quotes, as "a text".'];
+  }
+  report("unknown", "Sending…");
+  // The node gets the typed text, because JavaScript would round a large number.
+  const reply = await post({ action, topic, id, name, value });
+  if (reply) return ["good", `The ${subject} ${isSleep ? "has ended" : DONE.signal}.`];
+  return ["warning", `Nothing was changed: ${reply === null ? "the job is gone" : "this wait has ended already"}.`];
+}
+
+/** @type {(action: Action) => Promise<Outcome | undefined>} */
+async function actOnOne({ subject, action, topic, id, group, tenant, children }) {
   const question = `Remove the ${subject} from all groups of “${topic}”? This cannot be undone.`;
   if (action === "remove" && !confirm(question)) return undefined;
   report("unknown", "Sending…");
-  if ((await post({ action, topic, id, group, tenant })) !== 0) return ["good", `The ${subject} ${DONE[action]}.`];
+  const reply = await post({ action, topic, id, group, tenant, children: children ? "1" : undefined });
+  const all = children && Number(reply) > 1 ? ` In all, ${plural(Number(reply), "job")} have changed.` : "";
+  if (reply !== 0) return ["good", `The ${subject} ${DONE[action]}.${all}`];
   return ["warning", `Nothing was changed: the ${subject} ${action === "retry" ? NOT_RETRIED : "is gone"}.`];
 }
 
-/** @type {(search: import("./routes.js").Place) => Promise<string[]>} */
+/** @type {(search: import("./routes.js").Place) => Promise<{ ids: string[], hasSteps: boolean }>} */
 async function findIds(search) {
   const pages = [];
+  let hasSteps = false;
   for (let /** @type {string | null} */ cursor = "0", found = 0; cursor; ) {
     report("unknown", `Counting… ${plural(found, "job")}`);
     const page = /** @type {import("./data.d.ts").JobIds} */ (await request("GET", "job-ids", { ...search, cursor }));
     if (hasFailed(page)) throw new Error(`Nothing was changed: ${page.error}.`);
     pages.push(page.ids);
+    hasSteps ||= page.has_steps;
     found += page.ids.length;
     cursor = page.next;
   }
-  return pages.flat();
+  return { ids: pages.flat(), hasSteps };
 }
 
 /**
  * Changes only the jobs that it has counted, so a job that dies again does not keep it running.
  * @type {(action: Action) => Promise<Outcome | undefined>}
  */
-async function actOnAll({ action, topic, search = {} }) {
-  const counted = await findIds(search);
+async function actOnAll({ action, topic, search = {}, children }) {
+  const { ids: counted, hasSteps } = await findIds(search);
   if (counted.length === 0) return ["warning", "Nothing was changed: no job matches."];
   const filters = FILTERS.flatMap(([field, words]) => (search[field] ? [` ${words} “${search[field]}”`] : []));
   const jobs = plural(counted.length, `${search.state} job`) + filters.join(" and");
   const done = action === "retry" ? "Retried" : "Removed";
   const removal = `Remove ${jobs} from all groups of “${topic}”? This cannot be undone.`;
-  if (!confirm(action === "retry" ? `Retry ${jobs} of “${topic}”?` : removal)) return undefined;
+  const retry = `Retry ${jobs} of “${topic}”?${children && hasSteps ? ` ${WITH_CHILDREN}` : ""}`;
+  if (!confirm(action === "retry" ? retry : removal)) return undefined;
   // During the question, a job may have begun to run.
-  const stillFound = new Set(await findIds(search));
+  const stillFound = new Set((await findIds(search)).ids);
   const ids = counted.filter((id) => stillFound.has(id));
   let changed = 0;
-  const progress = () => `${done} ${count(changed)} of ${plural(counted.length, "job")}.`;
-  for (let at = 0; at < ids.length; at += BATCH_JOBS) {
+  const progress = () =>
+    changed > counted.length
+      ? `${done} ${plural(changed, "job")}, including children.`
+      : `${done} ${count(changed)} of ${plural(counted.length, "job")}.`;
+  for (let at = 0, size = BATCH_JOBS; at < ids.length; ) {
     report("unknown", `${progress()} Keep this page open.`);
-    const reply = await post({ action, topic, id: ids.slice(at, at + BATCH_JOBS).join(",") }).catch((error) => {
-      throw new Error(`${progress()} The next step has failed. ${error.message}`);
-    });
-    changed += Number(reply);
+    const batch = ids.slice(at, at + size);
+    try {
+      changed += Number(await post({ action, topic, id: batch.join(","), children: children ? "1" : undefined }));
+      at += batch.length;
+    } catch (thrown) {
+      const error = /** @type {Error} */ (thrown);
+      if (error.cause !== "TOOBIG" || batch.length === 1) {
+        throw new Error(`${progress()} The next step has failed. ${error.message}`);
+      }
+      // Together, these jobs have too many children for one request.
+      size = Math.floor(batch.length / 2);
+    }
   }
   if (changed >= counted.length) return ["good", progress()];
   return ["warning", `${progress()} The others had changed meanwhile, or cannot be ${done.toLowerCase()}.`];
@@ -122,7 +165,7 @@ export async function act(event) {
   if (!text || event.detail > 1 || running.has(text)) return false;
   const action = /** @type {Action} */ (JSON.parse(text));
   running.add(text);
-  const outcome = await (action.search ? actOnAll : actOnOne)(action).catch(
+  const outcome = await (action.search ? actOnAll : action.action === "signal" ? signal : actOnOne)(action).catch(
     (/** @type {Error} */ error) => /** @type {Outcome} */ (["bad", error.message]),
   );
   running.delete(text);

@@ -1,4 +1,5 @@
-// The JSON of /page/data (page_data.rs) and /page/jobs (jobs.rs). It may change in any release.
+// The JSON of /page/data (page_data.rs), /page/jobs (jobs.rs) and /page/search (cluster_search.rs).
+// It may change in any release.
 
 /** A part whose command has failed. */
 export interface Failure {
@@ -106,22 +107,65 @@ export interface Schedule {
   rule: { every: number | null; cron: string | null; timezone: string | null } | null;
 }
 
-export type ActionName = "retry" | "remove" | "pause" | "resume";
+export type ActionName = "retry" | "remove" | "signal" | "pause" | "resume";
 export type State = "ready" | "leased" | "delayed" | "dead";
 
-/** /page/jobs. Without full access, bodies, keys, reasons and the values of headers are null. */
+/** /page/jobs. Without full access, bodies, names, keys, reasons and the values of headers are null. */
 export interface TopicData {
   identity: string;
+  /** The time of the node, in milliseconds since 1970. */
+  now: number;
   has_full_access: boolean;
+  has_level_5: boolean;
   actions: ActionName[];
   info: TopicInfo | Failure | null;
   stats: Pick<Topic, "messages" | "dead" | "is_dlq"> | null;
   is_unknown: boolean;
-  tenants: { rows: Tenant[]; has_more: boolean; has_unread: boolean; group: string } | Failure | null;
+  run_times: { counts: number[]; bounds: number[]; sum: number } | null;
+  tenants: Tenants | Failure | null;
   /** Of the first `jobs` dead letters that the search finds. */
   reasons: { rows: { reason: string; text: string; jobs: number }[]; jobs: number; has_more: boolean } | null;
   page: { rows: Job[]; next: string | null } | Failure;
   job: OpenJob | Failure | null;
+  /** The history of the open job. `ended_job` is there only if the job is gone. */
+  past: { events: JobEvent[]; has_more: boolean; is_off: boolean; ended_job: Details | null } | Failure | null;
+}
+
+/** /page/search. `found` is null before the first search. */
+export interface SearchData {
+  identity: string;
+  has_full_access: boolean;
+  has_level_5: boolean;
+  found: Found | Failure | null;
+}
+
+export interface Found {
+  rows: Hit[];
+  has_more: boolean;
+  topics: number;
+  has_more_topics: boolean;
+  /** Pairs of a topic and the cause. */
+  unfinished: [string, string][];
+  without_history: string[];
+}
+
+export interface Hit extends Message {
+  topic: string;
+  state: string;
+  time: number | null;
+  reason: string | null;
+}
+
+/** A map of QHISTORY. */
+export interface JobEvent {
+  outcome: string;
+  group: string;
+  attempt: number;
+  worker: string | null;
+  reason: string | null;
+  published_at: number | null;
+  started_at: number | null;
+  ended_at: number;
 }
 
 /** QINFO. */
@@ -130,44 +174,76 @@ export interface TopicInfo {
   dlq: string | null;
   rate?: [number, number] | null;
   maxleased?: number | null;
+  history?: [number, number];
+  events?: number;
+  oldest_event_at?: number | null;
 }
 
-/** A row of QTENANTS. */
+export interface Tenants {
+  rows: Tenant[];
+  has_more: boolean;
+  has_unread: boolean;
+  group: string;
+  /** If not all dead letters were counted: how many. */
+  dead_of_oldest: number | null;
+}
+
+/** A row of QTENANTS. A tenant that has only dead letters lacks the optional fields. */
 export interface Tenant {
   tenant: string;
   ready: number;
   delayed: number;
   leased: number;
-  age: number | null;
-  rate: [number, number] | null;
-  maxleased: number | null;
-  maxlen: number | null;
-  held_by: string | null;
+  dead: number | null;
+  age?: number | null;
+  rate?: [number, number] | null;
+  maxleased?: number | null;
+  maxlen?: number | null;
+  held_by?: string | null;
 }
 
 /** /page/job-ids. */
-export type JobIds = { ids: string[]; next: string | null } | Failure;
+export type JobIds = { ids: string[]; has_steps: boolean; next: string | null } | Failure;
 
-export interface Job {
-  id: string;
+interface Message {
   first_id: string;
-  state: State;
-  failures: number | null;
-  age: number | null;
-  priority: number;
+  name: string | null;
   tenant: string | null;
   key: string | null;
   size: number;
   /** The first `bytes` bytes. */
   body: { text: string; is_binary: boolean; bytes: number } | null;
+}
+
+export interface Job extends Message {
+  id: string;
+  state: State;
+  failures: number | null;
+  age: number | null;
+  priority: number;
   groups: JobInGroup[];
 }
 
-export interface OpenJob extends Job {
+/** Of an open job, or of the event of its end. Only an event has `steps`, and may lack some of them. */
+export interface Details extends Message {
+  id?: string;
+  priority?: number;
+  steps?: number;
   headers: [string, string | null][];
   parent: { topic: string; id: string; name: string } | null;
   /** The newest entries, and the number of the others. */
   entries: { rows: Entry[]; earlier: number } | Failure | null;
+}
+
+export type OpenJob = Job & Details & { retry_plan: { rows: FailedChild[]; has_more: boolean } | null };
+
+/** `text` says what a retry of its parent does with it. */
+export interface FailedChild {
+  name: string;
+  topic: string;
+  id: string;
+  may_run: boolean;
+  text: string;
 }
 
 /** A row of QSTEPS. Without full access, the value is empty. */
@@ -186,6 +262,8 @@ export interface Entry {
 export interface JobInGroup {
   group: string;
   state: State;
+  attempt: number | null;
+  worker: string | null;
   failures: number | null;
   reason: string | null;
   reason_age: number | null;

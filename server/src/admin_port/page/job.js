@@ -1,15 +1,18 @@
-// Shows the open job: its state in each group, why it has failed, its steps, headers and body.
+// Shows the open job: its state in each group, why it has failed, its history, steps, headers and body.
 
 import { actionButton } from "./actions.js";
+import { eventParts } from "./history.js";
 import { keyed } from "./patch.js";
 import { link } from "./routes.js";
-import { badge, byId, count, element, hasFailed, line, muted, name, note, plural, roughly, show } from "./view.js";
+import { hasOpenChildren, retryParts, stepParts } from "./steps.js";
+import { badge, block, byId, count, element, hasFailed, line, muted, name, note, part, plural } from "./view.js";
+import { remarks, roughly, show, stateBadge, TIME_ZONE, timeOfDay } from "./view.js";
 
 /** @typedef {import("./data.d.ts").JobInGroup} JobInGroup */
 /** @typedef {import("./data.d.ts").OpenJob} OpenJob */
+/** @typedef {import("./data.d.ts").TopicData} TopicData */
 /** @typedef {import("./view.js").Content} Content */
 
-const TONES = /** @type {const} */ ({ ready: "unknown", leased: "good", delayed: "warning", dead: "bad" });
 /** @type {Record<string, string>} */
 const AWAITED = {
   pause: "the end of the pause",
@@ -25,12 +28,11 @@ const AWAITED = {
 };
 /** @type {Record<string, string>} */
 const STEP_WAITS = { signal: "waits for a signal", sleep: "sleeps", children: "waits for its children" };
-/** @type {Record<string, import("./view.js").Tone>} */
-const ENTRY_TONES = { done: "good", failed: "bad", timeout: "bad", awaited: "warning" };
+const NOT_KEPT = "too large for the history, or needs the right to the dead letter";
 
 /**
  * A job stays on the screen when it is gone, because the viewer may still be reading it.
- * @type {{ key: string, job: OpenJob } | undefined}
+ * @type {{ key: string, job: OpenJob, now: number } | undefined}
  */
 let last;
 
@@ -48,94 +50,116 @@ export function circumstances({ state, due_in, ttl, node, client, dlq, waits_for
   return dlq === null ? "" : `in ${dlq}`;
 }
 
-/** @type {(kind: string, text: string) => HTMLElement} */
-const block = (kind, text) => Object.assign(element("pre", kind, text), { tabIndex: 0 });
-
-/** @type {(key: string, ...children: Content[]) => HTMLElement} */
-const part = (key, ...children) => keyed(key, element("div", "part", ...children));
-
 /** @type {(pairs: [Content, Content][]) => HTMLElement} */
 const facts = (pairs) =>
   element("dl", "", ...pairs.flatMap(([term, value]) => [element("dt", "", term), element("dd", "", value)]));
 
 /** @type {(group: JobInGroup, isCurrent: boolean) => HTMLElement} */
 function groupPart(group, isCurrent) {
-  const state = isCurrent ? badge(TONES[group.state], group.state) : badge("unknown", `was ${group.state}`);
-  const remarks = [
+  const state = isCurrent ? stateBadge(group.state) : badge("unknown", `was ${group.state}`);
+  const facts = remarks([
     isCurrent && circumstances(group),
+    group.state === "leased" && group.attempt && `attempt ${count(group.attempt)}`,
     group.failures && plural(group.failures, "failure"),
     group.reason_age !== null && `reason from ${roughly(group.reason_age)} ago`,
-  ];
-  const title = line(state, muted("group"), name(group.group), muted(remarks.filter(Boolean).join(" · ")));
+  ]);
+  const worker = group.worker === null ? [] : [muted("on"), name(group.worker)];
+  const title = line(state, muted("group"), name(group.group), ...worker, facts);
   return part(`group ${group.group}`, title, ...(group.reason ? [block("reason", group.reason)] : []));
 }
 
-/** @type {(entry: import("./data.d.ts").Entry) => HTMLElement} */
-function entryLine({ kind, value, age, due_in, topic, id, ...entry }) {
-  const hasFailedForGood = kind === "step" && value.startsWith("error:");
-  const state = hasFailedForGood ? "failed" : entry.awaited ? "awaited" : entry.state;
-  const time = entry.state === "open" ? `for ${roughly(age)}` : `${roughly(age)} ago`;
-  const remarks = [kind, time, due_in !== null && `${roughly(due_in)} left`].filter(Boolean).join(" · ");
-  const title = topic === null ? name(entry.name) : link({ topic, id }, name(entry.name));
-  const preview = element("bdi", "preview", value.replace(/^(json|error):/, "").split("\n")[0] ?? "");
-  return keyed(`${kind} ${entry.name}`, line(badge(ENTRY_TONES[state] ?? "unknown", state), title, muted(remarks), preview));
-}
-
-/** @type {(job: OpenJob) => HTMLElement[]} */
-function stepParts({ entries }) {
-  if (!entries) return [];
-  if (hasFailed(entries)) return [part("steps", note(`The steps are not available: ${entries.error}.`))];
-  const rest = muted(entries.earlier > 0 ? `quorate job show also has the first ${count(entries.earlier)}` : "");
-  return [part("steps", element("h4", "", "Steps ", rest), ...entries.rows.map(entryLine))];
-}
-
-/** @type {(job: OpenJob) => HTMLElement[]} */
-function contentParts({ body, size, headers, ...job }) {
-  const remarks = [
+/** @type {(data: TopicData, job: import("./data.d.ts").Details, publishedAt: number | null) => HTMLElement[]} */
+function contentParts(data, { body, size, headers, parent, ...job }, publishedAt) {
+  const about = remarks([
     plural(size, "byte"),
-    body === null && "hidden",
+    body === null && (data.has_full_access ? NOT_KEPT : "hidden"),
     body?.is_binary && "binary, shown with escapes",
     body && body.bytes < size && `only the first ${plural(body.bytes, "byte")} are shown`,
-  ];
-  const title = element("h4", "", "Body ", muted(remarks.filter(Boolean).join(" · ")));
+  ]);
   /** @type {[Content, Content][]} */
-  const known = [["Age", roughly(job.age)], ["Priority", String(job.priority)]];
+  const known = [];
+  if (job.name !== null) known.push(["Name", name(job.name)]);
   if (job.tenant !== null) known.push(["Tenant", name(job.tenant)]);
   if (job.key !== null) known.push(["Key", name(job.key)]);
-  if (job.parent) known.push(["Parent", link({ topic: job.parent.topic, id: job.parent.id }, name(job.parent.topic), ` ${job.parent.id}`)]);
-  if (job.id !== job.first_id) known.push(["Present id", job.id]);
+  if (publishedAt !== null) {
+    known.push(["Published", line(timeOfDay(publishedAt), muted(`${roughly(data.now - publishedAt)} ago`))]);
+  }
+  if (job.priority !== undefined) known.push(["Priority", String(job.priority)]);
+  if (parent) known.push(["Parent", link({ topic: parent.topic, id: parent.id }, name(parent.topic), ` ${parent.id}`)]);
+  if (job.id && job.id !== job.first_id) known.push(["Present id", job.id]);
+  known.push(["Time zone", TIME_ZONE]);
   const list = facts(headers.map(([header, value]) => [name(header), value === null ? muted("hidden") : name(value)]));
   return [
-    part("body", title, ...(body?.text ? [block("body", body.text)] : [])),
+    part("body", element("h4", "", "Body ", about), ...(body?.text ? [block("body", body.text)] : [])),
     ...(headers.length > 0 ? [part("headers", element("h4", "", "Headers"), list)] : []),
     part("facts", facts(known)),
   ];
 }
 
-/** @type {(data: import("./data.d.ts").TopicData, place: import("./routes.js").Place) => void} */
+/** @type {(data: TopicData, job: OpenJob, target: NonNullable<import("./steps.js").Target>) => HTMLElement[]} */
+function buttons(data, job, target) {
+  const children = data.has_level_5;
+  const withChildren = { ...target, children, subject: `${target.subject} with its open children` };
+  return [
+    ...(canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...target, children }) : []),
+    ...actionButton(data, "Remove", { action: "remove", ...target }),
+    ...(children && hasOpenChildren(job)
+      ? actionButton(data, "Remove with children", { action: "remove", ...withChildren })
+      : []),
+  ];
+}
+
+/**
+ * `target` is missing if the job is gone, and `data.now` is then the time at which it was seen.
+ * @type {(data: TopicData, job: OpenJob, target: import("./steps.js").Target, events: HTMLElement[]) => HTMLElement[]}
+ */
+const storedParts = (data, job, target, events) => [
+  ...job.groups.map((group) => groupPart(group, Boolean(target))),
+  ...(target && canRetry(job) ? retryParts(job) : []),
+  ...events,
+  ...stepParts(data, job, target),
+  ...contentParts(data, job, job.age === null ? null : data.now - job.age),
+];
+
+/** @type {(data: TopicData, events: HTMLElement[]) => HTMLElement[]} */
+function goneParts(data, events) {
+  const past = data.past && !hasFailed(data.past) ? data.past : undefined;
+  const [newest] = past?.events ?? [];
+  /** @type {(text: string) => HTMLElement} */
+  const why = (text) => part("why", note(data.job && hasFailed(data.job) ? `Not available: ${data.job.error}.` : text));
+  if (past?.ended_job && newest) {
+    const job = past.ended_job;
+    const details = [...stepParts(data, job, undefined), ...contentParts(data, job, newest.published_at)];
+    return [why("This job has left the topic. Below is what its history has kept."), ...events, ...details];
+  }
+  if (last) {
+    const seen = storedParts({ ...data, now: last.now }, last.job, undefined, events);
+    return [why("This job has left the topic. Below is what the page saw last."), ...seen];
+  }
+  const cause =
+    past && !past.is_off && !newest ? "Its history has no event of it either." : "It may be done, removed or expired.";
+  return [why(`This topic has no job with this id. ${cause}`), ...events];
+}
+
+/** @type {(data: TopicData, place: import("./routes.js").Place) => void} */
 export function showJob(data, place) {
-  const { topic, id } = place;
+  const { topic = "", id } = place;
   const key = `${id} ${topic}`;
   byId("job").hidden = !id;
-  const current = data.job && !hasFailed(data.job) ? data.job : undefined;
-  if (current) last = { key, job: current };
+  const job = data.job && !hasFailed(data.job) ? data.job : undefined;
+  if (job) last = { key, job, now: data.now };
   else if (last?.key !== key) last = undefined;
   if (!id) return show("job");
-  const job = last?.job;
-  const target = { topic, id: job?.first_id, subject: `job ${job?.first_id ?? id}` };
+  const firstId = last?.job.first_id ?? id;
+  const target = { topic, id: firstId, subject: `job ${firstId}` };
   const title = element(
     "div",
     "bar",
-    element("h3", "", `Job ${job?.first_id ?? id}`),
-    ...(current && canRetry(current) ? actionButton(data, "Retry", { action: "retry", ...target }) : []),
-    ...(current ? actionButton(data, "Remove", { action: "remove", ...target }) : []),
+    element("h3", "", `Job ${firstId}`),
+    ...(job ? buttons(data, job, target) : []),
     link({ ...place, id: undefined }, "Close"),
   );
-  const absent = job
-    ? "This job has left the topic. Below is what the page saw last."
-    : "This topic has no job with this id. It may be done, removed or expired.";
-  const why = data.job && hasFailed(data.job) ? `Not available: ${data.job.error}.` : absent;
-  const groups = job?.groups.map((group) => groupPart(group, Boolean(current))) ?? [];
-  const parts = job ? [...groups, ...stepParts(job), ...contentParts(job)] : [];
-  show("job", keyed(key, element("div", "", title, ...(current ? [] : [part("why", note(why))]), ...parts)));
+  const events = eventParts(data.past, topic);
+  const parts = job ? storedParts(data, job, target, events) : goneParts(data, events);
+  show("job", keyed(key, element("div", "", title, ...parts)));
 }

@@ -2,6 +2,7 @@
 
 import { act } from "./actions.js";
 import { showCluster, showTraffic } from "./cluster.js";
+import { beginSearch, search, showFound, typedSearch } from "./finder.js";
 import { fragment, here, request } from "./routes.js";
 import { fillSearch, hasUnsentSearch, submitSearch } from "./search.js";
 import { beginTopic, showTopic } from "./topic.js";
@@ -38,6 +39,14 @@ async function load(place) {
   if (place.topic) {
     const data = /** @type {TopicData} */ (await request("GET", "jobs", place));
     return () => showTopicData(data, place);
+  }
+  if (place.search) {
+    const data = await search(place);
+    return () => {
+      show("identity", data.identity);
+      document.title = "Find jobs · Quorate";
+      showFound(data);
+    };
   }
   const text = filter.value.trim();
   const data = /** @type {Data} */ (await request("GET", "data", { match: /[*?[]/.test(text) ? text : `${text}*` }));
@@ -79,12 +88,18 @@ function showFailure(error) {
   show("offline", `${error.message}.`, time ? ` The figures below are those of ${time}.` : "");
 }
 
+/** @type {(place: Place) => boolean} */
+const isFinder = (place) => Boolean(place.search && !place.topic);
+
+/** A search in all topics is much work for the cluster, so only the viewer repeats it. */
+const isPolled = () => !isPaused && !document.hidden && !isFinder(here());
+
 /** @type {() => Promise<void>} */
 async function poll() {
   const own = ++newestPoll;
   const result = await load(here()).catch((/** @type {Error} */ error) => error);
   if (own !== newestPoll) return;
-  if (!isPaused && !document.hidden) pollIn(POLL_MS);
+  if (isPolled()) pollIn(POLL_MS);
   showFailure(result instanceof Error ? result : undefined);
   if (result instanceof Error) return;
   shownAt = new Date();
@@ -104,7 +119,11 @@ function refresh() {
   visited = here();
   // A table with selected text would stay as it is.
   if (!(document.activeElement instanceof HTMLInputElement)) getSelection()?.removeAllRanges();
-  byId("cluster").hidden = Boolean(topic);
+  const hasFinder = isFinder(visited);
+  byId("cluster").hidden = Boolean(topic) || hasFinder;
+  byId("finder").hidden = !hasFinder;
+  byId("pause").hidden = hasFinder;
+  if (hasFinder) beginSearch(visited);
   byId("topic").hidden = !topic;
   if (topic !== shown.topic) {
     [shown, shownAt, wantedId.value] = [{ topic }, undefined, ""];
@@ -134,6 +153,12 @@ byId("search").addEventListener("submit", (event) => {
   event.preventDefault();
   submitSearch();
 });
+byId("finder-form").addEventListener("submit", (event) => {
+  event.preventDefault();
+  const wanted = typedSearch();
+  if (wanted === location.hash) refresh();
+  else location.hash = wanted;
+});
 byId("pause").addEventListener("click", () => {
   isPaused = !isPaused;
   show("pause", isPaused ? "Start updates" : "Stop updates");
@@ -142,14 +167,14 @@ byId("pause").addEventListener("click", () => {
   else pollIn(0);
 });
 document.addEventListener("visibilitychange", () => {
-  if (!document.hidden && !isPaused) pollIn(0);
+  if (isPolled()) pollIn(0);
 });
 document.addEventListener("keydown", (event) => {
   if (event.target instanceof HTMLInputElement) return;
   if (event.key === "Escape" && shown.id) location.hash = fragment({ ...here(), id: undefined });
   if (event.key !== "/") return;
   event.preventDefault();
-  (shown.topic ? wantedId : filter).focus();
+  (isFinder(visited) ? byId("finder-name") : shown.topic ? wantedId : filter).focus();
 });
 filter.addEventListener("input", () => pollIn(TYPING_PAUSE_MS));
 refresh();

@@ -16,7 +16,10 @@ const identityOf = (node) => `${node.nodeName} ${node instanceof HTMLElement ? n
 function patchNode(node, model) {
   if (node.isEqualNode(model)) return node;
   if (!(node instanceof Element && model instanceof Element)) return model;
-  for (const name of node.getAttributeNames()) if (!model.hasAttribute(name)) node.removeAttribute(name);
+  // Only the viewer opens and closes details.
+  for (const name of node.getAttributeNames()) {
+    if (!model.hasAttribute(name) && name !== "open") node.removeAttribute(name);
+  }
   for (const { name, value } of model.attributes) if (node.getAttribute(name) !== value) node.setAttribute(name, value);
   patch(node, model);
   return node;

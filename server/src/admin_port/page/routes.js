@@ -3,9 +3,9 @@
 import { element } from "./view.js";
 
 /**
- * Without a topic, the page shows the cluster. `id` is that of the open job.
+ * The page shows a topic, the search in all topics, or else the cluster. `id` is that of the open job.
  * @typedef {{ topic?: string, state?: string, group?: string, tenant?: string, key?: string, contains?: string,
- *   reason?: string, cursor?: string, id?: string }} Place
+ *   reason?: string, cursor?: string, id?: string, search?: string, topics?: string, name?: string }} Place
  */
 
 const TIMEOUT_MS = 8000;

@@ -63,16 +63,18 @@ function showReasons({ reasons }, place) {
 
 /** @type {(data: TopicData, place: Place) => void} */
 export function showSearch(data, place) {
-  const { topic, state, group, reason } = place;
+  const { topic, state, group, tenant, key, contains, reason } = place;
   for (const field of ["key", "contains"]) inputOf(field).hidden = !data.has_full_access;
   const hasHits = "rows" in data.page && (data.page.rows.length > 0 || data.page.next !== null);
   const all = { topic, search: searchOf(place), subject: `all ${state} jobs${isSearch(place) ? " that match" : ""}` };
   const canRetry = hasHits && (state === "dead" || state === "delayed");
+  const children = data.has_level_5;
   const only = reason ? [muted("only the reason"), element("bdi", "preview", reason)] : [];
   show(
     "search-actions",
     line(...only, ...(isSearch(place) ? [link({ topic, state, group }, "Clear")] : [])),
-    ...(canRetry ? actionButton(data, "Retry all", { action: "retry", ...all }) : []),
+    ...(FIELDS.some((field) => place[field]) ? [link({ search: "1", tenant, key, contains }, "Search everywhere")] : []),
+    ...(canRetry ? actionButton(data, "Retry all", { action: "retry", ...all, children }) : []),
     ...(hasHits ? actionButton(data, "Remove all", { action: "remove", ...all }) : []),
   );
   showReasons(data, place);

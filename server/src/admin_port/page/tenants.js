@@ -1,4 +1,4 @@
-// Shows the tenants of a topic, with their jobs and limits.
+// Shows the tenants of a topic, with their jobs, dead letters and limits.
 
 import { actionButton } from "./actions.js";
 import { link } from "./routes.js";
@@ -10,10 +10,12 @@ import { amount } from "./work.js";
 /** @type {Record<string, string>} */
 const HOLDS = { pause: "paused", rate: "at its rate", maxleased: "at its limit" };
 const UNSHOWN = "These have the most jobs. A search for a tenant finds the others.";
+const UNCOUNTED = "dead letters are counted. A click on a number lists all of a tenant.";
 const UNREAD = "These have the most jobs among the first 1,000 by name. quorate queue tenants compares all.";
 
 /** @type {(tenant: Tenant) => string} */
 function limitsOf({ rate, maxleased, maxlen }) {
+  if (rate === undefined) return "–";
   const limits = [
     rate && `${count(rate[0])} in ${exactly(rate[1])}`,
     maxleased && `${count(maxleased)} at a time`,
@@ -30,6 +32,7 @@ export function showTenants(data, { topic, state, group }) {
   if (hasFailed(tenants)) return show("tenants", note(`Not available: ${tenants.error}.`));
   const isOnlyGroup = tenants.group === "default" && data.info && !hasFailed(data.info) && data.info.groups.length < 2;
   show("tenants-title", "Tenants ", muted(isOnlyGroup ? "" : `in group ${tenants.group}`));
+  const more = tenants.dead_of_oldest === null ? "" : "+";
   const rows = tenants.rows.map((row) => {
     const { tenant, held_by: hold } = row;
     const own = { topic, tenant, subject: `tenant “${tenant}”` };
@@ -40,16 +43,21 @@ export function showTenants(data, { topic, state, group }) {
     const counts = /** @type {const} */ (["ready", "leased", "delayed"]).map((state) =>
       link({ topic, state, group, tenant }, amount(row[state])),
     );
+    const counted = row.dead === null ? "–" : `${count(row.dead)}${more}`;
+    const letters = row.dead ? badge("warning", counted) : muted(counted);
+    const dead = link({ topic, state: "dead", group, tenant }, letters);
     const title = line(
       link({ topic, state, group, tenant }, name(tenant)),
       ...(hold ? [badge("unknown", HOLDS[hold] ?? hold)] : []),
     );
-    return [title, row.ready ? roughly(row.age) : muted("–"), ...counts, muted(limitsOf(row)), line(...button)];
+    const age = row.ready ? roughly(row.age ?? null) : muted("–");
+    return [title, age, ...counts, dead, muted(limitsOf(row)), line(...button)];
   });
-  const titles = ["Tenant", "#Oldest ready", "#Ready", "#Leased", "#Delayed", "Limits", "#"];
+  const titles = ["Tenant", "#Oldest ready", "#Ready", "#Leased", "#Delayed", "#Dead letters", "Limits", "#"];
   show(
     "tenants",
     rows.length > 0 ? table(titles, rows, tenants.rows.map((row) => row.tenant)) : note("No tenant has this name."),
     ...(tenants.has_more || tenants.has_unread ? [note(tenants.has_unread ? UNREAD : UNSHOWN)] : []),
+    ...(more ? [note(`Only the oldest ${count(tenants.dead_of_oldest ?? 0)} ${UNCOUNTED}`)] : []),
   );
 }

@@ -1,6 +1,7 @@
 // Shows one topic: its groups, and a page of its jobs in one state.
 
 import { actionButton } from "./actions.js";
+import { showHistory, showRunTimes } from "./history.js";
 import { canRetry, circumstances, showJob } from "./job.js";
 import { keyed } from "./patch.js";
 import { fragment, link } from "./routes.js";
@@ -102,13 +103,15 @@ function jobTable(data, place, jobs) {
     const summary = element(
       "div",
       "summary",
+      preview(job.name ?? ""),
       element("b", "", preview(job.groups.find((group) => group.reason)?.reason?.split("\n")[0])),
       preview(job.body?.is_binary ? "" : job.body?.text),
       muted(remarks.filter(Boolean).join(" · ")),
     );
     // The present id names only this dead letter, and not those of the other groups.
     const retry = { topic: place.topic, id: place.group ? job.id : job.first_id, subject: `job ${job.first_id}` };
-    const buttons = canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...retry }) : [];
+    const children = data.has_level_5;
+    const buttons = canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...retry, children }) : [];
     const labels = columns.map((field) => {
       const value = job[field];
       return value === null ? "" : link({ ...searchOf(place), [field]: value }, name(value));
@@ -151,6 +154,8 @@ export function showTopic(data, given) {
   showSearch(data, place);
   showPage(data, place);
   showJob(data, place);
+  showHistory(data, place.topic ?? "");
+  showRunTimes(data);
 }
 
 /**
@@ -161,6 +166,6 @@ export function beginTopic(topic) {
   show("topic-name", topic);
   for (const id of ["topic-actions", "groups", "tenants", "states", "search-actions", "pages", "job"]) show(id);
   show("jobs", note("Loading…"));
-  for (const id of ["job", "tenants-card", "reasons-card"]) byId(id).hidden = true;
+  for (const id of ["job", "tenants-card", "reasons-card", "history", "run-times-card"]) byId(id).hidden = true;
   earlierCursors.clear();
 }

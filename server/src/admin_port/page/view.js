@@ -60,6 +60,28 @@ export const badge = (tone, text) => element("span", `badge ${tone}`, text);
 /** @type {(...parts: Content[]) => HTMLElement} */
 export const line = (...parts) => element("div", "", ...parts.flatMap((part) => [part, " "]));
 
+/** @type {(kind: string, text: string) => HTMLElement} */
+export const block = (kind, text) => Object.assign(element("pre", kind, text), { tabIndex: 0 });
+
+/**
+ * A section of the open job.
+ * @type {(key: string, ...children: Content[]) => HTMLElement}
+ */
+export const part = (key, ...children) => keyed(key, element("div", "part", ...children));
+
+/** @type {(remarks: unknown[]) => HTMLElement} */
+export const remarks = (remarks) => muted(remarks.filter(Boolean).join(" · "));
+
+/** @type {Record<string, Tone>} */
+const STATE_TONES = { leased: "good", done: "good", delayed: "warning", awaited: "warning", expired: "warning" };
+
+/**
+ * For the state of a job or a step, or the outcome of an event.
+ * @type {(state: string) => HTMLElement}
+ */
+export const stateBadge = (state) =>
+  badge(/dead|failed|timeout/.test(state) ? "bad" : (STATE_TONES[state] ?? "unknown"), state);
+
 /** @type {(text: string) => string} */
 export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
 
@@ -85,6 +107,18 @@ export function roughly(ms) {
   if (ms === null) return "unknown";
   return ms < 1000 ? "< 1 s" : duration(Math.round(ms / 1000) * 1000);
 }
+
+/**
+ * Shows a time in milliseconds since 1970 in the viewer's time zone.
+ * @type {(ms: number) => HTMLElement}
+ */
+export function timeOfDay(ms) {
+  const date = new Date(ms);
+  const local = new Date(ms - 60_000 * date.getTimezoneOffset()).toISOString();
+  return element("time", "", `${local.slice(0, 10)} ${local.slice(11, 19)}`);
+}
+
+export const TIME_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 
 /**
  * For a setting, which must not be rounded.

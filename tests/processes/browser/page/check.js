@@ -2,6 +2,7 @@
 // scenario and a JSON description of the nodes.
 
 import assert from "node:assert/strict";
+import { answerQuestions, workAtLevel4 } from "./history.js";
 import { steerJobs } from "./jobs.js";
 import { browser, MARKUP, open, rowOf, sees, until } from "./pages.js";
 import { Client, repeat, times } from "./support.js";
@@ -74,6 +75,9 @@ async function contentIsHidden(page) {
   await sees(page, "#job", "11 bytes · hidden");
   await sees(page, "#limited", "--page-access full");
   assert.equal(await page.locator("[data-action]").count(), 0);
+  await page.getByRole("link", { name: "Find jobs" }).click();
+  await sees(page, "#finder-limited", "--page-access full");
+  assert(await page.isDisabled("#finder-name"));
   await page.getByRole("link", { name: "Cluster" }).click();
 }
 
@@ -162,7 +166,8 @@ async function zones() {
 }
 
 try {
-  await { open: openCluster, secured: securedCluster, verdicts, zones, jobs: () => steerJobs(nodes[0]) }[scenario]();
+  const ofOneNode = { jobs: steerJobs, history: answerQuestions, "level 4": workAtLevel4 };
+  await { open: openCluster, secured: securedCluster, verdicts, zones, ...ofOneNode }[scenario](nodes[0]);
   console.log("all checks passed");
 } finally {
   await browser.close();

@@ -13,7 +13,7 @@ export async function open(url, options = {}) {
   page.setDefaultTimeout(60_000);
   const faults = [];
   page.on("pageerror", (error) => faults.push(error.message));
-  page.on("dialog", (dialog) => dialog.type() === "confirm" || faults.push(`dialog ${dialog.message()}`));
+  page.on("dialog", (dialog) => /confirm|prompt/.test(dialog.type()) || faults.push(`dialog ${dialog.message()}`));
   page.on("console", (message) => /Content Security|Trusted/.test(message.text()) && faults.push(message.text()));
   page.on("request", (request) => {
     const method = request.url().includes("/page/action?") ? "POST" : "GET";
@@ -28,6 +28,17 @@ export const sees = (page, selector, text) => page.locator(selector, { hasText: 
 export const press = (page, name) => page.getByRole("button", { name }).last().click();
 export const follow = (page, name) => page.getByRole("link", { name }).first().click();
 export const visit = (page, fragment) => page.evaluate((hash) => (location.hash = hash), fragment);
+
+/** Presses a button, and returns its question. `reply` is false to dismiss it, or the text for a prompt. */
+export async function answer(page, name, reply) {
+  const close = (dialog) => (reply ? dialog.accept(String(reply)) : dialog.dismiss());
+  const [dialog] = await Promise.all([
+    page.waitForEvent("dialog").then(async (dialog) => (await close(dialog), dialog)),
+    press(page, name),
+  ]);
+  return dialog.message();
+}
+
 export const lists = (page, ids) =>
   until(async () => assert.deepEqual(await page.locator("#jobs td:first-child a").allInnerTexts(), ids));
 

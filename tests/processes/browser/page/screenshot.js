@@ -34,8 +34,15 @@ for (const [name, error] of [
   ["dee", "SMTPServerDisconnected: Connection unexpectedly closed"],
 ]) {
   const body = JSON.stringify({ to: `${name}@example.com`, template: "receipt" });
-  await shop.deadLetter("emails", `'${body}' HEADER tenant berlin`, `${error}\n${TRACEBACK}`);
+  await shop.deadLetter("emails", `'${body}' TENANT ${name === "bob" ? "acme" : "zeta"}`, `${error}\n${TRACEBACK}`);
 }
+await shop.ask("QSET payments HISTORY 100000 604800000", "QSET receipts HISTORY 100000 604800000");
+for (const [topic, order] of [["payments", 16], ["receipts", 16], ["payments", 17]]) {
+  const [id] = await shop.ask(`PUB ${topic} '{"order":${order},"total":450}' NAME order:${order} TENANT acme`);
+  await shop.askAll(`FETCH ${topic}`);
+  await shop.ask(`ACK ${topic} ${id}`);
+}
+await shop.ask(`PUB receipts '{"order":17,"total":450}' NAME order:17 TENANT acme DELAY 3600000`);
 const schedule = { rule: { cron: "0 3 * * *", timezone: "UTC" }, next: new Date().setUTCHours(27, 0, 0, 0) };
 await shop.ask(`SET emails{emails}:schedule:digest '${JSON.stringify(schedule)}'`, "QSET emails RATE 100 1000");
 await work(3, "emails{emails}:ticks:digest", "default", 0);
@@ -65,8 +72,12 @@ for (const [file, width, colorScheme] of [["status-page", 1240, "light"], ["dark
   await pause(200);
   await page.screenshot({ path: `${directory}/${file}.png`, fullPage: true });
   await page.click("#topics a:has(.badge)");
-  await page.locator("#jobs a").nth(1).click();
+  await page.locator("#jobs td:first-child a").nth(1).click();
   await page.waitForSelector("#job .reason");
   await page.screenshot({ path: `${directory}/${file}-jobs.png`, fullPage: true });
+  await page.evaluate(() => (location.hash = "search=1&tenant=acme"));
+  await page.waitForSelector("#hits a");
+  await page.setViewportSize({ width, height: 300 });
+  await page.screenshot({ path: `${directory}/${file}-search.png`, fullPage: true });
 }
 await browser.close();

@@ -1,21 +1,12 @@
 // The scenario of a support engineer who finds jobs among many, and steers tenants.
 
 import assert from "node:assert/strict";
-import { follow, lists, MARKUP, press, rowOf, sees, until, visit } from "./pages.js";
+import { answer, follow, lists, MARKUP, press, rowOf, sees, until, visit } from "./pages.js";
 import { times } from "./support.js";
 
 async function search(page, fields) {
   for (const [name, value] of Object.entries(fields)) await page.fill(`#search-${name}`, value);
   await page.keyboard.press("Enter");
-}
-
-/** Presses a button for all jobs, and returns its question. */
-async function answer(page, name, isAccepted) {
-  const [dialog] = await Promise.all([
-    page.waitForEvent("dialog").then(async (dialog) => (await dialog[isAccepted ? "accept" : "dismiss"](), dialog)),
-    press(page, name),
-  ]);
-  return dialog.message();
 }
 
 export async function deadLettersAreFoundAndRetriedTogether(page, client) {

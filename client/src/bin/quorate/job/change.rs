@@ -4,40 +4,55 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_client::reply::Reply;
-use quorate_client::{Client, Error, RemoveJobs};
+use quorate_client::{Client, Error};
 use serde_json::json;
 
+use super::children;
 use super::get::{get, no_job};
 use crate::error::{CliError, REFUSED};
-use crate::fields::bytes_in;
+use crate::fields::{bytes_in, number};
 use crate::job_arguments::JobSelection;
 use crate::output::Screen;
 
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Action {
-    Retry,
-    Remove { forget_id: bool },
+    Retry { children: bool },
+    Remove { forget_id: bool, children: bool },
 }
 
 impl Action {
-    pub(super) fn done(self) -> &'static str {
-        if self == Self::Retry { "retried" } else { "removed" }
+    pub(super) fn is_retry(self) -> bool {
+        matches!(self, Self::Retry { .. })
     }
 
-    /// Returns the number of jobs that it has changed.
+    pub(super) fn has_children(self) -> bool {
+        let (Self::Retry { children } | Self::Remove { children, .. }) = self;
+        children
+    }
+
+    pub(super) fn done(self) -> &'static str {
+        if self.is_retry() { "retried" } else { "removed" }
+    }
+
+    /// Returns the number of jobs that it has changed, with their children.
     pub(super) async fn apply(self, client: &Client, topic: &Bytes, ids: &[u64]) -> Result<u64, Error> {
-        match self {
-            Self::Retry => client.retry_jobs(topic.clone(), ids).await,
-            Self::Remove { forget_id: true } => {
-                client.remove_jobs_with(topic.clone(), ids, RemoveJobs::default().forget_id()).await
-            }
-            Self::Remove { forget_id: false } => client.remove_jobs(topic.clone(), ids).await,
+        let mut words = vec![Bytes::from(if self.is_retry() { "QRETRY" } else { "QREMOVE" }), topic.clone()];
+        words.extend(ids.iter().map(|id| Bytes::from(id.to_string())));
+        // In this order, the refusal of an older node names the level that is needed.
+        if self.has_children() {
+            words.push("CHILDREN".into());
         }
+        if matches!(self, Self::Remove { forget_id: true, .. }) {
+            words.push("FORGET".into());
+        }
+        let reply = client.call(words).await?;
+        number(&reply).ok_or_else(|| Error::Unexpected(Box::new(reply)))
     }
 }
 
 enum Outcome {
-    Changed,
+    /// With the number of jobs, which includes the children.
+    Changed(u64),
     /// With the cause.
     Unchanged(&'static str),
     Unknown,
@@ -55,8 +70,18 @@ pub(super) async fn run(
     let (mut seen, mut errors, mut stop) = (BTreeSet::new(), Vec::new(), None);
     for id in args.ids.iter().copied().filter(|id| seen.insert(*id)) {
         match change(client, action, &args.topic, id).await {
-            Ok(Outcome::Changed) if screen.is_json() => changed.push(id),
-            Ok(Outcome::Changed) => screen.line(&format!("{done} job {id}")),
+            Ok(Outcome::Changed(_)) if screen.is_json() => changed.push(id),
+            Ok(Outcome::Changed(jobs)) => {
+                let all = if jobs > 1 && action.has_children() {
+                    format!("; with its children, {jobs} jobs")
+                } else {
+                    String::new()
+                };
+                screen.line(&format!("{done} job {id}{all}"));
+                if action == (Action::Retry { children: false }) {
+                    children::warn_of_plain_retry(client, screen, &args.topic, id).await;
+                }
+            }
             Ok(Outcome::Unchanged(why)) => {
                 unchanged.push(id);
                 errors.push(CliError::new(REFUSED, format!("job {id} was not retried: {why}")));
@@ -82,10 +107,10 @@ pub(super) async fn run(
 }
 
 async fn change(client: &Client, action: Action, topic: &Bytes, id: u64) -> Result<Outcome, Error> {
-    if action.apply(client, topic, &[id]).await? > 0 {
-        return Ok(Outcome::Changed);
+    if let jobs @ 1.. = action.apply(client, topic, &[id]).await? {
+        return Ok(Outcome::Changed(jobs));
     }
-    let job = if action == Action::Retry { get(client, topic, id, Some(0)).await? } else { Reply::Nil };
+    let job = if action.is_retry() { get(client, topic, id, Some(0)).await? } else { Reply::Nil };
     Ok(Outcome::Unchanged(match bytes_in(&job, "state") {
         b"" => return Ok(Outcome::Unknown),
         b"dead" => "a consumer has the dead letter, or its group is deleted; try later, or use GROUPADD",

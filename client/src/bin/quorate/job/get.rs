@@ -6,7 +6,8 @@ use quorate_client::{Client, Error};
 
 use crate::cells;
 use crate::error::{CliError, NO_JOB};
-use crate::pages::unknown_topic;
+use crate::fields::{number, number_in};
+use crate::pages::{Pages, unknown_topic};
 
 pub(super) async fn get(
     client: &Client,
@@ -16,6 +17,24 @@ pub(super) async fn get(
 ) -> Result<Reply, Error> {
     let limit = max_body.into_iter().flat_map(|max| ["MAXBODY".into(), Bytes::from(max.to_string())]);
     client.call(["QGET".into(), topic.clone(), id.to_string().into()].into_iter().chain(limit)).await
+}
+
+/// Returns the first id of the job that has this name, or that had it last.
+pub(super) async fn id_of_name(client: &Client, topic: &Bytes, name: &Bytes) -> Result<u64, CliError> {
+    if let Some(id) = number(&client.call(["QFIND".into(), topic.clone(), name.clone()]).await?) {
+        return Ok(id);
+    }
+    let mut events =
+        Pages::new(client, "QHISTORY", topic).option("NAME", Some(name)).option("MAXBODY", Some(b"0"));
+    while let Some(page) = events.next(1).await? {
+        if let Some(id) = page.first().and_then(|event| number_in(event, "first_id")) {
+            return Ok(id);
+        }
+    }
+    let usual = "only a history knows a name for long after its job has ended; see `quorate job find`";
+    let why = unknown_topic(client, topic).await.unwrap_or_else(|| usual.to_owned());
+    let (topic, name) = (cells::name(topic), cells::name(name));
+    Err(CliError::new(NO_JOB, format!("the topic {topic} has no job with the name {name}; {why}")))
 }
 
 pub(super) async fn no_job(client: &Client, topic: &Bytes, ids: &[u64]) -> CliError {

@@ -3,23 +3,37 @@
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error, JobState, ListJobs};
+use quorate_protocol::inspection::first_line;
 use serde_json::json;
 
-use super::search::{Search, summary};
+use super::search::Search;
 use crate::cells;
 use crate::fields::{bytes_in, field, items, number_in};
 use crate::hints::Hints;
 use crate::job_arguments::JobList;
-use crate::output::{Screen, heading, json};
+use crate::output::{Screen, drop_empty_columns, heading, json};
 use crate::pages::unknown_topic;
 
 const BODY_BYTES_MAX: usize = 1024;
 const BODY_COLUMNS: usize = 32;
 const REASON_COLUMNS: usize = 60;
-const COLUMNS: [&str; 11] =
-    ["id", "first id", "group", "state", "failures", "age", "waits for", "tenant", "key", "body", "reason"];
+const COLUMNS: [&str; 13] = [
+    "id",
+    "first id",
+    "group",
+    "state",
+    "failures",
+    "age",
+    "waits for",
+    "worker",
+    "name",
+    "tenant",
+    "key",
+    "body",
+    "reason",
+];
 /// These columns appear only if a job has something in them.
-const OPTIONAL_COLUMNS: std::ops::Range<usize> = 6..9;
+const OPTIONAL_COLUMNS: [&str; 5] = ["waits for", "worker", "name", "tenant", "key"];
 
 pub(super) async fn run(
     client: &Client,
@@ -75,11 +89,7 @@ pub(super) async fn has_dead_letters_elsewhere(client: &Client, topic: &Bytes) -
 
 fn table(jobs: &[Reply]) -> Vec<Vec<String>> {
     let mut table = Vec::from_iter([heading(&COLUMNS)].into_iter().chain(jobs.iter().flat_map(rows)));
-    for at in OPTIONAL_COLUMNS.rev() {
-        if table[1..].iter().all(|row| row[at] == "-") {
-            table.iter_mut().for_each(|row| drop(row.remove(at)));
-        }
-    }
+    drop_empty_columns(&mut table, &OPTIONAL_COLUMNS);
     table
 }
 
@@ -94,10 +104,12 @@ fn rows(job: &Reply) -> impl Iterator<Item = Vec<String>> {
             cells::number(number_in(group, "failures")),
             cells::duration(number_in(job, "age")),
             cells::name_in(group, "waits_for"),
+            cells::name_in(group, "worker"),
+            cells::name_in(job, "name"),
             cells::name_in(job, "tenant"),
             cells::name_in(job, "key"),
             cells::start(bytes_in(job, "body"), BODY_COLUMNS),
-            cells::start(summary(group), REASON_COLUMNS),
+            cells::start(first_line(bytes_in(group, "reason")), REASON_COLUMNS),
         ]
     })
 }

@@ -1,10 +1,13 @@
-//! `quorate job`: finds, shows, signals, retries and removes the jobs of a topic.
+//! `quorate job`: finds, shows, signals, retries and removes jobs.
 //!
 //! Invariant: bodies, headers and reasons come from other users, so they reach the terminal only
 //! through `cells`.
 
 mod change;
 mod change_all;
+mod children;
+mod events;
+mod find;
 mod get;
 mod list;
 mod reasons;
@@ -17,7 +20,7 @@ use std::process::ExitCode;
 use crate::connection::Cluster;
 use crate::error::CliError;
 use crate::hints::Hints;
-use crate::job_arguments::{JobSelection, JobVerb};
+use crate::job_arguments::{JobId, JobSelection, JobVerb};
 use crate::output::Screen;
 use change::Action;
 
@@ -28,17 +31,31 @@ pub(crate) async fn run(
     verb: JobVerb,
 ) -> Result<ExitCode, CliError> {
     let client = cluster.client().await?;
-    let change = async |action, jobs: &JobSelection| match jobs.all {
-        true => change_all::run(&client, screen, action, jobs).await,
-        false => change::run(&client, screen, action, jobs).await,
+    let change = async |action, mut jobs: JobSelection| {
+        if let Some(name) = &jobs.name {
+            jobs.ids = vec![get::id_of_name(&client, &jobs.topic, name).await?];
+        }
+        match jobs.all {
+            true => change_all::run(&client, screen, action, &jobs).await,
+            false => change::run(&client, screen, action, &jobs).await,
+        }
     };
     match verb {
+        JobVerb::Find(args) => find::run(&client, screen, hints, &args).await?,
         JobVerb::List(args) => list::run(&client, screen, hints, &args).await?,
         JobVerb::Reasons { topic, filter } => reasons::run(&client, screen, hints, &topic, &filter).await?,
-        JobVerb::Show(args) => show::run(&client, screen, hints, &args).await?,
+        JobVerb::Show { topic, id, name } => {
+            let id = match id {
+                Some(id) => id,
+                None => get::id_of_name(&client, &topic, &name.unwrap_or_default()).await?,
+            };
+            show::run(&client, screen, hints, &JobId { topic, id }).await?;
+        }
         JobVerb::Signal { job, name, value } => steps::signal(&client, screen, &job, name, &value).await?,
-        JobVerb::Retry(jobs) => change(Action::Retry, &jobs).await?,
-        JobVerb::Remove { jobs, forget_id } => change(Action::Remove { forget_id }, &jobs).await?,
+        JobVerb::Retry { jobs, children } => change(Action::Retry { children }, jobs).await?,
+        JobVerb::Remove { jobs, forget_id, children } => {
+            change(Action::Remove { forget_id, children }, jobs).await?
+        }
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -1,21 +1,20 @@
-//! `quorate job reasons`: counts dead letters by the first line of their reason.
-
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
+//! `quorate job reasons`: counts dead letters by the first line of their reason, without its ids.
 
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
+use quorate_protocol::inspection::ReasonCounts;
 use serde_json::json;
 
-use super::search::{Search, summary};
+use super::search::Search;
 use crate::cells;
+use crate::fields::bytes_in;
 use crate::hints::Hints;
 use crate::job_arguments::JobFilter;
 use crate::output::{Screen, heading, json};
 use crate::pages::unknown_topic;
 
-/// Only JSON has more, because each reason may name its own job.
+/// Only JSON has more.
 const ROWS_MAX: usize = 50;
 const REASON_COLUMNS: usize = 100;
 
@@ -27,15 +26,14 @@ pub(super) async fn run(
     filter: &JobFilter,
 ) -> Result<(), Error> {
     let filter = if filter.state.is_some() { filter.clone() } else { filter.for_dead_letters() };
-    let mut counts = BTreeMap::<Bytes, u64>::new();
-    let count = |job: &Reply| *counts.entry(Bytes::copy_from_slice(summary(job))).or_default() += 1;
+    let mut counts = ReasonCounts::default();
+    let count = |job: &Reply| counts.add(bytes_in(job, "reason"));
     Search::new(client, topic, &filter, 0).for_each(count).await?;
-    let mut counts = Vec::from_iter(counts);
-    counts.sort_by_key(|(_, count)| Reverse(*count));
+    let counts = counts.groups();
     if screen.is_json() {
         let rows = counts
             .into_iter()
-            .map(|(line, jobs)| json!({ "reason": json(&Reply::Bulk(line)), "jobs": jobs }));
+            .map(|(line, jobs)| json!({ "reason": json(&Reply::Bulk(line.into())), "jobs": jobs }));
         screen.value(&json!({ "reasons": Vec::from_iter(rows) }));
         return Ok(());
     }
@@ -46,7 +44,7 @@ pub(super) async fn run(
             .note(&format!("{} rarer reasons are left out; --output json has all", counts.len() - ROWS_MAX));
     }
     if let Some((line, _)) = counts.first() {
-        let filter = JobFilter { reason: Some(line.clone()), ..filter };
+        let filter = JobFilter { reason: Some(line.clone().into()), ..filter };
         hints.suggest("to see the first kind", "job list", &[topic], &filter.flags());
     } else if let Some(text) = unknown_topic(client, topic).await {
         screen.note(&text);

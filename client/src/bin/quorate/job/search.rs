@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
+use quorate_protocol::inspection::has_reason;
 use quorate_protocol::limits::FETCH_MAX;
 
 use crate::fields::{bytes_in, field, items};
@@ -33,12 +34,6 @@ impl JobFilter {
     }
 }
 
-/// The first line of the reason of a job, or of a job in a group.
-pub(super) fn summary(job: &Reply) -> &[u8] {
-    let line = bytes_in(job, "reason").split(|byte| *byte == b'\n').next().unwrap_or_default();
-    line.strip_suffix(b"\r").unwrap_or(line)
-}
-
 pub(super) struct Search<'a> {
     pub(super) pages: Pages<'a>,
     reason: Option<Bytes>,
@@ -57,9 +52,10 @@ impl<'a> Search<'a> {
     /// Like `Pages::next`.
     pub(super) async fn next(&mut self, count: usize) -> Result<Option<Vec<Reply>>, Error> {
         let Some(reason) = &self.reason else { return self.pages.next(count).await };
-        let has_reason =
-            |job: &Reply| items(field(job, "groups")).iter().any(|group| summary(group) == reason);
-        Ok(self.pages.next(count).await?.map(|jobs| jobs.into_iter().filter(has_reason).collect()))
+        let is_wanted = |job: &Reply| {
+            items(field(job, "groups")).iter().any(|group| has_reason(bytes_in(group, "reason"), reason))
+        };
+        Ok(self.pages.next(count).await?.map(|jobs| jobs.into_iter().filter(is_wanted).collect()))
     }
 
     /// Visits all jobs that are there at its start, and shows its progress.

@@ -1,21 +1,38 @@
-//! `quorate job show`: all that the cluster knows about one job.
+//! `quorate job show`: all that the cluster knows about one job, also after its end.
 
 use quorate_client::Client;
 use quorate_client::reply::Reply;
+use quorate_protocol::inspection::{HistorySetting, JobEvents, RetryPlan, events_of_job, plan_retry};
+use serde_json::json;
 
 use super::get::{get, no_job};
-use super::steps;
+use super::{children, events, steps};
 use crate::cells::{self, name_in};
-use crate::error::CliError;
+use crate::error::{CliError, NO_JOB};
 use crate::fields::{bytes_in, field, items, number_in};
 use crate::hints::Hints;
 use crate::job_arguments::JobId;
-use crate::output::{Screen, heading};
+use crate::output::{Screen, drop_empty_columns, heading, json};
+use crate::timed_reader::{DETAILS_TIME_MAX, TimedReader, now_ms};
 
 /// Only JSON has more of a body.
-const BODY_BYTES_MAX: u64 = 4096;
-const GROUP_COLUMNS: [&str; 11] =
-    ["group", "id", "state", "attempt", "failures", "due in", "ttl", "node", "client", "dlq", "waits for"];
+const BODY_BYTES_MAX: u16 = 4096;
+/// No event has a longer body.
+const EVENT_BYTES_MAX: u16 = u16::MAX;
+const GROUP_COLUMNS: [&str; 12] = [
+    "group",
+    "id",
+    "state",
+    "attempt",
+    "failures",
+    "due in",
+    "ttl",
+    "node",
+    "client",
+    "worker",
+    "dlq",
+    "waits for",
+];
 
 pub(super) async fn run(
     client: &Client,
@@ -23,63 +40,127 @@ pub(super) async fn run(
     hints: &Hints<'_>,
     args: &JobId,
 ) -> Result<(), CliError> {
-    let mut job = get(client, &args.topic, args.id, (!screen.is_json()).then_some(BODY_BYTES_MAX)).await?;
-    if job == Reply::Nil {
-        return Err(no_job(client, &args.topic, &[args.id]).await);
-    }
+    let job = get(client, &args.topic, args.id, (!screen.is_json()).then_some(BODY_BYTES_MAX.into())).await?;
     let entries = match field(&job, "steps") {
         Some(_) => steps::read(client, args, screen.is_json()).await?,
         None => Reply::Nil,
     };
+    let reader = TimedReader::new(client, DETAILS_TIME_MAX);
+    let max_body = if screen.is_json() { EVENT_BYTES_MAX } else { BODY_BYTES_MAX };
+    let first_id = number_in(&job, "first_id").unwrap_or(args.id);
+    let history = events_of_job(&reader, &args.topic, first_id, max_body.into()).await;
+    if job == Reply::Nil {
+        return Err(show_ended(client, hints, args, &history).await);
+    }
     if screen.is_json() {
-        if let (Reply::Map(fields), Reply::Array(_)) = (&mut job, &entries) {
-            fields.push((Reply::text("entries"), entries));
+        let mut value = json(&job);
+        if entries != Reply::Nil {
+            value["entries"] = json(&entries);
         }
-        screen.reply(&job);
+        if !history.events.is_empty() {
+            value["events"] = history.events.iter().map(json).collect();
+        }
+        screen.value(&value);
         return Ok(());
     }
+    let plan = match history.setting {
+        HistorySetting::NeedsLevel => RetryPlan::default(),
+        _ => plan_retry(&reader, &args.topic, &job).await,
+    };
+    let (groups, entries) = (items(field(&job, "groups")), items(Some(&entries)));
     screen.table(&properties(&job));
-    let (groups, size) = (items(field(&job, "groups")), number_in(&job, "size").unwrap_or(0));
     let mut table = vec![heading(&GROUP_COLUMNS)];
     table.extend(groups.iter().map(group_row));
+    drop_empty_columns(&mut table, &["worker"]);
     screen.line("");
     screen.table(&table);
-    let entries = items(Some(&entries));
-    if !entries.is_empty() {
-        screen.line("");
-        screen.table(&steps::table(entries));
-    }
-    let part = if size > BODY_BYTES_MAX { format!("the first {BODY_BYTES_MAX} of ") } else { String::new() };
-    print_block(screen, &format!("body, {part}{size} bytes"), bytes_in(&job, "body"));
+    events::print(screen, &history);
+    print_entries(screen, entries);
+    children::print_plan(screen, &plan);
+    print_body(screen, &job);
     for group in groups.iter().filter(|group| !bytes_in(group, "reason").is_empty()) {
         let (name, age) =
             (cells::name(bytes_in(group, "group")), cells::duration(number_in(group, "reason_age")));
         print_block(screen, &format!("reason in group {name}, {age} ago"), bytes_in(group, "reason"));
     }
-    let id = args.id.to_string();
-    let operands = [&args.topic[..], id.as_bytes()];
-    if size > BODY_BYTES_MAX {
-        hints.suggest("the whole body", "job show", &operands, &[("output", b"json")]);
-    }
-    steps::suggest(hints, args, entries);
-    let is_waiting = entries.iter().any(|entry| number_in(entry, "awaited") == Some(1));
-    let can_run = |group: &Reply| bytes_in(group, "state") == b"dead" || number_in(group, "due_in").is_some();
-    if !is_waiting && groups.iter().any(can_run) {
-        hints.suggest("to run it now", "job retry", &operands, &[]);
-    }
+    events::explain(hints, &args.topic, &history);
+    suggest(hints, args, &job, entries, &plan);
     Ok(())
 }
 
+/// Prints what the history knows. Scripts tell by the exit code that the job is gone, so the result
+/// is an error all the same.
+async fn show_ended(client: &Client, hints: &Hints<'_>, args: &JobId, history: &JobEvents) -> CliError {
+    let screen = hints.screen;
+    let Some(newest) = history.events.first() else {
+        events::explain(hints, &args.topic, history);
+        return no_job(client, &args.topic, &[args.id]).await;
+    };
+    if screen.is_json() {
+        screen.value(
+            &json!({ "first_id": args.id, "events": Vec::from_iter(history.events.iter().map(json)) }),
+        );
+    } else {
+        let end = history.events.iter().find(|event| field(event, "size").is_some());
+        screen.table(&properties(end.unwrap_or(newest)));
+        events::print(screen, history);
+        if let Some(end) = end {
+            let entries = items(field(end, "entries"));
+            print_entries(screen, entries);
+            if let missing @ 1.. = number_in(end, "steps").unwrap_or(0).saturating_sub(entries.len() as u64) {
+                screen.note(&format!(
+                    "{missing} of its steps were not kept, or need the right to its dead letter"
+                ));
+            }
+            print_body(screen, end);
+        }
+        if let Some(event) = history.events.iter().find(|event| !bytes_in(event, "reason").is_empty()) {
+            print_block(screen, "last reason", bytes_in(event, "reason"));
+        }
+    }
+    events::explain(hints, &args.topic, history);
+    let (outcome, time) = (name_in(newest, "outcome"), cells::time(number_in(newest, "ended_at")));
+    CliError::new(
+        NO_JOB,
+        format!("job {} has left the topic; its last event is `{outcome}`, at {time}", args.id),
+    )
+}
+
+fn suggest(hints: &Hints<'_>, args: &JobId, job: &Reply, entries: &[Reply], plan: &RetryPlan) {
+    let id = args.id.to_string();
+    let operands = [&args.topic[..], id.as_bytes()];
+    if number_in(job, "size") > Some(BODY_BYTES_MAX.into()) {
+        hints.suggest("the whole body", "job show", &operands, &[("output", b"json")]);
+    }
+    steps::suggest(hints, args, entries);
+    if let Some(parent) = field(job, "parent").filter(|_| bytes_in(job, "state") == b"dead") {
+        let id = cells::number(number_in(parent, "id"));
+        let purpose = "a retry of this job does not revive a dead parent; to see the parent";
+        hints.suggest(purpose, "job show", &[bytes_in(parent, "topic"), id.as_bytes()], &[]);
+    }
+    let is_waiting = entries.iter().any(|entry| number_in(entry, "awaited") == Some(1));
+    let can_run = |group: &Reply| bytes_in(group, "state") == b"dead" || number_in(group, "due_in").is_some();
+    if !is_waiting && items(field(job, "groups")).iter().any(can_run) {
+        let verb = if plan.runs_children() { "job retry --children" } else { "job retry" };
+        hints.suggest("to run it now", verb, &operands, &[]);
+    }
+}
+
+/// Takes a map of QGET, or an event.
 fn properties(job: &Reply) -> Vec<Vec<String>> {
-    let mut rows = vec![
-        ("first id", cells::number(number_in(job, "first_id"))),
-        ("state", name_in(job, "state")),
-        ("age", cells::duration(number_in(job, "age"))),
-        ("key", name_in(job, "key")),
-        ("priority", cells::number(number_in(job, "priority"))),
-    ];
-    rows.extend(field(job, "tenant").map(|_| ("tenant", name_in(job, "tenant"))));
-    rows.extend(field(job, "parent").map(|parent| {
+    let age = number_in(job, "age");
+    let published = number_in(job, "published_at").or(age.map(|age| now_ms().saturating_sub(age)));
+    let mut rows = vec![("first id", cells::number(number_in(job, "first_id")))];
+    let optional =
+        |name| matches!(field(job, name), Some(Reply::Bulk(_))).then(|| (name, name_in(job, name)));
+    rows.extend(optional("name"));
+    rows.extend(optional("state"));
+    rows.extend(field(job, "age").map(|_| ("age", cells::duration(age))));
+    rows.push(("sent at", cells::time(published)));
+    rows.push(("key", name_in(job, "key")));
+    rows.extend(number_in(job, "priority").map(|priority| ("priority", priority.to_string())));
+    rows.extend(optional("tenant"));
+    rows.extend(field(job, "parent").filter(|parent| **parent != Reply::Nil).map(|parent| {
         let (topic, id) = (name_in(parent, "topic"), cells::number(number_in(parent, "id")));
         ("parent", format!("{topic} {id}, as {}", name_in(parent, "name")))
     }));
@@ -93,12 +174,33 @@ fn properties(job: &Reply) -> Vec<Vec<String>> {
     rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect()
 }
 
+fn print_entries(screen: &Screen, entries: &[Reply]) {
+    if !entries.is_empty() {
+        screen.line("");
+        screen.table(&steps::table(entries, now_ms()));
+    }
+}
+
+/// Takes a map of QGET, or an event.
+fn print_body(screen: &Screen, job: &Reply) {
+    let size = number_in(job, "size").unwrap_or(0);
+    if field(job, "body") == Some(&Reply::Nil) {
+        return screen.line(&format!(
+            "\nbody, {size} bytes: too large for the history, or needs the right to its dead letter"
+        ));
+    }
+    let part =
+        if size > BODY_BYTES_MAX.into() { format!("the first {BODY_BYTES_MAX} of ") } else { String::new() };
+    print_block(screen, &format!("body, {part}{size} bytes"), bytes_in(job, "body"));
+}
+
 fn group_row(group: &Reply) -> Vec<String> {
-    let [name, state, dlq, awaited] = ["group", "state", "dlq", "waits_for"].map(|name| name_in(group, name));
+    let [name, state, worker, dlq, awaited] =
+        ["group", "state", "worker", "dlq", "waits_for"].map(|name| name_in(group, name));
     let [id, attempt, failures, node, client] =
         ["id", "attempt", "failures", "node", "client"].map(|name| cells::number(number_in(group, name)));
     let [due_in, ttl] = ["due_in", "ttl"].map(|name| cells::duration(number_in(group, name)));
-    vec![name, id, state, attempt, failures, due_in, ttl, node, client, dlq, awaited]
+    vec![name, id, state, attempt, failures, due_in, ttl, node, client, worker, dlq, awaited]
 }
 
 /// The lines are indented, so that none looks like a hint of this program.

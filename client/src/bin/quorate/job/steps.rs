@@ -22,7 +22,7 @@ pub(super) async fn read(client: &Client, job: &JobId, is_whole: bool) -> Result
     client.call(words.into_iter().chain(limit.into_iter().flatten())).await
 }
 
-pub(super) fn table(entries: &[Reply]) -> Vec<Vec<String>> {
+pub(super) fn table(entries: &[Reply], now_ms: u64) -> Vec<Vec<String>> {
     let row = |entry: &Reply| {
         let [kind, name] = ["kind", "name"].map(|name| name_in(entry, name));
         let [age, due_in] = ["age", "due_in"].map(|name| cells::duration(number_in(entry, name)));
@@ -34,9 +34,10 @@ pub(super) fn table(entries: &[Reply]) -> Vec<Vec<String>> {
         };
         let child =
             number_in(entry, "id").map_or("-".into(), |id| format!("{} {id}", name_in(entry, "topic")));
-        vec![kind, name, state, age, due_in, child, cells::start(value, VALUE_COLUMNS)]
+        let time = cells::time(number_in(entry, "age").map(|age| now_ms.saturating_sub(age)));
+        vec![kind, name, state, time, age, due_in, child, cells::start(value, VALUE_COLUMNS)]
     };
-    let names = heading(&["kind", "name", "state", "since", "due in", "child", "value"]);
+    let names = heading(&["kind", "name", "state", "time", "since", "due in", "child", "value"]);
     [names].into_iter().chain(entries.iter().map(row)).collect()
 }
 

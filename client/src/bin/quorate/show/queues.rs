@@ -24,7 +24,7 @@ use crate::output::{Screen, heading, json};
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const COUNTERS: [&str; 4] = ["published", "acknowledged", "redelivered", "dead_letters"];
 /// The fields of QSTATS, which the JSON has also if their values are unknown.
-const OPTIONAL_FIELDS: [&str; 3] = ["age", "dead", "is_dlq"];
+const OPTIONAL_FIELDS: [&str; 5] = ["age", "dead", "is_dlq", "run_times", "run_time_sum"];
 /// At most this many topics get a hint of each kind.
 const HINTS_MAX: usize = 3;
 

@@ -6,6 +6,7 @@
 use alloc::format;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::inspection::RESULT_TOO_LARGE;
 use quorate_protocol::limits::CHILD_REASON_BYTES;
 use quorate_protocol::op::{Spawn, cut_text, holds_dead_letters};
 use quorate_protocol::reply::{Code, Reply};
@@ -13,9 +14,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::Queues;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
-use crate::state::queues::parts::steps::{
-    Parent, RESULT_TOO_LARGE, StepEntry, StepEntryKind, StepEntryState, job_key,
-};
+use crate::state::queues::parts::steps::{Parent, StepEntry, StepEntryKind, StepEntryState, job_key};
 use crate::state::queues::types::DeliveryKey;
 use crate::state::work_budget::WorkBudget;
 

@@ -11,6 +11,7 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::inspection::RESULT_TOO_LARGE;
 use quorate_protocol::limits::MULTI_WORK_MAX;
 use quorate_protocol::op::JobIds;
 use quorate_protocol::reply::{Code, Reply};
@@ -19,7 +20,7 @@ use super::View;
 use super::checks::work::{CHILD_WORK, ENTRY_WORK, ROW_WORK};
 use super::jobs::{JobAction, Located};
 use crate::state::queues::parts::steps::{
-    DEAD, JobKey, RESULT_TOO_LARGE, StepEntry, StepEntryKind, StepEntryState, kind_and_name,
+    DEAD, JobKey, StepEntry, StepEntryKind, StepEntryState, kind_and_name,
 };
 use crate::state::queues::types::Label;
 

@@ -33,8 +33,8 @@ use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 use rows::StepEntryKey;
 pub(crate) use rows::{
-    DEAD, DurableJob, JobKey, JobWait, Parent, RESULT_TOO_LARGE, StepEntry, StepEntryKind, StepEntryState,
-    WaitKind, job_key, kind_and_name,
+    DEAD, DurableJob, JobKey, JobWait, Parent, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key,
+    kind_and_name,
 };
 
 tables! {

@@ -13,9 +13,6 @@ use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, MessageState,
 pub(crate) type JobKey = (u64, GroupNumber);
 /// The number of a `DurableJob`, and the name of an entry behind a byte for its `StepEntryKind`.
 pub(crate) type StepEntryKey = (u64, Label);
-/// How the reason of a child begins that has succeeded, but whose result its parent cannot store.
-/// Digests depend on this text.
-pub(crate) const RESULT_TOO_LARGE: &str = "the result of the child is too large";
 /// The group in the `JobKey` of a dead letter. Its steps belong to no group of its present topic.
 pub(crate) const DEAD: GroupNumber = 0;
 

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use core::cmp::Reverse;
 use quorate_protocol::limits::MATCH_WORK;
 use quorate_protocol::op::{DEFAULT_GROUP, ListPage, ListTopics, holds_dead_letters};
+use quorate_protocol::pattern::{literal_prefix, matches_pattern};
 use quorate_protocol::reply::{Code, Reply};
 
-use crate::pattern::{literal_prefix, matches_pattern};
 use crate::state::activity::Activity;
 use crate::state::queues::parts::statistics::{Amounts, Summary, TopicThroughput};
 use crate::state::queues::types::TopicNumber;

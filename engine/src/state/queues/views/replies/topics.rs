@@ -8,11 +8,11 @@ use quorate_protocol::limits::{
     DEDUPE_WINDOW, KEY_LIMIT, MATCH_WORK, MAX_DELIVER, MESSAGE_LEASE, TOPIC_MESSAGES_MAX, VALUES_MAX,
 };
 use quorate_protocol::op::{ListLeases, ListPage, ListTopics, Peek};
+use quorate_protocol::pattern::{literal_prefix, matches_pattern};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::holds::rate_reply;
 use super::jobs::{reason_text, tenant_field, worker_field};
-use crate::pattern::{literal_prefix, matches_pattern};
 use crate::state::list_page::page;
 use crate::state::queues::parts::messages::Message;
 use crate::state::queues::types::{GroupNumber, Topic, TopicNumber};

@@ -4,7 +4,8 @@ use bytes::Bytes;
 
 /// The bytes of a pattern before its first special character. All matching names begin with them,
 /// so the search can skip other names.
-pub(crate) fn literal_prefix(pattern: &Bytes) -> Bytes {
+#[must_use]
+pub fn literal_prefix(pattern: &Bytes) -> Bytes {
     let end = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
     pattern.slice(..end)
 }

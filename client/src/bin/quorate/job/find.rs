@@ -1,0 +1,141 @@
+//! `quorate job find`: one search among the jobs, dead letters and events of many topics.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_client::reply::Reply;
+use quorate_client::{Client, Error};
+use quorate_protocol::inspection::{Found, Hit, STATES, Search, first_line};
+use serde_json::{Value, json};
+
+use super::events::suggest_history;
+use crate::cells::{self, name_in};
+use crate::fields::bytes_in;
+use crate::hints::Hints;
+use crate::job_arguments::JobSearch;
+use crate::output::{Screen, drop_empty_columns, heading, json};
+use crate::progress::Progress;
+use crate::timed_reader::{TimedReader, now_ms};
+
+const BODY_BYTES_MAX: usize = 1024;
+const BODY_COLUMNS: usize = 32;
+const REASON_COLUMNS: usize = 60;
+/// A note names this many topics. Only JSON has all.
+const NAMED_TOPICS_MAX: usize = 3;
+
+pub(super) async fn run(
+    client: &Client,
+    screen: &Screen,
+    hints: &Hints<'_>,
+    args: &JobSearch,
+) -> Result<(), Error> {
+    let found = search(client, args).await?;
+    if screen.is_json() {
+        screen.value(&to_json(&found));
+        return Ok(());
+    }
+    let names = heading(&["time", "topic", "id", "state", "name", "tenant", "key", "body", "reason"]);
+    let mut table = Vec::from_iter([names].into_iter().chain(found.hits.iter().map(row)));
+    drop_empty_columns(&mut table, &["name", "tenant", "key", "reason"]);
+    screen.table(&table);
+    note_limits(screen, &found);
+    if let Some(first) = found.without_history.first() {
+        let topics = listed(Vec::from_iter(&found.without_history));
+        suggest_history(hints, &format!("jobs that have ended are unknown in {topics}"), first);
+    }
+    if let Some(hit) = found.hits.first() {
+        hints.suggest("to see one job", "job show", &[&hit.topic, hit.first_id.to_string().as_bytes()], &[]);
+    } else if let Some(pattern) = args.pattern.as_ref().filter(|_| found.topics == 0) {
+        screen.note(&format!("no topic matches {}", cells::name(pattern)));
+        if args.name.is_none() {
+            hints.suggest("if that is the name of a job", "job find", &[], &[("name", pattern)]);
+        }
+    }
+    Ok(())
+}
+
+async fn search(client: &Client, args: &JobSearch) -> Result<Found, Error> {
+    let is_wanted = |state: &&str| args.state.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(state));
+    let search = Search {
+        topics: args.pattern.clone().unwrap_or("*".into()),
+        name: args.name.clone(),
+        tenant: args.tenant.clone(),
+        key: args.key.clone(),
+        text: args.contains.clone(),
+        state: STATES.into_iter().find(is_wanted),
+        count: args.count.into(),
+        max_body: BODY_BYTES_MAX,
+        now_ms: now_ms(),
+    };
+    let progress = Progress::start();
+    progress.wait("searching".into());
+    let reader = TimedReader::new(client, Duration::from_millis(args.timeout));
+    let found = search.run(&reader).await;
+    reader.finish()?;
+    found.map_err(Error::Refused)
+}
+
+fn row(hit: &Hit) -> Vec<String> {
+    let fields = hit.fields();
+    vec![
+        cells::time(hit.time_ms),
+        cells::name(&hit.topic),
+        hit.first_id.to_string(),
+        cells::text(hit.state()),
+        name_in(fields, "name"),
+        name_in(fields, "tenant"),
+        name_in(fields, "key"),
+        cells::start(bytes_in(fields, "body"), BODY_COLUMNS),
+        cells::start(first_line(bytes_in(fields, "reason")), REASON_COLUMNS),
+    ]
+}
+
+fn note_limits(screen: &Screen, found: &Found) {
+    if found.has_more {
+        screen.note("more jobs match; narrow the search, or give a higher --count");
+    }
+    if found.has_more_topics {
+        screen.note(&format!("the search has asked only {} topics; give a narrower pattern", found.topics));
+    }
+    let mut by_cause = BTreeMap::<&str, Vec<&Bytes>>::new();
+    for (topic, why) in &found.unfinished {
+        by_cause.entry(why).or_default().push(topic);
+    }
+    let unnamed: usize = by_cause.values().skip(NAMED_TOPICS_MAX).map(Vec::len).sum();
+    for (why, topics) in by_cause.into_iter().take(NAMED_TOPICS_MAX) {
+        screen.note(&format!(
+            "the search has stopped early in {}: {}",
+            listed(topics),
+            cells::text(why.as_bytes())
+        ));
+    }
+    if unnamed > 0 {
+        screen.note(&format!("it has also stopped early in {unnamed} more; --output json says why"));
+    }
+}
+
+fn listed(topics: Vec<&Bytes>) -> String {
+    let first =
+        Vec::from_iter(topics.iter().take(NAMED_TOPICS_MAX).map(|topic| cells::name(topic))).join(", ");
+    match topics.len().saturating_sub(NAMED_TOPICS_MAX) {
+        0 => first,
+        rest => format!("{first} and {rest} more"),
+    }
+}
+
+fn to_json(found: &Found) -> Value {
+    let name = |topic: &Bytes| json(&Reply::Bulk(topic.clone()));
+    let hit = |hit: &Hit| {
+        let [job, event] = [&hit.job, &hit.event].map(|map| map.as_ref().map(json));
+        json!({ "topic": name(&hit.topic), "first_id": hit.first_id, "time": hit.time_ms, "job": job, "event": event })
+    };
+    let unfinished = found.unfinished.iter().map(|(topic, why)| json!({ "topic": name(topic), "why": why }));
+    json!({
+        "jobs": Vec::from_iter(found.hits.iter().map(hit)),
+        "more": found.has_more || found.has_more_topics || !found.unfinished.is_empty(),
+        "topics": found.topics,
+        "unfinished": Vec::from_iter(unfinished),
+        "without_history": Vec::from_iter(found.without_history.iter().map(name)),
+    })
+}

@@ -1,0 +1,20 @@
+//! Answers the questions of operators about jobs, for the status page and the command line alike.
+//!
+//! Each answer comes from ordinary reads, which a `Reader` sends with the rights of its user.
+//!
+//! Invariant: an answer that needs many reads has a limit, and says if it has stopped early.
+
+mod dead_letters;
+mod events;
+mod reader;
+mod reasons;
+mod retry_plan;
+mod search;
+mod topic_list;
+
+pub use dead_letters::{DeadLetterCounts, count_by_tenant};
+pub use events::{HistorySetting, JobEvents, events_of_job, turn_on_history};
+pub use reader::Reader;
+pub use reasons::{ReasonCounts, first_line, has_reason, literal_part};
+pub use retry_plan::{ChildAfterRetry, FailedChild, RESULT_TOO_LARGE, RetryPlan, plan_retry};
+pub use search::{Found, Hit, STATES, Search};

@@ -1,0 +1,107 @@
+// One search among the jobs, dead letters and events of all topics.
+
+import { historyAdvice } from "./history.js";
+import { fragment, here, link, request } from "./routes.js";
+import { byId, count, element, hasFailed, line, muted, name, note, plural, show, stateBadge, table } from "./view.js";
+import { TIME_ZONE, timeOfDay } from "./view.js";
+
+/** @typedef {import("./data.d.ts").Found} Found */
+/** @typedef {import("./data.d.ts").SearchData} SearchData */
+/** @typedef {import("./routes.js").Place} Place */
+/** @typedef {import("./view.js").Content} Content */
+
+const FIELDS = /** @type {const} */ (["name", "tenant", "key", "contains", "topics", "state"]);
+const HIDDEN_FIELDS = ["name", "key", "contains"];
+const NAMED_TOPICS_MAX = 3;
+
+/** @type {(field: string) => HTMLInputElement} */
+const inputOf = (field) => /** @type {HTMLInputElement} */ (byId(`finder-${field}`));
+
+/** @type {(place: Place) => boolean} */
+const hasSearch = (place) => FIELDS.some((field) => place[field]);
+
+/** Returns the fragment of the search in the form. A name from a link keeps its spaces. */
+export function typedSearch() {
+  const typed = FIELDS.map((field) => {
+    const { value } = inputOf(field);
+    return [field, value === here()[field] ? value : value.trim()];
+  });
+  const place = { search: "1", ...Object.fromEntries(typed) };
+  return fragment(hasSearch(place) ? place : { ...place, topics: "*" });
+}
+
+/** @type {(place: Place) => void} */
+export function beginSearch(place) {
+  for (const field of FIELDS) inputOf(field).value = place[field] ?? "";
+  for (const id of ["hits-card", "finder-history"]) byId(id).hidden = true;
+  show("finder-notes", ...(hasSearch(place) ? [note("Searching…")] : []));
+}
+
+/** @type {(place: Place) => Promise<SearchData>} */
+export async function search(place) {
+  const match = hasSearch(place) ? place.topics || "*" : undefined;
+  return /** @type {SearchData} */ (await request("GET", "search", { ...place, match }));
+}
+
+/** @type {(topics: string[]) => Content[]} */
+function listed(topics) {
+  const first = topics.slice(0, NAMED_TOPICS_MAX).flatMap((topic) => [", ", link({ topic }, name(topic))]);
+  const rest = topics.length - NAMED_TOPICS_MAX;
+  return [...first.slice(1), rest > 0 ? ` and ${plural(rest, "further topic")}` : ""];
+}
+
+/** @type {(found: Found) => HTMLElement[]} */
+function notesOf({ rows, has_more, topics, has_more_topics, unfinished }) {
+  /** @type {(...text: Content[]) => HTMLElement} */
+  const limit = (...text) => element("p", "notice warning", ...text);
+  const summary = has_more
+    ? `These are the newest ${count(rows.length)} jobs. Narrow the search to find the others.`
+    : `Found ${plural(rows.length, "job")}. The search has asked ${plural(topics, "topic")}.`;
+  const causes = [...new Set(unfinished.map(([, why]) => why))];
+  const stops = causes.slice(0, NAMED_TOPICS_MAX).map((cause) => {
+    const affected = unfinished.flatMap(([topic, why]) => (why === cause ? [topic] : []));
+    return limit("The search has stopped early in ", ...listed(affected), `: ${cause}.`);
+  });
+  const total = `In all, it has stopped early in ${plural(unfinished.length, "topic")}.`;
+  return [
+    note(topics === 0 ? "No topic matches. A pattern such as shop:* selects several." : summary),
+    ...(has_more_topics ? [limit("Further topics were not searched. Give a narrower pattern for the topics.")] : []),
+    ...stops,
+    ...(causes.length > stops.length ? [limit(total)] : []),
+  ];
+}
+
+/** @type {(hit: import("./data.d.ts").Hit) => Content[]} */
+function hitCells({ topic, first_id: id, state, time, body, reason, ...hit }) {
+  const labels = /** @type {const} */ (["tenant", "key"]).flatMap((field) => {
+    const value = hit[field];
+    return value === null ? [] : [muted(field), link({ search: "1", [field]: value }, name(value))];
+  });
+  const isStored = ["ready", "delayed", "leased", "dead"].includes(state);
+  const summary = element(
+    "div",
+    "summary",
+    element("b", "", element("bdi", "preview", reason ?? "")),
+    element("bdi", "preview", body?.is_binary ? "" : (body?.text ?? "")),
+  );
+  const opener = link({ topic, state: isStored ? state : undefined, id }, name(topic), ` ${id}`);
+  const named = hit.name === null ? [] : [line(muted("name"), name(hit.name))];
+  const job = element("div", "", line(opener), ...named, line(...labels));
+  return [job, stateBadge(state), summary, time === null ? muted("–") : timeOfDay(time)];
+}
+
+/** @type {(data: SearchData) => void} */
+export function showFound({ found, has_full_access, has_level_5 }) {
+  byId("finder-limited").hidden = has_full_access;
+  for (const field of HIDDEN_FIELDS) inputOf(field).disabled = !has_full_access && !inputOf(field).value;
+  if (!found) return (has_full_access ? inputOf("name") : inputOf("tenant")).focus();
+  if (hasFailed(found)) return show("finder-notes", element("p", "notice", `Not available: ${found.error}.`));
+  show("finder-notes", ...notesOf(found));
+  byId("hits-card").hidden = found.rows.length === 0;
+  const keys = found.rows.map((hit) => `${hit.first_id} ${hit.topic}`);
+  show("hits", table(["Job", "State", "Reason and body", `Time (${TIME_ZONE})`], found.rows.map(hitCells), keys));
+  const [first] = found.without_history;
+  byId("finder-history").hidden = first === undefined;
+  const advice = has_level_5 ? historyAdvice(first ?? "") : ["A history needs feature level 5."];
+  show("finder-history", "Jobs that have ended are unknown in ", ...listed(found.without_history), ". ", ...advice);
+}
