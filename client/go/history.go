@@ -4,11 +4,15 @@ package quorate
 
 import (
 	"context"
+	"fmt"
 	"iter"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
+
+// An error that is already certain waits at most this long for the history to explain it.
+const explainWithin = 3 * time.Second
 
 // Outcome says what a [JobEvent] is about.
 type Outcome string
@@ -100,7 +104,9 @@ func (t *Task[T, R]) Find(ctx context.Context, name string) (*Handle[R], error) 
 	}
 	id, err := call[int64](ctx, t.client, read("QFIND", t.name, name))
 	if err == nil && id == 0 {
-		id, err = t.client.jobOfNewestEvent(ctx, t.name, "NAME", name)
+		var event JobEvent
+		event, err = t.client.newestEvent(ctx, t.name, "NAME", name)
+		id = event.FirstID
 	}
 	if err != nil {
 		return nil, err
@@ -116,25 +122,47 @@ func (t *Topic[T]) Find(ctx context.Context, name string) (*Handle[any], error) 
 	return NewTask[T, any](t.client, t.name).Find(ctx, name)
 }
 
-// isDoneInHistory is false below feature level 5, and for a user who may not read the history.
-func (h *Handle[R]) isDoneInHistory(ctx context.Context) (bool, error) {
-	var id int64
-	err := h.client.level5.choose(func() (err error) {
-		id, err = h.client.jobOfNewestEvent(ctx, h.topic, "JOB", decimal(h.id), "OUTCOME", string(OutcomeDone))
+// gone says how the job has ended. Without a history that it can read, there is only the guess.
+func (h *Handle[R]) gone(ctx context.Context, guess, ifDone string) error {
+	ctx, cancel := context.WithTimeout(ctx, explainWithin)
+	defer cancel()
+	// As in State, a job that one group has done is done, whatever another did later.
+	event, err := h.newestEvent(ctx, "OUTCOME", string(OutcomeDone))
+	if err == nil && event.FirstID == 0 {
+		event, _ = h.newestEvent(ctx)
+	}
+	why, at := guess, event.EndedAt.UTC().Format(time.DateTime+" UTC")
+	switch event.Outcome {
+	case OutcomeDone:
+		why = "was done at " + at + ifDone
+	case OutcomeDead:
+		why = "became a dead letter at " + at + ", which is no longer there"
+	case OutcomeRemoved:
+		why = "was removed at " + at
+	case OutcomeExpired:
+		why = "expired at " + at
+	}
+	return fmt.Errorf("%w: job %d of %q %s", ErrNotFound, h.id, h.topic, why)
+}
+
+// newestEvent finds none below feature level 5, and for a user who may not read the history.
+func (h *Handle[R]) newestEvent(ctx context.Context, options ...string) (event JobEvent, err error) {
+	err = h.client.level5.choose(func() (err error) {
+		event, err = h.client.newestEvent(ctx, h.topic, append(options, "JOB", decimal(h.id))...)
 		return err
 	}, func() error { return nil })
 	if codeOf(err) == "NOPERM" {
-		return false, nil
+		return JobEvent{}, nil
 	}
-	return id != 0, err
+	return event, err
 }
 
-// jobOfNewestEvent returns 0 if no event matches.
-func (c *Client) jobOfNewestEvent(ctx context.Context, topic string, options ...string) (int64, error) {
+// newestEvent returns the zero event if none matches.
+func (c *Client) newestEvent(ctx context.Context, topic string, options ...string) (JobEvent, error) {
 	for event, err := range c.events(ctx, topic, append(options, "COUNT", "1", "MAXBODY", "0")...) {
-		return event.FirstID, err
+		return event, err
 	}
-	return 0, nil
+	return JobEvent{}, nil
 }
 
 func (c *Client) events(ctx context.Context, topic string, options ...string) iter.Seq2[JobEvent, error] {

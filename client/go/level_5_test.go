@@ -124,6 +124,31 @@ func TestTheHistoryKnowsAJobAfterItsEndAtLevel5(t *testing.T) {
 	is(t, errOf(task.Find(ctx, "order")), quorate.ErrNotFound)
 }
 
+func TestTheErrorOfAGoneJobSaysHowItEndedAtLevel5(t *testing.T) {
+	q := client(t)
+	task := quorate.NewTask[string, int](q, "jobs")
+	is(t, task.Configure(ctx, quorate.TopicSettings{History: 10, HistoryFor: time.Hour}), nil)
+	expired := must(task.Submit(ctx, "expired", &quorate.PublishOptions{TTL: time.Millisecond}))
+	eventually(t, func() bool { return must(expired.State(ctx)) == quorate.JobGone })
+	removed, dead := must(task.Submit(ctx, "removed", nil)), must(task.Submit(ctx, "dead", nil))
+	must(removed.Cancel(ctx, nil))
+	is(t, task.Topic.Work(ctx, func(context.Context, *quorate.Job[string]) error { return quorate.Reject(nil) }, untilEmpty), nil)
+	must(dead.Cancel(ctx, nil))
+	// One group does this job, and it is then removed from the other.
+	must(q.Do(ctx, "GROUPADD", "jobs", "audit"))
+	done := task.Handle(must(task.Publish(ctx, "done", nil)))
+	is(t, task.Topic.Work(ctx, func(context.Context, *quorate.Job[string]) error { return nil }, untilEmpty), nil)
+	equal(t, must(done.Cancel(ctx, nil)), true)
+
+	for text, handle := range map[string]*quorate.Handle[int]{
+		`" expired at 20`: expired, "was removed at 20": removed, "became a dead letter at 20": dead,
+		"was done at 20": done, "has expired or is unknown": task.Handle(1),
+	} {
+		is(t, errOf(handle.Result(ctx)), quorate.ErrNotFound, text)
+		is(t, errOf(handle.Signal(ctx, "go", nil)), quorate.ErrNotFound, text)
+	}
+}
+
 func TestAHistoryHasManyPagesAtLevel5(t *testing.T) {
 	q := client(t)
 	topic := quorate.NewTopic[int](q, "jobs")

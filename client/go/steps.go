@@ -187,7 +187,7 @@ func (h *Handle[R]) TimeOut(ctx context.Context, name string) (bool, error) {
 func (h *Handle[R]) signal(ctx context.Context, name, stored string) (bool, error) {
 	reply, err := h.client.send(ctx, write("QSIGNAL", h.topic, decimal(h.id), name, stored))
 	if err == nil && reply == nil {
-		err = fmt.Errorf("%w: job %d of %q is done, was removed, has expired or is unknown", ErrNotFound, h.id, h.topic)
+		err = h.gone(ctx, "is done, was removed, has expired or is unknown", "")
 	}
 	return asBool(reply, err)
 }

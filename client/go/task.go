@@ -77,7 +77,8 @@ func (h *Handle[R]) Duplicate() (isDuplicate, isKnown bool) { return h.isDuplica
 // the context ends, the job goes on.
 //
 // It returns [ErrJobFailed] for a dead letter, and [ErrNotFound] if the job was removed or its
-// result has expired. Below feature level 4, these errors take about 1 s for each 200 callers.
+// result has expired. With a history, its text says which it was, and when. Below feature level 4,
+// these errors take about 1 s for each 200 callers.
 func (h *Handle[R]) Result(ctx context.Context) (R, error) {
 	pace := pollPace{step: 100 * time.Millisecond}
 	for {
@@ -95,8 +96,8 @@ func (h *Handle[R]) Result(ctx context.Context) (R, error) {
 		case seen.job.State == JobDead:
 			return *new(R), fmt.Errorf("%w: %s", ErrJobFailed, cmp.Or(seen.job.Reason, "no reason is stored"))
 		case seen.job.State == "":
-			return *new(R), fmt.Errorf("%w: job %d of %q was removed, has expired or is unknown, "+
-				"or its result has expired or was never stored", ErrNotFound, h.id, h.topic)
+			const noResult = "its result has expired or was never stored"
+			return *new(R), h.gone(ctx, "was removed, has expired or is unknown, or "+noResult, ", but "+noResult)
 		}
 	}
 }
@@ -185,7 +186,9 @@ func (h *Handle[R]) State(ctx context.Context) (JobState, error) {
 	}
 	isDone, err := asBool(h.client.send(ctx, read("EXISTS", h.key("result")).shared()))
 	if err == nil && !isDone && info.State == "" {
-		isDone, err = h.isDoneInHistory(ctx)
+		var event JobEvent
+		event, err = h.newestEvent(ctx, "OUTCOME", string(OutcomeDone))
+		isDone = event.FirstID != 0
 	}
 	switch {
 	case err != nil:

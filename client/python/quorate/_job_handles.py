@@ -32,7 +32,7 @@ _ENDS = {
     "done": "it was done at {}",
     "dead": "it became a dead letter at {}, which is no longer there",
     "removed": "it was removed at {}",
-    "expired": "it has expired at {}",
+    "expired": "it expired at {}",
 }
 
 log = logging.getLogger("quorate")
@@ -243,7 +243,9 @@ class AsyncJobHandle:
         """Says how the job has ended. Without a history, there is only `guess`."""
         why = guess
         with contextlib.suppress(Error):
-            if (event := await self._newest_event(until)) and event.outcome in _ENDS:
+            # As in `state`, a job that one group has done is done, whatever another did later.
+            event = await self._newest_event(until, b"OUTCOME", b"done") or await self._newest_event(until)
+            if event and event.outcome in _ENDS:
                 why = _ENDS[event.outcome].format(f"{event.ended_at:%Y-%m-%d %H:%M:%S} UTC")
                 why += if_done if event.outcome == "done" else ""
         return JobGoneError(f"{self._label()} is gone: {why}", why)

@@ -149,6 +149,15 @@ class HistoryTest(JobTest):
         self.q.configure_topic(self.name, history=False)
         self.assertEqual((ids(), dead.history(), self.q.find_job(self.name, "other")), ([], [], None))
 
+    def test_a_job_that_one_group_has_done_is_not_reported_as_removed(self):
+        self.q.configure_topic(self.name, history=(10, DAY))
+        for group in ("default", "audit"):
+            self.q.call("GROUPADD", self.name, group)
+        handle = self.q.job(self.name, self.q.publish(self.name, ""))
+        self.work(lambda _: None)
+        self.assertEqual((handle.cancel(), handle.state()), (True, "done"))
+        self.assertRaisesRegex(quorate.JobGoneError, "it was done at 20", handle.result)
+
     def test_asyncio_has_the_same_calls(self):
         async def main():
             async with quorate.AsyncClient(self.url + "/1") as q:

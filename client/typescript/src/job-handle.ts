@@ -284,7 +284,10 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   async #goneError(guess: string, until: number, signal?: AbortSignal): Promise<JobGoneError> {
     const send = (words: Word[]): Promise<RawReply> =>
       this.#send(words, { timeout: Math.min(restOf(until), EXPLAIN_WITHIN_MS), signal });
-    const event = await newestEvent(send, this.topic, { job: this.id }).catch(() => undefined);
+    // As in `state`, a job that one group has done is done, whatever another did later.
+    const event = await newestEvent(send, this.topic, { job: this.id, outcome: "done" })
+      .then((done) => done ?? newestEvent(send, this.topic, { job: this.id }))
+      .catch(() => undefined);
     signal?.throwIfAborted();
     const why = (event && endOf(event)) ?? guess;
     return new JobGoneError(`${labelOf(this)} is gone: ${why}`, why);

@@ -173,6 +173,15 @@ nodeTest("a history is searched over its pages", async ({ q, name }) => {
   assert.deepEqual([body, headers, startedAt, attempt, await large.state()], [null, null, null, 0, "gone"]);
 });
 
+nodeTest("a job that one group has done is not reported as removed", async ({ q, name }) => {
+  await q.configureTopic(name, { history });
+  for (const group of ["default", "audit"]) await q.call("GROUPADD", [name, group]);
+  const handle = q.job(name, await q.publish(name, ""));
+  await q.worker(name, () => {}).runUntilEmpty();
+  assert.deepEqual([await handle.cancel(), await handle.state()], [true, "done"]);
+  await assert.rejects(handle.result(), { name: "JobGoneError", reason: /^it was done at 2/ });
+});
+
 nodeTest("bad names and settings change nothing", async ({ q, name }) => {
   for (const [options, error] of [
     [{ name: "" }, /name is empty/],
