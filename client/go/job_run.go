@@ -198,6 +198,9 @@ func (d *Delivery) wake(chosen error) {
 	}
 }
 
+// A longer result of a child goes only to its parent. As keys, those of a backlog would fill a node.
+const childKeyBytesMax = 1 << 10
+
 // commit needs no session, because the ACK aborts a repetition. The lease is renewed meanwhile.
 func (d *Delivery) commit(result string, expiresProgress bool) error {
 	c := d.worker.client
@@ -207,8 +210,10 @@ func (d *Delivery) commit(result string, expiresProgress bool) error {
 		if c.target.database != 0 || d.tx.length() > 0 { // The handler may have added a SELECT.
 			further = append(further, []string{"SELECT", "0"})
 		}
-		key := beside(d.Topic, "result", decimal(d.ID))
-		further = append(further, []string{"SET", key, result, "NX", "PX", lifetimeIn(d.Headers)})
+		if len(result) <= childKeyBytesMax || !d.isChild() {
+			key := beside(d.Topic, "result", decimal(d.ID))
+			further = append(further, []string{"SET", key, result, "NX", "PX", lifetimeIn(d.Headers)})
+		}
 		if expiresProgress {
 			further = append(further, []string{"PEXPIRE", d.progressKey(), lifetimeIn(d.Headers)})
 		}

@@ -35,6 +35,25 @@ func TestACancellationCanTakeTheChildrenAlongAtLevel4(t *testing.T) {
 	is(t, errOf(handle.Signal(ctx, "never", nil)), quorate.ErrNotFound)
 }
 
+func TestALongResultOfAChildEndsWithItsParentAtLevel4(t *testing.T) {
+	q := client(t)
+	task := quorate.NewTask[int, string](q, "lengths")
+	handle := must(task.Submit(ctx, 0, nil))
+	is(t, task.Work(ctx, func(ctx context.Context, job *quorate.Job[int]) (string, error) {
+		if job.Body > 0 {
+			return strings.Repeat("x", job.Body), nil
+		}
+		short := must(task.Spawn(ctx, job.Delivery, "short", 10, nil))
+		long := must(task.Spawn(ctx, job.Delivery, "long", 2000, nil))
+		if err := job.Join(ctx, short, long); err != nil {
+			return "", err
+		}
+		return fmt.Sprint(len(must(short.Result(ctx))), len(must(long.Result(ctx)))), nil
+	}, untilEmpty), nil)
+	equal(t, must(handle.Result(ctx)), "10 2000")
+	equal(t, len(must(q.Do(ctx, "KEYS", "*lengths*:result:*")).([]any)), 2)
+}
+
 func TestATestEndsAWaitAsATimeoutAtLevel4(t *testing.T) {
 	task := quorate.NewTask[any, string](client(t), "expenses")
 	handler := func(ctx context.Context, job *quorate.Job[any]) (string, error) {

@@ -24,6 +24,9 @@ from ._transaction import Transaction, exec_replies, exec_request, switch_to_dat
 
 log = logging.getLogger("quorate")
 
+# A longer result of a child goes only to its parent. As keys, those of a backlog would fill a node.
+_CHILD_KEY_BYTES_MAX = 1 << 10
+
 
 class Committer:
     def __init__(self, core: Core, timeout: float, room: RoomWait, is_stopping: Callable[[], bool]) -> None:
@@ -47,7 +50,9 @@ class Committer:
         `result` is the command that stores the result, and `variables` are those of the hooks.
         """
         message, strict = lease.message, self._core.is_strict
-        storing = [*switch_to_database_0(transaction, self._transport.database), result] if result else []
+        storing = switch_to_database_0(transaction, self._transport.database) if result else []
+        if result and (len(result[2]) <= _CHILD_KEY_BYTES_MAX or not lease.has_detail("parent")):
+            storing = [*storing, result]
         if expiry := result and expires_progress and expiry_after_commit(lease):
             storing.append(expiry)
         for_parent = [b"RESULT", result[2]] if result and lease.has_detail("parent") else []

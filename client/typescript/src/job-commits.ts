@@ -17,6 +17,7 @@ import { progressExpiry } from "./job-progress.js";
 import { type JobCrew, type JobLease, labelOf, Reject } from "./job.js";
 import { ENDED } from "./leases.js";
 import { RELEASED } from "./lock-table.js";
+import { isOnlyForParent } from "./job-results.js";
 import { ackWords } from "./messages.js";
 import { backoff } from "./protocol/connection.js";
 import type { RawReply, Word } from "./protocol/frames.js";
@@ -50,7 +51,8 @@ export class Commits {
     const { transport, hooks, isStrict } = this.#crew;
     const { job, locks } = lease;
     const ofLocks = locks?.commands() ?? [];
-    const storing = store ? [...transaction.switchToDatabase0(transport.database), store] : [];
+    const storing: Word[][] = store ? [...transaction.switchToDatabase0(transport.database)] : [];
+    if (store && !(lease.row.parent && isOnlyForParent(store))) storing.push(store);
     const forParent = store && lease.row.parent ? ["RESULT", store[2]!] : [];
     const last = [[...ackWords(job), ...forParent], ...ofLocks, ...storing];
     let request: Request | undefined;

@@ -6,6 +6,13 @@ import type { Row } from "./messages.js";
 import type { Word } from "./protocol/frames.js";
 import { InexactError, type Values } from "./values.js";
 
+/** A longer result of a child goes only to its parent. As keys, those of a backlog would fill a node. */
+const CHILD_KEY_BYTES_MAX = 1 << 10;
+
+export function isOnlyForParent([, , value]: Word[]): boolean {
+  return Buffer.byteLength(value instanceof Uint8Array ? value : String(value)) > CHILD_KEY_BYTES_MAX;
+}
+
 export interface Delivered {
   readonly job: { readonly topic: string; readonly assumedFirstId: number };
   readonly row: Row;

@@ -51,6 +51,20 @@ nodeTest("a cancellation can take the children along", async ({ q, name, stored 
   await assert.rejects(handle.signal("never"), JobGoneError);
 });
 
+nodeTest("a long result of a child ends with its parent", async ({ q, name }) => {
+  const handler = async (job) => {
+    if (job.data > 0) return "x".repeat(job.data);
+    const spawn = (length) => job.spawn(String(length), name, length, { json: true });
+    const children = await Promise.all([10, 2000].map(spawn));
+    await job.join(children);
+    return Promise.all(children.map(async (child) => (await child.result()).length));
+  };
+  const handle = await q.submit(name, 0, { json: true });
+  await q.worker(name, handler, { json: true }).runUntilEmpty();
+  assert.deepEqual(await handle.result(), [10, 2000]);
+  assert.equal((await q.call("KEYS", [`*${name}*:result:*`])).length, 2);
+});
+
 nodeTest("hooks see each step once, and no failure in a wait", async ({ q, name, warnings }) => {
   const seen = [];
   q.addHook({
