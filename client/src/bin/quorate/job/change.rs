@@ -98,7 +98,11 @@ pub(super) async fn run(
         screen.value(&json!({ "changed": changed, "unchanged": unchanged, "unknown": unknown }));
     }
     if !unknown.is_empty() {
-        errors.push(no_job(client, &args.topic, &unknown).await);
+        let mut error = no_job(client, &args.topic, &unknown).await;
+        if matches!(action, Action::Remove { forget_id: true, .. }) {
+            error.text += ". --forget-id has freed its ID or name all the same, so a repetition is a new job";
+        }
+        errors.push(error);
     }
     errors.extend(stop);
     let last = errors.pop();
