@@ -29,6 +29,8 @@ pub(super) struct Client {
     /// `None` if the nodes have memory for everything.
     pub shortage: Option<Shortage>,
     pub is_node_full: Cell<bool>,
+    /// True if one of the faults is a node without memory.
+    pub has_memory_faults: Cell<bool>,
     /// `FAULTS_END_US`, or the later end of a node whose stop or removal had begun by then.
     pub last_fault_us: Cell<u64>,
     last_name: Cell<u64>,
@@ -41,6 +43,7 @@ impl Client {
             host,
             seen: RefCell::default(),
             is_node_full: Cell::new(false),
+            has_memory_faults: Cell::new(false),
             last_fault_us: Cell::new(FAULTS_END_US),
             last_name: Cell::new(0),
         }
@@ -48,6 +51,11 @@ impl Client {
 
     pub(super) fn recovered_us(&self) -> u64 {
         self.last_fault_us.get() + RECOVERY_US
+    }
+
+    /// Returns true while a fault may have taken the memory of a node.
+    pub(super) fn may_have_full_node(&self) -> bool {
+        self.has_memory_faults.get() && self.host.time_us() < self.recovered_us()
     }
 
     pub(super) fn has_load(&self) -> bool {

@@ -96,6 +96,7 @@ impl Run {
         let application = Rc::new(Application::new(world.host.clone()));
         let (client, host) = (&application.client, &world.host);
         let memory = client.shortage.map(|shortage| SmallMemory::new(&world, shortage));
+        client.has_memory_faults.set(world.plan.full_disks);
         application.awaits_backlog.set(memory.is_some());
         let mut tasks: Vec<(_, Task<'static>)> = vec![(JOBS, Box::pin(publisher::run(application.clone())))];
         for _ in 0..host.pick(&[1, 1, 2, 3]) {

@@ -70,7 +70,7 @@ async fn set(client: &Client, (setup, wait, _): Timer) -> Result<Option<Running>
     for line in setup.iter().map(|line| fill(line)) {
         match client.within(LATE_MS, &line, client.ask_once(&line)).await?? {
             Some(reply) if is_value(&reply) => version = elements(&reply).get(1).map_or(0, number),
-            None if client.shortage.is_some() => return Ok(None),
+            None if client.shortage.is_some() || client.may_have_full_node() => return Ok(None),
             // During a fault, a key may expire before GETV reads it.
             _ => return Err(Stop::Fault),
         }
@@ -98,7 +98,7 @@ async fn await_end(
     let (reply, had_fault) = client.within(ms + LATE_MS, &what, waiting).await?;
     match reply {
         Some(reply) if is_value(&reply) == has_value => {}
-        None if client.shortage.is_some() => return Ok(()),
+        None if client.shortage.is_some() || client.may_have_full_node() => return Ok(()),
         Some(reply) => return Err(Stop::Violation(format!("{what}: returns {reply:?}"))),
         None => return Err(Stop::Violation(format!("{what}: gets -OOM although no node is full"))),
     }

@@ -60,7 +60,9 @@ struct Shape<'a> {
     sleep_max_ms: u64,
 }
 
-pub(super) fn choose(client: &Client) -> Vec<Job> {
+/// With `has_late_signals`, later jobs of the same topic send the signals, but only when the jobs
+/// that wait for them have nearly filled the memory.
+pub(super) fn choose(client: &Client, has_late_signals: bool) -> Vec<Job> {
     let host = &client.host;
     let tags = host.pick(&[1, 1, 2]);
     let shape = Shape {
@@ -77,6 +79,8 @@ pub(super) fn choose(client: &Client) -> Vec<Job> {
         sleep_max_ms: host.pick(&[200, 3000]),
     };
     let signaller = host.pick(&[None, Some("client"), Some("client"), Some(""), Some("signals")]);
+    let signaller = if has_late_signals { Some("") } else { signaller };
+    let mut senders = Vec::new();
     let (keys, mut endless) = (host.pick(&[0, 0, 0, 60]), host.pick(&[0, 3]));
     let flow_bytes = FLOW_MAX_BYTES / tags;
     let mut jobs: Vec<Job> = Vec::new();
@@ -102,9 +106,14 @@ pub(super) fn choose(client: &Client) -> Vec<Job> {
             jobs[at].follows = last_with_key[flow % keys].replace(at);
         }
         if let Some(topic) = signaller.filter(|it| *it != "client") {
-            jobs.push(Job { topic: format!("{tag}{topic}"), signals: Some(at), ..Job::default() });
+            senders.push(Job { topic: format!("{tag}{topic}"), signals: Some(at), ..Job::default() });
+        }
+        if !has_late_signals || senders.len() as u64 * (first_bytes + ACTION_BYTES) > CAPACITY_BYTES / 10 * 9
+        {
+            jobs.append(&mut senders);
         }
     }
+    jobs.append(&mut senders);
     jobs
 }
 

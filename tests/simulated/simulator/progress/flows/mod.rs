@@ -10,6 +10,7 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use quorate_engine::deliberate_bugs::Bug;
 use quorate_engine::effect::{Input, NodeMemory};
 use quorate_harness::rng::Rng;
 use quorate_protocol::wire::Added;
@@ -42,7 +43,8 @@ pub(super) fn run(main: &Plan, keep: usize) -> (World, Seen) {
     let plan = main.for_flows(FAULTS_END_US, is_disk_short.then_some(DISK_RESERVE_BYTES));
     let mut world = World::new(plan, keep);
     let client = Rc::new(Client::new(world.host.clone()));
-    let jobs: Rc<[Job]> = jobs::choose(&client).into();
+    let jobs: Rc<[Job]> =
+        jobs::choose(&client, client.chance(15) || main.bug == Some(Bug::NewJobsAlwaysHeld)).into();
     let is_published = Rc::new(Cell::new(false));
     let mut tasks: Vec<(_, Task<'static>)> =
         vec![(FLOWS, Box::pin(publish_and_signal(client.clone(), jobs.clone(), is_published.clone())))];
