@@ -55,10 +55,13 @@ pub(super) enum RequestClass {
 
 impl RequestClass {
     fn of(kind: &RequestKind) -> Self {
+        let fetches = |op: &Op| op.commands().iter().any(|op| matches!(op, Op::Fetch(_)));
         match kind {
             RequestKind::Answered(_) => Self::Local,
+            RequestKind::Op(work) | RequestKind::Exec(work, _) if work.op().is_some_and(fetches) => {
+                Self::Fetch
+            }
             RequestKind::Op(work) => match work.op() {
-                Some(Op::Fetch(_)) => Self::Fetch,
                 // GETV FILL may give the client the task to store the missing value.
                 Some(Op::FillV(_)) => Self::Write,
                 _ if work.is_read() => Self::Read,

@@ -147,11 +147,12 @@ pub fn watch(setting: Option<u64>, clients: Arc<ClientMemory>, report: impl Fn(N
         let mut headroom = watcher.measure(clock::mono());
         FREE_BYTES.store(headroom.memory.free_bytes, Ordering::Relaxed);
         // Buffers of clients are soon free again. They count against the second half of the
-        // reserve, and not against the shares of commands in the first.
+        // reserve, and not against the shares of commands in the first. A buffer that grows
+        // leaves old copies of about its size behind.
         if let Some(excess_bytes) = &mut headroom.memory.excess_bytes.0
             && !headroom.memory.is_exhausted
         {
-            *excess_bytes = excess_bytes.saturating_sub(clients.usage().bytes as u64);
+            *excess_bytes = excess_bytes.saturating_sub(2 * clients.usage().bytes as u64);
         }
         if std::mem::replace(&mut reported, headroom.memory) != headroom.memory {
             report(headroom.memory);
