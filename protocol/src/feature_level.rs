@@ -198,6 +198,7 @@ pub enum LevelChange {
 impl LevelChange {
     /// The first level with this change.
     #[must_use]
+    #[allow(clippy::too_many_lines, reason = "only a single match proves that each change has a level")]
     pub const fn level(self) -> FeatureLevel {
         match self {
             Self::TopicCommandsReplyLast
@@ -267,11 +268,12 @@ impl LevelChange {
             | Self::ChildrenIncluded
             | Self::WorkersNamed
             | Self::Salt
-            | Self::EncodedTextFound => FeatureLevel(5),
-            Self::DeadStepsNeedRights | Self::TransactionFollowsJobs | Self::TtlEndsByGroup => {
-                FeatureLevel(5)
-            }
-            Self::JobsWaitForRoom | Self::FailedWaitsWithdrawn => FeatureLevel(5),
+            | Self::EncodedTextFound
+            | Self::DeadStepsNeedRights
+            | Self::TransactionFollowsJobs
+            | Self::TtlEndsByGroup
+            | Self::JobsWaitForRoom
+            | Self::FailedWaitsWithdrawn => FeatureLevel(5),
         }
     }
 }

@@ -74,6 +74,20 @@ impl Part for Queues {
                 self.check_group(key.0)?;
                 self.consumers.subscribe(key, row);
             }
+            _ => self.load_row_of_job(table, input)?,
+        }
+        Ok(())
+    }
+
+    fn has_counters(&self) -> bool {
+        self.counters.are_complete()
+    }
+}
+
+impl Queues {
+    /// Loads what belongs to single jobs, and the remaining tables.
+    fn load_row_of_job(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
+        match table {
             TableId::Unanswered => self.consumers.add_unanswered(take_row::<_, u8>(input)?.0),
             TableId::PublisherIds => {
                 let ((topic, id), row) = take_row(input)?;
@@ -103,12 +117,6 @@ impl Part for Queues {
         Ok(())
     }
 
-    fn has_counters(&self) -> bool {
-        self.counters.are_complete()
-    }
-}
-
-impl Queues {
     /// Loads a chunk of a message file if the loaded snapshot refers to it.
     ///
     /// # Errors

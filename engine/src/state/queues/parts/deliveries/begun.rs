@@ -4,42 +4,25 @@
 //! Invariants:
 //! - Each key of `seniorities` has a row. If that is ready, it is in `TenantQueue::ready_begun`,
 //!   and if it is leased, in `GroupDeliveries::leased_begun`.
-//! - `leased` is the number of the leased ones.
-
-use alloc::collections::BTreeMap;
+//! - `Deliveries::leased_begun` is the number of the leased ones.
 
 use super::Deliveries;
 use super::rows::Delivery;
-use crate::deferred_drop::DeferredDrop;
-use crate::state::ordered_table::discard;
 use crate::state::queues::types::{DeliveryKey, GroupNumber, Seniority};
-
-#[derive(Default, PartialEq)]
-pub(super) struct BegunJobs {
-    seniorities: BTreeMap<DeliveryKey, Seniority>,
-    leased: usize,
-}
-
-impl BegunJobs {
-    pub(super) fn discard(self, deferred: &mut DeferredDrop) {
-        discard(self.seniorities, deferred);
-    }
-}
 
 impl Deliveries {
     /// Returns `None` unless the job has begun.
     pub(crate) fn seniority(&self, key: DeliveryKey) -> Option<Seniority> {
-        self.begun.seniorities.get(&key).copied()
+        self.seniorities.get(&key).copied()
     }
 
     pub(crate) fn leased_begun_jobs(&self) -> usize {
-        self.begun.leased
+        self.leased_begun
     }
 
     /// The groups that have such jobs, beginning with `first`.
     pub(crate) fn groups_with_begun_jobs(&self, first: GroupNumber) -> impl Iterator<Item = GroupNumber> {
-        let group_from =
-            |first| self.begun.seniorities.range((first, 0)..).next().map(|((group, _), _)| *group);
+        let group_from = |first| self.seniorities.range((first, 0)..).next().map(|((group, _), _)| *group);
         core::iter::successors(group_from(first), move |group| group_from(group + 1))
     }
 
@@ -48,7 +31,7 @@ impl Deliveries {
         let Some(row) = self.get(key).filter(|_| self.seniority(key).is_none()).cloned() else {
             return false;
         };
-        self.begun.seniorities.insert(key, seniority);
+        self.seniorities.insert(key, seniority);
         self.group(key.0).count_begun(|count| count + 1);
         self.index_begun(key, &row, true);
         true
@@ -56,7 +39,7 @@ impl Deliveries {
 
     /// Called after the row was removed from the indexes.
     pub(super) fn forget_begun(&mut self, key: DeliveryKey) {
-        if self.begun.seniorities.remove(&key).is_some() {
+        if self.seniorities.remove(&key).is_some() {
             self.group(key.0).count_begun(|count| count - 1);
         }
     }
@@ -66,7 +49,7 @@ impl Deliveries {
     pub(super) fn index_begun(&mut self, key: DeliveryKey, row: &Delivery, is_added: bool) {
         let Some(seniority) = self.seniority(key) else { return };
         if row.lease().is_some() {
-            self.begun.leased = if is_added { self.begun.leased + 1 } else { self.begun.leased - 1 };
+            self.leased_begun = if is_added { self.leased_begun + 1 } else { self.leased_begun - 1 };
         }
         self.group(key.0).index_begun((seniority, key.1), row, is_added);
     }

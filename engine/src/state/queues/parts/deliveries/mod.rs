@@ -41,13 +41,12 @@ use crate::deque_map::DequeSet;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::outcome::Ctx;
 use crate::state::queues::types::{
-    DeliveryKey, DeliverySeq, GroupNumber, MessageLease, MessageState, Order, Reason, Receiver, Subqueue,
-    Tenant, TenantThrottle,
+    DeliveryKey, DeliverySeq, GroupNumber, MessageLease, MessageState, Order, Reason, Receiver, Seniority,
+    Subqueue, Tenant, TenantThrottle,
 };
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 use answers::Answers;
-use begun::BegunJobs;
 pub(crate) use fair_queue::Accepts;
 use fair_queue::RowChange;
 use group::GroupDeliveries;
@@ -94,7 +93,9 @@ tables! {
             detached: BTreeSet<(ConnId, u64, DeliveryKey)>,
             /// The leased suspects, also those with a detached lease.
             suspects: BTreeSet<(ConnId, DeliveryKey)>,
-            begun: BegunJobs,
+            /// The jobs that have begun, and the number of the leased ones.
+            seniorities: BTreeMap<DeliveryKey, Seniority>,
+            leased_begun: usize,
             bug: ActiveBug,
         }
     }
@@ -427,7 +428,7 @@ impl Deliveries {
         discard(self.groups.into_values().flat_map(|group| group.into_items().chain([0])), deferred);
         discard(self.deadlines.into_keys(), deferred);
         discard(self.suspects, deferred);
-        self.begun.discard(deferred);
+        discard(self.seniorities, deferred);
         discard(self.detached, deferred);
         discard(self.scheduled.into_keys(), deferred);
         discard(self.by_conn.into_values().flat_map(DequeSet::into_keys), deferred);
