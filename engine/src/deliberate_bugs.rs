@@ -510,6 +510,25 @@ bugs! {
     /// The delay of NACK BACKOFF grows with the attempts instead of the failures.
     BackoffCountsAttempts,
 
+    /// The name of a job ends when the job becomes a dead letter.
+    NameEndsWithDeath,
+    /// The name of a job stays for ever.
+    NameNeverEnds,
+    /// A job that expires leaves no event.
+    ExpiryAddsNoEvent,
+    /// An ACK leaves two events.
+    AckAddsTwoEvents,
+    /// A full history drops two events for each new one.
+    FullHistoryDropsTwo,
+    /// An event stays however old it is.
+    EventsNeverAge,
+    /// QRETRY CHILDREN also forgets the children that are done, so they run again.
+    RetryRepeatsFinishedChild,
+    /// The option CHILDREN does not reach the children of children.
+    GrandchildrenOverlooked,
+    /// QREMOVE CHILDREN also removes dead letters.
+    RemovalTakesDeadChildren,
+
     // The following bugs are in the simulator's copy of the server's code for CLIENT TRACKING.
     /// A node drops a key from its cache, but sends no invalidation to its clients, which may still
     /// cache the value.

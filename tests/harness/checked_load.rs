@@ -8,6 +8,7 @@ use quorate_client::{Client, Connector, Error, Fetch, JobState, Lock, Nack, Publ
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
+use crate::named_jobs::NamedJobs;
 use crate::real_cluster::Cluster;
 use crate::wait::poll;
 use crate::waiting_jobs::WaitingJobs;
@@ -34,8 +35,9 @@ impl Load {
         Self::start_at_level(cluster, 1, prefix, secure)
     }
 
-    /// Like `start`. From level 3 on, the clients also use databases, hashes and the history of
-    /// jobs. From level 4 on, they have tenants, and jobs that wait in steps.
+    /// Like `start`. From level 3 on, the clients also use databases, hashes and dead letters.
+    /// From level 4 on, they have tenants, and jobs that wait in steps. From level 5 on, they have
+    /// names and a history.
     pub fn start_at_level(
         cluster: &Cluster,
         level: u64,
@@ -91,6 +93,7 @@ async fn work(
     let mut dead_jobs = Vec::new();
     let mut waiting =
         if level >= 4 { Some(WaitingJobs::start(client.clone(), &prefix).await?) } else { None };
+    let mut named = if level >= 5 { Some(NamedJobs::start(client.clone(), &prefix).await?) } else { None };
     while !stopping.load(Ordering::Relaxed) {
         round += 1;
         let lock = client
@@ -115,6 +118,9 @@ async fn work(
         if let Some(waiting) = &mut waiting {
             waiting.play_round().await?;
         }
+        if let Some(named) = &mut named {
+            named.play_round().await?;
+        }
         assert!(lock.unlock().await?, "the lock was held all the time");
         rounds.store(round, Ordering::Relaxed);
         if let Some(pace) = pace {
@@ -138,6 +144,9 @@ async fn work(
     }
     if let Some(waiting) = waiting {
         waiting.finish().await?;
+    }
+    if let Some(named) = named {
+        named.finish().await?;
     }
     Ok(())
 }

@@ -11,6 +11,7 @@ pub mod external_programs;
 pub mod file_corruption;
 mod inline_client;
 pub mod metrics;
+mod named_jobs;
 pub mod network_namespaces;
 pub mod own_certificate;
 mod ports;

@@ -57,6 +57,8 @@ pub struct Activity {
     pub messages_dead: u64,
     /// The steps, signals and children of all jobs.
     pub step_entries: u64,
+    /// The events of all histories.
+    pub events: u64,
     /// The time for which the oldest ready message has waited. Dead letters do not count.
     pub oldest_ready_ms: u64,
     /// Keys of the led shards, and those of them that expire.
@@ -87,6 +89,7 @@ impl Activity {
         self.longest_lock_wait_ms = self.longest_lock_wait_ms.max(other.longest_lock_wait_ms);
         self.messages_ready += other.messages_ready;
         self.step_entries += other.step_entries;
+        self.events += other.events;
         self.messages_delayed += other.messages_delayed;
         self.messages_leased += other.messages_leased;
         self.messages_dead += other.messages_dead;

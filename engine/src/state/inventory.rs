@@ -28,6 +28,8 @@ pub struct ListedMessage {
     /// For a dead letter, the group in which it has failed.
     pub origin: Option<Rc<GroupName>>,
     pub unique: Option<Bytes>,
+    /// The first ID of its parent. Only the default group knows it, and no dead letter.
+    pub parent: Option<u64>,
 }
 
 /// An event in the history of a topic.

@@ -65,6 +65,9 @@ crowds! {
     topics: TOPICS,
     tenants: TENANTS,
     parents: PARENTS,
+    families: FAMILIES,
+    named_jobs: NAMED_JOBS,
+    events_of_history: EVENTS,
     idle_workers: IDLE_WORKERS,
     subscribers: SUBSCRIBERS,
     suspects: SUSPECTS,
@@ -81,6 +84,7 @@ fn deliberate_bugs_are_found() {
         (Bug::RepeatedWaitSearchesQueue, crowd::WAITERS, Event::NodeEnds, 150, Check::LinearWork),
         (Bug::FullNodeRefusesResults, crowd::FULL_MEMORY, Event::Resend, 100, Check::CrowdEnds),
         (Bug::SuspectHoldsForever, crowd::SUSPECTS, Event::LeaderResigns, 20, Check::CrowdEnds),
+        (Bug::EventsNeverAge, crowd::EVENTS, Event::Resend, 20, Check::CrowdEnds),
         (Bug::TimersWaitForCrowd, crowd::DUE_JOBS, Event::Resend, 1000, Check::BystanderOnTime),
     ] {
         let name = format!("{bug:?}");

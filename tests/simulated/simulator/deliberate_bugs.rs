@@ -115,6 +115,8 @@ impl Plan {
         match bug {
             Bug::EndedWaitBlocksLock
             | Bug::UnixDeadlineRefused
+            | Bug::NameNeverEnds
+            | Bug::AckAddsTwoEvents
             | Bug::FullNodeRefusesLocks
             | Bug::LockDeadlinesOverlooked
             | Bug::FullNodeRefusesWorkers => (self.progress, self.clients) = (true, 0),
@@ -212,6 +214,7 @@ impl Plan {
         match bug {
             Bug::FutileEviction
             | Bug::EvictionWithheld
+            | Bug::HistoryKeptOnFullNode
             | Bug::FullNodeRefusesResults
             | Bug::ResultsExhaustReserve
             | Bug::SuspectHoldsForever
@@ -248,6 +251,18 @@ impl Plan {
             | Bug::StallsForgotten
             | Bug::LevelAssumed
             | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
+            _ => self.provoke_history_bug(bug),
+        }
+    }
+
+    /// Like `provoke`, for the bugs of names, histories and commands on children.
+    fn provoke_history_bug(&mut self, bug: Bug) {
+        match bug {
+            Bug::NameEndsWithDeath | Bug::ExpiryAddsNoEvent => self.focus_on_deletions(bug),
+            Bug::RetryRepeatsFinishedChild | Bug::GrandchildrenOverlooked => {
+                self.disable_faults();
+                (self.programs, self.clients) = (true, 0);
+            }
             _ => self.provoke_cache_bug(bug),
         }
     }
@@ -295,6 +310,8 @@ impl Plan {
         self.floods = matches!(
             bug,
             Bug::FlushesConfused
+                | Bug::NameEndsWithDeath
+                | Bug::FullHistoryDropsTwo
                 | Bug::ScriptEvictedEarly
                 | Bug::LongRepliesDropped
                 | Bug::UnconfirmedRepliesDeleted

@@ -2,6 +2,8 @@
 
 use quorate_engine::deliberate_bugs::Bug;
 
+use crate::check::deletions;
+use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{failed_waits, handovers, slow_disks};
 
@@ -189,17 +191,25 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::JobsNeverHeld | Bug::ReserveSharedByAllJobs | Bug::NewJobsAlwaysHeld => {
             Property(progress::FLOWS)
         }
-        Bug::HistoryKeptOnFullNode => Test("engine/tests/dropped_events.rs", "the_deliberate_bug_is_found"),
+        Bug::HistoryKeptOnFullNode => Property("history gives way to live work"),
         Bug::WaitEndsWithLeader => Property(handovers::PROPERTY),
         Bug::FailedWaitKept | Bug::RepeatedWaitWithdrawn => Property(failed_waits::PROPERTY),
         Bug::WaitsNeverChecked => Property(progress::LOCKS),
         Bug::StalledLeaderAlwaysResigns | Bug::StallsForgotten => Property(slow_disks::PROPERTY),
         Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
+        Bug::NameEndsWithDeath => Property(deletions::NAMES),
+        Bug::ExpiryAddsNoEvent => Property(deletions::EVENTS),
+        Bug::FullHistoryDropsTwo | Bug::RemovalTakesDeadChildren => Property(deletions::PROPERTY),
+        Bug::NameNeverEnds | Bug::AckAddsTwoEvents => Property(progress::RECORDS),
+        Bug::RetryRepeatsFinishedChild => Property(pipeline::RETRY),
+        Bug::GrandchildrenOverlooked => Property(pipeline::REMOVAL),
 
         Bug::TimersWaitForCrowd => {
             Test("engine/tests/crowds.rs", "the_timers_of_a_bystander_pass_every_crowd")
         }
-        Bug::RepeatedWaitSearchesQueue => Test("tests/simulated/crowds/main.rs", "deliberate_bugs_are_found"),
+        Bug::RepeatedWaitSearchesQueue | Bug::EventsNeverAge => {
+            Test("tests/simulated/crowds/main.rs", "deliberate_bugs_are_found")
+        }
         Bug::TreeBelowItsLevel => Test("engine/src/state/keys/tree_tests.rs", "an_early_tree_is_found"),
         Bug::BackfillMissesSettled => {
             Test("engine/src/state/queues/commands/tests/backfill.rs", "a_missed_message_is_found")

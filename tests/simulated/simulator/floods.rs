@@ -1,4 +1,4 @@
-//! Takes a shard to the limits at which it drops scripts, reasons, replies and client sessions.
+//! Takes a shard to the limits at which it drops scripts, reasons, events, replies and sessions.
 //!
 //! A simulated cluster would need minutes for so much data. So these commands go straight to a
 //! `LogReplay`, under the check of deletions.
@@ -15,11 +15,11 @@ use quorate_protocol::limits::{
     SHARDS_MAX, STORED_REPLIES_MAX, VALUE_MAX,
 };
 use quorate_protocol::op::{Op, SaveScript};
-use quorate_protocol::peer::{OpenSession, Principal, Work};
+use quorate_protocol::peer::{HistorySize, OpenSession, Principal, Work};
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::Wire;
 
-use crate::check::deletions::{Deletions, Path};
+use crate::check::deletions::{Deletions, PROPERTY, Path};
 use crate::check::violation::CheckResult;
 use crate::log_replay::LogReplay;
 use crate::replies::number;
@@ -34,20 +34,32 @@ struct Shard<'a> {
     conn: ConnId,
     index: Index,
     time_ms: u64,
+    /// The property that a failed check has named.
+    property: &'static str,
 }
 
-/// Adds the paths that the floods have taken to `taken`.
-pub(crate) fn run(plan: &Plan, taken: &mut BTreeSet<Path>) -> CheckResult {
+/// Adds the paths that the floods have taken to `taken`. Returns a property with its result.
+pub(crate) fn run(plan: &Plan, taken: &mut BTreeSet<Path>) -> (&'static str, CheckResult) {
     let meta @ Meta { node, identity, boot, .. } = Meta { shards: SHARDS_MAX, ..plan.meta(NodeId(1), 0) };
     let (replay, check) =
         (LogReplay::new(ShardId(1), &meta, plan.active_bug), Some(Deletions::new(SHARDS_MAX)));
-    let mut shard = Shard { replay, check, taken, conn: ConnId::default(), index: 0, time_ms: 0 };
+    let mut shard =
+        Shard { replay, check, taken, conn: ConnId::default(), index: 0, time_ms: 0, property: PROPERTY };
     let open =
         OpenSession { node, identity, boot, level: FeatureLevel::NEWEST, client_address: String::new() };
+    let result = flood(&mut shard, open);
+    (shard.property, result)
+}
+
+fn flood(shard: &mut Shard<'_>, open: OpenSession) -> CheckResult {
+    let OpenSession { node, boot, .. } = open;
     shard.conn = ConnId::new(node, SessionId(shard.apply(Work::OpenSession(open), None)?), boot, 1);
     shard.ask("SET kept v;PUB kept m;LOCK kept OWNER kept TTL 3600000")?;
     shard.flood_scripts()?;
     shard.flood_reasons()?;
+    shard.remove_family()?;
+    shard.fail_named_job()?;
+    shard.drop_events()?;
     shard.flood_replies()?;
     shard.ask("FLUSHALL")?;
     shard.ask("SET kept v")?;
@@ -66,7 +78,10 @@ impl Shard<'_> {
         let (mut result, mut reply) = (Ok(()), Reply::Nil);
         self.replay.apply(self.index, &entry.into(), |mut step| {
             if let Some(check) = self.check.as_mut().filter(|_| result.is_ok()) {
-                result = check.check(&step, self.taken);
+                result = check.check(&step, self.taken).map_err(|(property, why)| {
+                    self.property = property;
+                    why
+                });
             }
             reply = step.replies.remove(&step.ctx.at).unwrap_or(Reply::Nil);
         });
@@ -94,6 +109,43 @@ impl Shard<'_> {
             self.ask(&format!("NACK failing {id} DELAY 3600000 REASON {reason}"))?;
         }
         Ok(())
+    }
+
+    /// A job fails, makes progress with a child, and is removed with it.
+    fn remove_family(&mut self) -> CheckResult {
+        let id = self.ask("PUB family m")?;
+        self.ask("FETCH family")?;
+        self.ask(&format!("NACK family {id} DELAY 0 REASON failed"))?;
+        self.ask("FETCH family")?;
+        self.ask(&format!("PUB family c PARENT family {id}@2 child"))?;
+        self.ask(&format!("NACK family {id} DELAY 1000"))?;
+        self.ask(&format!("QREMOVE family {id} CHILDREN")).map(drop)
+    }
+
+    fn fail_named_job(&mut self) -> CheckResult {
+        self.ask("QSET named DEDUP 1")?;
+        let id = self.ask("PUB named m NAME n")?;
+        self.ask("FETCH named")?;
+        self.ask(&format!("NACK named {id} DEAD")).map(drop)
+    }
+
+    /// Exceeds the limit of a history, does what the leader of a full node proposes, and lets the
+    /// rest age.
+    fn drop_events(&mut self) -> CheckResult {
+        self.ask("QSET recorded HISTORY 3 1000")?;
+        for _ in 0..5 {
+            let id = self.ask("PUB recorded m")?;
+            self.ask(&format!("QREMOVE recorded {id}"))?;
+        }
+        let kept = HistorySize {
+            memory_bytes: self.replay.state().history_size().memory_bytes - 1,
+            disk_bytes: u64::MAX,
+        };
+        self.apply(Work::DropEvents(kept), None)?;
+        self.time_ms += 2000;
+        let id = self.ask("PUB recorded m")?;
+        self.ask(&format!("QREMOVE recorded {id}"))?;
+        self.ask("QSET recorded HISTORY OFF").map(drop)
     }
 
     fn flood_replies(&mut self) -> CheckResult {

@@ -118,8 +118,8 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
         scenarios::run(&mut world, text, settings.keep);
     }
     if is_whole && world.plan.floods {
-        let result = floods::run(&world.plan, &mut world.checks.deletion_paths);
-        world.checks.record_result(deletions::PROPERTY, world.time, result);
+        let (property, result) = floods::run(&world.plan, &mut world.checks.deletion_paths);
+        world.checks.record_result(property, world.time, result);
     }
     let checks_progress =
         ((is_whole && world.plan.progress) || settings.only_progress) && world.checks.violation.is_none();

@@ -115,6 +115,8 @@ fn correct_runs_report_no_violation_and_reach_rare_situations() {
         ("awaited child jobs", |report| report.progress.count(Sight::AwaitedChild), 10),
         ("resumed jobs", |report| report.progress.count(Sight::ResumedJob), 10),
         ("joined children", |report| report.progress.count(Sight::JoinedChild), 0),
+        ("ends in histories", |report| report.progress.count(Sight::RecordedEnd), 20),
+        ("revived pipelines", |report| report.progress.count(Sight::RevivedPipeline), 1),
         ("locks in handlers", |report| report.progress.count(Sight::LockInHandler), 10),
         ("awaited locks", |report| report.progress.count(Sight::AwaitedGrant), 200),
         ("timers across a fault", |report| report.progress.count(Sight::TimerAcrossFault), 5),
@@ -158,9 +160,15 @@ fn equal_seeds_give_equal_runs_and_other_seeds_do_not() {
 /// Searches for a run that violates `property` with the bug, and passes without it. The seed
 /// `known` comes first.
 fn find_in_simulation(bug: Bug, property: &str, known: u64) -> Result<(), String> {
-    let only_progress =
-        [progress::JOBS, progress::LOCKS, progress::TIMERS, progress::FULL_NODE, progress::FLOWS]
-            .contains(&property);
+    let only_progress = [
+        progress::JOBS,
+        progress::LOCKS,
+        progress::TIMERS,
+        progress::FULL_NODE,
+        progress::FLOWS,
+        progress::RECORDS,
+    ]
+    .contains(&property);
     let only_scenario = quorate_sim::is_checked_by_scenario(property).then(|| property.to_owned());
     let settings = Settings { bug: Some(bug), only_progress, only_scenario, ..settings(5) };
     let mut seeds = [known].into_iter().chain((1..=SEEDS_MAX).filter(|seed| *seed != known));
@@ -216,7 +224,10 @@ fn every_deliberate_bug_is_found() {
 
 #[test]
 fn random_applications_find_the_stalls_that_scenarios_were_written_for() {
-    assert_eq!(find_in_simulation(Bug::FullNodeRefusesResults, progress::FULL_NODE, 7), Ok(()));
+    assert_eq!(
+        find_in_simulation(Bug::FullNodeRefusesResults, progress::FULL_NODE, progress::RECORDS, 7),
+        Ok(())
+    );
     assert_eq!(find_in_simulation(Bug::SuspectHoldsForever, progress::JOBS, 44), Ok(()));
 }
 

@@ -9,6 +9,7 @@
 mod commands_by_id;
 mod crowds;
 mod follower_catch_up;
+mod history;
 mod idle_nodes;
 mod instructions;
 mod leader_stop;
@@ -47,6 +48,12 @@ enum Args {
         #[arg(long, default_value_t = 10)]
         gib: usize,
     },
+    /// Measure what names, a history and the option CHILDREN cost, with a restart
+    History {
+        /// The length of the history, in thousands of events
+        #[arg(long, default_value_t = 1000)]
+        thousands: usize,
+    },
     /// Measure the memory of a held lock
     LockMemory {
         /// The number of locks
@@ -74,6 +81,7 @@ fn main() -> ExitCode {
         Args::Instructions(flags) => instructions::measure(&flags),
         Args::Idle { seconds } => idle_nodes::measure(seconds),
         Args::Lag { gib } => follower_catch_up::measure(gib),
+        Args::History { thousands } => history::measure(thousands),
         Args::LockMemory { locks } => lock_memory::measure(locks),
         Args::ById { thousands } => commands_by_id::measure(thousands),
         Args::MemoryLimit(flags) => return memory_limit::run(&flags),

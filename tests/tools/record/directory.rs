@@ -106,7 +106,34 @@ fn fill(client: &mut Client, p: &str) -> Vec<String> {
         format!("QINFO {t}"),
     ]);
     questions.extend(fill_flow(&mut ask, &format!("{{{p}}}:flows")));
+    questions.extend(fill_history(&mut ask, &format!("{{{p}}}:orders")));
     questions
+}
+
+/// Stores events with all their parts, a name, and a lease with a worker. Returns the commands that
+/// show them.
+fn fill_history(ask: &mut impl FnMut(String) -> String, t: &str) -> Vec<String> {
+    ask(format!("QSET {t} HISTORY 100 {LONG} DEDUP {LONG} LEASE {LONG}"));
+    let [done, dead] = ["done", "dead"]
+        .map(|name| ask(format!("PUB {t} {name} NAME {name} TENANT acme KEY {name} HEADER trace 1")));
+    ask(format!("FETCH {t} COUNT 2 WORKER recorder"));
+    ask(format!("QSTEP {t} {done}@1 charge json:17"));
+    let child = ask(format!("PUB {t} child PARENT {t} {done}@1 price"));
+    ask(format!("QREMOVE {t} {child}"));
+    ask(format!("ACK {t} {done}@1"));
+    ask(format!("NACK {t} {dead}@1 REASON later"));
+    ask(format!("FETCH {t}"));
+    ask(format!("NACK {t} {dead}@2 DEAD"));
+    ask(format!("PUB {t} leased NAME leased"));
+    ask(format!("FETCH {t} DETACHED WORKER recorder"));
+    vec![
+        format!("QINFO {t}"),
+        format!("QHISTORY {t}"),
+        format!("QHISTORY {t} NAME dead TENANT acme KEY dead"),
+        format!("QFIND {t} done"),
+        format!("PUB {t} again NAME leased"),
+        format!("FETCH {t}.dlq FULL"),
+    ]
 }
 
 /// Stores tenants, and a job with entries of every kind. Returns the commands that show them.

@@ -173,7 +173,7 @@ fn long_work(recorder: &mut Recorder, cluster: &Cluster) {
     let many =
         |command: &str| exec(&(0..300).map(|n| command.replace('#', &n.to_string())).collect::<Vec<_>>());
     for deletion in ["QDEL many.dlq", "PURGE many", "GROUPDEL many second"] {
-        recorder.ask("QSET many MAXDELIVER 2");
+        recorder.ask("QSET many MAXDELIVER 2 HISTORY 500 600000");
         recorder.ask("GROUPADD many second FROM START");
         recorder.ask(&many("PUB many m# KEY k#"));
         recorder.ask("FETCH many COUNT 300 LEASE 1 DETACHED");
@@ -206,7 +206,8 @@ fn children(recorder: &mut Recorder) {
         Reply::Int(number) => number,
         reply => reply.failure().map_or(0, |failure| panic!("{line}: {failure}")),
     };
-    let parent = ask("PUB parents p TENANT acme");
+    ask("QSET parents HISTORY 100 600000");
+    let parent = ask("PUB parents p TENANT acme NAME order");
     ask("FETCH parents");
     let [done, dead] =
         ["done", "dead"].map(|name| ask(&format!("PUB kids c PARENT parents {parent}@1 {name}")));
@@ -220,6 +221,21 @@ fn children(recorder: &mut Recorder) {
         &format!("NACK parents {parent}@2 DEAD"),
         &format!("QRETRY kids {dead}"),
         &format!("QRETRY parents {parent}"),
+    ] {
+        ask(line);
+    }
+    // One child has died and one is gone when their parent is retried, and then removed.
+    let root = ask("PUB roots r");
+    ask("FETCH roots WORKER recorder");
+    let [dead, gone, _] =
+        ["dead", "gone", "open"].map(|name| ask(&format!("PUB leaves c PARENT roots {root}@1 {name}")));
+    for line in [
+        "FETCH leaves",
+        &format!("NACK leaves {dead}@1 DEAD"),
+        &format!("QREMOVE leaves {gone}"),
+        &format!("NACK roots {root}@1 DEAD"),
+        &format!("QRETRY roots {root} CHILDREN"),
+        &format!("QREMOVE roots {root} CHILDREN"),
     ] {
         ask(line);
     }

@@ -296,7 +296,9 @@ impl Checks {
                 self.history.logged_replies.insert((shard, command), LoggedReply { reply, pos, time });
             }
         });
-        self.record_result(deletions::PROPERTY, time, verdict);
+        if let Err((property, why)) = verdict {
+            self.fail(property, time, why);
+        }
     }
 
     /// Returns the digest (a hash of the state) that the replicas of a shard had after this log

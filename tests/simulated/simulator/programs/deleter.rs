@@ -44,6 +44,9 @@ const PUBLICATIONS: &[&str] = &[
     "PUB $ m# ID i#",
     "PUB $ m# UNIQUE u# TTL #00",
     "PUB $ m# KEY k DELAY #0",
+    "QSET {d}a DEDUP #0|PUB {d}a m# NAME i#",
+    "QSET {d}a HISTORY # #000|PUB {d}a m# TTL #0",
+    "QSET {d}ab HISTORY #0 #00|PUB {d}ab m# NAME n#",
 ];
 const TOPICS: &[&str] = &[
     "GROUPADD $ %",
@@ -59,9 +62,11 @@ const TOPICS: &[&str] = &[
     "/2 MOVE $ 4",
     "QSET $ ONEXPIRY DEAD",
     "QSET $ ONEXPIRY DROP",
+    "QSET $ HISTORY OFF",
+    "QSET $.dlq HISTORY #0 #000",
     "PUB idle m|QSET idle LEASE #000|PURGE idle",
 ];
-/// Here, `@` stands for the ID of a fetched message, and `*` for a long text.
+/// Here, `@` stands for the ID of a fetched message, `^` for its delivery, and `*` for a long text.
 const ANSWERS: &[&str] = &[
     "ACK $ @ GROUP %",
     "NACK $ @ GROUP % REASON #*",
@@ -70,6 +75,9 @@ const ANSWERS: &[&str] = &[
     "QREMOVE $ @ FORGET",
     "ACK $ @ GROUP %;RENAME {d}absent $;STRICT",
     "QRETRY $ @",
+    "PUB $ c PARENT $ ^ open|QREMOVE $ @ CHILDREN",
+    "QSET $ ONEXPIRY DEAD|PUB $ c TTL 1 PARENT $ ^ dead|QINFO $|QREMOVE $ @ CHILDREN",
+    "PUB $ c TTL 1 PARENT $ ^ failed|NACK $ @ DEAD|QRETRY $ @ CHILDREN",
 ];
 const NAMES: &[&str] = &["{d}a", "{d}ab"];
 const GROUPS: &[&str] = &["default", "defaults"];
@@ -88,7 +96,8 @@ pub(crate) async fn run(host: Host) -> Result<(), Stop> {
                 let fetched = client.ask(&format!("FETCH {topic} GROUP {group} FULL LEASE 200")).await;
                 let Some(job) = fetched.iter().flat_map(elements).next() else { continue };
                 let id = number(field(job, "id")).to_string();
-                host.pick(ANSWERS).replace('$', topic).replace('%', group).replace('@', &id)
+                let line = host.pick(ANSWERS).replace('$', topic).replace('%', group).replace('@', &id);
+                line.replace('^', &format!("{id}@{}", number(field(job, "attempt"))))
             }
         };
         for command in fill(&host, &line).split('|') {

@@ -6,6 +6,7 @@ pub(crate) mod crashing_worker;
 pub(crate) mod deleter;
 pub(crate) mod durable_hash;
 pub(crate) mod expired_job;
+pub(crate) mod pipeline;
 pub(crate) mod resubmitted_job;
 pub(crate) mod steered_jobs;
 pub(crate) mod strict_job;

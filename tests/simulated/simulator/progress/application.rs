@@ -16,13 +16,17 @@ pub(super) const DISTANT_JOB: &str = "distant";
 /// The names of all topics with jobs begin with this text.
 pub(super) const TOPIC_PREFIX: &str = "jobs";
 
+/// A history that keeps all events of the run, unless a node is full.
+pub(super) const WHOLE_HISTORY: &str = "HISTORY 100000 3600000";
+
 /// A topic gets at most one setting of each row.
-const SETTINGS: [&[&str]; 5] = [
+const SETTINGS: [&[&str]; 6] = [
     &["BACKOFF 50", "BACKOFF 100 1000"],
     &["KEYLIMIT 2", "KEYLIMIT 5"],
     &["RATE 1 50", "RATE 10 1000"],
     &["MAXLEASED 1", "MAXLEASED 3"],
     &["ONEXPIRY DEAD"],
+    &[WHOLE_HISTORY, WHOLE_HISTORY, "HISTORY 5 2000"],
 ];
 
 /// The options of `QSET topic TENANT`.
@@ -95,7 +99,8 @@ impl Application {
     /// Returns the PUB of a job, which may be repeated.
     pub(super) fn publication(&self, index: usize) -> String {
         let job = &self.jobs[index];
-        format!("PUB {} {index} ID {index} {}", self.topics[job.topic].name, job.options)
+        let option = if index.is_multiple_of(2) && !job.options.contains("UNIQUE") { "NAME" } else { "ID" };
+        format!("PUB {} {index} {option} {index} {}", self.topics[job.topic].name, job.options)
     }
 
     /// Returns the PUB of a job's child without the option PARENT, if it can have that.

@@ -12,6 +12,7 @@ mod flows;
 mod interrupted_waits;
 mod locks;
 mod publisher;
+mod records;
 mod seen;
 mod shortage;
 mod small_memory;
@@ -27,6 +28,7 @@ use application::Application;
 use backlog::Backlog;
 use client::{FAULTS_END_US, Task};
 pub use flows::FLOWS;
+pub use records::RECORDS;
 pub use seen::{Seen, Sight};
 use small_memory::SmallMemory;
 
@@ -51,6 +53,8 @@ pub(crate) fn run(main: &mut World, keep: usize) -> Seen {
     }
     let result = run.backlog.check_outcomes(&run.application, &run.world.checks);
     run.world.checks.record_result(JOBS, run.world.time, result);
+    let result = records::check(&run.application, &run.world.checks);
+    run.world.checks.record_result(RECORDS, run.world.time, result);
     let (mut world, mut seen) = (run.world, run.application.client.seen.take());
     if world.checks.violation.is_none() && main.plan.flows {
         main.trace.count(main.time, &[world.trace.hash()]);
@@ -71,9 +75,13 @@ pub(crate) fn run(main: &mut World, keep: usize) -> Seen {
         return seen;
     }
     main.trace.count(main.time, &[world.trace.hash()]);
-    for (property, sight) in
-        [(JOBS, Sight::DoneJob), (LOCKS, Sight::Grant), (TIMERS, Sight::Timer), (FULL_NODE, Sight::FullNode)]
-    {
+    for (property, sight) in [
+        (JOBS, Sight::DoneJob),
+        (LOCKS, Sight::Grant),
+        (TIMERS, Sight::Timer),
+        (FULL_NODE, Sight::FullNode),
+        (RECORDS, Sight::RecordedEnd),
+    ] {
         main.record_verdict(
             property,
             if seen.count(sight) > 0 { Verdict::Passed } else { Verdict::NotApplicable },
@@ -110,6 +118,9 @@ impl Run {
         }
         for _ in 0..host.pick(&[1, 2, 6]) {
             tasks.push((TIMERS, Box::pin(timers::run(client.clone()))));
+        }
+        if memory.is_none() {
+            tasks.push((RECORDS, Box::pin(records::run_pipelines(client.clone()))));
         }
         Self { world, application, tasks, backlog: Backlog::default(), memory }
     }

@@ -18,6 +18,9 @@ pub enum Sight {
     ResumedJob,
     /// The same, after the end of its child.
     JoinedChild,
+    /// The end of a job is in a history.
+    RecordedEnd,
+    RevivedPipeline,
     LockInHandler,
     Grant,
     /// A grant has followed a wait of more than 100 ms.

@@ -17,7 +17,7 @@ use crate::replies::{elements, number};
 use crate::run_plan::Plan;
 use crate::world::World;
 
-/// The memory that `Cluster::small_node` has for data.
+/// The default memory that `Cluster::small_node` has for data.
 pub(super) const CAPACITY_BYTES: u64 = 1 << 20;
 /// Within this time, all leaders know the memory of a node.
 pub(super) const REPORT_US: u64 = 1_000_000;
@@ -29,8 +29,10 @@ const TIMEOUT_US: u64 = 30_000_000;
 pub(super) struct Cluster {
     pub world: World,
     pub rng: Rng,
-    /// A node with `CAPACITY_BYTES`, and the bytes that it needs for other data than keys.
+    /// A node with `capacity_bytes`, and the bytes that it needs for other data than keys and
+    /// histories.
     pub small_node: Option<(usize, u64)>,
+    pub capacity_bytes: u64,
     last_conn: u64,
     last_name: u64,
     keep: usize,
@@ -49,7 +51,15 @@ impl Cluster {
     pub(super) fn new(plan: Plan, rng: Rng, keep: usize) -> Self {
         let mut world = World::new(plan, keep);
         world.load_stopped = true;
-        Self { world, rng, small_node: None, last_conn: FIRST_PROGRAM_CONN, last_name: 0, keep }
+        Self {
+            world,
+            rng,
+            small_node: None,
+            capacity_bytes: CAPACITY_BYTES,
+            last_conn: FIRST_PROGRAM_CONN,
+            last_name: 0,
+            keep,
+        }
     }
 
     /// Replaces the cluster, before any time has passed.
@@ -116,6 +126,11 @@ impl Cluster {
         self.world.nodes[at].engine.as_ref().map_or(0, |engine| engine.metrics().store_bytes)
     }
 
+    /// Returns the memory of the histories of all shards.
+    pub(super) fn history_bytes(&self) -> u64 {
+        self.world.checks.states().map(|state| state.history_size().memory_bytes).sum()
+    }
+
     pub(super) fn node_with_most_keys(&self) -> usize {
         (0..self.world.nodes.len()).max_by_key(|at| self.key_bytes(*at)).expect("there are nodes")
     }
@@ -123,11 +138,11 @@ impl Cluster {
     pub(super) fn run_for(&mut self, time_us: u64) -> CheckResult {
         for _ in 0..time_us.div_ceil(STEP_US) {
             if let Some((at, other_bytes)) = self.small_node {
-                let used_bytes = other_bytes + self.key_bytes(at);
+                let used_bytes = other_bytes + self.key_bytes(at) + self.history_bytes();
                 let memory = NodeMemory {
-                    capacity_bytes: CAPACITY_BYTES,
-                    free_bytes: CAPACITY_BYTES.saturating_sub(used_bytes),
-                    excess_bytes: Added(Some(used_bytes.saturating_sub(CAPACITY_BYTES))),
+                    capacity_bytes: self.capacity_bytes,
+                    free_bytes: self.capacity_bytes.saturating_sub(used_bytes),
+                    excess_bytes: Added(Some(used_bytes.saturating_sub(self.capacity_bytes))),
                     is_exhausted: false,
                 };
                 self.world.post(at, Input::Memory(memory));

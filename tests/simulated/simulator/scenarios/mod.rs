@@ -8,6 +8,7 @@ mod ended_suspect;
 pub(crate) mod failed_waits;
 mod failing_job;
 mod full_backlog;
+mod full_history;
 mod full_node;
 pub(crate) mod handovers;
 mod late_founder;
@@ -26,7 +27,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 16] = [
+const PROPERTIES: [(&str, Scenario); 17] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -43,6 +44,7 @@ const PROPERTIES: [(&str, Scenario); 16] = [
     (handovers::PROPERTY, handovers::run),
     (failed_waits::PROPERTY, failed_waits::run),
     (slow_disks::PROPERTY, slow_disks::run),
+    ("history gives way to live work", full_history::run),
 ];
 
 #[must_use]

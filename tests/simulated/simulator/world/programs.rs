@@ -16,20 +16,22 @@ use crate::check::verdicts::Verdict;
 use crate::parts::event::Event;
 use crate::parts::programs::{Host, NodeLife, Program, Stop};
 use crate::programs::{
-    batch_reader, cancelled_wait, crashing_worker, deleter, durable_hash, expired_job, resubmitted_job,
-    steered_jobs, strict_job, throttles,
+    batch_reader, cancelled_wait, crashing_worker, deleter, durable_hash, expired_job, pipeline,
+    resubmitted_job, steered_jobs, strict_job, throttles,
 };
 
 /// Starts a program for a cluster with this number of shards.
 type Start = fn(Host, u16) -> Program;
 
-const PROPERTIES: [(&str, Start); 10] = [
+const PROPERTIES: [(&str, Start); 12] = [
     ("a strict transaction is whole or has no effect", |host, _| Box::pin(strict_job::run(host))),
     ("a duplicate is shown, and FORGET frees its ID", |host, _| Box::pin(resubmitted_job::run(host))),
     ("an expired job becomes a dead letter", |host, _| Box::pin(expired_job::run(host))),
     ("a hash in a durable database stays whole", |host, _| Box::pin(durable_hash::run(host))),
     ("a removed job never commits", |host, _| Box::pin(steered_jobs::remove(host))),
     ("a retried job is neither lost nor doubled", |host, _| Box::pin(steered_jobs::retry(host))),
+    (pipeline::RETRY, |host, _| Box::pin(pipeline::retry(host))),
+    (pipeline::REMOVAL, |host, _| Box::pin(pipeline::remove(host))),
     ("rates and pauses hold", |host, _| Box::pin(throttles::run(host))),
     ("only the guilty job dies", |host, _| Box::pin(crashing_worker::run(host))),
     ("a cancelled wait ends", |host, shards| Box::pin(cancelled_wait::run(host, shards))),

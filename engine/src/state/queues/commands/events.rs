@@ -13,6 +13,7 @@ use quorate_protocol::peer::HistorySize;
 use quorate_protocol::wire::Wire;
 
 use super::Queues;
+use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
@@ -51,6 +52,9 @@ impl Queues {
         let Some(history) = self.view().history_of_group(key.0) else { return };
         if self.history.is_full(history) {
             self.drop_oldest_event(history, DropCause::HistoryLimit);
+            if self.bug.is(Bug::FullHistoryDropsTwo) {
+                self.drop_oldest_event(history, DropCause::HistoryLimit);
+            }
         }
         let event = self.view().new_event(ctx, self.clock, key, outcome, reason);
         let message = event.job.as_ref().and_then(|job| job.message.as_ref());

@@ -83,12 +83,16 @@ impl Queues {
         let (outcome, reason) = match *end {
             JobEnd::Done { .. } => (EventOutcome::Done, None),
             JobEnd::Dead { reason, .. } => (EventOutcome::Dead, last(reason)),
+            JobEnd::Expired { .. } if self.bug.is(Bug::ExpiryAddsNoEvent) => return,
             JobEnd::Expired { reason } => (EventOutcome::Expired, last(reason)),
             JobEnd::Removed(_) => (EventOutcome::Removed, None),
             JobEnd::Revived => (EventOutcome::Removed, Some(Bytes::from_static(REVIVED))),
             JobEnd::Purged(_) | JobEnd::Lost => return,
         };
         self.add_event(ctx, key, outcome, reason.as_ref());
+        if outcome == EventOutcome::Done && self.bug.is(Bug::AckAddsTwoEvents) {
+            self.add_event(ctx, key, outcome, None);
+        }
     }
 
     /// Ends a job in one group, and deletes its message unless another group needs it. The job must
@@ -176,7 +180,8 @@ impl Queues {
     /// stored in its new place before it is deleted in the old one, so the name outlasts the move.
     fn end_name_if_gone(&mut self, ctx: &Ctx, first_id: u64) {
         if let Some(&(topic, _)) = self.publisher_ids.name_of(first_id)
-            && !self.view().has_messages_of_job(first_id)
+            && (!self.view().has_messages_of_job(first_id) || self.bug.is(Bug::NameEndsWithDeath))
+            && !self.bug.is(Bug::NameNeverEnds)
         {
             self.publisher_ids.end_name(self.topics.get(topic), first_id, ctx.time);
         }

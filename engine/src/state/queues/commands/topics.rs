@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::limits::KEY_LIMIT;
+use quorate_protocol::limits::{DELAY_MAX, KEY_LIMIT};
 use quorate_protocol::op::{DEFAULT_GROUP, GroupAdd, QSet};
 use quorate_protocol::reply::{Code, Reply};
 
@@ -107,7 +107,12 @@ impl Queues {
             });
         }
         match *op.history {
-            Some(Some(limits)) => self.history.set_limits(topic, limits, || self.counters.next_number()),
+            Some(Some(mut limits)) => {
+                if self.bug.is(Bug::EventsNeverAge) {
+                    limits.age_ms = DELAY_MAX;
+                }
+                self.history.set_limits(topic, limits, || self.counters.next_number());
+            }
             Some(None) => self.history.delete(topic),
             None => {}
         }

@@ -19,6 +19,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::View;
 use super::checks::work::{CHILD_WORK, ENTRY_WORK, ROW_WORK};
 use super::jobs::{JobAction, Located};
+use crate::deliberate_bugs::Bug;
 use crate::state::queues::parts::steps::{
     DEAD, JobKey, StepEntry, StepEntryKind, StepEntryState, kind_and_name,
 };
@@ -92,6 +93,12 @@ impl View<'_> {
             let reached = match action {
                 JobAction::Remove if entry.is_open() => self.open_child(&topic, *id),
                 JobAction::Retry if self.may_repeat(parent, label, entry) => self.failed_child(&topic, *id),
+                JobAction::Remove if self.bug.is(Bug::RemovalTakesDeadChildren) => {
+                    self.failed_child(&topic, *id).filter(|reached| matches!(reached, Reached::Job(..)))
+                }
+                JobAction::Retry if self.bug.is(Bug::RetryRepeatsFinishedChild) => {
+                    self.failed_child(&topic, *id)
+                }
                 _ => None,
             };
             let Some(reached) = reached else { continue };
@@ -106,7 +113,7 @@ impl View<'_> {
                 Reached::Job(job, messages) => {
                     found.work += messages.iter().map(|it| self.message_work(*it, action)).sum::<usize>();
                     found.messages.extend(messages);
-                    parents.push(job);
+                    parents.extend((!self.bug.is(Bug::GrandchildrenOverlooked)).then_some(job));
                 }
             }
         }

@@ -26,6 +26,7 @@ paths! {
     Overwrite, Delete, Rename, FieldDelete, FlushDb, FlushAll, KeyExpiry, Eviction,
     Ack, Remove, Forget, Purge, QDel, GroupDel, DeadLetter, Redrive, MessageTtl,
     NoGroup, DuplicateId, DuplicateUnique, DedupWindow, NewReason, ReasonLimit, NewSettings, IdleTopic,
+    Progress, RemoveChildren, HistoryOff, HistoryLimit, HistoryAge, HistoryRoom,
     Unlock, ForceUnlock, ModeChange, LockLease, LockDisconnect, NodeSessionEnd, Withdrawal,
     SessionClose, SessionTimeout, SessionLimit, ReplyConfirmed, ReplyLimit,
     ScriptFlush, ScriptLimit, UserDelete,

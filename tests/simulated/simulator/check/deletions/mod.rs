@@ -4,11 +4,14 @@
 //! Each item that is gone or changed needs a `Path`: a successful command that names it, a deadline
 //! that has passed, or a limit that is reached. So does each message, reason and reply that the
 //! step has accepted, but not stored whole.
+//!
+//! The same lists show whether a name has one job, and whether each end of a job has its event.
 
 mod change;
 mod history;
 mod keys;
 mod locks;
+mod names;
 mod queues;
 mod sessions;
 
@@ -25,8 +28,11 @@ use super::violation::CheckResult;
 use crate::log_replay::Step;
 use change::Change;
 pub use change::Path;
+use names::Names;
 
 pub const PROPERTY: &str = "deletions take nothing else";
+pub const NAMES: &str = "a name has one job";
+pub const EVENTS: &str = "each end of a job has one event";
 
 /// The check of one shard.
 #[derive(Default)]
@@ -35,6 +41,7 @@ pub struct Deletions {
     /// The commands such as PURGE that have no reply yet. They continue when an entry begins.
     unfinished: BTreeMap<LogPos, Op>,
     closed: BTreeSet<ConnId>,
+    names: Names,
     shards: u16,
 }
 
@@ -46,7 +53,15 @@ impl Deletions {
     }
 
     /// Checks a step, and adds the paths that it has taken to `taken`.
-    pub fn check(&mut self, step: &Step<'_>, taken: &mut BTreeSet<Path>) -> CheckResult {
+    ///
+    /// # Errors
+    /// The violated property, and the reason.
+    pub fn check(
+        &mut self,
+        step: &Step<'_>,
+        taken: &mut BTreeSet<Path>,
+    ) -> Result<(), (&'static str, String)> {
+        let mut names = std::mem::take(&mut self.names);
         let work = step.command.filter(|_| step.is_executed).map(|logged| &logged.work);
         self.closed.extend(work.and_then(Work::ended_conn));
         let (before, after) = (&self.inventory, step.state.inventory(&self.inventory));
@@ -62,8 +77,16 @@ impl Deletions {
             closed: &self.closed,
             shards: self.shards,
         };
-        check_change(&change, taken)
-            .map_err(|why| format!("{why:.600} at {:?}, by {:.600}", step.ctx, format!("{work:?}")))?;
+        for (property, result) in [
+            (PROPERTY, check_change(&change, taken)),
+            (NAMES, names.check(&change)),
+            (EVENTS, history::check_events(&change)),
+        ] {
+            result.map_err(|why| {
+                (property, format!("{why:.600} at {:?}, by {:.600}", step.ctx, format!("{work:?}")))
+            })?;
+        }
+        self.names = names;
         if let Some(Work::Op(op)) = work
             && op.whole_topic().is_some()
         {

@@ -12,7 +12,7 @@ fn is_named(place: &GroupName, topic: &Bytes, group: Option<&Bytes>) -> bool {
     place.topic == topic && place.group == group.map_or(DEFAULT_GROUP, |group| group)
 }
 
-fn message_of(item: &Item) -> Option<&ListedMessage> {
+pub(super) fn message_of(item: &Item) -> Option<&ListedMessage> {
     if let Item::Message(message) = item { Some(message) } else { None }
 }
 
@@ -21,13 +21,27 @@ fn home(message: &ListedMessage) -> &GroupName {
     message.origin.as_ref().unwrap_or(&message.place)
 }
 
-fn first_id(message: &ListedMessage) -> u64 {
+pub(super) fn first_id(message: &ListedMessage) -> u64 {
     message.first_id.unwrap_or(message.id)
 }
 
 fn names_job(op: &JobIds, message: &ListedMessage) -> bool {
     [&message.place.topic, &home(message).topic].contains(&&op.topic)
         && (op.ids.contains(&message.id) || op.ids.contains(&first_id(message)))
+}
+
+/// Returns true if the step has removed a child together with all jobs between it and a named one.
+fn descends_from_named_job(change: &Change<'_>, op: &JobIds, child: u64) -> bool {
+    let gone = |job: u64| {
+        change
+            .gone
+            .iter()
+            .filter_map(|(item, _)| message_of(item))
+            .filter(move |message| first_id(message) == job)
+    };
+    gone(child).find_map(|message| message.parent).is_some_and(|parent| {
+        gone(parent).any(|message| names_job(op, message)) || descends_from_named_job(change, op, parent)
+    })
 }
 
 fn deletes_group(op: &Op, place: &GroupName) -> Option<Path> {
@@ -51,7 +65,10 @@ pub(super) fn explain_message(
         Op::Ack(op) if is_named(&message.place, &op.topic, op.group.as_ref()) => {
             op.receipts.iter().any(|receipt| receipt.id == message.id).then_some(Path::Ack)
         }
-        Op::RemoveJobs(op) => names_job(op, message).then_some(Path::Remove),
+        Op::RemoveJobs(op) if names_job(op, message) => Some(Path::Remove),
+        Op::RemoveJobs(op) if op.children && message.origin.is_none() => {
+            descends_from_named_job(change, op, first_id(message)).then_some(Path::RemoveChildren)
+        }
         _ => empties_group(op, &message.place),
     });
     let is_returned = |op: &Op| matches!(op, Op::Nack(op) if op.receipt.id == message.id && is_named(&message.place, &op.topic, op.group.as_ref()));
@@ -127,10 +144,19 @@ pub(super) fn explain_reason(change: &Change<'_>, id: u64, place: &GroupName) ->
     {
         return Some(Path::NewReason);
     }
-    change.gone.iter().find_map(|(item, lifetime)| {
+    let with_message = change.gone.iter().find_map(|(item, lifetime)| {
         let message = message_of(item).filter(|message| message.id == id && *message.place == *place)?;
         explain_message(change, message, lifetime)
-    })
+    });
+    with_message.or(change.by_command(|op| {
+        let (topic, receipt) = match op {
+            Op::Spawn(op) => (&op.topic, &op.receipt),
+            Op::Step(op) => (&op.topic, &op.receipt),
+            Op::AwaitEntries(op) => (&op.topic, &op.receipt),
+            _ => return None,
+        };
+        (receipt.id == id && is_named(place, topic, None)).then_some(Path::Progress)
+    }))
 }
 
 pub(super) fn explain_id(

@@ -8,7 +8,8 @@ use quorate_protocol::wire::Wire;
 
 use crate::state::inventory::{GroupName, Item, Lifetime, Listed, ListedEvent, ListedMessage, content_hash};
 use crate::state::queues::parts::deliveries::Delivery;
-use crate::state::queues::types::{DeliveryKey, GroupNumber, HistoryNumber, Settings, Tenant};
+use crate::state::queues::parts::steps::job_key;
+use crate::state::queues::types::{DeliveryKey, GroupNumber, HistoryNumber, NEVER, Settings, Tenant};
 use crate::state::queues::views::View;
 
 impl View<'_> {
@@ -36,8 +37,8 @@ impl View<'_> {
         for ((topic, id), row) in self.publisher_ids.iter() {
             if row.message > self.topics.get(*topic).forgotten {
                 let topic = self.topics.name(*topic).clone();
-                items
-                    .push(Item::PublisherId { topic, id: id.clone(), message: row.message }.until(row.until));
+                let deadline = (row.until < NEVER).then_some(row.until);
+                items.push(Item::PublisherId { topic, id: id.clone(), message: row.message }.until(deadline));
             }
         }
     }
@@ -94,6 +95,7 @@ impl View<'_> {
                 .origin()
                 .map(|of| Rc::new(GroupName { topic: of.topic.clone(), group: of.group.clone() })),
             unique: message.unique().cloned(),
+            parent: self.steps.job(job_key(key)).and_then(|job| Some(job.parent.as_ref()?.first_id)),
         };
         let (holder, leased_until) = lease.map(|lease| (lease.conn, lease.until)).unzip();
         Some((Item::Message(listed), Lifetime { deadline: self.ttl_end(key), holder, leased_until }))

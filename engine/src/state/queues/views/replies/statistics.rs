@@ -30,6 +30,7 @@ impl View<'_> {
         activity.messages_leased = leased as u64;
         activity.messages_dead = dead as u64;
         activity.step_entries = self.steps.entry_count() as u64;
+        activity.events = self.messages.event_totals().0 as u64;
         activity.oldest_ready_ms =
             self.statistics.summaries().ready_since_ms().map_or(0, |since| time.saturating_sub(since));
     }
