@@ -133,3 +133,22 @@ fn a_full_cache_takes_every_large_write() {
     let kept: usize = client.ask(["DBSIZE"]).text().parse().unwrap();
     assert!(kept >= 10, "only {kept} keys are left");
 }
+
+#[test]
+fn a_node_that_was_nearly_full_takes_writes_after_a_restart() {
+    let mut cluster = Cluster::plan(1);
+    cluster.shards = 1;
+    cluster.flags = vec!["--max-memory", "64m"];
+    cluster.spawn_all();
+    let (mut client, value) = (cluster.resp_client(1), "v".repeat(200_000));
+    for n in 0..130 {
+        poll("a write", || (client.ask(["SET", &n.to_string(), &value]).text() == "OK").then_some(()));
+    }
+    cluster.kill(1);
+    cluster.spawn(1);
+    let mut client = cluster.resp_client(1);
+    poll("the data", || (client.ask(["DBSIZE"]).text() == "130").then_some(()));
+    for n in 0..10 {
+        poll("a new key", || (client.ask(["SET", &format!("new{n}"), &value]).text() == "OK").then_some(()));
+    }
+}

@@ -75,3 +75,16 @@ pub(super) fn load_snapshot(
     loader.check_messages().map_err(LoadError::Damaged)?;
     Ok(loader.into_state())
 }
+
+/// Copies the entries that stay in memory after the replay. Each is a slice of the buffer of a
+/// whole journal file, which it would keep from being freed.
+pub(super) fn copy_newest(entries: &mut [Entry], kept_bytes: usize) {
+    let mut copied_bytes = 0;
+    for entry in entries.iter_mut().rev() {
+        if copied_bytes > kept_bytes {
+            return;
+        }
+        copied_bytes += entry.data.len();
+        entry.data = Bytes::copy_from_slice(&entry.data);
+    }
+}

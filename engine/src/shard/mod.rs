@@ -55,7 +55,7 @@ use file_queue::FileQueue;
 use footprint::Footprint;
 use leader::{Context, Leader};
 pub(crate) use load::{LoadError, LoadedReplica};
-use load::{check_entry, load_snapshot};
+use load::{check_entry, copy_newest, load_snapshot};
 use message_files::MessageFiles;
 use metrics::ShardCounters;
 use newest_snapshot::NewestSnapshot;
@@ -149,8 +149,9 @@ impl Shard {
         found: LoadedReplica,
         meta: &Meta,
     ) -> Result<Self, LoadError> {
-        let LoadedReplica { record, snapshot, messages, entries } = found;
+        let LoadedReplica { record, snapshot, messages, mut entries } = found;
         entries.iter().try_for_each(check_entry)?;
+        copy_newest(&mut entries, config.log_memory);
         let index = record.snapshot.0;
         let loaded = (index > 0)
             .then(|| load_snapshot((config.shard, index), &snapshot, &messages, meta))

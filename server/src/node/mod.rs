@@ -68,6 +68,8 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     refusal_file::restore(&config.data_dir, &shared.peers);
     let founders = meta.founders.iter().cloned();
     shared.peers.address_book.begin(founders.chain(joined_members), identities(&log));
+    // The entries keep the buffers of all journal files in memory.
+    drop(log);
     if let Some(members) = members {
         shared.peers.address_book.set_members(members);
     }
