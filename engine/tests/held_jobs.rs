@@ -138,6 +138,23 @@ fn only_the_oldest_jobs_use_the_last_parts_of_the_reserve() {
 }
 
 #[test]
+fn jobs_that_fill_a_node_leave_room_for_the_first_steps_of_another_topic() {
+    let mut shard = Shard::new(FeatureLevel::NEWEST);
+    shard.begin(&["waits"; 16]);
+    for receipt in shard.fetch("t").1 {
+        shard.ask(&format!("QWAIT {receipt} SIGNAL go"));
+    }
+    shard.ask("PUB t waits");
+    shard.ask("PUB senders sends");
+    shard.fill(5);
+    let codes = ["t", "senders"].map(|topic| {
+        let step = format!("QSTEP {} first v", shard.fetch(topic).1[0]);
+        shard.code(&step)
+    });
+    assert_eq!(codes, [Some(Code::Oom), None]);
+}
+
+#[test]
 fn jobs_that_wait_for_a_month_give_their_places_to_others() {
     let mut shard = Shard::new(FeatureLevel::NEWEST);
     shard.begin(&SIX);

@@ -172,6 +172,13 @@ impl ClientMemory {
         Self(Mutex::new(Charges { usage, ..Charges::default() }))
     }
 
+    /// The memory of the connections whose clients must read their output.
+    pub(super) fn reader_bytes(&self) -> usize {
+        let is_reader =
+            |holder: &&Holder| matches!(holder.waits_for, WaitsFor::ClientRead | WaitsFor::SubscriberRead);
+        self.0.lock().holders.values().filter(is_reader).map(|holder| holder.charged).sum()
+    }
+
     /// Returns the present memory use.
     #[must_use]
     pub fn usage(&self) -> MemoryUsage {

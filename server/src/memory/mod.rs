@@ -146,13 +146,14 @@ pub fn watch(setting: Option<u64>, clients: Arc<ClientMemory>, report: impl Fn(N
     let work = move || loop {
         let mut headroom = watcher.measure(clock::mono());
         FREE_BYTES.store(headroom.memory.free_bytes, Ordering::Relaxed);
-        // Buffers of clients are soon free again. They count against the second half of the
-        // reserve, and not against the shares of commands in the first. A buffer that grows
-        // leaves old copies of about its size behind.
-        if let Some(excess_bytes) = &mut headroom.memory.excess_bytes.0
+        // Unread replies are soon gone, with the old copies of their buffers. So up to a quarter of
+        // the reserve, they do not count against the shares of commands. Requests do count, because
+        // they become data.
+        if let Some(excess_bytes @ 1..) = &mut headroom.memory.excess_bytes.0
             && !headroom.memory.is_exhausted
         {
-            *excess_bytes = excess_bytes.saturating_sub(2 * clients.usage().bytes as u64);
+            let reply_bytes = (2 * clients.reader_bytes() as u64).min(headroom.memory.capacity_bytes / 12);
+            *excess_bytes = excess_bytes.saturating_sub(reply_bytes);
         }
         if std::mem::replace(&mut reported, headroom.memory) != headroom.memory {
             report(headroom.memory);
@@ -185,7 +186,10 @@ impl Watcher {
     fn measure(&mut self, now_us: u64) -> Headroom {
         let allocated = allocator::live_bytes();
         let process = ProcessMemory::read(allocated);
-        RESIDENT_BYTES.store(process.resident_bytes, Ordering::Relaxed);
+        if RESIDENT_BYTES.swap(process.resident_bytes, Ordering::Relaxed) == 0 {
+            // The files that the node has loaded were freed before this first measurement.
+            self.peak_bytes = process.resident_bytes;
+        }
         self.resident.update(process.resident_bytes, allocated);
         self.data.update(process.data_bytes, allocated);
         self.address_space.update(process.address_space_bytes, allocated);

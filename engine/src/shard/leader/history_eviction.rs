@@ -19,7 +19,9 @@ const DISK_SLICE_US: u64 = 10_000_000;
 /// What one resource lacks, and what the histories of a node take of it.
 #[derive(Clone, Copy)]
 struct Lack {
-    missing_bytes: i64,
+    spare_bytes: i64,
+    /// What a waiting write needs.
+    needed_bytes: i64,
     margin_bytes: i64,
     node_bytes: u64,
 }
@@ -28,25 +30,27 @@ impl Lack {
     fn of_memory(cx: &Context<'_>, pending: Growth, needed_bytes: i64) -> Self {
         // This is more than the margin of the keys, so that events go first.
         let margin_bytes = signed(margin_bytes(cx.resources.memory)) / 4 * 5;
-        let missing_bytes =
-            margin_bytes.max(needed_bytes).saturating_sub(cx.memory_room(pending).spare_bytes);
-        Self { missing_bytes, margin_bytes, node_bytes: cx.resources.histories.memory_bytes }
+        let spare_bytes = cx.memory_room(pending).spare_bytes;
+        Self { spare_bytes, needed_bytes, margin_bytes, node_bytes: cx.resources.histories.memory_bytes }
     }
 
     fn of_disk(cx: &Context<'_>) -> Self {
         let (disk, margin_bytes) = (cx.resources.disk, cx.resources.disk.reserve_bytes / 2);
         let spare_bytes = disk.spare_bytes.saturating_add(signed(cx.resources.deleted_bytes));
-        Self {
-            missing_bytes: margin_bytes - spare_bytes,
-            margin_bytes,
-            node_bytes: cx.resources.histories.disk_bytes,
-        }
+        Self { spare_bytes, needed_bytes: 0, margin_bytes, node_bytes: cx.resources.histories.disk_bytes }
     }
 
-    /// With a smaller history, the shortage would be back at once.
-    fn ends_without_events(self) -> bool {
-        self.missing_bytes > 0
-            && signed(self.node_bytes) >= self.missing_bytes.saturating_add(self.margin_bytes / 2)
+    /// What the histories of the node must give up. It is 0 unless the command then fits. A small
+    /// history stays, because the shortage would be back at once.
+    fn dropped_bytes(self) -> i64 {
+        let droppable_bytes = signed(self.node_bytes) - self.margin_bytes / 4;
+        let missing_bytes = self.missing_bytes();
+        let helps = self.spare_bytes.saturating_add(droppable_bytes) > self.needed_bytes;
+        if helps { missing_bytes.min(droppable_bytes).max(0) } else { 0 }
+    }
+
+    fn missing_bytes(self) -> i64 {
+        self.margin_bytes.saturating_add(self.needed_bytes).saturating_sub(self.spare_bytes)
     }
 }
 
@@ -63,13 +67,13 @@ impl Limit {
         if now < self.next_slice_us {
             return self.bytes.unwrap_or(u64::MAX);
         }
-        if lack.ends_without_events() {
-            let part = u128::from(own_bytes) * u128::from(lack.missing_bytes.unsigned_abs())
+        if let dropped_bytes @ 1.. = lack.dropped_bytes() {
+            let part = u128::from(own_bytes) * u128::from(dropped_bytes.unsigned_abs())
                 / u128::from(lack.node_bytes);
             self.bytes = Some(own_bytes.saturating_sub(u64::try_from(part + 1).unwrap_or(u64::MAX)));
             self.next_slice_us = now + slice_us;
         } else {
-            let is_full = lack.missing_bytes > lack.margin_bytes / 4 * 3;
+            let is_full = lack.spare_bytes < lack.margin_bytes / 4;
             self.bytes = is_full.then(|| self.bytes.unwrap_or(own_bytes));
         }
         self.bytes.unwrap_or(u64::MAX)
@@ -87,7 +91,7 @@ pub(super) struct HistoryEviction {
 impl HistoryEviction {
     /// Returns true if a write of this size should wait, because events will make room for it.
     pub(super) fn makes_room(&mut self, cx: &Context<'_>, pending: Growth, bytes: i64) -> bool {
-        let makes_room = Lack::of_memory(cx, pending, bytes).ends_without_events();
+        let makes_room = Lack::of_memory(cx, pending, bytes).dropped_bytes() > 0;
         if makes_room {
             self.needed_bytes = self.needed_bytes.max(bytes);
         }

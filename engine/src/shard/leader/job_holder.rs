@@ -23,15 +23,13 @@ use super::request::LeaderConn;
 use super::stuck_topic::StuckTopic;
 use crate::deliberate_bugs::Bug;
 use crate::shard::room::{Room, margin_bytes, signed};
-use crate::state::queues::JobActivity;
+use crate::state::queues::{JobActivity, UNDER_WAY_MAX};
 
 const STALL_US: u64 = 2_000_000;
 /// A group without consumers and leases has workers for this time after a FETCH.
 const POLLED_US: u64 = 10_000_000;
 /// The new jobs that a group gets at a time after a stall.
 const AFTER_STALL_MAX: u32 = 4;
-/// A group with fewer jobs under way is not the cause of a shortage, so it waits for no other.
-const UNDER_WAY_MAX: u32 = 16;
 
 #[derive(Debug, Default)]
 pub(super) struct JobHolder {

@@ -16,6 +16,8 @@ use crate::state::queues::types::{DeliveryKey, GroupNumber, NEVER, Seniority};
 
 /// The length of `JobHold::favored`.
 pub(crate) const FAVORED_MAX: usize = 4;
+/// A group with fewer jobs under way is not the cause of a shortage, so it waits for no other.
+pub(crate) const UNDER_WAY_MAX: u32 = 16;
 /// One search examines this many groups, and the next one continues.
 const GROUPS_MAX: usize = 256;
 

@@ -5,9 +5,10 @@ use quorate_protocol::op::{Op, Receipt};
 use quorate_protocol::resources::ReserveShare;
 
 use crate::deliberate_bugs::Bug;
-use crate::state::queues::parts::steps::{JobKey, StepEntryKind};
+use crate::state::queues::parts::steps::{DEAD, JobKey, StepEntryKind};
 use crate::state::queues::types::Tenant;
 use crate::state::queues::views::View;
+use crate::state::queues::views::begun_jobs::UNDER_WAY_MAX;
 
 /// Such a signal adds little to the entry that awaits it. So it is not refused because the jobs
 /// that it has let run have taken the share of results.
@@ -17,7 +18,14 @@ impl View<'_> {
     /// Returns `None` if the command only changes rows that exist.
     pub(crate) fn reserve_share(&self, op: &Op) -> Option<ReserveShare> {
         let job_of = |topic, receipt: &Receipt| self.find_job_key(topic, receipt.id);
+        // Otherwise the jobs that wait in one topic would leave no room for those of another, which
+        // may send their signals.
+        let has_few_begun =
+            |(_, group): JobKey| group != DEAD && self.deliveries.of(group).begun() < UNDER_WAY_MAX as usize;
         let of_entry = |job: Option<JobKey>| match job.and_then(|job| self.steps.job(job)) {
+            None if self.job_hold.get().is_some() && job.is_some_and(has_few_begun) => {
+                ReserveShare::DeliveredJob
+            }
             None => ReserveShare::NewJob,
             Some(_) if self.job_hold.get().is_none() => ReserveShare::BegunJob,
             Some(_) => ReserveShare::DeliveredJob.max(self.favored_share(job)),
