@@ -141,6 +141,8 @@ impl Budgets {
 /// Starts the thread that measures the memory until the process ends. It calls `report` after each
 /// change.
 pub fn watch(setting: Option<u64>, clients: Arc<ClientMemory>, report: impl Fn(NodeMemory) + Send + 'static) {
+    // The files that the node has loaded are freed already, so the watcher would not notice that.
+    allocator::release();
     let mut watcher = Watcher { setting, rlimits: limits::rlimits(), ..Watcher::default() };
     let mut reported = NodeMemory::UNLIMITED;
     let work = move || loop {
@@ -186,10 +188,7 @@ impl Watcher {
     fn measure(&mut self, now_us: u64) -> Headroom {
         let allocated = allocator::live_bytes();
         let process = ProcessMemory::read(allocated);
-        if RESIDENT_BYTES.swap(process.resident_bytes, Ordering::Relaxed) == 0 {
-            // The files that the node has loaded were freed before this first measurement.
-            self.peak_bytes = process.resident_bytes;
-        }
+        RESIDENT_BYTES.store(process.resident_bytes, Ordering::Relaxed);
         self.resident.update(process.resident_bytes, allocated);
         self.data.update(process.data_bytes, allocated);
         self.address_space.update(process.address_space_bytes, allocated);
