@@ -17,6 +17,7 @@ use quorate_protocol::members::SharedSettings;
 use quorate_protocol::op::{HashChange, HashWrite, Op, SaveScript};
 use quorate_protocol::peer::{ClientReport, OpenSession, UsersConfirmation, Work};
 use quorate_protocol::reply::Reply;
+use quorate_protocol::resources::JobHold;
 
 use super::*;
 use crate::journal::Configuration;
@@ -168,6 +169,8 @@ fn full() -> (Old, Vec<u64>) {
     old.run("FETCH flow");
     old.run(&format!("PUB flow child PARENT flow {id}@1 child"));
     assert_eq!(old.run(&format!("QWAIT flow {id}@1 SIGNAL go TIMEOUT 9000")), Reply::Nil);
+    let hold = JobHold { begun_max: 1, ..JobHold::default() };
+    old.apply(None, Work::HoldJobs(Some(hold.into())));
     for database in DatabaseSet::ALL.iter() {
         let change = HashChange::Set([("field".into(), "value".into())].into());
         old.apply(None, Work::Op(Op::HashWrite(HashWrite { key: database.key(b"hash"), change })));
