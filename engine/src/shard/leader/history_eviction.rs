@@ -15,6 +15,8 @@ use crate::shard::room::{margin_bytes, signed};
 /// Nodes report freed memory within the first time. Files go only after a snapshot.
 const MEMORY_SLICE_US: u64 = 100_000;
 const DISK_SLICE_US: u64 = 10_000_000;
+/// After this time, the report of a silent node no longer counts.
+const UNREPORTED_US: u64 = 2_000_000;
 
 /// What one resource lacks, and what the histories of a node take of it.
 #[derive(Clone, Copy)]
@@ -58,20 +60,25 @@ impl Lack {
 #[derive(Debug, Default)]
 struct Limit {
     bytes: Option<u64>,
-    next_slice_us: u64,
+    /// The time of the last slice, and `Lack::node_bytes` before it.
+    last_slice: Option<(u64, u64)>,
 }
 
 impl Limit {
     /// Each shard gives up its part of what is missing.
     fn update(&mut self, now: u64, lack: Lack, own_bytes: u64, slice_us: u64) -> u64 {
-        if now < self.next_slice_us {
+        // A node that has not reported the last slice would seem to lack that much again.
+        let is_too_early = |(at_us, node_bytes)| {
+            now < at_us + if node_bytes == lack.node_bytes { slice_us.max(UNREPORTED_US) } else { slice_us }
+        };
+        if self.last_slice.is_some_and(is_too_early) {
             return self.bytes.unwrap_or(u64::MAX);
         }
         if let dropped_bytes @ 1.. = lack.dropped_bytes() {
             let part = u128::from(own_bytes) * u128::from(dropped_bytes.unsigned_abs())
-                / u128::from(lack.node_bytes);
+                / u128::from(lack.node_bytes.max(own_bytes));
             self.bytes = Some(own_bytes.saturating_sub(u64::try_from(part + 1).unwrap_or(u64::MAX)));
-            self.next_slice_us = now + slice_us;
+            self.last_slice = Some((now, lack.node_bytes));
         } else {
             let is_full = lack.spare_bytes < lack.margin_bytes / 4;
             self.bytes = is_full.then(|| self.bytes.unwrap_or(own_bytes));

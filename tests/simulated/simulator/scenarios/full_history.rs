@@ -16,6 +16,8 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
         cluster.ask(&format!("QSET {topic} HISTORY 1000 3600000"))?;
         add_events(cluster, topic)?;
     }
+    // The memory that the node is told includes all events, so its replicas must have them too.
+    cluster.run_for(REPORT_US)?;
     let (full, history_bytes) = (cluster.node_with_most_keys(), cluster.history_bytes());
     let spare_bytes = cluster.rng.below(CAPACITY_BYTES / 16);
     cluster.capacity_bytes = CAPACITY_BYTES;
