@@ -56,7 +56,8 @@ impl SingleShard {
             return self.state.read(self.ctx.time, &work);
         }
         let ctx = Ctx { at: LogPos { offset: FIRST_OFFSET + position, ..self.ctx.at }, ..self.ctx };
-        let requester = Requester { conn: self.conn(conn), request: ctx.at.serial(), client: None };
+        // A lease names its request, and the commands of a transaction are one request.
+        let requester = Requester { conn: self.conn(conn), request: self.ctx.at.serial(), client: None };
         let mut outcomes = Outcomes::new();
         self.state.apply(&ctx, &requester, work, &mut outcomes);
         let own = outcomes.into_iter().find_map(|outcome| match outcome {

@@ -66,8 +66,7 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     let description = description(config, &meta, ports.client_address.port(), limits.clients);
     let shared = shared_state(config, description, meta.shards, security);
     refusal_file::restore(&config.data_dir, &shared.peers);
-    let founders = meta.founders.iter().cloned();
-    shared.peers.address_book.begin(founders.chain(joined_members), identities(&log));
+    shared.peers.address_book.begin(meta.founders.iter().cloned().chain(joined_members), identities(&log));
     // The entries keep the buffers of all journal files in memory.
     drop(log);
     if let Some(members) = members {

@@ -224,10 +224,7 @@ fn every_deliberate_bug_is_found() {
 
 #[test]
 fn random_applications_find_the_stalls_that_scenarios_were_written_for() {
-    assert_eq!(
-        find_in_simulation(Bug::FullNodeRefusesResults, progress::FULL_NODE, progress::RECORDS, 7),
-        Ok(())
-    );
+    assert_eq!(find_in_simulation(Bug::FullNodeRefusesResults, progress::FULL_NODE, 7), Ok(()));
     assert_eq!(find_in_simulation(Bug::SuspectHoldsForever, progress::JOBS, 44), Ok(()));
 }
 
