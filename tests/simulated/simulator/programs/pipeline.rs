@@ -24,6 +24,7 @@ struct Pipeline {
     worker: Connection,
     topic: String,
     root: u64,
+    root_has_ended: bool,
     /// The jobs without children that die instead of doing their work.
     broken: BTreeSet<&'static str>,
     /// Their IDs, after they have died.
@@ -38,7 +39,15 @@ impl Pipeline {
         worker.ask(&format!("QSET {topic} HISTORY 100 600000")).await?;
         let root = number(&worker.ask(&format!("PUB {topic} r")).await?);
         let broken = [host.pick(&LEAVES), host.pick(&LEAVES)].into();
-        Ok(Self { worker, topic, root, broken, dead_leaves: Vec::new(), done: BTreeMap::new() })
+        Ok(Self {
+            worker,
+            topic,
+            root,
+            root_has_ended: false,
+            broken,
+            dead_leaves: Vec::new(),
+            done: BTreeMap::new(),
+        })
     }
 
     /// Handles one delivery as the libraries do. Returns false if no job is ready.
@@ -46,7 +55,13 @@ impl Pipeline {
         let (topic, worker) = (&self.topic, &mut self.worker);
         let fetched = worker.ask(&format!("FETCH {topic} DETACHED LEASE 3600000")).await?;
         let Some((id, attempt, body)) = elements(&fetched).first().and_then(message_of) else {
-            return Ok(false);
+            if self.root_has_ended {
+                return Ok(false);
+            }
+            // A fault that fills a node makes the leader hold ready jobs back.
+            let info = worker.ask(&format!("QINFO {topic}")).await?;
+            let is_held = elements(field(&info, "groups")).iter().any(|it| number(field(it, "ready")) > 0);
+            return if is_held { Err(Stop::Fault) } else { Ok(false) };
         };
         let (path, delivery) =
             (String::from_utf8_lossy(&body).into_owned(), format!("{topic} {id}@{attempt}"));
@@ -65,6 +80,7 @@ impl Pipeline {
         } else if has_failed {
             self.dead_leaves.push(id);
         }
+        self.root_has_ended = path == "r";
         if has_failed {
             worker.ask(&format!("NACK {delivery} DEAD")).await?;
         } else {
@@ -95,6 +111,7 @@ pub(crate) async fn retry(host: Host) -> Result<(), Stop> {
         pipeline.worker.ask(&format!("QREMOVE {topic} {id}")).await?;
     }
     pipeline.broken.clear();
+    pipeline.root_has_ended = false;
     host.ask_until_reply(&format!("QRETRY {topic} {root} CHILDREN")).await?;
     while pipeline.work().await? {}
     let page = host.ask_until_reply(&format!("QHISTORY {topic} OUTCOME done")).await?;
