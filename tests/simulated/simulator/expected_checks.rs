@@ -57,7 +57,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::CloseOvertakesRequests => Property("no orphaned locks"),
         Bug::FalseTryAgain | Bug::FalseOom => Property("outcome"),
         Bug::SnapshotAnsweredEarly => Property("completed snapshots are durable"),
-        Bug::LostReplicaActs => Property("log matching"),
+        Bug::LostReplicaActs => Property("one leader per term"),
         Bug::FullDiskRefusesDeletes | Bug::DeletedDataKept => Property("a full disk has a way out"),
         Bug::ConfigurationForgotten => Property("engine assertions hold"),
         Bug::MemberSessionEndsEarly | Bug::DoubleGrant | Bug::SlotOverbooked => Property("lock exclusion"),

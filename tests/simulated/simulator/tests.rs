@@ -18,12 +18,10 @@ const SEEDS_MAX: u64 = 200;
 /// a seed no longer finds its bug, the test searches for another one and prints its row.
 const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::AllClientsFill, 3),
-    (Bug::AppliedAfterRejection, 10),
     (Bug::BatchGrantsUnrecorded, 3),
-    (Bug::CancelMissesRequest, 2),
     (Bug::ClockCheckedLate, 3),
-    (Bug::CloseOvertakesRequests, 31),
-    (Bug::CommitSharesBlock, 9),
+    (Bug::CloseOvertakesRequests, 8),
+    (Bug::CommitSharesBlock, 16),
     (Bug::DeadlockIgnored, 17),
     (Bug::DedupeIgnored, 3),
     (Bug::DeletedDataKept, 2),
@@ -38,7 +36,7 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::ExpiryWakesNoReader, 4),
     (Bug::FieldDeleteTakesHash, 2),
     (Bug::FullDiskRefusesDeletes, 2),
-    (Bug::FullNodeRefusesLocks, 11),
+    (Bug::FullNodeRefusesLocks, 43),
     (Bug::FullNodeRefusesWorkers, 6),
     (Bug::GrantTimesForgotten, 2),
     (Bug::GroupDelPurgesTopic, 2),
@@ -48,41 +46,46 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::LeaseBeyondHome, 5),
     (Bug::LeaseBeyondPromise, 10),
     (Bug::LeaseKeptInTransfer, 3),
-    (Bug::LeasesNotRestarted, 4),
     (Bug::LevelAssumed, 4),
     (Bug::LockDeadlinesOverlooked, 6),
     (Bug::LongLockoutForgotten, 13),
-    (Bug::LongProbesRepeated, 10),
+    (Bug::LongProbesRepeated, 4),
     (Bug::LostAck, 2),
-    (Bug::LostLockUnreported, 4),
     (Bug::LostPushesCounted, 17),
-    (Bug::LostReplicaActs, 28),
-    (Bug::MaxLeasedExceeded, 4),
-    (Bug::MemberSessionEndsEarly, 21),
+    (Bug::LostReplicaActs, 246),
+    (Bug::MaxLeasedExceeded, 7),
+    (Bug::MemberSessionEndsEarly, 14),
     (Bug::MessageFileUnsynced, 2),
     (Bug::MissedInvalidation, 4),
-    (Bug::MoveOverwrites, 2),
     (Bug::OwnWriteAssumedDone, 10),
     (Bug::PassingCommandWaits, 4),
-    (Bug::PauseLostWithLeader, 11),
     (Bug::PubNeedsDefaultGroup, 2),
-    (Bug::PurgedUniqueAwaited, 2),
-    (Bug::RateLostWithLeader, 6),
+    (Bug::RateLostWithLeader, 5),
     (Bug::ReadOvertakesWrites, 4),
-    (Bug::RecycledRecord, 4),
-    (Bug::RenewalAnswersInvalidation, 5),
-    (Bug::RetryAppliedTwice, 10),
+    (Bug::RecycledRecord, 7),
+    (Bug::RenewalAnswersInvalidation, 17),
+    (Bug::RetryAppliedTwice, 2),
     (Bug::ReturnedKeyGoesFirst, 13),
-    (Bug::SessionEndIsFailure, 4),
+    (Bug::SessionEndIsFailure, 5),
     (Bug::SlotOverbooked, 4),
-    (Bug::SnapshotOvertakesAppends, 4),
-    (Bug::StaleAckAccepted, 4),
+    (Bug::StaleAckAccepted, 5),
     (Bug::StaleReads, 11),
     (Bug::StallsForgotten, 2),
-    (Bug::WaitAssumed, 2),
+    (Bug::WaitAssumed, 3),
     (Bug::WatchIgnored, 4),
     (Bug::WriteNoticeMissed, 4),
     (Bug::ZoneLossNeedsNoMajority, 2),
+    (Bug::LevelIgnored, 5),
+    (Bug::FenceIgnored, 2),
+    (Bug::LostFlush, 3),
+    (Bug::DurableKeysEvicted, 3),
+    (Bug::NoRedelivery, 3),
+    (Bug::PayloadsUnchecked, 2),
+    (Bug::RetriedJobLost, 2),
+    (Bug::JobsNeverHeld, 2),
+    (Bug::ReserveSharedByAllJobs, 12),
+    (Bug::NewJobsAlwaysHeld, 2),
+    (Bug::WaitsNeverChecked, 3),
 ];
 
 fn settings(seconds: u64) -> Settings {
@@ -224,13 +227,13 @@ fn every_deliberate_bug_is_found() {
 
 #[test]
 fn random_applications_find_the_stalls_that_scenarios_were_written_for() {
-    assert_eq!(find_in_simulation(Bug::FullNodeRefusesResults, progress::FULL_NODE, 7), Ok(()));
-    assert_eq!(find_in_simulation(Bug::SuspectHoldsForever, progress::JOBS, 44), Ok(()));
+    assert_eq!(find_in_simulation(Bug::FullNodeRefusesResults, progress::FULL_NODE, 6), Ok(()));
+    assert_eq!(find_in_simulation(Bug::SuspectHoldsForever, progress::JOBS, 3), Ok(()));
 }
 
 #[test]
 fn random_applications_find_a_healthy_job_that_dies() {
-    assert_eq!(find_in_simulation(Bug::KeepCountsAsFailure, progress::JOBS, 3), Ok(()));
+    assert_eq!(find_in_simulation(Bug::KeepCountsAsFailure, progress::JOBS, 4), Ok(()));
 }
 
 #[test]
