@@ -43,8 +43,10 @@ impl World {
         if !self.run_until(self.time + NOTICE_US) {
             return;
         }
+        // With two replicas, the fault alone ends the writes. A node without one is not to blame.
         let can_stop = |at: &usize| {
             *at != faulty
+                && (holders.len() > 2 || holders.contains(at))
                 && self.nodes[*at].engine.as_ref().is_some_and(|engine| engine.metrics().stop_risk.is_none())
         };
         let permitted: Vec<usize> = (0..self.nodes.len()).filter(can_stop).collect();
