@@ -89,11 +89,15 @@ pub(crate) const PARENTS: Crowd = members(
     DUE_JOBS.left,
 );
 /// The child of each job expires with the event. Then the job is retried and removed.
-pub(crate) const FAMILIES: Crowd = members(
-    "PUB crowd# m; FETCH crowd# BLOCK 9000000; PUB crowd m TTL @ PARENT crowd# ^ c; QWAIT crowd# ^ CHILDREN c?; PAUSE; \
-     PEEK crowd#; QRETRY crowd# $ CHILDREN; PEEK crowd#; QREMOVE crowd# $ CHILDREN",
-    DUE_JOBS.left,
-);
+pub(crate) const FAMILIES: Crowd = Crowd {
+    // The parents learn of a PURGE in later turns, which must not count for the next command.
+    stable_ms: 0,
+    ..members(
+        "PUB crowd# m; FETCH crowd# BLOCK 9000000; PUB crowd m TTL @ PARENT crowd# ^ c; QWAIT crowd# ^ CHILDREN c?; \
+         PAUSE; PEEK crowd#; QRETRY crowd# $ CHILDREN; PEEK crowd#; QREMOVE crowd# $ CHILDREN",
+        DUE_JOBS.left,
+    )
+};
 /// All jobs expire with the event, and their names and events end soon after it.
 pub(crate) const NAMED_JOBS: Crowd = Crowd {
     host: Some("QSET crowd HISTORY 1000000 2000 DEDUP 1000"),
@@ -101,6 +105,8 @@ pub(crate) const NAMED_JOBS: Crowd = Crowd {
 };
 pub(crate) const EVENTS: Crowd = Crowd {
     host: Some("QSET crowd HISTORY 1000000 @"),
+    // A shorter HISTORY drops events in later turns, which must not count for the next command.
+    stable_ms: 0,
     ..items("PUB crowd m NAME n# KEY k# TTL 1", |it| it.activity.events)
 };
 pub(crate) const IDLE_WORKERS: Crowd = Crowd {
