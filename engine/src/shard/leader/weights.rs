@@ -31,6 +31,8 @@ const READ_BYTE_WEIGHT: usize = 16;
 const KEY_WEIGHT: usize = 512;
 /// A CANCEL searches among the waiting requests of its connection.
 const CANCEL_WEIGHT: usize = 32 << 10;
+/// A command on a whole topic, such as QDEL, visits many tables even if the topic is small.
+const WHOLE_TOPIC_WEIGHT: usize = 16 << 10;
 /// A SET of a shorter value gets no forecast.
 const SHORT_SET_BYTES: usize = 16 << 10;
 
@@ -88,6 +90,7 @@ fn of_locks_and_queues(op: &Op, state: &State) -> usize {
         }
         Op::Nack(op) => state.queues.view().dead_letter_work(op),
         Op::RemoveJobs(_) | Op::RetryJobs(_) => state.queues.view().work_of(op),
+        op if op.whole_topic().is_some() => WHOLE_TOPIC_WEIGHT,
         _ => 0,
     }
 }
