@@ -226,6 +226,10 @@ bugs! {
     /// Messages that were lost on their way to a subscriber still count against its PREFETCH, so it
     /// gets no further ones.
     LostPushesCounted,
+    /// A message that was lost on its way stays leased while the subscriber extends an earlier one.
+    LostPushStaysLeased,
+    /// After a fault, a subscriber loses the messages that wait behind the one that it extends.
+    ArrivedPushReturned,
     /// A message with a key is delivered while a consumer still processes an earlier message with
     /// the same key.
     KeyOrderIgnored,

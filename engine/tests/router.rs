@@ -10,6 +10,7 @@ use quorate_protocol::id::{Boot, ClientId, ClientSeq, ConnId, NodeId, SessionId,
 use quorate_protocol::op::{Expiry, Op, Set, When, shard_of};
 use quorate_protocol::peer::{Answer, Forward, LostLock, Push, Response};
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::tracked_push::TrackedPush;
 
 const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
@@ -369,7 +370,7 @@ fn a_client_learns_once_that_it_has_lost_a_lock() {
     let conn = ConnId::new(NODES[0], SessionId(0), Boot(1), 1);
     // The message comes from the leader and from the replica on this node.
     for token in [7, 7, 8, 7, 8] {
-        router.pushed(conn, Push::Lost(LostLock { name: "l".into(), token }));
+        router.pushed(0, conn, TrackedPush::Plain(Push::Lost(LostLock { name: "l".into(), token })));
     }
     let mut fx = Vec::new();
     router.take_effects(&mut fx);

@@ -195,6 +195,8 @@ pub enum LevelChange {
     EncodedTextFound,
     /// QSTEPS has the option KNOWN.
     KnownEntriesSkipped,
+    /// The node of a subscriber returns the messages that were lost on their way (`TrackedPush`).
+    LostPushesReturned,
 }
 
 impl LevelChange {
@@ -272,6 +274,7 @@ impl LevelChange {
             | Self::Salt
             | Self::EncodedTextFound
             | Self::KnownEntriesSkipped
+            | Self::LostPushesReturned
             | Self::DeadStepsNeedRights
             | Self::TransactionFollowsJobs
             | Self::TtlEndsByGroup

@@ -43,5 +43,6 @@ mod shared_work;
 pub mod snapshot_chunks;
 pub mod snapshot_messages;
 mod telnet;
+pub mod tracked_push;
 pub mod wire;
 mod work;

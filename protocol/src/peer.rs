@@ -32,12 +32,14 @@ use crate::feature_level::NodeLevels;
 use crate::health::HealthReport;
 use crate::id::{Boot, ClientSeq, ClusterId, ConnId, Identity, Index, NodeId, Replica, ShardId, Term};
 use crate::limits::{MESSAGE_OVERHEAD_BYTES, URGENT_FRAME_MAX};
-use crate::live_messages::{LiveDelivery, LiveRequest};
+use crate::live_messages::LiveRequest;
 use crate::members::MemberList;
+pub use crate::push::{Delivery, EndedSubscription, FullDelivery, JobDelivery, LostLock, Push};
 use crate::reply::Reply;
 use crate::resources::ResourceReport;
 pub use crate::shared_work::SharedWork;
 pub use crate::snapshot_messages::{SnapshotAt, SnapshotFrame, SnapshotPiece};
+use crate::tracked_push::TrackedPush;
 use crate::wire::{Malformed, Wire};
 pub use crate::work::{
     CancelledRequest, ClientReport, HistorySize, OpenSession, Renewal, UsersConfirmation, UsersPage,
@@ -462,92 +464,6 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A queue message that is delivered to a subscriber (SUB).
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Delivery {
-        /// The topic.
-        pub topic: Bytes,
-        /// The consumer group; `None` for the default group.
-        pub group: Option<Bytes>,
-        /// The message id.
-        pub id: u64,
-        /// The number of this delivery. It is 1 when the message is delivered for the first time.
-        pub attempt: u32,
-        /// The body.
-        pub body: Bytes,
-    }
-}
-
-wire_struct! {
-    /// Tells the former holder of a lock that it has lost the lock (LOCK NOTIFY).
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct LostLock {
-        /// The lock's name.
-        pub name: Bytes,
-        /// The fencing token of the former holder, which is stale now.
-        pub token: u64,
-    }
-}
-
-wire_struct! {
-    /// Tells a subscriber that its consumer group was deleted.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct EndedSubscription {
-        /// The topic.
-        pub topic: Bytes,
-        /// The deleted consumer group; `None` for the default group.
-        pub group: Option<Bytes>,
-    }
-}
-
-wire_enum! {
-    /// A message for a client that is not a reply.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub enum Push {
-        /// A queue message for a client that has subscribed to the topic (SUB).
-        Message(delivery: Delivery) = 1,
-        /// The client has lost a lock that it held.
-        Lost(lock: LostLock) = 2,
-        /// The consumer group of a subscription was deleted, so no more messages follow.
-        Ended(subscription: EndedSubscription) = 3,
-        /// A message of PUBLISH or SPUBLISH for a client that has subscribed to the channel.
-        Live(delivery: LiveDelivery) = 4,
-        /// A queue message for SUB FULL (`LevelChange::FullDeliveries`).
-        FullMessage(delivery: FullDelivery) = 5,
-        /// A job that the client has was removed (`LevelChange::RemovalsPushed`).
-        Removed(job: RemovedJob) = 6,
-    }
-}
-
-wire_struct! {
-    /// Tells a consumer that it can no longer answer a delivery, because the job was removed.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct RemovedJob {
-        /// The topic.
-        pub topic: Bytes,
-        /// The name of the consumer group, also of the default one.
-        pub group: Bytes,
-        /// The message id.
-        pub id: u64,
-        /// The number of the delivery.
-        pub attempt: u32,
-    }
-}
-
-wire_struct! {
-    /// A delivery to a subscription with the option FULL.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct FullDelivery {
-        /// The topic.
-        pub topic: Bytes,
-        /// The name of the consumer group, also of the default one.
-        pub group: Bytes,
-        /// The map that FETCH FULL would return.
-        pub fields: Reply,
-    }
-}
-
-wire_struct! {
     /// The hash of a replica's state after a log entry.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct ReplicaDigest {
@@ -588,6 +504,8 @@ wire_enum! {
         UsersChanged(version: u64) = 8,
         /// The health of the node that opened the link (`LevelChange::HealthReported`).
         Health(report: HealthReport) = 9,
+        /// Replaces `Pushes` if one of them is not plain (`LevelChange::LostPushesReturned`).
+        TrackedPushes(pushes: Vec<(ConnId, TrackedPush)>) = 10,
     }
 }
 
@@ -645,24 +563,6 @@ impl Answer {
     }
 }
 
-impl Push {
-    /// The approximate memory that the message holds, in bytes.
-    #[must_use]
-    pub fn weight(&self) -> usize {
-        MESSAGE_OVERHEAD_BYTES
-            + match self {
-                Self::Message(delivery) => delivery.topic.len() + delivery.body.len(),
-                Self::FullMessage(delivery) => {
-                    delivery.topic.len() + delivery.group.len() + delivery.fields.weight()
-                }
-                Self::Lost(lock) => lock.name.len(),
-                Self::Removed(job) => job.topic.len() + job.group.len(),
-                Self::Live(delivery) => delivery.message.channel.len() + delivery.message.body.len(),
-                Self::Ended(ended) => ended.topic.len() + ended.group.as_ref().map_or(0, Bytes::len),
-            }
-    }
-}
-
 impl LinkFrame {
     /// The approximate memory that the frame holds, in bytes.
     #[must_use]
@@ -673,6 +573,7 @@ impl LinkFrame {
             }
             Self::Answers(answers) => answers.iter().map(Answer::weight).sum(),
             Self::Pushes(pushes) => pushes.iter().map(|(_, push)| push.weight()).sum(),
+            Self::TrackedPushes(pushes) => pushes.iter().map(|(_, push)| push.weight()).sum(),
             Self::LiveRequests(requests) => requests.iter().map(|(_, request)| request.weight()).sum(),
             Self::Digests(digests) => MESSAGE_OVERHEAD_BYTES + size_of::<ReplicaDigest>() * digests.len(),
             Self::Resources(report) => MESSAGE_OVERHEAD_BYTES + 16 * report.replica_bytes.len(),

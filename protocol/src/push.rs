@@ -1,4 +1,5 @@
-//! The form in which clients receive a `Push`: an array whose first element names its kind.
+//! The messages for a client that are not replies. It receives each as an array whose first element
+//! names its kind.
 //!
 //! RESP and binary frames carry the same arrays:
 //!
@@ -13,11 +14,114 @@
 
 use bytes::Bytes;
 
+use crate::limits::MESSAGE_OVERHEAD_BYTES;
 use crate::live_messages::{LiveDelivery, LiveMessage};
-use crate::peer::{Delivery, EndedSubscription, FullDelivery, LostLock, Push, RemovedJob};
 use crate::reply::Reply::{self, Bulk, Int};
+use crate::{wire_enum, wire_struct};
+
+wire_struct! {
+    /// A queue message that is delivered to a subscriber (SUB).
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct Delivery {
+        /// The topic.
+        pub topic: Bytes,
+        /// The consumer group; `None` for the default group.
+        pub group: Option<Bytes>,
+        /// The message id.
+        pub id: u64,
+        /// The number of this delivery. It is 1 when the message is delivered for the first time.
+        pub attempt: u32,
+        /// The body.
+        pub body: Bytes,
+    }
+}
+
+wire_struct! {
+    /// Tells the former holder of a lock that it has lost the lock (LOCK NOTIFY).
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct LostLock {
+        /// The lock's name.
+        pub name: Bytes,
+        /// The fencing token of the former holder, which is stale now.
+        pub token: u64,
+    }
+}
+
+wire_struct! {
+    /// Tells a subscriber that its consumer group was deleted.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct EndedSubscription {
+        /// The topic.
+        pub topic: Bytes,
+        /// The deleted consumer group; `None` for the default group.
+        pub group: Option<Bytes>,
+    }
+}
+
+wire_enum! {
+    /// A message for a client that is not a reply.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub enum Push {
+        /// A queue message for a client that has subscribed to the topic (SUB).
+        Message(delivery: Delivery) = 1,
+        /// The client has lost a lock that it held.
+        Lost(lock: LostLock) = 2,
+        /// The consumer group of a subscription was deleted, so no more messages follow.
+        Ended(subscription: EndedSubscription) = 3,
+        /// A message of PUBLISH or SPUBLISH for a client that has subscribed to the channel.
+        Live(delivery: LiveDelivery) = 4,
+        /// A queue message for SUB FULL (`LevelChange::FullDeliveries`).
+        FullMessage(delivery: FullDelivery) = 5,
+        /// A job that the client has was removed (`LevelChange::RemovalsPushed`).
+        Removed(job: JobDelivery) = 6,
+    }
+}
+
+wire_struct! {
+    /// Names one delivery of a job.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct JobDelivery {
+        /// The topic.
+        pub topic: Bytes,
+        /// The name of the consumer group, also of the default one.
+        pub group: Bytes,
+        /// The message id.
+        pub id: u64,
+        /// The number of the delivery.
+        pub attempt: u32,
+    }
+}
+
+wire_struct! {
+    /// A delivery to a subscription with the option FULL.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct FullDelivery {
+        /// The topic.
+        pub topic: Bytes,
+        /// The name of the consumer group, also of the default one.
+        pub group: Bytes,
+        /// The map that FETCH FULL would return.
+        pub fields: Reply,
+    }
+}
 
 impl Push {
+    /// The approximate memory that the message holds, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        MESSAGE_OVERHEAD_BYTES
+            + match self {
+                Self::Message(delivery) => delivery.topic.len() + delivery.body.len(),
+                Self::FullMessage(delivery) => {
+                    delivery.topic.len() + delivery.group.len() + delivery.fields.weight()
+                }
+                Self::Lost(lock) => lock.name.len(),
+                Self::Removed(job) => job.topic.len() + job.group.len(),
+                Self::Live(delivery) => delivery.message.channel.len() + delivery.message.body.len(),
+                Self::Ended(ended) => ended.topic.len() + ended.group.as_ref().map_or(0, Bytes::len),
+            }
+    }
+
     /// Returns the elements of the array.
     #[must_use]
     pub fn encode(self) -> Vec<Reply> {
@@ -31,7 +135,7 @@ impl Push {
                 vec![kind(b"delivery"), Bulk(topic), Bulk(group), fields]
             }
             Self::Lost(LostLock { name, token }) => vec![kind(b"lost"), Bulk(name), Reply::int(token)],
-            Self::Removed(RemovedJob { topic, group, id, attempt }) => {
+            Self::Removed(JobDelivery { topic, group, id, attempt }) => {
                 vec![kind(b"removed"), Bulk(topic), Bulk(group), Reply::int(id), Int(attempt.into())]
             }
             Self::Ended(EndedSubscription { topic, group }) => {
@@ -75,7 +179,7 @@ impl Push {
             }
             (b"removed", [Bulk(topic), Bulk(group), Int(id), Int(attempt)]) => {
                 let (id, attempt) = (u64::try_from(*id).ok()?, u32::try_from(*attempt).ok()?);
-                Self::Removed(RemovedJob { topic: topic.clone(), group: group.clone(), id, attempt })
+                Self::Removed(JobDelivery { topic: topic.clone(), group: group.clone(), id, attempt })
             }
             (b"ended", [Bulk(topic), rest @ ..]) => {
                 Self::Ended(EndedSubscription { topic: topic.clone(), group: optional_group(rest)? })
@@ -118,7 +222,7 @@ mod tests {
             ("lost l 9", Push::Lost(LostLock { name: "l".into(), token: 9 })),
             (
                 "removed t g 7 2",
-                Push::Removed(RemovedJob { topic: "t".into(), group: "g".into(), id: 7, attempt: 2 }),
+                Push::Removed(JobDelivery { topic: "t".into(), group: "g".into(), id: 7, attempt: 2 }),
             ),
             ("ended t", Push::Ended(ended(None))),
             ("ended t g", Push::Ended(ended(Some("g".into())))),

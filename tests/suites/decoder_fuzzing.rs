@@ -33,12 +33,13 @@ use quorate_protocol::op::{
 };
 use quorate_protocol::peer::{
     Answer, Channel, Delivery, EndedSubscription, Forward, ForwardedRequest, GrantedBatch, Greeting, Hello,
-    Join, Joined, LedShard, LinkFrame, LostLock, NodeProcess, Opening, Principal, Push, RaftEntry, RaftFrame,
-    RaftMessage, Response, Welcome, Work,
+    JobDelivery, Join, Joined, LedShard, LinkFrame, LostLock, NodeProcess, Opening, Principal, Push,
+    RaftEntry, RaftFrame, RaftMessage, Response, Welcome, Work,
 };
 use quorate_protocol::placement::{PlacementRules, Zone};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::snapshot_chunks;
+use quorate_protocol::tracked_push::{DeliverySeq, NumberedPush, PushInDoubt, TrackedPush};
 use quorate_protocol::wire::Wire;
 use std::num::NonZeroU64;
 
@@ -267,8 +268,18 @@ fn link_frames() -> Vec<LinkFrame> {
         }),
         LinkFrame::Answers(answers),
         LinkFrame::Health(health_report()),
+        tracked_pushes(Push::Message(delivery.clone())),
         LinkFrame::Pushes(vec![(conn(), Push::Message(delivery)), (conn(), lost), (conn(), ended)]),
     ]
+}
+
+fn tracked_pushes(push: Push) -> LinkFrame {
+    let (shard, seq) = (ShardId(1), DeliverySeq { entry: 9, number: 2 });
+    let job = JobDelivery { topic: "jobs".into(), group: "default".into(), id: 5, attempt: 1 };
+    LinkFrame::TrackedPushes(vec![
+        (conn(), TrackedPush::Numbered(NumberedPush { shard, unbroken_since: 3, seq, push })),
+        (conn(), TrackedPush::InDoubt(PushInDoubt { shard, seq, job })),
+    ])
 }
 
 fn members() -> MemberList {

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use quorate_protocol::op::DEFAULT_GROUP;
-use quorate_protocol::peer::RemovedJob;
+use quorate_protocol::peer::JobDelivery;
 use tokio::sync::watch;
 
 use crate::message::Message;
@@ -28,7 +28,7 @@ fn has(jobs: &Jobs, message: &Message) -> bool {
 }
 
 impl Removals {
-    pub(super) fn report(&self, job: &RemovedJob) {
+    pub(super) fn report(&self, job: &JobDelivery) {
         self.0.send_modify(|jobs| {
             if jobs.len() >= KEPT_MAX {
                 jobs.clear();

@@ -9,10 +9,11 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use quorate_protocol::cache::CacheMessage;
-use quorate_protocol::id::NodeId;
+use quorate_protocol::id::{ConnId, NodeId};
 use quorate_protocol::limits::PEER_FRAME_TARGET;
 use quorate_protocol::peer::{Answer, LinkFrame, RaftFrame, RaftMessage};
 use quorate_protocol::reply::Reply;
+use quorate_protocol::tracked_push::TrackedPush;
 
 use super::delayed_appends::DelayedAppends;
 use crate::effect::{Effect, Effects, Level, Side};
@@ -57,7 +58,7 @@ impl OutgoingMessages {
                     router.answered(now, answer);
                 }
                 ShardOutput::Answer(answer) => self.answers.entry(answer.conn.node).or_default().push(answer),
-                ShardOutput::Push(conn, push) if conn.node == me => router.pushed(conn, push),
+                ShardOutput::Push(conn, push) if conn.node == me => router.pushed(now, conn, push),
                 ShardOutput::Push(conn, push) => pushes.entry(conn.node).or_default().push((conn, push)),
                 ShardOutput::Notice(line) => fx.push(Effect::LogEvent(Level::Warn, LogEvent::Notice(line))),
             }
@@ -69,7 +70,7 @@ impl OutgoingMessages {
         }
         while let Some((peer, pushes)) = pushes.pop_first() {
             for pushes in in_frames(pushes, |(_, delivery)| delivery.weight()) {
-                fx.push(Effect::Link { peer, side: Side::Reached, frame: LinkFrame::Pushes(pushes) });
+                fx.push(Effect::Link { peer, side: Side::Reached, frame: frame_of_pushes(pushes) });
             }
         }
         has_local_reply
@@ -159,4 +160,13 @@ fn in_frames<T>(all: Vec<T>, weight: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
         frames.last_mut().expect("the first message adds a frame").push(one);
     }
     frames
+}
+
+/// Plain pushes take the frame that every release knows.
+fn frame_of_pushes(pushes: Vec<(ConnId, TrackedPush)>) -> LinkFrame {
+    let plain = pushes.iter().map(|(conn, push)| match push {
+        TrackedPush::Plain(push) => Some((*conn, push.clone())),
+        _ => None,
+    });
+    plain.collect::<Option<_>>().map_or(LinkFrame::TrackedPushes(pushes), LinkFrame::Pushes)
 }

@@ -159,6 +159,13 @@ impl LinkQueue {
             LinkFrame::Pushes(pushes) => {
                 self.add_items(pushes, |(conn, push)| (conn.conn_number, push.weight()), LinkFrame::Pushes);
             }
+            LinkFrame::TrackedPushes(pushes) => {
+                self.add_items(
+                    pushes,
+                    |(conn, push)| (conn.conn_number, push.weight()),
+                    LinkFrame::TrackedPushes,
+                );
+            }
             LinkFrame::LiveRequests(_) | LinkFrame::LiveReplies(_) => self.add(Lane::LiveMessages, frame),
             _ => self.add(Lane::Reports, frame),
         }

@@ -5,6 +5,7 @@
 //! output with `take_forwards` and `take_effects`.
 //! `connection.rs` and `order.rs` state the guarantees.
 
+mod arrived_pushes;
 mod connected_clients;
 mod connection;
 mod connection_shards;
@@ -15,6 +16,7 @@ mod key_listing;
 mod level_check;
 mod order;
 mod pending_request;
+mod pushes;
 mod routes;
 mod split;
 mod standstill;
@@ -31,16 +33,16 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::{Boot, ClientId, ConnId, NodeId, SessionId, ShardId, Term};
 use quorate_protocol::op::shard_of_topic;
-use quorate_protocol::peer::{Answer, Forward, Push, Response, WithdrawnRequest, Work};
+use quorate_protocol::peer::{Answer, Forward, Response, WithdrawnRequest, Work};
 use quorate_protocol::reply::Reply;
 
 use crate::cache::client::CacheClient;
-use crate::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::ActiveBug;
 use crate::effect::{Effect, Effects, InputEnd, Request};
 use crate::flow_control::WINDOW_BYTES_MIN;
 use crate::shard_set::ShardSet;
 use crate::timing::{FORMER_LEADER_US, Timing};
+use arrived_pushes::ArrivedPushes;
 use connected_clients::ConnectedClients;
 pub(crate) use connected_clients::REPORTED_CLIENTS_MAX;
 use connection::{Connection, NODE_CONNECTION};
@@ -53,10 +55,6 @@ use standstill::Standstill;
 use sweep::Sweep;
 use unseen_messages::{UnseenMessages, nacks};
 use write_windows::WriteWindows;
-
-/// The maximum number of entries in `Router::reported_losses`. At this limit the set is cleared.
-/// Then a few clients may be told twice.
-const REPORTED_LOSSES_MAX: usize = 16_384;
 
 /// A tick checks a tenth of the client connections for time-outs, within these limits. So with up
 /// to 10,000 waiting clients, a time-out is at most 200 ms late.
@@ -81,6 +79,7 @@ pub struct Router {
     /// The latest losses that clients were told about: the connection, and the token and name of a
     /// lock, or the id, topic and group of a job.
     reported_losses: BTreeSet<(u64, u64, Bytes, Option<Bytes>)>,
+    arrived: ArrivedPushes,
     standstill: Standstill,
     unseen: UnseenMessages,
 }
@@ -114,6 +113,7 @@ impl Router {
             completed: Vec::new(),
             sweep: Sweep::default(),
             reported_losses: BTreeSet::new(),
+            arrived: ArrivedPushes::default(),
             standstill: Standstill::default(),
             unseen: UnseenMessages::default(),
         }
@@ -295,6 +295,7 @@ impl Router {
     /// release what the connection holds.
     pub fn disconnected(&mut self, conn_number: u64) -> Vec<(ShardId, ConnId)> {
         self.busy.remove(&conn_number);
+        self.arrived.forget(conn_number);
         let Some(conn) = self.connections.remove(&conn_number) else { return Vec::new() };
         for client in conn.clients() {
             self.clients(client.shard()).replace(Some(*client), None);
@@ -422,42 +423,10 @@ impl Router {
         }
     }
 
-    /// Delivers a message of a shard to a client.
-    ///
-    /// The message that a lock or a job is lost usually comes twice: from the leader, and from the
-    /// replica on this node. The client gets it once.
-    pub fn pushed(&mut self, to: ConnId, push: Push) {
-        if to.boot() != self.ctx.boot {
-            return;
-        }
-        let loss = match &push {
-            Push::Lost(lock) => Some((lock.token, &lock.name, None)),
-            Push::Removed(job) => Some((job.id, &job.topic, Some(&job.group))),
-            _ => None,
-        };
-        if let Some((number, name, group)) = loss {
-            let (name, group) = (compact_bytes(name.clone()), group.cloned().map(compact_bytes));
-            if !self.reported_losses.insert((to.number(), number, name, group)) {
-                return;
-            }
-            if self.reported_losses.len() > REPORTED_LOSSES_MAX {
-                self.reported_losses.clear();
-            }
-        }
-        self.push(to.number(), push);
-    }
-
     /// Returns true if the connection with this number is open.
     #[must_use]
     pub fn is_connected(&self, conn: u64) -> bool {
         self.connections.contains_key(&conn)
-    }
-
-    /// Delivers a message to the client with this connection number.
-    pub fn push(&mut self, conn: u64, push: Push) {
-        if self.is_connected(conn) {
-            self.ctx.output.effects.push(Effect::Push { conn, push });
-        }
     }
 
     /// Handles requests that have waited too long for a response or for a leader.

@@ -57,12 +57,12 @@ impl UnseenMessages {
 /// A NACK KEEP for each message in the reply to a FETCH.
 pub(super) fn nacks(source: &Group, reply: &Reply) -> Vec<Work> {
     let Reply::Array(messages) = reply else { return Vec::new() };
-    let nack = |receipt| Nack {
-        group: source.group.clone(),
-        keep: true,
-        ..Nack::new(source.topic.clone(), receipt)
-    };
-    messages.iter().filter_map(receipt).map(|receipt| Work::Op(Op::Nack(nack(receipt).into()))).collect()
+    messages.iter().filter_map(receipt).map(|receipt| nack(source, receipt)).collect()
+}
+
+pub(super) fn nack(source: &Group, receipt: Receipt) -> Work {
+    let nack = Nack { group: source.group.clone(), keep: true, ..Nack::new(source.topic.clone(), receipt) };
+    Work::Op(Op::Nack(nack.into()))
 }
 
 fn receipt(message: &Reply) -> Option<Receipt> {

@@ -14,6 +14,7 @@
 //!   replica that proposed the entry sends them, so none is sent twice.
 
 use bytes::Bytes;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{Index, LogPos, NodeId, Term};
 use quorate_protocol::limits::REPLY_MAX;
 use quorate_protocol::peer::{Push, Response, Work};
@@ -60,6 +61,7 @@ impl Applier<'_> {
         }
         if data.is_empty() {
             // The first entry of a new leader, or of a leader that had lost the link from a node.
+            self.output.break_pushes(index);
             return self.applied.state.queues.note_lost_pushes(index);
         }
         let bytes = data.len();
@@ -113,6 +115,10 @@ impl Applier<'_> {
     /// Like `is_proposer`, but the term may have ended.
     fn has_proposed(&self) -> bool {
         self.led_term == Some(self.applied.term)
+    }
+
+    fn tracks_pushes(&self) -> bool {
+        self.applied.state.level().has(LevelChange::LostPushesReturned)
     }
 
     fn audience(&self, answered: impl FnOnce() -> Option<Requester>) -> Audience {
@@ -192,13 +198,22 @@ impl Applier<'_> {
                 }
                 Outcome::Waits { to } => self.respond(audience, &to, Response::Waits),
                 Outcome::Push { to, push } => {
-                    // A message of a subscription must not be sent twice. But a client must learn
-                    // that it has lost a lock or a job even if the leader fails. So the replica on
-                    // the node of the client sends this message too.
+                    // A client must learn that it has lost a lock or a job even if the leader
+                    // fails. So the replica on the node of the client sends this message too.
                     let is_repeatable = matches!(push, Push::Lost(_) | Push::Removed(_));
                     let is_local = to.node == self.me && self.applied.index > self.replayed;
                     if self.has_proposed() || (is_repeatable && is_local) {
                         self.output.push(to, push);
+                    }
+                }
+                Outcome::Delivered { .. } | Outcome::InDoubt { .. } if !self.has_proposed() => {}
+                Outcome::Delivered { to, seq, push } if self.tracks_pushes() => {
+                    self.output.push_numbered(to, seq, push);
+                }
+                Outcome::Delivered { to, push, .. } => self.output.push(to, push),
+                Outcome::InDoubt { to, seq, job } => {
+                    if self.tracks_pushes() {
+                        self.output.push_in_doubt(to, seq, job);
                     }
                 }
                 Outcome::Expired(key) => {

@@ -315,6 +315,7 @@ impl Shard {
             leader.forget_node(now, node, &mut self.output);
         }
         self.may_have_lost_pushes = true;
+        self.output.break_pushes(self.applied.index);
     }
 
     pub(crate) fn set_link_full(&mut self, node: NodeId, is_full: bool) {
@@ -487,6 +488,7 @@ impl Shard {
         let FetchedSnapshot { header, state, file_bytes } =
             self.fetcher.take_accepted().expect("Raft installs only a loaded snapshot");
         assert!((header.index, header.term) == at, "Raft installs the loaded snapshot");
+        self.output.break_pushes(header.index);
         let installed = AppliedState::of_snapshot(&header, state, self.config.bug);
         core::mem::replace(&mut self.applied, installed).state.discard(&mut self.deferred);
         self.state_status = StateStatus::Whole;

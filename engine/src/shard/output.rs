@@ -3,8 +3,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 use quorate_protocol::cache::Grant;
-use quorate_protocol::id::{ConnId, ShardId};
-use quorate_protocol::peer::{Answer, Push, Response};
+use quorate_protocol::id::{ConnId, Index, ShardId};
+use quorate_protocol::peer::{Answer, JobDelivery, Push, Response};
+use quorate_protocol::tracked_push::{DeliverySeq, NumberedPush, PushInDoubt, TrackedPush};
 
 use crate::state::outcome::Requester;
 
@@ -13,7 +14,7 @@ pub(crate) enum ShardOutput {
     /// A reply to a request. The router of the node `answer.conn.node` passes it to the client.
     Answer(Answer),
     /// A message for a client that is not a reply.
-    Push(ConnId, Push),
+    Push(ConnId, TrackedPush),
     /// A line for the log output of this node's server.
     Notice(String),
 }
@@ -21,11 +22,13 @@ pub(crate) enum ShardOutput {
 pub(super) struct PendingOutput {
     shard: ShardId,
     outputs: Vec<ShardOutput>,
+    /// See `NumberedPush::unbroken_since`.
+    unbroken_since: Index,
 }
 
 impl PendingOutput {
     pub(super) fn new(shard: ShardId) -> Self {
-        Self { shard, outputs: Vec::new() }
+        Self { shard, outputs: Vec::new(), unbroken_since: 0 }
     }
 
     pub(super) fn answer(&mut self, to: &Requester, response: Response, grant: Option<Grant>) {
@@ -51,7 +54,22 @@ impl PendingOutput {
     }
 
     pub(super) fn push(&mut self, to: ConnId, push: Push) {
-        self.outputs.push(ShardOutput::Push(to, push));
+        self.outputs.push(ShardOutput::Push(to, TrackedPush::Plain(push)));
+    }
+
+    pub(super) fn push_numbered(&mut self, to: ConnId, seq: DeliverySeq, push: Push) {
+        let numbered = NumberedPush { shard: self.shard, unbroken_since: self.unbroken_since, seq, push };
+        self.outputs.push(ShardOutput::Push(to, TrackedPush::Numbered(numbered)));
+    }
+
+    pub(super) fn push_in_doubt(&mut self, to: ConnId, seq: DeliverySeq, job: JobDelivery) {
+        let doubt = PushInDoubt { shard: self.shard, seq, job };
+        self.outputs.push(ShardOutput::Push(to, TrackedPush::InDoubt(doubt)));
+    }
+
+    /// Notes that the pushes of the entries up to `index` may not arrive, although later ones do.
+    pub(super) fn break_pushes(&mut self, index: Index) {
+        self.unbroken_since = index + 1;
     }
 
     pub(super) fn notice(&mut self, line: String) {

@@ -14,8 +14,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientSeq, ConnId, LogPos, NodeId};
+use quorate_protocol::peer::JobDelivery;
 pub use quorate_protocol::peer::{Delivery, EndedSubscription, LostLock, Push};
 use quorate_protocol::reply::Reply;
+use quorate_protocol::tracked_push::DeliverySeq;
 use quorate_protocol::wire_struct;
 
 wire_struct! {
@@ -111,13 +113,30 @@ pub enum Outcome {
         /// The sender of the command.
         to: Requester,
     },
-    /// A message that a client gets without a request, for example because it has subscribed to a
-    /// topic.
+    /// A message that a client gets without a request, for example because it has lost a lock.
     Push {
         /// The connection that gets the message.
         to: ConnId,
         /// The message.
         push: Push,
+    },
+    /// A queue message for a subscriber.
+    Delivered {
+        /// The connection that gets the message.
+        to: ConnId,
+        /// The position of the delivery.
+        seq: DeliverySeq,
+        /// The message.
+        push: Push,
+    },
+    /// See `TrackedPush::InDoubt`.
+    InDoubt {
+        /// The connection that should have got the message.
+        to: ConnId,
+        /// The position of the delivery.
+        seq: DeliverySeq,
+        /// Its name.
+        job: JobDelivery,
     },
     /// This key was removed because its deadline has passed.
     Expired(Bytes),

@@ -148,11 +148,11 @@ pub(crate) fn text(reply: &Reply) -> String {
 fn describe(outcome: &Outcome) -> String {
     match outcome {
         Outcome::Reply { to, reply } => format!("{}: {}", to.conn.conn_number, text(reply)),
-        Outcome::Push { to, push: Push::Message(delivery) } => {
+        Outcome::Delivered { to, push: Push::Message(delivery), .. } => {
             let body = delivery.body.escape_ascii();
             format!("push {}: {} {} {body}", to.conn_number, delivery.id, delivery.attempt)
         }
-        Outcome::Push { to, push: Push::FullMessage(delivery) } => {
+        Outcome::Delivered { to, push: Push::FullMessage(delivery), .. } => {
             format!("push {}: {}", to.conn_number, text(&delivery.fields))
         }
         Outcome::Push { to, push: Push::Lost(lock) } => {
@@ -164,7 +164,10 @@ fn describe(outcome: &Outcome) -> String {
         Outcome::Push { to, push: Push::Ended(ended) } => {
             format!("{}: ended {}", to.conn_number, ended.topic.escape_ascii())
         }
-        Outcome::Push { push: Push::Live(_), .. } => unreachable!("shards do not send live messages"),
+        Outcome::Push { .. } | Outcome::Delivered { .. } => unreachable!("no shard sends {outcome:?}"),
+        Outcome::InDoubt { to, job, .. } => {
+            format!("{}: in doubt {}@{}", to.conn_number, job.id, job.attempt)
+        }
         Outcome::Waits { to } => format!("{}: waits", to.conn.conn_number),
         Outcome::Expired(key) => format!("expired: {}", key.escape_ascii()),
         Outcome::Notice(line) => format!("notice: {line}"),

@@ -89,6 +89,7 @@ fn peer_messages_in(input: &Input) -> usize {
         LinkFrame::Forward(forward) => forward.requests.iter().map(counted_requests).sum(),
         LinkFrame::Answers(answers) => answers.len(),
         LinkFrame::Pushes(pushes) => pushes.len(),
+        LinkFrame::TrackedPushes(pushes) => pushes.len(),
         LinkFrame::LiveRequests(requests) => requests.len(),
         LinkFrame::LiveReplies(replies) => replies.len(),
         _ => 0,

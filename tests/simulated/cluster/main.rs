@@ -18,6 +18,7 @@ mod key_count;
 mod list_cursors;
 mod live_messages;
 mod long_keys;
+mod lost_pushes;
 mod progress;
 mod refusals;
 mod resent_commands;

@@ -40,6 +40,7 @@ impl EventLoop {
                 Input::Link { frame: LinkFrame::Forward(forward), .. } => forward.requests.len(),
                 Input::Link { frame: LinkFrame::Answers(answers), .. } => answers.len(),
                 Input::Link { frame: LinkFrame::Pushes(pushes), .. } => pushes.len(),
+                Input::Link { frame: LinkFrame::TrackedPushes(pushes), .. } => pushes.len(),
                 _ => 1,
             };
             inputs.push(input);

@@ -238,6 +238,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::DeadStepsUnprotected => {
             Test("tests/simulated/cluster/whole_table.rs", "unprotected_steps_are_found")
         }
+        Bug::LostPushStaysLeased | Bug::ArrivedPushReturned => {
+            Test("tests/simulated/cluster/lost_pushes.rs", "deliberate_bugs_are_found")
+        }
         Bug::WaitHoldsEarlierCommands => {
             Test("tests/simulated/cluster/resent_commands.rs", "a_wait_that_holds_earlier_commands_is_found")
         }

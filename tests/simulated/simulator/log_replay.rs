@@ -120,7 +120,7 @@ impl LogReplay {
     fn count_deliveries(&mut self, outcome: &Outcome) {
         let mut count = |body: &Bytes| *self.deliveries.entry(content_hash(body, None)).or_default() += 1;
         match outcome {
-            Outcome::Push { push: Push::Message(delivery), .. } => count(&delivery.body),
+            Outcome::Delivered { push: Push::Message(delivery), .. } => count(&delivery.body),
             Outcome::Reply { reply, .. } => {
                 for (_, _, body) in elements(reply).iter().filter_map(message_of) {
                     count(&body);

@@ -65,7 +65,9 @@ impl Shard {
                 Outcome::Reply { to, reply } => {
                     self.output.push(format!("{}: {}", to.conn.conn_number, text(&reply)))
                 }
-                Outcome::Push { to, .. } => self.output.push(format!("push {}", to.conn_number)),
+                Outcome::Push { to, .. } | Outcome::Delivered { to, .. } => {
+                    self.output.push(format!("push {}", to.conn_number))
+                }
                 _ => {}
             }
         }

@@ -14,7 +14,7 @@ use quorate_harness::rng::Rng;
 use quorate_protocol::database::Database;
 use quorate_protocol::id::ClientSeq;
 use quorate_protocol::op::Op;
-use quorate_protocol::peer::{Delivery, RemovedJob};
+use quorate_protocol::peer::{Delivery, JobDelivery};
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::workload::redrives;
@@ -60,7 +60,7 @@ pub struct HostState {
     /// The messages of subscriptions, by the number of the connection.
     pub deliveries: BTreeMap<u64, Vec<Delivery>>,
     /// The removed jobs of which each connection was told.
-    pub removals: BTreeMap<u64, Vec<RemovedJob>>,
+    pub removals: BTreeMap<u64, Vec<JobDelivery>>,
     next_conn: u64,
 }
 

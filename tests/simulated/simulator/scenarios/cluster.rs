@@ -5,7 +5,7 @@ use quorate_engine::effect::{Input, NodeMemory, Request, RequestKind};
 use quorate_harness::rng::Rng;
 use quorate_protocol::id::{ClientId, ClientSeq, ShardId};
 use quorate_protocol::op::{shard_of, shard_of_topic};
-use quorate_protocol::peer::RemovedJob;
+use quorate_protocol::peer::JobDelivery;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::Added;
 
@@ -269,7 +269,7 @@ impl Cluster {
     }
 
     /// Takes the removals of which a connection was told.
-    pub(super) fn removals(&mut self, connection: &Connection) -> Vec<RemovedJob> {
+    pub(super) fn removals(&mut self, connection: &Connection) -> Vec<JobDelivery> {
         self.world.host.0.borrow_mut().removals.remove(&connection.conn).unwrap_or_default()
     }
 

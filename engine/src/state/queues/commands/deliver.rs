@@ -19,7 +19,7 @@ use crate::state::queues::parts::messages::Message;
 use crate::state::queues::parts::statistics::Counted;
 use crate::state::queues::parts::steps::job_key;
 use crate::state::queues::types::{
-    DeliveryKey, GroupNumber, Label, LeaseStart, MessageLease, MessageState, Order, Receiver,
+    DeliveryKey, DeliverySeq, GroupNumber, Label, LeaseStart, MessageLease, MessageState, Order, Receiver,
 };
 use crate::state::queues::views::checks::plan::FetchBudget;
 use crate::state::work_budget::WorkBudget;
@@ -121,7 +121,7 @@ impl Queues {
             receiver: Receiver::Subscription,
             worker: row.worker.as_ref(),
         };
-        let attempt = self.lease_message(ctx, (group, id), size, terms);
+        let (attempt, seq) = self.lease_message(ctx, (group, id), size, terms);
         if out.audience == Audience::All {
             let topic = self.topics.topic_name_of(group).clone();
             let message = self.leased_message(id);
@@ -136,7 +136,7 @@ impl Queues {
                 let group = self.topics.group_name_unless_default(group).cloned();
                 Push::Message(Pushed { topic, group, id, attempt, body: message.body })
             };
-            out.push(Outcome::Push { to: conn, push });
+            out.push(Outcome::Delivered { to: conn, seq, push });
         }
         true
     }
@@ -176,7 +176,7 @@ impl Queues {
             if bytes > budget.bytes && !may_exceed {
                 break;
             }
-            let attempt = self.lease_message(ctx, (group, id), size, terms);
+            let (attempt, _) = self.lease_message(ctx, (group, id), size, terms);
             leased += 1;
             budget.work = budget.work.map(|work| work.saturating_sub(self.view().lease_work((group, id))));
             if needs_reply {
@@ -238,7 +238,13 @@ impl Queues {
     }
 
     /// Leases the message that `next_message` has returned. Returns the number of this delivery.
-    fn lease_message(&mut self, ctx: &Ctx, key: DeliveryKey, size: u32, terms: LeaseTerms<'_>) -> u32 {
+    fn lease_message(
+        &mut self,
+        ctx: &Ctx,
+        key: DeliveryKey,
+        size: u32,
+        terms: LeaseTerms<'_>,
+    ) -> (u32, DeliverySeq) {
         let LeaseTerms { conn, request, length, receiver, worker } = terms;
         let request = Added(request.filter(|_| ctx.level.has(LevelChange::FailedWaitsWithdrawn)));
         self.deliveries.accompany_suspect(conn);
@@ -281,7 +287,7 @@ impl Queues {
         if is_first {
             self.note_begun(key);
         }
-        attempt
+        (attempt, seq)
     }
 
     /// Continues deliveries that the previous log entry has interrupted, because it had delivered

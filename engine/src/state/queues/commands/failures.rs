@@ -4,13 +4,14 @@
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::op::{EventOutcome, OnExpiry};
+use quorate_protocol::peer::JobDelivery;
 
 use super::Queues;
 use super::job_end::JobEnd;
 use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::activity::DropCause;
-use crate::state::outcome::{Ctx, Outcomes};
+use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::queues::parts::deliveries::{Evidence, Suspicion};
 use crate::state::queues::types::{DeliveryKey, MessageLease, MessageState, Reason, Receiver};
 use crate::state::queues::views::replies::jobs::Returned;
@@ -73,8 +74,16 @@ impl Queues {
         let Some(lease) = delivery.lease().cloned() else {
             return self.end_delay(ctx, key);
         };
+        // A client that never got the message cannot answer it.
+        let is_pushed = lease.receiver == Receiver::Subscription;
+        let may_be_lost = is_pushed && self.counters.may_have_lost_pushes(lease.seq.entry);
         let until = self.deliveries.lease_end(&lease);
         if !is_over(until, ctx.time) {
+            if may_be_lost && !self.bug.is(Bug::LostPushStaysLeased) {
+                let (topic, group) = (self.topics.topic_name_of(key.0), &self.topics.group(key.0).name);
+                let job = JobDelivery { topic: topic.clone(), group: group.clone(), id: key.1, attempt };
+                out.push(Outcome::InDoubt { to: lease.conn, seq: lease.seq, job });
+            }
             // The lease may be longer because an earlier delivery was extended. But if that one is
             // answered soon, this lease need not last so long. So it is examined again.
             let until = until.min(ctx.time.saturating_add(lease.length.max(1)));
@@ -85,9 +94,6 @@ impl Queues {
         if self.bug.is(Bug::NoRedelivery) {
             return self.settle(ctx, key, JobEnd::Lost);
         }
-        // A client that never got the message cannot answer it.
-        let is_pushed = lease.receiver == Receiver::Subscription;
-        let may_be_lost = is_pushed && self.counters.may_have_lost_pushes(lease.seq.entry);
         let subscription = (key.0, lease.conn);
         if is_pushed
             && !may_be_lost

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::EventOutcome;
-use quorate_protocol::peer::{Push, RemovedJob};
+use quorate_protocol::peer::{JobDelivery, Push};
 
 use super::Queues;
 use crate::deliberate_bugs::Bug;
@@ -148,7 +148,7 @@ impl Queues {
         {
             let group = self.topics.group(group);
             let (topic, attempt) = (self.topics.name(group.topic).clone(), delivery.attempt);
-            let job = RemovedJob { topic, group: group.name.clone(), id, attempt };
+            let job = JobDelivery { topic, group: group.name.clone(), id, attempt };
             out.push(Outcome::Push { to: lease.conn, push: Push::Removed(job) });
         }
     }

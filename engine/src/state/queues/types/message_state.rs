@@ -21,6 +21,7 @@ use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::PRIORITY;
+pub(crate) use quorate_protocol::tracked_push::DeliverySeq;
 use quorate_protocol::wire::Added;
 use quorate_protocol::{wire_enum, wire_struct};
 
@@ -117,17 +118,6 @@ wire_struct! {
         pub time: u64,
         /// The option WORKER of the consumer.
         pub worker: Option<Label>,
-    }
-}
-
-wire_struct! {
-    /// The position of a delivery among all deliveries of the shard. The default precedes them all.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-    pub struct DeliverySeq {
-        /// The index of the log entry.
-        pub entry: u64,
-        /// The number within the entry, from 1.
-        pub number: u32,
     }
 }
 
