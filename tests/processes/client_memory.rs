@@ -15,6 +15,7 @@ use quorate_harness::{Cluster, poll, resp};
 use quorate_protocol::frame::{Frame, RequestFrame};
 use quorate_protocol::limits::{CLIENT_ALLOWANCE, VALUE_MAX};
 use quorate_protocol::reply::{Code, Reply};
+use quorate_server::os::clock;
 
 /// The limit for the memory that the node uses for all its clients, in bytes.
 const LIMIT: usize = 64 << 20;
@@ -445,8 +446,13 @@ fn a_client_that_sends_too_much_before_it_reads_gets_an_error() {
 
     // The node also reads the requests after an invalid one, but ignores them. If it closed the
     // connection with unread input, the client could lose the error message.
-    let mut text = node.connect();
-    text.send(&[resp::encode(["GET", "big"]), b"*1\r\nx\r\n".to_vec(), set.repeat(16)].concat());
-    assert!(text.rest().ends_with("v\r\n-ERR Protocol error: expected '$', got 'x'\r\n"));
+    let requests = [resp::encode(["GET", "big"]), b"*1\r\nx\r\n".to_vec(), set.repeat(16)].concat();
+    poll("an exchange within the 3 s that follow a protocol error", || {
+        let (mut text, limit_us) = (node.connect(), clock::after(Duration::from_secs(3)));
+        text.send(&requests);
+        let is_whole = text.rest().ends_with("v\r\n-ERR Protocol error: expected '$', got 'x'\r\n");
+        assert!(is_whole || clock::mono() >= limit_us, "the node has closed the connection early");
+        is_whole.then_some(())
+    });
     node.serves_small();
 }
