@@ -8,7 +8,7 @@ use quorate_client::{
     Client, Connector, Error, Job, JobError, JobState, OnExpiry, Publish, RemoveJobs, Set, TopicSettings,
     Transaction,
 };
-use quorate_harness::releases::{LEVEL_3_COMMIT, programs, wait_for_level};
+use quorate_harness::releases::{LEVEL_3_COMMIT, NEWEST, programs, wait_for_level};
 use quorate_harness::{Cluster, Scratch};
 use tracing::subscriber::{DefaultGuard, set_default};
 
@@ -239,7 +239,7 @@ mod older_releases {
         let [new, mut limited, mut old] = [(); 3].map(|()| Cluster::plan(1));
         limited.flags = vec!["--max-feature-level", "3"];
         old.set_program(1, &programs(LEVEL_3_COMMIT).join("quorate-server"));
-        for (mut cluster, level, days) in [(new, 4, 400), (limited, 3, 30), (old, 3, 30)] {
+        for (mut cluster, level, days) in [(new, NEWEST, 400), (limited, 3, 30), (old, 3, 30)] {
             cluster.spawn_all();
             wait_for_level(&cluster, 1, level);
             let client = connect(&cluster, 1).await;
