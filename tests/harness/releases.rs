@@ -36,6 +36,8 @@ pub const LEVEL_3_COMMIT: &str = "4163ea6a";
 pub const LEVEL_4: &str = "0.4.0";
 /// The commit of that release.
 pub const LEVEL_4_COMMIT: &str = "f53ea49e";
+/// The release with feature level 5.
+pub const LEVEL_5: &str = "0.5.0";
 /// The feature level of the present programs.
 pub const NEWEST: u64 = FeatureLevel::NEWEST.0 as u64;
 

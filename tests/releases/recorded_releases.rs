@@ -15,8 +15,8 @@ use quorate_engine::journal::{COMMANDS, Options, Recovered, SEGMENT_SIZE, recove
 use quorate_engine::replay::Replay;
 use quorate_engine::snapshot::{Loader, Writer};
 use quorate_harness::releases::{
-    LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, levels, restore_recorded, start_recorded, start_recorded_with_secret,
-    transcript_text, unpack, wait_for_level,
+    LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, levels, restore_recorded, start_recorded,
+    start_recorded_with_secret, transcript_text, unpack, wait_for_level,
 };
 use quorate_harness::users::{PASSWORD, log_in};
 use quorate_harness::{Cluster, binary, quorate};
@@ -29,11 +29,12 @@ use quorate_server::storage::ReadOnlyDir;
 use quorate_sim::history::commands_of;
 
 /// Each released feature level, with the release that has recorded it.
-const RELEASES: [(&str, FeatureLevel); 4] = [
+const RELEASES: [(&str, FeatureLevel); 5] = [
     (LEVEL_1, FeatureLevel(1)),
     (LEVEL_2, FeatureLevel(2)),
     (LEVEL_3, FeatureLevel(3)),
     (LEVEL_4, FeatureLevel(4)),
+    (LEVEL_5, FeatureLevel(5)),
 ];
 
 fn read(directory: &Path) -> Recovered {
@@ -165,7 +166,8 @@ fn assert_recorded_replies(cluster: &Cluster, file: &Path) {
         let today = client.ask_all(command);
         let mut lines = today.lines();
         let is_contained = recorded.lines().all(|recorded| lines.any(|line| line == recorded));
-        let may_grow = ["QINFO", "QLIST", "PEEK", "QWAIT"].iter().any(|name| command.starts_with(name));
+        let with_maps = ["QINFO", "QLIST", "PEEK", "QWAIT", "QHISTORY", "QFIND", "FULL"];
+        let may_grow = command.split(' ').any(|word| with_maps.contains(&word));
         let is_equal = today.trim_end() == recorded.trim_end();
         assert!(
             is_equal || may_grow && is_contained,
@@ -210,7 +212,7 @@ fn a_recorded_backup_is_restored_whole() {
 
 #[test]
 fn recorded_users_keep_their_passwords_and_rights() {
-    [LEVEL_2, LEVEL_3, LEVEL_4].into_iter().for_each(assert_users_are_kept);
+    [LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5].into_iter().for_each(assert_users_are_kept);
 }
 
 fn assert_users_are_kept(release: &str) {

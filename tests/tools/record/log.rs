@@ -27,7 +27,7 @@ use crate::random_commands::{RandomCommands, exec};
 
 const CONNECTIONS: usize = 4;
 /// After about 3,500 entries, a snapshot would replace the log.
-const RANDOM_COMMANDS: usize = 2650;
+const RANDOM_COMMANDS: usize = 2350;
 
 /// A connection with the binary protocol. Every request reaches the engine, so the number of a
 /// request in the log is its correlation ID.
@@ -147,6 +147,7 @@ pub(crate) fn record(out: &Path) {
     random_commands(&mut recorder, &cluster);
     text_commands(&mut recorder, &cluster);
     membership(&mut recorder, &mut cluster);
+    full_memory(&mut recorder, &mut cluster);
     let snapshots = files(&cluster.data_dir(1).join("snapshots"), "");
     assert!(snapshots.is_empty(), "the log is not whole: {snapshots:?}");
     cluster.stop(1);
@@ -154,13 +155,18 @@ pub(crate) fn record(out: &Path) {
     fs::write(out.join("transcript.txt"), recorder.transcript).expect("the directory is writable");
 }
 
-/// Node 1 stops while a client has a delivery, and starts again with another peer address. This
-/// comes before all recorded replies, because a restart repeats the numbers of connections.
+/// Node 1 stops while a client has a delivery and waits for another, and starts again with another
+/// peer address. This comes before all recorded replies, because a restart repeats the numbers of
+/// connections.
 fn start_and_move(cluster: &mut Cluster) {
     let mut before = start_recorded_with_secret(&cluster.data_dir(1), &cluster.flags);
     let mut worker = before.root(1);
     worker.ask_all("PUB interrupted m");
     worker.ask_all("FETCH interrupted");
+    let mut waiter = Socket::new(before.address(1));
+    assert_eq!(waiter.ask(frame(1, &format!("AUTH root {}", before.secret_file().password()))), Reply::OK);
+    waiter.send_frame(frame(2, "FETCH awaited BLOCK 600000 DETACHED"));
+    poll("the waiting FETCH", || worker.ask_all("QLIST").contains("awaited").then_some(()));
     before.stop(1);
     cluster.spawn(1);
     cluster.wait_ready(1);
@@ -312,4 +318,36 @@ fn membership(recorder: &mut Recorder, cluster: &mut Cluster) {
         assert_eq!(recorder.ask(line), Reply::OK, "{line}");
     }
     wait_for(recorder, "MEMBERS", "standing:", 2);
+}
+
+/// On a full node, the leader holds jobs back and drops events. This comes last, because a snapshot
+/// would follow the deletion of so much data.
+fn full_memory(recorder: &mut Recorder, cluster: &mut Cluster) {
+    cluster.flags = vec!["--max-memory", "64m", "--zone", "a"];
+    [1, 2].into_iter().for_each(|id| cluster.kill(id));
+    [1, 2].into_iter().for_each(|id| cluster.spawn(id));
+    cluster.wait_ready(1);
+    // The replies to this client must not be taken for those to a recorded connection.
+    let used = recorder.connections.iter().map(|connection| connection.number).max().unwrap_or(0);
+    recorder.status = poll("an unused connection number", || {
+        let mut client = cluster.root(1);
+        client.ask("CLIENT ID").parse::<i64>().is_ok_and(|number| number > used).then_some(client)
+    });
+    let client = &mut recorder.status;
+    client.ask_all("QSET full HISTORY 100 600000");
+    let jobs: Vec<String> = (0..60).map(|_| client.ask("PUB full job")).collect();
+    client.ask_all("FETCH full COUNT 58 LEASE 600000");
+    client.ask_all(&format!("QSTEP full {}@1 begun json:1", jobs[0]));
+    let (mut keys, mut ended) = (0, 0);
+    poll("dropped events", || {
+        // These commands are short, so no snapshot replaces the log.
+        while !client.ask(&format!("SETRANGE filler{keys} 300000 x")).starts_with("-OOM") {
+            keys += 1;
+        }
+        ended += 1;
+        assert_eq!(client.ask(&format!("ACK full {}@1", jobs[ended])), "1");
+        (!client.ask_all("QINFO full").contains(&format!("events: {ended}\n"))).then_some(())
+    });
+    client.ask_all("FETCH full COUNT 2");
+    recorder.record_digest();
 }
