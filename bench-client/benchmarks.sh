@@ -42,7 +42,7 @@ cd "$root"
 
 # compare NAME ARGUMENT…: also writes NAME.json, which has each single run.
 compare() {
-    "$client" compare "${@:2}" --protocol library --runs 3 --seconds 1.5 --warmup 0.5 \
+    "$client" compare "${@:2}" --protocol library --runs 3 --seconds 1 --warmup 0.3 \
         --data-dir "$TMPDIR/systems" --json "$results/$1.json"
 }
 
@@ -74,7 +74,7 @@ python() { python3 "client/python/benchmarks/$1.py" "$server" "${@:2}"; }
 
 part_restate() {
     unshare -n sh -c 'ip link set lo up && exec "$@"' sh \
-        node client/typescript/benchmarks/durable-steps.mjs "$server" --modules "$restate"
+        node client/typescript/benchmarks/durable-steps.mjs "$server" --modules "$restate" --seconds 2
 }
 
 part_python() {
