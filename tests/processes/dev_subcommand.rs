@@ -32,7 +32,11 @@ fn command(nodes: u16, base: u16, data: &Path) -> Command {
 
 impl Dev {
     fn start(nodes: u16, base: u16, data: &Path) -> Self {
-        let child = command(nodes, base, data).stdout(Stdio::piped()).spawn();
+        Self::start_with(nodes, base, data, &[])
+    }
+
+    fn start_with(nodes: u16, base: u16, data: &Path, flags: &[&str]) -> Self {
+        let child = command(nodes, base, data).args(flags).stdout(Stdio::piped()).spawn();
         let mut child = child.expect("the program starts");
         let mut lines = BufReader::new(child.stdout.take().expect("the output is piped")).lines();
         let mut output = String::new();
@@ -118,6 +122,19 @@ fn a_local_cluster_describes_its_nodes_and_keeps_its_data_after_ctrl_c() {
     fs::create_dir_all(&invalid).expect("the directory can be created");
     fs::write(invalid.join("node1"), "not a directory").expect("the file is writable");
     fails(3, free, &invalid, &["node 1 has ended", "Not a directory", "node1.log"]);
+}
+
+#[test]
+fn a_local_cluster_keeps_its_number_of_shards() {
+    let scratch = Scratch::new();
+    let (base, data) = (base_port(1), scratch.path());
+    for flags in [&["--shards", "4"][..], &[]] {
+        let mut dev = Dev::start_with(1, base, data, flags);
+        assert_eq!(dev.client(1).ask_all("SHARDS").matches(" shard: ").count(), 4);
+        assert_eq!(dev.stop(Signal::TERM), Some(0));
+    }
+    let other = run(command(1, base, data).args(["--shards", "2"]), "");
+    assert!(other.code == Some(1) && other.err.contains("--shards 4, not 2"), "{other:?}");
 }
 
 #[test]

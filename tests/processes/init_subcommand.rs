@@ -162,3 +162,14 @@ fn each_node_gets_its_zone_and_wrong_zones_are_refused() {
         assert!(output.code == Some(2) && output.err.contains("1 to 63 letters"), "{output:?}");
     }
 }
+
+#[test]
+fn each_node_gets_the_number_of_shards() {
+    let scratch = Scratch::new();
+    let server = |words: &str| run(&mut shell(scratch.path(), &format!("quorate-server {words}")), "");
+    let init =
+        |shards: u16| server(&format!("init c --nodes localhost,localhost:7421 --shards {shards}")).code;
+    assert_eq!([0, 65, 4].map(init), [Some(2), Some(2), Some(0)]);
+    let settings = server("--config c/node2.toml --print-config");
+    assert!(settings.out.contains("\nshards = 4"), "{settings:?}");
+}

@@ -83,6 +83,7 @@ fn start(flags: &DevFlags) -> Result<Vec<Node>, String> {
         command.args(["--node-id", &id.to_string(), "--initial-cluster", &spec.join(","), END_WITH_STDIN]);
         command.args(["--listen", &client, "--peer-listen", &peer, "--admin-listen", &admin]);
         command.args(["--page-access", "full"]);
+        command.args(flags.shards.map(|shards| format!("--shards={shards}")));
         command.arg("--data-dir").arg(data_dir.join(format!("node{id}")));
         let args = command.get_args().filter(|arg| *arg != END_WITH_STDIN);
         let words = std::iter::once(program.as_os_str()).chain(args);

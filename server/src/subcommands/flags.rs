@@ -2,8 +2,10 @@
 
 use std::path::PathBuf;
 
+use clap::builder::RangedI64ValueParser;
 use clap::{Args, ValueEnum};
 use quorate_protocol::id::{Index, NodeId};
+use quorate_protocol::limits::SHARDS_MAX;
 use quorate_security::input;
 
 use crate::config::values::{choice, path};
@@ -15,6 +17,9 @@ pub struct DevFlags {
     /// Number of nodes.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
+    /// Number of shards of a new cluster; it cannot be changed later [default: 1].
+    #[arg(long, value_name = "N", value_parser = shard_count())]
+    pub shards: Option<u16>,
     /// Client port of the first node. Node i uses BASE_PORT + 10 * (i - 1) for clients, the next
     /// port for peers and the one after that for admin.
     #[arg(long, default_value_t = 7411, value_parser = clap::value_parser!(u16).range(1..=65_400))]
@@ -37,6 +42,13 @@ pub struct InitFlags {
     /// The zone of each node, in the order of --nodes, with commas between them.
     #[arg(long, value_name = "NAMES")]
     pub zones: Option<String>,
+    /// Number of shards of a new cluster; it cannot be changed later [default: 1].
+    #[arg(long, value_name = "N", value_parser = shard_count())]
+    pub shards: Option<u16>,
+}
+
+fn shard_count() -> RangedI64ValueParser<u16> {
+    clap::value_parser!(u16).range(1..=i64::from(SHARDS_MAX))
 }
 
 /// The flags of `quorate-server check`.

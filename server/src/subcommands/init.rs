@@ -43,7 +43,7 @@ pub fn run(flags: &InitFlags) -> Result<(), String> {
         files.push(NewFile {
             name: settings_name(id),
             mode: 0o644,
-            text: settings(id, node, zones.get(id - 1), &nodes),
+            text: settings(id, node, zones.get(id - 1), &nodes, flags.shards),
         });
     }
     let mut paths = files.iter().map(|file| flags.dir.join(&file.name));
@@ -101,13 +101,20 @@ fn settings_name(id: usize) -> String {
     format!("node{id}.toml")
 }
 
-fn settings(id: usize, node: &NodeAddress, zone: Option<&Zone>, all: &[NodeAddress]) -> String {
+fn settings(
+    id: usize,
+    node: &NodeAddress,
+    zone: Option<&Zone>,
+    all: &[NodeAddress],
+    shards: Option<u16>,
+) -> String {
     let founders = (1..).zip(all).map(|(id, node)| format!("{id}={}", node.advertised(Port::Peer)));
     let founders = founders.collect::<Vec<_>>().join(",");
     let [listen, peer_listen, admin_listen] =
         [Port::Client, Port::Peer, Port::Admin].map(|port| node.listen(port));
     let (host, advertise) = (&node.host, node.advertised(Port::Client));
     let zone = zone.map(|zone| format!("zone = \"{zone}\"\n")).unwrap_or_default();
+    let shards = shards.map(|shards| format!("shards = {shards}\n")).unwrap_or_default();
     format!(
         r#"# The settings of node {id}, on {host}. `quorate-server --help` lists all settings.
 node-id = {id}
@@ -125,7 +132,7 @@ admin-listen = "{admin_listen}"
 
 # The same on all nodes, and at every start.
 initial-cluster = "{founders}"
-# A node with an empty data directory waits for all of them, so lost disks never found an empty cluster.
+{shards}# A node with an empty data directory waits for all of them, so lost disks never found an empty cluster.
 initial-quorum = "all"
 "#
     )
