@@ -105,10 +105,11 @@ class WorkerRun:
 
     async def until_stopped(self) -> None:
         try:
-            self._fill_places()
-            self._start_tickers()
+            # A thread may take a job at once, so the supply must listen for removals before.
             with self.runtime.mutex:
                 self._supply.start()
+            self._fill_places()
+            self._start_tickers()
             if self._until_empty:
                 self._spawn(self._stop_when_empty, "quorate-until-empty", self)
             await self._supervise()

@@ -5,7 +5,9 @@ import contextlib
 import math
 import pickle
 import signal
+import threading
 from datetime import datetime
+from unittest import mock
 
 import quorate
 from nodes import PATIENCE, Cluster, poll
@@ -214,6 +216,24 @@ class SteeringTest(JobTest):
             self.work(handler, lease=3600)
             self.assertRaises(quorate.JobGoneError, handle.result, PATIENCE)
         self.assertEqual((lost, list(self.q.scan(self.name + "*"))), ([True, True], []))
+
+    def test_a_job_is_told_of_its_removal_while_the_worker_still_starts_threads(self):
+        def handler(job):
+            self.q.remove_jobs(self.name, job.first_id)
+            # This reply follows the message about the removal.
+            self.q.set(self.name, 1)
+            lost.append(job.lost)
+
+        def start_slowly(thread, start=threading.Thread.start):
+            start(thread)
+            if thread.name == "quorate-worker":
+                poll("the first job", lambda: lost)
+
+        lost = []
+        self.q.publish(self.name, "")
+        with mock.patch.object(threading.Thread, "start", start_slowly):
+            self.work(handler, lease=3600)
+        self.assertEqual(lost, [True])
 
     def test_many_jobs_are_listed_retried_and_removed(self):
         ids = self.q.publish_many(self.name, range(1100))
