@@ -43,7 +43,7 @@ var (
 	// ErrDeadlock means that owners would wait for each other. Release the owner's other locks.
 	ErrDeadlock = errors.New("quorate: deadlock")
 	// ErrJobLost is the cause of a handler's context if its job can no longer commit.
-	ErrJobLost = errors.New("quorate: the job is lost")
+	ErrJobLost = errors.New("quorate: the job is lost to this worker")
 	// ErrPostponed matches the error of [Postpone], which is no failure.
 	ErrPostponed = errors.New("quorate: the job is postponed")
 	// ErrJobFailed means that a job is a dead letter. The text of the error has the reason.

@@ -294,6 +294,8 @@ class Job(Message):
 
     def join(self, children: "Iterable[Child]") -> Any:
         """Leaves the handler until all these children have ended, well or not."""
+        if isinstance(children, Child):
+            raise TypeError("join needs a list; for one child, call job.join([child]) or child.result()")
         children = list(children)
         if not all(isinstance(child, Child) for child in children):
             raise TypeError("join needs a list of what job.spawn has returned; an async handler awaits that")

@@ -51,6 +51,7 @@ class StepTest(NodeTest):
             if length := int(job.body):
                 return "x" * length
             children = [job.spawn(str(length), self.name, length) for length in (10, 2000)]
+            self.assertRaisesRegex(TypeError, "needs a list", job.join, children[0])
             job.join(children)
             return [len(child.result()) for child in children]
 
