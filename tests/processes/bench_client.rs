@@ -1,4 +1,7 @@
 //! Runs `bench-client` from the command line, against real clusters.
+//!
+//! Short runs have a `--rate`, because its operations are sent also if the machine stalls for the
+//! whole run. The tests that freeze a server for a set time are in `alone/paused_server.rs`.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -6,7 +9,6 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use quorate_harness::{Client, Cluster, RunOutput, Scratch, bench_client, binary, next_ports, poll, run};
@@ -15,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 /// Returns a command that runs one short measurement and prints the results as JSON.
-fn bench(cluster: &Cluster, words: &str) -> Command {
+pub(crate) fn bench(cluster: &Cluster, words: &str) -> Command {
     let servers: Vec<String> = (1..=cluster.size()).map(|id| cluster.address(id).to_string()).collect();
     let mut command = Command::new(bench_client());
     command.args(words.split(' ')).args(["--servers", &servers.join(",")]);
@@ -24,12 +26,12 @@ fn bench(cluster: &Cluster, words: &str) -> Command {
 }
 
 /// Returns the results of a command that runs one measurement. The command must succeed.
-fn results(output: &RunOutput) -> Value {
+pub(crate) fn results(output: &RunOutput) -> Value {
     assert_eq!(output.code, Some(0), "{}", output.err);
     results_despite_errors(output)
 }
 
-fn results_despite_errors(output: &RunOutput) -> Value {
+pub(crate) fn results_despite_errors(output: &RunOutput) -> Value {
     let json: Value = serde_json::from_str(&output.out).expect("the output is JSON");
     json["runs"][0].clone()
 }
@@ -195,63 +197,6 @@ fn hashes_are_measured_in_the_database_of_the_url() {
     }
 }
 
-/// Runs a measurement with four clients. The server is frozen when the measurement begins, and
-/// continues after `pause`.
-fn run_with_pause(words: &str, pause: Duration) -> RunOutput {
-    let mut cluster = Cluster::start(1);
-    cluster.signal(1, Signal::STOP);
-    let mut command = bench(&cluster, &format!("{words} --clients 4"));
-    let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the program starts");
-    // The server is frozen, but the kernel accepts connections for it. When there are four
-    // connections, all clients have connected and the measurement has begun.
-    let port = format!(":{:04X} ", cluster.port(1));
-    poll("four connected clients", || {
-        let sockets = fs::read_to_string("/proc/net/tcp").ok()?;
-        let connected = sockets.lines().filter(|line| {
-            let fields: Vec<&str> = line.split_whitespace().collect();
-            format!("{} ", fields[2]).ends_with(&port) && fields[3] == "01"
-        });
-        (connected.count() >= 4).then_some(())
-    });
-    thread::park_timeout(pause);
-    cluster.signal(1, Signal::CONT);
-    let output = child.wait_with_output().expect("a child process");
-    let text = |bytes| String::from_utf8(bytes).expect("the text is UTF-8");
-    RunOutput { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
-}
-
-#[test]
-fn an_open_loop_includes_a_server_pause_in_the_latencies() {
-    let output = run_with_pause("set --rate 500 --seconds 1", Duration::from_millis(400));
-    let latency = &results(&output)["latencies"][0];
-    // The measurement must count the delay of all operations that should have begun during the
-    // pause. If it counted only the four operations that were pending, this percentile would be
-    // low.
-    assert!(latency["p90_us"].as_f64() > Some(200_000.0), "{latency}");
-    assert!(latency["count"].as_u64() > Some(100), "delayed operations are still sent: {latency}");
-}
-
-#[test]
-fn operations_that_finish_after_the_run_are_in_the_latencies() {
-    let output = run_with_pause("set --rate 100 --seconds 0.5", Duration::from_millis(1500));
-    let results = results(&output);
-    assert_eq!(results["operations"], 0, "no operation finished within the run: {results}");
-    assert_eq!(results["latencies"][0]["count"], 50, "{results}");
-    assert!(results["latencies"][0]["p50_us"].as_f64() > Some(500_000.0), "{results}");
-    assert_eq!(results["errors"], serde_json::json!({}));
-}
-
-#[test]
-fn operations_without_a_reply_are_errors() {
-    for (words, unanswered) in [("set --rate 100 --seconds 0.5", 50), ("set --seconds 0.5", 4)] {
-        let output = run_with_pause(words, Duration::from_secs(5));
-        assert_ne!(output.code, Some(0), "no operation succeeded");
-        let results = results_despite_errors(&output);
-        assert_eq!(results["errors"], serde_json::json!({ "UNANSWERED": unanswered }), "{words}");
-        assert!(results["latencies"][0]["p50_us"].is_null(), "{results}");
-    }
-}
-
 #[test]
 fn each_live_message_counts_once_for_each_subscriber() {
     let cluster = Cluster::start(1);
@@ -271,13 +216,6 @@ fn each_live_message_counts_once_for_each_subscriber() {
 }
 
 #[test]
-fn the_probe_reports_the_pause_of_a_server() {
-    let output = run_with_pause("set --probe --seconds 0.3", Duration::from_millis(400));
-    let results = results(&output);
-    assert!(results["longest_ping_us"].as_f64() > Some(200_000.0), "{results}");
-}
-
-#[test]
 fn ctrl_c_ends_a_measurement_and_removes_its_keys() {
     let cluster = Cluster::start(1);
     let mut child =
@@ -294,13 +232,14 @@ fn ctrl_c_ends_a_measurement_and_removes_its_keys() {
 fn threads_cannot_share_connections() {
     let cluster = Cluster::start(1);
     let set = |connections| {
-        let words = format!("set --clients 4 --threads 2 --connections {connections} --seconds 0.3");
+        let words =
+            format!("set --clients 4 --threads 2 --connections {connections} --rate 40 --seconds 0.3");
         run(&mut bench(&cluster, &words), "")
     };
     let refused = set(3);
     assert_eq!(refused.code, Some(1));
     assert!(refused.err.contains("a multiple of --threads"), "{}", refused.err);
-    assert!(results(&set(2))["operations"].as_u64() > Some(0));
+    assert_eq!(results(&set(2))["latencies"][0]["count"], 12);
 }
 
 #[test]
@@ -308,7 +247,8 @@ fn rejected_operations_are_counted_as_errors() {
     let cluster = Cluster::start(1);
     let too_large = (8 << 20) + 1;
     for protocol in ["binary", "library"] {
-        let words = format!("set --value-size {too_large} --clients 1 --seconds 0.3 --protocol {protocol}");
+        let words =
+            format!("set --value-size {too_large} --clients 1 --rate 1 --seconds 0.3 --protocol {protocol}");
         let output = run(&mut bench(&cluster, &words), "");
         assert_ne!(output.code, Some(0), "no operation succeeded");
         let results = results_despite_errors(&output);
@@ -323,7 +263,7 @@ fn rejected_operations_are_counted_as_errors() {
 fn throughput_and_latency_are_drawn_as_svg() {
     let (cluster, scratch) = (Cluster::start(1), Scratch::new());
     let svg = scratch.path().join("set.svg");
-    let mut command = bench(&cluster, "set --seconds 0.3");
+    let mut command = bench(&cluster, "set --rate 500 --seconds 0.3");
     let output = run(command.arg("--svg").arg(&svg), "");
     assert_eq!(output.code, Some(0), "{}", output.err);
     let picture = fs::read_to_string(&svg).expect("the file is readable");
