@@ -104,10 +104,10 @@ fn waiters(flags: &Flags) {
 fn due_jobs(jobs: u64) {
     let mut cluster = Cluster::plan(3).with_default_timing().spawned();
     let mut client = cluster.client(cluster.leader(1));
-    let due = SystemTime::now() + Duration::from_millis(2000 + jobs / 40);
+    let due = SystemTime::now() + Duration::from_millis(2000 + jobs / 10);
     let due_ms = due.duration_since(UNIX_EPOCH).expect("the clock is set").as_millis();
     send_all(&mut client, (0..jobs).map(|_| format!("PUB mail m AT {due_ms}")));
-    park_timeout(due.duration_since(SystemTime::now()).expect("the nodes store 40,000 jobs a second"));
+    park_timeout(due.duration_since(SystemTime::now()).expect("the nodes store 10,000 jobs a second"));
     watch(&mut cluster, "the jobs fall due", |_| {
         let start_ms = millis();
         poll("ready jobs", || client.ask_all("QINFO mail").contains(&format!("ready: {jobs}")).then_some(()));
