@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs most benchmarks of docs/benchmarks.md, which also says what to install first. Each part
+# Runs the benchmarks of docs/benchmarks.md, which also says what to install first. Each part
 # writes DIRECTORY/PART.txt. Run it as root on an idle machine, with DIRECTORY on a disk.
 #
 #   bench-client/benchmarks.sh DIRECTORY [PART…]     by default all parts, in about an hour
@@ -108,10 +108,7 @@ part_callers() { python waiting_callers; }
 
 # --- Quorate alone ---
 
-part_history() {
-    "$measure" history --thousands 1000
-    "$measure" history --thousands 10000
-}
+part_history() { "$measure" history; }
 
 part_crowds() { "$measure" crowds; }
 
