@@ -1,6 +1,7 @@
 //! Tests of shards whose nodes are short of disk space or memory.
 
 use crate::simulated_cluster::{SimulatedCluster, get, op, set};
+use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::effect::{Input, NodeCommand, NodeMemory};
 use quorate_engine::engine::Shortage;
 use quorate_engine::journal::File;
@@ -221,6 +222,75 @@ fn followers_with_full_disks_store_what_frees_space() {
     cluster.run_until("equal replicas", |cluster| cluster.agree(&[1, 2, 3]));
     let id = cluster.submit_to_node(followers[0], NodeCommand::Snapshot);
     assert_eq!(reply(&mut cluster, followers[0], id), Reply::OK);
+}
+
+/// Returns a cluster with a topic, a group and a tenant, whose nodes then get `shortage`.
+fn topic_in_shortage(bug: ActiveBug, shortage: impl Fn() -> Input) -> SimulatedCluster {
+    let mut cluster = SimulatedCluster::new(3);
+    (cluster.shards, cluster.bug) = (1, bug);
+    for node in 1..=3 {
+        cluster.start(node);
+    }
+    cluster.run(150);
+    for line in ["QSET t HISTORY 10 60000", "GROUPADD t audit", "PUB t job TENANT acme"] {
+        assert_eq!(code(&mut cluster, 1, op(line)), None, "{line}");
+    }
+    for node in 1..=3 {
+        cluster.post(node, shortage());
+    }
+    cluster.run(3);
+    cluster
+}
+
+const CONFIGURE_EXISTING: [&str; 8] = [
+    "QSET t DEDUP 86400000 MAXDELIVER 20 HISTORY 10 60000",
+    "QSET t MAXLEASED 5",
+    "QSET t TENANT * MAXLEASED 5",
+    "QSET t TENANT acme MAXLEASED 5",
+    "GROUPADD t audit",
+    "GROUPADD t audit FROM START",
+    "QPAUSE t GROUP audit",
+    "QPAUSE t",
+];
+
+#[test]
+fn a_full_node_configures_only_what_exists() {
+    let memory = topic_in_shortage(ActiveBug::default(), || Input::Memory(full_by(CAPACITY_BYTES / 10)));
+    let disk = topic_in_shortage(ActiveBug::default(), || Input::DiskSpace(LITTLE_SPACE_BYTES));
+    for (mut cluster, refusal) in [(memory, Code::Oom), (disk, Code::Busy)] {
+        for line in CONFIGURE_EXISTING {
+            assert_eq!(code(&mut cluster, 1, op(line)), None, "{line}");
+        }
+        for line in [
+            "QSET new DEDUP 1000",
+            "QSET t TENANT new MAXLEASED 5",
+            "GROUPADD t new",
+            "GROUPADD new default",
+            "QPAUSE new",
+            "QPAUSE t TENANT new",
+        ] {
+            assert_eq!(code(&mut cluster, 1, op(line)), Some(refusal), "{line}");
+        }
+        let first = cluster.submit_next(1, ["FETCH t", "QRESUME t", "FETCH t"].map(op).into());
+        assert_eq!(reply(&mut cluster, 1, first), Reply::Nil, "the topic is paused");
+        assert!(matches!(reply(&mut cluster, 1, first + 2), Reply::Array(jobs) if jobs.len() == 1));
+    }
+}
+
+#[test]
+fn an_exhausted_node_takes_no_setting_but_the_end_of_a_history() {
+    let exhausted = || Input::Memory(NodeMemory { is_exhausted: true, ..full_by(CAPACITY_BYTES / 5) });
+    let mut cluster = topic_in_shortage(ActiveBug::default(), exhausted);
+    assert_eq!(CONFIGURE_EXISTING.map(|line| code(&mut cluster, 1, op(line))), [Some(Code::Oom); 8]);
+    assert_eq!(code(&mut cluster, 1, op("QSET t HISTORY OFF")), None);
+}
+
+#[cfg(feature = "bugs")]
+#[test]
+fn a_full_node_that_refuses_the_start_of_workers_is_found() {
+    let bug = ActiveBug(Some(quorate_engine::deliberate_bugs::Bug::FullNodeRefusesWorkers));
+    let mut cluster = topic_in_shortage(bug, || Input::Memory(full_by(CAPACITY_BYTES / 10)));
+    assert_eq!(CONFIGURE_EXISTING.map(|line| code(&mut cluster, 1, op(line))), [Some(Code::Oom); 8]);
 }
 
 /// Returns the error codes of the commands of a handler: PUB, LOCK, and ACK with a result.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_protocol::op::{Op, Receipt};
-use quorate_protocol::resources::ReserveShare;
+use quorate_protocol::resources::{Demand, ReserveShare};
 
 use crate::deliberate_bugs::Bug;
 use crate::state::queues::parts::steps::{DEAD, JobKey, StepEntryKind};
@@ -37,12 +37,8 @@ impl View<'_> {
                     .map(|it| self.favored_share(job_of(&op.topic, it)))
                     .fold(ReserveShare::Result, Ord::max)
             }
-            Op::SetTenant(op) if self.changes_known_tenant(&op.topic, op.tenant.as_ref()) => return None,
-            Op::Pause(op)
-                if op.tenant.is_some() && self.changes_known_tenant(&op.topic, op.tenant.as_ref()) =>
-            {
-                return None;
-            }
+            // A command that frees room, such as HISTORY OFF, must also pass an exhausted node.
+            _ if self.configures_existing(op) && op.demand() == Demand::Adds => return None,
             Op::Step(op) => of_entry(job_of(&op.topic, &op.receipt)),
             Op::Spawn(op) => of_entry(job_of(&op.topic, &op.receipt)),
             Op::AwaitEntries(op) => match job_of(&op.topic, &op.receipt) {
@@ -76,11 +72,20 @@ impl View<'_> {
         }
     }
 
-    /// Returns true if a command only changes the limits or the pause in a row that exists. A full
-    /// node accepts that, because a higher limit lets workers free its memory.
-    fn changes_known_tenant(&self, topic: &Bytes, tenant: Option<&Bytes>) -> bool {
-        self.topics.find(topic).is_some_and(|topic| {
-            tenant.is_none_or(|name| self.tenants.get(&topic.tenant_key(&Tenant::new(name))).is_some())
-        })
+    /// Returns true if a command only configures a topic, group or tenant that exists. A full node
+    /// accepts that: workers do it when they start, and only they can free its room.
+    fn configures_existing(&self, op: &Op) -> bool {
+        let exists = |topic: &Bytes, tenant: Option<&Bytes>| {
+            self.topics.find(topic).is_some_and(|topic| {
+                tenant.is_none_or(|name| self.tenants.get(&topic.tenant_key(&Tenant::new(name))).is_some())
+            })
+        };
+        match op {
+            Op::QSet(op) => exists(&op.topic, None),
+            Op::SetTenant(op) => exists(&op.topic, op.tenant.as_ref()),
+            Op::Pause(op) => exists(&op.topic, op.tenant.as_ref()),
+            Op::GroupAdd(op) => matches!(self.topics.find_group(&op.topic, op.group.as_ref()), Ok(Some(_))),
+            _ => false,
+        }
     }
 }
