@@ -46,15 +46,14 @@ def missing():
 def build_servers():
     """Builds the servers.
 
-    Returns name → path: the release build, and a build whose journal does not sync.
+    Returns name → path: the build of deploy/install, and the same with a journal that does not sync.
     """
-    flags = (os.environ.get("RUSTFLAGS", "") + " --cfg quorate_no_sync").strip()
     plain, unsynced = ROOT / "target", ROOT / "target" / "no-sync"
-    for target, extra in ((plain, {}), (unsynced, {"RUSTFLAGS": flags})):
-        command = ["cargo", "build", "--quiet", "--release", "-p", "quorate-server"]
-        environment = dict(os.environ, CARGO_TARGET_DIR=str(target), **extra)
+    for target, extra in ((plain, {}), (unsynced, {"RUSTC_WORKSPACE_WRAPPER": str(HERE / "without-sync")})):
+        command = ["cargo", "build", "--quiet", "--locked", "--profile", "local", "--bin", "quorate-server"]
+        environment = dict(os.environ, CARGO_TARGET_DIR=str(target), CARGO_BUILD_BUILD_DIR=str(plain), **extra)
         subprocess.run(command, cwd=ROOT, env=environment, check=True)
-    return {"sync": plain / "release" / "quorate-server", "no-sync": unsynced / "release" / "quorate-server"}
+    return {"sync": plain / "local" / "quorate-server", "no-sync": unsynced / "local" / "quorate-server"}
 
 
 def libraries(binary):
