@@ -128,6 +128,8 @@ pub(crate) struct Client {
     batch: usize,
     /// The number of operations that the client has started and that have no result yet.
     open: Cell<usize>,
+    /// Without a rate, the first operations are due at the start of the run. True until they start.
+    owes_first: bool,
 }
 
 impl Client {
@@ -138,7 +140,8 @@ impl Client {
         schedule: Option<Schedule>,
         batch: usize,
     ) -> Self {
-        Self { index, recorder, shared, schedule, batch, open: Cell::new(0) }
+        let owes_first = schedule.is_none();
+        Self { index, recorder, shared, schedule, batch, open: Cell::new(0), owes_first }
     }
 
     /// Waits until the client should start its next operations. Returns their planned start time,
@@ -148,7 +151,7 @@ impl Client {
     /// Otherwise the operations with the longest latency would be missing from the result.
     pub(crate) async fn next(&mut self) -> Option<u64> {
         self.open.set(0);
-        if self.has_ended() {
+        if !std::mem::take(&mut self.owes_first) && self.has_ended() {
             return None;
         }
         let start_ns = match &mut self.schedule {
@@ -167,6 +170,7 @@ impl Client {
     /// Like `next`, for a client that publishes. It also waits for one permit for each delivery of
     /// its batch. The receivers return the permits.
     pub(crate) async fn next_deliveries(&mut self) -> Option<u64> {
+        let is_first = self.owes_first;
         let start_ns = self.next().await?;
         // Without a rate, the batch starts only when it has its permits. So if the run ends before
         // that, the batch must not count as operations without a reply.
@@ -180,7 +184,7 @@ impl Client {
         if self.is_paced() {
             return Some(start_ns);
         }
-        if self.shared.is_over() {
+        if !is_first && self.shared.is_over() {
             self.shared.return_permits(self.batch);
             return None;
         }

@@ -1,7 +1,6 @@
 //! Runs `bench-client` from the command line, against real clusters.
 //!
-//! Short runs have a `--rate`, because its operations are sent also if the machine stalls for the
-//! whole run. The tests that freeze a server for a set time are in `alone/paused_server.rs`.
+//! The tests that freeze a server for a set time are in `alone/paused_server.rs`.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -74,6 +73,18 @@ fn every_workload_runs_without_errors_over_each_protocol() {
                 });
             }
         });
+    }
+}
+
+#[test]
+fn a_client_that_connects_after_the_end_of_the_run_still_measures_an_operation() {
+    let cluster = Cluster::start(1);
+    // Half of the clients of `queue` publish.
+    for (workload, least) in [("set", 32), ("lock", 32), ("queue --batch 1", 16)] {
+        let words = format!("{workload} --protocol library --clients 32 --seconds 0.001");
+        let results = results(&run(&mut bench(&cluster, &words), ""));
+        assert!(results["latencies"][0]["count"].as_u64() >= Some(least), "{words}: {results}");
+        assert_eq!(results["errors"], serde_json::json!({}), "{words}");
     }
 }
 
