@@ -4,6 +4,7 @@ A run that fails although none of its tests has failed, or that has no test, get
 """
 
 import json
+import os
 import re
 import shlex
 import subprocess
@@ -18,14 +19,17 @@ from xml.etree import ElementTree
 from outcomes import Outcome
 
 HERE = Path(__file__).resolve().parent
-TIME_LIMIT = "25m"
+WAIT_MINUTES = 45 if os.sched_getscheduler(0) == os.SCHED_IDLE else 0
+"""On two cores, the lane `compute` gets hardly any processor time until the other lanes have ended."""
+TIME_LIMIT = f"{25 + WAIT_MINUTES}m"
+TEST_LIMIT_MINUTES = 15 + WAIT_MINUTES
 FILES_AT_ONCE = 4
 """Tests with real nodes mostly wait."""
 NEXTEST_SETTINGS = """
 [profile.default]
 fail-fast = false
 status-level = "pass"
-slow-timeout = {{ period = "60s", terminate-after = 15 }}
+slow-timeout = {{ period = "60s", terminate-after = {minutes} }}
 junit.path = {path}
 """
 
@@ -81,7 +85,7 @@ def nextest(arguments: list[str]) -> list[Outcome]:
 
     with tempfile.TemporaryDirectory() as directory:
         report, settings = Path(directory, "junit.xml"), Path(directory, "nextest.toml")
-        settings.write_text(NEXTEST_SETTINGS.format(path=json.dumps(str(report))))
+        settings.write_text(NEXTEST_SETTINGS.format(path=json.dumps(str(report)), minutes=TEST_LIMIT_MINUTES))
         return _run(["cargo-nextest", "nextest", "run", f"--config-file={settings}", *arguments], read)
 
 
