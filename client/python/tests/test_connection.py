@@ -8,6 +8,8 @@ import unittest
 
 import quorate
 from nodes import PATIENCE, free_port, poll
+from quorate._io.dial import Dialer
+from quorate._io.threads import ThreadRuntime
 from quorate._protocol import frames
 
 from .support import NodeTest, in_thread, next_line, shared_node
@@ -29,6 +31,27 @@ class UnreachableTest(unittest.TestCase):
     def test_a_missing_ca_file_is_named(self) -> None:
         with self.assertRaisesRegex(quorate.UsageError, "cannot read the CA file 'missing"):
             quorate.Client("quorates://127.0.0.1", ca_file="missing")
+
+
+class BackgroundThreadTest(unittest.TestCase):
+    def test_it_parks_if_the_client_becomes_idle_just_before_its_poll(self) -> None:
+        is_driver = threading.Event()
+
+        class LateRuntime(ThreadRuntime):
+            def _turn_in_background(self) -> None:
+                is_driver.set()
+                poll("a caller that waits for this thread", lambda: self._waiting_for_park)
+                super()._turn_in_background()
+
+        runtime = LateRuntime(Dialer(False, None))
+        self.addCleanup(runtime.close)
+        with runtime.mutex:
+            runtime.background_users = 1
+            runtime.attend()
+        self.assertTrue(is_driver.wait(PATIENCE))
+        runtime.background_users = 0
+        runtime.let_threads_rest()
+        self.assertTrue(runtime._is_at_rest())
 
 
 class ConnectionTest(NodeTest):

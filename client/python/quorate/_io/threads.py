@@ -211,7 +211,8 @@ class ThreadRuntime(Runtime):
                 return
             self._waiting_for_park.append(parked := ThreadEvent())
             self._wake_background()
-            self._wake_driver()
+            # `_wake_driver` would miss a thread that is about to poll.
+            self._send_wake_up()
             thread = self._thread
         parked.block(clock() + _PARKS_WITHIN)
         with self.mutex:
@@ -305,7 +306,7 @@ class ThreadRuntime(Runtime):
                 if not is_parked and not has_turn:
                     self._step_down(me)
                 elif not is_parked and (self._driver is None or self._is_driver_gone()):
-                    self._driver = me
+                    self._driver, self._polled_at = me, now
                 self._is_dozing = bool(has_turn) and not is_parked and self._driver != me
                 self._release_waiting_for_park()
                 if is_parked and _is_uwsgi_master():
