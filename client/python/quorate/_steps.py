@@ -176,7 +176,7 @@ class Steps:
         """Does the work of a call, unless its value is stored."""
         if refusal := self._begin_call(names):
             await self._refuse(refusal)
-        caught, working = self._failures and dict(self._failures), None
+        caught, working = self._failures.copy(), None
         try:
             if not self._store.is_loaded:
                 await self._in_turn(self._load)

@@ -3,11 +3,15 @@
 import asyncio
 import math
 import sys
+import threading
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from unittest import mock
 
 import quorate
 from nodes import PATIENCE, poll
+from quorate._steps import Steps
 
 from .support import NodeTest
 
@@ -30,6 +34,38 @@ class StepTest(NodeTest):
         )
         self.start_worker(worker)
         self.assertEqual((handle.result(PATIENCE), self.q.get(self.name), runs), ([1], b"1", [1]))
+
+    def test_a_call_does_not_store_a_failure_that_came_after_its_beginning(self) -> None:
+        is_running, may_fail, begin_work = threading.Event(), threading.Event(), Steps._begin_work
+
+        def ship() -> str:
+            if is_running.is_set():
+                return "shipped"
+            is_running.set()
+            may_fail.wait(PATIENCE)
+            raise quorate.Reject("no truck")
+
+        @self.q.worker(self.name)
+        def worker(job: quorate.Job) -> object:
+            def begin_after_the_step(steps: Steps, kind: str) -> None:
+                if kind == "spawn":
+                    may_fail.set()
+                    shipping.exception(PATIENCE)
+                begin_work(steps, kind)
+
+            with ThreadPoolExecutor() as pool, mock.patch.object(Steps, "_begin_work", begin_after_the_step):
+                shipping = pool.submit(job.step, "ship", ship)
+                is_running.wait(PATIENCE)
+                job.spawn("mail", f"{self.name}:mails", "")
+                return shipping.result()
+
+        self.q.configure_topic(self.name, max_failures=1)
+        handle = self.q.submit(self.name, "")
+        worker.run_until_empty()
+        self.assertRaisesRegex(quorate.JobFailedError, "'ship' has failed: no truck", handle.result)
+        handle.retry()
+        worker.run_until_empty()
+        self.assertEqual(handle.result(PATIENCE), "shipped")
 
     def test_a_cancellation_can_take_the_children_along(self) -> None:
         @self.q.worker(self.name)
