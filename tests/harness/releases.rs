@@ -38,6 +38,8 @@ pub const LEVEL_4: &str = "0.4.0";
 pub const LEVEL_4_COMMIT: &str = "f53ea49e";
 /// The release with feature level 5.
 pub const LEVEL_5: &str = "0.5.0";
+/// The commit of that release.
+pub const LEVEL_5_COMMIT: &str = "ba99c3b4";
 /// The feature level of the present programs.
 pub const NEWEST: u64 = FeatureLevel::NEWEST.0 as u64;
 

@@ -1,9 +1,10 @@
 """Passes jobs with steps through the libraries of a release and the present ones.
 
-Usage: shared_steps.py SERVER TREE TREE
+Usage: shared_steps.py SERVER TREE TREE SCENARIOS
 
-.ci/released-clients makes the trees. Both have the scenarios of the release, whose README describes
-the drivers. One has the libraries of the release, and the other one the present libraries.
+.ci/released-clients makes the trees. Both have the scenarios of the release in their directory
+SCENARIOS, whose README describes the drivers. One has the libraries of the release, and the other
+one the present libraries.
 
 The libraries take turns. Each replays what the earlier ones have stored, runs two steps, spawns a
 child for the next one, and waits for a signal. One job ends in each turn, and its result shows what
@@ -15,8 +16,9 @@ import sys
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-SERVER, RELEASED, PRESENT = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3])
-sys.path.insert(0, str(RELEASED / "tests" / "scenarios"))
+SERVER = sys.argv[1]
+RELEASED, PRESENT, SCENARIOS = map(Path, sys.argv[2:])
+sys.path.insert(0, str(RELEASED / SCENARIOS))
 
 from driver import Driver  # noqa: E402
 from nodes import Cluster, fields, poll, release_ports  # noqa: E402
@@ -30,7 +32,7 @@ def driver_commands() -> dict[str, list[str]]:
     commands = {}
     for language in ("python_blocking", "typescript", "python_asyncio", "go"):
         for version, tree in (("released", RELEASED), ("present", PRESENT)):
-            source = tree / "tests" / "scenarios" / "drivers" / language
+            source = tree / SCENARIOS / "drivers" / language
             commands[f"{version}-{language}"] = {
                 "typescript": ["node", f"{source}.mjs"],
                 "go": [str(tree / "programs" / "scenario-driver-go")],
