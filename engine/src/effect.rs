@@ -272,7 +272,8 @@ pub enum Input {
     /// The cache leases and notifications of writes that the node needs from now on for clients
     /// with CLIENT TRACKING.
     Track(Tracked),
-    /// The client had ended its side of a connection before the node read the next requests.
+    /// The client has ended its side of a connection. Requests that it sent before may follow. The
+    /// engine closes an ordered connection as soon as its next reply depends on a wait.
     InputEnded { conn: u64, end: InputEnd },
     /// A client has disconnected.
     Disconnected {
@@ -491,7 +492,7 @@ pub enum Effect {
     Close {
         /// The number of the client connection.
         conn: u64,
-        /// The text for the client.
+        /// The text for the client. If it is empty, the client gets no error.
         reason: String,
     },
     /// The new list of cluster members, after a change.

@@ -64,6 +64,7 @@ pub(super) struct Connection {
     /// The requests that CANCEL has named, each with the time of the next `Work::Cancel`.
     cancelled: BTreeMap<u64, u64>,
     presence: Presence,
+    has_input_ended: bool,
     last_request: u64,
     order: Order,
     window: WindowShare,

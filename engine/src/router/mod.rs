@@ -75,6 +75,8 @@ pub struct Router {
     checked_per_tick: usize,
     /// Connections whose pending requests may have waited for a reply that has just come.
     completed: Vec<u64>,
+    /// Connections whose input has ended, and which may have begun to wait.
+    half_closed: Vec<u64>,
     sweep: Sweep,
     /// The latest losses that clients were told about: the connection, and the token and name of a
     /// lock, or the id, topic and group of a job.
@@ -111,6 +113,7 @@ impl Router {
             next_checked: 0,
             checked_per_tick: 0,
             completed: Vec::new(),
+            half_closed: Vec::new(),
             sweep: Sweep::default(),
             reported_losses: BTreeSet::new(),
             arrived: ArrivedPushes::default(),
@@ -303,7 +306,7 @@ impl Router {
         conn.close(&mut self.ctx)
     }
 
-    /// Called before `disconnected` if the connection ends because of this node.
+    /// Called before `disconnected`.
     pub(crate) fn withdraw_unanswered(&mut self, conn_number: u64) {
         if let Some(conn) = self.connections.get(&conn_number) {
             conn.withdraw_unanswered(&mut self.ctx);
@@ -314,7 +317,20 @@ impl Router {
     pub(crate) fn input_ended(&mut self, now: u64, conn_number: u64, end: InputEnd) {
         if let Some(conn) = self.connections.get_mut(&conn_number) {
             conn.input_ended(end, self.standstill.is_recent(now));
+            self.half_closed.push(conn_number);
         }
+    }
+
+    /// Closes a connection that waits although its client may have gone, and returns its number.
+    /// The caller must treat it as disconnected at once, so that it acquires nothing more.
+    pub(crate) fn close_abandoned_wait(&mut self) -> Option<u64> {
+        while let Some(number) = self.half_closed.pop() {
+            if self.connections.get(&number).is_some_and(|conn| conn.is_waiting()) {
+                self.ctx.output.effects.push(Effect::Close { conn: number, reason: String::new() });
+                return Some(number);
+            }
+        }
+        None
     }
 
     /// Returns true if a client had a reason to leave this node: it stood still, or is cut off.
@@ -372,6 +388,9 @@ impl Router {
         let source = if self.standstill.is_recent(now) { conn.detached_source(key.1) } else { None };
         let earlier_effects = self.ctx.output.effects.len();
         conn.receive(now, answer, &mut self.ctx);
+        if conn.has_input_ended() {
+            self.half_closed.push(key.0);
+        }
         let is_reply = |effect: &mut Effect| matches!(effect, Effect::Reply { request, reply: Reply::Array(_), .. } if *request == key.1);
         if let Some(source) = source
             && let Some(Effect::Reply { reply, .. }) =
@@ -447,6 +466,9 @@ impl Router {
             conn.time_out_sent(now, &mut self.ctx);
             conn.time_out_pending(now, &mut self.ctx);
             conn.repeat_cancels(now, &mut self.ctx);
+            if conn.has_input_ended() {
+                self.half_closed.push(number);
+            }
             if conn.shrink_if_idle() {
                 self.busy.remove(&number);
             }

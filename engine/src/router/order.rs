@@ -172,6 +172,10 @@ impl Order {
         self.blocking.is_some_and(|blocking| blocking.request == id)
     }
 
+    pub(super) fn is_confirmed_wait(&self, id: u64) -> bool {
+        self.blocking.is_some_and(|blocking| blocking.request == id && blocking.is_confirmed)
+    }
+
     fn blocking_before(&self, id: u64, bug: ActiveBug) -> Option<Blocking> {
         self.blocking.filter(|blocking| blocking.request <= id || bug.is(Bug::WaitHoldsEarlierCommands))
     }

@@ -15,8 +15,8 @@
 //!   WAIT, the connection stores up to `READ_AHEAD_BYTES_MAX` bytes of further requests. Otherwise
 //!   a client that has gone could hold its locks for minutes.
 //! - If the client closes only its sending side (`nc -N`), or if the node stops, earlier requests
-//!   still get their replies. Blocking requests do not: LOCK or FETCH must not acquire anything for
-//!   a client that has gone.
+//!   still get their replies. Blocking requests do not wait, because LOCK or FETCH must not acquire
+//!   anything for a client that has gone. A text client still gets a result that exists already.
 //! - After an error that closes the connection, it ends at a deadline, whatever the client does.
 
 use std::io;
@@ -38,7 +38,7 @@ use super::login::{Login, Penalty};
 use super::memory::{ConnectionMemory, Usage, Verdict, log_unread_output};
 use super::meter::Meter;
 use super::node_handle::NodeHandle;
-use super::pipeline::{Pipeline, RequestClass, Response};
+use super::pipeline::{Pipeline, ReplyOrder, RequestClass, Response};
 use super::request_reader::{InvalidRequest, RequestReader};
 use super::session::{Handled, Session, Unanswered};
 use super::stream::{ReadResult, Stream};
@@ -301,10 +301,15 @@ impl<S: Session, T: Stream> Connection<S, T> {
     }
 
     /// Called when the client has closed its sending side. The requests that were not decoded yet
-    /// are still answered, unless they follow a blocking request.
+    /// are still answered, unless they follow a request that waits.
     fn input_ended(&mut self) {
         self.reading = Reading::OnDemand;
-        if self.pipeline.is_closed() || self.pipeline.blocking_requests() > 0 || self.may_decode() {
+        let is_text = S::REPLY_ORDER == ReplyOrder::AsRequested;
+        if is_text {
+            self.pipeline.report_input_end(self.node.conn, &self.node.shared.engine_queue);
+        }
+        let has_left_wait = !is_text && self.pipeline.blocking_requests() > 0;
+        if self.pipeline.is_closed() || has_left_wait || self.may_decode() {
             self.stop_reading();
         }
     }
@@ -451,6 +456,10 @@ impl<S: Session, T: Stream> Connection<S, T> {
         for out in outs {
             self.pushed_bytes += out.pushed_bytes();
             match out {
+                Output::Close(why) if why.is_empty() => {
+                    self.pipeline.note_abandoned_wait();
+                    self.stop_reading();
+                }
                 Output::Close(why) => self.close_with_error(Code::Err, why, Unanswered::Abandon),
                 Output::Kill => return Err(killed()),
                 Output::Reply(id, reply)

@@ -123,6 +123,8 @@ pub(super) struct Pipeline<C> {
     /// The expected size of the next reply that may be large.
     reply_estimate_bytes: usize,
     is_known_to_engine: bool,
+    /// True if the engine will close the connection instead of letting a request wait.
+    has_reported_end: bool,
     is_closed: bool,
 }
 
@@ -145,6 +147,7 @@ impl<C> Pipeline<C> {
             batch_bytes: 0,
             reply_estimate_bytes: VALUE_MAX,
             is_known_to_engine: false,
+            has_reported_end: false,
             is_closed: false,
         }
     }
@@ -181,7 +184,9 @@ impl<C> Pipeline<C> {
     /// Returns true if a reply will come without waiting for a blocking request.
     pub(super) fn expects_reply(&self) -> bool {
         match self.reply_order {
-            ReplyOrder::AsRequested => self.pending.front().is_some_and(|first| !first.is_blocking),
+            ReplyOrder::AsRequested => {
+                self.pending.front().is_some_and(|first| !first.is_blocking || self.has_reported_end)
+            }
             ReplyOrder::Any => self.pending.len() > self.totals.blocking_requests,
         }
     }
@@ -330,6 +335,19 @@ impl<C> Pipeline<C> {
             engine_queue.post(Input::InputEnded { conn, end }, 64);
         }
         engine_queue.post(Input::Requests { conn, requests }, std::mem::take(&mut self.batch_bytes));
+    }
+
+    /// Called when the client has closed its sending side. Only the engine knows whether a blocking
+    /// request must really wait, so it decides on these.
+    pub(super) fn report_input_end(&mut self, conn: u64, engine_queue: &EngineQueue) {
+        if self.totals.blocking_requests > 0 && !std::mem::replace(&mut self.has_reported_end, true) {
+            engine_queue.post(Input::InputEnded { conn, end: InputEnd::Closed }, 64);
+        }
+    }
+
+    /// Called when the engine has given up the connection, because its first request waits.
+    pub(super) fn note_abandoned_wait(&mut self) {
+        self.has_reported_end = false;
     }
 
     /// Removes a request that the engine has answered. Returns `None` if it was abandoned.

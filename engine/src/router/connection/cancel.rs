@@ -84,10 +84,23 @@ impl Connection {
     /// A client that has closed its side may still read, as `nc -N` does. But if a library has done
     /// so during a standstill of this node, then it has turned to another node.
     pub(in crate::router) fn input_ended(&mut self, end: InputEnd, has_stood_still: bool) {
+        self.has_input_ended = true;
         let has_left = end == InputEnd::Reset || (has_stood_still && !self.order.is_ordered);
         if has_left && self.presence == Presence::Present {
             self.presence = Presence::Left;
         }
+    }
+
+    pub(in crate::router) fn has_input_ended(&self) -> bool {
+        self.has_input_ended
+    }
+
+    /// Returns true if the next reply depends on a lock, a message or a change that does not exist.
+    pub(in crate::router) fn is_waiting(&self) -> bool {
+        self.requests.first_key_value().is_some_and(|(id, request)| {
+            self.order.is_confirmed_wait(*id)
+                && request.parts.iter().any(|part| part.work.op().is_some_and(Op::is_cancellable))
+        })
     }
 
     /// Closes the connection if a request would acquire something for a client

@@ -192,9 +192,8 @@ impl Connection {
             let Some(reply) = self.reply_by_kind(id, ctx) else { return };
             reply
         };
-        if matches!(reply, Reply::Error(_)) {
-            self.withdraw_failed(id, ctx);
-        }
+        let reply =
+            if matches!(reply, Reply::Error(_)) { self.withdraw_failed(id, reply, ctx) } else { reply };
         let effects = &mut ctx.output.effects;
         let is_first = self.requests.first_key_value().is_some_and(|(first, _)| *first == id);
         if self.order.is_ordered && (!is_first || self.pending.first() == Some(id)) {

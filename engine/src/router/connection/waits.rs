@@ -18,18 +18,19 @@
 //! - If the client of a waiting LOCK or FETCH gets an error although the request may be in the log,
 //!   the request is withdrawn. Otherwise it would keep a lock or a job of which no client knows.
 
+use alloc::format;
 use quorate_protocol::cache::CacheClaim;
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{
     CancelledRequest, ForwardedRequest, Principal, Response, WithdrawnRequest, Work,
 };
-use quorate_protocol::reply::Reply;
+use quorate_protocol::reply::{Code, Reply};
 
 use super::Connection;
 use crate::deliberate_bugs::Bug;
 use crate::router::context::Context;
-use crate::router::pending_request::{Part, PartState, Sent, ShardWait};
+use crate::router::pending_request::{Part, PartState, Sent, ShardWait, in_doubt};
 
 impl Connection {
     /// Asks the leaders about the waits whose replies may have been lost.
@@ -104,17 +105,26 @@ impl Connection {
         }
     }
 
-    /// Withdraws a request whose client gets an error, if it may wait in its shard.
-    pub(super) fn withdraw_failed(&self, id: u64, ctx: &mut Context) {
-        if let [part] = &self.requests[&id].parts[..]
-            && part.maybe_applied
-        {
-            self.withdraw(id, part, ctx);
+    /// Withdraws a request whose client gets an error, if it may wait in its shard. Returns the
+    /// error for the client.
+    pub(super) fn withdraw_failed(&self, id: u64, error: Reply, ctx: &mut Context) -> Reply {
+        let [part] = &self.requests[&id].parts[..] else { return error };
+        let is_withdrawn = part.maybe_applied && self.withdraw(id, part, ctx);
+        if !is_withdrawn || error != in_doubt() {
+            return error;
         }
+        let advice = match part.work.op() {
+            Some(Op::Lock(_)) => "repeat the LOCK, even if LOCKINFO or KEEPALIVE shows the lock",
+            _ => "repeat the FETCH",
+        };
+        let text = format!(
+            "the leader did not reply; the command may or may not take effect, and the node withdraws it; {advice}"
+        );
+        Reply::error(Code::InDoubt, text)
     }
 
-    /// Called if the connection ends because of its node. Its end releases only what it owns. A
-    /// request of a client session goes on, because its client repeats it on another connection.
+    /// Called when the connection ends, which releases only what it owns. A request of a client
+    /// session goes on, because its client repeats it on another connection.
     pub(in crate::router) fn withdraw_unanswered(&self, ctx: &mut Context) {
         for (&id, request) in self.requests.range(..).filter(|(_, request)| request.client.is_none()) {
             let [part] = &request.parts[..] else { continue };
@@ -129,16 +139,18 @@ impl Connection {
         }
     }
 
-    fn withdraw(&self, id: u64, part: &Part, ctx: &mut Context) {
+    /// Returns false if the request is not one that waits.
+    fn withdraw(&self, id: u64, part: &Part, ctx: &mut Context) -> bool {
         let lock = match part.work.op() {
-            _ if ctx.bug.is(Bug::FailedWaitKept) => return,
+            _ if ctx.bug.is(Bug::FailedWaitKept) => return false,
             Some(Op::Lock(op)) if op.wait > 0 => Some((op.name.clone(), op.owner.clone())),
             Some(Op::Fetch(op)) if op.block > 0 => None,
-            _ => return,
+            _ => return false,
         };
         let usage = self.order.shards.get(part.shard).expect("a request was sent to the shard");
         let conn = ctx.conn_id(self.number, usage.session);
         let request = CancelledRequest { conn, request: id, client: self.requests[&id].client };
         ctx.output.withdrawals.push((part.shard, WithdrawnRequest { request, lock }));
+        true
     }
 }
