@@ -540,6 +540,20 @@ bugs! {
     GrandchildrenOverlooked,
     /// QREMOVE CHILDREN also removes dead letters.
     RemovalTakesDeadChildren,
+    /// The time of a job's key begins when the job becomes a dead letter.
+    JobKeyEndsWithDeath,
+    /// The key of a job stays for ever.
+    JobKeyNeverEnds,
+    /// A node serves the key of a job from its cache after the key has expired.
+    BoundKeyCachedForever,
+    /// The keys of ended jobs stay while their room is needed.
+    SpareKeysKept,
+    /// Jobs go to the consumers on a node that the leader does not reach.
+    UnreachedNodeServed,
+    /// The consumers of a node that is back get no jobs.
+    UnreachedForever,
+    /// After the restart of a node, its former locks end at once only in shard 0.
+    FormerSessionsKept,
 
     // The following bugs are in the simulator's copy of the server's code for CLIENT TRACKING.
     /// A node drops a key from its cache, but sends no invalidation to its clients, which may still

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use quorate_protocol::acl::User;
 pub use quorate_protocol::command::NodeCommand;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::id::{ClientId, ClientSeq, Index, NodeId, ShardId};
+use quorate_protocol::id::{Boot, ClientId, ClientSeq, Index, NodeId, ShardId};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 pub use quorate_protocol::members::MemberList;
 use quorate_protocol::op::Op;
@@ -284,6 +284,7 @@ pub enum Input {
     /// the connection.
     Greeted {
         peer: NodeId,
+        boot: Boot,
         /// The highest feature level to which the other node lets the cluster rise.
         allowed: FeatureLevel,
     },

@@ -18,14 +18,15 @@ use alloc::collections::btree_map::Entry;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::id::{ClientId, ConnId, SessionId, ShardId};
+use quorate_protocol::id::{Boot, ClientId, ConnId, SessionId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::peer::{ClientReport, OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
 
-use crate::deliberate_bugs::ActiveBug;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, ReleaseOutcome};
 use crate::journal::Meta;
 use crate::release_reports::ReleaseReports;
@@ -87,6 +88,8 @@ pub(crate) struct NodeSessions {
     /// The shards that have not answered a `ClientReport`. A second one could overtake it.
     reporting: ShardSet,
     releases: ReleaseReports,
+    /// The shards that must still be told to end the session of the node's former process.
+    untold_shards: Range<u16>,
     /// The wall clock minus the time of the node.
     wall_offset_ms: i64,
     renunciation: Renunciation,
@@ -103,6 +106,7 @@ impl NodeSessions {
     #[must_use]
     pub(crate) fn new(meta: &Meta, client_address: String, level: FeatureLevel, bug: ActiveBug) -> Self {
         let Meta { node, identity, boot, .. } = *meta;
+        let has_restarted = boot > Boot(1) && !bug.is(Bug::FormerSessionsKept);
         Self {
             open_request: OpenSession { node, identity, boot, level, client_address },
             cluster_level: FeatureLevel::FIRST,
@@ -111,6 +115,7 @@ impl NodeSessions {
             client_reports: 0,
             reporting: ShardSet::default(),
             releases: ReleaseReports::default(),
+            untold_shards: 1..if has_restarted { meta.shards } else { 1 },
             wall_offset_ms: 0,
             renunciation: Renunciation::None,
             is_announcing: false,
@@ -161,11 +166,25 @@ impl NodeSessions {
             }
         }
         self.users.announce_validity(fx);
+        self.end_former_sessions();
         self.releases.add_withdrawals(router);
         is_urgent |= !self.releases.is_empty() && self.releases.send(now, self.cluster_level, router);
         is_urgent |= router.has_resumed_clients() && self.renew_resumed_clients(now, router);
         is_urgent |= self.cluster_level.has(LevelChange::Users) && self.users.send_request(now, router);
         is_urgent
+    }
+
+    /// Waits for the session in shard 0, because a process that shard 0 refuses must end no locks.
+    fn end_former_sessions(&mut self) {
+        if !self.untold_shards.is_empty()
+            && self.cluster_level.has(LevelChange::FormerSessionsEnded)
+            && self.reported_level().is_some()
+        {
+            let OpenSession { node, boot, .. } = self.open_request;
+            for shard in self.untold_shards.by_ref() {
+                self.releases.add(ShardId(shard), Release::FormerProcess(node, boot));
+            }
+        }
     }
 
     /// Returns true if it has sent a request.

@@ -94,6 +94,7 @@ fn work_for(release: &Release, level: FeatureLevel) -> Option<Work> {
             Some(Work::AbortConn(*conn))
         }
         Release::Connection(conn, _) => Some(Work::CloseConn(*conn)),
+        Release::FormerProcess(node, boot) => Some(Work::EndFormerSession((*node, *boot))),
         Release::Request(withdrawn) if level.has(LevelChange::FailedWaitsWithdrawn) => {
             Some(Work::Withdraw(withdrawn.clone()))
         }

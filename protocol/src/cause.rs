@@ -200,6 +200,7 @@ pub const UNKNOWN_TO_OLD_NODES: &[(FeatureLevel, &[&str])] = &[
             "syntax error: unknown option 'WORKER'; usage: SUB",
         ],
     ),
+    (FeatureLevel(6), &["syntax error: unknown option 'JOB'; usage: SET"]),
 ];
 
 fn begins_with(text: &str, pattern: &str) -> bool {

@@ -197,6 +197,14 @@ pub enum LevelChange {
     KnownEntriesSkipped,
     /// The node of a subscriber returns the messages that were lost on their way (`TrackedPush`).
     LostPushesReturned,
+
+    /// SET has the option JOB.
+    JobKeys,
+    /// The consumers on a node that the leader does not reach get no messages
+    /// (`Work::SetUnreached`). A waiting FETCH with DETACHED follows its client session.
+    UnreachedPassedOver,
+    /// A node that has restarted ends its former session in each shard (`Work::EndFormerSession`).
+    FormerSessionsEnded,
 }
 
 impl LevelChange {
@@ -280,6 +288,7 @@ impl LevelChange {
             | Self::TtlEndsByGroup
             | Self::JobsWaitForRoom
             | Self::FailedWaitsWithdrawn => FeatureLevel(5),
+            Self::JobKeys | Self::UnreachedPassedOver | Self::FormerSessionsEnded => FeatureLevel(6),
         }
     }
 }
@@ -288,7 +297,7 @@ impl FeatureLevel {
     /// The level with which the log of a shard begins.
     pub const FIRST: Self = Self(1);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self(5);
+    pub const NEWEST: Self = Self(6);
 
     /// Returns true if the change is in effect at this level.
     #[must_use]

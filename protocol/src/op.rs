@@ -48,8 +48,8 @@ pub use jobs::{
 };
 pub use keys::{
     Append, BitCount, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV,
-    GetBit, GetEx, GetRange, Incr, IncrByFloat, KeyType, MSet, Moment, Only, Rename, Scan, ScanScope, Set,
-    SetBit, SetRange, Ttl, When,
+    GetBit, GetEx, GetRange, Incr, IncrByFloat, JobRef, JobSet, KeyType, MSet, Moment, Only, Rename, Scan,
+    ScanScope, Set, SetBit, SetRange, Ttl, When,
 };
 pub use list_page::{ListCursor, ListPage};
 pub use locks::{Downgrade, KeepAlive, ListLocks, Lock, LockMode, Renew, Unlock};

@@ -162,6 +162,10 @@ wire_enum! {
         /// Takes back a LOCK or FETCH whose client has got an error: ends its wait, or releases
         /// what it has got. Returns OK.
         Withdraw(withdrawn: Box<WithdrawnRequest>) = 28,
+        /// Replaces the list of the node sessions whose consumers get no messages. Returns OK.
+        SetUnreached(sessions: Vec<(NodeId, SessionId)>) = 29,
+        /// Ends the session of a node if an earlier start than this one has opened it. Returns OK.
+        EndFormerSession(process: (NodeId, Boot)) = 30,
     }
 }
 
@@ -235,6 +239,8 @@ impl Work {
             Self::Cancel(_) | Self::CancelFill(_) => LevelChange::CancelledWaits.level(),
             Self::Withdraw(_) => LevelChange::FailedWaitsWithdrawn.level(),
             Self::CloseClient(_) => LevelChange::MoreClientSessions.level(),
+            Self::SetUnreached(_) => LevelChange::UnreachedPassedOver.level(),
+            Self::EndFormerSession(_) => LevelChange::FormerSessionsEnded.level(),
             _ => FeatureLevel::FIRST,
         }
     }

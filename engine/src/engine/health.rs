@@ -24,7 +24,7 @@ use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::health::{HealthReport, Impairment, ReplicaHealth};
-use quorate_protocol::id::{NodeId, Replica, ShardId};
+use quorate_protocol::id::{Boot, NodeId, Replica, ShardId};
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{LedShard, LinkFrame, RaftFrame};
 
@@ -36,6 +36,7 @@ use crate::consensus::{is_heartbeat_answer, is_of_leader};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Side, TICK};
 use crate::journal::Meta;
+use crate::shard::ReachedNodes;
 use crate::timing::Timing;
 use contacts::{Contacts, Fault};
 use disk_speed::DiskSpeed;
@@ -184,6 +185,10 @@ impl HealthWatch {
             Side::Reached => drop(self.reports.remove(&peer)),
             Side::Opener => self.has_news |= is_open,
         }
+    }
+
+    pub(super) fn note_greeting(&mut self, from: NodeId, boot: Boot) {
+        self.contacts.note_greeting(from, boot);
     }
 
     pub(super) fn note_clone(&mut self, node: NodeId) {
@@ -361,6 +366,16 @@ impl HealthWatch {
 
     pub(super) fn hears(&self, node: NodeId) -> bool {
         node == self.me || self.contacts.is_heard(self.awake_us, node)
+    }
+
+    pub(super) fn reached_nodes(&self, own_boot: Boot) -> ReachedNodes {
+        let is_deaf =
+            |node: NodeId| self.reports.get(&node).is_some_and(|report| report.silent.contains(&self.me));
+        self.contacts
+            .served(self.awake_us)
+            .filter(|(node, _)| !is_deaf(*node))
+            .chain([(self.me, own_boot)])
+            .collect()
     }
 
     pub(super) fn reach(&self, node: NodeId) -> Reach {

@@ -19,12 +19,14 @@ impl Engine {
         fx.extend(warnings.into_iter().flatten().map(warning));
         let timing = self.choose_timing(now, fx);
         let is_heartbeat_due = self.ticks.is_multiple_of(HEARTBEAT_TICKS as u64);
+        let reached = self.health.reached_nodes(self.meta.boot);
         for (_, shard) in self.shards.iter_mut() {
             let consensus = shard.consensus();
             if consensus.role() == Role::Candidate && self.health.needs_slow_vote(&consensus.conf().voters) {
                 shard.await_slow_votes();
             }
             shard.tick(now, is_heartbeat_due, timing);
+            shard.log_unreached(now, &reached);
         }
         // All shards must check their deadlines.
         self.shards.wake_all(self.shards.ids());

@@ -4,7 +4,7 @@ use alloc::format;
 
 use bytes::Bytes;
 use quorate_protocol::cache::Grant;
-use quorate_protocol::op::{FencedSet, Op};
+use quorate_protocol::op::{FencedSet, JobSet, Op};
 use quorate_protocol::peer::{GrantedBatch, Work};
 use quorate_protocol::reply::Reply;
 
@@ -30,7 +30,10 @@ pub(super) fn fill_cache(
         (Op::HashRead(read), Reply::Bulk(stored)) => {
             (&read.key, (!stored.is_empty()).then(|| stored.clone()))
         }
-        (Op::Set(set) | Op::FencedSet(FencedSet { set, .. }), Reply::Status(_)) => {
+        (
+            Op::Set(set) | Op::FencedSet(FencedSet { set, .. }) | Op::JobSet(JobSet { set, .. }),
+            Reply::Status(_),
+        ) => {
             // The version is 0 if the write set an expiry time in the past. The key then does not
             // exist.
             (&set.key, (grant.version > 0).then(|| set.value.clone()))

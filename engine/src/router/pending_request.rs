@@ -5,7 +5,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
-use quorate_protocol::id::{ClientId, ClientSeq, ConnId, Index, NodeId, SessionId, ShardId, Term};
+use quorate_protocol::id::{Boot, ClientId, ClientSeq, ConnId, Index, NodeId, SessionId, ShardId, Term};
 use quorate_protocol::limits::REDRIVE_TIMEOUT;
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::op::{Group, Op, shard_of_key};
@@ -52,6 +52,8 @@ pub enum InternalRequest {
 pub enum Release {
     Connection(ConnId, EndedBy),
     Request(Box<WithdrawnRequest>),
+    /// All connections that this node had before this start.
+    FormerProcess(NodeId, Boot),
 }
 
 /// What the node knows of a request that has begun to wait in its shard (`connection/waits.rs`).

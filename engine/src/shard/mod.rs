@@ -55,6 +55,7 @@ use checkpoints::Checkpoints;
 pub(crate) use config::{MemoryLimit, ReplicaConfig};
 use file_queue::FileQueue;
 use footprint::Footprint;
+pub(crate) use leader::ReachedNodes;
 use leader::{Context, Leader};
 pub(crate) use load::{LoadError, LoadedReplica};
 use load::{check_entry, copy_newest, load_snapshot};
@@ -316,6 +317,13 @@ impl Shard {
         }
         self.may_have_lost_pushes = true;
         self.output.break_pushes(self.applied.index);
+    }
+
+    /// Called in each tick, and before the first commands of a new leader.
+    pub(crate) fn log_unreached(&mut self, now: u64, reached: &ReachedNodes) {
+        if let Some((leader, cx)) = self.leader(now) {
+            leader.log_unreached(&cx, reached);
+        }
     }
 
     pub(crate) fn set_link_full(&mut self, node: NodeId, is_full: bool) {

@@ -15,6 +15,7 @@ pub mod activity;
 pub mod command_batch;
 pub mod dedup;
 pub mod inventory;
+pub(crate) mod job_keys;
 pub mod keys;
 pub(crate) mod list_page;
 pub mod locks;
@@ -155,6 +156,11 @@ impl State {
         self.sessions.last_client_id()
     }
 
+    /// Returns true if the node session of a connection has not ended.
+    pub(crate) fn has_session(&self, conn: &ConnId) -> bool {
+        self.sessions.is_live(conn)
+    }
+
     pub(crate) fn client_session_count(&self) -> usize {
         self.sessions.client_count()
     }
@@ -274,6 +280,9 @@ impl State {
             self.end_client(ctx, client, out);
         }
         self.locks.expire(ctx, budget, out);
+        let mut half = budget.split_off_half();
+        self.release_job_keys(ctx, &mut half);
+        budget.join(half);
         self.queues.expire(ctx, self.keys.clock(), |conn| self.sessions.is_live(conn), budget, out);
         let before = self.keys.len();
         self.keys.expire(ctx, budget, out);
@@ -382,7 +391,15 @@ impl State {
     /// Applies one command of a log entry.
     pub fn apply(&mut self, ctx: &Ctx, requester: &Requester, work: Work, out: &mut Outcomes) {
         let reply = match work {
-            Work::Op(op) => return self.apply_op(ctx, requester, op, out),
+            Work::Op(op) => {
+                // A few keys need no further log entry. Many must not slow each command down.
+                let has_backlog = self.queues.jobs_with_keys().first_ended().is_some();
+                self.apply_op(ctx, requester, op, out);
+                if !has_backlog {
+                    self.release_job_keys(ctx, &mut WorkBudget::of_command());
+                }
+                return;
+            }
             Work::OpenSession(open) => self.open_session(ctx, open, out),
             Work::Renew(renewal) => Reply::Int(i64::from(self.renew(ctx, &renewal))),
             Work::ReportClients(report) => Reply::Int(i64::from(self.sessions.apply_report(ctx, &report))),
@@ -406,6 +423,17 @@ impl State {
                 self.queues.hold_jobs(ctx, hold.map(|hold| *hold), out);
                 Reply::OK
             }
+            Work::SetUnreached(sessions) => {
+                self.queues.set_unreached(ctx, &sessions, out);
+                Reply::OK
+            }
+            Work::EndFormerSession((node, boot)) => {
+                if let Some(session) = self.sessions.end_if_before(node, boot) {
+                    self.end_session(ctx, node, session, out);
+                    out.push(session_end_notice(node, session.0));
+                }
+                Reply::OK
+            }
             Work::SetClock(unix_ms) => {
                 self.keys.set_clock(unix_ms);
                 self.queues.set_clock(ctx, unix_ms);
@@ -413,24 +441,9 @@ impl State {
             }
             Work::DropEvents(kept) => Reply::int(self.queues.drop_events(ctx, kept, out)),
             Work::Forget(node) => Reply::Int(i64::from(self.forget(ctx, node, out))),
-            Work::Move(member) => {
-                if let Some(membership) = &mut self.membership {
-                    membership.set_address(&member);
-                }
-                Reply::OK
-            }
-            Work::SetZone((node, zone)) => {
-                if let Some(membership) = &mut self.membership {
-                    membership.set_zone(node, zone.clone());
-                }
-                Reply::OK
-            }
-            Work::SetSettings((node, settings)) => {
-                if let Some(membership) = &mut self.membership {
-                    membership.set_settings(node, settings);
-                }
-                Reply::OK
-            }
+            Work::Move(member) => self.change_member(|it| it.set_address(&member)),
+            Work::SetZone((node, zone)) => self.change_member(|it| it.set_zone(node, zone)),
+            Work::SetSettings((node, settings)) => self.change_member(|it| it.set_settings(node, settings)),
             Work::Renounce(node) => {
                 let life = self.membership.as_mut().and_then(|membership| membership.renounce(node));
                 life.map_or(Reply::Nil, |life| Reply::int(u64::from(life)))
@@ -440,6 +453,13 @@ impl State {
             }
         };
         push_reply(out, *requester, reply);
+    }
+
+    fn change_member(&mut self, change: impl FnOnce(&mut Membership)) -> Reply {
+        if let Some(membership) = &mut self.membership {
+            change(membership);
+        }
+        Reply::OK
     }
 
     fn open_client(&mut self, ctx: &Ctx, user: Option<String>, out: &mut Outcomes) -> Reply {
@@ -490,6 +510,12 @@ impl State {
                 for op in &multi.commands.0 {
                     self.locks.move_notification(requester, op);
                 }
+            }
+            Work::Op(Op::Fetch(_))
+                if self.level.has(LevelChange::UnreachedPassedOver)
+                    && self.sessions.is_live(&requester.conn) =>
+            {
+                self.queues.move_detached_fetch(requester);
             }
             Work::Op(op) => self.locks.move_notification(requester, op),
             _ => {}
@@ -580,7 +606,14 @@ impl State {
                 push_reply(out, *requester, self.keys.apply(ctx, Op::FlushAll));
             }
             Op::DeleteScripts => push_reply(out, *requester, self.scripts.delete_all()),
-            key_write!() | key_read!() => push_reply(out, *requester, self.keys.apply(ctx, op)),
+            key_write!() | key_read!() => {
+                let of_job =
+                    if let Op::JobSet(op) = &op { Some((op.set.key.clone(), op.job.clone())) } else { None };
+                push_reply(out, *requester, self.keys.apply(ctx, op));
+                if let Some((key, job)) = of_job {
+                    self.tie_to_job(ctx, &key, Some(&job));
+                }
+            }
             Op::Multi(_) | leader_read!() | other_read!() => {
                 push_reply(out, *requester, Reply::error(Code::Err, "this is not a command on keys"))
             }

@@ -218,6 +218,12 @@ impl Sessions {
         Some(session)
     }
 
+    /// Like `end`, if an earlier start of the node than `boot` has opened the session.
+    pub(super) fn end_if_before(&mut self, node: NodeId, boot: Boot) -> Option<SessionId> {
+        self.nodes.get(&node).filter(|row| row.boot < boot)?;
+        self.end(node)
+    }
+
     /// Removes the session data of a node that is no longer a member.
     pub fn remove_node(&mut self, node: NodeId) {
         self.nodes.remove(&node);

@@ -100,6 +100,7 @@ table_ids! {
     MessageChunks = 609,
     Messages = 602,
     Deliveries = 610,
+    UnreachedSessions = 643 since UnreachedPassedOver,
     Waiters = 604,
     Subscriptions = 605,
     Unanswered = 616,
@@ -126,6 +127,8 @@ table_ids! {
     StepEntries = 631 since Steps,
     EndedDurableJobs = 632 since Steps,
     JobHold = 633 since JobsWaitForRoom,
+    JobsWithKeys = 641 since JobKeys,
+    EndedJobsWithKeys = 642 since JobKeys,
 
     Scripts = 701,
 }

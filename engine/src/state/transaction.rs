@@ -29,6 +29,7 @@ use quorate_protocol::{key_read, key_write};
 
 use crate::deliberate_bugs::Bug;
 use crate::state::State;
+use crate::state::job_keys::job_key_writes;
 use crate::state::keys::forecast::Forecast;
 use crate::state::locks::LockPlan;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
@@ -106,6 +107,7 @@ impl State {
     /// If a command of a strict transaction fails. All keys are then as they were before.
     fn apply_to_keys(&mut self, ctx: &Ctx, commands: &mut [Op], replies: &mut [Reply]) -> Result<(), String> {
         let is_strict = is_strict(commands);
+        let of_jobs = job_key_writes(commands);
         if is_strict {
             self.keys.collect_changes(ctx.at.serial()..ctx.at.serial() + commands.len() as u64);
         }
@@ -128,6 +130,9 @@ impl State {
             }
         }
         self.keys.keep_changes();
+        for write in of_jobs {
+            self.tie_to_job(&context_of(ctx, write.at), &write.key, write.job.as_ref());
+        }
         Ok(())
     }
 

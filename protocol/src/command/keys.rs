@@ -3,15 +3,15 @@
 
 use bytes::Bytes;
 
-use super::argument_reader::{Words, failure, shown, subcommand, unknown_subcommand, with_advice};
+use super::argument_reader::{Words, failure, job_id, shown, subcommand, unknown_subcommand, with_advice};
 use super::parsed::{ConnectionCommand, Parsed, connection, op};
 use super::waiting_reads::WaitOptions;
 use crate::aliases::WRITEBACK;
 use crate::limits::{ARGS_MAX, KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, VALUE_MAX, WATCH_MAX};
 use crate::op::{
     Append, BitCount, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV,
-    GetBit, GetEx, GetRange, Incr, IncrByFloat, KeyType, MSet, Moment, Only, Op, Rename, Scan, Set, SetBit,
-    SetRange, Ttl, When,
+    GetBit, GetEx, GetRange, Incr, IncrByFloat, JobRef, JobSet, KeyType, MSet, Moment, Only, Op, Rename,
+    Scan, Set, SetBit, SetRange, Ttl, When,
 };
 use crate::reply::{Code, Failure};
 use crate::wire::Added;
@@ -53,11 +53,12 @@ fn plain_set(key: Bytes, value: Bytes) -> Set {
 
 pub(super) fn set(words: &mut Words<'_>) -> Parsed {
     const OPTIONS: &[&str] = &[
-        "NX", "XX", "IFVER", "IFEQ", "IFNE", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE", WRITEBACK,
+        "NX", "XX", "IFVER", "IFEQ", "IFNE", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE", "JOB",
+        WRITEBACK,
     ];
     let key = words.key()?;
     let mut set = plain_set(key, words.value("value")?);
-    let (mut fence, mut seen) = (None, 0);
+    let (mut fence, mut job, mut seen) = (None, None, 0);
     while let Some(option) = words.option(OPTIONS, &mut seen)? {
         match option {
             "NX" | "XX" | "IFVER" | "IFEQ" | "IFNE" if set.when != When::Always => {
@@ -75,12 +76,19 @@ pub(super) fn set(words: &mut Words<'_>) -> Parsed {
                 let lock = words.name("lock")?;
                 fence = Some(Fence { lock, token: words.number("FENCE", 1, i64::MAX as u64)? });
             }
+            "JOB" => job = Some(JobRef { topic: words.topic()?, id: job_id(&words.next()?)? }),
             _ if set.expiry != Expiry::Never => {
                 return Err(words.syntax("EX, PX, EXAT, PXAT and KEEPTTL exclude each other"));
             }
             "KEEPTTL" => set.expiry = Expiry::Keep,
             option => set.expiry = deadline(words, option)?,
         }
+    }
+    if let Some(job) = job {
+        if fence.is_some() || set.get || !matches!(set.expiry, Expiry::Never | Expiry::After(_)) {
+            return Err(words.syntax("JOB excludes EXAT, PXAT, KEEPTTL, GET and FENCE"));
+        }
+        return op(Op::JobSet(JobSet { job: job.into(), set }));
     }
     op(match fence {
         Some(fence) => Op::FencedSet(FencedSet { fence: fence.into(), set }),

@@ -659,9 +659,10 @@ pub static TABLE: &[Spec] = &[
         "OPEN: `[id, number of shards]`; RESUME: the id; CLOSE: OK", "O(log n)"),
     row!(33 "SET" -3 WRITE, ONE, Keys, IfVersion, keys::set,
         "SET key value [NX | XX | IFVER n | IFEQ value | IFNE value] [EX s | PX ms | EXAT unix-seconds | PXAT unix-ms | KEEPTTL] \
-        [GET] [FENCE lock token]",
+        [GET] [FENCE lock token] [JOB topic id]",
         "Writes a key. The reply comes after a majority has written the value to stable storage. FENCE rejects the write unless the \
-        lock is held with this token. IFEQ and IFNE compare the present value, and need feature level 2. On a missing key, IFEQ fails and IFNE writes.",
+        lock is held with this token. IFEQ and IFNE compare the present value, and need feature level 2. On a missing key, IFEQ fails and IFNE writes. \
+        With JOB, which needs feature level 6, the key lasts as long as that job, and then for EX or PX unless its room is needed.",
         "OK, or nil if the condition does not hold; with GET the old value or nil; -FENCED if the token is stale", "O(log n)"),
     row!(127 "SETBIT" 4 WRITE, ONE, Keys, SoleWriter, keys::set_bit, "SETBIT key offset 0|1",
         "Writes a bit of a value. A gap before it is filled with zeros.", "the old bit", "O(written bytes), amortized"),

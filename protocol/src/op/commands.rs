@@ -13,7 +13,7 @@ use super::history::{FindName, ListEvents};
 use super::jobs::{AwaitJob, DeadLetterRights, GetJob, JobFilter, JobIds, JobsPage, Pause};
 use super::keys::{
     Append, BitCount, Copy, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
-    GetEx, GetRange, Incr, IncrByFloat, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl, When,
+    GetEx, GetRange, Incr, IncrByFloat, JobSet, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl, When,
 };
 use super::list_page::ListPage;
 use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
@@ -181,6 +181,9 @@ commands! {
         /// Writes a key only while a lock is held with a certain fencing token.
         FencedSet(op: FencedSet) = 65, "SET", op.set.when.level(), Takes::Key(&mut op.set.key) =>
             set(&op.set).fence(Some(&op.fence)).holds(op.fence.lock.len());
+        /// Writes a key that belongs to a job.
+        JobSet(op: JobSet) = 121, "SET", LevelChange::JobKeys.level(), Takes::Key(&mut op.set.key) =>
+            set(&op.set).of_job_in(&op.job.topic).holds(op.job.topic.len());
         /// Writes keys.
         MSet(op: MSet) = 41, "MSET", FIRST, Takes::Pairs(op) =>
             write(Names::Pairs(op), Demand::Keys, InOrder)

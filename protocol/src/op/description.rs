@@ -163,6 +163,7 @@ pub(super) struct Description<'a, Op> {
     pub change: Option<Change<'a>>,
     pub done: Done,
     pub fence: Option<&'a Fence>,
+    pub job_topic: Option<&'a Bytes>,
     pub place: Place<'a>,
     pub wait: Wait,
     pub wait_ms: u64,
@@ -207,6 +208,7 @@ pub(super) fn write<'a, Op>(names: Names<'a, Op>, demand: Demand, place: Place<'
         change: None,
         done: Done::Never,
         fence: None,
+        job_topic: None,
         place,
         wait: Wait::Never,
         wait_ms: 0,
@@ -263,6 +265,12 @@ impl<'a, Op> Description<'a, Op> {
     #[inline]
     pub(super) fn fence(self, fence: Option<&'a Fence>) -> Self {
         Self { fence, ..self }
+    }
+
+    /// The key of the command belongs to a job of this topic.
+    #[inline]
+    pub(super) fn of_job_in(self, topic: &'a Bytes) -> Self {
+        Self { job_topic: Some(topic), ..self }
     }
 
     /// The command may wait in its shard.

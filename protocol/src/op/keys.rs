@@ -145,6 +145,28 @@ wire_struct! {
 }
 
 wire_struct! {
+    /// `SET ... JOB topic id`: writes a key whose time begins when a job ends.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct JobSet {
+        /// The job.
+        pub job: Box<JobRef>,
+        /// The SET command. It has no GET, and its expiry is `Never` or `After`.
+        pub set: Set,
+    }
+}
+
+wire_struct! {
+    /// Names a job, as QGET does.
+    #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct JobRef {
+        /// The first topic of the job, or the one that holds it.
+        pub topic: Bytes,
+        /// The first or the present ID.
+        pub id: u64,
+    }
+}
+
+wire_struct! {
     /// `GETV key FILL ms`: reads a key. If the key is missing, one client must write it, and the
     /// others wait for the value.
     #[derive(Debug, Clone, PartialEq, Eq)]

@@ -24,6 +24,9 @@ impl Op {
         if let Some(fence) = description.fence {
             check(Need::Name(&fence.lock, Access::Read))?;
         }
+        if let Some(topic) = description.job_topic {
+            check(Need::Name(topic, Access::Read))?;
+        }
         let Some(access) = description.access else { return Ok(()) };
         match description.names {
             Names::Lock(name) | Names::Topic(name) | Names::Key(name) => check(Need::Name(name, access)),

@@ -187,11 +187,15 @@ impl Op {
     }
 
     /// Returns true if a script may call the command. A script runs on a copy of its keys, which
-    /// has neither versions nor locks.
+    /// has no versions, locks or jobs.
     #[must_use]
     pub fn may_run_in_script(&self) -> bool {
         let this = self.describe();
-        self.may_be_queued() && !self.keys().is_empty() && !this.uses_version && this.fence.is_none()
+        self.may_be_queued()
+            && !self.keys().is_empty()
+            && !this.uses_version
+            && this.fence.is_none()
+            && this.job_topic.is_none()
     }
 
     /// The fencing tokens that are checked before the command is executed. If one of the locks is

@@ -41,7 +41,7 @@ impl Op {
         let this = self.describe();
         match this.names {
             Names::Lock(name) => Home::Lock(name),
-            _ if this.fence.is_some() => Home::Together,
+            _ if this.fence.is_some() || this.job_topic.is_some() => Home::Together,
             Names::Key(name) => Home::Key(name),
             Names::Topic(name) => Home::Topic(name),
             Names::Keys(_, _, merge) => Home::Each(merge),
@@ -67,6 +67,7 @@ impl Op {
         let mut all: BTreeSet<_> =
             self.keys().into_iter().map(|key| shard_of_key(key, shards)).chain(locks).collect();
         for op in self.commands() {
+            all.extend(op.describe().job_topic.map(|topic| shard_of_topic(topic, shards)));
             match op.describe().names {
                 Names::Lock(name) => all.extend([shard_of(name, shards)]),
                 Names::Topic(topic) | Names::TopicAndKey(topic, _) => {

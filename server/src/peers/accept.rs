@@ -186,9 +186,10 @@ impl IncomingConnection {
         if !self.respond(&mut stream, &welcome).await {
             return;
         }
-        peers
-            .engine_queue
-            .post_urgent(Input::Greeted { peer: node, allowed: remote.process.levels.allowed }, 0);
+        peers.engine_queue.post_urgent(
+            Input::Greeted { peer: node, boot: hello.boot, allowed: remote.process.levels.allowed },
+            0,
+        );
         peers.address_book.note_greeting(node, &hello.peer_address, hello.boot.life());
         let until = self.local.until_refused(&remote, peers);
         match hello.channel {

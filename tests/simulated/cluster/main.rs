@@ -10,6 +10,7 @@ mod differing_settings;
 mod extreme_requests;
 mod feature_levels;
 mod fields;
+mod gone_receivers;
 mod handovers;
 mod health;
 mod hot_scripts;

@@ -226,6 +226,13 @@ impl Plan {
             Bug::FutileEviction
             | Bug::EvictionWithheld
             | Bug::HistoryKeptOnFullNode
+            | Bug::JobKeyEndsWithDeath
+            | Bug::JobKeyNeverEnds
+            | Bug::BoundKeyCachedForever
+            | Bug::SpareKeysKept
+            | Bug::UnreachedNodeServed
+            | Bug::UnreachedForever
+            | Bug::FormerSessionsKept
             | Bug::FullNodeRefusesResults
             | Bug::ResultsExhaustReserve
             | Bug::SuspectHoldsForever

@@ -5,7 +5,7 @@ use quorate_engine::deliberate_bugs::Bug;
 use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
-use crate::scenarios::{failed_waits, frozen_leader, handovers, slow_disks};
+use crate::scenarios::{failed_waits, frozen_leader, handovers, job_keys, slow_disks, unreached_nodes};
 
 /// What must find a bug, and must pass without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -195,6 +195,12 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::HistoryKeptOnFullNode => Property("history gives way to live work"),
         Bug::DirectReadOutlastsLease => Property(frozen_leader::PROPERTY),
         Bug::WaitEndsWithLeader => Property(handovers::PROPERTY),
+        Bug::JobKeyEndsWithDeath | Bug::JobKeyNeverEnds | Bug::BoundKeyCachedForever => {
+            Property(job_keys::LIFETIME)
+        }
+        Bug::SpareKeysKept => Property(job_keys::ROOM),
+        Bug::UnreachedNodeServed | Bug::UnreachedForever => Property(unreached_nodes::JOBS),
+        Bug::FormerSessionsKept => Property(unreached_nodes::RESTART),
         Bug::FailedWaitKept | Bug::RepeatedWaitWithdrawn => Property(failed_waits::PROPERTY),
         Bug::WaitsNeverChecked => Property(progress::LOCKS),
         Bug::StalledLeaderAlwaysResigns | Bug::StallsForgotten => Property(slow_disks::PROPERTY),

@@ -38,6 +38,7 @@ transcripts! {
     hashes
     history
     job_ends
+    job_keys
     keys
     live_messages
     locks

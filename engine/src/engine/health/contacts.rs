@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 
-use quorate_protocol::id::{NodeId, ShardId};
+use quorate_protocol::id::{Boot, NodeId, ShardId};
 use quorate_protocol::members::MemberList;
 
 use super::alarm::{Alarm, Change};
@@ -45,6 +45,8 @@ impl Fault {
 
 #[derive(Debug, Default)]
 struct Contact {
+    /// From the node's last greeting.
+    boot: Boot,
     heard_until_us: u64,
     has_outgoing_link: bool,
     has_incoming_link: bool,
@@ -121,6 +123,17 @@ impl Contacts {
         // A lost packet delays the next frame by a round trip.
         self.others.entry(from).or_default().heard_until_us =
             now + self.timing.with_round_trips(SILENCE_US, 1);
+    }
+
+    pub(super) fn note_greeting(&mut self, from: NodeId, boot: Boot) {
+        self.others.entry(from).or_default().boot = boot;
+    }
+
+    /// The nodes that are heard, and have the link on which their clients get messages.
+    pub(super) fn served(&self, now: u64) -> impl Iterator<Item = (NodeId, Boot)> {
+        let served =
+            self.others.iter().filter(move |(_, contact)| contact.is_heard(now) && contact.has_incoming_link);
+        served.map(|(node, contact)| (*node, contact.boot))
     }
 
     pub(super) fn note_heartbeat_answer(&mut self, from: NodeId, shard: ShardId, sent_us: u64) {

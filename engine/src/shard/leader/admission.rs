@@ -36,8 +36,9 @@ use super::memory::{Fits, MemoryBudget};
 use super::needs::reserve_share;
 use super::proposals::{HEAVY_WEIGHT, Proposals};
 use super::reads::Reads;
-use super::request::{ConnKey, Request, Write};
+use super::request::{ConnKey, LeaderConn, Request, Write};
 use super::reservations::Reservations;
+use super::spare_keys::skip_without_room;
 use super::weights;
 use crate::deliberate_bugs::Bug;
 use crate::shard::config::ReplicaConfig;
@@ -205,6 +206,7 @@ impl Admission {
             return Flow::Blocked;
         }
         if from <= Stage::FindMemory {
+            skip_without_room(cx, down.proposals.growth(), &mut write.logged.work);
             let fits = |pending| self.memory.fits(cx, pending, down.invalidations, (conn, &write.logged));
             match fits_with_backfills(cx, down.proposals.growth(), &write.logged, fits) {
                 Fits::Yes(growth) => claim(&mut write, growth, down),
@@ -375,13 +377,26 @@ impl Admission {
         cx.output.reject(&write.logged.requester, write.attempt, Response::Reply(error));
     }
 
-    /// Drops events and holds jobs back, if memory or disk space is short.
-    pub(super) fn make_room(&mut self, cx: &mut Context<'_>, proposals: &mut Proposals) {
+    /// Evicts spare keys, drops events and holds jobs back, if memory or disk space is short.
+    pub(super) fn make_room(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
         let is_tick = core::mem::take(&mut self.is_tick_due);
-        if is_tick && !cx.config.bug.is(Bug::HistoryKeptOnFullNode) {
-            self.memory.eviction.history.drop_events(cx, proposals);
+        if is_tick && !cx.config.bug.is(Bug::SpareKeysKept) {
+            self.evict_spare_keys(cx, down);
         }
-        self.jobs.update(cx, is_tick, proposals);
+        if is_tick && !cx.config.bug.is(Bug::HistoryKeptOnFullNode) {
+            self.memory.eviction.history.drop_events(cx, down.proposals);
+        }
+        self.jobs.update(cx, is_tick, down.proposals);
+    }
+
+    fn evict_spare_keys(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
+        let conn = LeaderConn::SpareKeys.id(cx.me()).into();
+        if !self.blocked.is_blocked(conn)
+            && let Some(eviction) =
+                self.memory.spare_keys.choose(cx, down.proposals.growth(), down.invalidations)
+        {
+            self.admit(cx, down, conn, Request::Write(LeaderConn::SpareKeys.write(cx.me(), eviction)));
+        }
     }
 
     /// Returns true if no request waits here, and no room must be made.

@@ -3,7 +3,7 @@
 //!
 //! | cause | what is evicted |
 //! |---|---|
-//! | a node has little memory or disk space left | first, old events (`history_eviction.rs`) |
+//! | a node has little memory or disk space left | `spare_keys.rs`, then `history_eviction.rs` |
 //! | a write exceeds `store-max-memory` | the excess |
 //! | a write has the verdict `Evict` | twice what it adds, so that the shortage ends |
 //! | a full node has refused a command, or writes pause | a slice of the keys in each `SLICE_US` |

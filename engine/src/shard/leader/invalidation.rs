@@ -228,7 +228,7 @@ impl Invalidations {
         if time.now >= time.leader_lease_until {
             return None;
         }
-        let (version, deadline) = applied.state.keys.version_and_deadline(key, applied.time_ms);
+        let (version, deadline) = applied.state.keys.version_and_earliest_deadline(key, applied.time_ms);
         let cached_max_us = self.memory_limit.evictable.contains(split(key).0).then_some(CACHED_MAX_US);
         let Some(deadline) = deadline else { return Some((version, cached_max_us)) };
         // The time is shortened by up to 1 ms, because times are rounded, and by 1 %, because the

@@ -19,6 +19,7 @@ use super::growth::Growth;
 use super::invalidation::Invalidations;
 use super::needs::{Need, bounded_growth, reserve_share};
 use super::request::ConnKey;
+use super::spare_keys::SpareKeys;
 use crate::deliberate_bugs::Bug;
 use crate::shard::room::{Room, Verdict, signed, verdict};
 use crate::shard::shortage::{ShardResources, Shortage};
@@ -44,6 +45,7 @@ pub(super) struct MemoryBudget {
     /// The connections whose first write waits for memory, in the order of arrival.
     pub waiting: VecDeque<ConnKey>,
     pub eviction: EvictionController,
+    pub spare_keys: SpareKeys,
 }
 
 impl MemoryBudget {
@@ -75,8 +77,11 @@ impl MemoryBudget {
         let is_evicting = has_waited && self.eviction.has_lowered_limit();
         if spare_bytes <= bounded.most && !is_evicting {
             let limit_bytes = self.eviction.limit_for_write(cx, pending, need.bytes);
+            let missing_bytes =
+                room.after(need.written_bytes + kept_free_bytes(cx.resources)).spare_bytes.min(0);
             match self.judge_on_nodes(cx, room, op, need, limit_bytes.is_some()) {
                 Verdict::Accept => {}
+                _ if self.spare_keys.makes_room(cx, missing_bytes.unsigned_abs()) => return Fits::Later(0),
                 _ if self.eviction.history.makes_room(cx, pending, need.written_bytes) => {
                     return Fits::Later(0);
                 }
@@ -127,7 +132,7 @@ impl MemoryBudget {
     }
 
     /// Judges a write by the limit for the keys.
-    fn fits_limit(&self, cx: &Context<'_>, pending: Growth, need: Need, has_waited: bool) -> Fits {
+    fn fits_limit(&mut self, cx: &Context<'_>, pending: Growth, need: Need, has_waited: bool) -> Fits {
         let (evicts, limit_bytes) = (cx.resources.key_limit.evicts(), self.eviction.limit_bytes(cx));
         let worst_bytes = pending.most + need.growth.most;
         let tolerance_bytes = if evicts || need.bytes == 0 { limit_bytes / TOLERANCE_PARTS } else { 0 };
@@ -138,6 +143,9 @@ impl MemoryBudget {
         } else if !has_waited && !self.waiting.is_empty() {
             Fits::Later(0)
         } else if need.is_settled && self.eviction.excess_bytes(cx, pending, need.bytes) > 0 {
+            if self.spare_keys.makes_room(cx, self.eviction.excess_bytes(cx, pending, need.bytes)) {
+                return Fits::Later(0);
+            }
             let can_evict = evicts && durable_bytes(cx, pending) + need.bytes <= limit_bytes;
             if can_evict { Fits::Later(need.bytes) } else { Fits::No(self.limit_error(cx)) }
         } else if (need.is_settled && pending.estimates == 0) || need.growth.most == 0 || fits_at_worst {

@@ -28,9 +28,11 @@ mod proposals;
 mod reads;
 mod request;
 mod reservations;
+mod spare_keys;
 mod stuck_topic;
 mod time_entries;
 mod transfer;
+mod unreached;
 mod waiting_reads;
 mod weights;
 
@@ -70,6 +72,8 @@ use quorate_protocol::cache::CacheClaim;
 use reads::Reads;
 use request::{ConnKey, LeaderConn, Read, Request, RequestKey, Write};
 use transfer::LeadershipTransfer;
+pub(crate) use unreached::ReachedNodes;
+use unreached::Unreached;
 use waiting_reads::WaitingReads;
 
 /// The leader logs its wall clock again if the logged value is wrong by more than this.
@@ -106,6 +110,7 @@ pub(super) struct Leader {
     written_grant: Option<(Requester, Grant)>,
     transfer: LeadershipTransfer,
     long_waits: LongWaits,
+    unreached: Unreached,
 }
 
 impl Leader {
@@ -138,6 +143,7 @@ impl Leader {
             written_grant: None,
             transfer: LeadershipTransfer::new(now),
             long_waits: LongWaits::default(),
+            unreached: Unreached::default(),
         }
     }
 
@@ -172,6 +178,10 @@ impl Leader {
         output: &mut PendingOutput,
     ) {
         self.long_waits.warn(self.clock.read(now), &applied.state, output);
+    }
+
+    pub(super) fn log_unreached(&mut self, cx: &Context<'_>, reached: &ReachedNodes) {
+        self.unreached.update(cx, reached, &mut self.proposals);
     }
 
     fn admission(&mut self) -> (&mut Admission, Downstream<'_>) {
@@ -235,7 +245,7 @@ impl Leader {
         admission.resume_ready(cx, &mut down);
         if knows_memory {
             admission.find_memory(cx, &mut down);
-            admission.make_room(cx, down.proposals);
+            admission.make_room(cx, &mut down);
         }
         let Some(cluster_level) = cluster_level else { return };
         self.propose(cx, cluster_level, wall_offset_ms);

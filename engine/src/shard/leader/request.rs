@@ -53,6 +53,8 @@ pub(super) enum LeaderConn {
     CachedEviction,
     WallClock,
     JobHold,
+    SpareKeys,
+    Unreached,
 }
 
 impl LeaderConn {
@@ -62,6 +64,8 @@ impl LeaderConn {
             Self::CachedEviction => u64::MAX - 1,
             Self::WallClock => u64::MAX - 2,
             Self::JobHold => u64::MAX - 3,
+            Self::SpareKeys => u64::MAX - 4,
+            Self::Unreached => u64::MAX - 5,
         };
         ConnId { node: me, session: SessionId(0), conn_number }
     }

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use quorate_protocol::op::Moment;
 
 use super::Keys;
-use super::row::{ByDeadline, Row};
+use super::row::ByDeadline;
 
 impl Keys {
     /// Replaces each deadline in shard time for which `to_unix` has a Unix time. Versions stay.
@@ -16,10 +16,7 @@ impl Keys {
                 if let Some(unix_ms) = to_unix(key.deadline_ms())
                     && let Some(row) = space.take(key.name())
                 {
-                    space.store(
-                        Row::new(row.name(), row.to_stored(), row.version(), Some(Moment::Unix(unix_ms))),
-                        0,
-                    );
+                    space.store(row.with_lifetime(Some(Moment::Unix(unix_ms)), row.job_tie()), 0);
                 }
             }
         });

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use core::cmp::Ordering;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX, VALUE_MAX};
-use quorate_protocol::op::{Expiry, FencedSet, HashQuery, MSet, Moment, Only, Op, Set, When};
+use quorate_protocol::op::{Expiry, FencedSet, HashQuery, JobSet, MSet, Moment, Only, Op, Set, When};
 use quorate_protocol::{key_read, leader_read, other_read, other_write};
 
 use super::Keys;
@@ -189,7 +189,9 @@ impl<'a> Forecast<'a> {
 
     fn execute(&mut self, op: &'a Op) {
         match op {
-            Op::Set(op) | Op::FencedSet(FencedSet { set: op, .. }) => self.set(op),
+            Op::Set(op) | Op::FencedSet(FencedSet { set: op, .. }) | Op::JobSet(JobSet { set: op, .. }) => {
+                self.set(op)
+            }
             Op::MSet(op) => self.mset(op),
             Op::Append(op) => self.overwrite(&op.key, None, op.value.len()),
             Op::SetRange(op) if op.value.is_empty() => {}

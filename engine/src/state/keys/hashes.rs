@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::op::{FencedSet, HashQuery, HashWrite, Moment, Op};
+use quorate_protocol::op::{FencedSet, HashQuery, HashWrite, JobSet, Moment, Op};
 use quorate_protocol::reply::Reply;
 
 use super::{Keys, Row, Value};
@@ -14,7 +14,7 @@ use crate::state::outcome::Ctx;
 #[inline]
 pub(super) fn string_key(op: &Op) -> Option<&Bytes> {
     match op {
-        Op::Set(set) | Op::FencedSet(FencedSet { set, .. }) => {
+        Op::Set(set) | Op::FencedSet(FencedSet { set, .. }) | Op::JobSet(JobSet { set, .. }) => {
             (set.get || set.when.value().is_some()).then_some(&set.key)
         }
         Op::Get(_)

@@ -11,6 +11,7 @@ use quorate_protocol::op::Moment;
 use quorate_protocol::wire::{Malformed, Wire};
 
 use super::expired_count::ExpiredCount;
+use super::job_index::JobIndex;
 use super::row::{ByDeadline, Row};
 use crate::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::{Rows, Table};
@@ -41,8 +42,9 @@ pub(super) struct Keyspace {
     pub relative: BTreeSet<ByDeadline>,
     /// For `absolute` and for `relative`.
     pub expired: [ExpiredCount; 2],
+    pub of_jobs: JobIndex,
     /// The indexes from before a flush, whose memory is not freed yet.
-    dropped: Vec<BTreeSet<ByDeadline>>,
+    dropped: DeferredDrop,
     /// The memory that the keys use.
     pub bytes: u64,
     /// The number of keys whose values are hashes.
@@ -57,6 +59,7 @@ impl Keyspace {
             absolute,
             relative,
             expired,
+            of_jobs: JobIndex::default(),
             dropped,
             bytes: 0,
             hashes: 0,
@@ -75,6 +78,7 @@ impl Keyspace {
     pub(super) fn store(&mut self, row: Row, touched: u64) -> Option<Row> {
         self.bytes += row.cost();
         self.hashes += usize::from(row.is_hash());
+        self.of_jobs.add(&row);
         let indexed = row.deadline().map(|deadline| (deadline, row.by_deadline().clone()));
         let old = self.rows.replace(row, Touched(Cell::new(touched)), |row| Row::named(row.name()));
         // The old row leaves the index first, because it may have the same place there.
@@ -100,6 +104,7 @@ impl Keyspace {
     fn unindex(&mut self, row: &Row) {
         self.bytes -= row.cost();
         self.hashes -= usize::from(row.is_hash());
+        self.of_jobs.remove(row);
         if let Some(deadline) = row.deadline() {
             let (rows, expired) = self.deadlines_like(deadline);
             expired.note_removed(row.by_deadline());
@@ -119,7 +124,10 @@ impl Keyspace {
     /// in slices.
     pub(super) fn flush(&mut self) {
         self.rows.remove_all();
-        self.dropped.extend([&mut self.absolute, &mut self.relative].map(core::mem::take));
+        for deadlines in [&mut self.absolute, &mut self.relative].map(core::mem::take) {
+            self.dropped.push(deadlines.into_iter().map(|row| row.value_len()));
+        }
+        self.dropped.push(core::mem::take(&mut self.of_jobs).into_rows().map(|row| row.value_len()));
         self.expired = Default::default();
         self.bytes = 0;
         self.hashes = 0;
@@ -127,9 +135,7 @@ impl Keyspace {
 
     pub(super) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
         self.rows.take_deferred_drops(deferred, |row, _| row.value_len());
-        for deadlines in self.dropped.drain(..) {
-            deferred.push(deadlines.into_iter().map(|row| row.value_len()));
-        }
+        deferred.append(&mut self.dropped);
     }
 
     pub(super) fn discard(&mut self, deferred: &mut DeferredDrop) {

@@ -22,6 +22,8 @@ pub mod eviction;
 mod expired_count;
 pub mod forecast;
 mod hashes;
+mod job_index;
+mod job_keys;
 mod keyspace;
 mod level_2_estimates;
 mod read;
@@ -39,7 +41,7 @@ use quorate_protocol::database::{self, Database};
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{STORE_MAX, STORE_ROW};
 use quorate_protocol::long_keys;
-use quorate_protocol::op::{FencedSet, HashChange, Moment, Op};
+use quorate_protocol::op::{FencedSet, HashChange, JobSet, Moment, Op};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::{key_read, leader_read, other_read, other_write};
@@ -260,8 +262,10 @@ impl Keys {
         }
         match op {
             // The caller has checked the fencing token, so a SET with FENCE is applied like any
-            // other SET.
-            Op::Set(op) | Op::FencedSet(FencedSet { set: op, .. }) => self.set(ctx, op),
+            // other SET. For a SET with JOB, the caller then calls `tie_to_job`.
+            Op::Set(op) | Op::FencedSet(FencedSet { set: op, .. }) | Op::JobSet(JobSet { set: op, .. }) => {
+                self.set(ctx, op)
+            }
             Op::MSet(op) => self.mset(ctx, op),
             Op::Del(keys) => self.del(ctx, &keys),
             Op::DelEx(op) => self.del_ex(ctx, &op),

@@ -11,7 +11,8 @@ use bytes::Bytes;
 use core::cmp::Ordering;
 use quorate_protocol::limits::STORE_ROW;
 use quorate_protocol::op::Moment;
-use quorate_protocol::wire::{Malformed, Wire};
+use quorate_protocol::wire::{Added, Malformed, Wire};
+use quorate_protocol::{wire_enum, wire_struct};
 use triomphe::{Arc, ThinArc};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -37,6 +38,27 @@ enum DeadlineKind {
     Shard,
 }
 
+wire_enum! {
+    /// What the option JOB of SET has made of a key.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum JobTie {
+        /// The job exists, and the key has no deadline.
+        Bound(binding: Binding) = 0,
+        /// The job has ended. The key is evicted before its deadline if its room is needed.
+        Spare = 1,
+    }
+}
+
+wire_struct! {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct Binding {
+        /// The first ID of the job.
+        pub job: u64,
+        /// How long the key stays after the end of the job.
+        pub kept_ms: u64,
+    }
+}
+
 /// An `Option<Moment>` would need 8 bytes more than the two fields of the deadline.
 #[derive(Debug)]
 struct Header {
@@ -45,7 +67,8 @@ struct Header {
     deadline_kind: DeadlineKind,
     is_hash: bool,
     name_len: u32,
-    /// A value above `INLINE_VALUE_MAX`. A shorter one follows the name.
+    /// A value above `INLINE_VALUE_MAX`. A shorter one follows the name. The key of a job has
+    /// any value here, and its `JobTie` follows the name. So other keys pay nothing for it.
     large_value: Option<Box<Value>>,
 }
 
@@ -115,7 +138,26 @@ impl Row {
         Self::from_parts(name, joined, is_hash, None, version, deadline)
     }
 
-    /// `bytes` is the name, followed by the value unless that is large.
+    /// Returns the same key and version with another deadline and tie.
+    pub(super) fn with_lifetime(&self, deadline: Option<Moment>, tie: Option<JobTie>) -> Self {
+        let Some(tie) = tie else {
+            return Self::new(self.name(), self.to_stored(), self.version(), deadline);
+        };
+        let mut bytes = self.name().to_vec();
+        tie.put(&mut bytes);
+        let value = Some(Box::new(self.to_stored()));
+        Self::from_parts(self.name(), &bytes, self.is_hash(), value, self.version(), deadline)
+    }
+
+    #[inline]
+    pub(super) fn job_tie(&self) -> Option<JobTie> {
+        let row = self.by_deadline();
+        row.header().large_value.as_ref()?;
+        let tie = Some(&row.0.slice[row.name().len()..]).filter(|tie| !tie.is_empty())?;
+        JobTie::from_wire(Bytes::copy_from_slice(tie)).ok()
+    }
+
+    /// `bytes` is the name and what follows it (`Header::large_value`).
     fn from_parts(
         name: &[u8],
         bytes: &[u8],
@@ -226,6 +268,7 @@ impl Row {
         (length(self.value_len()) | flags).put(out);
         out.extend_from_slice(value);
         self.version().put(out);
+        Added(self.job_tie()).put(out);
         self.deadline().put(out);
     }
 
@@ -278,7 +321,9 @@ impl Wire for Row {
         } else {
             Hash::Tree(Arc::new(Tree::from_flat(&bytes))).into()
         };
-        Ok(Self::new(&name, value, u64::take(input)?, Wire::take(input)?))
+        let (version, Added(tie)) = Wire::take(input)?;
+        let row = Self::new(&name, value, version, Wire::take(input)?);
+        Ok(if tie.is_some() { row.with_lifetime(row.deadline(), tie) } else { row })
     }
 }
 
@@ -294,7 +339,7 @@ pub(crate) fn check_key_row(table: TableId, input: &mut Bytes) -> Result<u64, Ma
         return Ok(xxh3_64_with_seed(&hashed, seed));
     };
     let mut rest = input.slice(value_end..);
-    <(u64, Option<Moment>)>::take(&mut rest)?;
+    <((u64, Added<JobTie>), Option<Moment>)>::take(&mut rest)?;
     let hash = xxh3_64_with_seed(&input[..input.len() - rest.len()], seed);
     *input = rest;
     Ok(hash)

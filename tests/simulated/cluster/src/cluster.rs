@@ -117,8 +117,11 @@ impl ThreadCluster {
         for &node in &active {
             for &peer in &active {
                 if peer != node && self.network.open((node, peer)) {
-                    let greeted =
-                        Input::Greeted { peer: NodeId(peer), allowed: self.process(peer).config.max_level };
+                    let greeted = Input::Greeted {
+                        peer: NodeId(peer),
+                        boot: self.process(peer).turns.engine().boot(),
+                        allowed: self.process(peer).config.max_level,
+                    };
                     for input in [greeted].into_iter().chain(links_down(peer)).chain(links_up(peer)) {
                         self.process(node).post(input);
                     }

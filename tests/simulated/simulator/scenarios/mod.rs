@@ -12,12 +12,14 @@ mod full_backlog;
 mod full_history;
 mod full_node;
 pub(crate) mod handovers;
+pub(crate) mod job_keys;
 mod late_founder;
 pub(crate) mod slow_disks;
 mod step_commits;
 mod step_waits;
 mod tenant_limits;
 mod tenant_shares;
+pub(crate) mod unreached_nodes;
 mod waiting_suspect;
 
 use quorate_harness::rng::Rng;
@@ -28,7 +30,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 18] = [
+const PROPERTIES: [(&str, Scenario); 22] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -47,6 +49,10 @@ const PROPERTIES: [(&str, Scenario); 18] = [
     (slow_disks::PROPERTY, slow_disks::run),
     ("history gives way to live work", full_history::run),
     (frozen_leader::PROPERTY, frozen_leader::run),
+    (job_keys::LIFETIME, job_keys::follow_job),
+    (job_keys::ROOM, job_keys::give_way),
+    (unreached_nodes::JOBS, unreached_nodes::pass_over),
+    (unreached_nodes::RESTART, unreached_nodes::restart),
 ];
 
 #[must_use]

@@ -79,7 +79,8 @@ impl World {
         if self.nodes[to].is_up() && std::mem::replace(&mut self.upgrades.greetings[to][from], lives) != lives
         {
             let (peer, allowed) = (self.nodes[from].id, self.upgrades.allowed(from));
-            self.post(to, Input::Greeted { peer, allowed });
+            let boot = self.nodes[from].engine.as_ref().map(|engine| engine.boot()).unwrap_or_default();
+            self.post(to, Input::Greeted { peer, boot, allowed });
         }
     }
 

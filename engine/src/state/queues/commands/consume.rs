@@ -4,6 +4,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::id::{NodeId, SessionId};
 use quorate_protocol::limits::{CONSUMERS_MAX, FETCH_BYTES_MAX};
 use quorate_protocol::op::{Fetch, Group as GroupName, Sub};
 use quorate_protocol::peer::CancelledRequest;
@@ -157,6 +158,39 @@ impl Queues {
             let topic = self.open_topic(topic);
             self.topics.groups_of(topic)[0]
         }))
+    }
+
+    /// Applies `Work::SetUnreached`.
+    pub(crate) fn set_unreached(&mut self, ctx: &Ctx, sessions: &[(NodeId, SessionId)], out: &mut Outcomes) {
+        let old: Vec<_> = self.consumers.unreached().collect();
+        for conn in self.consumers.sessions() {
+            let session = (conn.node, conn.session);
+            let change = match (old.contains(&session), sessions.contains(&session)) {
+                (false, true) => "is unreached; its consumers get no messages until it is back",
+                (true, false) => "is reached again; its consumers get messages",
+                _ => continue,
+            };
+            out.push(Outcome::Notice(format!("node {} {change}", conn.node.0)));
+        }
+        for group in self.consumers.set_unreached(sessions) {
+            if self.view().ready(group) > 0 {
+                self.dispatch.wake(group);
+            }
+        }
+        self.deliver(ctx, out);
+    }
+
+    /// Gives a waiting FETCH to the connection on which its client session has repeated it. The
+    /// client may have left an unreached node, where the FETCH would get no message.
+    pub(crate) fn move_detached_fetch(&mut self, requester: &Requester) {
+        let Requester { conn, request, client } = *requester;
+        if let Some(position) = self.consumers.waiters().find(&CancelledRequest { conn, request, client })
+            && self.consumers.waiters().get(position).receiver == Receiver::Detached
+        {
+            let waiter = self.consumers.remove_waiter(position);
+            self.topics.interrupt(waiter.group);
+            self.consumers.add_waiter(position, FetchWaiter { requester: *requester, ..waiter });
+        }
     }
 
     /// Notes that messages to subscribers may have been lost on their way, if log entries before

@@ -128,6 +128,9 @@ impl Queues {
         for first_id in self.publisher_ids.named_jobs().collect::<Vec<_>>() {
             self.end_name_if_gone(ctx, first_id);
         }
+        for first_id in self.jobs_with_keys.stored().collect::<Vec<_>>() {
+            self.release_keys_if_gone(first_id);
+        }
         let uniques: Vec<_> =
             self.uniques.iter().map(|(key, row)| (key.clone(), row.next, row.first)).collect();
         for ((topic, text), next, first) in uniques {
@@ -161,10 +164,12 @@ impl Queues {
 
     /// Deletes a message whose job has ended in all groups.
     pub(super) fn delete_message(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
-        let first_id = self.publisher_ids.has_names().then(|| self.messages.first_id(id).unwrap_or(id));
+        let needs_first_id = self.publisher_ids.has_names() || self.jobs_with_keys.has_stored();
+        let first_id = needs_first_id.then(|| self.messages.first_id(id).unwrap_or(id));
         let (was_main, unique) = self.messages.remove(topic, id);
         if let Some(first_id) = first_id {
             self.end_name_if_gone(ctx, first_id);
+            self.release_keys_if_gone(first_id);
         }
         if was_main {
             self.topics.count_new(topic, id, |new| new - 1);
@@ -184,6 +189,16 @@ impl Queues {
             && !self.bug.is(Bug::NameNeverEnds)
         {
             self.publisher_ids.end_name(self.topics.get(topic), first_id, ctx.time);
+        }
+    }
+
+    /// Like `end_name_if_gone`, for the keys that are bound to a job.
+    fn release_keys_if_gone(&mut self, first_id: u64) {
+        if self.jobs_with_keys.is_stored(first_id)
+            && (!self.view().has_messages_of_job(first_id) || self.bug.is(Bug::JobKeyEndsWithDeath))
+            && !self.bug.is(Bug::JobKeyNeverEnds)
+        {
+            self.jobs_with_keys.end(first_id);
         }
     }
 

@@ -71,6 +71,7 @@ use crate::state::queues::parts::dispatch::Dispatch;
 use crate::state::queues::parts::history::History;
 use crate::state::queues::parts::job_changes::JobChanges;
 use crate::state::queues::parts::job_hold::StoredJobHold;
+use crate::state::queues::parts::jobs_with_keys::JobsWithKeys;
 use crate::state::queues::parts::messages::{MessageStore, Messages};
 use crate::state::queues::parts::publisher_ids::PublisherIds;
 use crate::state::queues::parts::statistics::{Counted, Statistics, summaries_per_tick};
@@ -100,6 +101,7 @@ tables! {
             steps: Steps,
             history: History,
             job_hold: StoredJobHold,
+            jobs_with_keys: JobsWithKeys,
             topic_work: TopicWork,
             disconnects: Disconnects,
         }
@@ -149,6 +151,7 @@ impl Queues {
             steps: &self.steps,
             history: &self.history,
             job_hold: &self.job_hold,
+            jobs_with_keys: &self.jobs_with_keys,
             topic_work: &self.topic_work,
             disconnects: &self.disconnects,
             statistics: &self.statistics,
@@ -170,6 +173,10 @@ impl Queues {
     /// Only the leader collects these, while callers wait for the end of jobs.
     pub(crate) fn job_changes(&mut self) -> &mut JobChanges {
         &mut self.job_changes
+    }
+
+    pub(crate) fn jobs_with_keys(&mut self) -> &mut JobsWithKeys {
+        &mut self.jobs_with_keys
     }
 
     /// The number of topics.

@@ -15,6 +15,7 @@ pub(super) mod dispatch;
 pub(super) mod history;
 pub(super) mod job_changes;
 pub(super) mod job_hold;
+pub(super) mod jobs_with_keys;
 pub(super) mod messages;
 pub(super) mod publisher_ids;
 pub(super) mod statistics;

@@ -60,6 +60,7 @@ impl View<'_> {
             || self.publisher_ids.first_swept().is_some()
             || !self.topic_work.is_empty()
             || self.tenants.has_scans()
+            || self.jobs_with_keys.first_ended().is_some()
             || self.steps.has_ended_jobs();
         if has_deferred_work {
             return Some(0);

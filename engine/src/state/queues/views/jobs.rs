@@ -115,11 +115,15 @@ impl View<'_> {
         first_id.into_iter().flat_map(|id| self.publisher_ids.of_message(id))
     }
 
+    pub(crate) fn first_id_of_stored_job(&self, name: &Bytes, id: u64) -> Option<u64> {
+        self.find_job(name, id).next().map(|Located { id, .. }| self.messages.first_id(id).unwrap_or(id))
+    }
+
     /// The first ID of a job of the topic `name`. If the job is gone, `id` counts as its first ID
     /// only if a publisher ID of this topic stands for it.
     fn first_id_of_job(&self, name: &Bytes, id: u64) -> Option<u64> {
-        if let Some(Located { id, .. }) = self.find_job(name, id).next() {
-            return Some(self.messages.first_id(id).unwrap_or(id));
+        if let Some(first_id) = self.first_id_of_stored_job(name, id) {
+            return Some(first_id);
         }
         let (topic, _) = self.publisher_ids.of_message(id).next()?;
         (self.topics.name(*topic) == name).then_some(id)

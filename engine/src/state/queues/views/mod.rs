@@ -29,6 +29,7 @@ use crate::state::queues::parts::deliveries::Deliveries;
 use crate::state::queues::parts::disconnects::Disconnects;
 use crate::state::queues::parts::history::History;
 use crate::state::queues::parts::job_hold::StoredJobHold;
+use crate::state::queues::parts::jobs_with_keys::JobsWithKeys;
 use crate::state::queues::parts::messages::Messages;
 use crate::state::queues::parts::publisher_ids::PublisherIds;
 use crate::state::queues::parts::statistics::Statistics;
@@ -57,6 +58,7 @@ pub(crate) struct View<'a> {
     pub steps: &'a Steps,
     pub history: &'a History,
     pub job_hold: &'a StoredJobHold,
+    pub jobs_with_keys: &'a JobsWithKeys,
     pub topic_work: &'a TopicWork,
     pub disconnects: &'a Disconnects,
     pub statistics: &'a Statistics,

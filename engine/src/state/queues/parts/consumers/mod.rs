@@ -5,6 +5,9 @@
 //! has waited longest. A waiting FETCH is treated as a consumer without unacknowledged messages,
 //! which has waited since its log entry.
 //!
+//! The consumers of an *unreached* node session keep their places, and are passed over. The leader
+//! decides which sessions these are (`shard/leader/unreached.rs`).
+//!
 //! Invariants:
 //! - A connection has at most one of `subscriptions` in a group, but any number of `waiters`.
 //! - A pushed message uses the credit of its subscription from `begin_push` to `end_push`, even if
@@ -16,11 +19,13 @@ mod waiters;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
-use quorate_protocol::id::ConnId;
+use quorate_protocol::id::{ConnId, NodeId, SessionId};
 use quorate_protocol::op::Receipt;
 
 use crate::deferred_drop::DeferredDrop;
+use crate::state::ordered_table::Table;
 use crate::state::queues::types::GroupNumber;
+use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 pub(crate) use subscriptions::{Subscription, SubscriptionKey};
 use subscriptions::{Subscriptions, UnansweredKey};
@@ -42,6 +47,7 @@ tables! {
     #[cfg_attr(test, derive(PartialEq))]
     pub(crate) struct Consumers {
         replicated {
+            unreached: Table<(NodeId, SessionId), ()> = Table::new(TableId::UnreachedSessions),
             waiters: Waiters,
             subscriptions: Subscriptions,
         }
@@ -84,6 +90,40 @@ impl Consumers {
         subscriber.into_iter().chain(waiter).min()
     }
 
+    /// One connection of each node session that has a consumer, in their order.
+    pub(crate) fn sessions(&self) -> impl Iterator<Item = ConnId> {
+        let last = ConnId { node: NodeId(u64::MAX), session: SessionId(u64::MAX), conn_number: u64::MAX };
+        core::iter::successors(self.first_conn(ConnId::default()..=last), move |conn| {
+            let session = SessionId(conn.session.0.checked_add(1)?);
+            self.first_conn(ConnId { node: conn.node, session, conn_number: 0 }..=last)
+        })
+    }
+
+    pub(crate) fn unreached(&self) -> impl Iterator<Item = (NodeId, SessionId)> {
+        self.unreached.iter().map(|(session, ())| *session)
+    }
+
+    fn is_unreached(&self, conn: ConnId) -> bool {
+        self.unreached.contains(&(conn.node, conn.session))
+    }
+
+    /// Replaces the unreached sessions. Returns the groups with a consumer whose state has changed.
+    pub(crate) fn set_unreached(&mut self, sessions: &[(NodeId, SessionId)]) -> BTreeSet<GroupNumber> {
+        let old: BTreeSet<_> = self.unreached().collect();
+        let mut groups = BTreeSet::new();
+        for &(node, session) in old.symmetric_difference(&sessions.iter().copied().collect()) {
+            let is_unreached = self.unreached.remove(&(node, session)).is_none();
+            if is_unreached {
+                self.unreached.insert((node, session), ());
+            }
+            let conns =
+                ConnId { node, session, conn_number: 0 }..=ConnId { node, session, conn_number: u64::MAX };
+            self.waiters.set_unreached(&conns, is_unreached, &mut groups);
+            self.subscriptions.set_unreached(&conns, is_unreached, &mut groups);
+        }
+        groups
+    }
+
     /// The consumer that is served next. If `may_refuse`, some connections hold a suspect, and
     /// `can_take` says whether a connection accepts one of the ready messages.
     #[inline]
@@ -93,7 +133,7 @@ impl Consumers {
         may_refuse: bool,
         can_take: impl Fn(ConnId) -> bool,
     ) -> Option<Consumer> {
-        let mut waiters = self.waiters.of_group(group).take(PASSED_CONSUMERS_MAX);
+        let mut waiters = self.waiters.reached(group).take(PASSED_CONSUMERS_MAX);
         let waiter = waiters.find(|at| !may_refuse || can_take(self.waiters.get(*at).requester.conn));
         let mut subscriptions = self.subscriptions.with_credit(group).take(PASSED_CONSUMERS_MAX);
         Some(match (waiter, subscriptions.find(|rank| !may_refuse || can_take(rank.conn))) {
@@ -107,7 +147,8 @@ impl Consumers {
 
     /// `position` is the log position of the FETCH, as a number.
     pub(crate) fn add_waiter(&mut self, position: u64, waiter: FetchWaiter) {
-        self.waiters.insert(position, waiter);
+        let is_unreached = self.is_unreached(waiter.requester.conn);
+        self.waiters.insert(position, waiter, is_unreached);
     }
 
     pub(crate) fn remove_waiter(&mut self, position: u64) -> FetchWaiter {
@@ -119,7 +160,7 @@ impl Consumers {
         if self.subscriptions.contains(key) {
             self.subscriptions.change(key, |row| *row = Subscription { last_served: row.last_served, ..new });
         } else {
-            self.subscriptions.insert(key, new);
+            self.subscriptions.insert(key, new, self.is_unreached(key.1));
         }
     }
 
@@ -170,13 +211,13 @@ impl Consumers {
 
     /// Moves all consumers to the group that replaces theirs, for PURGE.
     pub(crate) fn move_all(&mut self, old: GroupNumber, new: GroupNumber) {
-        while let Some(position) = self.waiters.oldest(old) {
+        while let Some(position) = self.waiters.first_of_group(old) {
             let waiter = self.waiters.remove(position);
-            self.waiters.insert(position, FetchWaiter { group: new, ..waiter });
+            self.add_waiter(position, FetchWaiter { group: new, ..waiter });
         }
         while let Some(conn) = self.subscriptions.first_of_group(old) {
             let row = self.subscriptions.remove((old, conn)).expect("the row was just seen");
-            self.subscriptions.insert((new, conn), row);
+            self.subscriptions.insert((new, conn), row, self.is_unreached(conn));
             // If the client has not answered deliveries in time, then it must still answer the last
             // of them before it gets a message. The others are deleted with the old group, because
             // there may be thousands.
@@ -191,6 +232,7 @@ impl Consumers {
     pub(crate) fn remove_all(&mut self) {
         self.waiters = Waiters::default();
         self.subscriptions.remove_all();
+        self.set_unreached(&[]);
     }
 
     pub(crate) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {

@@ -6,6 +6,7 @@
 //!   `FETCH_BYTES_MAX` bytes. So it cannot reach `PUSHES_MAX`, at which a client is disconnected.
 //! - It is *suspended*: a lease has ended without an answer. The client may have stopped, so it
 //!   must first answer all such deliveries.
+//! - The leader does not reach its node.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -85,11 +86,13 @@ struct Credit {
     prefetch: u32,
     rank: Rank,
     unanswered: usize,
+    is_unreached: bool,
 }
 
 impl Credit {
     fn rank_if_any(&self) -> Option<Rank> {
-        (self.rank.unsettled < self.prefetch && self.unanswered == 0).then_some(self.rank)
+        (self.rank.unsettled < self.prefetch && self.unanswered == 0 && !self.is_unreached)
+            .then_some(self.rank)
     }
 }
 
@@ -163,10 +166,15 @@ impl Subscriptions {
         self.by_conn.range((conn, 0)..=(conn, GroupNumber::MAX)).map(|(_, group)| *group)
     }
 
-    pub(super) fn insert(&mut self, key @ (group, conn): SubscriptionKey, row: Subscription) {
+    pub(super) fn insert(
+        &mut self,
+        key @ (group, conn): SubscriptionKey,
+        row: Subscription,
+        is_unreached: bool,
+    ) {
         let unsettled = self.unsettled.get(&key).copied().unwrap_or(0);
         let rank = Rank { unsettled, last_served: row.last_served, conn };
-        let credit = Credit { prefetch: row.prefetch, rank, unanswered: 0 };
+        let credit = Credit { prefetch: row.prefetch, rank, unanswered: 0, is_unreached };
         let subscribers = self.by_group.entry(group).or_default();
         subscribers.ranks.extend(credit.rank_if_any());
         subscribers.credits.insert(conn, credit);
@@ -217,6 +225,20 @@ impl Subscriptions {
         ranks.remove(&credit.rank);
         change(credit);
         ranks.extend(credit.rank_if_any());
+    }
+
+    /// Marks the subscriptions of these connections, and adds their groups to `groups`.
+    pub(super) fn set_unreached(
+        &mut self,
+        conns: &RangeInclusive<ConnId>,
+        is_unreached: bool,
+        groups: &mut BTreeSet<GroupNumber>,
+    ) {
+        let of_conns = self.by_conn.range((*conns.start(), 0)..=(*conns.end(), GroupNumber::MAX));
+        for (conn, group) in of_conns.copied().collect::<Vec<_>>() {
+            self.change_credit((group, conn), |credit| credit.is_unreached = is_unreached);
+            groups.insert(group);
+        }
     }
 
     /// Counts a pushed message until `end_push`.

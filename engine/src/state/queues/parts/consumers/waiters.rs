@@ -61,7 +61,8 @@ tables! {
             rows: Table<u64, FetchWaiter> = Table::new(TableId::Waiters),
         }
         local {
-            by_group: BTreeMap<GroupNumber, BTreeSet<u64>>,
+            /// Whether the node is unreached, and the position. So the reached ones are first.
+            by_group: BTreeMap<GroupNumber, BTreeSet<(bool, u64)>>,
             by_conn: BTreeSet<(ConnId, u64)>,
             /// The connection, the number of the request, and the position.
             by_request: BTreeSet<(ConnId, u64, u64)>,
@@ -81,13 +82,34 @@ impl Waiters {
         self.by_group.get(&group).map_or(0, BTreeSet::len)
     }
 
-    pub(crate) fn oldest(&self, group: GroupNumber) -> Option<u64> {
-        self.by_group.get(&group)?.first().copied()
+    pub(crate) fn first_of_group(&self, group: GroupNumber) -> Option<u64> {
+        self.of_group(group).next()
     }
 
-    /// The positions of the waiters of a group, the oldest first.
     pub(crate) fn of_group(&self, group: GroupNumber) -> impl Iterator<Item = u64> {
-        self.by_group.get(&group).into_iter().flatten().copied()
+        self.by_group.get(&group).into_iter().flatten().map(|(_, position)| *position)
+    }
+
+    /// The positions of the waiters that may get a message of a group, the oldest first.
+    pub(crate) fn reached(&self, group: GroupNumber) -> impl Iterator<Item = u64> {
+        let all = self.by_group.get(&group).into_iter().flatten();
+        all.take_while(|(is_unreached, _)| !is_unreached).map(|(_, position)| *position)
+    }
+
+    /// Marks the waiters of these connections, and adds their groups to `groups`.
+    pub(super) fn set_unreached(
+        &mut self,
+        conns: &RangeInclusive<ConnId>,
+        is_unreached: bool,
+        groups: &mut BTreeSet<GroupNumber>,
+    ) {
+        for &(_, position) in self.by_conn.range((*conns.start(), 0)..=(*conns.end(), u64::MAX)) {
+            let group = self.get(position).group;
+            let of_group = self.by_group.get_mut(&group).expect("every row is indexed");
+            of_group.remove(&(!is_unreached, position));
+            of_group.insert((is_unreached, position));
+            groups.insert(group);
+        }
     }
 
     pub(crate) fn of_conn(&self, conn: ConnId) -> impl Iterator<Item = u64> {
@@ -120,8 +142,8 @@ impl Waiters {
         self.deadlines.first().copied()
     }
 
-    pub(super) fn insert(&mut self, position: u64, waiter: FetchWaiter) {
-        self.by_group.entry(waiter.group).or_default().insert(position);
+    pub(super) fn insert(&mut self, position: u64, waiter: FetchWaiter, is_unreached: bool) {
+        self.by_group.entry(waiter.group).or_default().insert((is_unreached, position));
         self.by_conn.insert((waiter.requester.conn, position));
         self.by_request.insert((waiter.requester.conn, waiter.requester.request, position));
         self.by_client.extend(waiter.requester.client.map(|client| ((client.client, client.seq), position)));
@@ -132,7 +154,10 @@ impl Waiters {
     pub(super) fn remove(&mut self, position: u64) -> FetchWaiter {
         let waiter = self.rows.remove(&position).expect("every indexed waiter has a row");
         let of_group = self.by_group.get_mut(&waiter.group).expect("every row is indexed");
-        if of_group.remove(&position) && of_group.is_empty() {
+        if !of_group.remove(&(false, position)) {
+            of_group.remove(&(true, position));
+        }
+        if of_group.is_empty() {
             self.by_group.remove(&waiter.group);
         }
         self.by_conn.remove(&(waiter.requester.conn, position));

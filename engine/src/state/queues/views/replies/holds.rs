@@ -44,7 +44,7 @@ impl View<'_> {
         // If no other hold applies although a consumer has room, the cause is a suspect: the
         // connection of this consumer holds one, and so does not accept the message.
         let is_passed_over = self.deliveries.has_leased_suspects()
-            && (self.consumers.waiters().count(group) > 0
+            && (self.consumers.waiters().reached(group).next().is_some()
                 || self.consumers.subscriptions().with_credit(group).next().is_some());
         first_of([
             (rules.is_paused, "pause"),
