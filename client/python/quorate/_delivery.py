@@ -34,6 +34,10 @@ from ._unawaited import UnawaitedCalls
 from ._worker_context import WorkerContext
 
 _INTERRUPTED = outcomes.returned(Error("the worker was interrupted"))
+_MIXED_GROUP = (
+    "%s has raised a group of errors that ask for different outcomes (%s), and only the first counts; "
+    "catch the group, and raise the error that should decide"
+)
 
 log = logging.getLogger("quorate")
 
@@ -222,6 +226,9 @@ class Delivery:
         # A handler also gets CancelledError if it awaits a task that was cancelled.
         if isinstance(first, asyncio.CancelledError) and self._worker.supply.is_stopping:
             return outcomes.returned(first)
+        if outcomes.is_mixed(error):
+            names = ", ".join(dict.fromkeys(type(leaf).__name__ for leaf in outcomes.leaves(error)))
+            log.warning(_MIXED_GROUP, lease.label, names)
         if outcome := outcomes.chosen_by(lease, first):
             return outcome
         if self._locks and self._locks.has_lacked_room(first):

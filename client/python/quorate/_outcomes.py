@@ -14,6 +14,7 @@ from ._reasons import message_of, reason_of
 
 # Python 3.10 has no groups of exceptions.
 _GROUP: Any = getattr(builtins, "BaseExceptionGroup", ())
+_REJECTIONS = Reject, StepFailedError, WaitTimeoutError
 
 
 class Outcome(NamedTuple):
@@ -48,13 +49,19 @@ def leaves(error: BaseException) -> Iterator[BaseException]:
         yield error
 
 
+def is_mixed(error: BaseException) -> bool:
+    """Returns whether the errors of a group ask for different outcomes."""
+    kinds = Postpone, Retry, _REJECTIONS
+    return len({tuple(isinstance(leaf, kind) for kind in kinds) for leaf in leaves(error)}) > 1
+
+
 def chosen_by(lease: JobLease, error: BaseException) -> Outcome | None:
     """Returns the outcome that the type of an error asks for, if there is one."""
     if isinstance(error, Postpone):
         return Outcome(error, Nack(delay=error.delay, keep=True))
     if isinstance(error, Retry):
         return Outcome(error, Nack(delay=error.delay, reason=reason_of(error.__cause__ or error)))
-    if isinstance(error, Reject | StepFailedError | WaitTimeoutError):
+    if isinstance(error, _REJECTIONS):
         return rejected(lease, error)
     return None
 

@@ -1,7 +1,9 @@
 """How a delivery ends if its handler races, loops, or is cancelled."""
 
 import asyncio
+import builtins
 import contextlib
+import re
 import sys
 import threading
 import unittest
@@ -211,6 +213,22 @@ class CancellationTest(EndingTest):
             self.run_async(handler)
         self.assert_dead([rejected], "^no such customer$")
         self.assertRegex(failed.info().reason, "^KeyError: 'price'\n")
+
+    @needs_task_groups
+    def test_the_first_error_of_a_mixed_group_decides_with_a_warning(self) -> None:
+        no, busy = quorate.Reject("no"), OSError("busy")
+        groups = [[no, busy], [busy, no], [no, no], [busy, KeyError()]]
+
+        async def handler(job):
+            raise builtins.ExceptionGroup("all have failed", groups[int(job.body)])
+
+        self.q.configure_topic(self.name, backoff=[3600])
+        jobs = [self.q.submit(self.name, number) for number in range(len(groups))]
+        with self.assertLogs("quorate") as logs:
+            self.run_async(handler)
+        self.assertEqual([job.state() for job in jobs], ["dead", "delayed"] * 2)
+        warned_of = re.findall(r"different outcomes \((.*?)\)", "".join(logs.output))
+        self.assertEqual(warned_of, ["Reject, OSError", "OSError, Reject"])
 
     def test_a_cancelled_worker_undoes_nothing_in_the_last_attempt(self) -> None:
         undone = []

@@ -6,7 +6,6 @@ import { doubledDelay, type Nack, withJitter } from "./job-nacks.js";
 import { type JobLease, labelOf, Postpone, Reject, Retry } from "./job.js";
 
 const LOST_LOCK_PAUSE_MS = 1000;
-const GROUP_DEPTH_MAX = 16;
 
 export const REMOVED = "it was removed";
 
@@ -61,7 +60,7 @@ export function afterError(lease: JobLease, thrown: unknown, advice?: string): R
       warning: [`${labelOf(job)} ${loss === REMOVED ? "was removed" : TOO_LATE}`],
     };
   }
-  const first = firstOfGroup(thrown);
+  const first = decidingError(thrown);
   if (first instanceof Postpone) return { answer: { delay: first.delay, keep: true }, error };
   if (locks?.explains(first)) return afterLostLock(lease, first);
   if (locks?.lackedRoom(first)) return afterLackOfRoom(lease, first);
@@ -91,10 +90,25 @@ function rejects(error: unknown): error is Error {
   return error instanceof Reject || error instanceof StepFailedError || error instanceof WaitTimeoutError;
 }
 
-/** `Promise.any` throws such a group. A group can contain itself. */
-function firstOfGroup(thrown: unknown): unknown {
-  for (let depth = 0; depth < GROUP_DEPTH_MAX && thrown instanceof AggregateError; depth++) {
-    thrown = (thrown.errors as unknown[] | undefined)?.[0];
+/** `Promise.any` throws a group. The job can still succeed unless all errors in it reject. */
+function decidingError(thrown: unknown): unknown {
+  const errors = leavesOf(thrown);
+  return errors.every(rejects) ? errors[0] : errors.find((error) => !rejects(error));
+}
+
+/** Returns the error, or the errors within a group in their order. A group can contain itself. */
+function leavesOf(thrown: unknown): unknown[] {
+  const leaves: unknown[] = [];
+  const seen = new Set<unknown>();
+  const open = [thrown];
+  while (open.length > 0) {
+    const error = open.pop();
+    if (seen.has(error)) continue;
+    seen.add(error);
+    const members: unknown[] =
+      error instanceof AggregateError && Array.isArray(error.errors) ? error.errors : [];
+    if (members.length === 0) leaves.push(error);
+    for (const member of [...members].reverse()) open.push(member);
   }
-  return thrown;
+  return leaves;
 }

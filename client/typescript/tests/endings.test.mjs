@@ -236,9 +236,32 @@ nodeTest("the first decision stands", async ({ q, name, warnings }) => {
   assert.deepEqual(messages(warnings), Array(4).fill("JOB failed in attempt 1"));
 });
 
-nodeTest("a group of errors counts as its first one", async ({ q, name }) => {
+nodeTest("a group of errors rejects only if all of them do", async ({ q, name }) => {
   const handle = await runJob(q, name, () => Promise.any([Promise.any([Promise.reject(new Reject("no"))])]));
   await assert.rejects(handle.result(), { reason: "no" });
+
+  await q.configureTopic(name, { backoff: [HOUR] });
+  const no = new Reject("no");
+  const busy = new Error("busy");
+  const cycle = new AggregateError([]);
+  cycle.errors.push(cycle);
+  for (const [errors, end] of [
+    [[no, new Reject("never")], "dead 1"],
+    [[no, busy], "delayed 1"],
+    [[busy, no], "delayed 1"],
+    [[no, undefined], "delayed 1"],
+    [[no, new AggregateError([no, busy])], "delayed 1"],
+    [[], "delayed 1"],
+    [[cycle], "delayed 1"],
+    [[new Postpone(HOUR), no], "delayed 0"],
+    [[no, new Postpone(HOUR)], "delayed 0"],
+  ]) {
+    const any = () => Promise.any(errors.map((error) => Promise.reject(error)));
+    for (const handler of [any, (job) => job.step("ask", any)]) {
+      const { state, failures } = await (await runJob(q, name, handler)).info();
+      assert.equal(`${state} ${failures}`, end, String(errors));
+    }
+  }
 });
 
 nodeTest("the log tells if the cluster has not counted a failure", async ({ q, name, warnings }) => {
