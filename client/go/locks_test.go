@@ -3,6 +3,7 @@ package quorate_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -68,6 +69,19 @@ func TestSlotsAndDeadlocks(t *testing.T) {
 	is(t, errOf(q.Lock(ctx, "a", &quorate.LockOptions{Owner: b.Owner()})), quorate.ErrDeadlock)
 	equal(t, stop(), context.Canceled)
 	eventually(t, func() bool { return field(q, "LOCKINFO", "b", "waiting") == 0 })
+}
+
+func TestCallsWithOneOwnerTakeTurns(t *testing.T) {
+	q := client(t)
+	for _, slots := range []int{0, 2} {
+		tokens := make([]int64, 6)
+		atOnce(len(tokens), func(at int) {
+			lock := must(q.Lock(ctx, "index", &quorate.LockOptions{Owner: "a", Slots: slots}))
+			tokens[at] = must(lock.Token(), lock.Unlock(ctx))
+		})
+		slices.Sort(tokens)
+		equal(t, len(slices.Compact(tokens)), 6)
+	}
 }
 
 func TestACancelledCallGivesBackALateGrant(t *testing.T) {

@@ -1,12 +1,23 @@
 """The locks that a job takes with `Job.lock`. Each ends with its job or its step."""
 
 import contextlib
+import math
+import os
 from collections.abc import Callable, Iterator
+from typing import NamedTuple
 
 from ._arguments import seconds, shown, word
 from ._core import Core
 from ._countdown import Countdown
-from ._errors import DeadlockError, Error, FencedError, LockLostError, UsageError, lacks_room
+from ._errors import (
+    DeadlockError,
+    Error,
+    FencedError,
+    LockLostError,
+    LockTimeoutError,
+    UsageError,
+    lacks_room,
+)
 from ._io.runtime import Event
 from ._io.transport import Transport
 from ._job_lease import JobLease
@@ -45,6 +56,13 @@ class ShardCheck:
         self._transport.clean_up(Request([b"SESSION", b"CLOSE", word(opened[0])], Resend.READ), self._timeout)
 
 
+class _Turn(NamedTuple):
+    """A call that is taking a lock."""
+
+    waits_until: float
+    calls_behind: list[Event]
+
+
 class JobLocks:
     def __init__(
         self,
@@ -64,50 +82,59 @@ class JobLocks:
         self._countdown = countdown
         self._on_resume = on_resume
         self._held: dict[bytes, AsyncLock] = {}
-        self._waiting_for_turn: dict[bytes, list[Event]] = {}
-        """For each name that a call is taking, the calls behind it."""
+        self._turns: dict[bytes, _Turn] = {}
+        self._owner = os.urandom(16).hex()
+        """With one owner for all locks, the cluster detects a deadlock."""
         self._lacks_lock = False
         """Whether the last call of `take` has not got its lock."""
 
     async def take(self, name: bytes, options: LockOptions, transaction: Transaction) -> AsyncLock:
         """Calls for one name take turns. Otherwise the second would wait for the job's own lock."""
-        runtime, until = self._transport.runtime, clock() + seconds("wait", options.wait)
+        runtime, wait = self._transport.runtime, seconds("wait", options.wait)
+        until = clock() + wait
         while True:
             with runtime.mutex:
-                if name not in self._waiting_for_turn:
-                    self._waiting_for_turn[name] = []
+                if name in self._held:
+                    return self._held_in_same_mode(name, options)
+                if name not in self._turns:
+                    self._turns[name] = _Turn(until, [])
                     break
-                self._waiting_for_turn[name].append(turn := runtime.event())
-            await turn.wait(until)
+                earlier = self._turns[name]
+                earlier.calls_behind.append(event := runtime.event())
+            waits_longer = earlier.waits_until > max(until, clock())
+            if waits_longer and clock() >= until:
+                await runtime.pause()  # A loop that tries again must not stop other tasks.
+                raise LockTimeoutError(f"the lock {name!r} was not free within {wait:g} s")
+            await event.wait(until if waits_longer else math.inf)
             options = options._replace(wait=max(until - clock(), 0))
-            if not options.wait:
-                return await self._take(name, options, transaction)
         try:
             return await self._take(name, options, transaction)
         finally:
             with runtime.mutex:
-                waiting = self._waiting_for_turn.pop(name)
-            for turn in waiting:
-                turn.set()
+                turn = self._turns.pop(name)
+            for event in turn.calls_behind:
+                event.set()
 
-    async def _take(self, name: bytes, options: LockOptions, transaction: Transaction) -> AsyncLock:
-        lease, held = self._lease, self._held.copy()
-        lock = AsyncLock(
+    def _new_lock(self, name: bytes, options: LockOptions) -> AsyncLock:
+        return AsyncLock(
             self._core,
             self._timeout,
             name,
-            ttl=lease.ttl if options.ttl is None else options.ttl,
+            ttl=self._lease.ttl if options.ttl is None else options.ttl,
             wait=options.wait,
             shared=options.shared,
             slots=options.slots,
-            # One owner for all, so that the cluster detects a deadlock.
-            owner=next((lock.owner for lock in held.values()), None),
-            job=lease,
+            owner=self._owner,
+            job=self._lease,
         )
-        if name in held:
-            if held[name]._terms.mode != lock._terms.mode:
-                raise UsageError(f"the job holds {shown(name)!r} in another mode; always use the same one")
-            return held[name]
+
+    def _held_in_same_mode(self, name: bytes, options: LockOptions) -> AsyncLock:
+        if self._held[name]._terms.mode != self._new_lock(name, options)._terms.mode:
+            raise UsageError(f"the job holds {shown(name)!r} in another mode; always use the same one")
+        return self._held[name]
+
+    async def _take(self, name: bytes, options: LockOptions, transaction: Transaction) -> AsyncLock:
+        lease, lock = self._lease, self._new_lock(name, options)
         with self._pausing_countdown():
             await self._shard_check.check(topic_name(lease.message.topic), name)
             self._lacks_lock = True
@@ -132,6 +159,9 @@ class JobLocks:
     def release(self) -> None:
         with self._transport.runtime.mutex:
             held, self._held = self._held, {}
+            if held:
+                # With the same owner, the next step would wait for the replies to these releases.
+                self._owner = os.urandom(16).hex()
             for lock in held.values():
                 lock._drop()
 
@@ -143,7 +173,7 @@ class JobLocks:
         # A handler that releases its lock itself would be fenced in each attempt.
         locks = [lock for lock in self._held.copy().values() if lock._is_in_use]
         if not isinstance(error, (FencedError, LockLostError)):
-            return bool(locks) and isinstance(error, DeadlockError)
+            return (bool(locks) or self._lacks_lock) and isinstance(error, DeadlockError)
         for lock in locks:
             # The refusal can arrive before the news of the loss.
             fence = Request([b"FENCE", word(lock.name), word(lock.token)], Resend.READ)

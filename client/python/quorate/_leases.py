@@ -7,13 +7,14 @@ from the moment at which the last successful renewal was sent, and is shortened 
 import logging
 import math
 from collections.abc import Callable
-from operator import attrgetter
 from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
 
 from ._arguments import shown
 from ._errors import ClosedError
 from ._io.runtime import Event
 from ._io.transport import Transport
+from ._lock_owners import LockOwners
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 
@@ -70,6 +71,8 @@ class Lease:
 
 class LockLease(Lease):
     is_member = False
+    is_replaced = False
+    """It was lost, and its owner has asked again. UNLOCK could end that later hold."""
     on_lost: Callable[[], None] | None = None
 
     def __init__(self, keeper: "LeaseKeeper", name: bytes, owner: bytes, token: int, ttl_ms: bytes) -> None:
@@ -102,13 +105,13 @@ class Rejoining(Lease):
 
 
 class LeaseKeeper:
-    """All methods but `release`, `give_back` and `is_returning` need the mutex."""
+    """All methods but `release` and `give_back` need the mutex."""
 
     def __init__(self, transport: Transport) -> None:
         self.transport = transport
-        self._returning: dict[Request, tuple[bytes, bytes]] = {}
-        """The names and owners of the locks that are being given back in the background."""
-        self.claims: dict[Request, Claim] = {}
+        self.owners = LockOwners(transport)
+        self.claims: WeakKeyDictionary[Request, Claim] = WeakKeyDictionary()
+        """It is weak for the same reason as the tables of `owners`."""
         self.is_closed = False
         self._leases: dict[Lease, None] = {}
         self._alarm = transport.runtime.alarm(self._renew_due)
@@ -144,7 +147,9 @@ class LeaseKeeper:
             self.end(lease, "it was released")
             if lease.is_member:
                 self.stop_rejoining(lambda claim: claim.owner == lease.owner, timeout)
-            self.give_back(lease.name, lease.owner, lease.unlock, timeout)
+            if not lease.is_replaced:
+                self.give_back(lease.name, lease.owner, lease.unlock, timeout)
+            self.owners.remove_grant((lease.name, lease.owner), lease)
 
     def give_back(self, name: bytes, owner: bytes, words: list[bytes], timeout: float) -> None:
         """Sends UNLOCK in the background; or LOCK, and then UNLOCK if that returns a token."""
@@ -152,21 +157,12 @@ class LeaseKeeper:
         def finish(request: Request) -> None:
             if words[0] == b"LOCK" and request.reply is not None:
                 self.give_back(name, owner, unlock_words(name, owner, request.reply), timeout)
-            self._returning.pop(request, None)
+            self.owners.end((name, owner), request)
 
         with self.transport.runtime.mutex:
             request = Request(words, Resend.READ)
-            self._returning[request] = name, owner
+            self.owners.begin_return((name, owner), request)
             self.transport.clean_up(request, timeout, finish)
-
-    def holds(self, name: bytes, owner: bytes) -> bool:
-        with self.transport.runtime.mutex:
-            return (name, owner) in map(attrgetter("name", "owner"), self.locks())
-
-    def is_returning(self, name: bytes, owner: bytes) -> bool:
-        with self.transport.runtime.mutex:
-            requests = (request for request, lock in self._returning.items() if lock == (name, owner))
-            return any(map(self.transport.has, requests))
 
     def withdraw(self, claim: Claim, timeout: float) -> None:
         # CANCEL reaches no attempt of an earlier connection, and needs level 3. A newer request of

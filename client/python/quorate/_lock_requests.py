@@ -9,14 +9,16 @@ import os
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from ._arguments import word
-from ._errors import ClosedError, DeadlockError, UnavailableError
+from ._arguments import shown, word
+from ._errors import ClosedError, DeadlockError, UnavailableError, UsageError
 from ._leases import Claim, Lease, LeaseKeeper, LockLease, Rejoining, unlock_words
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend, waiting
 
 # The cluster accepts 30 days.
 _WAIT_MAX = 29 * 86_400
+# A call that waits for its turn gets no event if its job ends, or if a signal cuts the other call short.
+_TURN_CHECK_INTERVAL = 0.25
 
 
 class Role(enum.Enum):
@@ -48,6 +50,17 @@ class LockTerms(NamedTuple):
         return Claim(self.name, owner, words)
 
 
+class _TurnTakenError(Exception):
+    """Another thread with the same owner was quicker."""
+
+
+def _is_waiting(request: Request | None) -> bool:
+    """Returns whether the cluster may still keep a request in the line of its lock."""
+    if request is None or not request.wait:
+        return False
+    return request.wait_until is None or clock() < request.wait_until
+
+
 class LockRequester:
     def __init__(
         self, keeper: LeaseKeeper, timeout: float, terms: LockTerms, on_grant: Callable[[LockLease], None]
@@ -61,10 +74,41 @@ class LockRequester:
 
     async def acquire(self, until: float) -> bool:
         """Returns False if other owners have held the lock until this time."""
-        while not await self._attempt(min(max(until - clock(), 0), _WAIT_MAX)):
+        while await self._wait_for_turn(until):
+            try:
+                if await self._attempt(min(max(until - clock(), 0), _WAIT_MAX)):
+                    return True
+            except _TurnTakenError:
+                continue
             if clock() >= until:
-                return False
-        return True
+                break
+        return False
+
+    async def _wait_for_turn(self, until: float) -> bool:
+        """Returns False if an earlier call of this owner still waits for the lock at this time."""
+        if not self._terms.owner:
+            return True
+        holder = self._terms.name, word(self._terms.owner)
+        owners, event = self._keeper.owners, self._transport.runtime.event()
+        reply_by = clock() + self._timeout
+        while True:
+            with self._transport.runtime.mutex:
+                self._check_job()
+                if owners.holds(holder):
+                    raise UsageError(f"this owner holds the lock {shown(holder[0])!r} already")
+                if not owners.is_busy(holder):
+                    return True
+                now, is_waiting = clock(), _is_waiting(owners.call_of(holder))
+                owners.watch(holder, event)
+            if is_waiting:
+                if now >= until:
+                    return False
+                reply_by = now + _TURN_CHECK_INTERVAL + self._timeout
+            elif now >= reply_by:
+                raise UnavailableError(
+                    f"the last request of this owner for {shown(holder[0])!r} has no reply yet"
+                )
+            await event.wait(min(now + _TURN_CHECK_INTERVAL, until if is_waiting else reply_by))
 
     async def _attempt(self, wait: float) -> bool:
         if self._terms.role is not Role.CANDIDATE or not wait:
@@ -79,6 +123,7 @@ class LockRequester:
         try:
             with self._transport.runtime.mutex:
                 self._check_open()
+                self._take_turn(claim, request)
                 self._tie_to_job(request)
                 keeper.claims[request] = claim
             token = await self._transport.send(request, self._timeout)
@@ -98,6 +143,14 @@ class LockRequester:
         finally:
             with self._transport.runtime.mutex:
                 keeper.claims.pop(request, None)
+                keeper.owners.end((claim.name, claim.owner), request)
+
+    def _take_turn(self, claim: Claim, request: Request) -> None:
+        if self._terms.owner:
+            owners, holder = self._keeper.owners, (claim.name, claim.owner)
+            if owners.holds(holder) or owners.is_busy(holder):
+                raise _TurnTakenError
+            owners.begin_lock(holder, request)
 
     def _new_request(self, claim: Claim, wait: float, options: tuple[bytes, ...]) -> Request:
         def release_late_grant(token: Any) -> None:
@@ -127,14 +180,18 @@ class LockRequester:
         with self._transport.runtime.mutex:
             self._check_open()
             self._keeper.keep(lease)
+            self._keeper.owners.add_grant((claim.name, claim.owner), lease)
             self._on_grant(lease)
         return True
 
     def _tie_to_job(self, request: Request) -> None:
+        self._check_job()
         if job := self._terms.job:
-            if job.loss is not None:
-                raise UnavailableError("the request was withdrawn")
             job.waits = (*(other for other in job.waits if not other.is_done), request)
+
+    def _check_job(self) -> None:
+        if self._terms.job and self._terms.job.loss is not None:
+            raise UnavailableError("the request was withdrawn")
 
     def _check_open(self) -> None:
         if self._keeper.is_closed:

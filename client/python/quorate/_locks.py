@@ -11,7 +11,7 @@ from types import TracebackType
 
 from ._arguments import Duration, Name, millis, option, positive_seconds, seconds, word
 from ._core import Core
-from ._errors import Error, LockLostError, LockTimeoutError, RefusedError, UnavailableError, UsageError
+from ._errors import Error, LockLostError, LockTimeoutError, RefusedError, UsageError
 from ._io.runtime import Event
 from ._job_context import current_job
 from ._leases import Lease, LockLease
@@ -96,7 +96,7 @@ class AsyncLock:
             self._acquiring_pid, self._lease = os.getpid(), None
         try:
             until = clock() + self._wait
-            await self._prepare()
+            self._prepare()
             requester = LockRequester(self._core.keeper, self._timeout, self._terms, self._on_grant)
             if not await requester.acquire(until):
                 self._acquiring_pid = None
@@ -120,16 +120,19 @@ class AsyncLock:
         if (job := current_job.get()) and len(job.transaction) > self._job_commands_at_acquire:
             job.warn_of_early_release()
         loss, is_answered = None, False
+        unlock = Request(lease.unlock, Resend.READ)
         try:
-            loss = self._stop_renewing(lease)
+            loss = self._stop_renewing(lease, unlock)
             if loss is None:
-                loss = await self._unlock(lease)
+                loss = await self._unlock(lease, unlock)
                 is_answered = True
         except Error:
             pass
         finally:
             if not is_answered:
                 self._release_in_background(lease)
+            with lease.keeper.transport.runtime.mutex:
+                lease.keeper.owners.end((lease.name, lease.owner), unlock)
         if loss is not None:
             raise LockLostError(f"the lock {self._name!r} was lost: {loss}")
 
@@ -186,24 +189,11 @@ class AsyncLock:
 
     # The steps of acquire
 
-    async def _prepare(self) -> None:
-        if self._terms.owner:
-            await self._check_owner(word(self._terms.owner))
+    def _prepare(self) -> None:
         if job := current_job.get():
             self._job_commands_at_acquire = len(job.transaction)
         if self._terms.role is Role.MEMBER:
             self._replace_lost_member()
-
-    async def _check_owner(self, owner: bytes) -> None:
-        """The cluster gives an owner the same token again, so one release would end both holds."""
-        keeper, name = self._core.keeper, self._terms.name
-        runtime, until = keeper.transport.runtime, clock() + self._timeout
-        if keeper.holds(name, owner):
-            raise UsageError(f"this owner holds the lock {self._name!r} already")
-        while keeper.is_returning(name, owner):
-            if clock() >= until:
-                raise UnavailableError(f"the last request of this owner for {self._name!r} has no reply yet")
-            await runtime.event().wait(clock() + 0.01)
 
     def _replace_lost_member(self) -> None:
         """Otherwise a program that joins again after a loss would be listed twice."""
@@ -218,7 +208,7 @@ class AsyncLock:
 
     # The steps of release
 
-    def _stop_renewing(self, lease: LockLease) -> str | None:
+    def _stop_renewing(self, lease: LockLease, unlock: Request) -> str | None:
         """Returns the reason if the lock was lost before."""
         with lease.keeper.transport.runtime.mutex:
             self._acquiring_pid = None
@@ -226,11 +216,12 @@ class AsyncLock:
             loss = lease.reason_of_loss()
             lease.keeper.end(lease, "it was released")
             lease.holder = None
+            if loss is None:
+                lease.keeper.owners.begin_unlock((lease.name, lease.owner), unlock)
             return loss
 
-    async def _unlock(self, lease: LockLease) -> str | None:
+    async def _unlock(self, lease: LockLease, request: Request) -> str | None:
         """Returns the reason if the cluster did not have the lock any more."""
-        request = Request(lease.unlock, Resend.READ)
         limit = min(self._timeout, lease.valid_until - clock())
         try:
             was_held = await lease.keeper.transport.send(request, limit)

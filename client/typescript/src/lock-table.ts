@@ -204,7 +204,9 @@ export class LockTable {
   async release(lease: LockLease, { signal, timeout = this.#transport.timeout }: CallOptions): Promise<void> {
     const loss = this.lossOf(lease);
     if (loss !== undefined) {
-      if (loss !== CLOSED) this.#giveBack(lease, lease.unlock());
+      // A later request of this owner can get the same token, so UNLOCK would end that hold.
+      const isReplaced = lease.isPlain && this.#holdsOrAwaits(lease);
+      if (loss !== CLOSED && !isReplaced) this.#giveBack(lease, lease.unlock());
       throw lease.error(loss);
     }
     const request = new Request(lease.unlock(), "read");
@@ -233,10 +235,14 @@ export class LockTable {
     }
   }
 
+  #holdsOrAwaits(holder: Pick<Claim, "name" | "owner">): boolean {
+    return [...this.#held, ...this.#claims].some((other) => isSameHolder(holder, other));
+  }
+
   /** The cluster gives an owner the same token again, so one release would end both holds. */
   async #reserveOwner(claim: Claim): Promise<void> {
     const name = JSON.stringify(claim.name);
-    if ([...this.#held, ...this.#claims].some((other) => isSameHolder(claim, other))) {
+    if (this.#holdsOrAwaits(claim)) {
       throw new UsageError(`this owner holds or awaits the lock ${name} already`);
     }
     this.#claims.add(claim);

@@ -186,3 +186,27 @@ nodeTest("a member returns, and is listed once if it joins again", async ({ q, n
   await assert.rejects(second.release(), { name: "LockLostError" });
   await untilLock(0, 0);
 });
+
+nodeTest("of calls at once with one owner, one gets the lock", async ({ q, name }) => {
+  for (const mode of [{}, { slots: 2 }]) {
+    const ends = await Promise.allSettled([1, 2, 3].map(() => q.lock(name, { owner: "a", ...mode })));
+    assert.deepEqual(
+      ends.map(({ reason }) => reason?.name),
+      [undefined, "UsageError", "UsageError"],
+    );
+    await ends[0].value.release();
+  }
+});
+
+nodeTest("the release of a lost lock leaves its owner's next hold alone", async ({ q, name }) => {
+  const first = await q.lock(name, { ttl: 600_000 });
+  const { now } = Date;
+  Date.now = () => now() + 600_000;
+  const { lost } = first;
+  Date.now = now;
+  const second = await q.lock(name, { owner: first.owner });
+  assert.deepEqual([lost, second.token], [true, first.token]);
+  await assert.rejects(first.release(), { name: "LockLostError" });
+  assert.ok(!(await q.tryLock(name)));
+  await second.release();
+});
