@@ -49,11 +49,6 @@ export function checkFunction(what: string, value: unknown): void {
   if (types.isGeneratorFunction(value)) throw new TypeError(`${what} must not be a generator; remove the *`);
 }
 
-export function tooManyArguments(call: string, most: number, advice?: string): TypeError {
-  const limit = most === 0 ? "no argument" : `at most ${most} ${most === 1 ? "argument" : "arguments"}`;
-  return new TypeError(`${call} takes ${limit}${advice ? `; ${advice}` : ""}`);
-}
-
 export function count(what: string, value: number): number {
   if (Number.isSafeInteger(value) && value >= 1) return value;
   throw new UsageError(`${what} must be a whole number from 1 on, not ${value}`);
@@ -138,14 +133,13 @@ export function fenceWords(fence: Fence): Word[] {
   return ["FENCE", word(fence.name), word(fence.token)];
 }
 
-/** A `Map`, a `Date` or a promise has no properties, so it would count as no options. */
+/** A `Map`, a `Set`, a `Date` or a promise has no properties, so it would count as no options. */
 export function checkPlainOptions(options: object): void {
   if (kindOf(options) !== "object") throw new TypeError(`options must be an object, not ${kindOf(options)}`);
   if (options.constructor === Object) return;
   if (options instanceof AbortSignal) throw new TypeError("pass the signal as an option: { signal }");
-  const type = Object.prototype.toString.call(options).slice("[object ".length, -1);
-  if (type !== "Object" && type !== "Module")
-    throw new TypeError(`options must be a plain object, not a ${type}`);
+  if (types.isMap(options) || types.isSet(options) || types.isDate(options))
+    throw new TypeError(`options must be a plain object, not a ${options.constructor.name}`);
 }
 
 /** Returns a function that refuses all other options, and a wrong `signal` or `timeout`. */

@@ -17,7 +17,6 @@ import {
   optionsCheck,
   positiveMillis,
   text,
-  tooManyArguments,
   word,
   wordsOf,
 } from "./arguments.js";
@@ -182,7 +181,6 @@ export async function connect(
   url?: string,
   options: ClientOptions & Pick<CallOptions, "signal"> = {},
 ): Promise<Client> {
-  if (arguments.length > 2) throw tooManyArguments("connect", 2);
   checkConnect(options);
   const { signal, ...clientOptions } = options;
   const client = new Client(url, clientOptions);
@@ -216,7 +214,6 @@ export class Client {
   /** Creates a client that connects at its first call. The function `connect` describes `url`. */
   constructor(url?: string, options: ClientOptions = {}) {
     const parsed = urlOf(url);
-    if (arguments.length > 2) throw tooManyArguments("new Client", 2);
     checkClient(options);
     const { ca, database = parsed.database, timeout = 30_000, onWarning = warnOnConsole } = options;
     checkFunction("onWarning", onWarning);
@@ -250,8 +247,9 @@ export class Client {
    * that wait for a lock, a message or a change throw `ClosedError`. The others have 5 s to finish.
    */
   close(): Promise<void>;
-  close(options?: object): Promise<void> {
-    // It may be the listener of an event, so it takes any argument.
+  close(...[options]: [object?]): Promise<void> {
+    // It may be the listener of an event, so it takes any argument. Its `length` must stay 0, or a test
+    // runner would pass a callback and wait for that.
     if (options?.constructor === Object)
       this.#transport.warn("close has no options; for a shorter wait, call worker.stop({ grace }) first");
     return (this.#closing ??= this.#close());

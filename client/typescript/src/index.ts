@@ -6,8 +6,6 @@
 /// <reference types="node" preserve="true" />
 /// <reference lib="esnext.disposable" preserve="true" />
 
-import "./argument-counts.js";
-
 export type { Cause } from "./causes.js";
 export { Client, connect } from "./client.js";
 export {

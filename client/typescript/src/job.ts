@@ -9,7 +9,6 @@ import {
   optionsCheck,
   text,
   timeLeft,
-  tooManyArguments,
 } from "./arguments.js";
 import {
   hasCause,
@@ -41,6 +40,7 @@ import {
 } from "./messages.js";
 import type { Fence, JobLockOptions, SpawnOptions, Value, WaitOptions } from "./options.js";
 import type { Word } from "./protocol/frames.js";
+import { isFromLoop, refuseSurplusName } from "./surplus-names.js";
 import type { TopicShard } from "./topic-shard.js";
 import { Transaction } from "./transaction.js";
 import type { Values } from "./values.js";
@@ -293,7 +293,11 @@ export class Job<Body = unknown> extends Message {
    *
    * Below feature level 5 it throws, and the job waits for the upgrade without a failure.
    */
-  idempotencyKey(label: string): string {
+  idempotencyKey(label: string): string;
+  idempotencyKey(label: string, ...surplus: unknown[]): string {
+    // Without a part of its label, even a number, two payments would have one key.
+    if (surplus.some((part) => part !== undefined) && !isFromLoop(label, surplus))
+      throw new TypeError("job.idempotencyKey takes at most 1 argument; put all parts into one label");
     text("the label", label);
     const { row, run } = this.#lease;
     if (row.salt === undefined) {
@@ -514,7 +518,13 @@ export class Job<Body = unknown> extends Message {
   }
 
   /** Leaves the handler until all these children have ended, well or not. */
-  join(children: Iterable<Child>): Promise<void> {
+  join(children: Iterable<Child>): Promise<void>;
+  join(children: Iterable<Child>, ...surplus: unknown[]): Promise<void> {
+    refuseSurplusName(
+      children,
+      surplus,
+      "job.join takes at most 1 argument; use job.join([...some, ...others])",
+    );
     return this.#callSteps(async (steps) => {
       const what = "the name of a child (await job.spawn first)";
       await steps.join([...children].map((child) => text(what, child?.name)));
@@ -548,12 +558,7 @@ export class Job<Body = unknown> extends Message {
   }
 
   #child(name: string, topic: string, id: number): Child {
-    const result = (surplus?: unknown): Promise<unknown> =>
-      this.#callSteps(async (steps) => {
-        if (surplus !== undefined) throw tooManyArguments("child.result", 0);
-        return await steps.result(name);
-      });
-    return { name, topic, id, result };
+    return { name, topic, id, result: () => this.#callSteps((steps) => steps.result(name)) };
   }
 
   #callSteps<T>(call: (steps: StepCalls) => Promise<T>): Promise<T> {
@@ -605,7 +610,6 @@ export class Retry extends Error {
   /** Takes the delay in milliseconds. It counts as at most 400 days, with a warning. */
   constructor(delay: number) {
     super(`run the job again after ${delay} ms`);
-    if (arguments.length > 1) throw tooManyArguments("new Retry", 1);
     this.delay = Math.min(millis("delay", timeLeft(delay)), DELAY_MS_MAX);
     this.isCut = delay > DELAY_MS_MAX;
   }
@@ -621,7 +625,6 @@ export class Postpone extends Error {
   /** Takes the delay in milliseconds, at most 400 days. */
   constructor(delay: number) {
     super(`postpone the job by ${delay} ms`);
-    if (arguments.length > 1) throw tooManyArguments("new Postpone", 1);
     this.delay = millis("delay", timeLeft(delay));
     if (delay > DELAY_MS_MAX) throw new UsageError("a job can be postponed by at most 400 days");
   }

@@ -1,15 +1,6 @@
 // Messages of topics, and the commands that fetch and answer them.
 
-import {
-  addOption,
-  addTime,
-  fenceWords,
-  flag,
-  positiveMillis,
-  text,
-  tooManyArguments,
-  word,
-} from "./arguments.js";
+import { addOption, addTime, fenceWords, flag, positiveMillis, text, word } from "./arguments.js";
 import { UsageError } from "./errors.js";
 import type { Transport } from "./io/transport.js";
 import { shorten } from "./job-format.js";
@@ -74,10 +65,7 @@ export class Message implements Delivery {
   }
 
   /** Returns the body, decoded as UTF-8. */
-  text(): string;
-  text(encoding?: unknown): string {
-    if (typeof encoding === "string" && !/^utf-?8$/i.test(encoding))
-      throw tooManyArguments("text", 0, "for another encoding than UTF-8, use body.toString(encoding)");
+  text(): string {
     return this.body.toString();
   }
 }

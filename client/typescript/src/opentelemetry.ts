@@ -5,7 +5,7 @@
 
 import { context, propagation, ROOT_CONTEXT, SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import type { Attributes, Span, Tracer, TracerProvider } from "@opentelemetry/api";
-import { optionsCheck } from "./arguments.js";
+import { checkPlainOptions } from "./arguments.js";
 import type { Client } from "./client.js";
 import { describe } from "./job-format.js";
 import { Postpone, Suspended } from "./job.js";
@@ -14,7 +14,6 @@ import { VERSION } from "./version.js";
 // All headers of a message may have 8 KiB. Large baggage must not displace the trace.
 const HEADER_LENGTH_MAX = 4096;
 
-const checkOptions = optionsCheck<{ tracerProvider?: unknown }>("tracerProvider");
 const instrumented = new WeakSet<Client>();
 
 /**
@@ -26,7 +25,7 @@ export function instrument(
   client: Client,
   options: { tracerProvider?: TracerProvider | undefined } = {},
 ): Client {
-  checkOptions(options);
+  checkPlainOptions(options);
   if (instrumented.has(client)) return client;
   instrumented.add(client);
   // With two copies of the API, a tracer from before the registration would record nothing.

@@ -12,7 +12,7 @@ import { mkdtemp } from "node:fs/promises";
 import type { Socket } from "node:net";
 import { tmpdir } from "node:os";
 import { delimiter, dirname, join } from "node:path";
-import { optionsCheck } from "./arguments.js";
+import { checkPlainOptions } from "./arguments.js";
 import { UsageError } from "./errors.js";
 
 const START_WITHIN_MS = 60_000;
@@ -34,7 +34,7 @@ export interface TestNode extends AsyncDisposable {
  * a `.venv` or `venv` in or above the working directory.
  */
 export async function startNode(options: { server?: string | undefined } = {}): Promise<TestNode> {
-  optionsCheck<typeof options>("server")(options);
+  checkPlainOptions(options);
   const server = options.server ?? (process.env.QUORATE_SERVER_BINARY || findServer());
   const directory = await mkdtemp(join(tmpdir(), "quorate-"));
   const ports = ["listen", "peer-listen", "admin-listen"].map((name) => `--${name}=127.0.0.1:0`);

@@ -10,7 +10,6 @@ import {
   millis,
   optionsCheck,
   text,
-  tooManyArguments,
   word,
   wordsOf,
 } from "./arguments.js";
@@ -39,6 +38,7 @@ import type {
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request, type Resend } from "./protocol/request.js";
 import { isSelect, nameIn } from "./protocol/routing.js";
+import { isFromLoop, refuseSurplusName } from "./surplus-names.js";
 import { type Encoded, encodeBody, encodeValue, type Use, type Values } from "./values.js";
 
 /** A PUB whose last words are its `headers`. */
@@ -87,11 +87,6 @@ export class Transaction {
   /** @internal */
   onCommand: (() => void) | undefined;
 
-  /** Creates an empty transaction. The options belong to the client, and to its `commit`. */
-  constructor() {
-    if (arguments.length > 0) throw tooManyArguments("new Transaction", 0, "pass it to commit of a client");
-  }
-
   /** The number of commands. */
   get length(): number {
     return this.#commands.length;
@@ -101,14 +96,18 @@ export class Transaction {
    * Commits only if the key still has the version from `getVersioned` or `getHashVersioned`. This
    * is no command, so it has no reply.
    */
-  watch(key: Key, version: number | bigint): this {
+  watch(key: Key, version: number | bigint): this;
+  watch(key: Key, version: number | bigint, ...surplus: unknown[]): this {
+    refuseSurplusName(version, surplus, "transaction.watch takes at most 2 arguments; call it for each key");
     this.#checkOpen();
     this.#watched.push(word(key), word(version));
     return this;
   }
 
   /** Commits only while the lock is held. */
-  fence(lock: Fence): this {
+  fence(lock: Fence): this;
+  fence(lock: Fence, ...surplus: unknown[]): this {
+    refuseSurplusName(lock, surplus, "transaction.fence takes at most 1 argument; call it for each lock");
     return this.#add(fenceWords(lock));
   }
 
@@ -127,7 +126,13 @@ export class Transaction {
   }
 
   /** Deletes one key, or several. */
-  delete(keys: Key | Iterable<Key>): this {
+  delete(keys: Key | Iterable<Key>): this;
+  delete(keys: Key | Iterable<Key>, ...surplus: unknown[]): this {
+    refuseSurplusName(
+      keys,
+      surplus,
+      'transaction.delete takes at most 1 argument; for several keys, use delete(["a", "b"])',
+    );
     const names = keyWords(keys);
     return this.#add(names.length > 0 ? ["DEL", ...names] : undefined);
   }
@@ -147,7 +152,13 @@ export class Transaction {
   }
 
   /** Deletes one field of a hash, or several. Without fields, it adds no command. */
-  deleteFields(key: Key, fields: Key | Iterable<Key>): this {
+  deleteFields(key: Key, fields: Key | Iterable<Key>): this;
+  deleteFields(key: Key, fields: Key | Iterable<Key>, ...surplus: unknown[]): this {
+    refuseSurplusName(
+      fields,
+      surplus,
+      'transaction.deleteFields takes at most 2 arguments; for several fields, use deleteFields(key, ["a", "b"])',
+    );
     const names = keyWords(fields, "fields");
     return this.#add(names.length > 0 ? ["HDEL", word(key), ...names] : undefined);
   }
@@ -181,7 +192,14 @@ export class Transaction {
   }
 
   /** Makes dead and delayed jobs ready, as `Client.retryJobs` does. */
-  retryJobs(topic: string, ids: JobId | Iterable<JobId>, options: Pick<RetryOptions, "children"> = {}): this {
+  retryJobs(topic: string, ids: JobId | Iterable<JobId>, options?: Pick<RetryOptions, "children">): this;
+  retryJobs(
+    topic: string,
+    ids: JobId | Iterable<JobId>,
+    options: RetryOptions = {},
+    ...surplus: unknown[]
+  ): this {
+    if (isFromLoop(ids, [options, surplus[0]])) options = {};
     if (typeof options !== "object") throw new TypeError("for several jobs, use retryJobs(topic, [1, 2])");
     checkRetry(options);
     return this.#addForJobs("QRETRY", topic, idWords(ids), childrenFlag(options));
@@ -194,12 +212,20 @@ export class Transaction {
   }
 
   /** Acknowledges a message, and commits only if this delivery is still current. */
-  ack(message: Delivery): this {
+  ack(message: Delivery): this;
+  ack(message: Delivery, ...surplus: unknown[]): this {
+    refuseSurplusName(message, surplus, "transaction.ack takes at most 1 argument; call it for each message");
     return this.#add(ackWords(message));
   }
 
   /** Adds any command that a transaction may contain. */
-  call(command: string, args: Iterable<Value> = []): this {
+  call(command: string, args?: Iterable<Value>): this;
+  call(command: string, args: Iterable<Value> = [], ...surplus: unknown[]): this {
+    refuseSurplusName(
+      args,
+      surplus,
+      'transaction.call takes at most 2 arguments; use call("SET", ["a", "b"])',
+    );
     return this.#add([text("command", command), ...wordsOf("the arguments", args)]);
   }
 
@@ -322,8 +348,7 @@ export function entryWords(call: string, entries: Entries): Word[] {
   }
   const words: Word[] = [];
   for (const pair of Symbol.iterator in entries ? entries : Object.entries(entries)) {
-    if (typeof pair !== "object" || pair.length > 2)
-      throw new TypeError("each entry must be a pair of a key and a value");
+    if (typeof pair !== "object") throw new TypeError("each entry must be a pair of a key and a value");
     words.push(word(pair[0]), word(pair[1]));
   }
   return words;

@@ -1,7 +1,7 @@
-// No call drops an argument without a word, and each obeys its signal.
+// No call drops a name without a word. Each works as a callback, and obeys its signal.
 
 import assert from "node:assert/strict";
-import { once } from "node:events";
+import { EventEmitter, once } from "node:events";
 import { Client, connect, Postpone, Retry, Transaction } from "quorate";
 import { instrument } from "quorate/opentelemetry";
 import { startNode } from "quorate/testing";
@@ -9,12 +9,11 @@ import { poll } from "./nodes.mjs";
 import { nodeTest } from "./support.mjs";
 
 const ignore = () => {};
-const INTERNAL = ["switchToDatabase0", "take", "putBack", "checkValues", "seal", "request", "parse"];
 
 function methodsOf(object) {
   const properties = Object.entries(Object.getOwnPropertyDescriptors(Object.getPrototypeOf(object)));
   const names = properties.filter(([, { value }]) => typeof value === "function").map(([name]) => name);
-  return names.filter((name) => name !== "constructor" && !INTERNAL.includes(name));
+  return names.filter((name) => name !== "constructor");
 }
 
 /** Returns the result of a handler. */
@@ -25,18 +24,22 @@ async function inJob(q, topic, handler) {
   return handle.result();
 }
 
-nodeTest("each method refuses an argument too many", async ({ q, name }) => {
-  const objects = [q, new Transaction(), q.job(name, 1), q.worker(name, ignore), await q.lock(name)];
-  await inJob(q, name, (job) => void objects.push(job));
-  for (const object of objects) {
-    for (const method of methodsOf(object).filter((each) => each !== "close" && each !== "setProgress")) {
-      await assert.rejects(
-        async () => object[method](..."abcde"),
-        /^TypeError: \w+\.\w+ takes at most/,
-        method,
-      );
-    }
-  }
+nodeTest("a bound method is a listener", async ({ q, name }) => {
+  const worker = q.worker(name, ignore);
+  const running = worker.run();
+  const lock = await q.lock(name);
+  const events = new EventEmitter();
+  events.once("SIGTERM", worker.stop.bind(worker, { grace: 1000 })).emit("SIGTERM", "SIGTERM", 15);
+  events.once("error", lock.release.bind(lock)).emit("error", new Error("the socket has ended"));
+  assert.ok(lock.lost);
+  await running;
+});
+
+nodeTest("a method has the length from which a cache builds its keys", async ({ q, name }) => {
+  const { delete: remove, retryJobs } = new Transaction();
+  const lengths = (...methods) => methods.map(({ length }) => length);
+  assert.deepEqual(lengths(q.get, q.getField, q.close, remove, retryJobs), [1, 2, 0, 1, 2]);
+  assert.deepEqual(await inJob(q, name, (job) => lengths(job.text, job.step, job.idempotencyKey)), [0, 2, 1]);
 });
 
 nodeTest("a second name gets an error that shows the list", async ({ q, name }) => {
@@ -44,6 +47,21 @@ nodeTest("a second name gets an error that shows the list", async ({ q, name }) 
   assert.throws(() => transaction.delete("a", "b"), /use delete\(\["a", "b"\]\)/);
   assert.throws(() => transaction.deleteFields("key", "a", "b"), /use deleteFields\(key, \["a", "b"\]\)/);
   assert.throws(() => transaction.retryJobs(name, 1, 2), /use retryJobs\(topic, \[1, 2\]\)/);
+  const lock = { name, token: 1 };
+  const message = { topic: name, id: 1, attempt: 1 };
+  await inJob(q, name, (job) => {
+    for (const call of [
+      () => transaction.delete(["a"], ["b"], ["c"]),
+      () => transaction.delete("a", Buffer.from("b")),
+      () => transaction.watch("a", 1, "b", 2),
+      () => transaction.fence(lock, lock),
+      () => transaction.ack(message, message),
+      () => transaction.call("DEL", ["a"], "b"),
+      () => job.join([], []),
+      () => job.idempotencyKey("charge", 2),
+    ])
+      assert.throws(call, /^TypeError: \w+\.\w+ takes at most/, String(call));
+  });
   assert.equal(transaction.length, 0);
   await assert.rejects(q.delete("a", "b"), TypeError);
 });
@@ -53,29 +71,40 @@ nodeTest("a method still works as a callback", async ({ q, name, open, warnings 
   for (const keys of [["a", "b"], new Set("cd"), new Map([[0, "e"]])])
     keys.forEach(transaction.delete, transaction);
   assert.deepEqual([transaction.length, [7, 8].map(q.job.bind(q, name)).map(({ id }) => id)], [6, [7, 8]]);
+  Array.from("fg", transaction.delete, transaction);
+  [7, 8].forEach(transaction.retryJobs.bind(transaction, name));
+  assert.equal(transaction.length, 10);
   await (await open()).close("SIGTERM", 15);
   assert.deepEqual(warnings, []);
 });
 
-nodeTest("other arguments that would be dropped are reported", async ({ q, url, name, open, warnings }) => {
+nodeTest("any other argument too many is ignored", async ({ q, url, name }) => {
+  assert.deepEqual(
+    [new Transaction(name).length, new Retry(1, "why").delay, new Postpone(2, "why").delay],
+    [0, 1, 2],
+  );
+  await new Client(url, {}, name).close();
+  await (await connect(url, {}, name)).close();
+  await instrument(q, { serviceName: "shop" }).setMany([[name, "value", "a third column"]]);
+  assert.equal(await q.get(name, {}, name), "value");
+  const result = await inJob(q, name, async (job) => {
+    if (job.text("ascii") === "child") return 7;
+    const child = await job.spawn("child", name, "child");
+    return job.step("before", () => 1).then(child.result);
+  });
+  assert.equal(result, 7);
+});
+
+nodeTest("options that would be dropped are reported", async ({ q, name, open, warnings }) => {
   const calls = [
-    () => new Transaction({ strict: true }),
-    () => new Retry(1, "why"),
-    () => new Postpone(1, "why"),
-    () => new Client(url, {}, { strict: true }),
-    () => connect(url, {}, { strict: true }),
     () => q.set(name, "", new Map([["ttl", 1]])),
     () => q.set(name, "", new Date()),
-    () => q.setMany([[name, "", 1000]]),
     () => instrument(q, "provider"),
     () => startNode("quorate-server"),
   ];
   for (const call of calls) await assert.rejects(async () => call(), TypeError, String(call));
   const text = await inJob(q, name, async (job) => {
-    const child = await job.spawn("child", `${name}:children`, "");
-    await assert.rejects(child.result({ timeout: 1 }), /child\.result takes no argument/);
     await assert.rejects(job.waitFor("a", AbortSignal.abort()), TypeError);
-    assert.throws(() => job.text("latin1"), /use body\.toString/);
     await job.setProgress(1, 100);
     return job.text("utf8");
   });
