@@ -201,6 +201,41 @@ func TestEachEndOfAStepInTheLastAttemptLetsTheHandlerUndoAtLevel4(t *testing.T) 
 	}
 }
 
+func TestTheReasonSaysWhyAnUndoHasNotRunAtLevel4(t *testing.T) {
+	task := quorate.NewTask[int, any](client(t), "trips")
+	is(t, task.Configure(ctx, quorate.TopicSettings{MaxFailures: 1}), nil)
+	handle := must(task.Submit(ctx, 1, nil))
+	is(t, task.Work(ctx, func(ctx context.Context, j *job) (any, error) {
+		if err := step(ctx, j, "flight"); err != nil {
+			return nil, err
+		}
+		ctx, cancel := context.WithTimeout(ctx, time.Millisecond)
+		defer cancel()
+		_, _ = quorate.Step(ctx, j.Delivery, "hotel", func(ctx context.Context) (int, error) { <-ctx.Done(); return 0, ctx.Err() })
+		return nil, step(ctx, j, "cancel flight")
+	}, untilEmpty), nil)
+	is(t, errOf(handle.Result(ctx)), quorate.ErrJobFailed,
+		`"cancel flight" has failed: context deadline exceeded`, "Give an undo the handler's own context")
+}
+
+func TestARemovedJobLeavesTheLineOfItsLockAtLevel4(t *testing.T) {
+	q := client(t)
+	topic := quorate.NewTopic[int](q, "jobs")
+	id := must(topic.Publish(ctx, 1, nil))
+	must(q.Lock(ctx, "held", nil))
+	errs := make(chan error, 1)
+	background(t, func(ctx context.Context) error {
+		return topic.Work(ctx, func(ctx context.Context, j *job) error {
+			errs <- errOf(j.Lock(context.WithoutCancel(ctx), "held"))
+			return nil
+		}, nil)
+	})
+	eventually(t, func() bool { return field(q, "LOCKINFO", "held", "waiting") == 1 })
+	must(topic.Remove(ctx, id))
+	eventually(t, func() bool { return field(q, "LOCKINFO", "held", "waiting") == 0 })
+	is(t, <-errs, quorate.ErrJobLost)
+}
+
 func TestTheErrorThatHasCancelledAStepEndsTheJobAtLevel4(t *testing.T) {
 	topic := quorate.NewTopic[int](client(t), "jobs")
 	for own, want := range map[error]string{nil: "delayed 1 context canceled", io.EOF: "delayed 1 EOF", quorate.Reject(io.EOF): "dead 1 EOF"} {

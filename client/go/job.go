@@ -145,7 +145,7 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 	if err := d.checkShard(ctx, q.name); err != nil {
 		return nil, err
 	}
-	lock, err := d.worker.client.lock(ctx, q)
+	lock, err := d.waitForLock(ctx, q)
 	if isTransient(err) {
 		d.lockRefusal.Store(&err)
 	}
@@ -170,6 +170,19 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 		}
 	})
 	return lock, nil
+}
+
+// waitForLock ends with the delivery, also if ctx does not come from the handler's context.
+func (d *Delivery) waitForLock(ctx context.Context, q lockRequest) (*Lock, error) {
+	waiting, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stop := context.AfterFunc(d.lease.ctx, func() { cancel(context.Cause(d.lease.ctx)) })
+	defer stop()
+	lock, err := d.worker.client.lock(waiting, q)
+	if ctx.Err() == nil && isCancellation(waiting, err) {
+		return nil, fmt.Errorf("%w: %w", errLockAfterEnd, err)
+	}
+	return lock, err
 }
 
 var errLockAfterEnd = fmt.Errorf("%w: it is over, so it cannot take a lock", ErrJobLost)

@@ -17,7 +17,8 @@ import (
 // ignores or recovers it. After [Reject], and in the last attempt, Step returns [ErrStepFailed] instead.
 //
 // The end of ctx is such an error too, before the function and during the commit. But if the
-// function returns a value after that end, the commit still gets 1 s.
+// function returns a value after that end, the commit still gets 1 s. An undo with this context
+// would not run, so pass the handler's own, and call [context.WithTimeout] inside the function.
 //
 // Steps, waits and children need feature level 4, and each needs a name of its own. They run one at
 // a time; only spawns, and calls whose values are stored, may overlap. A handler returns each of

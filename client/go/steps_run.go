@@ -19,6 +19,8 @@ const (
 	failedPrefix = "error:"
 	storedNote   = " (this failure is stored, because the handler made another call after it, so a retry repeats it; " +
 		"publish a new job, or rename the call)"
+	undoAdvice = "the step has not run, because its context had ended. Give an undo the handler's own context, " +
+		"and call context.WithTimeout inside the function of each step"
 	// Fewer entries are read so quickly that they need no place in the worker's cache.
 	cachedEntriesMin = 16
 )
@@ -156,6 +158,12 @@ func (s *steps) noteFailure(name, reason string) {
 	s.failures = append(s.failures, failure{name, reason})
 }
 
+func (s *steps) hasCaughtFailure() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.failures) > 0
+}
+
 func (s *steps) noteRows(reply any) {
 	for _, row := range wire.As[[]any](reply) {
 		s.note(entryOf(row))
@@ -218,6 +226,9 @@ func (s *steps) run(ctx context.Context, name string, work func(context.Context)
 	defer d.releaseLocks()
 	err := s.prepare(ctx)
 	wasCancelled := isCancellation(ctx, err)
+	if wasCancelled && s.hasCaughtFailure() {
+		err = fmt.Errorf("%w; %s", err, undoAdvice)
+	}
 	if err == nil {
 		err = s.tryStep(ctx, name, work)
 	}
