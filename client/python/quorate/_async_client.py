@@ -228,8 +228,10 @@ class AsyncClient:
         """
         expiry = time_option(b"PX", "ttl", ttl)
         fill_ms = millis("wait", seconds("wait", wait) or 0.001)
+        fill = routing.request_for([b"GETV", word(key), b"FILL", fill_ms])
+        fill.undo = lambda reply: self._pass_turn(key) if reply[2] else None
         try:
-            value: bytes | None = (await self.call("GETV", key, "FILL", fill_ms))[0]
+            value: bytes | None = (await self._send(fill))[0]
         except (UnavailableError, InDoubtError):
             # Callers that have left still use up their turns, so nobody may be computing.
             value = await self.with_timeout(min(self._timeout, _LAST_READ_TIMEOUT)).get(key)
@@ -244,10 +246,10 @@ class AsyncClient:
             raise
         try:
             value = await self._set_unless_changed(marker, version, key, computed, "NX", "GET", *expiry)
-        except Error as error:
+        except BaseException as error:
+            self._pass_turn(key)
             if not isinstance(error, ConflictError) and not lacks_room(error):
                 raise
-            self._pass_turn(key)
         return computed if value is None else value
 
     async def invalidate(self, key: Name) -> None:
@@ -405,7 +407,8 @@ class AsyncClient:
         The lock is exclusive, or `shared` with other shared holders, or a semaphore with `slots`.
         Each acquisition has a random owner. If one unit of work takes several locks, pass the
         `owner` of the first to the others: a cycle of waits then raises `DeadlockError` at once.
-        Equal owners do not exclude each other.
+        An owner that holds the lock in this client gets `UsageError`, also if its calls have begun
+        together. In different clients, equal owners do not exclude each other.
         """
         return AsyncLock(
             self._core, self._timeout, name, ttl=ttl, wait=wait, shared=shared, slots=slots, owner=owner

@@ -17,7 +17,7 @@ from ._protocol.request import Request, Resend, waiting
 
 # The cluster accepts 30 days.
 _WAIT_MAX = 29 * 86_400
-# A call that waits for its turn gets no event if its job ends, or if a signal cuts the other call short.
+# A wait for a turn gets no event if its job ends, or if a signal cuts the other call short.
 _TURN_CHECK_INTERVAL = 0.25
 
 

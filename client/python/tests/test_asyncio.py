@@ -9,7 +9,7 @@ from typing import Any
 import quorate
 from nodes import PATIENCE, poll
 
-from .support import NodeTest
+from .support import NodeTest, in_thread
 
 
 class ParityTest(unittest.TestCase):
@@ -36,6 +36,15 @@ class AsyncioTest(NodeTest, unittest.IsolatedAsyncioTestCase):
         self.through, url = self.proxy()
         self.aq = quorate.AsyncClient(url)
         self.addAsyncCleanup(self.aq.close)
+
+    async def test_a_turn_to_compute_that_comes_after_a_cancellation_is_passed_on(self) -> None:
+        await self.aq.get(self.name)
+        self.through.reply_delay = 0.5
+        call = self.aq.get_or_compute(self.name, asyncio.Future, wait=3600)
+        with self.assertRaises(asyncio.TimeoutError):
+            await asyncio.wait_for(call, 0.25)
+        computing = in_thread(lambda: self.q.get_or_compute(self.name, lambda: 1, wait=3600))
+        self.assertEqual(await asyncio.to_thread(computing.result, PATIENCE), b"1")
 
     async def test_thousands_of_tasks_share_a_connection_that_breaks(self) -> None:
         await self.aq.set(self.name, 0)

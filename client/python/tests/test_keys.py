@@ -77,6 +77,12 @@ class KeysTest(NodeTest):
             self.q.get_or_compute(self.name, lambda: 1 // 0, wait=3600)
         self.assertEqual(self.q.with_timeout(2).get_or_compute(self.name, lambda: 1, wait=0), b"1")
 
+    def test_a_value_that_is_refused_passes_its_turn_on(self) -> None:
+        with self.assertRaises(quorate.TooLargeError):
+            self.q.get_or_compute(self.name, lambda: bytes(9 << 20), wait=3600)
+        computing = in_thread(lambda: self.q.get_or_compute(self.name, lambda: 1, wait=3600))
+        self.assertEqual(computing.result(PATIENCE), b"1")
+
     def test_a_running_computation_cannot_undo_an_invalidation(self) -> None:
         cluster = shared_node(is_secure=True)
         url = f"quorates://{cluster.add_user('cache', 'cache:')}localhost:{cluster.nodes[0].port}/1"
