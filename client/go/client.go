@@ -73,7 +73,9 @@ type Client struct {
 	brake          brake // For waiting requests. The places of a link limit the others.
 	sessions       sessions
 	locks          lockTable
-	level4, level5 level
+	level4         level
+	level5         level
+	level6         level
 	removals       removals
 	resultWaiters  atomic.Int64 // The callers that poll for the result of a job.
 	warnedOfValues sync.Map     // The keys are a use and a fault.

@@ -67,16 +67,21 @@ func TestThePortOfAnotherProtocolIsNamedAsSuch(t *testing.T) {
 	is(t, err, quorate.ErrUnavailable, "not the client port", "HTTP/1.1")
 }
 
-func TestTLSAndLogin(t *testing.T) {
-	t.Parallel()
+// startSecureNode returns the address of a node with TLS, and the URL and options of its admin ops.
+func startSecureNode(t *testing.T) (node, url string, trusting *quorate.Options) {
 	server, keys := os.Getenv("QUORATE_SERVER_BINARY"), filepath.Join(t.TempDir(), "keys")
 	must(exec.Command(server, "init", keys, "--nodes=localhost").Output())
 	secret := "--secret-file=" + filepath.Join(keys, "secret")
-	node := strings.TrimPrefix(quoratetest.Start(t, secret), "quorate://")
+	node = strings.TrimPrefix(quoratetest.Start(t, secret), "quorate://")
 	tool := filepath.Join(filepath.Dir(server), "quorate")
 	added := must(exec.Command(tool, "--server="+node, secret, "user", "add", "ops", "--admin").Output())
-	url := "quorates://" + string(regexp.MustCompile("ops:[^@]+@").Find(added)) + node
-	trusting := &quorate.Options{CAFile: filepath.Join(keys, "ca.pem")}
+	url = "quorates://" + string(regexp.MustCompile("ops:[^@]+@").Find(added)) + node
+	return node, url, &quorate.Options{CAFile: filepath.Join(keys, "ca.pem")}
+}
+
+func TestTLSAndLogin(t *testing.T) {
+	t.Parallel()
+	node, url, trusting := startSecureNode(t)
 	must(connect(t, url, trusting).Do(ctx, "ACL", "SETUSER", "shop", "on", ">a long p@ssword/%", "~shop:*", "+@all"))
 	shop := connect(t, "quorates://shop:a%20long%20p@ssword/%@"+node, trusting)
 	is(t, shop.Set(ctx, "shop:1", nil, nil), nil)

@@ -199,21 +199,27 @@ func (d *Delivery) wake(chosen error) {
 	}
 }
 
-// A longer result of a child goes only to its parent. As keys, those of a backlog would fill a node.
+// The key for a longer result of a child is only a copy, which a full node drops. As ordinary keys,
+// those of a backlog would fill the node.
 const childKeyBytesMax = 1 << 10
 
 // commit needs no session, because the ACK aborts a repetition. The lease is renewed meanwhile.
 func (d *Delivery) commit(result string, expiresProgress bool) error {
 	c := d.worker.client
+	exec := c.execForProgram
 	further := [][]string{d.worker.command("ACK", d.receipt)}
 	if result != "" {
 		further[0] = with(further[0], d.isChild(), "RESULT", result)
 		if c.target.database != 0 || d.tx.length() > 0 { // The handler may have added a SELECT.
 			further = append(further, []string{"SELECT", "0"})
 		}
+		set := []string{"SET", beside(d.Topic, "result", decimal(d.ID)), result, "NX", "PX", lifetimeIn(d.Headers)}
 		if len(result) <= childKeyBytesMax || !d.isChild() {
-			key := beside(d.Topic, "result", decimal(d.ID))
-			further = append(further, []string{"SET", key, result, "NX", "PX", lifetimeIn(d.Headers)})
+			further = append(further, set)
+		} else {
+			exec = func(ctx context.Context, r *request) ([]any, error) {
+				return c.execWithCopy(ctx, r, d.boundToJob(set...))
+			}
 		}
 		if expiresProgress {
 			further = append(further, []string{"PEXPIRE", d.progressKey(), lifetimeIn(d.Headers)})
@@ -224,7 +230,7 @@ func (d *Delivery) commit(result string, expiresProgress bool) error {
 		return err
 	}
 	r.lane, r.isCleanup, r.reportsFullDisk = jobLane, true, true
-	replies, err := untilRoom(context.Background(), d, r, c.options.Strict, d.lease.ctx.Err, c.execForProgram)
+	replies, err := untilRoom(context.Background(), d, r, c.options.Strict, d.lease.ctx.Err, exec)
 	switch cause, command := causeOf(err); {
 	case err == ErrConflict:
 		return returning(err, nack{keeps: true})
@@ -253,6 +259,30 @@ func (d *Delivery) commit(result string, expiresProgress bool) error {
 		}
 	}
 	return err
+}
+
+// execWithCopy commits without the copy of a result if that may be what the cluster refuses.
+func (c *Client) execWithCopy(ctx context.Context, r *request, set []string) ([]any, error) {
+	if c.level6.mayBeReached() {
+		attempt := *r
+		attempt.words = slices.Concat(r.words, []string{decimal(len(set))}, set)
+		replies, err := c.execForProgram(ctx, &attempt)
+		r.mayHaveRun = attempt.mayHaveRun
+		if !c.level6.isRefused(err) && !mayRefuseCopy(err) {
+			return replies, err
+		}
+	}
+	return c.execForProgram(ctx, r)
+}
+
+func mayRefuseCopy(err error) bool {
+	if hasCause(err, CauseDeliveryEnded) || hasCause(err, CauseTopicFull) || hasCause(err, CauseTenantFull) {
+		return false
+	}
+	if errors.Is(err, ErrUnavailable) || errors.Is(err, ErrInDoubt) {
+		return hasCause(err, CauseDiskFull)
+	}
+	return codeOf(err) != "" || errors.Is(err, ErrTooLarge)
 }
 
 func (d *Delivery) storesResult() bool {

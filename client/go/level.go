@@ -22,9 +22,14 @@ func (l *level) isRefused(err error) bool {
 	return true
 }
 
+func (l *level) mayBeReached() bool {
+	at := l.refusedAt.Load()
+	return at == nil || time.Since(*at) > time.Second
+}
+
 // choose calls one of the two, or the second after a refusal of the first.
 func (l *level) choose(newer, older func() error) error {
-	if at := l.refusedAt.Load(); at == nil || time.Since(*at) > time.Second {
+	if l.mayBeReached() {
 		if err := newer(); !l.isRefused(err) {
 			return err
 		}

@@ -326,7 +326,8 @@ func TestNewCallsNameLevel5AndNoJobDiesAtLevel4(t *testing.T) {
 }
 
 func TestProgressLastsAsLongAsItsJobAtLevel4(t *testing.T) {
-	q := client(t)
+	t.Parallel()
+	q := connect(t, quoratetest.Start(t, "--max-feature-level=4"), nil)
 	task := quorate.NewTask[string, any](q, "jobs")
 	lifetime := func(id int64) time.Duration {
 		return time.Duration(must(q.Do(ctx, "PTTL", fmt.Sprint("jobs{jobs}:progress:", id))).(int64)) * time.Millisecond

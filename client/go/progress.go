@@ -1,8 +1,11 @@
 package quorate
 
-// The progress of a job is a key with the lifetime of its result. So that it lasts as long as the
-// job, a delivery that has written it gives it the longest lifetime before it could expire, and before
-// the job waits or returns. The job's commit, or Handle.Cancel, ends that.
+// The progress of a job is a key. From feature level 6 on, a write binds it to its job, and the cluster
+// does the rest.
+//
+// Below that level, a write gives it the lifetime of the result. So that it lasts as long as the job, a
+// delivery that has written it gives it the longest lifetime before it could expire, and before the job
+// waits or returns. The job's commit, or Handle.Cancel, ends that.
 //
 // A job without a result is acknowledged in a batch, so nothing would end the long lifetime. Its key
 // is only renewed while it runs.
@@ -30,8 +33,8 @@ type progressState struct {
 // SetProgress stores a value as JSON, for [Handle.Progress]. It returns [ErrJobLost] if the job was
 // removed. An outage or a full cluster is only logged, so that it does not fail the job.
 //
-// The value lasts as long as the job, and then for its [PublishOptions.ResultTTL]. For a job that
-// stores no result, it lasts up to 1 hour beyond this delivery.
+// The value lasts as long as the job, and then for its [PublishOptions.ResultTTL]. Below feature
+// level 6, that of a job without a result lasts only up to 1 hour beyond this delivery.
 func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 	if d.worker == nil {
 		return errNoWorker
@@ -40,13 +43,7 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 	if err != nil {
 		return err
 	}
-	r := d.whileLeased("SET", d.progressKey(), "json:"+text, "PX", millis(d.shortProgressLifetime()))
-	limited, cancel := context.WithTimeout(ctx, progressWithin)
-	defer cancel()
-	err = d.worker.client.execOwn(limited, r)
-	if err == nil || r.mayHaveRun || r.abandoned != nil {
-		d.noteShortProgress()
-	}
+	err = d.writeProgress(ctx, "json:"+text)
 	switch {
 	case hasCause(err, CauseDeliveryEnded):
 		d.lease.lose("it was removed, or its lease has ended")
@@ -56,6 +53,34 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 		return nil
 	}
 	return err
+}
+
+func (d *Delivery) writeProgress(ctx context.Context, stored string) error {
+	c := d.worker.client
+	ctx, cancel := context.WithTimeout(ctx, progressWithin)
+	defer cancel()
+	if c.level6.mayBeReached() {
+		d.progress.isWritten.Store(true)
+		err := c.execOwn(ctx, d.whileLeased(d.boundToJob("SET", d.progressKey(), stored, "PX", lifetimeIn(d.Headers))...))
+		if err == nil {
+			d.progress.stopTimer()
+		}
+		lacksLevel := c.level6.isRefused(err) || hasCause(err, CauseBadSyntax)
+		if !lacksLevel && codeOf(err) != "NOPERM" {
+			return err
+		}
+	}
+	r := d.whileLeased("SET", d.progressKey(), stored, "PX", millis(d.shortProgressLifetime()))
+	err := c.execOwn(ctx, r)
+	if err == nil || r.mayHaveRun || r.abandoned != nil {
+		d.noteShortProgress()
+	}
+	return err
+}
+
+// boundToJob returns a SET that also binds its key to the job. It needs feature level 6.
+func (d *Delivery) boundToJob(set ...string) []string {
+	return append(set, "JOB", d.Topic, decimal(d.presentID()))
 }
 
 func mayPassForProgress(err error) bool {

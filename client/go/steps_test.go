@@ -36,7 +36,8 @@ func TestACancellationCanTakeTheChildrenAlongAtLevel4(t *testing.T) {
 }
 
 func TestALongResultOfAChildEndsWithItsParentAtLevel4(t *testing.T) {
-	q := client(t)
+	t.Parallel()
+	q := connect(t, quoratetest.Start(t, "--max-feature-level=4"), nil)
 	task := quorate.NewTask[int, string](q, "lengths")
 	handle := must(task.Submit(ctx, 0, nil))
 	is(t, task.Work(ctx, func(ctx context.Context, job *quorate.Job[int]) (string, error) {

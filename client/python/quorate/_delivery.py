@@ -117,6 +117,8 @@ class Delivery:
         try:
             if self._steps:
                 await self._steps.settle_wait()
+            if self._progress:
+                await self._progress.settle()
             decided = self._decision.outcome
             if decided and not (decided.is_cancellation and error and _explains_cancellation(error)):
                 outcome = decided

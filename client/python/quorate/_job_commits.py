@@ -2,7 +2,7 @@
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextvars import Context
 from typing import Any
 
@@ -24,7 +24,8 @@ from ._transaction import Transaction, exec_replies, exec_request, switch_to_dat
 
 log = logging.getLogger("quorate")
 
-# A longer result of a child goes only to its parent. As keys, those of a backlog would fill a node.
+# The key for a longer result of a child is only a copy, which a full node drops. As ordinary keys,
+# those of a backlog would fill the node.
 _CHILD_KEY_BYTES_MAX = 1 << 10
 
 
@@ -51,7 +52,10 @@ class Committer:
         """
         message, strict = lease.message, self._core.is_strict
         storing = switch_to_database_0(transaction, self._transport.database) if result else []
-        if result and (len(result[2]) <= _CHILD_KEY_BYTES_MAX or not lease.has_detail("parent")):
+        copy = None
+        if result and len(result[2]) > _CHILD_KEY_BYTES_MAX and lease.has_detail("parent"):
+            copy = result + lease.job_option()
+        elif result:
             storing = [*storing, result]
         if expiry := result and expires_progress and expiry_after_commit(lease):
             storing.append(expiry)
@@ -60,12 +64,15 @@ class Committer:
         attempts: list[Request] = []
 
         async def send(final: list[list[bytes]]) -> list[Any]:
-            def request() -> Request:
+            def attempt(*further: list[bytes]) -> Awaitable[Any]:
                 # The ACK aborts a repetition, so this needs no session.
-                attempts.append(exec_request(transaction, Resend.REPEAT, final, strict=strict))
-                return attempts[-1]
+                attempts.append(exec_request(transaction, Resend.REPEAT, [*final, *further], strict=strict))
+                return self._send(attempts[-1])
 
-            return exec_replies(await self.write(lease, request), strict=strict)
+            reply = await self._until_room(
+                lease, lambda: self._with_copy(attempt, copy) if copy else attempt()
+            )
+            return exec_replies(reply, strict=strict)[: len(final)]
 
         try:
             replies = await publish_with_hooks(self._core.hooks, commands, send, variables)
@@ -84,7 +91,7 @@ class Committer:
                 raise
             if lease.message is not message:
                 return await self.commit(lease, transaction, result, variables)
-            return _after_ended_delivery(lease, attempts[-1])
+            return _after_ended_delivery(lease, attempts)
         except Error as error:
             if not attempts:
                 raise  # It comes from a hook, and would come in each attempt.
@@ -99,12 +106,30 @@ class Committer:
         self, lease: JobLease, new_request: Callable[[], Request], decision: Decision | None = None
     ) -> Any:
         """Repeats a request of a job while it finds no room. That of a step has a `decision`."""
+        return await self._until_room(lease, lambda: self._send(new_request()), decision)
+
+    def _send(self, request: Request) -> Awaitable[Any]:
+        request.reports_full_disk = True
+        return self._transport.send(request, self._timeout)
+
+    async def _with_copy(self, attempt: Callable[..., Awaitable[Any]], copy: list[bytes]) -> Any:
+        """Commits without the copy of a result if that may be what the cluster refuses."""
+        if self._transport.level.may_reach(6):
+            try:
+                return await attempt(copy)
+            except RefusedError as error:
+                if has_cause(error, "delivery_ended", "topic_full", "tenant_full"):
+                    raise
+                self._transport.level.is_refused(6, error)
+        return await attempt()
+
+    async def _until_room(
+        self, lease: JobLease, send: Callable[[], Awaitable[Any]], decision: Decision | None = None
+    ) -> Any:
         refused_since, refusals = math.inf, 0
         while True:
-            request = new_request()
-            request.reports_full_disk = True
             try:
-                reply = await self._transport.send(request, self._timeout)
+                reply = await send()
             except RefusedError as error:
                 refused_since, refusals = min(refused_since, clock()), refusals + 1
                 is_over = self._is_stopping() or lease.reason_of_loss()
@@ -126,7 +151,7 @@ def _may_commit_later(error: RefusedError, needs_level_4: bool) -> bool:
     return lacks_room(error) or (needs_level_4 and has_cause(error, "needs_level"))
 
 
-def _after_ended_delivery(lease: JobLease, request: Request) -> Outcome:
-    if request.maybe_applied:
+def _after_ended_delivery(lease: JobLease, attempts: list[Request]) -> Outcome:
+    if any(request.maybe_applied for request in attempts):
         return Outcome(log_text="is done already, or another worker has it", log_level=logging.INFO)
     return outcomes.lost(lease, "it was removed, or its lease has ended")

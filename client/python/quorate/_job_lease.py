@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ._arguments import shown
+from ._arguments import shown, word
 from ._errors import UsageError
 from ._job_answers import Nack
 from ._job_format import RESULT_HEADER
@@ -61,6 +61,10 @@ class JobLease(Lease):
 
     def delivery_words(self) -> list[bytes]:
         return [self.message.topic, receipt(self.message)]
+
+    def job_option(self) -> list[bytes]:
+        """Returns the option with which SET binds a key to this job. It needs feature level 6."""
+        return [b"JOB", self.message.topic, word(self.message.id)]
 
     def renewal_words(self) -> list[bytes]:
         return extend_words(self.message, self.ttl)

@@ -1,7 +1,10 @@
 """The progress of a job: a key that must last as long as the job, and `result_ttl` after it.
 
-A write expires by itself, in case the worker dies, so a running delivery renews it. Before a job
-with a result waits or returns, the key gets the longest time. Its commit ends that time again.
+From feature level 6 on, a write binds the key to its job, and the cluster does the rest.
+
+Below that level, a write expires by itself, in case the worker dies, so a running delivery renews
+it. Before a job with a result waits or returns, the key gets the longest time. Its commit ends that
+time again.
 
 Each request is a transaction with EXTEND, so that a delivery that is over changes nothing.
 """
@@ -11,7 +14,8 @@ import logging
 import math
 
 from ._arguments import word
-from ._errors import Error, RefusedError, has_cause, lacks_room
+from ._errors import AuthError, Error, RefusedError, has_cause, lacks_room
+from ._io.runtime import Event
 from ._job_format import lifetime_ms, progress_key
 from ._job_lease import JobLease
 from ._protocol.ports import clock
@@ -37,6 +41,9 @@ class Progress:
         self._lifetime_ms = max(lifetime_ms(lease.row["headers"]), math.ceil(2000 * lease.ttl))
         self._renewed_at: float | None = None
         """It is None while the key needs no renewal."""
+        self._latest = b""
+        self._last_write: list[Event] | None = None
+        """While the last call of `store` runs: those that wait for its end."""
         lease.on_renewed = self._renew_if_due
         lease.has_written_progress = True
 
@@ -46,11 +53,13 @@ class Progress:
             # A loop that waits for nothing else must not stop other tasks.
             await self._transport.runtime.pause()
             return
-        if self._renewed_at is None:
-            self._renewed_at = clock()
-        request = self._request(b"SET", self._key, stored, b"PX", word(self._lifetime_ms))
+        waiting: list[Event] = []
+        with self._transport.runtime.mutex:
+            self._latest = stored
+            self._last_write = waiting
         try:
-            await self._transport.send(request, self._timeout)
+            if not await self._store_bound():
+                await self._store_expiring()
         except Error as error:
             if has_cause(error, "delivery_ended"):
                 with self._transport.runtime.mutex:
@@ -60,9 +69,20 @@ class Progress:
                 raise
             else:
                 log.warning("the progress of %s is not stored: %s", lease.label, error)
+        finally:
+            self._end_write(waiting)
+
+    async def settle(self) -> None:
+        """Waits for a write of another task or thread, whose second request needs the lease."""
+        with self._transport.runtime.mutex:
+            if self._last_write is None:
+                return
+            self._last_write.append(event := self._transport.runtime.event())
+        await event.wait(clock() + self._timeout)
 
     async def keep(self) -> None:
         """Lets the key last until a later delivery. If this fails, it only expires earlier."""
+        await self.settle()
         if request := self._keeping():
             with contextlib.suppress(Error):
                 await self._transport.send(request, self._timeout)
@@ -70,6 +90,36 @@ class Progress:
     def keep_in_background(self) -> None:
         if request := self._keeping():
             self._transport.clean_up(request, self._timeout)
+
+    async def _store_bound(self) -> bool:
+        """Returns False if the cluster, or the user's rights, allow no bound key."""
+        if not self._transport.level.may_reach(6):
+            return False
+        lifetime = word(lifetime_ms(self._lease.row["headers"]))
+        request = self._request(b"SET", self._key, self._latest, b"PX", lifetime, *self._lease.job_option())
+        try:
+            await self._transport.send(request, self._timeout)
+        except RefusedError as error:
+            lacks_level = self._transport.level.is_refused(6, error) or has_cause(error, "bad_syntax")
+            if lacks_level or isinstance(error, AuthError):
+                return False
+            raise
+        self._renewed_at = None
+        return True
+
+    async def _store_expiring(self) -> None:
+        """It writes the latest value, because a later call may have passed the refused one."""
+        if self._renewed_at is None:
+            self._renewed_at = clock()
+        request = self._request(b"SET", self._key, self._latest, b"PX", word(self._lifetime_ms))
+        await self._transport.send(request, self._timeout)
+
+    def _end_write(self, waiting: list[Event]) -> None:
+        with self._transport.runtime.mutex:
+            if self._last_write is waiting:
+                self._last_write = None
+        for event in waiting:
+            event.set()
 
     def _keeping(self) -> Request | None:
         # The plain ACK of a job without a result would leave the key behind.

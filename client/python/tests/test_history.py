@@ -277,6 +277,12 @@ class ChildrenTest(JobTest):
 
 
 class ProgressTest(JobTest):
+    """Below level 6, the worker keeps the key. test_job_keys.py has the later levels."""
+
+    def setUp(self):
+        self.name = self.id()
+        self.use_level(5)
+
     def ttl(self, handle):
         return self.q.ttl(f"{self.name}{{{self.name}}}:progress:{handle.id}")
 

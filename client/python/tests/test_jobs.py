@@ -29,6 +29,11 @@ class JobTest(NodeTest):
         self.addCleanup(self.cluster.close)
         self.q = self.connect(f"quorate://{self.cluster.nodes[0].address}")
 
+    def use_level(self, level: int) -> None:
+        self.use_cluster(f"--max-feature-level={level}")
+        log = self.cluster.nodes[0].log
+        poll(f"level {level}", lambda: f"the cluster has feature level {level}" in log.read_text())
+
 
 class ResultsTest(JobTest):
     def test_the_transfer_of_a_result_may_outlast_the_timeout_of_the_client(self):

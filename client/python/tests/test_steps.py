@@ -81,7 +81,7 @@ class StepTest(NodeTest):
         self.assertEqual(self.stored_messages(self.name), 0)
         self.assertRaises(quorate.JobGoneError, handle.signal, "never")
 
-    def test_a_long_result_of_a_child_ends_with_its_parent(self) -> None:
+    def test_a_long_result_of_a_child_reaches_its_parent_and_a_key(self) -> None:
         @self.q.worker(self.name)
         def worker(job: quorate.Job) -> object:
             if length := int(job.body):
@@ -94,7 +94,7 @@ class StepTest(NodeTest):
         handle = self.q.submit(self.name, 0)
         worker.run_until_empty()
         self.assertEqual(handle.result(PATIENCE), [10, 2000])
-        self.assertEqual(len(self.q.call("KEYS", f"*{self.name}*:result:*")), 2)
+        self.assertEqual(len(self.q.call("KEYS", f"*{self.name}*:result:*")), 3)
 
     def test_a_test_ends_a_wait_as_a_timeout(self) -> None:
         @self.q.worker(self.name)

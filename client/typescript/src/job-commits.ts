@@ -17,7 +17,7 @@ import { progressExpiry } from "./job-progress.js";
 import { type JobCrew, type JobLease, labelOf, Reject } from "./job.js";
 import { ENDED } from "./leases.js";
 import { RELEASED } from "./lock-table.js";
-import { isOnlyForParent } from "./job-results.js";
+import { boundToJob, isOnlyCopied } from "./job-results.js";
 import { ackWords } from "./messages.js";
 import { backoff } from "./protocol/connection.js";
 import type { RawReply, Word } from "./protocol/frames.js";
@@ -52,15 +52,20 @@ export class Commits {
     const { job, locks } = lease;
     const ofLocks = locks?.commands() ?? [];
     const storing: Word[][] = store ? [...transaction.switchToDatabase0(transport.database)] : [];
-    if (store && !(lease.row.parent && isOnlyForParent(store))) storing.push(store);
+    const copy = store && isOnlyCopied(lease, store) ? boundToJob(lease, store) : undefined;
+    if (store && !copy) storing.push(store);
     const forParent = store && lease.row.parent ? ["RESULT", store[2]!] : [];
     const last = [[...ackWords(job), ...forParent], ...ofLocks, ...storing];
-    let request: Request | undefined;
+    const attempts: Request[] = [];
     try {
       const replies = await hooks.around(transaction.publications, async (rewrite) => {
-        // The ACK aborts a repetition, so this needs no session.
+        const attempt = (commands: Word[][]): Promise<RawReply> => {
+          // The ACK aborts a repetition, so this needs no session.
+          attempts.push(transaction.request("repeat", commands, rewrite, isStrict));
+          return this.#sendOnce(attempts.at(-1)!);
+        };
         const sendWith = (commands: Word[][]): Promise<RawReply> =>
-          this.send(lease, () => (request = transaction.request("repeat", commands, rewrite, isStrict)));
+          this.#untilRoom(lease, () => (copy ? this.#withCopy(attempt, commands, copy) : attempt(commands)));
         const expiry = store ? progressExpiry(lease) : [];
         if (expiry.length === 0) return execReplies(await sendWith(last), isStrict);
         const reply = await sendWith([...last, ...expiry]).catch((error) => {
@@ -82,19 +87,46 @@ export class Commits {
       if (store && error instanceof TooLargeError) {
         throw new Reject(`the result, together with job.transaction, is too large: ${error.message}`);
       }
-      if (!request) throw error;
-      return this.#afterRefusal(lease, error, transaction.length, request.maybeApplied);
+      if (attempts.length === 0) throw error;
+      const maybeApplied = attempts.some((request) => request.maybeApplied);
+      return this.#afterRefusal(lease, error, transaction.length, maybeApplied);
     }
   }
 
   /** Repeats a request while it finds no room. */
-  async send(lease: JobLease, nextRequest: () => Request, isStep = false): Promise<RawReply> {
+  sendStep(lease: JobLease, nextRequest: () => Request): Promise<RawReply> {
+    return this.#untilRoom(lease, () => this.#sendOnce(nextRequest()), true);
+  }
+
+  #sendOnce(request: Request): Promise<RawReply> {
+    request.reportsFullDisk = true;
+    return this.#crew.transport.send(request);
+  }
+
+  /** Commits without the copy of a result if that may be what the cluster refuses. */
+  async #withCopy(
+    attempt: (commands: Word[][]) => Promise<RawReply>,
+    commands: Word[][],
+    copy: Word[],
+  ): Promise<RawReply> {
+    const { level } = this.#crew.transport;
+    try {
+      if (level.mayReach(6)) return await attempt([...commands, copy]);
+    } catch (error) {
+      if (!(error instanceof RefusedError)) throw error;
+      if (hasCause(error, "delivery_ended", "topic_full", "tenant_full")) throw error;
+      level.isRefused(6, error);
+    }
+    return await attempt(commands);
+  }
+
+  async #untilRoom(lease: JobLease, send: () => Promise<RawReply>, isStep = false): Promise<RawReply> {
     let refusedSince: number | undefined;
     for (let refusals = 0; ; refusals++) {
-      const request = nextRequest();
-      request.reportsFullDisk = true;
+      // What `send` throws at once is no refusal of the cluster, and must not be repeated.
+      const sending = send();
       try {
-        const reply = await this.#crew.transport.send(request);
+        const reply = await sending;
         if (refusals > 0) this.#room.noteSuccess();
         return reply;
       } catch (error) {

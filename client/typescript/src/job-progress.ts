@@ -1,14 +1,17 @@
 // Keeps the progress of a job for as long as the job exists.
 //
-// Progress is a key, and a write gives it the lifetime of the result. If a submitted job may outlast
-// that, because it runs on or its delivery ends without an ACK, the key gets 400 days. The commit
-// gives it the lifetime of the result again. A job that was only published has a plain ACK, which
-// could not do that, so its progress is only renewed while its handler runs.
+// Progress is a key. From feature level 6 on, a write binds it to its job, and the cluster does the rest.
+//
+// Below that level, a write gives it the lifetime of the result. If a submitted job may outlast that,
+// because it runs on or its delivery ends without an ACK, the key gets 400 days. The commit gives it
+// the lifetime of the result again. A job that was only published has a plain ACK, which could not do
+// that, so its progress is only renewed while its handler runs.
 
+import { AuthError, hasCause } from "./errors.js";
 import { now, TimerAlarm } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { keyOf, lifetimeOf, RESULT_HEADER } from "./job-format.js";
-import { type Delivered, isSubmitted } from "./job-results.js";
+import { boundToJob, type Delivered, isSubmitted } from "./job-results.js";
 import type { Lease } from "./leases.js";
 import type { Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
@@ -22,11 +25,12 @@ const WITHIN_MS = 3000;
 /** What progress needs from the lease of its job. */
 type ProgressLease = Lease &
   Delivered & {
+    readonly job: { readonly isSealed: boolean };
     readonly crew: { readonly transport: Transport };
     readonly progress: ProgressKeeper | undefined;
   };
 
-export function progressTimeout(transport: Transport): number {
+function progressTimeout(transport: Transport): number {
   return Math.min(WITHIN_MS, transport.timeout);
 }
 
@@ -54,27 +58,40 @@ export async function deleteProgress(transport: Transport, topic: string, firstI
 
 /** The progress that one delivery has written. */
 export class ProgressKeeper {
+  /** The last write, until it has ended. It may send a second request, so the answer waits for it. */
+  writing: Promise<void> | undefined;
   readonly #lease: ProgressLease;
   readonly #alarm = new TimerAlarm(() => void this.keep());
-  #isStopped = false;
+  #latest: Word[] = [];
+  #needsRenewal = false;
+  #isStopped: boolean;
 
   constructor(lease: ProgressLease) {
     this.#lease = lease;
+    this.#isStopped = lease.job.isSealed;
   }
 
-  onWrite(): void {
-    this.#renewAfter(lifetimeMs(this.#lease) / 3);
+  /** Takes a SET with the lifetime of the result. */
+  write(set: Word[]): Promise<void> {
+    this.#latest = set;
+    const written = this.#write();
+    const onEnd = (): void => {
+      if (this.writing === ended) this.writing = undefined;
+    };
+    const ended = written.then(onEnd, onEnd);
+    this.writing = ended;
+    return written;
   }
 
   /** Call it before the delivery ends, because it works only with the lease. It never throws. */
   async keep(): Promise<void> {
+    if (this.writing) await this.writing;
+    if (!this.#needsRenewal) return;
     const lease = this.#lease;
     const { transport } = lease.crew;
     const ttl = Math.max(lifetimeMs(lease), isSubmitted(lease) ? KEPT_MS : 0);
-    const request = new Transaction().request("read", [lease.renewal(), expireWords(lease, ttl)]);
-    request.reportsFullDisk = true;
     try {
-      await transport.cleanUp(request.inDatabase0(), progressTimeout(transport));
+      await transport.cleanUp(this.#whileLeased(expireWords(lease, ttl)), progressTimeout(transport));
       this.#renewAfter(ttl / 3);
     } catch {
       if (lease.loss === undefined) this.#renewAfter(Math.max(lifetimeMs(lease) / 12, RENEWAL_PAUSE_MS));
@@ -84,6 +101,32 @@ export class ProgressKeeper {
   stop(): void {
     this.#isStopped = true;
     this.#alarm.clear();
+  }
+
+  async #write(): Promise<void> {
+    const { transport } = this.#lease.crew;
+    const send = (set: Word[]): Promise<unknown> =>
+      transport.send(this.#whileLeased(set), progressTimeout(transport));
+    if (transport.level.mayReach(6)) {
+      try {
+        await send(boundToJob(this.#lease, this.#latest));
+        this.#needsRenewal = false;
+        return;
+      } catch (error) {
+        const lacksLevel = transport.level.isRefused(6, error) || hasCause(error, "bad_syntax");
+        if (!lacksLevel && !(error instanceof AuthError)) throw error;
+      }
+    }
+    this.#needsRenewal = true;
+    this.#renewAfter(lifetimeMs(this.#lease) / 3);
+    // A later call may have passed the refused one, and must not be overwritten.
+    await send(this.#latest);
+  }
+
+  #whileLeased(command: Word[]): Request {
+    const request = new Transaction().request("read", [this.#lease.renewal(), command]);
+    request.reportsFullDisk = true;
+    return request.inDatabase0();
   }
 
   #renewAfter(duration: number): void {

@@ -6,11 +6,20 @@ import type { Row } from "./messages.js";
 import type { Word } from "./protocol/frames.js";
 import { InexactError, type Values } from "./values.js";
 
-/** A longer result of a child goes only to its parent. As keys, those of a backlog would fill a node. */
+/**
+ * The key for a longer result of a child is only a copy, which a full node drops. As ordinary keys,
+ * those of a backlog would fill the node.
+ */
 const CHILD_KEY_BYTES_MAX = 1 << 10;
 
-export function isOnlyForParent([, , value]: Word[]): boolean {
+export function isOnlyCopied({ row }: Delivered, [, , value]: Word[]): boolean {
+  if (!row.parent) return false;
   return Buffer.byteLength(value instanceof Uint8Array ? value : String(value)) > CHILD_KEY_BYTES_MAX;
+}
+
+/** Returns a SET that also binds its key to the job. It needs feature level 6. */
+export function boundToJob({ job, row }: Delivered, set: Word[]): Word[] {
+  return [...set, "JOB", job.topic, String(row.id)];
 }
 
 export interface Delivered {

@@ -151,7 +151,7 @@ export class JobRun implements Run, StepContext {
     };
     this.#requests++;
     try {
-      const reply = await this.#crew.commits.send(this.#lease, checked, true);
+      const reply = await this.#crew.commits.sendStep(this.#lease, checked);
       const ending = endOf?.(reply);
       if (ending) throw this.#overrule(ending);
       return reply;
@@ -259,7 +259,7 @@ export class JobRun implements Run, StepContext {
     this.#ending = RETURNED;
     const time = now();
     const isLate = lease.isLate(time);
-    if (!transaction && !isLate && lease.loss === undefined) {
+    if (!transaction && !isLate && lease.loss === undefined && !lease.progress?.writing) {
       this.#answerIfDue(time);
       return undefined;
     }
@@ -273,6 +273,7 @@ export class JobRun implements Run, StepContext {
     isLate: boolean,
   ): Promise<Ending> {
     const lease = this.#lease;
+    if (lease.progress?.writing) await lease.progress.writing;
     if (isLate) await this.#crew.supply.endFetch();
     if (lease.loss === undefined) {
       return transaction ? await this.#crew.commits.commit(lease, transaction, store) : RETURNED;

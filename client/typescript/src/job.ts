@@ -24,7 +24,7 @@ import { nextTurn, now } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import { checkBase, LIFETIME_MS, RESULT_HEADER } from "./job-format.js";
 import { JobLocks } from "./job-locks.js";
-import { ProgressKeeper, progressTimeout } from "./job-progress.js";
+import { ProgressKeeper } from "./job-progress.js";
 import { progressWords } from "./job-results.js";
 import { ENDED, Lease, type LeaseKeeper } from "./leases.js";
 import type { LockLease, LockTable } from "./lock-table.js";
@@ -222,13 +222,11 @@ export class JobLease extends Lease {
 async function writeProgress(lease: JobLease, value: unknown): Promise<void> {
   const { transport, keeper } = lease.crew;
   if (lease.loss !== undefined) throw lease.signal.reason;
-  const request = new Transaction().request("read", [lease.renewal(), progressWords(lease, value)]);
-  request.reportsFullDisk = true;
-  if (!lease.job.isSealed) (lease.progress ??= new ProgressKeeper(lease)).onWrite();
+  const set = progressWords(lease, value);
   // A late job may still commit. Its renewal decides whether it is lost.
   const wasLate = lease.isLate(now());
   try {
-    await transport.send(request.inDatabase0(), progressTimeout(transport));
+    await (lease.progress ??= new ProgressKeeper(lease)).write(set);
   } catch (error) {
     if (error instanceof UnavailableError || lacksRoom(error)) {
       return transport.warn(`the progress of ${labelOf(lease.job)} is not stored: ${messageOf(error)}`);

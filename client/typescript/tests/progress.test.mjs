@@ -1,9 +1,9 @@
-// The progress of a job lasts as long as the job.
+// The progress of a job lasts as long as the job, also at level 5. job-keys.test.mjs has level 6.
 
 import assert from "node:assert/strict";
 import { Postpone, Reject } from "quorate";
 import { poll, startCluster } from "./nodes.mjs";
-import { nodeTest, server } from "./support.mjs";
+import { level5Url, nodeTest, server } from "./support.mjs";
 
 const HOUR_MS = 3_600_000;
 
@@ -16,7 +16,9 @@ for (const [way, leave] of Object.entries({
   "is postponed": () => Promise.reject(new Postpone(100 * HOUR_MS)),
   "is dead": () => Promise.reject(new Reject()),
 })) {
-  nodeTest(`progress stays while its job ${way}`, async ({ q, name, open, url, warnings }) => {
+  nodeTest(`progress stays while its job ${way}`, async ({ name, open, warnings }) => {
+    const url = await level5Url();
+    const q = await open(url);
     const [finished, cancelled] = [
       await q.submit(name, "", { resultTtl: 2 * HOUR_MS }),
       await q.submit(name, ""),
@@ -35,7 +37,8 @@ for (const [way, leave] of Object.entries({
   });
 }
 
-nodeTest("progress stays while its handler runs, and expires with the result", async ({ q, name }) => {
+nodeTest("progress stays while its handler runs, and expires with the result", async ({ name, open }) => {
+  const q = await open(await level5Url());
   const handle = await q.submit(name, "", { resultTtl: 3000 });
   const handler = async (job) => {
     // On a busy machine, the key can expire before its renewal.
@@ -56,7 +59,8 @@ nodeTest("a job that was only published leaves no lasting progress", async ({ q,
     throw new Postpone(0);
   };
   await q.worker(name, handler).runUntilEmpty();
-  assert.deepEqual([await handle.progress(), await hoursLeft(q, handle)], [1, 1]);
+  await poll("the lifetime", async () => (await hoursLeft(q, handle)) === 1);
+  assert.equal(await handle.progress(), 1);
 });
 
 nodeTest("jobs need no right to progress or to the history", async ({ open, warnings }) => {

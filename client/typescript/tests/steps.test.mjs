@@ -51,7 +51,7 @@ nodeTest("a cancellation can take the children along", async ({ q, name, stored 
   await assert.rejects(handle.signal("never"), JobGoneError);
 });
 
-nodeTest("a long result of a child ends with its parent", async ({ q, name }) => {
+nodeTest("a long result of a child reaches its parent and a key", async ({ q, name }) => {
   const handler = async (job) => {
     if (job.data > 0) return "x".repeat(job.data);
     const spawn = (length) => job.spawn(String(length), name, length, { json: true });
@@ -62,7 +62,7 @@ nodeTest("a long result of a child ends with its parent", async ({ q, name }) =>
   const handle = await q.submit(name, 0, { json: true });
   await q.worker(name, handler, { json: true }).runUntilEmpty();
   assert.deepEqual(await handle.result(), [10, 2000]);
-  assert.equal((await q.call("KEYS", [`*${name}*:result:*`])).length, 2);
+  assert.equal((await q.call("KEYS", [`*${name}*:result:*`])).length, 3);
 });
 
 nodeTest("hooks see each step once, and no failure in a wait", async ({ q, name, warnings }) => {
