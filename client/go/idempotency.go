@@ -13,7 +13,10 @@ const idempotencyNamespace = "\x6f\x1d\x3c\x52\x8a\x47\x4b\x9e\x9c\x15\x2e\x7a\x
 
 // IdempotencyKey returns a UUID for a call to another system, such as a payment, so that a repetition
 // has no second effect there. It is the same in each attempt, in each language, and after a retry of
-// the dead letter or a restore. It differs for each other job, group, label and cluster.
+// the dead letter or the restore of this job. It differs for each other job, group, label and cluster.
+//
+// A job that this one spawns or publishes can be a new job after a restore. So make its key here, and
+// pass that in its body.
 //
 // It needs feature level 5. Below it, the handler gets an error to return, and the job waits for the
 // upgrade without a failure.

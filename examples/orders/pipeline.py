@@ -62,6 +62,11 @@ def book(job: quorate.Job, total: str, amount: int = 1) -> None:
     job.transaction.increment_field("{shop}totals", total, amount)
 
 
+def mail(job: quorate.Job, label: str, text: str) -> None:
+    """After a restore, the mail can be a new job. So its worker needs a key from the order."""
+    job.transaction.publish(MAILS, text, headers={"idempotency-key": job.idempotency_key(f"mail {label}")})
+
+
 def charge(job: quorate.Job) -> str:
     book(job, "charges")
     # A step can call the bank twice. The key is the same then.
@@ -70,14 +75,14 @@ def charge(job: quorate.Job) -> str:
 
 def ship(job: quorate.Job, total: int) -> str:
     book(job, "shipped_cents", total)
-    job.transaction.publish(MAILS, f"Order {job.data['number']} is on its way.")
+    mail(job, "shipped", f"Order {job.data['number']} is on its way.")
     return "shipped"
 
 
 def refund(job: quorate.Job, payment: str) -> str:
     book(job, "refunds")
     bank.refund(payment, job.idempotency_key("refund"))
-    job.transaction.publish(MAILS, f"We have refunded {payment}.")
+    mail(job, "refunded", f"We have refunded {payment}.")
     return "refunded"
 
 

@@ -157,6 +157,9 @@ class Job(Message):
         differs for any other job, group, topic, cluster or `label`, such as "charge" and "refund".
         An async handler does not await it.
 
+        A job that this one spawns or publishes can be a new job after a restore. So make its key
+        here, and pass that in its body.
+
         Below feature level 5, this ends the delivery, and the job waits for the upgrade.
         """
         return self._calls.idempotency_key(word(label))

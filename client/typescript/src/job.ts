@@ -287,7 +287,10 @@ export class Job<Body = unknown> extends Message {
 
   /**
    * Returns a UUID with which another system can drop a repeated request. It stays the same in each
-   * attempt, after a retry of the dead letter and after a restore. Each job, group and label has its own.
+   * attempt, after a retry of the dead letter and in a backup. Each job, group and label has its own.
+   *
+   * A job that this one spawns or publishes can be a new job after a restore. So make its key here,
+   * and pass that in its body.
    *
    * Below feature level 5 it throws, and the job waits for the upgrade without a failure.
    */

@@ -281,6 +281,9 @@ class ExactlyOnce(Helpers):
             self.result_after_retries(worker, self.submit("{images}jobs", body))
         self.assertEqual(list(bank.actions.values()), [("42.png",), ("43.png",)])
         self.assertEqual(self.bodies("{images}emails"), ["done"] * 2)
+        self.assertEqual(
+            len({email.headers["idempotency-key"] for email in self.q.jobs("{images}emails")}), 2
+        )
 
     @runs("exactly-once#if-a-command-fails")
     def test_a_failed_command_and_a_repeated_request(self, example):
@@ -369,6 +372,21 @@ class Steps(Helpers):
         resize.run_until_empty()
         self.assertEqual(self.result(worker, album), [1, 2, 1])
         self.assertEqual(self.result(worker, self.submit("{photos}albums", [])), [])
+
+    @runs("steps#give-a-child-its-idempotency-key")
+    def test_children_pay_with_the_same_keys_after_a_restore(self, example):
+        def keys_of_a_run():
+            worker = self.start(example, pay_out=lambda _, key: key)
+            keys = self.result(worker, payout)
+            worker.kill()
+            return keys
+
+        payout = self.submit("{bank}payouts", ["ann", "bob", "ann"])
+        restore = self.save_backup()
+        keys = keys_of_a_run()
+        restore()
+        self.assertEqual((payout.state(), len(set(keys))), ("ready", 3))
+        self.assertEqual(keys_of_a_run(), keys)
 
     @runs("steps#limit-the-jobs-that-have-begun")
     def test_a_limit_of_begun_jobs(self, example):

@@ -29,6 +29,7 @@ OUTSIDE = {
     "cancel_flight": Signature(("string", "string"), returns_text=True),
     "convert": Signature(("string", "int")),
     "notify": Signature(("string", "string")),
+    "pay_out": Signature(("string", "string"), returns_text=True),
     "read_prices": Signature(),
     "render": Signature(("string",), returns_text=True),
     "serve": Signature(),

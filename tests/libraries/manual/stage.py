@@ -192,6 +192,26 @@ class Stage(unittest.TestCase):
         self._nodes.sort(key=lambda each: each is not node)
         return lambda: node.signal(signal.SIGKILL)
 
+    def save_backup(self) -> Callable[[], None]:
+        """The result replaces the data of the only node by this backup."""
+        (node,) = self._nodes
+        backup, data = self.cluster.directory / "backup", self.cluster.directory / "node1"
+
+        def run(*command: str | Path) -> None:
+            done = subprocess.run(command, capture_output=True, text=True, env=clean_environment())
+            assert done.returncode == 0, done.stderr
+
+        def restore() -> None:
+            node.signal(signal.SIGKILL)
+            shutil.rmtree(data)
+            members = f"--initial-cluster=1=127.0.0.1:{node.peer_port}"
+            run(self._server, "restore", backup, f"--data-dir={data}", "--node-id=1", members)
+            node.start()
+            self.cluster.wait_until_ready()
+
+        run(Path(self._server).with_name("quorate"), f"--server={node.address}", "snapshot", "save", backup)
+        return restore
+
     def info(self, topic: str) -> dict[str, Any]:
         return dict(self.q.call("QINFO", topic) or {"messages": 0})
 
