@@ -13,7 +13,7 @@ export class JobLocks {
   readonly #checkShard: (claim: Claim) => Promise<void> | undefined;
   // With one owner for all, the cluster can detect a deadlock.
   readonly #owner = randomUUID();
-  readonly #ended = new AbortController();
+  #ended = new AbortController();
   readonly #requested = new Map<string, { mode: string; lease: Promise<LockLease> }>();
   readonly #held: LockLease[] = [];
   readonly #refusals = new Set<unknown>();
@@ -92,6 +92,11 @@ export class JobLocks {
 
   /** Afterwards, the job can take its locks again. */
   release(): void {
+    // The wait of a failed step would count as a lock outside of the steps, and prevent the undo.
+    if (this.isWaiting && !this.#ended.signal.aborted) {
+      this.endWaits(new LockLostError("the step that has asked for this lock has ended"));
+      this.#ended = new AbortController();
+    }
     this.#requested.clear();
     for (const lease of this.#held.splice(0)) this.#table.discard(lease);
   }

@@ -271,3 +271,17 @@ nodeTest("the log tells if the cluster has not counted a failure", async ({ q, n
   });
   assert.match(messages(warnings).at(-1), /^JOB ended too late/);
 });
+
+nodeTest("a step that fails while it waits for a lock is undone", async ({ q, name, untilLock }) => {
+  await q.lock(name);
+  const refuse = () => untilLock(1, 1).then(() => Promise.reject(new Reject("no room")));
+  const handle = await runJob(q, name, async (job) => {
+    await job.step("hotel", () => Promise.all([job.lock(name), refuse()])).catch(ignore);
+    return job.step("undo", async () => {
+      await untilLock(1, 0);
+      await job.lock(`${name}:other`);
+      return "undone";
+    });
+  });
+  assert.equal(await handle.result(), "undone");
+});
