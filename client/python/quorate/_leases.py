@@ -8,7 +8,6 @@ import logging
 import math
 from collections.abc import Callable
 from typing import Any, NamedTuple
-from weakref import WeakKeyDictionary
 
 from ._arguments import shown
 from ._errors import ClosedError
@@ -110,8 +109,7 @@ class LeaseKeeper:
     def __init__(self, transport: Transport) -> None:
         self.transport = transport
         self.owners = LockOwners(transport)
-        self.claims: WeakKeyDictionary[Request, Claim] = WeakKeyDictionary()
-        """It is weak for the same reason as the tables of `owners`."""
+        self.claims: dict[Request, Claim] = {}
         self.is_closed = False
         self._leases: dict[Lease, None] = {}
         self._alarm = transport.runtime.alarm(self._renew_due)

@@ -127,23 +127,35 @@ class LockRequester:
                 self._tie_to_job(request)
                 keeper.claims[request] = claim
             token = await self._transport.send(request, self._timeout)
-            if token is None:
-                return False
-            lease = LockLease(keeper, claim.name, claim.owner, token, self._terms.ttl_ms)
-            return await self._keep(lease, claim, request.sent_at)
+            is_held = False
+            if token is not None:
+                lease = LockLease(keeper, claim.name, claim.owner, token, self._terms.ttl_ms)
+                is_held = await self._keep(lease, claim, request.sent_at)
+            # In a `finally`, a signal could skip this, and the owner would keep its turn.
+            self._end_turn(claim, request)
+            return is_held
         except BaseException as error:
-            if lease:
-                keeper.release(lease, self._timeout)
-            elif (request.is_sent or request.maybe_applied) and not isinstance(error, DeadlockError):
-                with self._transport.runtime.mutex:
-                    # Otherwise `close` has withdrawn it.
-                    if request in keeper.claims:
-                        keeper.withdraw(claim, self._timeout)
+            try:
+                self._give_back(claim, request, lease, error)
+            finally:
+                self._end_turn(claim, request)
             raise
-        finally:
+
+    def _give_back(
+        self, claim: Claim, request: Request, lease: LockLease | None, error: BaseException
+    ) -> None:
+        if lease:
+            self._keeper.release(lease, self._timeout)
+        elif (request.is_sent or request.maybe_applied) and not isinstance(error, DeadlockError):
             with self._transport.runtime.mutex:
-                keeper.claims.pop(request, None)
-                keeper.owners.end((claim.name, claim.owner), request)
+                # Otherwise `close` has withdrawn it.
+                if request in self._keeper.claims:
+                    self._keeper.withdraw(claim, self._timeout)
+
+    def _end_turn(self, claim: Claim, request: Request) -> None:
+        with self._transport.runtime.mutex:
+            self._keeper.claims.pop(request, None)
+            self._keeper.owners.end((claim.name, claim.owner), request)
 
     def _take_turn(self, claim: Claim, request: Request) -> None:
         if self._terms.owner:

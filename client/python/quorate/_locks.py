@@ -125,14 +125,14 @@ class AsyncLock:
             loss = self._stop_renewing(lease, unlock)
             if loss is None:
                 loss = await self._unlock(lease, unlock)
+                self._end_turn(lease, unlock)
                 is_answered = True
         except Error:
             pass
         finally:
             if not is_answered:
                 self._release_in_background(lease)
-            with lease.keeper.transport.runtime.mutex:
-                lease.keeper.owners.end((lease.name, lease.owner), unlock)
+                self._end_turn(lease, unlock)
         if loss is not None:
             raise LockLostError(f"the lock {self._name!r} was lost: {loss}")
 
@@ -233,6 +233,10 @@ class AsyncLock:
         if was_held or request.maybe_applied:
             return None
         return "its lease has ended, or another client has released it"
+
+    def _end_turn(self, lease: LockLease, unlock: Request) -> None:
+        with lease.keeper.transport.runtime.mutex:
+            lease.keeper.owners.end((lease.name, lease.owner), unlock)
 
     def _release_in_background(self, lease: LockLease) -> None:
         lease.keeper.release(lease, self._timeout)

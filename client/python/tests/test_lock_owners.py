@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import sys
 import threading
 import unittest
@@ -9,6 +10,7 @@ from unittest import mock
 
 import quorate
 from nodes import PATIENCE
+from quorate._lock_owners import LockOwners
 from quorate._protocol.ports import clock
 
 from .support import NodeTest, in_thread
@@ -47,6 +49,24 @@ class ThreadsTest(NodeTest):
         for thread in [in_thread(take_turns) for _ in range(3)]:
             thread.result(PATIENCE)
         self.assertEqual(tokens, sorted(set(tokens)))
+
+    def test_a_signal_at_the_end_of_a_turn_does_not_block_the_owner(self) -> None:
+        def end(*arguments: object) -> None:
+            if next(calls) == interrupted_call:
+                raise KeyboardInterrupt
+            real_end(*arguments)
+
+        real_end = LockOwners.end
+        for interrupted_call in 0, 1:
+            calls = itertools.count()
+            try:
+                with mock.patch.object(LockOwners, "end", end), self.q.lock(self.name, owner="a"):
+                    pass
+                self.fail(f"there is no call {interrupted_call}")
+            except KeyboardInterrupt:
+                # Here the traceback still refers to the request.
+                with self.q.lock(self.name, owner="a", wait=0):
+                    pass
 
     def test_a_short_wait_leaves_a_long_one_its_place(self) -> None:
         with self.q.lock(self.name):
