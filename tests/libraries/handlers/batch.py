@@ -16,8 +16,6 @@ from nodes import Cluster
 from program import Program
 from worker_process import BrokenWorkerError, Event, WorkerProcess
 
-TIME_LIMIT_MS = 200
-
 _PROGRAMS_PER_PROCESS = 50
 _PROGRAMS_AT_ONCE = 12
 _TICK_SECONDS_MIN = 0.02
@@ -26,11 +24,13 @@ _DELIVERIES_MAX = 100
 _numbers = itertools.count(1)
 
 
-def run_programs(cluster: Cluster, command: list[str], programs: Mapping[str, Program]) -> Iterator[Case]:
+def run_programs(
+    cluster: Cluster, command: list[str], programs: Mapping[str, Program], kind: type[Case] = Case
+) -> Iterator[Case]:
     """Yields one case for each program. After a fault of a process, the others get a new one."""
     waiting = list(programs)
     while waiting:
-        batch = _Batch(cluster, [Case(name, programs[name]) for name in waiting[:_PROGRAMS_PER_PROCESS]])
+        batch = _Batch(cluster, [kind(name, programs[name]) for name in waiting[:_PROGRAMS_PER_PROCESS]])
         fault = batch.run(command)
         ended = _trace(fault, batch, cluster, command) if fault else batch.cases
         waiting = [name for name in waiting if all(case.handler != name for case in ended)]
@@ -60,7 +60,7 @@ def _trace(fault: Fault, batch: "_Batch", cluster: Cluster, command: list[str]) 
     again = [
         case
         for half in halves
-        for case in run_programs(cluster, command, {it.handler: it.program for it in half})
+        for case in run_programs(cluster, command, {it.handler: it.program for it in half}, type(half[0]))
     ]
     if not any(case.fault and case.fault.kind == fault.kind for case in again):
         names = ", ".join(case.handler for case in begun)
@@ -92,15 +92,7 @@ class _Batch:
 
     def _run_process(self, command: list[str]) -> None:
         cases = [case for case in self.cases if case not in self.rested]
-        plans = [
-            {
-                "handler": case.handler,
-                "topic": case.topic,
-                "concurrency": case.program.concurrency,
-                "time_limit_ms": TIME_LIMIT_MS * case.program.has_time_limit,
-            }
-            for case in cases
-        ]
+        plans = [plan._asdict() for case in cases for plan in case.plans()]
         self._clock = f"clock-{next(_numbers)}"
         self._counts.clear()
         self._is_interrupted = False

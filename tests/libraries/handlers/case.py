@@ -10,12 +10,16 @@ from typing import Any, Literal, NamedTuple
 from model import TIME_LIMIT
 from named_jobs import idempotency_key, salt_beside
 from nodes import Cluster, fields
-from program import Children, Program, Wait, walk
+from program import Children, Program, Wait, result_of, walk
 from worker_process import Event
+
+TIME_LIMIT_MS = 200
 
 _TOPIC = re.compile(r"\{case-\d+\}")
 _LOCK_BUSY_MS = 150
 _DAY_MS = 86_400_000
+# Not the default of one hour, so that a lifetime shows from which of them it comes.
+_RESULT_TTL_MS = 5 * 3_600_000
 _numbers = itertools.count(1)
 
 Verb = Literal["look", "retry", "cancel"]
@@ -37,6 +41,15 @@ class JobState:
     awaited: tuple[str, ...] = ()
     stored_steps: tuple[str, ...] = ()
     """Without those whose failure is stored."""
+
+
+class Plan(NamedTuple):
+    """A worker that a process must run."""
+
+    handler: str
+    topic: str
+    concurrency: int = 1
+    time_limit_ms: int = 0
 
 
 class StoredEvent(NamedTuple):
@@ -77,12 +90,20 @@ class Case:
     open_children: int = 0
     sequel: "Sequel | None" = None
 
+    def plans(self) -> list[Plan]:
+        time_limit_ms = TIME_LIMIT_MS * self.program.has_time_limit
+        return [Plan(self.handler, self.topic, self.program.concurrency, time_limit_ms)]
+
     def named(self, event: str) -> list[Event]:
         return [each for each in self.events if each.event == event]
 
     def note(self, event: Event) -> None:
         if not (self.next_id and re.search(rf"\bjob[ =]{self.next_id}\b", event.text)):
             self.events.append(event)
+
+    @property
+    def has_children(self) -> bool:
+        return any(isinstance(it, Children) for it in walk(self.program.body))
 
     @property
     def open_deliveries(self) -> set[int]:
@@ -173,7 +194,7 @@ class Case:
         return child.startswith("bad")
 
     def _run_children(self, cluster: Cluster) -> None:
-        if not any(isinstance(it, Children) for it in walk(self.program.body)):
+        if not self.has_children:
             return
         topic = f"{self.topic}:children"
         rows = cluster.call("FETCH", topic, "COUNT", 100, "LEASE", _DAY_MS, "DETACHED", "FULL")
@@ -183,10 +204,10 @@ class Case:
             if self._is_bad(name):
                 cluster.call("NACK", topic, delivery, "DEAD", "REASON", name)
             elif not name.startswith("endless"):
-                cluster.call("ACK", topic, delivery, "RESULT", _value_of(name))
+                cluster.call("ACK", topic, delivery, "RESULT", f'json:"{result_of(name)}"')
 
     def _submit(self, cluster: Cluster, body: str, *options: str) -> int:
-        header = ("HEADER", "quorate-result", 3_600_000) if self.program.wants_result else ()
+        header = ("HEADER", "quorate-result", _RESULT_TTL_MS) if self.program.wants_result else ()
         return int(cluster.call("PUB", self.topic, body, *options, *header))
 
     def _signal(self, cluster: Cluster, name: str) -> None:

@@ -108,7 +108,7 @@ class _Generator:
             self._write: 3,
             lambda: Conflict(self._name("conflict")): 0.6,
             BadCommand: 0.3,
-            Progress: 0.5,
+            lambda: Progress(self._count + 1): 0.5,
             Lock: 2.5 if place.is_in_step else 0.5,
             self._raise: 2.5,
             lambda: Pause(self._pick({0: 1, 1: 1, 5: 1})): 0.7,

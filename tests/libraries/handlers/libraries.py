@@ -1,5 +1,6 @@
 """Turns programs into a worker process of each library."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -67,8 +68,10 @@ def libraries_of(checkout: Path) -> dict[str, Library]:
         (directory / "programs.go").write_text(text)
         go = ["go", "-C", str(directory)]
         subprocess.run([*go, "mod", "edit", f"-replace={_GO_PACKAGE}={clients / 'go'}"], check=True)
+        version = json.loads((clients / "typescript" / "package.json").read_text())["version"]
         # The flags save time. They concern only the handlers, and not the library.
-        subprocess.run([*go, "build", "-buildvcs=false", "-gcflags=-N -l", "-ldflags=-s -w", "."], check=True)
+        flags = ["-buildvcs=false", "-gcflags=-N -l", "-ldflags=-s -w"]
+        subprocess.run([*go, "build", *flags, f"-tags=v{version}", "."], check=True)
         return [str(directory / "handlers")]
 
     npm = "run npm ci && npm run build in client/typescript"

@@ -54,7 +54,7 @@ class Wait:
 
 @dataclass(frozen=True)
 class Children:
-    """Spawns children. `child…` returns its name, `bad…` dies, and `endless…` never ends."""
+    """Spawns children. `child…` returns `result_of` its name, `bad…` dies, and `endless…` waits."""
 
     names: tuple[str, ...]
     spawns_overlap: bool = False
@@ -85,7 +85,7 @@ class BadCommand:
 
 @dataclass(frozen=True)
 class Progress:
-    pass
+    value: int
 
 
 @dataclass(frozen=True)
@@ -213,6 +213,15 @@ class Program:
     """A job without a result and a transaction takes a shorter way through its worker."""
     is_interrupted: bool = False
     """The process gets SIGTERM when the handler has begun, and a new one takes over."""
+
+
+def result_of(child: str) -> str:
+    """Pads the name to a size that its last digit selects. Each worker has the same function.
+
+    A result of 1,017 bytes is stored in exactly 1 KiB.
+    """
+    name = child.partition(".")[0]
+    return name.ljust((1017, 10, 2000, 1018, 70_000)[int(name[-1]) % 5], "_")
 
 
 def blocks_of(statement: Statement) -> tuple[Block, ...]:

@@ -84,8 +84,8 @@ class _Renderer:
                 out.line(f'if firstTime(job, "{name}") {{ job.Tx().Watch("missing", 1) }}')
             case p.BadCommand():
                 out.line('job.Tx().Increment("text", 1)')
-            case p.Progress():
-                self.checked("job.SetProgress(ctx, 1)")
+            case p.Progress(value):
+                self.checked(f"job.SetProgress(ctx, {value})")
             case p.Write(name, is_message=True):
                 out.line(f'job.Tx().Do("PUB", job.Topic+":out", {self.name(name)})')
             case p.Write(name):

@@ -72,8 +72,8 @@ class _Python(ABC):
                 return f"job.wait_for({self.name(name)}{f', timeout={_SLEEP}' * statement.has_timeout})"
             case p.Lock():
                 return "job.lock(job.topic)"
-            case p.Progress():
-                return "job.set_progress(1)"
+            case p.Progress(value):
+                return f"job.set_progress({value})"
             case p.Pause(duration_ms):
                 return f"{'asyncio' if self.AWAIT else 'time'}.sleep({duration_ms / 1000:g})"
             case p.Stall():
@@ -140,9 +140,8 @@ class _Python(ABC):
             self.out.line(f"{self.AWAIT}job.join({variable})")
         if children.reads != "none":
             results = [f"{variable}[{at}].result()" for at in range(len(children.names))]
-            self.out.line(
-                f"expect(job, {self.values(results, children.reads == 'all')}, {list(children.names)})"
-            )
+            expected = ", ".join(f'result_of("{name}")' for name in children.names)
+            self.out.line(f"expect(job, {self.values(results, children.reads == 'all')}, [{expected}])")
 
     def values(self, calls: list[str], overlap: bool) -> str:
         return self.all_of(calls) if overlap else f"[{', '.join(self.AWAIT + call for call in calls)}]"

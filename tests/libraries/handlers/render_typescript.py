@@ -65,8 +65,8 @@ class _Renderer:
                 return f"job.waitFor({self.name(name)}{options})"
             case p.Lock():
                 return "job.lock(job.topic)"
-            case p.Progress():
-                return "job.setProgress(1)"
+            case p.Progress(value):
+                return f"job.setProgress({value})"
             case p.Pause(duration_ms):
                 return f"sleep({duration_ms})" if duration_ms else "Promise.resolve()"
             case p.Stall():
@@ -153,9 +153,8 @@ class _Renderer:
             self.out.line(f"await job.join({variable});")
         if children.reads != "none":
             results = [f"{variable}[{at}].result()" for at in range(len(children.names))]
-            self.out.line(
-                f"expect(job, {_values(results, children.reads == 'all')}, {json.dumps(children.names)});"
-            )
+            expected = f"{json.dumps(children.names)}.map(resultOf)"
+            self.out.line(f"expect(job, {_values(results, children.reads == 'all')}, {expected});")
 
 
 def _values(calls: list[str], overlap: bool) -> str:

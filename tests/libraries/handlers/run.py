@@ -16,9 +16,9 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "scenarios"))
 
-from batch import TIME_LIMIT_MS, run_programs
+from batch import run_programs
 from bugs import BUGS
-from case import Case
+from case import TIME_LIMIT_MS, Case
 from checks import faults_of, prediction_for
 from dialects import DIALECTS
 from generate import generate

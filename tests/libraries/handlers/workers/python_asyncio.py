@@ -12,10 +12,13 @@ from python_common import (
     STALL,
     in_thread,
     load,
+    note_answer,
+    note_child,
     note_delivery,
     note_end_of_stall,
     note_finding,
     report,
+    result_of,
 )
 
 
@@ -68,11 +71,35 @@ async def handle(handler: Callable[[quorate.Job], Awaitable[object]], job: quora
     return "done"
 
 
+async def child(job: quorate.Job) -> str:
+    name = note_child(job)
+    await job.set_progress(name)
+    if name.startswith("bad"):
+        raise quorate.Reject(name)
+    if name.startswith("endless"):
+        await job.wait_for("never")
+    return result_of(name)
+
+
+async def ask(q: quorate.AsyncClient, verb: str, topic: str, id: str) -> object:
+    try:
+        if verb == "remove":
+            return await q.remove_jobs(topic, id)
+        if verb == "cancel":
+            return await q.job(topic, id).cancel(children=True)
+        return await getattr(q.job(topic, id), verb)()
+    except Exception as error:
+        return error
+
+
 async def tick_or_steer(q: quorate.AsyncClient, job: quorate.Job) -> None:
     if not job.body:
         report("tick")
         return
-    verb, topic = job.body.decode().split()
+    verb, topic, *ids = job.body.decode().split()
+    if ids:
+        note_answer(await ask(q, verb, topic, ids[0]))
+        return
     if not (handle := await q.find_job(topic, "program")):
         return
     note_finding(handle, await handle.state(), await handle.history())
@@ -83,11 +110,13 @@ async def tick_or_steer(q: quorate.AsyncClient, job: quorate.Job) -> None:
 
 
 async def main() -> None:
-    helpers: list[Callable[..., Any]] = [first_of, through_thread, stall, hang, cancel_after_delivery]
+    helpers: list[Callable[..., Any]] = [first_of, through_thread, child, stall, hang, cancel_after_delivery]
     plans = load({"asyncio": asyncio} | {helper.__name__: helper for helper in helpers})
     async with quorate.AsyncClient(strict=True) as q:
         workers = [
-            q.worker(topic, grace=GRACE, **options)(functools.partial(handle, handler))
+            q.worker(topic, grace=GRACE, **options)(
+                child if handler is child else functools.partial(handle, handler)
+            )
             for handler, topic, options in plans
         ]
         workers.append(q.worker(sys.argv[2])(functools.partial(tick_or_steer, q)))

@@ -41,6 +41,7 @@ def load(helpers: dict[str, Any]) -> list[tuple[Any, str, dict[str, Any]]]:
         getattr(python_bugs, bug)()
     logging.getLogger("quorate").addHandler(_LogReporter())
     names = {**helpers, "quorate": quorate, "expect": expect, "first_time": first_time, "rounds": rounds}
+    names["result_of"] = result_of
     exec(compile(Path(sys.argv[1]).read_text(), sys.argv[1], "exec"), names)
     return [
         (
@@ -71,17 +72,35 @@ def note_delivery(job: quorate.Job) -> None:
         _ended.add((job.topic, job.attempt))
         report("outcome", job, "" if error is None else repr(error))
 
-    report(
-        "began", job, f"{(job.name or b'').decode()} {job.idempotency_key('began')}", failures=job.failures
-    )
+    has_names = quorate.__version__ != "0.4.0"
+    identity = f"{(job.name or b'').decode()} {job.idempotency_key('began')}" if has_names else ""
+    report("began", job, identity, failures=job.failures)
     job.on_outcome(note_outcome)
 
 
 def note_finding(
-    handle: quorate.JobHandle | quorate.AsyncJobHandle, state: str, events: list[quorate.JobEvent]
+    handle: quorate.JobHandle | quorate.AsyncJobHandle, state: str, events: "list[quorate.JobEvent]"
 ) -> None:
     words = [str(handle.id), state, *(event.outcome for event in events)]
     report("found", text=" ".join(words), topic=handle.topic.decode())
+
+
+def note_child(job: quorate.Job) -> str:
+    """Returns the name of the child."""
+    name = job.body.decode()
+    report("child", text=f"{job.first_id} {name}", topic=job.topic.decode().removesuffix(":children"))
+    return name
+
+
+def note_answer(answer: object) -> None:
+    text = type(answer).__name__ if isinstance(answer, Exception) else str(answer)
+    report("answer", text=f"{text.rstrip('_')} in {len(text)} bytes" if text.endswith("_") else text)
+    report("tick")
+
+
+def result_of(child: str) -> str:
+    name = child.partition(".")[0]
+    return name.ljust((1017, 10, 2000, 1018, 70_000)[int(name[-1]) % 5], "_")
 
 
 def note_end_of_stall(job: quorate.Job) -> None:

@@ -19,10 +19,16 @@ function report(event, job, text = "", details = {}) {
   writeSync(1, `${JSON.stringify(line)}\n`);
 }
 
+function resultOf(child) {
+  const [name] = child.split(".");
+  return name.padEnd([1017, 10, 2000, 1018, 70_000][Number(name.at(-1)) % 5], "_");
+}
+
 // The generated handlers call these.
 Object.assign(globalThis, {
   quorate,
   sleep,
+  resultOf,
 
   async timeout(ms) {
     await sleep(ms, undefined, { ref: false });
@@ -71,7 +77,8 @@ async function handle(handler, job) {
     await job.lock(job.topic);
     return "done";
   }
-  report("began", job, `${job.name} ${job.idempotencyKey("began")}`, { failures: job.failures });
+  // Version 0.4.0 has no idempotency keys.
+  report("began", job, `${job.name} ${job.idempotencyKey?.("began")}`, { failures: job.failures });
   job.onOutcome((error) => {
     ended.add(job);
     report("outcome", job, error === undefined ? "" : String(error));
@@ -80,9 +87,30 @@ async function handle(handler, job) {
   return "done";
 }
 
+async function child(job) {
+  const name = job.text();
+  report("child", { topic: job.topic.replace(":children", "") }, `${job.firstId} ${name}`);
+  await job.setProgress(name);
+  if (name.startsWith("bad")) throw new quorate.Reject(name);
+  if (name.startsWith("endless")) await job.waitFor("never");
+  return resultOf(name);
+}
+
+async function ask(verb, topic, id) {
+  if (verb === "remove") return q.removeJobs(topic, id);
+  if (verb === "cancel") return q.job(topic, id).cancel({ children: true });
+  return q.job(topic, id)[verb]();
+}
+
+function reportAnswer(text) {
+  report("answer", null, text.replace(/_+$/, ` in ${text.length} bytes`));
+  report("tick");
+}
+
 async function tickOrSteer(job) {
-  const [verb, topic] = job.text().split(" ");
+  const [verb, topic, id] = job.text().split(" ");
   if (!verb) return report("tick");
+  if (id) return reportAnswer(await ask(verb, topic, id).then(String, (error) => error.name));
   const found = await q.findJob(topic, "program");
   if (!found) return;
   const outcomes = (await found.history()).map((event) => event.outcome);
@@ -96,7 +124,7 @@ async function tickOrSteer(job) {
 const handlers = await import(pathToFileURL(programs));
 const q = await quorate.connect(undefined, { strict: true, onWarning: (text) => report("log", null, text) });
 const workers = JSON.parse(plans).map(({ handler, topic, concurrency, time_limit_ms }) =>
-  q.worker(topic, (job) => handle(handlers[handler], job), {
+  q.worker(topic, handler === "child" ? child : (job) => handle(handlers[handler], job), {
     concurrency,
     timeLimit: time_limit_ms || Infinity,
     grace: GRACE_MS,

@@ -29,9 +29,15 @@ func bare(name string) string {
 	return name
 }
 
-func expect(job *quorate.Delivery, name, value string, err error) error {
-	if err == nil && value != bare(name) {
-		report("wrong", job, fmt.Sprintf("%q instead of %q", value, bare(name)))
+func resultOf(child string) string {
+	name := bare(child)
+	size := []int{1017, 10, 2000, 1018, 70_000}[(name[len(name)-1]-'0')%5]
+	return name + strings.Repeat("_", size-len(name))
+}
+
+func expect(job *quorate.Delivery, expected, value string, err error) error {
+	if err == nil && value != expected {
+		report("wrong", job, fmt.Sprintf("%q instead of %q", value, expected))
 	}
 	return err
 }
@@ -40,12 +46,12 @@ func step(ctx context.Context, job *quorate.Delivery, name string, body work) er
 	value, err := quorate.Step(ctx, job, name, func(ctx context.Context) (string, error) {
 		return bare(name), body(ctx)
 	})
-	return expect(job, name, value, err)
+	return expect(job, bare(name), value, err)
 }
 
 func waitFor(ctx context.Context, job *quorate.Delivery, name string, timeout time.Duration) error {
 	value, err := quorate.WaitFor[string](ctx, job, name, timeout)
-	return expect(job, name, value, err)
+	return expect(job, bare(name), value, err)
 }
 
 type family struct {
@@ -80,7 +86,7 @@ func (f *family) results() (calls []work) {
 	for at, child := range f.children {
 		calls = append(calls, func(ctx context.Context) error {
 			value, err := child.Result(ctx)
-			return expect(f.parent, f.names[at], value, err)
+			return expect(f.parent, resultOf(f.names[at]), value, err)
 		})
 	}
 	return calls

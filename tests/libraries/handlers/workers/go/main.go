@@ -10,6 +10,7 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -67,13 +68,14 @@ func check(err error) {
 }
 
 func (p plan) handle(ctx context.Context, job *quorate.Job[[]byte]) (string, error) {
+	if p.Handler == "child" {
+		return child(ctx, job)
+	}
 	if string(job.Body) == "next" {
 		_, err := job.Lock(ctx, job.Topic)
 		return "done", err
 	}
-	key, err := job.IdempotencyKey("began")
-	check(err)
-	event{"began", job.Name + " " + key, job.Topic, job.Attempt, job.Failures}.report()
+	event{"began", identity(job.Delivery), job.Topic, job.Attempt, job.Failures}.report()
 	job.OnOutcome(func(err error) {
 		ended.Store(job.Delivery, true)
 		if err == nil {
@@ -86,47 +88,17 @@ func (p plan) handle(ctx context.Context, job *quorate.Job[[]byte]) (string, err
 }
 
 func tickOrSteer(ctx context.Context, job *quorate.Job[[]byte]) error {
-	verb, topic, _ := strings.Cut(string(job.Body), " ")
-	if verb == "" {
+	words := strings.Fields(string(job.Body))
+	switch len(words) {
+	case 0:
 		event{Event: "tick"}.report()
-		return nil
+	case 2:
+		return steer(ctx, words[0], words[1])
+	default:
+		id, err := strconv.ParseInt(words[2], 10, 64)
+		check(err)
+		reportAnswer(ask(ctx, words[0], words[1], id))
 	}
-	task := quorate.NewTask[[]byte, string](client, topic)
-	handle, err := task.Find(ctx, "program")
-	if err == nil {
-		err = reportFinding(ctx, handle, topic)
-	}
-	if err != nil || verb == "look" {
-		return err
-	}
-	again, err := task.Submit(ctx, []byte("program"), &quorate.PublishOptions{Name: "program"})
-	if err != nil {
-		return err
-	}
-	if isDuplicate, _ := again.Duplicate(); isDuplicate {
-		event{Event: "duplicate", Text: fmt.Sprint(again.ID()), Topic: topic}.report()
-	}
-	if verb == "retry" {
-		_, err = handle.RetryWith(ctx, &quorate.RetryOptions{Children: true})
-	} else {
-		_, err = handle.Cancel(ctx, &quorate.RemoveOptions{Children: true})
-	}
-	return err
-}
-
-func reportFinding(ctx context.Context, handle *quorate.Handle[string], topic string) error {
-	state, err := handle.State(ctx)
-	if err != nil {
-		return err
-	}
-	text := fmt.Sprintf("%d %s", handle.ID(), state)
-	for found, err := range handle.History(ctx) {
-		if err != nil {
-			return err
-		}
-		text += " " + string(found.Outcome)
-	}
-	event{Event: "found", Text: text, Topic: topic}.report()
 	return nil
 }
 
