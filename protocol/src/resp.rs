@@ -177,6 +177,12 @@ impl RequestDecoder {
         self.is_interrupted
     }
 
+    /// Appends the answers to the Telnet sequences that `decode` has removed since the last call.
+    #[inline]
+    pub fn write_telnet_answers(&mut self, output: &mut Vec<u8>) {
+        self.telnet.write_answers(output);
+    }
+
     /// The memory that the arguments of an incomplete request take, as far as they have arrived, in
     /// bytes.
     #[must_use]
@@ -772,6 +778,24 @@ mod tests {
             let requests = all(&bytes, step).expect("the input is valid");
             let texts: Vec<_> = requests.iter().map(text).collect();
             assert_eq!(texts, [vec!["PING"], vec!["PING"], vec!["ECHO", "a\\xffb"], vec!["ECHO", "c"]]);
+        }
+    }
+
+    #[test]
+    fn telnet_is_answered_once_and_never_within_an_array() {
+        let bytes = b"\xff\xed\xff\xfd\x06*1\r\n$3\r\n\xff\xfd\x06\r\n\xff\xfe\x01A\xff\xfb\x0aB\xff\xff\xf6\n\xff\xf6";
+        for step in 1..=bytes.len() {
+            let mut decoder = RequestDecoder::default();
+            let (mut buffer, mut words, mut answers) = (BytesMut::new(), Vec::new(), Vec::new());
+            for piece in bytes.chunks(step) {
+                buffer.extend_from_slice(piece);
+                while let Some(request) = decoder.decode(&mut buffer).expect("the input is valid") {
+                    words.extend(request.args);
+                }
+                decoder.write_telnet_answers(&mut answers);
+            }
+            assert_eq!(words, [&b"\xff\xfd\x06"[..], b"AB\xff\xf6"]);
+            assert_eq!(answers, b"\xff\xfb\x06\xff\xfe\x0a[yes] ");
         }
     }
 

@@ -135,11 +135,26 @@ fn a_wrong_command_gets_an_error_and_keeps_the_connection_open() {
         let line = socket.line();
         assert!(line.starts_with(why), "{}: {line}", bytes.escape_ascii());
     }
+    node.check_serves();
+}
+
+#[test]
+fn telnet_gets_its_answers_and_the_session_goes_on() {
+    let node = Node::start();
     let mut telnet = node.connect();
     // When telnet connects, it sends control bytes with its options and its window size. One of
     // these bytes is a line feed, which must not end a command.
     telnet.send(b"\xff\xfd\x03\xff\xfb\x18\xff\xfa\x1f\x00\x50\x00\x0a\xff\xf0PING\r\n\xff\xf4\xff\xfd\x06\r\nPING\r\n");
-    assert_eq!((telnet.line(), telnet.line()), ("+PONG".to_owned(), "+PONG".to_owned()));
+    telnet.expect(b"\xff\xfc\x03\xff\xfe\x18+PONG\r\n\xff\xfb\x06+PONG\r\n");
+    // After Ctrl-C, Ctrl-\ (in two forms) and Ctrl-Z, telnet shows nothing until it has the answer.
+    for command in [0xf4, 0xf3, 0xee, 0xed] {
+        telnet.send(&[0xff, command, 0xff, 0xfd, 6]);
+        telnet.expect(b"\xff\xfb\x06");
+        telnet.send(b"PING\r\n");
+        assert_eq!(telnet.line(), "+PONG");
+    }
+    telnet.send(b"\xff\xf6*2\r\n$4\r\nECHO\r\n$3\r\n\xff\xfd\x06\r\n");
+    telnet.expect(b"[yes] $3\r\n\xff\xfd\x06\r\n");
     node.check_serves();
 }
 

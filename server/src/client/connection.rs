@@ -347,6 +347,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
                 continue;
             }
             let handled = self.session.handle_next(&mut self.reader, &mut self.pipeline, &self.node);
+            self.reader.write_telnet_answers(self.stream.output());
             if let Ok(Handled::Pending(call) | Handled::Answered(call, _)) = &handled {
                 self.time_slice.count(call.spec);
             }

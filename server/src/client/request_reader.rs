@@ -106,6 +106,11 @@ impl RequestReader {
         Ok(request)
     }
 
+    /// See `RequestDecoder::write_telnet_answers`.
+    pub(super) fn write_telnet_answers(&mut self, output: &mut Vec<u8>) {
+        self.text_decoder.write_telnet_answers(output);
+    }
+
     /// Like `next_text`, for the binary protocol.
     pub(super) fn next_frame(
         &mut self,

@@ -25,6 +25,9 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
     // Without this option, the closed connections of the previous process would block the port.
     warn_if_refused("SO_REUSEADDR", socket.set_reuseaddr(true));
+    // Telnet's "synch" has an urgent byte. Without it, the rest would spoil the next command.
+    // Connections inherit this option, and all other clients work without it.
+    let _ = sockopt::set_socket_oobinline(&socket, true);
     socket.bind(address)?;
     socket.listen(BACKLOG)
 }
