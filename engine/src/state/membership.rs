@@ -244,6 +244,11 @@ impl Membership {
         })
     }
 
+    /// The ids of the data directories with which the members have opened their sessions.
+    pub fn directory_ids(&self) -> impl Iterator<Item = Identity> {
+        self.nodes.iter().map(|(_, row)| row.identity)
+    }
+
     /// The state of a member; `None` if the node was never a member.
     #[must_use]
     pub fn standing(&self, node: NodeId) -> Option<MemberStanding> {

@@ -92,9 +92,17 @@ fn report_backup(path: &Path, out: &mut Vec<u8>) -> Result<(), String> {
         Meta { cluster, node: NodeId(1), identity: Identity(0), boot: Boot(0), shards, founders: Vec::new() };
     let mut lines = backup.describe(path);
     lines.push(format!("shards {shards}"));
+    let mut directory_ids = Vec::new();
     for (part, bytes) in &backup.parts {
         let (header, state, _) = load(part, bytes, &meta, path)?;
         lines.push(describe_shard(&header, &state));
+        if let Some(membership) = state.membership() {
+            directory_ids.extend(membership.directory_ids().map(|id| format!("{:032x}", id.0)));
+        }
+    }
+    if !directory_ids.is_empty() {
+        directory_ids.sort();
+        lines.push(format!("directory ids {}", directory_ids.join(",")));
     }
     lines.push("no damage\n".to_owned());
     out.extend(lines.join("\n").bytes());
