@@ -181,3 +181,35 @@ fn a_local_cluster_starts_again_without_its_removed_node() {
     assert_eq!(dev.client(1).ask("GET k"), "v");
     assert!(dev.output.contains("Node 3 does not serve"), "{}", dev.output);
 }
+
+#[test]
+fn settings_in_the_environment_that_a_subcommand_ignores_get_a_warning() {
+    let scratch = Scratch::new();
+    // Each command ends early, because this is neither a directory nor a backup.
+    fs::write(scratch.path().join("file"), "").expect("the directory is writable");
+    for (words, expected) in [
+        ("dev --data-dir file", Some("dev ignores QUORATE_SHARDS, QUORATE_MAX_MEMORY")),
+        ("init file --nodes localhost", Some("init ignores QUORATE_SHARDS, QUORATE_MAX_MEMORY")),
+        (
+            "restore file --data-dir new --node-id 1 --initial-cluster 1=localhost",
+            Some("restore ignores QUORATE_SHARDS"),
+        ),
+        ("check file", None),
+    ] {
+        let mut command = Command::new(binary());
+        command.current_dir(scratch.path()).args(words.split(' ')).env_clear();
+        command.envs([("QUORATE_SHARDS", "4"), ("QUORATE_MAX_MEMORY", "777m"), ("QUORATE_ZONE", "")]);
+        let output = run(command.env("QUORATE_URL", "quorate://localhost"), "");
+        let warning = output.err.split("warning: ").nth(1).and_then(|text| text.split(';').next());
+        assert!(warning == expected && !output.err.contains("777m"), "{output:?}");
+    }
+}
+
+#[test]
+fn a_frozen_node_stops_with_the_cluster() {
+    let scratch = Scratch::new();
+    let mut dev = Dev::start(1, base_port(1), scratch.path());
+    kill_process(dev.nodes()[0], Signal::STOP).expect("the node runs");
+    kill_process(Pid::from_child(&dev.child), Signal::TERM).expect("a child process");
+    assert!(poll("the end of dev", || dev.child.try_wait().expect("a child process")).success());
+}

@@ -87,7 +87,10 @@ impl CommandLine {
             Ok(Plan::Node(config)) if config.print_config => config.warnings.clone(),
             // A node writes them to its log.
             Ok(Plan::Node(_)) => Vec::new(),
-            Ok(Plan::Subcommand(_) | Plan::Print(_)) | Err(_) => input::misspelt_variables(),
+            Ok(Plan::Subcommand(subcommand)) => {
+                input::misspelt_variables().into_iter().chain(subcommand.ignored_variables()).collect()
+            }
+            Ok(Plan::Print(_)) | Err(_) => input::misspelt_variables(),
         };
         for warning in warnings {
             STDERR.print(format!("quorate-server: warning: {warning}\n").as_bytes());

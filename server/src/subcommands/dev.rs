@@ -275,6 +275,8 @@ fn stop(nodes: &mut [Node]) {
     for node in nodes.iter().filter(|node| !node.has_ended) {
         // The error is ignored: it only means that the process has already ended.
         let _ = kill_process(Pid::from_child(&node.child), Signal::TERM);
+        // The user may have frozen the node, to try a failover.
+        let _ = kill_process(Pid::from_child(&node.child), Signal::CONT);
     }
     for node in nodes {
         let _ = node.child.wait();

@@ -6,6 +6,7 @@ pub mod check;
 pub mod command_line;
 pub mod dev;
 pub mod flags;
+mod ignored_variables;
 pub mod init;
 mod node_address;
 mod progress;
@@ -43,6 +44,17 @@ impl Subcommand {
             Self::Check(flags) => flags.path().map(drop),
             Self::Init(flags) => NodeAddress::parse_list(&flags.nodes).map(drop),
             Self::Restore(flags) => flags.new_node().map(drop),
+        }
+    }
+
+    /// Returns a warning if variables have settings that a user may expect to apply.
+    fn ignored_variables(&self) -> Option<String> {
+        match self {
+            Self::Dev(_) => ignored_variables::of_dev(),
+            Self::Init(_) => ignored_variables::of_init(),
+            Self::Restore(flags) => ignored_variables::of_restore(flags),
+            // These create no node, and often run in the environment of one.
+            Self::Check(_) | Self::Salvage(_) => None,
         }
     }
 
