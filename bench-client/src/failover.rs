@@ -77,7 +77,7 @@ pub(crate) fn measure(cluster: &impl Cluster, running: &Running, freeze: bool) -
         let leader = wait_until_ready(cluster, &running.servers).await?;
         if leader >= running.servers.len() {
             return Err(
-                "the leader is not among --servers: give the addresses as MEMBERS shows them".to_owned()
+                "the leader is not among --servers: give the addresses of all nodes, and a login that may run STATUS".to_owned()
             );
         }
         let pid = running.pids.get(leader).and_then(|pid| Pid::from_raw(i32::try_from(*pid).ok()?));

@@ -25,7 +25,6 @@ const HGET: Verb = Verb("HGET", 142);
 const HSET: Verb = Verb("HSET", 154);
 const PING: Verb = Verb("PING", 78);
 const LEADER: Verb = Verb("LEADER", 66);
-#[cfg(any(test, feature = "compare"))]
 const STATUS: Verb = Verb("STATUS", 64);
 const PUBLISH: Verb = Verb("PUBLISH", 106);
 const EVAL: Verb = Verb("EVAL", 114);
@@ -79,9 +78,16 @@ impl Quorate {
     pub(crate) async fn leader(&self) -> Result<Option<usize>, Disconnected> {
         let mut connection = self.connector.open(&self.servers[0]).await?;
         let Reply::Array(leader) = connection.call(LEADER, &[]).await? else { return Ok(None) };
-        let [_, Reply::Bulk(address)] = &leader[..] else { return Ok(None) };
-        let known = self.servers.iter().position(|server| server.as_bytes() == &address[..]);
-        Ok(Some(known.unwrap_or(self.servers.len())))
+        let [id, _] = &leader[..] else { return Ok(None) };
+        // Behind forwarded ports, the address that the leader advertises may be that of another node.
+        let field = (Reply::text("node"), id.clone());
+        for (index, server) in self.servers.iter().enumerate() {
+            let status = async { self.connector.open(server).await?.call(STATUS, &[]).await };
+            if matches!(status.await, Ok(Reply::Map(fields)) if fields.contains(&field)) {
+                return Ok(Some(index));
+            }
+        }
+        Ok(Some(self.servers.len()))
     }
 
     /// Returns the index of the last log entry that the first server has applied in shard 0.

@@ -286,7 +286,8 @@ fn throughput_and_latency_are_drawn_as_svg() {
 fn a_failover_measurement_reports_the_time_to_the_first_write() {
     let cluster = Cluster::start(3);
     let pids: Vec<String> = (1..=3).map(|id| cluster.pid(id).to_string()).collect();
-    let servers: Vec<String> = (1..=3).map(|id| cluster.address(id).to_string()).collect();
+    // The nodes advertise other addresses than these.
+    let servers: Vec<String> = (1..=3).map(|id| format!("localhost:{}", cluster.port(id))).collect();
     let mut command = Command::new(bench_client());
     command.args(["failover", "--json", "-", "--pids", &pids.join(","), "--servers", &servers.join(",")]);
     let output = run(&mut command, "");
