@@ -14,6 +14,7 @@ use bytes::Bytes;
 use quorate_protocol::cause::Cause;
 use quorate_protocol::limits::DURATION_MAX;
 use quorate_protocol::reply::Reply;
+use tokio::sync::OwnedMutexGuard;
 use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -43,17 +44,30 @@ pub(crate) struct Claim {
     is_standby: bool,
     /// The cluster may have the owner as a waiter or a holder, and no `KeptLock` has taken over.
     is_in_doubt: bool,
+    turn: Option<OwnedMutexGuard<()>>,
 }
 
 impl Claim {
     pub(crate) fn new(client: Client, name: Bytes, lock: Lock, ttl: Duration) -> Self {
-        Self { client, name, lock: lock.ttl(ttl), ttl, is_standby: false, is_in_doubt: false }
+        Self { client, name, lock: lock.ttl(ttl), ttl, is_standby: false, is_in_doubt: false, turn: None }
     }
 
     /// Says that a long wait is intended, so that no alert counts it.
     pub(crate) fn standby(mut self) -> Self {
         self.is_standby = true;
         self
+    }
+
+    /// Keeps `turn` until the claim has ended and is withdrawn. The withdrawal would also release
+    /// what a later claim of the same owner has got.
+    pub(crate) fn in_turn(mut self, turn: OwnedMutexGuard<()>) -> Self {
+        self.turn = Some(turn);
+        self
+    }
+
+    /// Returns the time limit of `try_once`.
+    pub(crate) fn call_timeout(&self) -> Option<Duration> {
+        self.client.transport().options.timeout
     }
 
     /// Asks once, without a wait.
@@ -165,10 +179,12 @@ impl Drop for Claim {
             return;
         }
         let (client, name, lock) = (self.client.clone(), self.name.clone(), self.lock.clone());
+        let turn = self.turn.take();
         self.client.transport().clean_up(async move {
             while let Err(error) = withdraw(&client, &name, &lock).await
                 && client.transport().outlast(error).await.is_ok()
             {}
+            drop(turn);
         });
     }
 }

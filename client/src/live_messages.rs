@@ -82,7 +82,7 @@ impl ChannelSubscription {
 
 impl Drop for ChannelSubscription {
     fn drop(&mut self) {
-        self.renewed.unsubscribe_in_background();
+        self.renewed.unsubscribe_in_background(async {});
     }
 }
 

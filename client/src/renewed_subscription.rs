@@ -55,8 +55,8 @@ impl<M: Send + 'static> RenewedSubscription<M> {
         }
     }
 
-    /// Ends the subscription without waiting, unless it has ended already.
-    pub(crate) fn unsubscribe_in_background(&mut self) {
+    /// Ends the subscription without waiting, unless it has ended already. Then runs `afterwards`.
+    pub(crate) fn unsubscribe_in_background(&mut self, afterwards: impl Future + Send + 'static) {
         self.renewal.abort();
         let Some(registration) = self.registration.take() else { return };
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
@@ -64,6 +64,7 @@ impl<M: Send + 'static> RenewedSubscription<M> {
         runtime.spawn(async move {
             let _ = transport.send(unsubscribe).await;
             drop(registration);
+            afterwards.await;
         });
     }
 }

@@ -1,5 +1,6 @@
 //! Subscriptions of topics, which survive reconnects.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -62,9 +63,9 @@ impl Subscribe {
 
 /// A subscription of one topic and consumer group. It is renewed after a reconnect.
 ///
-/// Dropping this value ends the subscription. If the client has received messages that
-/// [`Subscription::next`] has not returned, other consumers get them only when their leases end.
-/// After [`Subscription::close`], other consumers get them at once.
+/// Dropping this value ends the subscription in the background. Other consumers then get the
+/// messages that the client has received and that [`Subscription::next`] has not returned.
+/// [`Subscription::close`] also waits for this.
 #[derive(Debug)]
 pub struct Subscription {
     client: Client,
@@ -167,6 +168,12 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.renewed.unsubscribe_in_background();
+        let client = self.client.clone();
+        let inbox = Arc::clone(&self.renewed.inbox);
+        self.renewed.unsubscribe_in_background(async move {
+            let unread = std::iter::from_fn(|| Some(inbox.try_next()?.ok()?.message)).collect();
+            // After an error, the messages return when their leases end.
+            client.release_all(unread).await
+        });
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_protocol::op::{DEFAULT_GROUP, shard_of};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::job_lock::{JobLock, Mode};
@@ -44,6 +44,8 @@ pub(super) struct SharedState {
     owner: OnceLock<Bytes>,
     /// Two requests of one owner would replace each other.
     turn_to_lock: tokio::sync::Mutex<()>,
+    /// See `Claim::in_turn`. Unlike `turn_to_lock`, it does not stop the time of the job.
+    turn_to_claim: Arc<tokio::sync::Mutex<()>>,
     locks: Mutex<Vec<(KeptLock, Mode)>>,
     last_lock_error: Mutex<Option<Error>>,
     /// The start of the job, moved by the time that it has waited for locks.
@@ -52,8 +54,17 @@ pub(super) struct SharedState {
 
 impl SharedState {
     pub(super) fn new(lease: Duration) -> Self {
-        let (over, owner, turn_to_lock, locks, last_lock_error) = Default::default();
-        Self { lease, over, owner, turn_to_lock, locks, last_lock_error, counted_since: Mutex::new(now()) }
+        let (over, owner, turn_to_lock, turn_to_claim, locks, last_lock_error) = Default::default();
+        Self {
+            lease,
+            over,
+            owner,
+            turn_to_lock,
+            turn_to_claim,
+            locks,
+            last_lock_error,
+            counted_since: Mutex::new(now()),
+        }
     }
 
     /// The time that counts toward the time limit. Returns only when no lock is awaited.
@@ -91,7 +102,7 @@ impl SharedState {
                 Err(Error::Usage(text.into()))
             };
         }
-        let (asked_at, result) = (now(), claim.wait_at_most(options.wait, cancel).await);
+        let (asked_at, result) = (now(), self.acquire(claim, options.wait, cancel).await);
         *self.counted_since.lock() += now() - asked_at;
         let kept = result.inspect_err(|error| *self.last_lock_error.lock() = Some(error.clone()))?;
         let (token, mut locks) = (kept.as_ref().map(KeptLock::token), self.locks.lock());
@@ -100,6 +111,29 @@ impl SharedState {
         }
         locks.extend(kept.map(|kept| (kept, options.mode)));
         Ok(token)
+    }
+
+    async fn acquire(
+        &self,
+        claim: Claim,
+        wait: Option<Duration>,
+        cancel: &CancellationToken,
+    ) -> Result<Option<KeptLock>, Error> {
+        let asked_at = now();
+        let limit = match wait {
+            Some(Duration::ZERO) => claim.call_timeout(),
+            wait => wait,
+        };
+        let turn = timeout(limit.unwrap_or(Duration::MAX), Arc::clone(&self.turn_to_claim).lock_owned());
+        match cancel.run_until_cancelled(turn).await.ok_or(Error::Closed)? {
+            Ok(turn) => {
+                let rest = wait.map(|wait| wait.saturating_sub(now() - asked_at));
+                claim.in_turn(turn).wait_at_most(rest, cancel).await
+            }
+            // These are the results of a request that the cluster does not answer.
+            Err(_) if wait == Some(Duration::ZERO) => Err(Error::Timeout),
+            Err(_) => Ok(None),
+        }
     }
 }
 

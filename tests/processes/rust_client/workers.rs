@@ -4,9 +4,11 @@
 use std::time::Duration;
 
 use quorate_client::{
-    Client, Code, Error, Fetch, Job, JobError, Publish, Set, TopicSettings, Transaction, Worker,
+    Client, Code, Error, Fetch, Job, JobError, JobLock, Options, Publish, Set, Subscribe, TopicSettings,
+    Transaction, Worker,
 };
 use quorate_harness::Cluster;
+use rustix::process::Signal;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
@@ -352,4 +354,38 @@ mod safety {
         assert_eq!(client.get("n").await, Ok(Some("4".into())));
         assert_eq!(client.lock_info("l").await.expect("a reply").holders, []);
     }
+}
+
+#[tokio::test]
+async fn the_withdrawal_of_a_request_without_a_reply_spares_the_next_lock_of_the_job() {
+    let mut cluster = Cluster::start(1);
+    let observer = connect(&cluster, 1).await;
+    let options = Options { timeout: Some(Duration::from_secs(3)), silence: MINUTE, ..Options::default() };
+    let client = Client::connect_with([cluster.address(1).to_string()], options).await.expect("a client");
+    let mut worker = Steered::start(client.worker("jobs").lease(10 * MINUTE));
+    publish(&observer, "jobs", &["locks"]).await;
+    let (job, finish) = worker.next("locks", 1).await;
+    cluster.signal(1, Signal::STOP);
+    let unanswered = job.lock_with("l", JobLock::default().wait(Duration::ZERO)).await;
+    cluster.signal(1, Signal::CONT);
+    assert!(matches!(unanswered, Err(Error::InDoubt(_))), "{unanswered:?}");
+    let token = in_time(job.lock("l")).await.expect("a token");
+    // This write follows all that the client has sent.
+    publish(&client, "other", &["later"]).await;
+    assert_eq!(observer.is_held("l", token).await, Ok(true));
+    finish.send(Ok(job.transaction())).expect("the handler waits");
+    assert_eq!(worker.stop().await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_dropped_subscription_returns_the_messages_that_it_has_not_handed_out() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster, 1).await;
+    publish(&client, "jobs", &["read", "unread", "unread"]).await;
+    let options = Subscribe::default().lease(10 * MINUTE);
+    let mut subscription = client.subscribe("jobs", options).await.expect("a subscription");
+    in_time(subscription.next()).await.expect("a message");
+    until(async || counts(&client, "jobs").await == [0, 0, 3]).await;
+    drop(subscription);
+    until(async || counts(&client, "jobs").await == [2, 0, 1]).await;
 }
