@@ -6,6 +6,7 @@ mod history;
 mod import;
 mod input;
 mod jobs;
+mod lock_descendants;
 mod show;
 mod terminal;
 mod transactions;

@@ -131,7 +131,7 @@ async fn run_command(
         Verb::Lock(lock) if lock.program.is_empty() => {
             raw_command::once(cluster?, screen, lock.as_command()?).await
         }
-        Verb::Lock(lock) => lock::run(cluster?, &lock).await,
+        Verb::Lock(lock) => lock::run(cluster?, screen, &lock).await,
         Verb::Other(words) => {
             misplaced_flags::check(&words, &std::env::args_os().collect::<Vec<_>>())?;
             let advice = unknown_verbs::advice(&words);

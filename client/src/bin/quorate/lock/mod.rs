@@ -1,34 +1,44 @@
 //! `quorate lock NAME -- PROGRAM`: runs a program while a lock is held.
 //!
-//! Invariant: the program is started only while the lock is held. If the lock is lost, then the
-//! program gets SIGTERM, and SIGKILL if it does not end within `SHUTDOWN_TIMEOUT`.
+//! Invariants:
+//! - The program is started only while the lock is held.
+//! - If the lock is lost, the program and all its descendants are stopped.
+//! - If the program ends after a signal, its descendants are stopped before the lock is released.
+//!   After a normal end they stay, because the program may have started a daemon.
+
+mod descendants;
+mod process_table;
+mod program;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::pin::pin;
-use std::process::{ExitCode, ExitStatus};
+use std::process::{Command, ExitCode, ExitStatus};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_client::{KeptLock, Lock};
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::{Child, Command};
+use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use self::program::Program;
 use crate::arguments::LockArgs;
 use crate::connection::Cluster;
 use crate::error::{CliError, INTERNAL, LOCK_LOST, NOT_FOUND, NOT_GRANTED, NOT_RUNNABLE};
+use crate::output::Screen;
 use crate::waiting::WITHDRAW_TIMEOUT;
 
-/// How long the program may run after SIGTERM before it gets SIGKILL. Also the time limit for
-/// releasing the lock.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Acquires the lock, runs the program, and releases the lock.
-pub(crate) async fn run(cluster: &mut Cluster, args: &LockArgs) -> Result<ExitCode, CliError> {
+pub(crate) async fn run(
+    cluster: &mut Cluster,
+    screen: &Screen,
+    args: &LockArgs,
+) -> Result<ExitCode, CliError> {
     args.check()?;
     let name = Bytes::from(args.name.clone().into_vec());
     let shown = name.escape_ascii().to_string();
@@ -55,37 +65,62 @@ pub(crate) async fn run(cluster: &mut Cluster, args: &LockArgs) -> Result<ExitCo
         let text = format!("lock {shown} is held by another owner; wait longer with --wait, or retry later");
         return Err(CliError::new(NOT_GRANTED, text));
     };
-    let Some(mut kept) = held.keep(ttl).await? else {
+    let Some(kept) = held.keep(ttl).await? else {
         return Err(lost(&shown, "its lease ended before the program started"));
     };
-    let child = start(args, kept.token());
-    let mut child = match child {
-        Ok(child) => child,
+    match start(args, kept.token()) {
+        Ok(program) => supervise(program, kept, signals, screen, &shown).await,
         Err(error) => {
             release(kept).await;
-            return Err(error);
+            Err(error)
         }
-    };
-    let why = loop {
-        tokio::select! {
-            status = child.wait() => {
-                let was_lost = release(kept).await;
-                let status = status.map_err(|error| CliError::internal(error.to_string()))?;
-                if was_lost {
-                    let text = format!("lock {shown} was lost before the program ended ({status}); check its work");
-                    return Err(CliError::new(LOCK_LOST, text));
-                }
-                return Ok(exit_code(status));
-            }
-            why = kept.lost() => break why,
-            signal = signals.next() => send_signal(&child, signal),
-        }
-    };
-    send_signal(&child, Some(Signal::TERM));
-    if timeout(SHUTDOWN_TIMEOUT, child.wait()).await.is_err() {
-        let _ = child.kill().await;
     }
-    Err(lost(&shown, why))
+}
+
+async fn supervise(
+    mut program: Program,
+    mut kept: KeptLock,
+    mut signals: Signals,
+    screen: &Screen,
+    name: &str,
+) -> Result<ExitCode, CliError> {
+    let mut was_signalled = false;
+    let status = loop {
+        tokio::select! {
+            // Ctrl-C also reaches the program, and must be noticed before the end that it causes.
+            biased;
+            signal = signals.next() => {
+                was_signalled = true;
+                if let Some(signal) = signal {
+                    program.signal(signal);
+                }
+            }
+            status = program.wait() => break status,
+            why = kept.lost() => {
+                stop_all(&mut program, screen).await;
+                return Err(lost(name, why));
+            }
+        }
+    };
+    let stops_first = was_signalled || status.signal().is_some() || kept.is_lost();
+    if stops_first {
+        stop_all(&mut program, screen).await;
+    }
+    let was_lost = release(kept).await;
+    if !was_lost {
+        return Ok(exit_code(status));
+    }
+    if !stops_first {
+        stop_all(&mut program, screen).await;
+    }
+    let text = format!("lock {name} was lost before the program ended ({status}); check its work");
+    Err(CliError::new(LOCK_LOST, text))
+}
+
+async fn stop_all(program: &mut Program, screen: &Screen) {
+    if let Err(why) = program.stop_all().await {
+        screen.note(&format!("{why}; stop what is left yourself, because it runs without the lock"));
+    }
 }
 
 fn lost(name: &str, why: &str) -> CliError {
@@ -97,7 +132,7 @@ fn lost(name: &str, why: &str) -> CliError {
 /// was lost before, which the next renewal would have shown.
 async fn release(kept: KeptLock) -> bool {
     let is_known_lost = kept.is_lost();
-    match timeout(SHUTDOWN_TIMEOUT, kept.unlock()).await {
+    match timeout(RELEASE_TIMEOUT, kept.unlock()).await {
         Ok(Ok(was_held)) => !was_held,
         _ => is_known_lost,
     }
@@ -111,21 +146,24 @@ fn unique_owner() -> OsString {
     format!("{host}:{}:{chance:016x}", std::process::id()).into()
 }
 
-fn start(args: &LockArgs, token: u64) -> Result<Child, CliError> {
+fn start(args: &LockArgs, token: u64) -> Result<Program, CliError> {
     let (program, rest) = args.program.split_first().expect("there is a program");
-    let child = Command::new(program).args(rest).env("QUORATE_TOKEN", token.to_string()).spawn();
-    child.map_err(|error| {
+    let started = Program::start(Command::new(program).args(rest).env("QUORATE_TOKEN", token.to_string()));
+    started.map_err(|error| {
         let missing = error.kind() == std::io::ErrorKind::NotFound;
         let text = format!("{} cannot be run: {error}; the lock is released", program.to_string_lossy());
         CliError::new(if missing { NOT_FOUND } else { NOT_RUNNABLE }, text)
     })
 }
 
-/// Signals that are passed to the program.
+/// Signals that would otherwise end this process, and leave the program without the lock.
 struct Signals {
     terminate: tokio::signal::unix::Signal,
     hangup: tokio::signal::unix::Signal,
     interrupt: tokio::signal::unix::Signal,
+    quit: tokio::signal::unix::Signal,
+    user_1: tokio::signal::unix::Signal,
+    user_2: tokio::signal::unix::Signal,
 }
 
 impl Signals {
@@ -134,6 +172,9 @@ impl Signals {
             terminate: signal(SignalKind::terminate())?,
             hangup: signal(SignalKind::hangup())?,
             interrupt: signal(SignalKind::interrupt())?,
+            quit: signal(SignalKind::quit())?,
+            user_1: signal(SignalKind::user_defined1())?,
+            user_2: signal(SignalKind::user_defined2())?,
         })
     }
 
@@ -144,20 +185,15 @@ impl Signals {
             _ = self.terminate.recv() => Some(Signal::TERM),
             _ = self.hangup.recv() => Some(Signal::HUP),
             _ = self.interrupt.recv() => None,
+            _ = self.quit.recv() => Some(Signal::QUIT),
+            _ = self.user_1.recv() => Some(Signal::USR1),
+            _ = self.user_2.recv() => Some(Signal::USR2),
         }
     }
 }
 
 fn signal_number(signal: Option<Signal>) -> u8 {
     u8::try_from(signal.unwrap_or(Signal::INT).as_raw()).unwrap_or(INTERNAL)
-}
-
-fn send_signal(child: &Child, signal: Option<Signal>) {
-    let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-    if let (Some(pid), Some(signal)) = (pid, signal) {
-        // Sending the signal fails if the program has already ended, which is harmless.
-        let _ = kill_process(pid, signal);
-    }
 }
 
 /// Returns the exit code of the program; 128 plus the signal if a signal ended it.

@@ -1,0 +1,136 @@
+//! The program that runs under a lock: waits for its end, and stops it with all its descendants.
+//!
+//! Invariant: only `reap` collects the program's exit status. Until then, no other process can get
+//! its id.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::{Command, ExitStatus};
+use std::time::Duration;
+
+use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+use tokio::signal::unix::{self, SignalKind};
+use tokio::time::{sleep, timeout};
+
+use super::descendants::Descendants;
+
+/// How long a process may run after SIGTERM before it gets SIGKILL, and how long it is awaited then.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// For `Descendants::needs_polling`.
+const RUN_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Program {
+    id: u32,
+    status: Option<ExitStatus>,
+    child_ended: unix::Signal,
+    descendants: Descendants,
+}
+
+impl Program {
+    pub(super) fn start(command: &mut Command) -> io::Result<Self> {
+        let child_ended = unix::signal(SignalKind::child())?;
+        let descendants = Descendants::follow();
+        Ok(Self { id: command.spawn()?.id(), status: None, child_ended, descendants })
+    }
+
+    /// Waits for the end of the program itself.
+    pub(super) async fn wait(&mut self) -> ExitStatus {
+        loop {
+            self.reap();
+            if let Some(status) = self.status {
+                return status;
+            }
+            tokio::select! {
+                _ = self.child_ended.recv() => {}
+                // This also finds the end if the parent has left SIGCHLD blocked.
+                () = sleep(RUN_POLL_INTERVAL) => self.note_descendants(),
+            }
+        }
+    }
+
+    /// Sends a signal to the program alone.
+    pub(super) fn signal(&mut self, signal: Signal) {
+        self.note_descendants();
+        if self.status.is_none() {
+            send(self.id, signal);
+        }
+    }
+
+    /// Stops the program and its descendants. An error says what may still run.
+    pub(super) async fn stop_all(&mut self) -> Result<(), String> {
+        let mut list_error = None;
+        for signal in [Signal::TERM, Signal::KILL] {
+            let stop = async {
+                list_error = self.signal_until_gone(signal).await.err();
+                // The list may also hide the program, if that has changed its user.
+                self.signal(signal);
+                self.wait().await
+            };
+            if timeout(STOP_TIMEOUT, stop).await.is_ok() {
+                let text = |error| format!("cannot list the processes that the program has started: {error}");
+                return list_error.map(text).map_or(Ok(()), Err);
+            }
+        }
+        let left = self.descendants.refresh().unwrap_or_default();
+        let id = left.first().map_or(self.id, |row| row.process.id);
+        Err(format!("process {id} still runs after SIGKILL, and may belong to another user"))
+    }
+
+    /// Signals each process once. What a process starts after SIGTERM is its clean-up, and is
+    /// spared as long as that process runs.
+    async fn signal_until_gone(&mut self, signal: Signal) -> io::Result<()> {
+        let mut signalled = BTreeSet::new();
+        loop {
+            let mut rows = self.descendants.refresh()?;
+            if rows.is_empty() {
+                // One list can miss both a process that ends and the child that it has just started.
+                rows = self.descendants.refresh()?;
+            }
+            self.reap();
+            if rows.is_empty() {
+                return Ok(());
+            }
+            let mut cleaning_up = BTreeSet::new();
+            for row in rows {
+                let is_spared = signalled.contains(&row.process) || cleaning_up.contains(&row.parent);
+                if is_spared && signal == Signal::TERM {
+                    cleaning_up.insert(row.process.id);
+                } else {
+                    send(row.process.id, signal);
+                    // A suspended process could not handle the signal.
+                    send(row.process.id, Signal::CONT);
+                    signalled.insert(row.process);
+                }
+            }
+            sleep(STOP_POLL_INTERVAL).await;
+        }
+    }
+
+    fn note_descendants(&mut self) {
+        if self.descendants.needs_polling() {
+            let _ = self.descendants.refresh();
+        }
+    }
+
+    /// Adopted orphans are collected too, or they would fill the process table.
+    fn reap(&mut self) {
+        while let Ok(Some((child, status))) = wait(WaitOptions::NOHANG) {
+            if Some(child) == pid(self.id) {
+                self.status.get_or_insert(ExitStatus::from_raw(status.as_raw()));
+            }
+        }
+    }
+}
+
+fn pid(id: u32) -> Option<Pid> {
+    Pid::from_raw(id.try_into().ok()?)
+}
+
+fn send(id: u32, signal: Signal) {
+    if let Some(pid) = pid(id) {
+        // This fails if the process has ended, or belongs to another user.
+        let _ = kill_process(pid, signal);
+    }
+}

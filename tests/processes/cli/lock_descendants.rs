@@ -1,0 +1,100 @@
+//! Tests what `quorate lock` does with the processes that its program has started.
+
+use std::process::Command;
+
+use quorate_harness::{Cluster, cli, poll, quorate_command};
+use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+
+use super::{Running, signal, stdout};
+
+/// Prints its process id, and works for long.
+const WORK: &str = "sh -c 'echo pid $$; exec sleep 300 >&- 2>&-'";
+
+/// Ends the process if the test has left it.
+struct Process(Pid);
+
+impl Process {
+    fn next_of(holder: &mut Running) -> Self {
+        Self(Pid::from_raw(holder.read_until("pid ")[4..].parse().expect("a number")).expect("a process id"))
+    }
+
+    fn exists(&self) -> bool {
+        test_kill_process(self.0).is_ok()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = kill_process(self.0, Signal::KILL);
+    }
+}
+
+fn hold(cluster: &Cluster, script: &str) -> Running {
+    Running::start(quorate_command(cluster, 1, &["lock", "db", "--ttl", "1h", "--", "sh", "-c", script]))
+}
+
+#[test]
+fn a_lost_lock_or_an_end_by_a_signal_stops_all_descendants() {
+    let cluster = Cluster::start(1);
+    for (sent, code) in
+        [(None, 75), (Some(Signal::TERM), 143), (Some(Signal::HUP), 129), (Some(Signal::USR1), 138)]
+    {
+        let mut holder = hold(&cluster, &format!("(setsid {WORK} &); {WORK} & {WORK}; true"));
+        let processes = [(); 3].map(|()| Process::next_of(&mut holder));
+        match sent {
+            Some(sent) => signal(&holder.child, sent),
+            None => assert_eq!(stdout(&cluster, &["LOCKFORCE", "db"]), "1\n"),
+        }
+        assert_eq!(holder.end().0, Some(code));
+        assert!(!processes.iter().any(Process::exists), "{sent:?}");
+    }
+}
+
+#[test]
+fn the_lock_is_held_until_a_descendant_that_ignores_sigterm_is_killed() {
+    let cluster = Cluster::start(1);
+    let mut holder = hold(&cluster, &format!("trap 'exit 0' TERM; (trap '' TERM; {WORK}) & wait"));
+    let process = Process::next_of(&mut holder);
+    signal(&holder.child, Signal::TERM);
+    stdout(&cluster, &["lock", "db", "--wait", "60s", "--", "true"]);
+    assert!(!process.exists());
+    assert_eq!(holder.end(), (Some(0), String::new()));
+}
+
+#[test]
+fn a_signal_goes_to_the_program_alone_and_its_clean_up_may_finish() {
+    let cluster = Cluster::start(1);
+    let traps = "trap 'echo reloaded' HUP; trap 'sleep 0.3; echo cleaned $?; exit' TERM";
+    let mut holder = hold(&cluster, &format!("{traps}; {WORK} & wait; wait"));
+    let process = Process::next_of(&mut holder);
+    signal(&holder.child, Signal::HUP);
+    holder.read_until("reloaded");
+    assert!(process.exists());
+    assert_eq!(stdout(&cluster, &["LOCKFORCE", "db"]), "1\n");
+    assert_eq!(holder.read_until("cleaned"), "cleaned 0");
+    assert_eq!(holder.end().0, Some(75));
+}
+
+#[test]
+fn a_daemon_stays_after_a_normal_end() {
+    let cluster = Cluster::start(1);
+    let mut holder = hold(&cluster, &format!("{WORK} & exit 3"));
+    let daemon = Process::next_of(&mut holder);
+    assert_eq!(holder.end().0, Some(3));
+    assert!(daemon.exists());
+}
+
+#[test]
+fn an_inherited_child_stays_and_an_orphan_leaves_no_zombie() {
+    let cluster = Cluster::start(1);
+    let mut shell = Command::new("sh");
+    shell.args(["-c", "sleep 300 >&- 2>&- & echo pid $!; exec \"$0\" \"$@\""]).arg(cli());
+    shell.args(["--server", &cluster.address(1).to_string(), "lock", "db", "--", "sh", "-c"]);
+    shell.arg("(true & echo pid $!); exec sleep 300");
+    let mut holder = Running::start(shell);
+    let [inherited, orphan] = [(); 2].map(|()| Process::next_of(&mut holder));
+    poll("the end of the orphan", || (!orphan.exists()).then_some(()));
+    signal(&holder.child, Signal::TERM);
+    assert_eq!(holder.end().0, Some(143));
+    assert!(inherited.exists());
+}
