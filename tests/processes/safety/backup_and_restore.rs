@@ -3,6 +3,7 @@
 
 mod busy_node;
 mod elapsed_time;
+mod forwarded_ports;
 mod generations;
 mod salvage;
 mod series;

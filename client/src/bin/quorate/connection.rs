@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Client, Code, Connector, Error, Member, Node, ShardInfo};
+use quorate_client::{Client, Code, Connector, Error, Member, Node, ShardInfo, Status};
 use quorate_protocol::command::{Command, NodeCommand, parse};
 use quorate_protocol::database::Database;
 use quorate_protocol::reply::Reply;
@@ -17,8 +17,10 @@ use quorate_security::{Login, Target};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+use crate::contacts::{Contact, Contacts};
 use crate::error::{CliError, UNAVAILABLE};
 use crate::exposure::{BROKEN_FILE, Exposure};
+use crate::identity::{Identity, Relation};
 use crate::placement::Placement;
 use crate::progress::Progress;
 
@@ -33,7 +35,10 @@ const SILENT_WAIT: Duration = Duration::from_secs(1);
 /// The connections of this process to the cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {
+    /// The given addresses, and those at which `learn_addresses` has found members.
     servers: Vec<String>,
+    /// The node from which `learn_addresses` has learnt them.
+    identity: Option<Identity>,
     connector: Connector,
     uses_tls: bool,
     database: u8,
@@ -51,6 +56,14 @@ pub(crate) struct View {
     pub(crate) members: Vec<Member>,
     pub(crate) shards: Vec<ShardInfo>,
     pub(crate) placement: Placement,
+}
+
+/// A view, and the node that has given it.
+struct Answer {
+    view: View,
+    status: Status,
+    node: Node,
+    address: String,
 }
 
 impl Cluster {
@@ -72,6 +85,7 @@ impl Cluster {
         }
         Self {
             servers: addresses,
+            identity: None,
             connector,
             uses_tls,
             database,
@@ -100,7 +114,15 @@ impl Cluster {
         let connector = self.connector.clone().login(user, password);
         let servers = self.servers.clone();
         let pushes = self.pushes.clone();
-        let mut new = Self { servers, connector, client: None, node: None, pushes, ..*self };
+        let mut new = Self {
+            servers,
+            identity: self.identity.clone(),
+            connector,
+            client: None,
+            node: None,
+            pushes,
+            ..*self
+        };
         new.ask_node(vec!["PING".into()]).await?;
         std::mem::replace(self, new).close().await;
         Ok(())
@@ -252,6 +274,7 @@ impl Cluster {
     }
 
     /// Returns the client addresses of the active members, or else those that were given.
+    /// They are for other clients. From here, they may lead to another cluster.
     pub(crate) async fn advertised_addresses(&mut self) -> Result<Vec<String>, Error> {
         let members = self.view(None).await?.members.into_iter();
         let active = members.filter(|member| member.standing == "active" && !member.client.is_empty());
@@ -263,48 +286,63 @@ impl Cluster {
     /// cluster. It is asked last, because it may not receive the latest membership. For the same
     /// reason, a node without a session in the cluster is believed only if there is no other.
     pub(crate) async fn view(&mut self, without: Option<u64>) -> Result<View, Error> {
+        let Answer { view, status, address, .. } = self.first_answer().await?;
+        let leaving = view.members.iter().find(|member| Some(member.node) == without);
+        let last =
+            if Some(status.node) == without { Some(&address) } else { leaving.map(|member| &member.client) };
+        self.servers.sort_by_key(|address| Some(address) == last);
+        Ok(view)
+    }
+
+    /// Returns a view, and connections to the members of the same cluster.
+    pub(crate) async fn contacts(&self) -> Result<(View, Contacts), Error> {
+        let Answer { view, node, address, .. } = self.first_answer().await?;
+        let first = Contact::of(node, address, true).await?;
+        let contacts =
+            Contacts::find(&self.connector, first, &self.servers, &view.members, NODE_TIMEOUT).await;
+        Ok((view, contacts))
+    }
+
+    /// Returns a view, and lets later requests go to any member that answers now.
+    pub(crate) async fn learn_addresses(&mut self) -> Result<View, Error> {
+        let (view, contacts) = self.contacts().await?;
+        for contact in contacts.reached() {
+            if !self.servers.contains(&contact.address) {
+                self.servers.push(contact.address.clone());
+            }
+        }
+        self.identity = Some(contacts.first.identity);
+        Ok(view)
+    }
+
+    async fn first_answer(&self) -> Result<Answer, Error> {
         let (mut last, mut outdated) = (Error::Timeout, None);
-        for address in self.servers.clone() {
-            match self.view_of(&address).await {
-                Ok((view, true)) => {
-                    self.remember_addresses(&view.members, without);
-                    return Ok(view);
-                }
-                Ok((view, false)) => outdated = Some(view),
+        for address in &self.servers {
+            match self.answer_of(address).await {
+                Ok(answer) if answer.status.has_session => return Ok(answer),
+                Ok(answer) => outdated = Some(answer),
                 Err(error) => last = more_telling(last, error),
             }
         }
         outdated.ok_or(last)
     }
 
-    /// Returns what one node knows, and whether it has a session in the cluster.
-    async fn view_of(&mut self, address: &str) -> Result<(View, bool), Error> {
+    async fn answer_of(&self, address: &str) -> Result<Answer, Error> {
         let mut node = self.connect(address).await?;
+        if let Some(known) = &self.identity
+            && known.relation_to(&Identity::read(&mut node).await?) == Relation::OtherCluster
+        {
+            return Err(Error::Unreachable(format!("{address}: a node of another cluster answers there")));
+        }
         let status = node.status().await?;
         let placement = Placement::read(&mut node).await?;
         let view = View {
-            cluster: status.cluster,
+            cluster: status.cluster.clone(),
             members: node.members().await?,
             shards: node.shards().await?,
             placement,
         };
-        Ok((view, status.has_session))
-    }
-
-    /// Stores the addresses of all nodes, so that later requests can go to any of them. The leaving
-    /// node `without` comes last.
-    fn remember_addresses(&mut self, members: &[Member], without: Option<u64>) {
-        let stays = |member: &&Member| Some(member.node) != without && member.standing != "gone";
-        let known: Vec<String> = members.iter().filter(stays).map(|member| member.client.clone()).collect();
-        let leaves = members.iter().find(|member| Some(member.node) == without).map(|member| &member.client);
-        let mut servers: Vec<String> =
-            self.servers.iter().filter(|&at| Some(at) != leaves).cloned().collect();
-        for address in known.into_iter().chain(leaves.cloned()) {
-            if !address.is_empty() && !servers.contains(&address) {
-                servers.push(address);
-            }
-        }
-        self.servers = servers;
+        Ok(Answer { view, status, node, address: address.to_owned() })
     }
 }
 

@@ -57,6 +57,8 @@ fn has_moved(view: &View, shard: &ShardInfo, args: &LeadArgs) -> bool {
 
 async fn watch(cluster: &mut Cluster, screen: &Screen, args: &LeadArgs) {
     let (mut last_line, mut moved, mut of) = (String::new(), 0, 0);
+    // After an error, the given addresses remain.
+    let _ = cluster.learn_addresses().await;
     loop {
         let text = match cluster.view(None).await {
             Ok(view) => {

@@ -89,7 +89,7 @@ pub(crate) async fn run(
     change: &Change,
 ) -> Result<ExitCode, CliError> {
     let planned = PlannedChange::of(change)?;
-    let before = cluster.view(None).await.ok();
+    let before = cluster.learn_addresses().await.ok();
     let reply = cluster.client().await?.call(planned.words.clone()).await?;
     let node: u64 = planned
         .node

@@ -8,6 +8,7 @@ use serde_json::json;
 
 use crate::aliases::with_groups;
 use crate::connection::{Cluster, View};
+use crate::contacts::WRONG_ADDRESS_CURE;
 use crate::error::CliError;
 use crate::levels::reported_level;
 use crate::output::{Screen, heading};
@@ -81,7 +82,9 @@ fn note_failures(screen: &Screen, survey: &Survey, uses_tls: bool) {
     for (node, status) in &survey.statuses {
         match status {
             Err(Error::Refused(failure)) => screen.note(&format!("node {node}: {failure}")),
-            Err(Error::Unreachable(why)) if uses_tls || is_at_client_limit(why) => {
+            Err(Error::Unreachable(why))
+                if uses_tls || is_at_client_limit(why) || why.ends_with(WRONG_ADDRESS_CURE) =>
+            {
                 screen.note(&format!("node {node}: {why}"));
             }
             _ => {}
@@ -185,8 +188,8 @@ fn node_health(member: &Member, survey: &Survey, shards: &BTreeMap<u64, Shard>) 
 
 /// Prints nodes and shards.
 pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
-    let view = cluster.view(None).await?;
-    let survey = Survey::take(cluster.connector(), &view.members).await;
+    let (view, contacts) = cluster.contacts().await?;
+    let survey = Survey::take(contacts).await;
     let Survey { reports, exposures, .. } = &survey;
     let shards = shards(&view.shards, &survey);
     let level = reports.values().map(|report| report.cluster).max();

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_client::{Connector, Error, Member, Node, Status};
+use quorate_client::{Error, Node, Status};
 
-use crate::connection::NODE_TIMEOUT;
+use crate::contacts::Contacts;
 use crate::exposure::Exposure;
 use crate::lag::{LagReport, Positions, Replica};
 use crate::levels::LevelReport;
@@ -44,14 +44,11 @@ async fn ask(mut node: Node) -> Result<Answer, Error> {
 
 impl Survey {
     /// Takes a second longer if a replica is behind.
-    pub(crate) async fn take(connector: &Connector, members: &[Member]) -> Self {
-        let present = members.iter().filter(|member| !member.client.is_empty() && member.standing != "gone");
-        let connect = |member: &Member| {
-            let (connector, address) = (connector.clone(), member.client.clone());
-            (member.node, async move { ask(connector.connect_node(&address, NODE_TIMEOUT).await?).await })
-        };
+    pub(crate) async fn take(contacts: Contacts) -> Self {
+        let members = contacts.into_members().into_iter();
+        let answers = members.map(|(id, contact)| (id, async move { ask(contact?.node).await }));
         let mut survey = Self::default();
-        let mut nodes = survey.record(present.map(connect).collect()).await;
+        let mut nodes = survey.record(answers.collect()).await;
         let first = Positions::of(survey.lags.values());
         let timer = tokio::spawn(tokio::time::sleep(CATCH_UP_TIME));
         loop {

@@ -2,14 +2,16 @@
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
+use std::process::Command;
 use std::thread;
 
 use bytes::BytesMut;
-use quorate_harness::{Cluster, Scratch};
+use quorate_harness::{Cluster, RunOutput, Scratch, cli, run};
 use quorate_protocol::frame::{Frame, decode};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::{restore_node, save};
+use super::restore_node;
 
 /// Passes a connection to the node, and replaces the first pieces of snapshots by `-BUSY`.
 fn relay(mut client: TcpStream, node: SocketAddr, mut refusals: usize) -> io::Result<()> {
@@ -20,7 +22,8 @@ fn relay(mut client: TcpStream, node: SocketAddr, mut refusals: usize) -> io::Re
     while let length @ 1.. = node.read(&mut buffer)? {
         input.extend_from_slice(&buffer[..length]);
         while let Some(mut frame) = decode(&mut input).expect("the node sends valid frames") {
-            if let Frame::Reply { reply: reply @ Reply::Bulk(_), .. } = &mut frame
+            if let Frame::Reply { reply, .. } = &mut frame
+                && matches!(reply, Reply::Bulk(bytes) if !bytes.starts_with(b"# Server"))
                 && refusals > 0
             {
                 *reply = Reply::error(Code::Busy, "too many readers");
@@ -34,31 +37,29 @@ fn relay(mut client: TcpStream, node: SocketAddr, mut refusals: usize) -> io::Re
     Ok(())
 }
 
-fn start_busy_node(refusals: usize) -> Cluster {
+fn save_from_busy_node(refusals: usize, file: &Path) -> RunOutput {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let mut cluster = Cluster::plan(1);
-    let (mut command, node) = (cluster.command(1), cluster.address(1));
-    command.args(["--advertise", &listener.local_addr().expect("an address").to_string()]);
+    let address = listener.local_addr().expect("an address").to_string();
+    let cluster = Cluster::start(1);
+    let node = cluster.address(1);
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
             thread::spawn(move || relay(client, node, refusals));
         }
     });
-    cluster.spawn_with(1, command);
-    cluster.wait_ready(1);
     assert_eq!(cluster.client(1).ask("SET k v"), "+OK");
-    cluster
+    run(Command::new(cli()).args(["--server", &address, "snapshot", "save"]).arg(file), "")
 }
 
 #[test]
 fn a_save_waits_for_a_busy_node_but_not_for_ever() {
     let scratch = Scratch::new();
     let file = scratch.path().join("backup");
-    let output = save(&start_busy_node(usize::MAX), 1, &file);
+    let output = save_from_busy_node(usize::MAX, &file);
     assert!(output.code != Some(0) && output.err.contains("too many readers"), "{output:?}");
     assert_eq!(scratch.path().read_dir().expect("a directory").count(), 0);
 
-    let output = save(&start_busy_node(3), 1, &file);
+    let output = save_from_busy_node(3, &file);
     assert_eq!(output.code, Some(0), "{output:?}");
     restore_node(&file, &Cluster::plan(1), 1);
 }

@@ -41,17 +41,17 @@ pub(super) struct Nodes {
 impl Nodes {
     /// Fails if the cluster has no hashes and databases.
     pub(super) async fn find(cluster: &mut Cluster) -> Result<Self, CliError> {
-        let mut addresses = cluster.servers().to_vec();
         match cluster.client().await?.call(["STATUS"]).await {
             Ok(status) if number_in(&status, "level").is_none_or(|level| level < 3) => {
                 let text = "an import needs feature level 3; upgrade all nodes, and see `quorate status`";
                 return Err(CliError::new(REFUSED, text));
             }
-            Ok(_) => addresses.extend(cluster.advertised_addresses().await.unwrap_or_default()),
+            Ok(_) => _ = cluster.learn_addresses().await,
             // The commands that need the level will say so.
             Err(error) if error.code() == Some(Code::NoPerm) => {}
             Err(error) => return Err(error.into()),
         }
+        let addresses = cluster.servers().to_vec();
         let connector = cluster.connector().clone();
         let mut nodes = Self { connector, addresses, evicted: BTreeMap::new(), knows_evictions: false };
         // A node may have several addresses, and some may be unreachable from here.

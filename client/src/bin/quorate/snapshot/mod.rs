@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use quorate_client::Error;
+use quorate_client::{Error, Node};
 use quorate_protocol::backup::{Head, Part, Writer};
 use quorate_protocol::id::ClusterId;
 use quorate_protocol::limits::SHARDS_MAX;
-use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::reply::Code;
 use quorate_protocol::wire::Wire as _;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;
@@ -34,7 +34,7 @@ use self::sources::Sources;
 use crate::aliases::with_groups;
 use crate::connection::{Cluster, View};
 use crate::error::{CliError, INTERRUPTED, NOT_FOUND, REFUSED, TERMINATED, UNAVAILABLE};
-use crate::fields::info_field;
+use crate::identity::Identity;
 use crate::output::Screen;
 use crate::progress::Progress;
 
@@ -147,13 +147,13 @@ struct Copied {
 }
 
 impl Copied {
-    async fn run(cluster: &mut Cluster, destination: Destination<'_>) -> Result<Self, CliError> {
-        let view = cluster.view(None).await?;
+    async fn run(cluster: &Cluster, destination: Destination<'_>) -> Result<Self, CliError> {
+        let (view, mut contacts) = cluster.contacts().await?;
         let (head, path) = match destination {
             Destination::File(path) => (head(&view)?, Some(path.to_owned())),
             Destination::Directory { path, keep } => {
                 let (head, file) = free_name(&view, path).await?;
-                claim(cluster, path, &head).await?;
+                claim(&mut contacts.first.node, path, &head).await?;
                 if keep.is_some() {
                     series::delete_leftovers(path, &head);
                 }
@@ -167,7 +167,7 @@ impl Copied {
         };
         let mut writer = Writer::default();
         target.write(&head.to_wire(), &mut writer)?;
-        let mut sources = Sources::of(cluster.connector().clone(), &view);
+        let mut sources = Sources::of(cluster.connector().clone(), &view, contacts);
         let mut parts = Vec::new();
         for shard in head.shards() {
             parts.push(sources.copy(shard, &mut target, &mut writer).await?);
@@ -177,18 +177,18 @@ impl Copied {
     }
 }
 
-/// Does nothing if the node is of an earlier release, or the user may not run INFO.
-async fn claim(cluster: &mut Cluster, directory: &Path, head: &Head) -> Result<(), CliError> {
+/// Does nothing if the user may not run INFO.
+async fn claim(node: &mut Node, directory: &Path, head: &Head) -> Result<(), CliError> {
     for _ in 0..ID_ATTEMPTS_MAX {
-        let info = match cluster.ask_node(vec!["INFO".into(), "server".into()]).await {
-            Ok(Reply::Bulk(text)) => String::from_utf8_lossy(&text).into_owned(),
-            Ok(_) | Err(Error::Refused(_)) => return Ok(()),
-            Err(error) => return Err(error.into()),
-        };
-        match info_field(&info, "quorate_directory_ids") {
+        let identity = Identity::read(node).await?;
+        match identity.directory_ids() {
+            Some(ids) if ids.is_empty() => tokio::time::sleep(PAUSE).await,
+            Some(ids) => return series::claim(directory, head, &ids),
+            // The node is too old to have shown the ids that are recorded there.
+            None if identity.info.is_some() && series::is_claimed(directory, head) => {
+                return series::claim(directory, head, &[]);
+            }
             None => return Ok(()),
-            Some("") => tokio::time::sleep(PAUSE).await,
-            Some(ids) => return series::claim(directory, head, &ids.split(',').collect::<Vec<_>>()),
         }
     }
     Err(CliError::new(UNAVAILABLE, "the cluster has not formed yet; see `quorate status`; nothing was saved"))

@@ -37,6 +37,10 @@ fn ids_file(directory: &Path, head: &Head) -> PathBuf {
     directory.join(format!(".{:016x}.ids", head.cluster.0))
 }
 
+pub(super) fn is_claimed(directory: &Path, head: &Head) -> bool {
+    ids_file(directory, head).metadata().is_ok_and(|file| file.len() > 0)
+}
+
 /// Records the ids of the cluster's data directories. Fails if the hidden file has only other ids.
 pub(super) fn claim(directory: &Path, head: &Head, ids: &[&str]) -> Result<(), CliError> {
     let path = ids_file(directory, head);

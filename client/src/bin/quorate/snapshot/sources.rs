@@ -3,6 +3,8 @@
 //! Invariant: all snapshots in a backup were written after `quorate snapshot save` was started. So
 //! the backup contains everything that was acknowledged before the start.
 //!
+//! A node is read only through the connection on which it has said who it is.
+//!
 //! Nodes also write snapshots on their own schedule, and keep only the newest one of each shard. If
 //! a snapshot disappears while it is copied, then the newer one is copied from its beginning.
 
@@ -10,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Connector, Error, Node, SnapshotInfo};
+use quorate_client::{Connector, Error, SnapshotInfo};
 use quorate_protocol::backup::{Part, Writer};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::reply::Code;
@@ -19,6 +21,7 @@ use quorate_protocol::wire::Wire as _;
 
 use super::file::BackupFile;
 use crate::connection::{NODE_TIMEOUT, SNAPSHOT_TIMEOUT, View, more_telling};
+use crate::contacts::{Contact, Contacts};
 use crate::error::{CliError, UNAVAILABLE};
 use crate::progress::Progress;
 
@@ -31,14 +34,15 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node that has written snapshots for this backup.
 struct Source {
-    node: Node,
+    contact: Contact,
     list: BTreeMap<u64, SnapshotInfo>,
 }
 
 /// The nodes that can provide snapshots.
 pub(super) struct Sources {
     connector: Connector,
-    addresses: BTreeMap<u64, String>,
+    /// The nodes that were not asked for snapshots yet.
+    unused: BTreeMap<u64, Result<Contact, Error>>,
     /// For each shard, the nodes that have a replica of it. A node is removed from the lists when
     /// an error shows that it cannot provide snapshots.
     holders: BTreeMap<u64, BTreeSet<u64>>,
@@ -48,27 +52,16 @@ pub(super) struct Sources {
 }
 
 impl Sources {
-    pub(super) fn of(connector: Connector, view: &View) -> Self {
-        let present =
-            view.members.iter().filter(|member| !member.client.is_empty() && member.standing != "gone");
-        let addresses: BTreeMap<u64, String> =
-            present.map(|member| (member.node, member.client.clone())).collect();
-        let known =
-            |nodes: &[u64]| nodes.iter().copied().filter(|node| addresses.contains_key(node)).collect();
+    pub(super) fn of(connector: Connector, view: &View, contacts: Contacts) -> Self {
+        let unused = contacts.into_members();
+        let known = |nodes: &[u64]| nodes.iter().copied().filter(|node| unused.contains_key(node)).collect();
         let shards = view.shards.iter().map(|shard| (shard.shard, known(&shard.replicas)));
         let holders = shards.collect();
-        Self {
-            connector,
-            addresses,
-            holders,
-            ready: BTreeMap::new(),
-            last: None,
-            progress: Progress::start(),
-        }
+        Self { connector, unused, holders, ready: BTreeMap::new(), last: None, progress: Progress::start() }
     }
 
     /// Returns a node with a new snapshot of the shard. Prefers a node that has already written
-    /// snapshots, then the node with the most shards.
+    /// snapshots, then one whose address was given, then the node with the most shards.
     async fn of_shard(&mut self, shard: u64) -> Result<u64, CliError> {
         loop {
             let holders = self.holders.get(&shard).cloned().unwrap_or_default();
@@ -78,7 +71,9 @@ impl Sources {
                 return Ok(*node);
             }
             let holds = |node: &u64| self.holders.values().filter(|holders| holders.contains(node)).count();
-            let Some(node) = holders.iter().copied().max_by_key(holds) else {
+            let is_given =
+                |node: &u64| matches!(self.unused.get(node), Some(Ok(contact)) if contact.is_given);
+            let Some(node) = holders.iter().copied().max_by_key(|node| (is_given(node), holds(node))) else {
                 return Err(self.no_source_error(shard));
             };
             match self.prepare(node).await {
@@ -103,15 +98,17 @@ impl Sources {
     /// Makes a node write new snapshots of all its shards, and keeps the connection to copy them.
     async fn prepare(&mut self, node: u64) -> Result<(), Error> {
         self.progress.wait(format!("node {node} writes its snapshots"));
-        let address = &self.addresses[&node];
-        let mut connection = self.connector.connect_node(address, NODE_TIMEOUT).await?;
-        connection.set_reply_timeout(SNAPSHOT_TIMEOUT);
+        let mut contact = match self.ready.remove(&node) {
+            Some(source) => source.contact,
+            None => self.unused.remove(&node).expect("a holder is ready or unused")?,
+        };
+        contact.node.set_reply_timeout(SNAPSHOT_TIMEOUT);
         tokio::select! {
-            done = connection.snapshot() => done?,
-            error = until_silent(&self.connector, address) => return Err(error),
+            done = contact.node.snapshot() => done?,
+            error = until_silent(&self.connector, &contact.address) => return Err(error),
         }
-        connection.set_reply_timeout(PIECE_TIMEOUT);
-        let mut source = Source { node: connection, list: BTreeMap::new() };
+        contact.node.set_reply_timeout(PIECE_TIMEOUT);
+        let mut source = Source { contact, list: BTreeMap::new() };
         source.refresh_list().await?;
         self.ready.insert(node, source);
         Ok(())
@@ -171,7 +168,7 @@ async fn until_silent(connector: &Connector, address: &str) -> Error {
 
 impl Source {
     async fn refresh_list(&mut self) -> Result<(), Error> {
-        let list = self.node.snapshots().await?;
+        let list = self.contact.node.snapshots().await?;
         self.list = list.into_iter().map(|info| (info.shard, info)).collect();
         Ok(())
     }
@@ -180,7 +177,7 @@ impl Source {
     async fn read_piece(&mut self, part: Part, offset: u64) -> Result<Option<Bytes>, Error> {
         let (pause, mut waited) = (NODE_TIMEOUT / 20, Duration::ZERO);
         loop {
-            match self.node.read_snapshot(u64::from(part.shard.0), part.index, offset).await {
+            match self.contact.node.read_snapshot(u64::from(part.shard.0), part.index, offset).await {
                 Err(Error::Refused(failure)) if failure.code == Code::Busy && waited < PIECE_TIMEOUT => {
                     tokio::time::sleep(pause).await;
                     waited += pause;
