@@ -95,8 +95,11 @@ class _Observer:
         return facts
 
     def _look(self) -> Iterator[tuple[str, str]]:
+        existing = set()
         for job in self._jobs:
             state = self._ask("state", job)
+            if state not in ("done", "gone"):
+                existing.add(job.name)
             yield f"{job.name} state", state
             yield f"{job.name} progress", self._ask("progress", job)
             if state in ("done", "dead", "gone"):
@@ -104,7 +107,8 @@ class _Observer:
         for key in filter(self._is_own, self._cluster.call("KEYS", "*")):
             name = self._without_ids(key)
             yield f"value of {name}", self._value_of(key)
-            yield f"lifetime of {name}", _lifetime(self._cluster.call("PTTL", key))
+            remark = " beside its job" if name.rpartition(":")[2] in existing else ""
+            yield f"lifetime of {name}{remark}", _lifetime(self._cluster.call("PTTL", key))
 
     def _end(self, ending: Ending) -> list[str]:
         if ending == "cancel":

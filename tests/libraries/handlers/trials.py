@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple, get_args
 from dialects import Dialect
 from generate import generate
 from known import known_programs
-from program import Children, Hang, Program, Progress, Raise, Sleep, Together, Wait
+from program import Around, Children, Hang, Program, Progress, Raise, Sleep, Step, Together, Try, Wait
 
 Ending = Literal["cancel", "remove", "PURGE", "QDEL"]
 
@@ -31,6 +31,9 @@ def fixed_trials(dialect: Dialect) -> dict[str, Trial]:
         trials[f"dead_{ending}"] = Trial(Program((progress, rejection)), ending)
         trials[f"waiting_{ending}"] = Trial(Program((progress, Wait("never1"))), ending)
         trials[f"family_{ending}"] = Trial(Program((Children(("bad1", "child2", "endless3")),)), ending)
+    if dialect.has_contexts:
+        booking = Around("cancelled", (Try((Step("hotel"),), "failures", (Step("undo"),)),))
+        trials["undo_in_ended_context"] = Trial(Program((Step("flight"), booking), max_failures=1))
     if "any" in dialect.combinators:
         passing = Raise("error2", is_once=True)
         pairs = {
