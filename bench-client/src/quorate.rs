@@ -79,7 +79,7 @@ impl Quorate {
         let mut connection = self.connector.open(&self.servers[0]).await?;
         let Reply::Array(leader) = connection.call(LEADER, &[]).await? else { return Ok(None) };
         let [id, _] = &leader[..] else { return Ok(None) };
-        // Behind forwarded ports, the address that the leader advertises may be that of another node.
+        // Behind forwarded ports, the advertised address may be that of another node.
         let field = (Reply::text("node"), id.clone());
         for (index, server) in self.servers.iter().enumerate() {
             let status = async { self.connector.open(server).await?.call(STATUS, &[]).await };

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::descendants::Descendants;
 
-/// How long a process may run after SIGTERM before it gets SIGKILL, and how long it is awaited then.
+/// How long a process may run after SIGTERM before it gets SIGKILL. Also the wait after that.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// For `Descendants::needs_polling`.
@@ -85,7 +85,7 @@ impl Program {
         loop {
             let mut rows = self.descendants.refresh()?;
             if rows.is_empty() {
-                // One list can miss both a process that ends and the child that it has just started.
+                // One list can miss both a process that ends and its new child.
                 rows = self.descendants.refresh()?;
             }
             self.reap();
