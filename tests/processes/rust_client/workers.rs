@@ -369,7 +369,8 @@ async fn the_withdrawal_of_a_request_without_a_reply_spares_the_next_lock_of_the
     let unanswered = job.lock_with("l", JobLock::default().wait(Duration::ZERO)).await;
     cluster.signal(1, Signal::CONT);
     assert!(matches!(unanswered, Err(Error::InDoubt(_))), "{unanswered:?}");
-    let token = in_time(job.lock("l")).await.expect("a token");
+    let second = job.lock_with("l", JobLock::default().wait(Duration::ZERO)).await;
+    let token = second.expect("a reply").expect("no other owner holds it");
     // This write follows all that the client has sent.
     publish(&client, "other", &["later"]).await;
     assert_eq!(observer.is_held("l", token).await, Ok(true));
