@@ -76,9 +76,7 @@ pub(crate) fn measure(cluster: &impl Cluster, running: &Running, freeze: bool) -
     LocalSet::new().block_on(&runtime, async {
         let leader = wait_until_ready(cluster, &running.servers).await?;
         if leader >= running.servers.len() {
-            return Err(
-                "the leader is not among --servers: give the addresses of all nodes, and a login that may run STATUS".to_owned()
-            );
+            return Err("the leader is not among --servers: give the addresses of all nodes".to_owned());
         }
         let pid = running.pids.get(leader).and_then(|pid| Pid::from_raw(i32::try_from(*pid).ok()?));
         let pid = pid.ok_or("the leader's process is not known: give --pids in the order of --servers")?;

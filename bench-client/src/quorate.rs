@@ -78,16 +78,21 @@ impl Quorate {
     pub(crate) async fn leader(&self) -> Result<Option<usize>, Disconnected> {
         let mut connection = self.connector.open(&self.servers[0]).await?;
         let Reply::Array(leader) = connection.call(LEADER, &[]).await? else { return Ok(None) };
-        let [id, _] = &leader[..] else { return Ok(None) };
+        let [id, Reply::Bulk(address)] = &leader[..] else { return Ok(None) };
         // Behind forwarded ports, the advertised address may be that of another node.
         let field = (Reply::text("node"), id.clone());
+        let mut is_refused = false;
         for (index, server) in self.servers.iter().enumerate() {
             let status = async { self.connector.open(server).await?.call(STATUS, &[]).await };
-            if matches!(status.await, Ok(Reply::Map(fields)) if fields.contains(&field)) {
-                return Ok(Some(index));
+            match status.await {
+                Ok(Reply::Map(fields)) if fields.contains(&field) => return Ok(Some(index)),
+                Ok(reply) => is_refused |= reply.failure().is_some(),
+                Err(_) => {}
             }
         }
-        Ok(Some(self.servers.len()))
+        // The user may lack the right to STATUS.
+        let known = self.servers.iter().position(|server| server.as_bytes() == &address[..]);
+        Ok(Some(known.filter(|_| is_refused).unwrap_or(self.servers.len())))
     }
 
     /// Returns the index of the last log entry that the first server has applied in shard 0.
