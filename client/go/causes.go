@@ -144,4 +144,5 @@ var unknownToOldNodes = []levelRule{
 	{5, regexp.MustCompile(`^syntax error: unknown option 'NAME'.*; usage: PUB`)},
 	{5, regexp.MustCompile(`^syntax error: unknown option 'WORKER'; usage: FETCH`)},
 	{5, regexp.MustCompile(`^syntax error: unknown option 'WORKER'; usage: SUB`)},
+	{6, regexp.MustCompile(`^syntax error: unknown option 'JOB'; usage: SET`)},
 }

@@ -122,4 +122,5 @@ UNKNOWN_TO_OLD_NODES = [
     (5, r"^syntax error: unknown option 'NAME'.*; usage: PUB"),
     (5, r"^syntax error: unknown option 'WORKER'; usage: FETCH"),
     (5, r"^syntax error: unknown option 'WORKER'; usage: SUB"),
+    (6, r"^syntax error: unknown option 'JOB'; usage: SET"),
 ]

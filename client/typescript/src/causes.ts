@@ -120,4 +120,5 @@ export const UNKNOWN_TO_OLD_NODES: [number, RegExp][] = [
   [5, /^syntax error: unknown option 'NAME'.*; usage: PUB/],
   [5, /^syntax error: unknown option 'WORKER'; usage: FETCH/],
   [5, /^syntax error: unknown option 'WORKER'; usage: SUB/],
+  [6, /^syntax error: unknown option 'JOB'; usage: SET/],
 ];
