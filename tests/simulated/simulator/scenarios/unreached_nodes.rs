@@ -98,7 +98,9 @@ pub(super) fn pass_over(cluster: &mut Cluster) -> CheckResult {
         let job = cluster.ask_at(Some(other), &format!("QGET {} {id}", worker.topic))?;
         let is_right = match fault {
             // The new process is reached before the session of the old one ends.
-            Fault::Crash => *field(&job, "attempt") == Reply::Int(0),
+            Fault::Crash => elements(field(&job, "groups"))
+                .first()
+                .is_some_and(|copy| *field(copy, "attempt") == Reply::Int(0)),
             _ => {
                 cluster.is_open(&worker.connection)
                     && worker.held(cluster, other)? == 2
