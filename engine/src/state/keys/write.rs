@@ -240,7 +240,7 @@ impl Keys {
         // As in Redis, GETEX PERSIST of a key without a deadline changes nothing, so the key keeps
         // its version. But if GETEX sets a deadline, then this is a change, even if the deadline
         // equals the old one.
-        if deadline != old || op.expiry != Expiry::Never {
+        if deadline != old || op.expiry != Expiry::Never || row.job_tie().is_some() {
             self.put_until(ctx, &op.key, value.clone(), deadline, old);
         }
         Reply::Bulk(value.bytes)
@@ -282,7 +282,9 @@ impl Keys {
     /// Applies PERSIST: removes the deadline of a key.
     pub(super) fn persist(&mut self, ctx: &Ctx, key: Bytes) -> Reply {
         self.remove_expired(ctx, &key);
-        let Some(row) = self.live_row(&key, ctx.time).filter(|row| row.deadline().is_some()) else {
+        let Some(row) =
+            self.live_row(&key, ctx.time).filter(|row| row.deadline().is_some() || row.job_tie().is_some())
+        else {
             return Reply::Int(0);
         };
         let value = row.to_stored();
