@@ -30,15 +30,21 @@ impl Drop for Process {
 }
 
 fn hold(cluster: &Cluster, script: &str) -> Running {
-    Running::start(quorate_command(cluster, 1, &["lock", "db", "--ttl", "1h", "--", "sh", "-c", script]))
+    // The tests themselves may run under `nohup`.
+    let words = ["lock", "db", "--ttl", "1h", "--", "env", "--default-signal", "sh", "-c", script];
+    Running::start(quorate_command(cluster, 1, &words))
 }
 
 #[test]
 fn a_lost_lock_or_an_end_by_a_signal_stops_all_descendants() {
     let cluster = Cluster::start(1);
-    for (sent, code) in
-        [(None, 75), (Some(Signal::TERM), 143), (Some(Signal::HUP), 129), (Some(Signal::USR1), 138)]
-    {
+    for (sent, code) in [
+        (None, 75),
+        (Some(Signal::TERM), 143),
+        (Some(Signal::HUP), 129),
+        (Some(Signal::USR1), 138),
+        (Some(Signal::ALARM), 142),
+    ] {
         let mut holder = hold(&cluster, &format!("(setsid {WORK} &); {WORK} & {WORK}; true"));
         let processes = [(); 3].map(|()| Process::next_of(&mut holder));
         match sent {
@@ -97,4 +103,13 @@ fn an_inherited_child_stays_and_an_orphan_leaves_no_zombie() {
     signal(&holder.child, Signal::TERM);
     assert_eq!(holder.end().0, Some(143));
     assert!(inherited.exists());
+}
+
+#[test]
+fn under_nohup_the_program_survives_a_hangup() {
+    let cluster = Cluster::start(1);
+    let mut nohup = Command::new("nohup");
+    nohup.arg(cli()).args(["--server", &cluster.address(1).to_string(), "lock", "db", "--", "sh", "-c"]);
+    nohup.arg("kill -HUP $PPID $$; exit 3");
+    assert_eq!(Running::start(nohup).end().0, Some(3));
 }

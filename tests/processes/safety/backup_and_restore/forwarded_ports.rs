@@ -25,7 +25,7 @@ fn start_twin(twin: &mut Cluster, original: &Cluster) {
     command
         .args(twin.command(1).get_args().map(|word| if *word == *own { OsStr::new(&other) } else { word }));
     if let Some(secret) = &original.secret {
-        twin.secret.as_mut().unwrap().replace(&[secret.secret()]);
+        twin.secret.as_mut().expect("both have a secret").replace(&[secret.secret()]);
     }
     twin.spawn_with(1, command);
     twin.wait_ready(1);

@@ -9,6 +9,7 @@
 mod descendants;
 mod process_table;
 mod program;
+mod signals;
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -20,11 +21,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_client::{KeptLock, Lock};
 use rustix::process::Signal;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use self::program::Program;
+use self::signals::Signals;
 use crate::arguments::LockArgs;
 use crate::connection::Cluster;
 use crate::error::{CliError, INTERNAL, LOCK_LOST, NOT_FOUND, NOT_GRANTED, NOT_RUNNABLE};
@@ -84,6 +85,7 @@ async fn supervise(
     screen: &Screen,
     name: &str,
 ) -> Result<ExitCode, CliError> {
+    signals.catch_ignored();
     let mut was_signalled = false;
     let status = loop {
         tokio::select! {
@@ -91,7 +93,7 @@ async fn supervise(
             biased;
             signal = signals.next() => {
                 was_signalled = true;
-                if let Some(signal) = signal {
+                if signal != Signal::INT {
                     program.signal(signal);
                 }
             }
@@ -156,44 +158,8 @@ fn start(args: &LockArgs, token: u64) -> Result<Program, CliError> {
     })
 }
 
-/// Signals that would otherwise end this process, and leave the program without the lock.
-struct Signals {
-    terminate: tokio::signal::unix::Signal,
-    hangup: tokio::signal::unix::Signal,
-    interrupt: tokio::signal::unix::Signal,
-    quit: tokio::signal::unix::Signal,
-    user_1: tokio::signal::unix::Signal,
-    user_2: tokio::signal::unix::Signal,
-}
-
-impl Signals {
-    fn new() -> std::io::Result<Self> {
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            hangup: signal(SignalKind::hangup())?,
-            interrupt: signal(SignalKind::interrupt())?,
-            quit: signal(SignalKind::quit())?,
-            user_1: signal(SignalKind::user_defined1())?,
-            user_2: signal(SignalKind::user_defined2())?,
-        })
-    }
-
-    /// Waits for a signal to pass on. Returns `None` for Ctrl-C, because the terminal sends it to
-    /// the program itself.
-    async fn next(&mut self) -> Option<Signal> {
-        tokio::select! {
-            _ = self.terminate.recv() => Some(Signal::TERM),
-            _ = self.hangup.recv() => Some(Signal::HUP),
-            _ = self.interrupt.recv() => None,
-            _ = self.quit.recv() => Some(Signal::QUIT),
-            _ = self.user_1.recv() => Some(Signal::USR1),
-            _ = self.user_2.recv() => Some(Signal::USR2),
-        }
-    }
-}
-
-fn signal_number(signal: Option<Signal>) -> u8 {
-    u8::try_from(signal.unwrap_or(Signal::INT).as_raw()).unwrap_or(INTERNAL)
+fn signal_number(signal: Signal) -> u8 {
+    u8::try_from(signal.as_raw()).unwrap_or(INTERNAL)
 }
 
 /// Returns the exit code of the program; 128 plus the signal if a signal ended it.
