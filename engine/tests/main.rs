@@ -2,6 +2,7 @@
 //! have to be linked with the whole engine.
 
 mod activity;
+mod catching_up;
 mod client_sessions;
 mod cluster;
 #[cfg(feature = "bugs")]

@@ -175,11 +175,16 @@ impl LocalShards {
         damage
     }
 
+    /// Returns true while deleted data waits to be freed.
+    pub(super) fn has_garbage(&self) -> bool {
+        !self.garbage.is_empty()
+    }
+
     /// Returns true if the last turn has left work that needs no further input.
     pub(super) fn has_deferred_work(&self) -> bool {
         let continues = |shard: &Shard| shard.has_rows_to_load() || shard.checks_messages();
         !self.deferred.is_empty()
-            || !self.garbage.is_empty()
+            || self.has_garbage()
             || self.in_background.iter().filter_map(|id| self.get(id)).any(continues)
     }
 }

@@ -27,6 +27,7 @@ use super::disk_space::DiskSpace;
 use super::eviction_outlook::{EvictionOutlook, eviction_helps};
 use super::local_shards::{LocalShards, nodes_of};
 use super::peer_reports::PeerReports;
+use super::reported_memory::{ReportedMemory, allocated_bytes};
 use super::shared_settings::MemberSettings;
 use crate::consensus::SNAPSHOT;
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -66,6 +67,7 @@ pub(super) struct Resources {
     me: NodeId,
     disk: DiskSpace,
     memory: NodeMemory,
+    reported_memory: ReportedMemory,
     /// If the log says that the memory is full: the last time at which it was.
     memory_full_at_us: Option<u64>,
     outlook: EvictionOutlook,
@@ -82,6 +84,7 @@ impl Resources {
             me,
             disk: DiskSpace::new(disk_reserve_bytes),
             memory: NodeMemory::UNLIMITED,
+            reported_memory: ReportedMemory::new(),
             memory_full_at_us: None,
             outlook: EvictionOutlook::default(),
             totals: Totals::default(),
@@ -201,6 +204,7 @@ impl Resources {
         fx: &mut Effects,
     ) {
         self.disk.update(shards, fx);
+        self.reported_memory.update(now, self.memory, shards);
         self.outlook.update(now, shards, settings.key_limit().evictable);
         self.totals = Totals::default();
         for shard in shards.values() {
@@ -295,12 +299,12 @@ impl Resources {
         for (id, shard) in shards.iter_mut() {
             let mut warn = |what| fx.push(postponement_warning(what, id));
             if shard.is_writing() && disk.is_critical() {
-                shard.postpone_writing(now);
+                shard.postpone_writing(now, Some(Shortage::Disk(self.me)));
                 warn("disk space to write");
             }
             // A snapshot keeps replaced values, and no leader can refuse committed writes.
             if shard.is_writing() && memory.is_exhausted && shard.applied() < shard.consensus().commit() {
-                shard.postpone_writing(now);
+                shard.postpone_writing(now, Some(Shortage::Memory(self.me)));
                 warn("memory to write");
             }
             if !shard.fetches() {
@@ -324,7 +328,7 @@ impl Resources {
         members: &MemberList,
         fx: &mut Effects,
     ) {
-        let replica_bytes = shards.iter().map(|(id, shard)| (id, shard.footprint().memory_bytes)).collect();
+        let (memory, replica_bytes) = self.reported_memory.report(self.memory, shards);
         self.reported = Some(self.own_state());
         let (is_measured, disk_spare_bytes) =
             (level.has(LevelChange::ShortagesMeasured), self.disk.spare_bytes());
@@ -338,10 +342,7 @@ impl Resources {
                 history_bytes: self.totals.histories.memory_bytes,
             })),
             is_disk_full: self.disk.is_full(),
-            memory: NodeMemory {
-                excess_bytes: Added(self.memory.excess_bytes.filter(|_| is_measured)),
-                ..self.memory
-            },
+            memory: NodeMemory { excess_bytes: Added(memory.excess_bytes.filter(|_| is_measured)), ..memory },
             replica_bytes,
         };
         self.reports.retain(|node, _| members.get(*node).is_some());
@@ -360,8 +361,7 @@ fn memory_of(report: &ResourceReport, age_us: u64, shards: &LocalShards) -> Node
         then = then.saturating_add(*bytes);
         now = now.saturating_add(shards.get(*id).map_or(*bytes, |own| own.footprint().memory_bytes));
     }
-    // An allocator may round each size up by a quarter.
-    let [then, now] = [then, now].map(|bytes| bytes.saturating_add(bytes / 4));
+    let [then, now] = [then, now].map(allocated_bytes);
     let memory = report.memory;
     let free_bytes = memory.free_bytes.saturating_sub(now.saturating_sub(then));
     if age_us < REPORT_VALID_US {

@@ -197,7 +197,12 @@ impl WaitingSnapshot {
                 return Some(Reply::error(Code::Err, text));
             }
             if lacks_space && !is_written && !shard.is_writing() {
-                let text = "the disk of this node is full; free some space there and send SNAPSHOT again";
+                let text = if shard.lacks_memory_to_write(now) {
+                    "the memory of this node is full; delete data, or give the node more memory, and send \
+                     SNAPSHOT again"
+                } else {
+                    "the disk of this node is full; free some space there and send SNAPSHOT again"
+                };
                 return Some(Reply::error(Code::Busy, text));
             }
             if shard.applied() < *index && now > self.since_us + CATCH_UP_TIMEOUT_US {

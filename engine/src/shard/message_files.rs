@@ -318,9 +318,11 @@ impl MessageFiles {
         self.check_next_chunk();
         match self.work {
             Work::Idle if may_begin && !state.queues.store().is_being_scanned() => {
-                let has_reclaimed = state.queues.store_mut().reclaim(self.file_limit());
-                if !has_reclaimed && state.queues.store().memory_bytes() > self.memory_max_bytes {
+                // The file of a fetched or restored snapshot can be far larger than the memory.
+                if state.queues.store().memory_bytes() > self.memory_max_bytes {
                     self.begin_file();
+                } else {
+                    state.queues.store_mut().reclaim(self.file_limit());
                 }
             }
             Work::Writing(number) if take(may_slice) => {

@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use super::file_queue::{FileQueue, Synced};
+use super::shortage::Shortage;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{File, Io};
 use crate::shard_time::TICK;
@@ -30,6 +31,8 @@ impl OwnSnapshot {
 pub(super) struct SnapshotWriter {
     writing: Option<OwnSnapshot>,
     postponed_until: u64,
+    /// What has caused the last postponement, unless that was a defect.
+    shortage: Option<Shortage>,
     /// Why the last snapshot would not have loaded.
     defect: Option<&'static str>,
 }
@@ -86,8 +89,13 @@ impl SnapshotWriter {
         true
     }
 
-    pub(super) fn postpone(&mut self, now: u64) {
+    pub(super) fn postpone(&mut self, now: u64, shortage: Option<Shortage>) {
+        self.shortage = shortage;
         self.postponed_until = now + POSTPONEMENT_US;
+    }
+
+    pub(super) fn shortage(&self) -> Option<Shortage> {
+        self.shortage
     }
 
     pub(super) fn is_postponed(&self, now: u64) -> bool {

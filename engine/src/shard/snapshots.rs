@@ -19,6 +19,7 @@ use quorate_protocol::peer::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 use super::file_queue::Synced;
 use super::footprint::Footprint;
 use super::newest_snapshot::SnapshotReport;
+use super::shortage::Shortage;
 use super::snapshot_writer::OwnSnapshot;
 use super::{Shard, StateStatus};
 use crate::journal::{File, FilePart, Io, Meta};
@@ -171,14 +172,20 @@ impl Shard {
     }
 
     /// Gives up the snapshot that is being written, and begins no other for a while.
-    pub(crate) fn postpone_writing(&mut self, now: u64) {
+    pub(crate) fn postpone_writing(&mut self, now: u64, shortage: Option<Shortage>) {
         self.cancel_writing();
-        self.writer.postpone(now);
+        self.writer.postpone(now, shortage);
     }
 
     #[must_use]
     pub(crate) fn is_writing_postponed(&self, now: u64) -> bool {
         self.writer.is_postponed(now)
+    }
+
+    /// Returns true while no snapshot is written, because the last one has lacked memory.
+    #[must_use]
+    pub(crate) fn lacks_memory_to_write(&self, now: u64) -> bool {
+        self.writer.is_postponed(now) && matches!(self.writer.shortage(), Some(Shortage::Memory(_)))
     }
 
     /// Returns a text for the operator while no snapshot is written, because the last one would not
@@ -219,6 +226,12 @@ impl Shard {
     #[must_use]
     pub(crate) fn fetches(&self) -> bool {
         self.fetcher.is_fetching()
+    }
+
+    /// Returns true from the start of a fetch until its snapshot replaces the state.
+    #[must_use]
+    pub(crate) fn has_second_state(&self) -> bool {
+        !self.fetcher.is_idle()
     }
 
     /// Returns the requests for pieces of a snapshot, and the reports of damaged ones.
@@ -346,7 +359,7 @@ impl Shard {
     pub(crate) fn background_done(&mut self, now: u64) {
         let synced = self.file_queue.done();
         if self.writer.finds_defect() {
-            self.postpone_writing(now);
+            self.postpone_writing(now, None);
             if let Some(line) = self.snapshot_defect(now) {
                 self.output.notice(line);
             }

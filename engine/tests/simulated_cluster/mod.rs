@@ -125,6 +125,8 @@ pub(crate) struct SimulatedCluster {
     /// If set, measures the work of a turn: a function that reads two counters of an engine, and
     /// for each counter its largest increase in one turn.
     pub(crate) turn_work: TurnWork,
+    /// Replaces `Config::message_memory` at the next start of a node.
+    pub(crate) message_memory: Option<usize>,
 }
 
 impl SimulatedCluster {
@@ -173,6 +175,7 @@ impl SimulatedCluster {
             quorum_reads: false,
             logs: Vec::new(),
             turn_work: None,
+            message_memory: None,
         };
         (1..=n).for_each(|id| this.start(id));
         this
@@ -193,6 +196,7 @@ impl SimulatedCluster {
         config.max_level = self.max_level;
         config.quorum_reads = self.quorum_reads;
         config.in_flight_max = self.in_flight_max.unwrap_or(config.in_flight_max);
+        config.message_memory = self.message_memory.unwrap_or(config.message_memory);
         self.users.remove(&node);
         self.nodes.insert(node, Engine::new(self.now, config, recovered));
         let others: Vec<NodeId> = self.nodes.keys().copied().filter(|other| *other != node).collect();
