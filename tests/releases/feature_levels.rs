@@ -50,9 +50,9 @@ fn status_shows_the_level_that_each_member_has_reported() {
     // Node 2 is the only other founder that runs, so the first leader learns of the limit.
     spawn_limited(&mut cluster, 1);
     cluster.spawn(2);
-    wait_for_line(&cluster, "feature level 1 (node 1: 1, node 2: 5, node 3: -)");
+    wait_for_line(&cluster, &format!("feature level 1 (node 1: 1, node 2: {NEWEST}, node 3: -)"));
     cluster.spawn(3);
-    let limited = "feature level 1 (node 1: 1, node 2: 5, node 3: 5)";
+    let limited = &format!("feature level 1 (node 1: 1, node 2: {NEWEST}, node 3: {NEWEST})");
     wait_for_line(&cluster, limited);
     cluster.stop(1);
     wait_for_line(&cluster, limited);
@@ -61,7 +61,7 @@ fn status_shows_the_level_that_each_member_has_reported() {
     (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
     let status: serde_json::Value =
         serde_json::from_str(&quorate(&cluster, 1, &["--output", "json", "status"]).out).expect("JSON");
-    assert_eq!((&status["level"], &status["nodes"][2]["reported_level"]), (&5.into(), &5.into()));
+    assert_eq!((&status["level"], &status["nodes"][2]["reported_level"]), (&NEWEST.into(), &NEWEST.into()));
 }
 
 fn read(directory: &Path) -> (Recovered, journal::Journal, Vec<Io>) {
