@@ -103,7 +103,8 @@ struct Partial {
 /// Decodes the requests of one text connection.
 #[derive(Debug, Default)]
 pub struct RequestDecoder {
-    partial: Option<Partial>,
+    /// Boxed, because neither an idle connection nor a short request needs it.
+    partial: Option<Box<Partial>>,
     /// The number of bytes at the front of the buffer that contain no line end. The next search
     /// starts after them.
     scanned: usize,
@@ -244,7 +245,8 @@ impl RequestDecoder {
                     }
                     // An empty or null array is ignored, as in Redis.
                     if let Ok(missing @ 1..) = usize::try_from(count) {
-                        self.partial = Some(Partial { missing, args: Vec::new(), bytes: 0, detached: 0 });
+                        self.partial =
+                            Some(Box::new(Partial { missing, args: Vec::new(), bytes: 0, detached: 0 }));
                     }
                 }
                 Some(_) => match self.line(buffer)? {
