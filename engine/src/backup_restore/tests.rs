@@ -169,6 +169,8 @@ fn full() -> (Old, Vec<u64>) {
     old.run("FETCH flow");
     old.run(&format!("PUB flow child PARENT flow {id}@1 child"));
     assert_eq!(old.run(&format!("QWAIT flow {id}@1 SIGNAL go TIMEOUT 9000")), Reply::Nil);
+    assert_eq!(old.run(&format!("SET progress 1 EX 60 JOB flow {id}")), Reply::OK);
+    old.apply(None, Work::SetUnreached([(NodeId(1), old.session)].into()));
     let hold = JobHold { begun_max: 1, ..JobHold::default() };
     old.apply(None, Work::HoldJobs(Some(hold.into())));
     for database in DatabaseSet::ALL.iter() {
@@ -195,11 +197,11 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     old.state.keys.set_clock(5);
     let before = table_rows(&mut old.state);
     let mut fresh = table_rows(&mut State::new(HERE, &meta(2, &[1])));
-    // Some tables have no rows in this test: tables 504, 505, 608, 613, 617, 620, 625, 626, 629 and
-    // 632 have rows only while a large task is in progress, table 609 only if there are message
+    // Some tables have no rows in this test: tables 504, 505, 608, 613, 617, 620, 625, 626, 629, 632
+    // and 642 have rows only while a large task is in progress, table 609 only if there are message
     // files, table 616 only if a consumer has not answered in time, table 619 only if a waiting
     // message has a duplicate, and table 624 only just after the delivery of a suspect.
-    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 624, 625, 626, 629, 632];
+    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 624, 625, 626, 629, 632, 642];
     for (table, rows) in &before {
         assert!(rows != &fresh[table] || temporary.contains(table), "the test has no rows in table {table}");
     }
@@ -207,11 +209,13 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let after = table_rows(&mut state);
     // A restore keeps these tables unchanged: the feature level, keys, payloads, their times, the
     // ids that publishers gave them, the number of the last topic, reasons, throttles, tenants,
-    // steps, histories, scripts, and users.
-    for table in
-        [207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 627, 628, 630, 631, 640, 701, 801, 802]
-            .into_iter()
-            .chain(411..=425)
+    // steps, histories, the jobs with keys, scripts, and users.
+    for table in [
+        207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 627, 628, 630, 631, 640, 641, 701, 801,
+        802,
+    ]
+    .into_iter()
+    .chain(411..=425)
     {
         fresh.insert(table, before[&table].clone());
     }
