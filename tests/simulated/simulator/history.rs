@@ -166,6 +166,8 @@ pub struct History {
     /// node restarts.
     by_request: BTreeMap<(u64, u64, u64), Vec<u64>>,
     by_session: BTreeMap<(ClientId, u64), u64>,
+    /// The stamps at which each node has ended the session of its former process.
+    restarts: BTreeSet<(ShardId, NodeId, u64)>,
     /// The stamps at which each node has opened a session (true), or renewed it (false).
     node_sessions: BTreeMap<(ShardId, NodeId), Vec<(u64, bool)>>,
     /// For each topic, the connections with a FETCH in the log, as (node, counter).
@@ -289,6 +291,11 @@ impl History {
         let renewed = events().map(|(stamp, _)| *stamp).filter(|stamp| *stamp <= since).max();
         renewed.is_none_or(|stamp| stamp + SESSION_LEASE <= now.stamp)
             || events().any(|(stamp, opens)| *opens && (since..=now.stamp).contains(stamp))
+            || self
+                .restarts
+                .range((now.shard, node, since)..)
+                .next()
+                .is_some_and(|first| *first <= (now.shard, node, now.stamp))
     }
 
     /// Records the position of a command in a committed log. To do this, finds the client's
@@ -300,6 +307,9 @@ impl History {
         if let Work::OpenSession(_) | Work::Renew(_) = logged.work {
             let opens = matches!(logged.work, Work::OpenSession(_));
             self.node_sessions.entry((place.shard, place.node)).or_default().push((place.stamp, opens));
+        }
+        if let Work::EndFormerSession((node, _)) = logged.work {
+            self.restarts.insert((place.shard, node, place.stamp));
         }
         if let Work::CloseConn(conn) = &logged.work {
             self.closed.insert((conn.node, conn.conn_number));

@@ -8,7 +8,11 @@ use quorate_protocol::peer::Work;
 use super::change::{Change, Path};
 
 pub(super) fn explain_node(change: &Change<'_>, node: NodeId, lifetime: &Lifetime) -> Option<Path> {
-    let is_replaced = matches!(change.work(), Some(Work::OpenSession(open)) if open.node == node);
+    let is_replaced = match change.work() {
+        Some(Work::OpenSession(open)) => open.node == node,
+        Some(Work::EndFormerSession((restarted, _))) => *restarted == node,
+        _ => false,
+    };
     (is_replaced || change.is_over(lifetime.deadline)).then_some(Path::NodeSessionEnd)
 }
 
