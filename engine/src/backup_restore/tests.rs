@@ -197,10 +197,10 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     old.state.keys.set_clock(5);
     let before = table_rows(&mut old.state);
     let mut fresh = table_rows(&mut State::new(HERE, &meta(2, &[1])));
-    // Some tables have no rows in this test: tables 504, 505, 608, 613, 617, 620, 625, 626, 629, 632
-    // and 642 have rows only while a large task is in progress, table 609 only if there are message
-    // files, table 616 only if a consumer has not answered in time, table 619 only if a waiting
-    // message has a duplicate, and table 624 only just after the delivery of a suspect.
+    // Some tables have no rows in this test: tables 504, 505, 608, 613, 617, 620, 625, 626, 629,
+    // 632 and 642 have rows only while a large task is in progress, table 609 only if there are
+    // message files, table 616 only if a consumer has not answered in time, table 619 only if a
+    // waiting message has a duplicate, and table 624 only just after the delivery of a suspect.
     let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 624, 625, 626, 629, 632, 642];
     for (table, rows) in &before {
         assert!(rows != &fresh[table] || temporary.contains(table), "the test has no rows in table {table}");
