@@ -117,6 +117,18 @@ bugs! {
     /// A leader tries to read old log entries from its journal, although a snapshot has replaced
     /// these entries and the journal may have deleted them.
     DeletedEntriesExpected,
+    /// An entry reads its messages from the disk in the event loop.
+    ColdEntryApplied,
+    /// A search reads its messages from the disk in the event loop.
+    ColdReadAnswered,
+    /// No replica keeps the log for an absent one, which must then fetch a snapshot.
+    MissedLogDropped,
+    /// The log for an absent replica grows without a limit.
+    MissedLogUnlimited,
+    /// Events give way only for the disks of a majority.
+    HistoryFillsMinority,
+    /// Events go for a full disk that they have not filled.
+    FutileEventDrops,
     /// SNAPSHOT returns OK before the manifest (the file that names the valid snapshots) is
     /// durable.
     SnapshotAnsweredEarly,

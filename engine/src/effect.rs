@@ -36,8 +36,9 @@ use quorate_protocol::peer::{LinkFrame, Push, RaftFrame, SharedWork, SnapshotAt,
 use quorate_protocol::reply::{Code, Reply};
 pub use quorate_protocol::resources::NodeMemory;
 
-use crate::journal::{Entry, File, FilePart, Io, Persist};
+use crate::journal::{Entry, File, FilePart, Io, JournalSize, Persist};
 use crate::log_event::LogEvent;
+pub use crate::shard::PageLoad;
 pub use crate::shard_time::TICK;
 
 /// The time at which the engine processes an input, by two clocks.
@@ -191,6 +192,8 @@ pub enum Input {
         /// if the file is gone or cannot be mapped.
         bytes: Option<Bytes>,
     },
+    /// The server has done this `Effect::LoadPages`.
+    PagesLoaded(PageLoad),
     /// The log entries that `Effect::ReadLog` requested.
     LogRead {
         shard: ShardId,
@@ -225,6 +228,8 @@ pub enum Input {
     /// The number of bytes that the node can still write to its disk. Unlimited until the first
     /// such input.
     DiskSpace(u64),
+    /// What `Journal::take_size` has returned after a commit.
+    JournalSize(JournalSize),
     /// The memory that the node has left. Unlimited until the first such input.
     Memory(NodeMemory),
     /// Another node has sent a frame on the channel for snapshot transfers.
@@ -421,9 +426,9 @@ pub enum Effect {
     /// The engine will write this new file, but probably not read it soon. The caller may keep it
     /// out of the page cache.
     BypassCache(File),
-    /// The engine will probably read these parts of mapped files soon. The caller may load them
-    /// from the disk in the background, so that the engine need not wait for them.
-    ReadAhead(Vec<Bytes>),
+    /// Load these parts of mapped files into the page cache, in another thread than the engine's.
+    /// Then send `Input::PagesLoaded`. Loads may end in any order.
+    LoadPages(PageLoad),
     /// Read log entries from the journal, because a follower needs them and they are no longer in
     /// memory. Then send `Input::LogRead`, also after a failure. `Journal::locate` finds them.
     ReadLog {

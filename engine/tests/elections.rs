@@ -44,6 +44,7 @@ impl Cluster {
             conf: conf.clone(),
             snapshot: (0, 0),
             snapshot_conf: Configuration::default(),
+            kept_terms: Vec::new(),
             entries: Vec::new(),
             log_memory: usize::MAX,
             is_new: true,
@@ -64,6 +65,9 @@ impl Cluster {
             for replica in &mut self.replicas {
                 while let Some(progress) = replica.progress(self.now) {
                     messages.extend(progress.messages.into_iter().chain(progress.after_persist));
+                    if let Some(last) = progress.committed.last() {
+                        replica.note_applied(last.index);
+                    }
                     replica.persisted(progress.number);
                 }
             }

@@ -105,6 +105,7 @@ impl Cluster {
             conf: disk.conf,
             snapshot: (0, 0),
             snapshot_conf: Configuration::default(),
+            kept_terms: Vec::new(),
             entries: disk.entries,
             log_memory: usize::MAX,
             is_new: newborn,
@@ -144,6 +145,9 @@ impl Cluster {
                         disk.entries.push(entry);
                     }
                     messages.extend(progress.messages.into_iter().chain(progress.after_persist));
+                    if let Some(last) = progress.committed.last() {
+                        replica.note_applied(last.index);
+                    }
                     replica.persisted(progress.number);
                 }
                 (disk.hard, disk.conf) = (replica.hard(), replica.conf().clone());

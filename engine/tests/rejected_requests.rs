@@ -57,6 +57,7 @@ impl Leader {
             snapshots: BTreeMap::new(),
             messages: BTreeMap::new(),
             entries: BTreeMap::new(),
+            kept_terms: BTreeMap::new(),
             damage: Vec::new(),
             members: None,
             lockout_us: 0,

@@ -205,6 +205,11 @@ pub enum LevelChange {
     UnreachedPassedOver,
     /// A node that has restarted ends its former session in each shard (`Work::EndFormerSession`).
     FormerSessionsEnded,
+    /// The field `index` of a heartbeat names the first entry that a replica lacks, so that the
+    /// followers keep it too.
+    MissedLogKept,
+    /// Nodes report `ResourceReport::history_disk`.
+    HistoryDisksReported,
 }
 
 impl LevelChange {
@@ -288,7 +293,11 @@ impl LevelChange {
             | Self::TtlEndsByGroup
             | Self::JobsWaitForRoom
             | Self::FailedWaitsWithdrawn => FeatureLevel(5),
-            Self::JobKeys | Self::UnreachedPassedOver | Self::FormerSessionsEnded => FeatureLevel(6),
+            Self::JobKeys
+            | Self::UnreachedPassedOver
+            | Self::FormerSessionsEnded
+            | Self::MissedLogKept
+            | Self::HistoryDisksReported => FeatureLevel(6),
         }
     }
 }

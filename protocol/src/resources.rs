@@ -45,6 +45,8 @@ wire_struct! {
         pub has_space_for_jobs: Added<bool>,
         /// Present from `LevelChange::JobsWaitForRoom` on.
         pub room: Added<RoomReport>,
+        /// Present from `LevelChange::HistoryDisksReported` on.
+        pub history_disk: Added<HistoryDiskReport>,
         /// True if the disk has no space for new data.
         pub is_disk_full: bool,
         /// The node's memory.
@@ -107,6 +109,18 @@ wire_struct! {
         /// The disk space before the reserve. It is negative while the reserve is in use.
         pub disk_spare_bytes: i64,
         /// The memory of the histories in all replicas on the node.
+        pub history_bytes: u64,
+    }
+}
+
+wire_struct! {
+    /// What a leader needs to drop events in time for the disk of one node.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct HistoryDiskReport {
+        /// By how much the free space will grow when the node has removed the files that it can
+        /// give up, and has fetched its snapshots. It is negative if those need more.
+        pub expected_bytes: i64,
+        /// The disk space of the histories in all replicas on the node.
         pub history_bytes: u64,
     }
 }

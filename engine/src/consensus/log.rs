@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  removed: a snapshot      only in the journal:          in memory: the newest entries,
-//!  replaces these entries   applied, and not in the       and all that are not applied
-//!                           newest snapshot
+//!  replaces these entries   applied, and after the        and all that are not applied
+//!                           snapshot or kept for others
 //! ───────────────────────┬──────────────────────────────┬───────────────────────────────
 //!                      base                           stored
 //! ```
@@ -57,6 +57,8 @@ pub(super) struct Log {
     /// The terms of the entries between `base` and `stored`, which are only in the journal. Each
     /// term has the index of its first entry.
     stored_terms: VecDeque<(Index, Term)>,
+    /// The journal may delete the entries up to this index, which a snapshot has replaced.
+    kept_after: Index,
     /// The entries in memory. The entry at position `i` has the log index `stored + 1 + i`.
     entries: Entries,
     /// If `entries` needs more than this many bytes, the oldest applied entries are removed from
@@ -94,10 +96,13 @@ impl Log {
         hard.commit = setup.snapshot.0.max(setup.conf.index.min(last));
         let offered = (setup.snapshot.0 > 0)
             .then(|| SnapshotMeta { at: setup.snapshot, conf: setup.snapshot_conf.clone() });
+        // The first kept entry is the base, because the term before it is unknown.
+        let base = setup.kept_terms.first().copied().unwrap_or(setup.snapshot);
         let mut log = Self {
-            base: setup.snapshot,
+            base,
             stored: setup.snapshot,
-            stored_terms: VecDeque::new(),
+            stored_terms: setup.kept_terms.iter().copied().filter(|_| base != setup.snapshot).collect(),
+            kept_after: base.0,
             entries: Entries::default(),
             memory_bytes: setup.log_memory,
             missing: RefCell::default(),
@@ -132,11 +137,15 @@ impl Log {
         }
     }
 
-    /// Removes all entries up to and including `upto`, which is at most the index of the newest
-    /// snapshot. Entries that are only in the journal are removed up to the snapshot, even if
-    /// `upto` is lower, because the journal may delete them.
-    pub(super) fn compact(&mut self, upto: Index) {
-        self.remove_stored(self.offered.as_ref().map_or(0, |snapshot| snapshot.at.0));
+    pub(super) fn kept_after(&self) -> Index {
+        self.kept_after
+    }
+
+    /// Gives up the entries in the journal up to and including `in_journal`, which is at most the
+    /// index of the newest snapshot. Those in memory stay if they follow `upto`.
+    pub(super) fn compact(&mut self, in_journal: Index, upto: Index) {
+        self.kept_after = self.kept_after.max(in_journal);
+        self.remove_stored(self.kept_after);
         let count = self.place(upto).map_or(0, |place| (place + 1).min(self.entries.len()));
         if let Some(last) = count.checked_sub(1).and_then(|place| self.entries.get(place)) {
             self.stored = (last.index, last.term);
@@ -182,7 +191,7 @@ impl Log {
         }
         if count > 0 {
             self.entries.drop_front(count, &mut self.deferred);
-            self.remove_stored(self.offered.as_ref().map_or(0, |snapshot| snapshot.at.0));
+            self.remove_stored(self.kept_after);
         }
     }
 
@@ -239,6 +248,7 @@ impl Log {
         self.forget();
         self.base = snapshot.at;
         self.stored = snapshot.at;
+        self.kept_after = snapshot.at.0;
         self.offered = Some(snapshot);
     }
 
@@ -277,6 +287,12 @@ impl Log {
         let all = self.entries.range(0..self.entries.len());
         let after = all.rev().take_while(move |entry| entry.index > index);
         after.filter(|entry| !is_change(entry)).map(|entry| &entry.data)
+    }
+
+    /// Returns the entries after `applied`, up to and including `last`.
+    pub(super) fn unapplied(&self, applied: Index, last: Index) -> impl Iterator<Item = &RawEntry> {
+        let place = |index| self.place(index).expect("entries that are not applied are in memory");
+        self.entries.range(place(applied + 1)..place(last + 1))
     }
 
     /// Returns the index of the newest entry that changes the replicas.

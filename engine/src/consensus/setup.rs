@@ -23,6 +23,8 @@ pub struct Setup {
     pub snapshot: (Index, Term),
     /// The set of replicas of the shard at the index of the snapshot.
     pub snapshot_conf: Configuration,
+    /// The entries up to the snapshot that the journal still has, as in `Recovered::kept_terms`.
+    pub kept_terms: Vec<(Index, Term)>,
     /// The recovered entries after the snapshot, without gaps.
     pub entries: Vec<Entry>,
     /// The size up to which applied entries stay in memory, in bytes. Older ones are read from the

@@ -49,10 +49,10 @@ impl BackgroundWork {
             let Some(shard) = shards.get_mut(id) else { continue };
             fx.extend(shard.take_missing_entry().map(|from| Effect::ReadLog { shard: id, from }));
             fx.extend(shard.take_wanted_maps().into_iter().map(Effect::Map));
-            fx.extend(shard.take_read_ahead().map(Effect::ReadAhead));
             fx.extend(shard.new_cold_file().map(Effect::BypassCache));
             let has_space = disk.has_space_for(shard.message_bytes() as u64);
             has_finished_file |= shard.write_messages(has_space, &mut self.may_write_slice);
+            fx.extend(shard.take_page_loads().into_iter().map(Effect::LoadPages));
             shard.load_rows(now, fetching, &mut self.load_budget_bytes);
             while let Some(ios) = shard.background(&mut self.may_write_slice) {
                 self.last_number += 1;

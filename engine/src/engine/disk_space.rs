@@ -8,7 +8,34 @@ use alloc::format;
 
 use super::local_shards::LocalShards;
 use crate::effect::{Effect, Effects, Level};
-use crate::shard::{Shard, signed};
+use crate::journal::JournalSize;
+use crate::shard::{HistoryRoom, Shard, signed};
+
+/// Returns true if a node may keep entries for replicas that lack them, although its snapshots have
+/// replaced them. Beyond half of the data, a snapshot is about as quick to fetch. The entries go
+/// while `spare_bytes` is still twice the margin for which events go.
+fn has_room_for_log(journal: JournalSize, data_bytes: u64, spare_bytes: i64, reserve_bytes: u64) -> bool {
+    let is_short = journal.kept_bytes == 0 || journal.bytes <= data_bytes / 2;
+    is_short && spare_bytes >= signed(reserve_bytes)
+}
+
+/// Returns true if a follower stores no entries while its shard commits without it. A full one
+/// takes half of its reserve if its histories can make room, because entries drop the events.
+pub(super) fn ignores_entries(
+    is_full: bool,
+    spare_bytes: i64,
+    reserve_bytes: u64,
+    history_bytes: u64,
+) -> bool {
+    let awaits_drops = HistoryRoom::of_disk(spare_bytes, reserve_bytes, history_bytes).can_make_room();
+    is_full && !(awaits_drops && spare_bytes > -signed(reserve_bytes / 2))
+}
+
+/// By how much the free space grows when a replica has fetched the rest of a snapshot, which
+/// replaces `replaced_bytes`. Until then it has both, and may use the reserve for that.
+pub(super) fn gain_of_fetch(unfetched_bytes: u64, replaced_bytes: u64, reserve_bytes: u64) -> i64 {
+    signed(replaced_bytes.min(reserve_bytes)) - signed(unfetched_bytes)
+}
 
 #[derive(Debug)]
 pub(super) struct DiskSpace {
@@ -20,6 +47,7 @@ pub(super) struct DiskSpace {
     /// The bytes that the node may still take from its leaders: pieces of snapshots, and entries
     /// while the disk is full. They arrive faster than the server measures the disk.
     credit_bytes: u64,
+    journal: JournalSize,
 }
 
 impl DiskSpace {
@@ -30,11 +58,26 @@ impl DiskSpace {
             is_full: false,
             spare_bytes: i64::MAX,
             credit_bytes: u64::MAX,
+            journal: JournalSize::default(),
         }
     }
 
     pub(super) fn set_free_bytes(&mut self, free_bytes: u64) {
         self.free_bytes = free_bytes;
+    }
+
+    pub(super) fn set_journal_size(&mut self, size: JournalSize) {
+        self.journal = size;
+    }
+
+    /// The log that this node keeps only for other nodes.
+    pub(super) fn kept_log_bytes(&self) -> u64 {
+        self.journal.kept_bytes
+    }
+
+    /// `data_bytes` is the disk space of the state of all replicas.
+    pub(super) fn has_room_for_log(&self, data_bytes: u64) -> bool {
+        has_room_for_log(self.journal, data_bytes, self.spare_bytes, self.reserve_bytes)
     }
 
     /// Returns `None` until the server has measured the disk.
@@ -118,5 +161,36 @@ impl DiskSpace {
             (true, false) => fx.push(Effect::Log(Level::Info, "the disk has free space again".into())),
             _ => {}
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_for_other_nodes_ends_at_half_of_the_data_and_before_the_disk_is_short() {
+        let journal = |bytes, kept_bytes| JournalSize { bytes, kept_bytes };
+        assert!(has_room_for_log(journal(350, 300), 700, 80, 80));
+        assert!(!has_room_for_log(journal(351, 300), 700, 80, 80));
+        assert!(!has_room_for_log(journal(350, 300), 700, 79, 80));
+        assert!(has_room_for_log(journal(900, 0), 700, 80, 80), "the next snapshot removes most of it");
+        assert!(!has_room_for_log(journal(0, 0), 700, 79, 80));
+    }
+
+    #[test]
+    fn a_full_follower_stores_entries_while_events_can_make_room() {
+        assert!(!ignores_entries(false, 1, 80, 0));
+        assert!(ignores_entries(true, 1, 80, 0));
+        assert!(!ignores_entries(true, -20, 80, 31));
+        assert!(ignores_entries(true, -20, 80, 30));
+        assert!(ignores_entries(true, -40, 80, 500));
+    }
+
+    #[test]
+    fn a_fetch_may_use_the_reserve_if_it_replaces_as_much() {
+        assert_eq!(gain_of_fetch(300, 0, 80), -300);
+        assert_eq!(gain_of_fetch(300, 50, 80), -250);
+        assert_eq!(gain_of_fetch(300, 300, 80), -220);
     }
 }

@@ -63,6 +63,8 @@ pub struct Counts {
     /// The number of keys that were examined to find the least recently used ones, which are
     /// evicted.
     pub examined: u64,
+    /// The number of messages that were read from their files without being loaded first.
+    pub cold_reads: u64,
     /// Memory of the keys in all local replicas, in bytes.
     pub store_bytes: u64,
     /// The memory limit for keys, in bytes.
@@ -105,6 +107,7 @@ impl Counts {
         self.refused_for_room += counters.refused_for_room;
         self.continued += counters.continued;
         self.examined += counters.examined;
+        self.cold_reads += counters.cold_reads;
         self.invalidations_sent += counters.invalidations;
         let [keys, waiters] = shard.fills();
         self.fills = [self.fills[0] + keys, self.fills[1] + waiters];

@@ -45,7 +45,11 @@ impl PendingWrites {
         if progress.number > 0 {
             self.awaiting_open.replicas.push((id, incarnation, progress.number));
         }
-        self.open.records.extend(progress.record.map(|record| (id, record)));
+        if let Some(record) = progress.record {
+            self.open.records.push((id, record));
+            self.open.kept_after.retain(|(shard, _)| *shard != id);
+            self.open.kept_after.extend(progress.kept_after.map(|index| (id, index)));
+        }
         self.open.unneeded.extend(progress.unneeded);
         self.open.entries.extend(progress.entries);
     }

@@ -99,6 +99,7 @@ impl ReplicaManager {
                         record,
                         snapshot: stored.snapshots.remove(&id).unwrap_or_default(),
                         messages: stored.messages.remove(&id).unwrap_or_default(),
+                        kept_terms: stored.kept_terms.remove(&id).unwrap_or_default(),
                         entries: stored.entries.remove(&id).unwrap_or_default(),
                     };
                     self.restart(now, config, loaded, log)

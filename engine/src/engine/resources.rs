@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - A follower with a full disk stores no commands while its shard commits without it. Otherwise
-//!   it uses its reserve, and the leader admits only commands that need little.
+//!   it uses its reserve, and the leader admits only commands that need little. `ignores_entries` has
+//!   the exact rule.
 //! - A node that does not report any more limits its shards by its capacity alone. So a node that
 //!   fails during a shortage does not prolong it.
 
@@ -20,10 +21,12 @@ use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{HistorySize, LinkFrame, RaftMessage};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::resources::{EvictionReport, NodeMemory, ResourceReport, RoomReport};
+use quorate_protocol::resources::{
+    EvictionReport, HistoryDiskReport, NodeMemory, ResourceReport, RoomReport,
+};
 use quorate_protocol::wire::Added;
 
-use super::disk_space::DiskSpace;
+use super::disk_space::{DiskSpace, gain_of_fetch, ignores_entries};
 use super::eviction_outlook::{EvictionOutlook, eviction_helps};
 use super::local_shards::{LocalShards, nodes_of};
 use super::peer_reports::PeerReports;
@@ -33,7 +36,7 @@ use crate::consensus::SNAPSHOT;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, Side};
 use crate::journal::Meta;
-use crate::shard::{Room, Shard, ShardResources, Shortage, margin_bytes, signed};
+use crate::shard::{HistoryRoom, Room, Shard, ShardResources, Shortage, margin_bytes, signed};
 
 /// A node repeats its report after this number of ticks.
 pub(super) const RESOURCE_REPORT_TICKS: u64 = 24;
@@ -51,6 +54,17 @@ struct NodeState {
     /// Whether the disk is full, and `DiskSpace::spare_bytes`. `None` if the node does not report.
     disk: Option<(bool, i64)>,
     history_bytes: u64,
+    history_disk: HistoryDiskReport,
+    /// See `ignores_entries`.
+    ignores_entries: bool,
+}
+
+impl NodeState {
+    /// `None` if the node does not report.
+    fn history_room(&self, reserve_bytes: u64) -> Option<HistoryRoom> {
+        let HistoryDiskReport { expected_bytes, history_bytes } = self.history_disk;
+        Some(HistoryRoom::of_disk(self.disk?.1.saturating_add(expected_bytes), reserve_bytes, history_bytes))
+    }
 }
 
 /// Sums over the replicas on this node.
@@ -58,7 +72,9 @@ struct NodeState {
 struct Totals {
     step_bytes: u64,
     histories: HistorySize,
-    deleted_bytes: u64,
+    stored_bytes: u64,
+    /// See `HistoryDiskReport::expected_bytes`.
+    expected_disk_bytes: i64,
 }
 
 /// The resources of this node, and the reports of other nodes.
@@ -72,6 +88,7 @@ pub(super) struct Resources {
     memory_full_at_us: Option<u64>,
     outlook: EvictionOutlook,
     totals: Totals,
+    bug: ActiveBug,
     /// What this node has reported last.
     reported: Option<NodeState>,
     /// The newest report of each node, with the time of its arrival.
@@ -79,7 +96,7 @@ pub(super) struct Resources {
 }
 
 impl Resources {
-    pub(super) fn new(me: NodeId, disk_reserve_bytes: u64) -> Self {
+    pub(super) fn new(me: NodeId, disk_reserve_bytes: u64, bug: ActiveBug) -> Self {
         Self {
             me,
             disk: DiskSpace::new(disk_reserve_bytes),
@@ -88,6 +105,7 @@ impl Resources {
             memory_full_at_us: None,
             outlook: EvictionOutlook::default(),
             totals: Totals::default(),
+            bug,
             reported: None,
             reports: BTreeMap::new(),
         }
@@ -126,10 +144,29 @@ impl Resources {
             eviction: self.outlook.report(),
             disk,
             history_bytes: self.totals.histories.memory_bytes,
+            history_disk: self.history_disk(),
+            ignores_entries: self.ignores_entries(),
         }
     }
 
-    /// What a report does not say about eviction is assumed to be as on this node.
+    fn ignores_entries(&self) -> bool {
+        let history_bytes = self.totals.histories.disk_bytes;
+        ignores_entries(
+            self.disk.is_full(),
+            self.disk.spare_bytes(),
+            self.disk.reserve_bytes(),
+            history_bytes,
+        )
+    }
+
+    fn history_disk(&self) -> HistoryDiskReport {
+        HistoryDiskReport {
+            expected_bytes: self.totals.expected_disk_bytes,
+            history_bytes: self.totals.histories.disk_bytes,
+        }
+    }
+
+    /// What a report does not say about eviction and histories is assumed to be as on this node.
     fn state_of(&self, report: &ResourceReport, age_us: u64, shards: &LocalShards) -> NodeState {
         let valid = Some(report).filter(|_| age_us < REPORT_VALID_US);
         let spare_bytes = match (*report.room, report.is_disk_full, *report.has_space_for_jobs) {
@@ -145,6 +182,11 @@ impl Resources {
             history_bytes: valid
                 .and_then(|report| *report.room)
                 .map_or(self.totals.histories.memory_bytes, |room| room.history_bytes),
+            history_disk: report.history_disk.unwrap_or(self.history_disk()),
+            ignores_entries: valid.is_some_and(|report| {
+                let history_bytes = report.history_disk.map_or(0, |disk| disk.history_bytes);
+                ignores_entries(report.is_disk_full, spare_bytes, self.disk.reserve_bytes(), history_bytes)
+            }),
         }
     }
 
@@ -182,7 +224,8 @@ impl Resources {
             return !self.has_long_backlog(shard);
         }
         // The leader's snapshot may be much smaller than the files that it replaces.
-        let is_useful = message.kind == SNAPSHOT || shard.resources().needs_full_replicas;
+        let is_useful =
+            message.kind == SNAPSHOT || shard.resources().needs_full_replicas || !self.ignores_entries();
         is_useful && self.disk.take_credit(message.weight() as u64)
     }
 
@@ -206,13 +249,22 @@ impl Resources {
         self.disk.update(shards, fx);
         self.reported_memory.update(now, self.memory, shards);
         self.outlook.update(now, shards, settings.key_limit().evictable);
-        self.totals = Totals::default();
+        self.totals = Totals { expected_disk_bytes: signed(self.disk.kept_log_bytes()), ..Totals::default() };
         for shard in shards.values() {
             let size = shard.history_size();
             self.totals.step_bytes += shard.step_bytes();
             self.totals.histories.memory_bytes += size.memory_bytes;
             self.totals.histories.disk_bytes += size.disk_bytes;
-            self.totals.deleted_bytes += shard.footprint().deleted_bytes();
+            let footprint = shard.footprint();
+            self.totals.stored_bytes += footprint.stored_bytes;
+            self.totals.expected_disk_bytes += signed(footprint.deleted_bytes());
+            if shard.has_second_state() {
+                self.totals.expected_disk_bytes += gain_of_fetch(
+                    shard.unfetched_message_bytes(),
+                    footprint.stored_bytes,
+                    self.disk.reserve_bytes(),
+                );
+            }
         }
         let others = self
             .reports
@@ -263,7 +315,9 @@ impl Resources {
         let (fullest_node, fullest) = fullest.unwrap_or((self.me, self.own_state()));
         ShardResources {
             full_disk,
-            has_full_replica: full_replica.is_some(),
+            needs_snapshot_for_room: known().any(|(_, it)| it.ignores_entries),
+            has_room_for_log: self.disk.has_room_for_log(self.totals.stored_bytes)
+                || self.bug.is(Bug::MissedLogUnlimited),
             needs_full_replicas,
             disk: Room::of_disk(spare_bytes, self.disk.reserve_bytes(), !self.disk.has_space_for(0)),
             fullest_node,
@@ -276,9 +330,35 @@ impl Resources {
             step_bytes: [shard.resources().step_bytes[1], shard.step_bytes()],
             node_step_bytes: self.totals.step_bytes,
             key_bytes: [shard.resources().key_bytes[1], shard.store().bytes()],
-            histories: HistorySize { memory_bytes: fullest.history_bytes, ..self.totals.histories },
-            deleted_bytes: self.totals.deleted_bytes,
+            history_memory_bytes: fullest.history_bytes,
+            history_disk: self.history_room(shard, spare_bytes, known().map(|(_, state)| state)),
         }
+    }
+
+    /// The disk for which the histories of a shard give way. Its commits have `spare_bytes`.
+    fn history_room(
+        &self,
+        shard: &Shard,
+        spare_bytes: i64,
+        replicas: impl Iterator<Item = NodeState>,
+    ) -> HistoryRoom {
+        let (reserve_bytes, own) = (self.disk.reserve_bytes(), self.history_disk());
+        let needed = HistoryRoom::of_disk(
+            spare_bytes.saturating_add(own.expected_bytes.max(0)),
+            reserve_bytes,
+            own.history_bytes,
+        );
+        let rooms = replicas.filter_map(|state| state.history_room(reserve_bytes)).map(|room| HistoryRoom {
+            // A new replica has no events yet, but will get those of this one.
+            history_bytes: room.history_bytes.max(shard.history_size().disk_bytes),
+            spare_bytes: if self.bug.is(Bug::FutileEventDrops) {
+                room.spare_bytes.max(0)
+            } else {
+                room.spare_bytes
+            },
+            ..room
+        });
+        needed.or_fuller(rooms.filter(|_| !self.bug.is(Bug::HistoryFillsMinority)))
     }
 
     pub(super) fn log_memory_shortage(&mut self, now: u64, fx: &mut Effects) {
@@ -341,6 +421,7 @@ impl Resources {
                 disk_spare_bytes,
                 history_bytes: self.totals.histories.memory_bytes,
             })),
+            history_disk: Added(level.has(LevelChange::HistoryDisksReported).then(|| self.history_disk())),
             is_disk_full: self.disk.is_full(),
             memory: NodeMemory { excess_bytes: Added(memory.excess_bytes.filter(|_| is_measured)), ..memory },
             replica_bytes,

@@ -143,7 +143,7 @@ impl SnapshotScheduler {
         let kept = |shard: &Shard| shard.oldest_entry().map_or(0, |oldest| written - oldest);
         let due = |(_, shard): &(ShardId, &Shard)| {
             let kept = kept(shard);
-            let all_have_space = has_space && !shard.resources().has_full_replica;
+            let all_have_space = has_space && !shard.resources().needs_snapshot_for_room;
             let may_delay = all_have_space && kept <= DELAYED_LOG_MIN_BYTES.max(2 * fetched);
             // A snapshot during the replay of the log would keep all values that the log replaces.
             let replays = !shard.reports_outcomes() && shard.applied() < shard.consensus().commit();

@@ -156,18 +156,20 @@ impl Pins {
         }
     }
 
-    /// Returns the first segment with an entry that no snapshot covers. If there is none, returns
-    /// `open`, the segment to which the journal is being written.
-    pub(super) fn first_needed(&self, records: &BTreeMap<ShardId, ReplicaRecord>, open: u64) -> u64 {
-        let needs = |(shard, &high): (&ShardId, &Index)| {
-            records.get(shard).is_none_or(|record| record.is_held() && high > record.snapshot.0)
-        };
+    /// Returns the first segment with an entry after the index that `unneeded` gives for its shard.
+    /// If there is none, returns `open`, the segment to which the journal is being written.
+    fn first_needed(&self, unneeded: impl Fn(ShardId) -> Index, open: u64) -> u64 {
+        let needs = |(&shard, &high): (&ShardId, &Index)| high > unneeded(shard);
         let mut needed = self.segments.range(..open).filter(|(_, shards)| shards.iter().any(needs));
         needed.next().map_or(open, |(&number, _)| number)
     }
 
-    /// Returns the segment that contains a log entry. The entry must be newer than the snapshot of
-    /// the shard.
+    /// The number of segments before this one.
+    pub(super) fn count_before(&self, segment: u64) -> u64 {
+        self.segments.range(..segment).count() as u64
+    }
+
+    /// Returns the segment that contains a log entry. The entry must be needed.
     pub(super) fn find(&self, shard: ShardId, index: Index) -> Option<u64> {
         let contains =
             |shards: &BTreeMap<ShardId, Index>| shards.get(&shard).is_some_and(|&last| last >= index);
@@ -190,6 +192,8 @@ pub(super) struct Manifest {
     pub(super) records: BTreeMap<ShardId, ReplicaRecord>,
     pub(super) since: BTreeMap<ShardId, (u64, u64)>,
     pub(super) pins: Pins,
+    /// See `Persist::kept_after`. It is not stored: a start keeps all entries that it finds.
+    pub(super) kept_after: BTreeMap<ShardId, Index>,
     pub(super) level: FeatureLevel,
     pub(super) lockout_us: u64,
     /// The file `hardstate` has two numbered copies of the manifest. This is the number of the
@@ -212,6 +216,28 @@ impl SkippedEntries {
 }
 
 impl Manifest {
+    /// The index up to which the replica of a shard needs no entry for its own start.
+    fn replaced(&self, shard: ShardId) -> Index {
+        self.records
+            .get(&shard)
+            .map_or(0, |record| if record.is_held() { record.snapshot.0 } else { Index::MAX })
+    }
+
+    /// The index up to which the entries of a shard may be deleted.
+    pub(super) fn unneeded(&self, shard: ShardId) -> Index {
+        self.replaced(shard).min(self.kept_after.get(&shard).copied().unwrap_or(Index::MAX))
+    }
+
+    /// The first segment that must stay. `open` is the one to which the journal is being written.
+    pub(super) fn first_needed(&self, open: u64) -> u64 {
+        self.pins.first_needed(|shard| self.unneeded(shard), open)
+    }
+
+    /// The number of segments that stay only for the replicas on other nodes.
+    pub(super) fn kept_segments(&self, open: u64) -> u64 {
+        self.pins.count_before(self.pins.first_needed(|shard| self.replaced(shard), open))
+    }
+
     /// Applies the changes of a commit, except its log entries. `here` is the segment and offset at
     /// which the journal ends now; the entries of the commit are written after it. The journal is
     /// synced up to `synced`. Adds the files that are not needed any more to `removed`. They are
@@ -232,6 +258,7 @@ impl Manifest {
             self.lockout_us = batch.lockout_us.unwrap_or(self.lockout_us);
             self.level = self.level.max(batch.level);
             for (shard, record) in &batch.records {
+                self.kept_after.remove(shard);
                 let before = self.records.insert(*shard, record.clone());
                 if before.as_ref() == Some(record) {
                     continue;
@@ -249,6 +276,7 @@ impl Manifest {
                     removed.push(File::Snapshot(*shard, old_snapshot));
                 }
             }
+            self.kept_after.extend(batch.kept_after.iter().copied());
             for entry in &batch.entries {
                 if entry.kind == RESET {
                     changed = true;
@@ -265,8 +293,9 @@ impl Manifest {
                 skipped.0.insert(*shard, usize::MAX);
             }
         }
-        if changed {
-            self.first = self.pins.first_needed(&self.records, here.0);
+        let has_records = batches.iter().any(|batch| !batch.records.is_empty());
+        if changed || (has_records && self.first_needed(here.0) > self.first) {
+            self.first = self.first_needed(here.0);
             removed.extend(self.pins.release(self.first).into_iter().map(File::Segment));
             self.write(here.0, synced, out);
         }

@@ -20,7 +20,7 @@
 //! - Replica records, which contain terms and votes, are synced in both copies before the entries
 //!   of the same commit are written.
 //! - A segment is removed when no replica needs its entries or those of earlier segments, because
-//!   snapshots cover them. The manifest is updated first.
+//!   snapshots cover them and no other node lacks them. The manifest is updated first.
 
 pub mod double_buffered_file;
 mod files;
@@ -44,7 +44,7 @@ pub use reader::EntryPlace;
 pub use recover::{Contents, Options, Recovered, Refusal, is_sound, read_meta, recover, unsound_at};
 pub(crate) use remains::{Continuation, Remains};
 pub use segment::{BLOCK, Marker, SECTOR, SEGMENT_SIZE};
-pub use writer::Journal;
+pub use writer::{Journal, JournalSize};
 
 pub use crate::persistent_types::{
     COMMANDS, CONFIGURATION, Configuration, Entry, HardState, Meta, RESET, ReplicaRecord, Standing,

@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::id::ShardId;
+use quorate_protocol::id::{Index, ShardId};
 use quorate_protocol::members::MemberList;
 
 use super::files::File;
@@ -17,6 +17,9 @@ pub struct Persist {
     /// The changed replica records. If a record names a snapshot, the snapshot file is already on
     /// stable storage. So the journal may delete the log entries that the snapshot replaces.
     pub records: Vec<(ShardId, ReplicaRecord)>,
+    /// For those of `records` that keep replaced entries for other replicas: the index after which
+    /// the journal must not delete them.
+    pub kept_after: Vec<(ShardId, Index)>,
     /// The new log entries. The entries of each shard are in the order of its log.
     pub entries: Vec<Entry>,
     /// The highest feature level that the node knows. The manifest gets it before any entry is

@@ -58,6 +58,8 @@ pub(super) struct Log {
     /// If the log contains the last entry that the snapshot covers: the term of this entry. If the
     /// replica record names another term for it, the snapshot has replaced this log.
     snapshot_term: Option<Term>,
+    /// The entries up to the snapshot: each of their terms, with the index of its first entry.
+    kept_terms: Vec<(Index, Term)>,
     /// The entries after the snapshot.
     pub(super) entries: Vec<Entry>,
 }
@@ -96,6 +98,10 @@ impl Log {
         self.last = index;
         if index <= snapshot {
             self.snapshot_term = (index == snapshot).then_some(term);
+            self.kept_terms.truncate(self.kept_terms.partition_point(|(first, _)| *first < index));
+            if self.kept_terms.last().is_none_or(|(_, last)| *last != term) {
+                self.kept_terms.push((index, term));
+            }
         } else {
             self.entries.push(entry);
         }
@@ -404,6 +410,20 @@ impl<'a> Reader<'a> {
         if let Err((file, offset, what)) = result {
             self.damaged_logs.entry(shard).or_insert(Damage { file, offset, what });
         }
+    }
+
+    /// Returns `Recovered::kept_terms`. Entries count only if they lead to the last one of the
+    /// snapshot, because otherwise they may never have been committed.
+    pub(super) fn kept_terms(&self) -> BTreeMap<ShardId, Vec<(Index, Term)>> {
+        let leads_to_snapshot = |(shard, log): &(&ShardId, &Log)| {
+            let snapshot_term = self.records.get(shard).map(|record| record.snapshot.1);
+            !log.kept_terms.is_empty() && log.snapshot_term == snapshot_term
+        };
+        self.logs
+            .iter()
+            .filter(leads_to_snapshot)
+            .map(|(shard, log)| (*shard, log.kept_terms.clone()))
+            .collect()
     }
 
     /// Returns the log entries that follow the snapshots. Also returns the shards whose logs

@@ -23,7 +23,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::cmp::Ordering;
-use quorate_protocol::id::{Boot, Index, ShardId};
+use quorate_protocol::id::{Boot, Index, ShardId, Term};
 use quorate_protocol::limits::SHARDS_MAX;
 use quorate_protocol::members::MemberList;
 use quorate_protocol::wire::Wire;
@@ -70,6 +70,9 @@ pub struct Recovered {
     /// The log entries of each shard that follow its snapshot, or all entries if it has no
     /// snapshot. No index is missing between them.
     pub entries: BTreeMap<ShardId, Vec<Entry>>,
+    /// The entries up to each snapshot that the journal still has, for replicas that lack them: each
+    /// of their terms, with the index of its first entry.
+    pub kept_terms: BTreeMap<ShardId, Vec<(Index, Term)>>,
     /// Descriptions of unreadable data, which the node writes to its log output. The replicas that
     /// may have lost acknowledged data have the standing `Lost` in `rows`.
     pub damage: Vec<Damage>,
@@ -234,7 +237,18 @@ pub fn recover(contents: &Contents, options: &Options) -> Result<(Recovered, Jou
     let highest = if recovery.manifest_is_lost { highest.max(meta.boot.0 << 24) } else { highest };
     let since = hard.since.iter().copied().collect();
     let (records, level, lockout_us) = (recovery.records.clone(), hard.level.0, hard.lockout.0);
-    let manifest = Manifest { meta: meta.clone(), first: 0, records, since, pins, level, lockout_us, number };
+    let kept_after = recovery.kept_terms.iter().map(|(shard, terms)| (*shard, terms[0].0)).collect();
+    let manifest = Manifest {
+        meta: meta.clone(),
+        first: 0,
+        records,
+        since,
+        pins,
+        kept_after,
+        level,
+        lockout_us,
+        number,
+    };
     let (members_number, members) = read_members(contents, &mut out);
     if [highest, number, meta_number, members_number].iter().any(|number| *number >= 1 << 63) {
         return Err(Refusal::Undecodable("the number of a segment, or of a copy of a file".into()));
@@ -244,14 +258,18 @@ pub fn recover(contents: &Contents, options: &Options) -> Result<(Recovered, Jou
     double_buffered_file::replace(File::Meta, meta_number + 1, &meta.to_wire(), &mut out);
     recovery.remove_unneeded(contents, &journal, &mut out);
     journal.done();
-    let Recovery { records, snapshots, entries, damage, .. } = recovery;
+    let Recovery { records, snapshots, entries, kept_terms, damage, .. } = recovery;
     let mut messages: BTreeMap<ShardId, BTreeMap<u64, Bytes>> = BTreeMap::new();
     for (&(shard, number), bytes) in &contents.messages {
         if snapshots.contains_key(&shard) {
             messages.entry(shard).or_default().insert(number, bytes.clone());
         }
     }
-    Ok((Recovered { meta, records, snapshots, messages, entries, damage, members, lockout_us }, journal, out))
+    Ok((
+        Recovered { meta, records, snapshots, messages, entries, kept_terms, damage, members, lockout_us },
+        journal,
+        out,
+    ))
 }
 
 /// Reads the member list. Also returns the number of the newest copy in the file, because the next
@@ -300,6 +318,7 @@ struct Recovery {
     records: BTreeMap<ShardId, ReplicaRecord>,
     snapshots: BTreeMap<ShardId, Bytes>,
     entries: BTreeMap<ShardId, Vec<Entry>>,
+    kept_terms: BTreeMap<ShardId, Vec<(Index, Term)>>,
     damage: Vec<Damage>,
     /// Shards whose replica is lost, or whose log was replaced by a snapshot. Later starts must
     /// ignore the entries that the journal contains for them now.
@@ -373,6 +392,7 @@ impl Recovery {
                 return Ok((LastSegment::none(), Pins::default()));
             }
         };
+        self.kept_terms = reader.kept_terms();
         (self.entries, self.void_logs) = reader.finish();
         for (shard, damage) in reader.damaged_logs {
             self.lose(shard, damage);
@@ -415,6 +435,7 @@ impl Recovery {
         self.damage.push(damage);
         self.records.entry(shard).or_insert_with(ReplicaRecord::lost).lose();
         self.entries.remove(&shard);
+        self.kept_terms.remove(&shard);
         self.void_logs.push(shard);
     }
 

@@ -14,6 +14,14 @@ use super::segment::{BLOCK, BLOCK_BYTES, MARKER, MARKER_BYTES, Marker, SEAL_BYTE
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::persistent_types::Entry;
 
+/// The disk space of the segments before the open one.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct JournalSize {
+    pub bytes: u64,
+    /// The part of it that stays only for the replicas on other nodes (`Persist::kept_after`).
+    pub kept_bytes: u64,
+}
+
 /// The state of the journal: where the next record is written, and which part is synced.
 #[derive(Debug)]
 pub struct Journal {
@@ -33,6 +41,8 @@ pub struct Journal {
     /// True if nothing on the disk says yet that the last commit was synced. Then `idle` writes
     /// this to the disk.
     needs_frontier: bool,
+    /// The number of the manifest for which `take_size` has returned a size.
+    measured: Option<u64>,
     bug: ActiveBug,
 }
 
@@ -55,6 +65,7 @@ impl Journal {
             synced: (last.number, last.end),
             planned: (last.number, last.end),
             needs_frontier: false,
+            measured: None,
             bug,
         }
     }
@@ -85,7 +96,7 @@ impl Journal {
         for shard in void_logs {
             self.manifest.reset_log(*shard, (number, 0));
         }
-        self.manifest.first = self.manifest.pins.first_needed(&self.manifest.records, number);
+        self.manifest.first = self.manifest.first_needed(number);
         self.manifest.pins.release(self.manifest.first);
         self.write_manifest(out);
     }
@@ -166,10 +177,19 @@ impl Journal {
     /// it.
     #[must_use]
     pub fn locate(&self, shard: ShardId, index: Index) -> Option<EntryPlace> {
-        let is_needed = self.manifest.records.get(&shard).is_some_and(|record| index > record.snapshot.0);
-        let segment = self.manifest.pins.find(shard, index).filter(|_| is_needed)?;
+        let segment =
+            self.manifest.pins.find(shard, index).filter(|_| index > self.manifest.unneeded(shard))?;
         let (identity, is_sealed) = (self.manifest.meta.identity, segment < self.segment);
         Some(EntryPlace { identity, segment, is_sealed, shard, index })
+    }
+
+    /// Returns the size for `Input::JournalSize`, if it may have changed since the last call.
+    pub fn take_size(&mut self) -> Option<JournalSize> {
+        let has_changed = self.measured.replace(self.manifest.number) != Some(self.manifest.number);
+        has_changed.then(|| JournalSize {
+            bytes: self.manifest.pins.count_before(self.segment) * self.segment_size,
+            kept_bytes: self.manifest.kept_segments(self.segment) * self.segment_size,
+        })
     }
 
     /// Returns true if `idle` would plan an operation.

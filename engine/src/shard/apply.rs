@@ -47,8 +47,14 @@ pub(super) struct Applier<'a> {
 }
 
 impl Applier<'_> {
-    /// Applies an entry. `is_unanswered` says whether a request of this node still needs a reply.
-    pub(super) fn apply(&mut self, entry: Entry, is_unanswered: &impl Fn(&Requester) -> bool) {
+    /// Applies an entry. `batch` has its commands if they are decoded already. `is_unanswered` says
+    /// whether a request of this node still needs a reply.
+    pub(super) fn apply(
+        &mut self,
+        entry: Entry,
+        batch: Option<BatchReader>,
+        is_unanswered: &impl Fn(&Requester) -> bool,
+    ) {
         let Entry { shard, index, term, kind, data } = entry;
         assert!(index == self.applied.index + 1, "entries are applied in order and without gaps");
         self.applied.index = index;
@@ -66,7 +72,7 @@ impl Applier<'_> {
         }
         let bytes = data.len();
         let stop = |why| -> ! { panic!("entry {index} of shard {} cannot be applied: {why}", shard.0) };
-        let mut batch = BatchReader::new(data).unwrap_or_else(|why| stop(why));
+        let mut batch = batch.map_or_else(|| BatchReader::new(data), Ok).unwrap_or_else(|why| stop(why));
         let (time, level) = (batch.stamp, batch.level);
         assert!(time >= self.applied.time_ms, "shard time never decreases along the log");
         self.applied.time_ms = time;

@@ -9,7 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use quorate_protocol::id::{Index, ShardId};
+use quorate_protocol::id::{Index, ShardId, Term};
 use quorate_protocol::wire::{Malformed, Wire};
 
 use crate::consensus::Change;
@@ -29,6 +29,8 @@ pub(crate) struct LoadedReplica {
     pub snapshot: Bytes,
     /// The replica's files with queue messages, mapped into memory.
     pub messages: BTreeMap<FileNumber, Bytes>,
+    /// See `Recovered::kept_terms`.
+    pub kept_terms: Vec<(Index, Term)>,
     /// The log entries after the snapshot.
     pub entries: Vec<Entry>,
 }

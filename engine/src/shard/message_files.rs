@@ -28,8 +28,10 @@ use bytes::Bytes;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::snapshot_chunks::has_sound_messages;
 
+use super::cold_messages::Purpose;
 use super::config::ReplicaConfig;
 use super::file_queue::{FileQueue, Synced};
+use super::output::PendingOutput;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{File, FilePart, Io};
 use crate::state::State;
@@ -70,6 +72,8 @@ pub(super) struct MessageFiles {
     /// The number of the newest message file. Numbers are not used again while the node runs.
     last: FileNumber,
     work: Work,
+    /// True while the server loads the chunk that moves back to memory next.
+    is_loading: bool,
     /// True if a snapshot that is due has waited for a file. It then starts no further one.
     has_delayed_snapshot: bool,
     /// The message file of a snapshot that this replica fetches from another node.
@@ -312,6 +316,7 @@ impl MessageFiles {
         &mut self,
         state: &mut State,
         queue: &mut FileQueue,
+        output: &mut PendingOutput,
         may_begin: bool,
         may_slice: &mut bool,
     ) -> bool {
@@ -321,8 +326,8 @@ impl MessageFiles {
                 // The file of a fetched or restored snapshot can be far larger than the memory.
                 if state.queues.store().memory_bytes() > self.memory_max_bytes {
                     self.begin_file();
-                } else {
-                    state.queues.store_mut().reclaim(self.file_limit());
+                } else if !self.is_loading {
+                    self.reclaim(state, output);
                 }
             }
             Work::Writing(number) if take(may_slice) => {
@@ -336,6 +341,23 @@ impl MessageFiles {
             _ => {}
         }
         false
+    }
+
+    /// Moves a chunk of a file that is mostly unused back to memory, or has it loaded first.
+    fn reclaim(&mut self, state: &mut State, output: &mut PendingOutput) {
+        let store = state.queues.store_mut();
+        let Some(chunk) = store.next_reclaimed(self.file_limit()) else { return };
+        let ids = store.ids_in_chunk(chunk);
+        self.is_loading = ids.iter().any(|id| store.is_cold(*id));
+        if self.is_loading {
+            output.load_pages(Purpose::Reclaim, store.slices_of(ids));
+        } else {
+            store.reclaim(chunk);
+        }
+    }
+
+    pub(super) fn pages_loaded(&mut self) {
+        self.is_loading = false;
     }
 
     fn write_chunk(&mut self, state: &mut State, queue: &mut FileQueue, number: FileNumber) {

@@ -21,6 +21,8 @@ pub(crate) struct ShardCounters {
     /// The number of keys that were examined to find the least recently used ones, which are
     /// evicted.
     pub examined: u64,
+    /// The number of messages that the event loop has read from cold pages of their files.
+    pub cold_reads: u64,
     /// The locks and queues, as of the last tick.
     pub activity: Activity,
 }

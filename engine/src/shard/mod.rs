@@ -2,6 +2,7 @@
 //!
 //! - `leader/` accepts requests, collects the writes of a turn into log entries, and answers reads.
 //! - `apply.rs` applies committed entries on every replica, and sends the replies to writes.
+//! - `cold_messages.rs` lets an entry wait until its messages are loaded from their files.
 //! - `snapshots.rs` drives the parts that write, send and fetch snapshots and message files.
 //! - `replica_changes.rs` moves the replicas and the leadership to other nodes.
 //!
@@ -13,9 +14,11 @@
 mod applied_state;
 mod apply;
 mod checkpoints;
+mod cold_messages;
 mod config;
 mod file_queue;
 mod footprint;
+mod history_room;
 mod leader;
 mod load;
 mod message_files;
@@ -42,19 +45,23 @@ use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Forward, RaftMessage, Response};
 use quorate_protocol::reply::Reply;
 
-use crate::consensus::{Consensus, SNAPSHOT, Setup};
+use crate::consensus::{APPLY_BYTES, Consensus, SNAPSHOT, Setup};
 use crate::deferred_drop::DeferredDrop;
 use crate::journal::{Configuration, Entry, File, HardState, Meta, RESET, ReplicaRecord, Standing};
 use crate::state::State;
+use crate::state::command_batch::BatchReader;
 use crate::state::outcome::Requester;
 use crate::timing::Timing;
 use crate::turn_budget::TurnBudget;
 use applied_state::AppliedState;
 use apply::Applier;
 use checkpoints::Checkpoints;
+pub use cold_messages::PageLoad;
+use cold_messages::{COLD_READ_BYTES, ColdMessages, NextEntry};
 pub(crate) use config::{MemoryLimit, ReplicaConfig};
 use file_queue::FileQueue;
 use footprint::Footprint;
+pub(crate) use history_room::HistoryRoom;
 pub(crate) use leader::ReachedNodes;
 use leader::{Context, Leader};
 pub(crate) use load::{LoadError, LoadedReplica};
@@ -82,6 +89,8 @@ pub(crate) struct Progress {
     pub after_persist: Vec<RaftMessage>,
     /// The record of the replica (term, vote, configuration and snapshot), if it has changed.
     pub record: Option<ReplicaRecord>,
+    /// With `record`: see `Persist::kept_after`.
+    pub kept_after: Option<Index>,
     /// Files that are not needed any more when `record` is on stable storage.
     pub unneeded: Vec<File>,
     /// Entries to write to the journal.
@@ -124,6 +133,7 @@ pub(crate) struct Shard {
     writer: SnapshotWriter,
     fetcher: SnapshotFetcher,
     message_files: MessageFiles,
+    cold: ColdMessages,
     file_queue: FileQueue,
     /// If log entries are being read from the journal for a follower: the index of the first one.
     reading_log: Option<Index>,
@@ -152,7 +162,7 @@ impl Shard {
         found: LoadedReplica,
         meta: &Meta,
     ) -> Result<Self, LoadError> {
-        let LoadedReplica { record, snapshot, messages, mut entries } = found;
+        let LoadedReplica { record, snapshot, messages, kept_terms, mut entries } = found;
         entries.iter().try_for_each(check_entry)?;
         copy_newest(&mut entries, config.log_memory);
         let index = record.snapshot.0;
@@ -161,7 +171,8 @@ impl Shard {
             .transpose()?;
         let snapshot_conf = loaded.as_ref().map(|(header, _)| header.conf.clone()).unwrap_or_default();
         let last_entry = entries.last().map(|entry| entry.index);
-        let setup = Setup { snapshot_conf, entries, is_new: false, ..setup_of(&config, &record, meta) };
+        let setup =
+            Setup { snapshot_conf, kept_terms, entries, is_new: false, ..setup_of(&config, &record, meta) };
         let mut this = Self::new(now, config, setup, TrackedReplicaRecord::stored(record), meta);
         if let Some((header, state)) = loaded {
             this.applied = AppliedState::of_snapshot(&header, state, config.bug);
@@ -207,6 +218,7 @@ impl Shard {
             writer: SnapshotWriter::default(),
             fetcher: SnapshotFetcher::new(config.shard),
             message_files: MessageFiles::new(&config),
+            cold: ColdMessages::default(),
             file_queue: FileQueue::default(),
             reading_log: None,
             resources: ShardResources::unknown(meta.node, config.memory_limit),
@@ -297,6 +309,7 @@ impl Shard {
         let (fetcher, mut storage, _) = self.fetcher();
         fetcher.tick(now, applied, timing, &mut storage);
         self.footprint.measure(&mut self.applied, &self.message_files);
+        self.age_pages(now);
         self.watch_activity(now);
     }
 
@@ -336,7 +349,10 @@ impl Shard {
     }
 
     pub(crate) fn set_resources(&mut self, resources: ShardResources) {
-        self.resources = resources;
+        let had_room_for_log = core::mem::replace(&mut self.resources, resources).has_room_for_log;
+        if had_room_for_log && !resources.has_room_for_log {
+            self.compact();
+        }
         if let Some(leader) = &mut self.leader {
             leader.set_resources(&resources);
         }
@@ -433,9 +449,7 @@ impl Shard {
                 self.replace_state(at);
                 progress.skipped = true;
             }
-            for entry in ready.committed {
-                self.apply(now, entry, &is_unanswered);
-            }
+            let cold_bytes = self.apply_entries(now, ready.committed, &is_unanswered);
             if let Some((leader, mut cx)) = self.leader(now) {
                 for (round, commit) in ready.reads {
                     leader.read_round_confirmed(round, commit);
@@ -450,11 +464,13 @@ impl Shard {
             progress.after_persist = ready.after_persist;
             progress.entries = ready.entries;
             progress.number = ready.number;
-            progress.applied_bytes = ready.committed_bytes;
+            progress.applied_bytes = ready.committed_bytes + cold_bytes;
         } else if !self.record.is_changed() {
             return None;
         }
         if let Some(record) = self.record.take_changed(&self.consensus) {
+            progress.kept_after =
+                Some(self.consensus.kept_after()).filter(|index| *index < record.snapshot.0);
             progress.record = Some(record);
             progress.unneeded = self.message_files.take_unneeded();
         }
@@ -471,7 +487,37 @@ impl Shard {
         self.leader(now).is_some_and(|(leader, mut cx)| leader.resume_waiting_reads(&mut cx, budget))
     }
 
-    fn apply(&mut self, now: u64, entry: Entry, is_unanswered: &impl Fn(&Requester) -> bool) {
+    /// Applies entries until one must wait. Returns what their cold reads count toward
+    /// `APPLY_BYTES`.
+    fn apply_entries(
+        &mut self,
+        now: u64,
+        entries: Vec<Entry>,
+        is_unanswered: &impl Fn(&Requester) -> bool,
+    ) -> usize {
+        let (mut last, mut cold_bytes) = (None, 0);
+        for entry in entries {
+            let NextEntry::Ready(batch) = self.prepare_entry(&entry) else { break };
+            last = Some(entry.index);
+            self.apply(now, entry, batch, is_unanswered);
+            cold_bytes += self.count_cold_reads() * COLD_READ_BYTES;
+            if cold_bytes >= APPLY_BYTES {
+                break;
+            }
+        }
+        if let Some(index) = last {
+            self.consensus.note_applied(index);
+        }
+        cold_bytes
+    }
+
+    fn apply(
+        &mut self,
+        now: u64,
+        entry: Entry,
+        batch: Option<BatchReader>,
+        is_unanswered: &impl Fn(&Requester) -> bool,
+    ) {
         if self.state_status != StateStatus::Whole {
             self.state_status = StateStatus::Missed;
             return;
@@ -487,7 +533,7 @@ impl Shard {
             leader: self.leader.as_mut(),
             output: &mut self.output,
         };
-        applier.apply(entry, is_unanswered);
+        applier.apply(entry, batch, is_unanswered);
         self.checkpoints.note(earlier_ms, &self.applied);
     }
 
@@ -554,6 +600,7 @@ impl Shard {
         if let Some(leader) = &mut self.leader {
             leader.end_turn();
         }
+        self.count_cold_reads();
         self.applied.state.take_deferred_drops(&mut self.deferred);
         deferred.append(&mut self.deferred);
         deferred.append(self.consensus.deferred());
@@ -589,6 +636,7 @@ fn setup_of(config: &ReplicaConfig, record: &ReplicaRecord, meta: &Meta) -> Setu
         conf: record.conf.clone(),
         snapshot: record.snapshot,
         snapshot_conf: Configuration::default(),
+        kept_terms: Vec::new(),
         entries: Vec::new(),
         log_memory: config.log_memory,
         is_new: true,

@@ -1,4 +1,5 @@
-//! Collects what a replica has to say to clients and to the operator, until the engine takes it.
+//! Collects what a replica has to say to clients and to the operator, and the pages that it needs
+//! from the disk, until the engine takes them.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,7 +8,9 @@ use quorate_protocol::id::{ConnId, Index, ShardId};
 use quorate_protocol::peer::{Answer, JobDelivery, Push, Response};
 use quorate_protocol::tracked_push::{DeliverySeq, NumberedPush, PushInDoubt, TrackedPush};
 
+use super::cold_messages::{PageLoad, Purpose};
 use crate::state::outcome::Requester;
+use crate::state::queues::FileSlice;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ShardOutput {
@@ -22,13 +25,14 @@ pub(crate) enum ShardOutput {
 pub(super) struct PendingOutput {
     shard: ShardId,
     outputs: Vec<ShardOutput>,
+    page_loads: Vec<PageLoad>,
     /// See `NumberedPush::unbroken_since`.
     unbroken_since: Index,
 }
 
 impl PendingOutput {
     pub(super) fn new(shard: ShardId) -> Self {
-        Self { shard, outputs: Vec::new(), unbroken_since: 0 }
+        Self { shard, outputs: Vec::new(), page_loads: Vec::new(), unbroken_since: 0 }
     }
 
     pub(super) fn answer(&mut self, to: &Requester, response: Response, grant: Option<Grant>) {
@@ -74,6 +78,14 @@ impl PendingOutput {
 
     pub(super) fn notice(&mut self, line: String) {
         self.outputs.push(ShardOutput::Notice(line));
+    }
+
+    pub(super) fn load_pages(&mut self, purpose: Purpose, slices: Vec<FileSlice>) {
+        self.page_loads.push(PageLoad { shard: self.shard, slices, purpose });
+    }
+
+    pub(super) fn take_page_loads(&mut self) -> Vec<PageLoad> {
+        core::mem::take(&mut self.page_loads)
     }
 
     pub(super) fn take(&mut self) -> Vec<ShardOutput> {

@@ -43,7 +43,7 @@ impl TrackedReplicaRecord {
         self.is_changed
     }
 
-    /// Called when the term, the vote or the configuration has changed.
+    /// Called when the term, the vote, the configuration or the kept entries have changed.
     pub(super) fn set_changed(&mut self) {
         self.is_changed = true;
     }

@@ -79,8 +79,11 @@ impl Replay {
     pub fn apply(&mut self, entry: Entry) -> Vec<Answer> {
         let Self { me, bug, .. } = *self;
         let (applied, output) = (&mut self.applied, &mut PendingOutput::new(self.shard));
-        Applier { now: 0, me, bug, replayed: 0, led_term: None, applied, leader: None, output }
-            .apply(entry, &|_| true);
+        Applier { now: 0, me, bug, replayed: 0, led_term: None, applied, leader: None, output }.apply(
+            entry,
+            None,
+            &|_| true,
+        );
         let answer = |output| if let ShardOutput::Answer(answer) = output { Some(answer) } else { None };
         output.take().into_iter().filter_map(answer).collect()
     }

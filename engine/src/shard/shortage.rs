@@ -5,10 +5,10 @@ use alloc::string::String;
 use core::fmt;
 
 use quorate_protocol::id::NodeId;
-use quorate_protocol::peer::HistorySize;
 use quorate_protocol::resources::NodeMemory;
 
 use super::config::MemoryLimit;
+use super::history_room::HistoryRoom;
 use super::room::{Room, margin_bytes, reserve_bytes};
 
 /// Nodes may cache further keys while one part in this many of the memory is free. So caches never
@@ -51,8 +51,10 @@ pub(super) fn describe_stuck_topic(shortage: Shortage, topic: &[u8]) -> String {
 pub(crate) struct ShardResources {
     /// A node with a full disk, if it leads the shard or no majority has space.
     pub full_disk: Option<NodeId>,
-    /// True if the disk of any replica is full.
-    pub has_full_replica: bool,
+    /// True if a replica stores no entries because its disk is full. Only a snapshot can free it.
+    pub needs_snapshot_for_room: bool,
+    /// True if this node may keep entries that its snapshots have replaced.
+    pub has_room_for_log: bool,
     /// True if replicas with a full disk must store entries, because the shard commits none without
     /// them.
     pub needs_full_replicas: bool,
@@ -70,10 +72,10 @@ pub(crate) struct ShardResources {
     pub key_limit: MemoryLimit,
     /// True while too few of these settings are known to evict anything.
     pub awaits_settings: bool,
-    /// The memory of all histories on the fullest node, and their disk space on this one.
-    pub histories: HistorySize,
-    /// The disk space that the next snapshots on this node will free.
-    pub deleted_bytes: u64,
+    /// The memory of all histories on the fullest node.
+    pub history_memory_bytes: u64,
+    /// The disk for which the histories give way.
+    pub history_disk: HistoryRoom,
     /// `Queues::step_bytes` of this shard at the last two updates. `memory` includes the first.
     pub step_bytes: [u64; 2],
     /// The same for all shards on this node, at the last update.
@@ -87,7 +89,8 @@ impl ShardResources {
     pub(crate) fn unknown(node: NodeId, key_limit: MemoryLimit) -> Self {
         Self {
             full_disk: None,
-            has_full_replica: false,
+            needs_snapshot_for_room: false,
+            has_room_for_log: true,
             needs_full_replicas: false,
             disk: Room::of_disk(i64::MAX, 0, false),
             fullest_node: node,
@@ -97,8 +100,8 @@ impl ShardResources {
             wants_background_eviction: false,
             key_limit,
             awaits_settings: true,
-            histories: HistorySize::default(),
-            deleted_bytes: 0,
+            history_memory_bytes: 0,
+            history_disk: HistoryRoom::AMPLE,
             step_bytes: [u64::MAX; 2],
             node_step_bytes: 0,
             key_bytes: [u64::MAX; 2],

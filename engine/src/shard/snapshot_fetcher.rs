@@ -169,6 +169,15 @@ impl SnapshotFetcher {
         self.fetch.as_ref().is_some_and(Fetch::has_data_to_load)
     }
 
+    pub(super) fn unfetched_message_bytes(&self) -> u64 {
+        match &self.fetch {
+            Some(Fetch { part: Part::Messages { length, .. }, received, .. }) => {
+                length.saturating_sub(*received)
+            }
+            _ => 0,
+        }
+    }
+
     pub(super) fn take_frames(&mut self) -> Vec<(NodeId, SnapshotFrame)> {
         core::mem::take(&mut self.frames)
     }

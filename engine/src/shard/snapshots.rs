@@ -13,6 +13,7 @@ use alloc::vec::Vec;
 use alloc::{format, vec};
 use bytes::Bytes;
 use core::mem::swap;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{Index, NodeId};
 use quorate_protocol::peer::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 
@@ -22,6 +23,8 @@ use super::newest_snapshot::SnapshotReport;
 use super::shortage::Shortage;
 use super::snapshot_writer::OwnSnapshot;
 use super::{Shard, StateStatus};
+use crate::consensus::KeptFor;
+use crate::deliberate_bugs::Bug;
 use crate::journal::{File, FilePart, Io, Meta};
 use crate::snapshot::Header;
 use crate::state::State;
@@ -116,13 +119,23 @@ impl Shard {
         self.parts_of_snapshot(&SnapshotAt { of_messages, offset, ..*at }, length)
     }
 
-    /// Removes log entries that are part of the snapshot and that no follower needs. A follower
+    /// Removes log entries that are part of the snapshot and that no other replica needs. A follower
     /// with a full disk takes no entries, but a snapshot may free its disk.
     pub(crate) fn compact(&mut self) {
-        if self.resources.has_full_replica {
-            self.consensus.compact_fully()
+        let kept_for = if self.resources.needs_snapshot_for_room {
+            KeptFor::Nobody
+        } else if self.resources.has_room_for_log && !self.config.bug.is(Bug::MissedLogDropped) {
+            KeptFor::All
         } else {
-            self.consensus.compact()
+            KeptFor::Responding
+        };
+        if self.level().has(LevelChange::MissedLogKept) {
+            self.consensus.announce_laggards();
+        }
+        let kept_after = self.consensus.kept_after();
+        self.consensus.compact(kept_for);
+        if self.consensus.kept_after() != kept_after {
+            self.record.set_changed();
         }
     }
 }
@@ -217,6 +230,7 @@ impl Shard {
         self.newest.replace(writer.len(), header.time, oldest_entry);
         self.record.set_snapshot(at);
         self.consensus.offer(at, header.conf.clone());
+        self.compact();
         self.message_files.adopt_snapshot(&self.applied.state);
     }
 }
@@ -226,6 +240,12 @@ impl Shard {
     #[must_use]
     pub(crate) fn fetches(&self) -> bool {
         self.fetcher.is_fetching()
+    }
+
+    /// The disk space that the messages of the fetched snapshot still need, once that is known.
+    #[must_use]
+    pub(crate) fn unfetched_message_bytes(&self) -> u64 {
+        self.fetcher.unfetched_message_bytes()
     }
 
     /// Returns true from the start of a fetch until its snapshot replaces the state.
@@ -314,7 +334,8 @@ impl Shard {
 
     pub(crate) fn write_messages(&mut self, has_space: bool, may_slice: &mut bool) -> bool {
         let may_begin = has_space && !self.fetcher.is_fetching();
-        self.message_files.work(&mut self.applied.state, &mut self.file_queue, may_begin, may_slice)
+        let Self { message_files, applied, file_queue, output, .. } = self;
+        message_files.work(&mut applied.state, file_queue, output, may_begin, may_slice)
     }
 
     pub(crate) fn moves_messages_before_snapshot(&mut self, has_space: bool) -> bool {
@@ -335,11 +356,6 @@ impl Shard {
 
     pub(crate) fn all_message_files(&self) -> Vec<File> {
         self.message_files.all()
-    }
-
-    /// Returns the parts of message files that the server should load in advance.
-    pub(crate) fn take_read_ahead(&mut self) -> Option<Vec<Bytes>> {
-        Some(self.applied.state.queues.store_mut().take_read_ahead()).filter(|parts| !parts.is_empty())
     }
 }
 

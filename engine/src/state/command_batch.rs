@@ -119,8 +119,9 @@ pub(crate) struct BatchReader {
     pub level: FeatureLevel,
     /// See `Batch::stamp`.
     pub stamp: u64,
-    /// The number of commands that are not decoded yet.
+    /// The number of commands that `next_command` has not returned yet.
     pub remaining: usize,
+    decoded: alloc::vec::IntoIter<Logged>,
     input: Bytes,
 }
 
@@ -131,12 +132,27 @@ impl BatchReader {
             return Err(Malformed("unknown feature level of a log entry"));
         }
         let (stamp, count) = <(u64, u32)>::take(&mut input)?;
-        let reader = Self { level, stamp, remaining: count as usize, input };
+        let reader = Self { level, stamp, remaining: count as usize, decoded: Vec::new().into_iter(), input };
         reader.check_end().map(|()| reader)
     }
 
-    /// Decodes the next command. `remaining` must be above 0.
+    /// Decodes all commands of a new reader, and keeps them for `next_command`.
+    pub(crate) fn decode_ahead(&mut self) -> Result<&[Logged], Malformed> {
+        let mut commands = Vec::with_capacity(self.remaining.min(self.input.len()));
+        while self.remaining > 0 {
+            commands.push(self.next_command()?);
+        }
+        self.remaining = commands.len();
+        self.decoded = commands.into_iter();
+        Ok(self.decoded.as_slice())
+    }
+
+    /// Returns the next command. `remaining` must be above 0.
     pub(crate) fn next_command(&mut self) -> Result<Logged, Malformed> {
+        if let Some(command) = self.decoded.next() {
+            self.remaining -= 1;
+            return Ok(command);
+        }
         let command = Logged::take(&mut self.input);
         self.remaining -= 1;
         if command.is_ok() {

@@ -22,7 +22,7 @@ pub(crate) const EMPTY_ENTRY_UNITS: usize = 256;
 const ENTRY_BYTES_PER_UNIT: usize = 64;
 /// The units of work that a command may spend if it releases much state itself, such as the end of
 /// a connection. Later log entries release the rest.
-const COMMAND_UNITS: usize = 32;
+pub(crate) const COMMAND_UNITS: usize = 32;
 /// How many of the newest deadlines of each kind pass the older ones in one log entry.
 pub(crate) const NEWEST_DEADLINES: usize = 16;
 /// What one byte of new memory counts toward `MULTI_WORK_MAX`, whose unit is one examined byte.
@@ -79,6 +79,10 @@ impl WorkBudget {
     #[must_use]
     pub fn endless() -> Self {
         Self(usize::MAX)
+    }
+
+    pub(crate) fn units(&self) -> usize {
+        self.0
     }
 
     /// Returns true if any units are left.

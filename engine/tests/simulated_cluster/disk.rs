@@ -14,10 +14,14 @@ pub(crate) struct Disk {
     pub(crate) entries: BTreeMap<ShardId, Vec<Entry>>,
     pub(crate) files: BTreeMap<File, Vec<u8>>,
     pub(crate) members: Option<MemberList>,
+    /// Unlike a journal, this disk forgets these at a restart.
+    kept_after: BTreeMap<ShardId, Index>,
 }
 
 impl Disk {
     pub(super) fn persist(&mut self, persist: Persist) {
+        self.kept_after.extend(persist.records.iter().map(|(shard, record)| (*shard, record.snapshot.0)));
+        self.kept_after.extend(persist.kept_after);
         self.rows.extend(persist.records);
         self.members = persist.members.or(self.members.take());
         self.files.retain(|file, _| !persist.unneeded.contains(file));
@@ -36,7 +40,7 @@ impl Disk {
     /// Removes the log entries that snapshots replace, as the journal of a server does.
     pub(crate) fn compact(&mut self) {
         for (shard, log) in &mut self.entries {
-            let covered = self.rows.get(shard).map_or(0, |record| record.snapshot.0);
+            let covered = self.kept_after.get(shard).copied().unwrap_or(0);
             log.drain(..log.partition_point(|entry| entry.index <= covered));
         }
     }
@@ -77,7 +81,7 @@ impl Disk {
 
     /// Returns the log from this index on, or `None` if a snapshot has replaced that entry.
     pub(super) fn read_log(&self, shard: ShardId, from: Index) -> Option<Vec<Entry>> {
-        let is_needed = self.rows.get(&shard).is_some_and(|record| from > record.snapshot.0);
+        let is_needed = self.kept_after.get(&shard).is_some_and(|kept_after| from > *kept_after);
         let log = self.entries.get(&shard).filter(|_| is_needed)?;
         Some(log[log.partition_point(|entry| entry.index < from)..].to_vec())
     }
@@ -107,6 +111,7 @@ impl Disk {
             snapshots,
             messages,
             entries,
+            kept_terms: BTreeMap::new(),
             damage: Vec::new(),
             members: self.members.clone(),
             lockout_us: 0,

@@ -39,7 +39,8 @@ pub(crate) fn perform(from: NodeId, disk: &mut Disk, effect: Effect) -> Outcome 
         Effect::ReadPiece { conn, request, parts } => {
             Outcome::DiskDone(Input::PieceRead { conn, request, bytes: Ok(disk.read(&parts)) })
         }
-        Effect::BypassCache(_) | Effect::ReadAhead(_) => Outcome::Nothing,
+        Effect::LoadPages(load) => Outcome::DiskDone(Input::PagesLoaded(load)),
+        Effect::BypassCache(_) => Outcome::Nothing,
         Effect::SendPiece { to, at, parts } => {
             let bytes = disk.read(&parts).unwrap_or_default();
             Outcome::Sent(

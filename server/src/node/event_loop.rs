@@ -22,9 +22,9 @@ use std::time::Duration;
 use std::vec::Drain;
 
 use bytes::Bytes;
-use quorate_engine::effect::{Effect, Effects, Input, Now, TICK};
+use quorate_engine::effect::{Effect, Effects, Input, Now, PageLoad, TICK};
 use quorate_engine::engine::Engine;
-use quorate_engine::journal::{Entry, File, Persist};
+use quorate_engine::journal::{Entry, File, JournalSize, Persist};
 use quorate_protocol::id::{Index, ShardId};
 use tokio::task::yield_now;
 use tokio::time::sleep;
@@ -54,12 +54,20 @@ impl Listener for DiskListener {
         self.0.commit_durations.observe(duration_us);
     }
 
+    fn journal_measured(&self, size: JournalSize) {
+        self.0.engine_queue.post_urgent(Input::JournalSize(size), 0);
+    }
+
     fn background_done(&self, number: u64) {
         self.0.engine_queue.post_urgent(Input::BackgroundDone(number), 0);
     }
 
     fn mapped(&self, file: File, bytes: Option<Bytes>) {
         self.0.engine_queue.post_urgent(Input::Mapped { file, bytes }, 0);
+    }
+
+    fn pages_loaded(&self, load: PageLoad) {
+        self.0.engine_queue.post_urgent(Input::PagesLoaded(load), 0);
     }
 
     fn log_read(&self, shard: ShardId, from: Index, entries: Option<Vec<Entry>>) {
@@ -315,7 +323,7 @@ fn perform_io(effect: Effect, shared: &Shared, disk: &StorageThreads, batches: &
         Effect::Background { number, ios } => disk.submit_background(number, ios),
         Effect::Map(file) => disk.submit_map(file),
         Effect::BypassCache(file) => disk.bypass_cache(file),
-        Effect::ReadAhead(parts) => disk.read_ahead(parts),
+        Effect::LoadPages(load) => disk.submit_page_load(load),
         Effect::ReadLog { shard, from } => disk.submit_log_read(shard, from),
         Effect::Stop(why) => stop_at_once(&why),
         Effect::Snapshot { to, frame } => shared.peers.send_snapshot(to, frame),

@@ -199,6 +199,7 @@ impl DataDir {
             snapshots: BTreeMap::new(),
             messages: BTreeMap::new(),
             entries: BTreeMap::new(),
+            kept_terms: BTreeMap::new(),
             members: None,
             lockout_us: recovered.lockout_us,
         };

@@ -39,7 +39,7 @@ const OPEN_FILES_MAX: usize = 5;
 /// The maximum number of spare segments: old journal files that are kept for reuse. A snapshot
 /// makes several of them free at once. Reusing one is faster than creating a new one, which must be
 /// filled with zeroes.
-const SPARE_SEGMENTS_MAX: u8 = 4;
+pub(super) const SPARE_SEGMENTS_MAX: u8 = 4;
 /// If the disk has less free space, only one spare segment is kept.
 const SPARE_SEGMENTS_SPACE_BYTES: u64 = 1 << 30;
 

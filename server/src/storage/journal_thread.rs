@@ -16,17 +16,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::{Condvar, Mutex};
+use quorate_engine::effect::PageLoad;
 use quorate_engine::journal::{File, Io, Journal, Persist};
 use quorate_protocol::id::{Index, ShardId};
 
 use super::background_thread::{Background, FULL_DISK_RETRY_DELAY, LITTLE_SPACE_BYTES, Remover};
 use super::data_directory::DataDir;
 use super::disk_space::{DiskSpace, Writer};
-use super::file_operations::{LARGE_COMMIT_BYTES, is_full, prepare};
+use super::file_operations::{LARGE_COMMIT_BYTES, SPARE_SEGMENTS_MAX, is_full, prepare};
 use super::listener::Listener;
-use super::mmap::ReadAhead;
+use super::page_loader::PageLoader;
 use crate::memory::allocator::release_if_requested;
 use crate::os::clock;
 use crate::os::threads;
@@ -68,6 +68,20 @@ fn pause_after(commit: Duration, message_bytes: usize) -> Duration {
     commit.mul_f64(units).min(PAUSE_MAX)
 }
 
+/// Takes the removals that are left to the background thread, because no commit should wait for
+/// them. The first segments are not among them: they are only renamed, for reuse.
+fn take_late_removals(ios: &mut Vec<Io>) -> Vec<Io> {
+    let mut segments = 0;
+    let is_late = |io: &mut Io| match io {
+        Io::Remove { file: File::Segment(_) } => {
+            segments += 1;
+            segments > usize::from(SPARE_SEGMENTS_MAX)
+        }
+        io => matches!(io, Io::Remove { file: File::Messages(..) | File::Snapshot(..) }),
+    };
+    ios.extract_if(.., is_late).collect()
+}
+
 fn is_large_write(io: &Io) -> bool {
     matches!(io, Io::Write { bytes, .. } if bytes.len() as u64 >= LARGE_COMMIT_BYTES)
 }
@@ -83,7 +97,7 @@ pub struct StorageThreads {
     message_bytes: Arc<AtomicUsize>,
     thread: Option<std::thread::JoinHandle<()>>,
     background: Background,
-    read_ahead: ReadAhead,
+    page_loader: PageLoader,
 }
 
 impl StorageThreads {
@@ -97,6 +111,7 @@ impl StorageThreads {
         let (path, mappings) = (dir.path().to_owned(), Arc::clone(&dir.disk.mappings));
         let background = Background::start(path, mappings, Arc::clone(&listener), Arc::clone(&disk_space));
         let remover = background.remover();
+        let page_loader = PageLoader::start(&listener);
         let message_bytes = Arc::<AtomicUsize>::default();
         let worker = Worker {
             dir,
@@ -109,7 +124,7 @@ impl StorageThreads {
             unmeasured_bytes: 0,
         };
         let thread = threads::start("journal", move || worker.run());
-        Self { shared, message_bytes, thread: Some(thread), background, read_ahead: ReadAhead::start() }
+        Self { shared, message_bytes, thread: Some(thread), background, page_loader }
     }
 
     /// Submits a batch of journal writes and returns at once. `Listener::durable` reports when it
@@ -151,9 +166,10 @@ impl StorageThreads {
         self.background.bypass_cache(file);
     }
 
-    /// Loads parts of mapped files from the disk in the background, and returns at once.
-    pub fn read_ahead(&self, parts: Vec<Bytes>) {
-        self.read_ahead.request(parts);
+    /// Requests that parts of mapped files are loaded from the disk, and returns at once.
+    /// `Listener::pages_loaded` reports when they are.
+    pub fn submit_page_load(&self, load: PageLoad) {
+        self.page_loader.submit(load);
     }
 
     /// Makes all submitted batches of journal writes durable and ends the threads. If the disk is
@@ -210,13 +226,9 @@ impl<L: Listener> Worker<L> {
             }
             was_large = ios.iter().any(is_large_write);
             commit_bytes = written_bytes(&ios);
-            // Another thread removes the files of messages and snapshots, because no commit should
-            // wait for that. But while the disk is full, that thread may wait for free space.
+            // While the disk is full, the background thread may wait for free space.
             let may_delay = self.disk_space.last_free_bytes() >= LITTLE_SPACE_BYTES;
-            let is_late = |io: &mut Io| {
-                may_delay && matches!(io, Io::Remove { file: File::Messages(..) | File::Snapshot(..) })
-            };
-            let late: Vec<Io> = ios.extract_if(.., is_late).collect();
+            let late = if may_delay { take_late_removals(&mut ios) } else { Vec::new() };
             let begin = clock::mono();
             if let Err(error) = self.perform(&ios) {
                 if is_full(&error) && self.shared.0.lock().closed {
@@ -229,6 +241,9 @@ impl<L: Listener> Worker<L> {
             }
             self.journal.done();
             self.remover.remove(late);
+            if let Some(size) = self.journal.take_size() {
+                self.listener.journal_measured(size);
+            }
             let commit_us = clock::mono() - begin;
             if let Some(last) = batches.last() {
                 self.listener.durable(last.seq);

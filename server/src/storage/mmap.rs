@@ -11,7 +11,6 @@
 
 use std::fs::File;
 use std::io;
-use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -19,15 +18,11 @@ use memmap2::{Mmap, MmapOptions};
 use parking_lot::Mutex;
 use quorate_engine::journal::File as Name;
 
-use crate::os::threads;
-
 /// Mappings of at least this size are unmapped by a separate thread. Otherwise the engine might
 /// have to wait, because the operating system needs a millisecond for each 100 MiB.
 const BACKGROUND_UNMAP_MIN_BYTES: usize = 16 << 20;
 /// The smallest size of a page of memory.
 const PAGE_BYTES: usize = 4096;
-/// The maximum number of requests that wait for `ReadAhead`.
-const READ_AHEAD_REQUESTS_MAX: usize = 16;
 
 struct Owner {
     map: Option<Mmap>,
@@ -69,28 +64,22 @@ fn map_held(file: &File, held: Option<Arc<()>>) -> io::Result<Bytes> {
     Ok(Bytes::from_owner(Owner { map: Some(map), _held: held }))
 }
 
-/// A thread that reads a byte of each page of mapped files before the engine needs the page. Then
-/// this thread waits for the disk, and not the engine. The thread ends when this value is dropped.
-#[derive(Debug)]
-pub(super) struct ReadAhead(SyncSender<Vec<Bytes>>);
+/// Begins to read the pages of a part of a mapped file from the disk. Without this advice, an access
+/// would also read the pages around them, by default 128 KiB.
+pub(super) fn request_pages(part: &[u8]) {
+    // SAFETY: `sysconf` has no preconditions.
+    let page_bytes = usize::try_from(unsafe { nix::libc::sysconf(nix::libc::_SC_PAGESIZE) });
+    let before = part.as_ptr().addr() % page_bytes.unwrap_or(PAGE_BYTES);
+    let start = part.as_ptr().wrapping_sub(before).cast_mut().cast();
+    // SAFETY: the range begins at the page of `part` and ends with it, so it is mapped. This advice
+    // changes no contents. After an error, `await_pages` reads the pages.
+    unsafe { nix::libc::madvise(start, before + part.len(), nix::libc::MADV_WILLNEED) };
+}
 
-impl ReadAhead {
-    pub(super) fn start() -> Self {
-        let (sender, requests) = sync_channel::<Vec<Bytes>>(READ_AHEAD_REQUESTS_MAX);
-        let work = move || {
-            for part in requests.into_iter().flatten() {
-                for byte in part.iter().step_by(PAGE_BYTES) {
-                    _ = std::hint::black_box(*byte);
-                }
-            }
-        };
-        threads::start("read-ahead", work);
-        Self(sender)
-    }
-
-    /// Drops the request if the thread is far behind. The engine then loads the pages itself.
-    pub(super) fn request(&self, parts: Vec<Bytes>) {
-        let _ = self.0.try_send(parts);
+/// Waits until the pages of a part of a mapped file are in memory.
+pub(super) fn await_pages(part: &[u8]) {
+    for byte in part.iter().step_by(PAGE_BYTES).chain(part.last()) {
+        _ = std::hint::black_box(*byte);
     }
 }
 

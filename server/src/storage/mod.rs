@@ -13,6 +13,7 @@ pub mod founding_record;
 mod journal_thread;
 mod listener;
 mod mmap;
+mod page_loader;
 mod quarantine;
 mod spare_files;
 mod uncached_file;

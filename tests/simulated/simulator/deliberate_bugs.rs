@@ -230,6 +230,12 @@ impl Plan {
             | Bug::JobKeyNeverEnds
             | Bug::BoundKeyCachedForever
             | Bug::SpareKeysKept
+            | Bug::ColdEntryApplied
+            | Bug::ColdReadAnswered
+            | Bug::MissedLogDropped
+            | Bug::MissedLogUnlimited
+            | Bug::HistoryFillsMinority
+            | Bug::FutileEventDrops
             | Bug::UnreachedNodeServed
             | Bug::UnreachedForever
             | Bug::FormerSessionsKept

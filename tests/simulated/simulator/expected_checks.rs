@@ -5,7 +5,10 @@ use quorate_engine::deliberate_bugs::Bug;
 use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
-use crate::scenarios::{failed_waits, frozen_leader, handovers, job_keys, slow_disks, unreached_nodes};
+use crate::scenarios::{
+    cold_messages, failed_waits, frozen_leader, handovers, job_keys, returning_node, slow_disks,
+    small_replica, unreached_nodes,
+};
 
 /// What must find a bug, and must pass without it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -198,6 +201,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::JobKeyEndsWithDeath | Bug::JobKeyNeverEnds | Bug::BoundKeyCachedForever => {
             Property(job_keys::LIFETIME)
         }
+        Bug::ColdEntryApplied | Bug::ColdReadAnswered => Property(cold_messages::PROPERTY),
+        Bug::MissedLogDropped | Bug::MissedLogUnlimited => Property(returning_node::PROPERTY),
+        Bug::HistoryFillsMinority | Bug::FutileEventDrops => Property(small_replica::PROPERTY),
         Bug::SpareKeysKept => Property(job_keys::ROOM),
         Bug::UnreachedNodeServed | Bug::UnreachedForever => Property(unreached_nodes::JOBS),
         Bug::FormerSessionsKept => Property(unreached_nodes::RESTART),

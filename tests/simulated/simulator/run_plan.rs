@@ -155,9 +155,9 @@ pub struct Plan {
     log_memory: usize,
     /// The memory limit for the queue messages of a shard, in bytes. Above this limit, the messages
     /// are moved to a file.
-    message_memory: usize,
+    pub message_memory: usize,
     /// If set, replaces the disk space that nodes keep free.
-    disk_reserve: Option<u64>,
+    pub disk_reserve: Option<u64>,
     /// If set, a shard answers `-BUSY` when more commands than this are in progress. The limit is
     /// low, so that clients often get this reply.
     small_in_flight: Option<usize>,
@@ -396,6 +396,21 @@ impl Plan {
     #[must_use]
     pub fn for_slow_disks(&self) -> Self {
         Self { nodes: 3, deletions: false, segment: 4 << 20, log_floor: 64 << 20, ..self.clone() }
+    }
+
+    /// Changes the plan of a scenario: a MiB is much data, and most of it is in message files.
+    #[must_use]
+    pub fn for_large_data(&self) -> Self {
+        Self {
+            nodes: 3,
+            shards: 2,
+            deletions: false,
+            segment: 64 << 10,
+            log_floor: 64 << 10,
+            log_memory: self.log_memory.min(32 << 10),
+            message_memory: 32 << 10,
+            ..self.clone()
+        }
     }
 
     /// Returns the plan of a second cluster for `progress/`, which has the same kinds of faults

@@ -159,7 +159,7 @@ impl Fills {
         if now >= leader_lease_until {
             for Caller { requester, attempt, time_us } in self.end(key) {
                 let work = Work::Op(Op::FillV(FillV { key: key.clone(), ms: time_us / 1000 }));
-                reads.push(Read { requester, attempt, lease_claim: None, work: work.into() });
+                reads.push(Read { requester, attempt, lease_claim: None, work: work.into(), loads: 0 });
             }
         } else if let Some(next) = self.replace_filler(now, key) {
             send_filler_role(&next, output);

@@ -189,7 +189,7 @@ impl JobRoom {
     fn of(cx: &Context<'_>, pending: Growth) -> Self {
         // Events make way for steps, and a refused step makes the leaders evict keys.
         let history_bytes =
-            cx.resources.histories.memory_bytes.saturating_sub(margin_bytes(cx.resources.memory));
+            cx.resources.history_memory_bytes.saturating_sub(margin_bytes(cx.resources.memory));
         let evictable_bytes = if cx.resources.can_evict() { signed(cx.resources.evictable_bytes) } else { 0 };
         Self {
             memory: cx.memory_room(pending).after(-evictable_bytes - signed(history_bytes)),

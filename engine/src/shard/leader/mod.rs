@@ -69,8 +69,9 @@ use invalidation::{GrantTime, Invalidations};
 use long_waits::LongWaits;
 use proposals::Proposals;
 use quorate_protocol::cache::CacheClaim;
-use reads::Reads;
-use request::{ConnKey, LeaderConn, Read, Request, RequestKey, Write};
+use reads::{Reads, try_read};
+pub(super) use request::ConnKey;
+use request::{LeaderConn, Read, Request, RequestKey, Write};
 use transfer::LeadershipTransfer;
 pub(crate) use unreached::ReachedNodes;
 use unreached::Unreached;
@@ -213,7 +214,7 @@ impl Leader {
         let ordered_with = followed.unwrap_or(conn);
         let request = if work.is_read() && !is_logged {
             let lease_claim = if let CacheClaim::Lease(claim) = cache { Some(claim) } else { None };
-            let read = Read { requester, attempt, lease_claim, work };
+            let read = Read { requester, attempt, lease_claim, work, loads: 0 };
             if !self.waiting_reads.accept(cx, &read) {
                 return;
             }
@@ -381,6 +382,13 @@ impl Leader {
         let (applied, grant_time) = (cx.applied, self.grant_time(cx.now));
         let time_ms = grant_time.shard_ms.max(applied.time_ms);
         while let Some(read) = self.reads.pop_ready(cx, time_ms) {
+            if applied.state.queues.store().has_files()
+                && self.waiting_reads.answers_with_job(cx, &read)
+                && let Err(slices) = try_read(cx, time_ms, &read)
+            {
+                self.reads.await_pages(cx, read, slices);
+                continue;
+            }
             if self.fills.take_if_missing(cx, &read) || self.waiting_reads.take_confirmed(cx, time_ms, &read)
             {
                 continue;
@@ -410,7 +418,13 @@ impl Leader {
                     };
                     Reply::int(count as u64)
                 }
-                work => applied.state.read(time_ms, work),
+                _ => match try_read(cx, time_ms, &read) {
+                    Ok(reply) => reply,
+                    Err(slices) => {
+                        self.reads.await_pages(cx, read, slices);
+                        continue;
+                    }
+                },
             };
             self.reads.note_answered(&read, weights::of_read(&read.work, &reply, &applied.state, time_ms));
             if cx.full_links.contains(&read.requester.conn.node)
@@ -423,6 +437,10 @@ impl Leader {
             let (response, grant) = self.invalidations.with_grants(cx, grant_time, &read, reply);
             cx.output.answer_attempt(&read.requester, read.attempt, response, grant);
         }
+    }
+
+    pub(super) fn pages_loaded(&mut self, conn: ConnKey) {
+        self.reads.pages_loaded(conn);
     }
 
     /// Returns the reply that `answer_reads` would give at once to a read of named keys.

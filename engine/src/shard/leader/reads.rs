@@ -16,18 +16,32 @@ use core::mem::{replace, take};
 use core::ops::Bound::{Excluded, Unbounded};
 use quorate_protocol::id::{Index, NodeId};
 use quorate_protocol::peer::Work;
+use quorate_protocol::reply::Reply;
 
 use super::cleanup::may_see_leftovers;
 use super::context::Context;
 use super::request::{ConnKey, Read, Request};
-use super::weights::TURN_WEIGHT;
+use super::weights::{self, TURN_WEIGHT};
 use crate::consensus::Consensus;
 use crate::deliberate_bugs::Bug;
+use crate::shard::cold_messages::Purpose;
 use crate::shard::output::PendingOutput;
 use crate::shard_time::TICK;
+use crate::state::queues::FileSlice;
 
 /// If no quorum has confirmed the newest read round after this time, the leader starts another one.
 const ROUND_RETRY_US: u64 = 5 * TICK;
+
+/// A read may need other messages after each load, because the state changes meanwhile. After this
+/// many loads, it reads the rest itself.
+const LOADS_MAX: u8 = 3;
+
+/// Answers a read, unless it needs cold messages. Then returns what must be loaded.
+pub(super) fn try_read(cx: &Context<'_>, time_ms: u64, read: &Read) -> Result<Reply, Vec<FileSlice>> {
+    let state = &cx.applied.state;
+    let may_wait = read.loads < LOADS_MAX && !cx.config.bug.is(Bug::ColdReadAnswered);
+    state.queues.store().try_read(may_wait, || state.read(time_ms, &read.work))
+}
 
 struct Round {
     started_us: u64,
@@ -47,6 +61,9 @@ pub(super) struct Reads {
     /// connections alternate, after the reads of all others.
     slow: BTreeMap<ConnKey, VecDeque<Read>>,
     last_slow: Option<ConnKey>,
+    /// Like `slow`, for the connections whose first read waits for the disk. No connection is in
+    /// both.
+    loading: BTreeMap<ConnKey, VecDeque<Read>>,
     /// The weight of the reads that this turn has answered.
     turn_weight: usize,
 }
@@ -165,6 +182,10 @@ impl Reads {
                 first.remove();
             }
             let conn = read.requester.conn.into();
+            if let Some(earlier) = self.loading.get_mut(&conn) {
+                earlier.push_back(read);
+                continue;
+            }
             if !self.slow.contains_key(&conn) && !matches!(&*read.work, Work::Op(op) if op.is_search()) {
                 return Some(read);
             }
@@ -195,6 +216,22 @@ impl Reads {
         self.hold_back(read);
     }
 
+    /// Takes a read of `pop_ready` back, until the server has loaded `slices`.
+    pub(super) fn await_pages(&mut self, cx: &mut Context<'_>, read: Read, slices: Vec<FileSlice>) {
+        let conn = read.requester.conn.into();
+        self.turn_weight += weights::of_read(&read.work, &Reply::Nil, &cx.applied.state, cx.applied.time_ms);
+        let mut reads = self.slow.remove(&conn).unwrap_or_default();
+        reads.push_front(Read { loads: read.loads + 1, ..read });
+        self.loading.insert(conn, reads);
+        cx.output.load_pages(Purpose::Read(conn), slices);
+    }
+
+    pub(super) fn pages_loaded(&mut self, conn: ConnKey) {
+        if let Some(reads) = self.loading.remove(&conn) {
+            self.slow.insert(conn, reads);
+        }
+    }
+
     fn raise_floor(&mut self, floor: Index) {
         self.floor = floor;
         let later = self.confirmed.split_off(&(floor + 1));
@@ -219,11 +256,13 @@ impl Reads {
 
     pub(super) fn redirect_all(self, output: &mut PendingOutput) {
         let in_rounds = self.rounds.into_values().flat_map(|round| round.reads);
-        let all = self
-            .new
-            .into_iter()
-            .chain(in_rounds)
-            .chain(self.slow.into_values().chain(self.confirmed.into_values()).flatten());
+        let all = self.new.into_iter().chain(in_rounds).chain(
+            self.loading
+                .into_values()
+                .chain(self.slow.into_values())
+                .chain(self.confirmed.into_values())
+                .flatten(),
+        );
         for read in all {
             Request::Read(read).redirect(output);
         }

@@ -13,7 +13,7 @@ use quorate_protocol::cache::LeaseClaim;
 
 /// A connection of a client, without the node session, which can change while it is open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct ConnKey {
+pub(in crate::shard) struct ConnKey {
     pub node: NodeId,
     pub number: u64,
 }
@@ -84,6 +84,8 @@ pub(super) struct Read {
     /// `None` if the node of the client does not want to cache the value.
     pub lease_claim: Option<LeaseClaim>,
     pub work: SharedWork,
+    /// How often the read has waited for messages to be loaded from their files.
+    pub loads: u8,
 }
 
 impl Read {

@@ -22,9 +22,10 @@ mod views;
 
 pub use commands::Queues;
 pub(crate) use parts::job_changes::JobChange;
-pub use parts::messages::{ChunkPlace, FileNumber, MappedChunk, MessageStore};
+pub use parts::messages::{ChunkPlace, FileNumber, FileSlice, MappedChunk, MessageStore};
 pub(crate) use views::begun_jobs::{BegunJob, FAVORED_MAX, JobActivity, UNDER_WAY_MAX};
 pub(crate) use views::checks::old_limits::with_level_of_limit;
 pub(crate) use views::checks::plan::{FetchBudget, QueuePlan};
 pub(crate) use views::checks::references::References;
 pub(crate) use views::jobs::JobAction;
+pub(crate) use views::read_forecast::ReadForecast;

@@ -266,6 +266,13 @@ impl Disk {
         self.files.values().map(|state| state.live.len() as u64).sum()
     }
 
+    /// The size of all segments of the journal.
+    #[must_use]
+    pub fn journal_bytes(&self) -> u64 {
+        let segments = self.files.keys().filter(|file| matches!(file, File::Segment(_)));
+        segments.filter_map(|file| self.bytes(*file)).map(|bytes| bytes.len() as u64).sum()
+    }
+
     /// Returns the contents of all files, as a starting node reads them.
     #[must_use]
     pub fn contents(&self) -> Contents {

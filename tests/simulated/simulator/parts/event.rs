@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use quorate_engine::effect::PageLoad;
 use quorate_engine::journal::{File, FilePart};
 use quorate_protocol::id::{Index, ShardId};
 use quorate_protocol::peer::{RaftFrame, SnapshotFrame};
@@ -33,6 +34,8 @@ pub enum Event {
     Piece { node: usize, life: u64, to: PieceReceiver, parts: Vec<FilePart> },
     /// A node maps a file with queue messages into memory.
     Map { node: usize, life: u64, file: File },
+    /// A node has loaded pages of its message files.
+    PagesLoaded { node: usize, life: u64, load: Box<PageLoad> },
     /// A leader has read old log entries from its journal, because a follower needs them.
     LogRead { node: usize, life: u64, shard: ShardId, from: Index },
     /// The next frame arrives at one end of a link, a connection on which a node forwards client

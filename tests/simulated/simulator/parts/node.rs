@@ -96,6 +96,10 @@ pub struct Node {
     pub directories: u64,
     /// Until this time the process is frozen: it handles no inputs and sends nothing.
     pub paused_until: u64,
+    /// A load of pages from message files takes this much longer than other reads.
+    pub page_load_us: u64,
+    /// The bytes of snapshots that other nodes have sent to this one.
+    pub fetched_bytes: u64,
     /// Until this time the disk is slow: each sync takes long.
     pub slow_until: u64,
     /// The time that a sync takes while the disk is slow.
@@ -136,6 +140,8 @@ impl Node {
             member,
             directories: 0,
             paused_until: 0,
+            page_load_us: 0,
+            fetched_bytes: 0,
             slow_until: 0,
             slow_sync_us: 0..1,
             missing_volume: None,

@@ -1,7 +1,7 @@
 //! The cluster of a scenario, which has no clients and no faults but those of the scenario.
 
 use quorate_engine::consensus::Role;
-use quorate_engine::effect::{Input, NodeMemory, Request, RequestKind};
+use quorate_engine::effect::{Input, NodeCommand, NodeMemory, Request, RequestKind};
 use quorate_harness::rng::Rng;
 use quorate_protocol::id::{ClientId, ClientSeq, ShardId};
 use quorate_protocol::op::{shard_of, shard_of_topic};
@@ -33,6 +33,8 @@ pub(super) struct Cluster {
     /// histories.
     pub small_node: Option<(usize, u64)>,
     pub capacity_bytes: u64,
+    /// A node, and the size of its disk.
+    pub small_disk: Option<(usize, u64)>,
     last_conn: u64,
     last_name: u64,
     keep: usize,
@@ -56,6 +58,7 @@ impl Cluster {
             rng,
             small_node: None,
             capacity_bytes: CAPACITY_BYTES,
+            small_disk: None,
             last_conn: FIRST_PROGRAM_CONN,
             last_name: 0,
             keep,
@@ -146,6 +149,10 @@ impl Cluster {
                     is_exhausted: false,
                 };
                 self.world.post(at, Input::Memory(memory));
+            }
+            if let Some((at, size_bytes)) = self.small_disk {
+                let free_bytes = size_bytes.saturating_sub(self.world.nodes[at].disk.used_bytes());
+                self.world.post(at, Input::DiskSpace(free_bytes));
             }
             if !self.world.run_until(self.world.time + STEP_US) {
                 return Err("another check has failed".into());
@@ -300,6 +307,34 @@ impl Cluster {
         let at = self.any_node();
         let mut connection = self.connect(at);
         self.send(&mut connection, line)
+    }
+
+    /// Sends SNAPSHOT to a node.
+    pub(super) fn write_snapshots(&mut self, at: usize) -> CheckResult {
+        let mut connection = self.connect(at);
+        let request = self.post_kind(&mut connection, RequestKind::Node(NodeCommand::Snapshot));
+        match self.reply_within(request, TIMEOUT_US)? {
+            Some(reply) if reply.failure().is_none() => Ok(()),
+            other => Err(format!("SNAPSHOT gets {other:?}")),
+        }
+    }
+
+    /// Sends commands at once, on a new connection. Each must succeed.
+    pub(super) fn pipeline(&mut self, lines: Vec<String>) -> Result<Vec<Reply>, String> {
+        let at = self.any_node();
+        let mut connection = self.connect(at);
+        let requests = Vec::from_iter(lines.iter().map(|line| self.post(&mut connection, line)));
+        let mut replies = Vec::new();
+        for (request, line) in requests.into_iter().zip(lines) {
+            let reply = self
+                .take_reply(request)
+                .map_or_else(|| self.reply_within(request, TIMEOUT_US), |it| Ok(Some(it)))?;
+            match reply {
+                Some(reply) if reply.failure().is_none() => replies.push(reply),
+                other => return Err(format!("{line:.40} gets {other:?}")),
+            }
+        }
+        Ok(replies)
     }
 
     /// Sends a command while the leader of a topic restarts, so that it may or may not take effect.

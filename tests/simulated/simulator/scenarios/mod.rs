@@ -2,6 +2,7 @@
 //! checks of consensus and of deletions run too.
 
 mod cluster;
+pub(crate) mod cold_messages;
 mod differing_settings;
 mod ended_jobs;
 mod ended_suspect;
@@ -14,7 +15,9 @@ mod full_node;
 pub(crate) mod handovers;
 pub(crate) mod job_keys;
 mod late_founder;
+pub(crate) mod returning_node;
 pub(crate) mod slow_disks;
+pub(crate) mod small_replica;
 mod step_commits;
 mod step_waits;
 mod tenant_limits;
@@ -30,7 +33,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 22] = [
+const PROPERTIES: [(&str, Scenario); 25] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -53,6 +56,9 @@ const PROPERTIES: [(&str, Scenario); 22] = [
     (job_keys::ROOM, job_keys::give_way),
     (unreached_nodes::JOBS, unreached_nodes::pass_over),
     (unreached_nodes::RESTART, unreached_nodes::restart),
+    (cold_messages::PROPERTY, cold_messages::run),
+    (returning_node::PROPERTY, returning_node::run),
+    (small_replica::PROPERTY, small_replica::run),
 ];
 
 #[must_use]

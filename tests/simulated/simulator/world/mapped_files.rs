@@ -1,7 +1,7 @@
 //! Maps the message files of nodes into memory, and damages them while an engine uses them.
 
 use bytes::Bytes;
-use quorate_engine::effect::Input;
+use quorate_engine::effect::{Input, PageLoad};
 use quorate_engine::journal::File;
 
 use super::World;
@@ -27,6 +27,23 @@ impl World {
         self.checks.mapped += 1;
         self.note(at, &[9, length as u64], || format!("maps {}: {length} bytes", file.path()));
         self.post(at, Input::Mapped { file, bytes });
+    }
+
+    /// Starts to load pages of mapped files. Loads end in any order.
+    pub fn request_page_load(&mut self, at: usize, load: PageLoad) {
+        let node = &mut self.nodes[at];
+        let (life, done) = (node.life, self.time + node.background.latency() + node.page_load_us);
+        self.schedule(done, Event::PagesLoaded { node: at, life, load: load.into() });
+    }
+
+    pub fn complete_page_load(&mut self, at: usize, life: u64, load: PageLoad) {
+        if self.nodes[at].life == life {
+            let slices = load.slices.len();
+            self.note(at, &[11, slices as u64], || {
+                format!("loads {slices} slices of shard {}", load.shard.0)
+            });
+            self.post(at, Input::PagesLoaded(load));
+        }
     }
 
     /// Damages a file that a running node has mapped into memory: flips bits in the mapped bytes

@@ -186,6 +186,7 @@ impl World {
             Event::Background { node, life } => self.continue_background(node, life),
             Event::Piece { node, life, to, parts } => self.piece_read(node, life, to, &parts),
             Event::Map { node, life, file } => self.complete_map(node, life, file),
+            Event::PagesLoaded { node, life, load } => self.complete_page_load(node, life, *load),
             Event::LogRead { node, life, shard, from } => self.complete_log_read(node, life, shard, from),
             Event::LinkArrive { link, end } => self.link_arrives(link, end),
             Event::LinkSend { link, end } => self.continue_link(link, end),
@@ -269,8 +270,9 @@ impl World {
                     self.read_piece(at, PieceReceiver::Client(conn, request), parts);
                 }
                 Effect::Map(file) => self.request_map(at, file),
-                // These effects change only the speed.
-                Effect::BypassCache(_) | Effect::ReadAhead(_) => {}
+                Effect::LoadPages(load) => self.request_page_load(at, load),
+                // This effect changes only the speed.
+                Effect::BypassCache(_) => {}
                 Effect::ReadLog { shard, from } => self.request_log_read(at, shard, from),
                 Effect::Stop(why) => self.engine_stopped(at, &why),
                 Effect::Snapshot { to, frame } => {

@@ -188,6 +188,10 @@ impl World {
         }
         let journal_thread = self.nodes[at].journal_thread.as_mut().expect("the journal was used above");
         journal_thread.commits += 1;
+        if let Some(size) = journal_thread.journal.take_size() {
+            self.post(at, Input::JournalSize(size));
+        }
+        let journal_thread = self.nodes[at].journal_thread.as_mut().expect("the journal was used above");
         if !journal_thread.waiting.is_empty() {
             self.begin_commit(at);
         } else if journal_thread.journal.has_news() {

@@ -103,6 +103,7 @@ impl World {
         self.note(node, &[7, length as u64], || format!("sends {length} bytes of {parts:?}"));
         match to {
             PieceReceiver::Node(to, at) => {
+                self.nodes[to].fetched_bytes += length as u64;
                 let piece = SnapshotPiece { at, bytes: bytes.unwrap_or_default() };
                 self.send_snapshot(node, to, SnapshotFrame::Piece(piece));
             }

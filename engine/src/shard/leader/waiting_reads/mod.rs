@@ -32,7 +32,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use core::ops::RangeInclusive;
 use quorate_protocol::limits::{WAITING_READS_MAX, WAITING_REPLY_BYTES_PER_TICK, WAITING_REPLY_SMALL};
-use quorate_protocol::peer::Response;
+use quorate_protocol::op::Op;
+use quorate_protocol::peer::{Response, Work};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::context::Context;
@@ -118,6 +119,14 @@ impl WaitingReads {
         true
     }
 
+    /// Returns true if `take_confirmed` would answer this read with a job, which may be in a file.
+    pub(super) fn answers_with_job(&self, cx: &Context<'_>, read: &Read) -> bool {
+        matches!(*read.work, Work::Op(Op::AwaitJob(_)))
+            && self.waiters.get(&RequestKey::from(&read.requester)).is_some_and(|waiter| {
+                waiter.is_overdue || waiter.subject.revision(cx.applied) != waiter.after
+            })
+    }
+
     /// Takes a read that has passed `Reads`, and returns true, if it is a waiting read. `time_ms`
     /// is the present shard time.
     pub(super) fn take_confirmed(&mut self, cx: &mut Context<'_>, time_ms: u64, read: &Read) -> bool {
@@ -195,6 +204,7 @@ impl WaitingReads {
             attempt,
             lease_claim: None,
             work: waiter.subject.work(after, 1).into(),
+            loads: 0,
         });
         self.insert(ReadWaiter { is_overdue: true, stage: Stage::Confirming, ..waiter });
     }

@@ -165,6 +165,12 @@ impl Tenants {
         self.deadlines.first()
     }
 
+    /// The topic of each tenant whose deadline has passed before the shard time `time`.
+    pub(crate) fn due_topics(&self, time: u64) -> impl Iterator<Item = TopicNumber> {
+        let due = self.deadlines.iter().take_while(move |(deadline, _)| *deadline < time);
+        due.filter_map(|(_, key)| Some(self.get(key)?.topic))
+    }
+
     /// The deadline that has passed last before the shard time `time`.
     pub(crate) fn newest_due(&self, time: u64) -> Option<&(u64, TenantKey)> {
         self.first_deadline().filter(|(first, _)| *first < time)?;

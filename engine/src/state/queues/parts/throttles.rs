@@ -104,6 +104,11 @@ impl Throttles {
         self.deadlines.range(..(time, 0)).next_back().copied()
     }
 
+    /// The groups whose deadlines have passed before the shard time `time`.
+    pub(crate) fn due(&self, time: u64) -> impl Iterator<Item = GroupNumber> {
+        self.deadlines.range(..(time, 0)).map(|(_, group)| *group)
+    }
+
     pub(crate) fn first_deadline(&self) -> Option<(u64, GroupNumber)> {
         self.deadlines.first().copied()
     }

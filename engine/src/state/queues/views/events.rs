@@ -60,7 +60,7 @@ impl View<'_> {
         self.history.of_topic(group.topic).filter(|_| !group.is_deleted)
     }
 
-    /// Returns `None` if a message file is damaged. The engine then stops before it replies.
+    /// Returns `None` if the event is cold or its file is damaged. Then no reply is sent.
     pub(crate) fn read_event(&self, id: u64) -> Option<Event> {
         Event::from_wire(self.messages.get(id)?.body).ok()
     }

@@ -82,6 +82,6 @@ impl View<'_> {
     /// The failures and the ID of an unleased message that has reached MAXDELIVER, because QSET has
     /// lowered it.
     pub(crate) fn next_failed_message(&self, group: GroupNumber) -> Option<(u32, u64)> {
-        self.deliveries.of(group).first_failed(self.topics.max_deliver(group))
+        self.deliveries.of(group).failed(self.topics.max_deliver(group)).next()
     }
 }

@@ -9,6 +9,7 @@
 //! | `events.rs` | what an event keeps of a job, and the room that events need |
 //! | `begun_jobs.rs` | which job is next while a node is short of room |
 //! | `deadlines.rs` | the next deadline of any part |
+//! | `read_forecast.rs` | which messages a log entry will read |
 //! | `checks/` | whether a command is accepted: limits, transactions, full nodes |
 //! | `replies/` | the commands that only read, and figures for metrics and logs |
 
@@ -19,6 +20,7 @@ pub(super) mod descendants;
 pub(super) mod events;
 mod groups;
 pub(super) mod jobs;
+pub(super) mod read_forecast;
 pub(super) mod replies;
 mod topics;
 

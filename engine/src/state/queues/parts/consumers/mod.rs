@@ -103,6 +103,16 @@ impl Consumers {
         self.unreached.iter().map(|(session, ())| *session)
     }
 
+    /// The groups of each connection that has a consumer and an unreached session.
+    pub(crate) fn groups_with_unreached(&self) -> impl Iterator<Item = GroupNumber> {
+        let conns = self.unreached().flat_map(move |(node, session)| {
+            let conn = move |conn_number| ConnId { node, session, conn_number };
+            let first_from = move |number| self.first_conn(conn(number)..=conn(u64::MAX));
+            core::iter::successors(first_from(0), move |last| first_from(last.conn_number.checked_add(1)?))
+        });
+        conns.flat_map(|conn| self.groups_of(conn))
+    }
+
     fn is_unreached(&self, conn: ConnId) -> bool {
         self.unreached.contains(&(conn.node, conn.session))
     }

@@ -162,6 +162,12 @@ impl Subscriptions {
         ranks.filter(|rank| !self.is_full(rank.conn)).copied()
     }
 
+    /// How many more messages each subscription of `with_credit` may get.
+    pub(crate) fn credits(&self, group: GroupNumber) -> impl Iterator<Item = u32> {
+        self.with_credit(group)
+            .filter_map(move |rank| Some(self.rows.get(&(group, rank.conn))?.prefetch - rank.unsettled))
+    }
+
     pub(crate) fn groups_of(&self, conn: ConnId) -> impl Iterator<Item = GroupNumber> {
         self.by_conn.range((conn, 0)..=(conn, GroupNumber::MAX)).map(|(_, group)| *group)
     }

@@ -21,7 +21,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use quorate_protocol::limits::{PRIORITY, PRIORITY_MAX};
 
-use super::rows::ServedAt;
+use super::rows::{Delivery, ServedAt};
+use super::upcoming::{Lane, Upcoming, in_turns};
 use crate::deque_map::DequeSet;
 use crate::state::queues::types::{MessageKey, Order, Subqueue};
 
@@ -205,6 +206,37 @@ impl FairQueue {
             .chain(suspect)
             .min()
             .map(|rank| (rank.id, PRIORITY_MAX - rank.priority))
+    }
+
+    /// Like `offer`, for `Deliveries::upcoming`. It leaves out suspects, which are delivered one at
+    /// a time.
+    pub(super) fn upcoming<'a>(
+        &'a self,
+        new: impl Iterator<Item = u64> + 'a,
+        row_of: impl Fn(u64) -> Option<&'a Delivery> + 'a,
+    ) -> Upcoming<'a> {
+        let (mut returned, mut new) = (self.main.iter().copied().peekable(), new.peekable());
+        let main = core::iter::from_fn(move || {
+            returned.next_if(|id| new.peek().is_none_or(|new| id < new)).or_else(|| new.next())
+        });
+        let main: Upcoming<'a> = Box::new(main.map(|id| (id, PRIORITY)));
+        if self.ranks.is_empty() {
+            return main;
+        }
+        let others = self.ranks.range(..).filter_map(move |rank| {
+            let subqueue = row_of(rank.id)?.order().subqueue();
+            let ids = self.others.get(&subqueue);
+            let count = match subqueue {
+                Subqueue::Plain(_) => usize::MAX,
+                Subqueue::Keyed(_) => {
+                    (self.key_limit as usize).saturating_sub(ids.map_or(0, |ids| ids.leased.len()))
+                }
+            };
+            let later = ids.into_iter().flat_map(|ids| ids.ready.range(rank.id + 1..).copied());
+            let messages = [rank.id].into_iter().chain(later).map(|id| (id, PRIORITY_MAX - rank.priority));
+            Some(Lane { served: 0, messages: Box::new(messages.take(count)) })
+        });
+        in_turns(Lane { served: 0, messages: main }, others)
     }
 
     /// The lowest ID from `from` on of a message with this key, in any state.

@@ -9,6 +9,7 @@ use super::rows::{Delivery, ServedAt};
 use super::share::Share;
 use super::shares::Shares;
 use super::tenant_queue::{BegunId, TenantQueue};
+use super::upcoming::{Lane, Upcoming};
 use crate::deliberate_bugs::ActiveBug;
 use crate::deque_map::DequeSet;
 use crate::multiset::Multiset;
@@ -95,6 +96,19 @@ impl GroupDeliveries {
         }
     }
 
+    /// See `Deliveries::upcoming`.
+    pub(super) fn upcoming<'a>(
+        &'a self,
+        new: impl Iterator<Item = u64> + 'a,
+        row_of: impl Fn(u64) -> Option<&'a Delivery> + Copy + 'a,
+    ) -> Upcoming<'a> {
+        let messages = self.queue.subqueues().upcoming(new, row_of);
+        match &self.shares {
+            None => messages,
+            Some(shares) => shares.upcoming(Lane { served: self.leased(), messages }, row_of),
+        }
+    }
+
     pub(crate) fn begun(&self) -> usize {
         self.begun
     }
@@ -124,9 +138,9 @@ impl GroupDeliveries {
         }
     }
 
-    /// The failures and the ID of an unleased message that has failed at least `min` times.
-    pub(crate) fn first_failed(&self, min: u32) -> Option<(u32, u64)> {
-        self.retried.range((min, 0)..).next().copied()
+    /// The failures and the IDs of the unleased messages that have failed at least `min` times.
+    pub(crate) fn failed(&self, min: u32) -> impl Iterator<Item = (u32, u64)> {
+        self.retried.range((min, 0)..).copied()
     }
 
     pub(crate) fn has_tenants(&self) -> bool {

@@ -7,6 +7,7 @@
 //! | `share.rs` | the messages of one tenant |
 //! | `shares.rs` | which tenant is served next |
 //! | `tenant_queue.rs`, `fair_queue.rs` | which message of a tenant is next: priorities and keys |
+//! | `upcoming.rs` | an estimate of the deliveries after the next one |
 //! | `begun.rs` | the jobs that have begun, which come first on a full node |
 //! | `suspects.rs` | which message is blamed when a consumer vanishes |
 //! | `answers.rs` | how an answer prolongs the other leases of its consumer |
@@ -29,6 +30,7 @@ mod share;
 mod shares;
 mod suspects;
 mod tenant_queue;
+mod upcoming;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -55,6 +57,7 @@ use group::GroupDeliveries;
 use reasons::Reasons;
 pub(crate) use rows::{Delivery, Evidence, ServedAt, Suspicion};
 pub(crate) use share::Share;
+pub(crate) use upcoming::Upcoming;
 
 /// See `Deliveries::fetched_by`.
 const SEARCHED_LEASES_MAX: usize = 4096;
@@ -184,6 +187,28 @@ impl Deliveries {
 
     pub(crate) fn leased_to(&self, conn: ConnId) -> impl DoubleEndedIterator<Item = DeliveryKey> {
         self.by_conn.get(&conn).into_iter().flat_map(|leases| leases.range(..)).map(|(_, key)| *key)
+    }
+
+    pub(crate) fn leased_to_any(&self, conns: RangeInclusive<ConnId>) -> impl Iterator<Item = DeliveryKey> {
+        self.by_conn.range(conns).flat_map(|(conn, _)| self.leased_to(*conn))
+    }
+
+    /// Estimates the next deliveries of a group. `new` are the messages that have no row yet.
+    pub(crate) fn upcoming<'a>(
+        &'a self,
+        group: GroupNumber,
+        new: impl Iterator<Item = u64> + 'a,
+    ) -> Upcoming<'a> {
+        self.of(group).upcoming(new, move |id| self.get((group, id)))
+    }
+
+    pub(crate) fn upcoming_of_tenant(
+        &self,
+        group: GroupNumber,
+        tenant: &Tenant,
+    ) -> impl Iterator<Item = (u64, u8)> {
+        let share = self.of(group).share(tenant);
+        share.into_iter().flat_map(move |share| share.upcoming(move |id| self.get((group, id))))
     }
 
     /// The leases that one FETCH has got. Of those that end with their connection, only the newest

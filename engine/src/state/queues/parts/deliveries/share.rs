@@ -12,6 +12,7 @@ use alloc::collections::BTreeSet;
 use super::fair_queue::{Accepts, RowChange};
 use super::rows::{Delivery, ServedAt};
 use super::tenant_queue::{Single, TenantQueue};
+use super::upcoming::Upcoming;
 use crate::state::queues::types::{TenantThrottle, is_at_max_leased};
 
 #[derive(Default, PartialEq)]
@@ -86,6 +87,14 @@ impl Share {
         match &self.form {
             Form::Short { single, .. } => single.offer(accepts),
             Form::Long(messages) => messages.queue.subqueues().offer(None, accepts),
+        }
+    }
+
+    /// Like `offer`, for `Deliveries::upcoming`.
+    pub(super) fn upcoming<'a>(&'a self, row_of: impl Fn(u64) -> Option<&'a Delivery> + 'a) -> Upcoming<'a> {
+        match &self.form {
+            Form::Short { single, .. } => Box::new(single.offer(Accepts::All).into_iter()),
+            Form::Long(messages) => messages.queue.subqueues().upcoming(core::iter::empty(), row_of),
         }
     }
 

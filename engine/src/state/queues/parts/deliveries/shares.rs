@@ -11,13 +11,15 @@
 //!   logarithmic time, however many tenants are held back.
 //! - All data here is computed from replicated rows. So every replica chooses the same message.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::cmp::Reverse;
 
 use super::fair_queue::Accepts;
-use super::rows::ServedAt;
+use super::rows::{Delivery, ServedAt};
 use super::share::Share;
 use super::tenant_queue::BegunId;
+use super::upcoming::{Lane, Upcoming, in_turns};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::multiset::Multiset;
 use crate::state::queues::types::Tenant;
@@ -175,6 +177,21 @@ impl Shares {
         };
         let other = other.map(|next| Offer::new(next, leased - self.totals.leased, self.others_last_served));
         sets.iter().filter_map(BTreeSet::first).chain(&other).min().map(|offer| offer.id)
+    }
+
+    /// Like `next`, for `Deliveries::upcoming`. `other.served` counts all leases of the group.
+    pub(super) fn upcoming<'a>(
+        &'a self,
+        other: Lane<'a>,
+        row_of: impl Fn(u64) -> Option<&'a Delivery> + Copy + 'a,
+    ) -> Upcoming<'a> {
+        let tenants = self.totals.offers[0].iter().filter_map(move |offer| {
+            let share = self.by_name.get(row_of(offer.id)?.tenant.as_ref()?)?;
+            let max_leased = share.throttle().max_leased.map_or(usize::MAX, |max| max as usize);
+            let messages = share.upcoming(row_of).take(max_leased.saturating_sub(share.leased()));
+            Some(Lane { served: offer.leased, messages: Box::new(messages) })
+        });
+        in_turns(Lane { served: other.served - self.totals.leased, ..other }, tenants)
     }
 
     /// Changes the share of a tenant, and creates it if necessary.

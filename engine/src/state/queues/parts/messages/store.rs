@@ -21,39 +21,40 @@
 //!   is wrong, then `take_damage` reports it, and the engine stops without sending the results of
 //!   the present `Engine::step`.
 
+mod reads;
+
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use core::cell::{Cell, RefCell};
 use core::ops::Bound::{Excluded, Included, Unbounded};
+use core::ops::Range;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::snapshot_chunks::{self, FRAME, MESSAGES, MessageChunk};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use super::pages::FileNumber;
 use super::rows::Message;
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
-use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::deliberate_bugs::ActiveBug;
 use crate::deque_map::DequeMap;
 use crate::state::ordered_table::{Rows, take_row};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
+use reads::Reads;
 
 /// A chunk of a message file is complete when its messages have at least this many bytes.
 const CHUNK_BYTES: usize = 256 << 10;
-/// When consumers have read half of a chunk, this many of the next chunks are loaded in advance.
-const READ_AHEAD_CHUNKS: usize = 4;
 /// The approximate memory of a message besides its body, in bytes.
 const MEMORY_OVERHEAD_BYTES: usize = 128;
 /// The size of a buffer that the bodies of new messages share.
 const BUFFER_BYTES: usize = 64 << 10;
 /// The limit for all shared buffers is twice the memory of the messages, plus this size.
 const SPARE_BUFFER_BYTES: usize = 1 << 20;
-/// The number of a message file. Each shard numbers its own files.
-pub type FileNumber = u64;
 
 /// The place of a chunk (a part of a message file) on the disk of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -285,11 +286,15 @@ impl Chunk {
         self.rows[at].is_live().then_some(at)
     }
 
+    /// The place of a message with its ID in the payload.
+    fn row_range(&self, at: usize) -> Range<usize> {
+        let end = self.rows.get(at + 1).map_or(self.mapped.payload.len(), |next| next.offset as usize);
+        self.rows[at].offset as usize..end
+    }
+
     /// The bytes of a message with its ID, as they are encoded in the file.
     fn row(&self, at: usize) -> &[u8] {
-        let payload = &self.mapped.payload;
-        let end = self.rows.get(at + 1).map_or(payload.len(), |next| next.offset as usize);
-        &payload[self.rows[at].offset as usize..end]
+        &self.mapped.payload[self.row_range(at)]
     }
 
     /// The positions of the messages that are not deleted.
@@ -405,11 +410,7 @@ tables! {
             chunks: Chunks,
         }
         local {
-            /// A file in which a message had a wrong hash, until `take_damage` reports it.
-            damaged: Cell<Option<FileNumber>>,
-            /// The chunks that consumers will probably read next.
-            read_ahead: RefCell<Vec<Bytes>>,
-            newest_read_file: Cell<FileNumber>,
+            reads: RefCell<Reads>,
             bug: ActiveBug,
         }
     }
@@ -449,50 +450,6 @@ impl MessageStore {
     pub(crate) fn payload_bytes(&self, id: u64) -> Option<u32> {
         let in_memory = self.memory.rows.get(&id).map(|row| row.message.payload_bytes());
         in_memory.or_else(|| self.chunks.find(id).map(|(chunk, at)| chunk.rows[at].payload_bytes))
-    }
-
-    /// Returns a copy of a message, which shares no memory with a file.
-    ///
-    /// If the file is damaged, the copy is wrong. No client receives it, because the engine stops
-    /// without sending the results of the present `Engine::step`.
-    pub(crate) fn get(&self, id: u64) -> Option<Message> {
-        if let Some(row) = self.memory.rows.get(&id) {
-            return Some(row.message.clone());
-        }
-        let (chunk, at) = self.chunks.find(id)?;
-        self.newest_read_file.update(|newest| newest.max(chunk.mapped.place.file));
-        if chunk.reads.replace(chunk.reads.get() + 1) % chunk.rows.len() == chunk.rows.len() / 2 {
-            let next = self.chunks.rows.range(id + 1..).take(READ_AHEAD_CHUNKS);
-            self.read_ahead.borrow_mut().extend(next.map(|(_, chunk)| chunk.mapped.payload.clone()));
-        }
-        let mut copy = Bytes::copy_from_slice(chunk.row(at));
-        let is_intact = hash_of(&copy) == chunk.rows[at].hash || self.bug.is(Bug::PayloadsUnchecked);
-        let message = take_row::<u64, Message>(&mut copy).ok().filter(|_| is_intact);
-        if message.is_none() {
-            self.damaged.set(Some(chunk.mapped.place.file));
-        }
-        Some(
-            message.map_or_else(
-                || Message { topic: 0, options: None, body: Bytes::new() },
-                |(_, message)| message,
-            ),
-        )
-    }
-
-    /// The highest number of a file from which a message was read; 0 if there is none.
-    pub(crate) fn newest_read_file(&self) -> FileNumber {
-        self.newest_read_file.get()
-    }
-
-    /// Returns the chunks that consumers will probably read next.
-    pub(crate) fn take_read_ahead(&mut self) -> Vec<Bytes> {
-        self.read_ahead.take()
-    }
-
-    /// Returns a file in which a read has found a damaged message, if there is one. Each damage is
-    /// reported only once.
-    pub(crate) fn take_damage(&mut self) -> Option<FileNumber> {
-        self.damaged.take()
     }
 
     /// The approximate memory of the messages that are not in files, in bytes.
@@ -611,32 +568,34 @@ impl MessageStore {
         total_bytes - live_bytes > max + live_bytes
     }
 
-    /// Moves the messages of one chunk back to memory. The chunk is in the file with the largest
-    /// part of deleted messages. Further calls move the other chunks of this file, and then the
-    /// file can be removed. Does nothing and returns false unless `has_garbage`.
-    pub(crate) fn reclaim(&mut self, garbage_max: u64) -> bool {
+    /// If `has_garbage`: the ID by which `reclaim` finds a chunk of the file with the largest part
+    /// of deleted messages. When all its chunks are reclaimed, this file can be removed.
+    pub(crate) fn next_reclaimed(&self, garbage_max: u64) -> Option<u64> {
         if !self.has_garbage(garbage_max) {
-            return false;
+            return None;
         }
-        let files = &self.chunks.files;
-        let emptiest = files.iter().min_by_key(|(_, file)| file.live * 1024 / file.total.max(1));
-        let Some((&file, _)) = emptiest else { return true };
-        let first = self
-            .chunks
-            .rows
-            .range(..)
-            .find(|(_, chunk)| chunk.mapped.place.file == file)
-            .map(|(&first, _)| first);
-        let chunk = first.and_then(|first| self.chunks.remove(first)).expect("the file has a chunk");
+        let (&file, _) =
+            self.chunks.files.iter().min_by_key(|(_, file)| file.live * 1024 / file.total.max(1))?;
+        self.chunks.rows.range(..).find(|(_, chunk)| chunk.mapped.place.file == file).map(|(&first, _)| first)
+    }
+
+    /// The IDs of the messages that `reclaim` reads.
+    pub(crate) fn ids_in_chunk(&self, first: u64) -> Vec<u64> {
+        let chunk = self.chunks.rows.get(&first);
+        chunk.into_iter().flat_map(|chunk| chunk.live_rows().map(|at| chunk.rows[at].id)).collect()
+    }
+
+    /// Moves the messages of a chunk back to memory.
+    pub(crate) fn reclaim(&mut self, first: u64) {
+        let Some(chunk) = self.chunks.remove(first) else { return };
         for at in chunk.live_rows() {
             let mut copy = Bytes::copy_from_slice(chunk.row(at));
             let is_intact = hash_of(&copy) == chunk.rows[at].hash;
             match take_row::<u64, Message>(&mut copy) {
                 Ok((id, message)) if is_intact => self.insert(id, message),
-                _ => self.damaged.set(Some(file)),
+                _ => self.reads.get_mut().damaged = Some(chunk.mapped.place.file),
             }
         }
-        true
     }
 
     /// The message files that contain messages which are not deleted.

@@ -89,6 +89,10 @@ impl Topics {
         !self.deleted.is_empty() || !self.interrupted.is_empty()
     }
 
+    pub(crate) fn interrupted(&self) -> impl Iterator<Item = GroupNumber> {
+        self.interrupted.iter().copied()
+    }
+
     pub(crate) fn insert_group(&mut self, number: GroupNumber, group: Group, main: &DequeSet<u64>) {
         // The last arm visits each message after the cursor. There are many only if GROUPADD FROM
         // START follows a PURGE whose messages are still stored.

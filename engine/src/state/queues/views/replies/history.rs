@@ -87,6 +87,8 @@ impl View<'_> {
         let text = op.filter.text.as_ref().map(|text| TextSearch::new(text, level));
         let examined_max = if op.job.is_some() || op.name.is_some() { EXAMINED_MAX } else { SCANNED_MAX };
         let (mut events, mut bytes, mut read_bytes) = (Vec::new(), 0, 0);
+        // Without a text, an event that is not loaded yet will most probably belong to the page.
+        let mut unread = 0;
         for (examined, (id, may_match)) in self.history.events(history).candidates(op, since).enumerate() {
             if examined == examined_max {
                 return (id, events);
@@ -94,11 +96,16 @@ impl View<'_> {
             if !may_match {
                 continue;
             }
-            if events.len() == op.count as usize || bytes >= PAGE_BYTES || read_bytes >= READ_BYTES_MAX {
+            let is_full = events.len() + unread == op.count as usize || bytes >= PAGE_BYTES;
+            let has_searched_enough = text.is_some() && self.messages.store().has_searched_enough();
+            if is_full || has_searched_enough || read_bytes >= READ_BYTES_MAX {
                 return (id, events);
             }
             read_bytes += MESSAGE_BYTES + self.messages.payload_bytes(id).unwrap_or(0) as usize;
-            let Some(mut event) = self.read_event(id) else { continue };
+            let Some(mut event) = self.read_event(id) else {
+                unread += usize::from(text.is_none());
+                continue;
+            };
             hide_dead_letter(&mut event, op);
             if has_labels(&event, op)
                 && text.as_ref().is_none_or(|text| has_text(&event, text, &mut read_bytes))

@@ -33,6 +33,7 @@ struct Search {
     key: Option<MessageKey>,
     text: Option<TextSearch>,
     read_bytes: usize,
+    has_read_enough: bool,
 }
 
 impl Search {
@@ -42,7 +43,7 @@ impl Search {
             tenant: filter.tenant.as_deref().map(Tenant::new),
             key: filter.key.as_deref().map(MessageKey::new),
             text: filter.text.as_ref().map(|text| TextSearch::new(text, level)),
-            read_bytes: 0,
+            ..Self::default()
         }
     }
 
@@ -86,8 +87,7 @@ impl View<'_> {
         let (mut jobs, mut cursor, mut bytes) = (Vec::new(), next(&search, op.from), 0);
         let groups_per_message = sources.len().max(self.group_count(&op.topic)).max(1);
         for _ in 0..EXAMINED_MAX / groups_per_message {
-            let has_room =
-                jobs.len() < op.count as usize && bytes < PAGE_BYTES && search.read_bytes < READ_BYTES_MAX;
+            let has_room = jobs.len() < op.count as usize && bytes < PAGE_BYTES && !search.has_read_enough;
             let Some(id) = cursor.filter(|_| has_room) else { break };
             let mut groups =
                 self.locate(&op.topic, named, id).map(|message| self.in_groups(message)).unwrap_or_default();
@@ -102,6 +102,7 @@ impl View<'_> {
                 bytes += job.weight().max(self.messages.payload_bytes(id).unwrap_or(0) as usize / 16);
                 jobs.push(job);
             }
+            search.has_read_enough |= search.read_bytes >= READ_BYTES_MAX;
             cursor = next(&search, id + 1);
         }
         let cursor = cursor.map_or_else(|| "0".into(), |next| format!("{next}-{last}"));
@@ -121,7 +122,8 @@ impl View<'_> {
             return true;
         }
         let Some(message) = self.messages.get(id) else { return false };
-        search.read_bytes += MESSAGE_BYTES + message.payload_bytes() as usize;
+        search.read_bytes += MESSAGE_BYTES + self.messages.payload_bytes(id).unwrap_or(0) as usize;
+        search.has_read_enough = self.messages.store().has_searched_enough();
         let reasons = groups.iter().filter_map(|group| group.reason.as_ref()).chain(message.reason());
         let mut texts = reasons.map(|reason| &reason.text).chain([&message.body]);
         search.accepts(&message.first_order()) && texts.any(|text| search.is_found_in(text))

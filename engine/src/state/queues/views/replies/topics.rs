@@ -188,12 +188,11 @@ impl View<'_> {
         let mut bytes = 0;
         let mut messages = Vec::new();
         for id in ids.into_iter().take(op.count as usize) {
-            let Some(message) = self.messages.get(id) else { continue };
-            bytes += message.payload_bytes() as usize;
+            bytes += self.messages.payload_bytes(id).unwrap_or(0) as usize;
             if bytes > VALUES_MAX && !messages.is_empty() {
                 break;
             }
-            messages.push(describe(id, &message));
+            messages.extend(self.messages.get(id).map(|message| describe(id, &message)));
         }
         Reply::Array(messages)
     }

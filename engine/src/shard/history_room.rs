@@ -1,0 +1,88 @@
+//! How much the histories of a node must give up, and for which node they do so.
+//!
+//! Events go as soon as a resource has less than its margin left, but only if they take enough to
+//! end the shortage. Otherwise the histories stop growing when a quarter of the margin is left.
+
+use super::room::signed;
+
+/// What a node has left of one resource, and what its histories take of it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct HistoryRoom {
+    pub spare_bytes: i64,
+    pub margin_bytes: i64,
+    pub history_bytes: u64,
+}
+
+impl HistoryRoom {
+    pub(crate) const AMPLE: Self = Self { spare_bytes: i64::MAX, margin_bytes: 0, history_bytes: 0 };
+
+    /// `spare_bytes` is the space before the reserve, with what the node is about to free.
+    pub(crate) fn of_disk(spare_bytes: i64, reserve_bytes: u64, history_bytes: u64) -> Self {
+        Self { spare_bytes, margin_bytes: signed(reserve_bytes / 2), history_bytes }
+    }
+
+    /// A small history stays, because the shortage would be back at once.
+    fn droppable_bytes(self) -> i64 {
+        (signed(self.history_bytes) - self.margin_bytes / 4).max(0)
+    }
+
+    /// Returns true if a write of `needed_bytes` fits when the histories have given way.
+    fn can_fit(self, needed_bytes: i64) -> bool {
+        self.spare_bytes.saturating_add(self.droppable_bytes()) > needed_bytes
+    }
+
+    /// What the histories must give up, so that the margin stays after a write of `needed_bytes`.
+    pub(super) fn dropped_bytes(self, needed_bytes: i64) -> i64 {
+        let missing_bytes = self.margin_bytes.saturating_add(needed_bytes).saturating_sub(self.spare_bytes);
+        if self.can_fit(needed_bytes) { missing_bytes.clamp(0, self.droppable_bytes()) } else { 0 }
+    }
+
+    /// Returns true if there are events to drop, and the resource is not full without them.
+    pub(crate) fn can_make_room(self) -> bool {
+        self.droppable_bytes() > 0 && self.can_fit(0)
+    }
+
+    pub(super) fn stops_growth(self) -> bool {
+        self.spare_bytes < self.margin_bytes / 4
+    }
+
+    /// The fullest of the `replicas` that events can help. `self` is the room of the disks that the
+    /// shard needs for a commit, which counts even if they cannot.
+    pub(crate) fn or_fuller(self, replicas: impl Iterator<Item = Self>) -> Self {
+        let helped = replicas.filter(|room| room.can_fit(0));
+        helped
+            .fold(self, |fullest, room| if room.spare_bytes <= fullest.spare_bytes { room } else { fullest })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn disk(spare_bytes: i64, history_bytes: u64) -> HistoryRoom {
+        HistoryRoom::of_disk(spare_bytes, 80, history_bytes)
+    }
+
+    #[test]
+    fn events_restore_the_margin() {
+        assert_eq!(disk(40, 500).dropped_bytes(0), 0);
+        assert_eq!(disk(25, 500).dropped_bytes(0), 15);
+        assert_eq!(disk(25, 500).dropped_bytes(100), 115);
+        assert_eq!(disk(-20, 50).dropped_bytes(0), 40, "a quarter of the margin stays");
+    }
+
+    #[test]
+    fn events_stay_if_they_cannot_end_the_shortage() {
+        assert_eq!(disk(-40, 50).dropped_bytes(0), 0);
+        assert_eq!(disk(5, 8).dropped_bytes(0), 0);
+        assert!(disk(5, 8).stops_growth() && !disk(10, 8).stops_growth());
+    }
+
+    #[test]
+    fn the_fullest_replica_counts_unless_other_data_has_filled_it() {
+        let (majority, small, filled) = (disk(130, 90), disk(30, 90), disk(-500, 90));
+        assert_eq!(majority.or_fuller([majority, small, filled].into_iter()), small);
+        assert_eq!(majority.or_fuller([majority, filled].into_iter()), majority);
+        assert_eq!(filled.or_fuller([majority, filled, filled].into_iter()), filled);
+    }
+}
