@@ -120,6 +120,8 @@ wire_struct! {
         /// By how much the free space will grow when the node has removed the files that it can
         /// give up, and has fetched its snapshots. It is negative if those need more.
         pub expected_bytes: i64,
+        /// What the node will write before its next snapshots free space.
+        pub growth_bytes: u64,
         /// The disk space of the histories in all replicas on the node.
         pub history_bytes: u64,
     }

@@ -28,6 +28,8 @@ pub(super) const APPEND_BYTES: u64 = 512 << 10;
 const PROBE_BYTES_MAX: usize = 1 << 10;
 /// The largest window, as a multiple of the smallest.
 const GROWTH_MAX: usize = 32;
+/// A window takes at most this part of the free memory, because both nodes hold its entries.
+const FREE_MEMORY_PARTS: u64 = 8;
 /// Longer than the target for proposals, so that a follower with a slow disk keeps up.
 const TARGET_LATENCY_US: u64 = 300_000;
 
@@ -85,6 +87,7 @@ impl Follower {
 pub(super) struct Appends {
     /// The smallest window.
     pub(super) window_bytes: usize,
+    pub(super) free_memory_bytes: u64,
     term: Term,
     /// The followers that accept appends.
     followers: BTreeMap<u64, Follower>,
@@ -101,7 +104,13 @@ pub(super) enum Answer {
 
 impl Appends {
     pub(super) fn new() -> Self {
-        Self { window_bytes: WINDOW_BYTES_MIN, term: 0, followers: BTreeMap::new(), has_news: false }
+        Self {
+            window_bytes: WINDOW_BYTES_MIN,
+            free_memory_bytes: u64::MAX,
+            term: 0,
+            followers: BTreeMap::new(),
+            has_news: false,
+        }
     }
 
     /// Called after the `raft` crate has processed a response.
@@ -121,6 +130,8 @@ impl Appends {
         if progress.state != ProgressState::Replicate {
             *follower = Follower::new(self.window_bytes);
         }
+        let affordable = usize::try_from(self.free_memory_bytes / FREE_MEMORY_PARTS).unwrap_or(usize::MAX);
+        follower.window.set_max(affordable.clamp(2 * self.window_bytes, GROWTH_MAX * self.window_bytes));
         match answer {
             Answer::Heartbeat => follower.needs_check = !follower.window.has_room(),
             // The crate ignores a successful probe that has told it nothing new.

@@ -37,6 +37,44 @@ pub(super) fn gain_of_fetch(unfetched_bytes: u64, replaced_bytes: u64, reserve_b
     signed(replaced_bytes.min(reserve_bytes)) - signed(unfetched_bytes)
 }
 
+/// The space that a node needs until its next snapshots free some: the rest of the log up to
+/// `log_max_bytes`, and the events of the same jobs. Files of dropped events stay until then too.
+fn growth_until_snapshot(log_bytes: u64, log_max_bytes: u64, reserve_bytes: u64) -> u64 {
+    let log_growth = log_max_bytes.saturating_sub(log_bytes);
+    log_growth + log_growth.min(reserve_bytes)
+}
+
+/// The server removes a replaced snapshot, and measures the disk again, within this time.
+const REMOVAL_US: u64 = 1_000_000;
+
+/// A replaced snapshot counts as free space until its removal is measured. Otherwise the disk would
+/// need room for three snapshots in that moment.
+#[derive(Debug, Default)]
+struct Removals {
+    /// The last sum of `Shard::replaced_snapshot_bytes`.
+    replaced_bytes: u64,
+    pending_bytes: u64,
+    free_before_bytes: u64,
+    until_us: u64,
+}
+
+impl Removals {
+    /// Returns the bytes that are about to become free.
+    fn update(&mut self, now: u64, replaced_bytes: u64, free_bytes: u64) -> u64 {
+        if replaced_bytes > self.replaced_bytes {
+            self.pending_bytes = replaced_bytes - self.replaced_bytes;
+            self.free_before_bytes = free_bytes;
+            self.until_us = now + REMOVAL_US;
+        }
+        self.replaced_bytes = replaced_bytes;
+        if now >= self.until_us || free_bytes.saturating_sub(self.free_before_bytes) > self.pending_bytes / 2
+        {
+            self.pending_bytes = 0;
+        }
+        self.pending_bytes
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct DiskSpace {
     free_bytes: u64,
@@ -48,6 +86,7 @@ pub(super) struct DiskSpace {
     /// while the disk is full. They arrive faster than the server measures the disk.
     credit_bytes: u64,
     journal: JournalSize,
+    removals: Removals,
 }
 
 impl DiskSpace {
@@ -59,6 +98,7 @@ impl DiskSpace {
             spare_bytes: i64::MAX,
             credit_bytes: u64::MAX,
             journal: JournalSize::default(),
+            removals: Removals::default(),
         }
     }
 
@@ -73,6 +113,11 @@ impl DiskSpace {
     /// The log that this node keeps only for other nodes.
     pub(super) fn kept_log_bytes(&self) -> u64 {
         self.journal.kept_bytes
+    }
+
+    /// `log_max_bytes` is the size of the log at which a snapshot is due.
+    pub(super) fn growth_until_snapshot(&self, log_max_bytes: u64) -> u64 {
+        growth_until_snapshot(self.journal.bytes - self.journal.kept_bytes, log_max_bytes, self.reserve_bytes)
     }
 
     /// `data_bytes` is the disk space of the state of all replicas.
@@ -136,7 +181,10 @@ impl DiskSpace {
     }
 
     /// Decides whether the disk is full, and logs a change.
-    pub(super) fn update(&mut self, shards: &LocalShards, fx: &mut Effects) {
+    pub(super) fn update(&mut self, now: u64, shards: &LocalShards, fx: &mut Effects) {
+        let replaced_bytes = shards.values().map(Shard::replaced_snapshot_bytes).sum();
+        let free_bytes =
+            self.free_bytes.saturating_add(self.removals.update(now, replaced_bytes, self.free_bytes));
         let snapshot = shards.values().map(Shard::unwritten_snapshot_bytes).max().unwrap_or(0);
         let accepted: u64 = shards.values().map(Shard::accepted_bytes).sum();
         // The margin keeps a full disk from changing its state with every write. A small disk may
@@ -145,8 +193,8 @@ impl DiskSpace {
         let margin =
             if self.is_full { stored.clamp(self.floor_bytes(), self.reserve_bytes / 5 * 2) } else { 0 };
         let needed = self.reserve_bytes + margin + snapshot + accepted;
-        self.spare_bytes = signed(self.free_bytes) - signed(self.reserve_bytes + snapshot + accepted);
-        let is_full = self.free_bytes < needed;
+        self.spare_bytes = signed(free_bytes) - signed(self.reserve_bytes + snapshot + accepted);
+        let is_full = free_bytes < needed;
         match (core::mem::replace(&mut self.is_full, is_full), is_full) {
             (false, true) => {
                 let line = format!(
@@ -185,6 +233,23 @@ mod tests {
         assert!(!ignores_entries(true, -20, 80, 31));
         assert!(ignores_entries(true, -20, 80, 30));
         assert!(ignores_entries(true, -40, 80, 500));
+    }
+
+    #[test]
+    fn a_replaced_snapshot_counts_as_free_until_its_removal_is_measured() {
+        let mut removals = Removals::default();
+        assert_eq!(removals.update(0, 500, 100), 500);
+        assert_eq!(removals.update(20_000, 500, 90), 500);
+        assert_eq!(removals.update(40_000, 500, 580), 0);
+        assert_eq!(removals.update(60_000, 1000, 100), 500);
+        assert_eq!(removals.update(60_000 + REMOVAL_US, 1000, 100), 0, "another file may have kept it");
+    }
+
+    #[test]
+    fn the_log_and_the_events_grow_until_the_next_snapshot() {
+        assert_eq!(growth_until_snapshot(0, 16, 80), 32);
+        assert_eq!(growth_until_snapshot(100, 1000, 80), 980);
+        assert_eq!(growth_until_snapshot(32, 16, 80), 0);
     }
 
     #[test]

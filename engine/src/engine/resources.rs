@@ -26,12 +26,14 @@ use quorate_protocol::resources::{
 };
 use quorate_protocol::wire::Added;
 
+use super::config::Config;
 use super::disk_space::{DiskSpace, gain_of_fetch, ignores_entries};
 use super::eviction_outlook::{EvictionOutlook, eviction_helps};
 use super::local_shards::{LocalShards, nodes_of};
 use super::peer_reports::PeerReports;
 use super::reported_memory::{ReportedMemory, allocated_bytes};
 use super::shared_settings::MemberSettings;
+use super::snapshot_scheduler::log_max_bytes;
 use crate::consensus::SNAPSHOT;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, Side};
@@ -62,8 +64,10 @@ struct NodeState {
 impl NodeState {
     /// `None` if the node does not report.
     fn history_room(&self, reserve_bytes: u64) -> Option<HistoryRoom> {
-        let HistoryDiskReport { expected_bytes, history_bytes } = self.history_disk;
-        Some(HistoryRoom::of_disk(self.disk?.1.saturating_add(expected_bytes), reserve_bytes, history_bytes))
+        let HistoryDiskReport { expected_bytes, growth_bytes, history_bytes } = self.history_disk;
+        let room =
+            HistoryRoom::of_disk(self.disk?.1.saturating_add(expected_bytes), reserve_bytes, history_bytes);
+        Some(HistoryRoom { growth_bytes: signed(growth_bytes), ..room })
     }
 }
 
@@ -73,6 +77,7 @@ struct Totals {
     step_bytes: u64,
     histories: HistorySize,
     stored_bytes: u64,
+    snapshot_bytes: u64,
     /// See `HistoryDiskReport::expected_bytes`.
     expected_disk_bytes: i64,
 }
@@ -88,6 +93,7 @@ pub(super) struct Resources {
     memory_full_at_us: Option<u64>,
     outlook: EvictionOutlook,
     totals: Totals,
+    log_floor_bytes: u64,
     bug: ActiveBug,
     /// What this node has reported last.
     reported: Option<NodeState>,
@@ -96,16 +102,17 @@ pub(super) struct Resources {
 }
 
 impl Resources {
-    pub(super) fn new(me: NodeId, disk_reserve_bytes: u64, bug: ActiveBug) -> Self {
+    pub(super) fn new(me: NodeId, config: &Config) -> Self {
         Self {
             me,
-            disk: DiskSpace::new(disk_reserve_bytes),
+            disk: DiskSpace::new(config.disk_reserve),
             memory: NodeMemory::UNLIMITED,
             reported_memory: ReportedMemory::new(),
             memory_full_at_us: None,
             outlook: EvictionOutlook::default(),
             totals: Totals::default(),
-            bug,
+            log_floor_bytes: config.log_floor,
+            bug: config.bug,
             reported: None,
             reports: BTreeMap::new(),
         }
@@ -162,6 +169,9 @@ impl Resources {
     fn history_disk(&self) -> HistoryDiskReport {
         HistoryDiskReport {
             expected_bytes: self.totals.expected_disk_bytes,
+            growth_bytes: self
+                .disk
+                .growth_until_snapshot(log_max_bytes(self.log_floor_bytes, self.totals.snapshot_bytes)),
             history_bytes: self.totals.histories.disk_bytes,
         }
     }
@@ -246,7 +256,7 @@ impl Resources {
         shards: &mut LocalShards,
         fx: &mut Effects,
     ) {
-        self.disk.update(shards, fx);
+        self.disk.update(now, shards, fx);
         self.reported_memory.update(now, self.memory, shards);
         self.outlook.update(now, shards, settings.key_limit().evictable);
         self.totals = Totals { expected_disk_bytes: signed(self.disk.kept_log_bytes()), ..Totals::default() };
@@ -256,6 +266,7 @@ impl Resources {
             self.totals.histories.memory_bytes += size.memory_bytes;
             self.totals.histories.disk_bytes += size.disk_bytes;
             let footprint = shard.footprint();
+            self.totals.snapshot_bytes += shard.snapshot_size();
             self.totals.stored_bytes += footprint.stored_bytes;
             self.totals.expected_disk_bytes += signed(footprint.deleted_bytes());
             if shard.has_second_state() {

@@ -30,6 +30,11 @@ const DELAYED_LOG_MIN_BYTES: u64 = 1 << 30;
 /// A shard writes a snapshot this long after much of its data was deleted.
 const SHRINK_DELAY_US: u64 = 4_000_000;
 
+/// The size of the log at which a snapshot is due, while the disk has space.
+pub(super) fn log_max_bytes(floor_bytes: u64, snapshot_bytes: u64) -> u64 {
+    floor_bytes + snapshot_bytes / 2
+}
+
 pub(super) struct SnapshotScheduler {
     floor_bytes: u64,
     shard_count: u16,
@@ -129,7 +134,7 @@ impl SnapshotScheduler {
         // then be deleted.
         let has_space = !disk.is_full();
         let bound = if has_space {
-            floor + live / 2
+            log_max_bytes(floor, live)
         } else if disk.spare_bytes() > -signed(disk.reserve_bytes() / 4) {
             (live / 2).clamp(floor / 16, floor)
         } else {

@@ -18,6 +18,7 @@ use super::leader::ConnKey;
 use crate::consensus::APPLY_BYTES;
 use crate::deliberate_bugs::Bug;
 use crate::journal::{COMMANDS, Entry};
+use crate::shard_time::TICK;
 use crate::state::command_batch::BatchReader;
 use crate::state::outcome::Audience;
 use crate::state::queues::{FileSlice, ReadForecast};
@@ -26,8 +27,9 @@ use crate::state::work_budget::WorkBudget;
 const COLD_READS_MAX: usize = 16;
 /// What a cold read counts toward the `APPLY_BYTES` of a turn.
 pub(super) const COLD_READ_BYTES: usize = APPLY_BYTES / COLD_READS_MAX;
-/// A loaded page counts as cold again after one to two of these periods.
-const PAGE_PERIOD_US: u64 = 1_000_000;
+/// A loaded page counts as cold again after one to two of these periods. It is short, because a
+/// node near its memory limit has only some MiB of page cache.
+const PAGE_PERIOD_US: u64 = 2 * TICK;
 
 /// Parts of message files that the server loads from the disk (`Effect::LoadPages`).
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -10,15 +10,22 @@ use super::room::signed;
 pub(crate) struct HistoryRoom {
     pub spare_bytes: i64,
     pub margin_bytes: i64,
+    /// What the node will need beside the margin, before dropped events free anything.
+    pub growth_bytes: i64,
     pub history_bytes: u64,
 }
 
 impl HistoryRoom {
-    pub(crate) const AMPLE: Self = Self { spare_bytes: i64::MAX, margin_bytes: 0, history_bytes: 0 };
+    pub(crate) const AMPLE: Self =
+        Self { spare_bytes: i64::MAX, margin_bytes: 0, growth_bytes: 0, history_bytes: 0 };
 
     /// `spare_bytes` is the space before the reserve, with what the node is about to free.
     pub(crate) fn of_disk(spare_bytes: i64, reserve_bytes: u64, history_bytes: u64) -> Self {
-        Self { spare_bytes, margin_bytes: signed(reserve_bytes / 2), history_bytes }
+        Self { spare_bytes, margin_bytes: signed(reserve_bytes / 2), growth_bytes: 0, history_bytes }
+    }
+
+    fn lowest_bytes(self) -> i64 {
+        self.spare_bytes.saturating_sub(self.growth_bytes)
     }
 
     /// A small history stays, because the shortage would be back at once.
@@ -33,7 +40,8 @@ impl HistoryRoom {
 
     /// What the histories must give up, so that the margin stays after a write of `needed_bytes`.
     pub(super) fn dropped_bytes(self, needed_bytes: i64) -> i64 {
-        let missing_bytes = self.margin_bytes.saturating_add(needed_bytes).saturating_sub(self.spare_bytes);
+        let missing_bytes =
+            self.margin_bytes.saturating_add(needed_bytes).saturating_sub(self.lowest_bytes());
         if self.can_fit(needed_bytes) { missing_bytes.clamp(0, self.droppable_bytes()) } else { 0 }
     }
 
@@ -43,15 +51,17 @@ impl HistoryRoom {
     }
 
     pub(super) fn stops_growth(self) -> bool {
-        self.spare_bytes < self.margin_bytes / 4
+        self.lowest_bytes() < self.margin_bytes / 4
     }
 
     /// The fullest of the `replicas` that events can help. `self` is the room of the disks that the
     /// shard needs for a commit, which counts even if they cannot.
     pub(crate) fn or_fuller(self, replicas: impl Iterator<Item = Self>) -> Self {
         let helped = replicas.filter(|room| room.can_fit(0));
-        helped
-            .fold(self, |fullest, room| if room.spare_bytes <= fullest.spare_bytes { room } else { fullest })
+        helped.fold(
+            self,
+            |fullest, room| if room.lowest_bytes() <= fullest.lowest_bytes() { room } else { fullest },
+        )
     }
 }
 
@@ -68,6 +78,7 @@ mod tests {
         assert_eq!(disk(40, 500).dropped_bytes(0), 0);
         assert_eq!(disk(25, 500).dropped_bytes(0), 15);
         assert_eq!(disk(25, 500).dropped_bytes(100), 115);
+        assert_eq!(HistoryRoom { growth_bytes: 32, ..disk(60, 500) }.dropped_bytes(0), 12);
         assert_eq!(disk(-20, 50).dropped_bytes(0), 40, "a quarter of the margin stays");
     }
 

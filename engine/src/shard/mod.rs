@@ -349,6 +349,7 @@ impl Shard {
     }
 
     pub(crate) fn set_resources(&mut self, resources: ShardResources) {
+        self.consensus.set_free_memory(resources.memory.free_bytes);
         let had_room_for_log = core::mem::replace(&mut self.resources, resources).has_room_for_log;
         if had_room_for_log && !resources.has_room_for_log {
             self.compact();

@@ -30,6 +30,8 @@ pub(crate) struct SnapshotReport {
 #[derive(Default)]
 pub(super) struct NewestSnapshot {
     file_bytes: u64,
+    /// The size of all snapshot files that this replica has replaced.
+    replaced_bytes: u64,
     time_ms: u64,
     /// The node's counter of written log bytes when the first entry after the snapshot was written.
     /// The older this entry, the sooner a new snapshot is due.
@@ -45,7 +47,7 @@ pub(super) struct NewestSnapshot {
 
 impl NewestSnapshot {
     pub(super) fn replace(&mut self, file_bytes: u64, time_ms: u64, oldest_entry: Option<u64>) {
-        self.file_bytes = file_bytes;
+        self.replaced_bytes += core::mem::replace(&mut self.file_bytes, file_bytes);
         self.time_ms = time_ms;
         self.oldest_entry = oldest_entry;
         self.copied_us = None;
@@ -53,6 +55,10 @@ impl NewestSnapshot {
 
     pub(super) fn file_bytes(&self) -> u64 {
         self.file_bytes
+    }
+
+    pub(super) fn replaced_bytes(&self) -> u64 {
+        self.replaced_bytes
     }
 
     pub(super) fn report(&self, at: (Index, Term), message_bytes: u64) -> Option<SnapshotReport> {

@@ -41,6 +41,12 @@ impl Shard {
         self.newest.file_bytes()
     }
 
+    /// A sum that rises by the size of each snapshot file just before it is removed.
+    #[must_use]
+    pub(crate) fn replaced_snapshot_bytes(&self) -> u64 {
+        self.newest.replaced_bytes()
+    }
+
     #[must_use]
     pub(crate) fn snapshot_report(&self) -> Option<SnapshotReport> {
         self.newest.report(self.record.snapshot(), self.message_files.snapshot_bytes())

@@ -170,3 +170,34 @@ fn removed_files_that_reappear_are_removed_again() {
     disk.start().unwrap();
     assert_eq!(segments(&back), segments(&disk));
 }
+
+#[test]
+fn entries_that_are_kept_for_another_replica_outlast_a_snapshot_and_a_start() {
+    let mut disk = Disk::founded(1);
+    let (_, mut journal) = disk.start().unwrap();
+    // A second leader replaces the entries from 201 on.
+    for (term, indexes) in [(1, 1..=250), (2, 201..=500)] {
+        let entries = indexes.map(|index| numbered(term, index, COMMANDS)).collect();
+        disk.perform(&plan(&mut journal, at(row(term, 1), entries)));
+    }
+    let read = |journal: &Journal, disk: &Disk, index| {
+        let place = journal.locate(ShardId(0), index)?;
+        let File::Segment(number) = place.file() else { panic!("entries are in segments") };
+        place.read(&disk.contents().segments[&number]).first().map(|entry| (entry.index, entry.term))
+    };
+    disk.snapshot(ShardId(0), 490);
+    let replaced = at(ReplicaRecord { snapshot: (490, 2), ..row(2, 1) }, Vec::new());
+    disk.perform(&plan(&mut journal, Persist { kept_after: vec![(ShardId(0), 150)], ..replaced.clone() }));
+    assert_eq!([150, 151].map(|index| read(&journal, &disk, index)), [None, Some((151, 1))]);
+    assert!(journal.take_size().is_some_and(|size| size.kept_bytes >= 3 * SEGMENT_BYTES));
+
+    let (recovered, mut journal) = disk.start().unwrap();
+    assert!(matches!(recovered.kept_terms[&ShardId(0)][..], [(2..=150, 1), (201, 2)]));
+    assert_eq!(recovered.entries[&ShardId(0)].len(), 10);
+    assert_eq!([200, 201].map(|index| read(&journal, &disk, index)), [Some((200, 1)), Some((201, 2))]);
+
+    disk.perform(&plan(&mut journal, replaced));
+    assert_eq!([490, 491].map(|index| read(&journal, &disk, index)), [None, Some((491, 2))]);
+    assert_eq!(journal.take_size().map(|size| size.kept_bytes), Some(0));
+    assert!(disk.contents().segments.len() <= 3);
+}

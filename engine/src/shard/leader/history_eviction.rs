@@ -23,6 +23,7 @@ fn memory_room(cx: &Context<'_>, pending: Growth) -> HistoryRoom {
         spare_bytes: cx.memory_room(pending).spare_bytes,
         // This is more than the margin of the keys, so that events go first.
         margin_bytes: signed(margin_bytes(cx.resources.memory)) / 4 * 5,
+        growth_bytes: 0,
         history_bytes: cx.resources.history_memory_bytes,
     }
 }

@@ -19,7 +19,7 @@ const JOBS: usize = 48;
 const PADDING_BYTES: usize = 4200;
 /// A load takes longer than an election timeout.
 const LOAD_US: u64 = 400_000;
-/// After this time, all pages count as cold again.
+/// After this time, all replicas have applied a phase, and its pages count as cold again.
 const COOLING_US: u64 = 2_100_000;
 /// The estimate of the next deliveries may miss so many on one node, in each phase.
 const COLD_READS_MAX: u64 = 4;
