@@ -4,12 +4,14 @@
 
 pub mod added_users;
 pub mod browser;
+pub mod cgroup;
 pub mod checked_load;
 pub mod command_forms;
 pub mod documented_examples;
 pub mod external_programs;
 pub mod file_corruption;
 mod inline_client;
+pub mod loop_disk;
 pub mod metrics;
 mod named_jobs;
 pub mod network_namespaces;
@@ -33,7 +35,7 @@ mod waiting_jobs;
 
 pub use inline_client::Client;
 pub use ports::{free_ports, next_ports};
-pub use process::{RunOutput, memory_bytes, run};
+pub use process::{RunOutput, cpu_ms, main_thread_read_bytes, memory_bytes, run};
 pub use programs::{bench_client, binary, cli, repository};
 pub use real_cluster::{Cluster, Place, is_unavailable, quorate, quorate_command};
 pub use scratch::Scratch;

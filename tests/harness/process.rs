@@ -1,4 +1,4 @@
-//! Runs other processes, and reads how much memory they use.
+//! Runs other processes, and reads how much memory, processor time and disk they use.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
@@ -37,4 +37,22 @@ pub fn memory_bytes(pid: u32, field: &str) -> Option<usize> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let size = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))?;
     Some(1024 * size.trim().strip_suffix(" kB")?.parse::<usize>().ok()?)
+}
+
+/// Returns the processor time that a process has used, in milliseconds. A child that has ended
+/// keeps this figure until its parent has waited for it.
+#[must_use]
+pub fn cpu_ms(pid: u32) -> Option<u64> {
+    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    // The fields 14 and 15 of proc_pid_stat(5), in hundredths of a second. Field 2 ends with `)`.
+    let times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).take(2);
+    times.map(|ticks| Some(10 * ticks.parse::<u64>().ok()?)).sum()
+}
+
+/// Returns the bytes that the main thread of a process has read from disks, also through page
+/// faults. In a node, this thread runs the event loop.
+#[must_use]
+pub fn main_thread_read_bytes(pid: u32) -> Option<u64> {
+    let io = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/io")).ok()?;
+    io.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok())
 }

@@ -6,7 +6,7 @@
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -36,12 +36,17 @@ struct Node {
     joins: bool,
     /// The server's program. `None`: that of this checkout.
     program: Option<PathBuf>,
+    /// `None`: a directory beside the log.
+    data_dir: Option<PathBuf>,
 }
 
 impl Node {
     fn at(place: Place) -> Self {
-        let [client, peer, admin] = free_ports();
-        Self { child: None, place, client, peer, admin, joins: false, program: None }
+        Self::with_ports(place, free_ports())
+    }
+
+    fn with_ports(place: Place, [client, peer, admin]: [u16; 3]) -> Self {
+        Self { child: None, place, client, peer, admin, joins: false, program: None, data_dir: None }
     }
 }
 
@@ -123,7 +128,7 @@ impl Cluster {
         let logs = std::env::var_os("QUORATE_TEST_LOGS")?;
         let node = |port: &str| {
             let client = port.parse().expect("QUORATE_TEST_PORTS lists ports");
-            Node { child: None, place: Place::here(), client, peer: 0, admin: 0, joins: false, program: None }
+            Node::with_ports(Place::here(), [client, 0, 0])
         };
         let nodes: Vec<Node> = ports.split(',').map(node).collect();
         let scratch = Scratch::existing(logs.into());
@@ -249,6 +254,19 @@ impl Cluster {
         self.node(id).joins = true;
     }
 
+    /// Like `wipe`, for a founder that will start with `--initial-cluster`, as after a restore.
+    pub fn wipe_founder(&mut self, id: usize) {
+        self.wipe(id);
+        self.node(id).joins = false;
+    }
+
+    /// If the process of a node has ended by itself, returns how. The node then no longer runs.
+    pub fn take_exit(&mut self, id: usize) -> Option<ExitStatus> {
+        let status = self.node(id).child.as_mut()?.try_wait().ok()??;
+        self.node(id).child = None;
+        Some(status)
+    }
+
     /// Returns true if a node was started, and was neither stopped nor killed afterwards.
     #[must_use]
     pub fn runs(&self, id: usize) -> bool {
@@ -272,6 +290,17 @@ impl Cluster {
         self.node(id).program = Some(program.to_owned());
     }
 
+    /// The program with which a node starts.
+    #[must_use]
+    pub fn program(&self, id: usize) -> &Path {
+        self.nodes[id - 1].program.as_deref().unwrap_or_else(|| binary())
+    }
+
+    /// Sets the data directory with which a node starts from now on.
+    pub fn set_data_dir(&mut self, id: usize, directory: PathBuf) {
+        self.node(id).data_dir = Some(directory);
+    }
+
     /// The command that starts a node.
     #[must_use]
     pub fn command(&self, id: usize) -> Command {
@@ -280,7 +309,7 @@ impl Cluster {
         let node = &self.nodes[id - 1];
         let known: Vec<String> = founders.filter(|founder| founder.peer != node.peer).map(peer).collect();
         let address = |port: u16| format!("{}:{port}", node.place.ip);
-        let program = node.program.as_deref().unwrap_or_else(|| binary());
+        let program = self.program(id);
         let mut command = match &node.place.namespace {
             None => Command::new(program),
             // `nsenter` replaces itself by the server, so signals reach the server.
@@ -367,7 +396,8 @@ impl Cluster {
     /// A node's data directory.
     #[must_use]
     pub fn data_dir(&self, id: usize) -> PathBuf {
-        self.scratch.path().join(format!("node{id}"))
+        let chosen = self.nodes[id - 1].data_dir.clone();
+        chosen.unwrap_or_else(|| self.scratch.path().join(format!("node{id}")))
     }
 
     /// The number of nodes, running or not.

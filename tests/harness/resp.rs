@@ -136,9 +136,17 @@ impl RespClient {
         &mut self,
         commands: impl IntoIterator<Item: IntoIterator<Item: AsRef<[u8]>>>,
     ) -> Vec<Value> {
+        self.try_pipeline(commands).expect("a reply for each command")
+    }
+
+    /// Sends all commands with one write, and then reads a reply for each.
+    pub fn try_pipeline(
+        &mut self,
+        commands: impl IntoIterator<Item: IntoIterator<Item: AsRef<[u8]>>>,
+    ) -> Option<Vec<Value>> {
         let requests: Vec<Vec<u8>> = commands.into_iter().map(encode).collect();
-        self.stream.get_mut().write_all(&requests.concat()).expect("the connection is open");
-        requests.iter().map(|_| self.read()).collect()
+        self.stream.get_mut().write_all(&requests.concat()).ok()?;
+        requests.iter().map(|_| self.try_read()).collect()
     }
 
     /// Sends a command and reads the next value.

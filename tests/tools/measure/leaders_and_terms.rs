@@ -59,8 +59,13 @@ pub(crate) fn settle(cluster: &Cluster) -> BTreeMap<u16, usize> {
 
 /// Returns a key that belongs to this shard.
 pub(crate) fn key_of(shard: u16) -> String {
+    key_among(shard, SHARDS)
+}
+
+/// Like `key_of`, in a cluster with this number of shards.
+pub(crate) fn key_among(shard: u16, shards: u16) -> String {
     (0..)
         .map(|n| format!("key-{n}"))
-        .find(|key| shard_of(key.as_bytes(), SHARDS).0 == shard)
+        .find(|key| shard_of(key.as_bytes(), shards).0 == shard)
         .expect("every shard has keys")
 }

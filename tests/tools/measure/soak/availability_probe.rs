@@ -7,12 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_client::reply::Code;
 use quorate_client::{Client, Error, Options, Set};
 use quorate_harness::rng::Rng;
 
 use super::clients::pause;
 use super::results::{Ledger, Phase, is_ended_session};
-use crate::leaders_and_terms::{SHARDS, key_of};
+use crate::leaders_and_terms::key_among;
 
 const OPTIONS: Options = Options {
     timeout: Some(Duration::from_millis(1500)),
@@ -32,7 +33,7 @@ pub(super) async fn probe(id: usize, address: String, ledger: Arc<Ledger>, rng: 
         }
     };
     let mut probes = tokio::task::JoinSet::new();
-    for shard in 0..SHARDS {
+    for shard in 0..ledger.shards {
         let (client, ledger, rng) = (client.clone(), Arc::clone(&ledger), rng.clone());
         probes.spawn(probe_one(id, shard, client, ledger, rng));
     }
@@ -45,13 +46,14 @@ async fn probe_one(id: usize, shard: u16, client: Client, ledger: Arc<Ledger>, m
     for _ in 0..shard {
         rng.draw();
     }
-    let key = format!("{{{}}}-probe-{id}", key_of(shard));
+    let key = format!("{{{}}}-probe-{id}", key_among(shard, ledger.shards));
     while ledger.phase() == Phase::Work {
         match client.set(key.clone(), "probe", Set::default()).await {
             Ok(_) => ledger.served(shard),
             // The shard cannot serve clients at the moment. This is not a violation: the test only
             // measures the time until the next successful write.
             Err(error) if is_expected(&error) => {}
+            Err(error) if error.code() == Some(Code::Oom) => ledger.out_of_memory("a probe"),
             Err(error) => ledger.violation(&format!("probe of shard {shard} through node {id}: {error}")),
         }
         pause(&mut rng, 60..180).await;

@@ -12,11 +12,9 @@ use std::time::Duration;
 use quorate_client::Client;
 use quorate_harness::Client as Plain;
 use quorate_harness::rng::Rng;
-use quorate_protocol::op::shard_of;
 
 use super::clients::{Clients, pause};
 use super::results::{Ledger, Operation, Phase};
-use crate::leaders_and_terms::SHARDS;
 
 /// The number of counters that are incremented in client sessions. The others (`PLAIN`) are
 /// incremented by clients without a session.
@@ -57,7 +55,7 @@ impl Counter {
                 "INCR {key} returned {value}, but {known} increments were acknowledged before and {sent} were sent"
             ));
         }
-        ledger.served(shard_of(self.key.as_bytes(), SHARDS).0);
+        ledger.served(ledger.shard_of(&self.key));
     }
 }
 
@@ -124,6 +122,7 @@ impl Counters {
                 Some(answer) if never.iter().any(|code| answer.starts_with(code)) => {
                     ledger.plain_failure(false)
                 }
+                Some(answer) if answer.starts_with("-OOM") => ledger.out_of_memory("INCR"),
                 Some(answer) if answer.starts_with("-INDOUBT") => {
                     counter.in_doubt.fetch_add(1, Ordering::SeqCst);
                     ledger.plain_failure(true);

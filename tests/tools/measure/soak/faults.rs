@@ -87,7 +87,7 @@ pub(super) struct Soak {
     can_mount: bool,
 }
 
-fn wait(ms: u64) {
+pub(super) fn wait(ms: u64) {
     let until = millis() + ms;
     while millis() < until {
         std::thread::park_timeout(Duration::from_millis(until.saturating_sub(millis())));
@@ -185,7 +185,7 @@ impl Soak {
         let start = millis();
         loop {
             let nodes = self.nodes();
-            let mut problem = self.handle.block_on(find_problem(&nodes));
+            let mut problem = self.handle.block_on(find_problem(&nodes, self.ledger.shards));
             if problem.is_none() {
                 let unserved = self.ledger.silent_since(start);
                 if unserved.is_empty() {
@@ -301,7 +301,7 @@ impl Soak {
     }
 
     /// Sends a MEMBER command, which adds, drains or removes a node, and waits for the reply.
-    fn member(&self, words: &[&str]) {
+    pub(super) fn member(&self, words: &[&str]) {
         let command = std::iter::once("MEMBER").chain(words.iter().copied()).map(|word| word.to_owned());
         let client = self.clients.at(0);
         let asked = self.handle.block_on(client.call(command));
@@ -311,7 +311,7 @@ impl Soak {
     }
 
     /// Removes a member, and waits until the cluster no longer lists it.
-    fn remove(&self, id: usize) {
+    pub(super) fn remove(&self, id: usize) {
         self.member(&["REMOVE", &id.to_string()]);
         let start = millis();
         loop {

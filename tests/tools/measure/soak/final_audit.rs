@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate_client::Client;
 use quorate_harness::file_corruption::{files, segments};
-use quorate_harness::{binary, memory_bytes, millis, run};
+use quorate_harness::{memory_bytes, millis, run};
 
 use super::faults::Soak;
 use super::health::{Nodes, difference};
@@ -25,8 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Ends the load, and checks that no acknowledged operation was lost. Returns statistics, with one
 /// line of text for each.
-pub(super) fn finish(soak: &mut Soak, load: Load) -> Vec<String> {
-    soak.recover();
+pub(super) fn finish(soak: &mut Soak, load: &mut Load) -> Vec<String> {
     let (ledger, handle) = (Arc::clone(&soak.ledger), soak.handle.clone());
     let mut lines = Vec::new();
     let start = millis();
@@ -50,7 +49,7 @@ pub(super) fn finish(soak: &mut Soak, load: Load) -> Vec<String> {
 
 /// Stops all clients of the test, and compares the data of the cluster with what they have
 /// recorded. The consumers stop last, when all topics are empty.
-async fn stop_load(soak: &Soak, mut load: Load, lines: &mut Vec<String>) {
+pub(super) async fn stop_load(soak: &Soak, load: &mut Load, lines: &mut Vec<String>) {
     let ledger = &soak.ledger;
     let nodes: Nodes = soak.nodes();
     ledger.drain();
@@ -66,10 +65,10 @@ async fn stop_load(soak: &Soak, mut load: Load, lines: &mut Vec<String>) {
         ledger.violation(&format!("topics are not empty after {STEP_TIMEOUT_MS} ms: {remaining}"));
     }
     ledger.end();
-    if let Some(remaining) = wait_for_none(async || still_running(&load)).await {
+    if let Some(remaining) = wait_for_none(async || still_running(load)).await {
         ledger.violation(&remaining);
     }
-    check_for_panics(&mut load, ledger).await;
+    check_for_panics(load, ledger).await;
     if let Some(remaining) = wait_for_none(async || load.queues.remaining(&client).await).await {
         ledger.violation(&format!("topics are not empty after the load has ended: {remaining}"));
     }
@@ -144,7 +143,7 @@ fn stop(soak: &mut Soak, lines: &mut Vec<String>) {
     }
     for id in soak.members.clone() {
         let data = soak.cluster.data_dir(id);
-        let checked = run(Command::new(binary()).arg("check").arg(&data), "");
+        let checked = run(Command::new(soak.cluster.program(id)).arg("check").arg(&data), "");
         if checked.code != Some(0) {
             let (out, err) = (checked.out, checked.err);
             ledger.violation(&format!("the directory of node {id} is damaged: {out} {err}"));

@@ -9,12 +9,12 @@ use std::time::Duration;
 use quorate_client::{Node, ShardStatus, Status};
 use quorate_protocol::limits::{FIRST_SHARD_VOTERS, REPLICAS};
 
-use super::results::{Ledger, Phase, SHARDS};
+use super::results::{Ledger, Phase};
 
 /// The client address of each node, by node id.
 pub(super) type Nodes = BTreeMap<u64, String>;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn votes(row: &ShardStatus) -> bool {
     matches!(row.role.as_str(), "leader" | "follower") && row.leader.is_some()
@@ -23,7 +23,7 @@ fn votes(row: &ShardStatus) -> bool {
 /// Returns `None` if the cluster is healthy, otherwise the first problem. In a healthy cluster,
 /// each shard has its replicas on the nodes that should hold them, and each replica votes and knows
 /// the leader.
-pub(super) async fn find_problem(nodes: &Nodes) -> Option<String> {
+pub(super) async fn find_problem(nodes: &Nodes, shard_count: u16) -> Option<String> {
     let mut statuses: BTreeMap<u64, Status> = BTreeMap::new();
     let mut shards = Vec::new();
     for (&id, address) in nodes {
@@ -45,7 +45,7 @@ pub(super) async fn find_problem(nodes: &Nodes) -> Option<String> {
             .get(&id)
             .is_some_and(|status| status.shards.iter().any(|row| row.shard == shard && votes(row)))
     };
-    if shards.len() != SHARDS {
+    if shards.len() != usize::from(shard_count) {
         return Some(format!("the cluster reports {} shards", shards.len()));
     }
     for row in shards {
@@ -104,7 +104,7 @@ pub(super) async fn difference(nodes: &Nodes, ledger: &Ledger) -> Option<String>
             Err(error) => return Some(format!("node {id}: {error}")),
         }
     }
-    if reports.len() != SHARDS {
+    if reports.len() != usize::from(ledger.shards) {
         return Some(format!("the cluster reports {} shards", reports.len()));
     }
     reports.into_iter().find_map(|(shard, reports)| {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use clap::ValueEnum;
 use quorate_harness::rng::Rng;
-use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use super::counters::Counters;
@@ -48,18 +47,12 @@ impl Load {
         }
     }
 
-    pub(super) fn start(
-        runtime: &Runtime,
-        soak: &Soak,
-        queues: Arc<Queues>,
-        seed: u64,
-        false_ack: Option<FalseAck>,
-    ) -> Self {
-        let mut this = Self {
-            registers: Arc::new(Registers::new()),
+    pub(super) fn new(shards: u16, false_ack: Option<FalseAck>) -> Self {
+        let this = Self {
+            registers: Arc::new(Registers::new(shards)),
             counters: Arc::new(Counters::new()),
             locks: Arc::default(),
-            queues,
+            queues: Arc::new(Queues::new(shards)),
             tasks: Vec::new(),
             threads: Vec::new(),
             false_ack,
@@ -67,21 +60,27 @@ impl Load {
         if let Some(FalseAck::Token) = false_ack {
             this.locks.record_false_ack();
         }
+        this
+    }
+
+    /// Starts the clients. They continue with what earlier clients have recorded.
+    pub(super) fn start(&mut self, soak: &Soak, seed: u64) {
+        let runtime = &soak.handle;
         let (clients, ledger) = (&soak.clients, &soak.ledger);
         let mut part = 1000;
         let mut rng = || {
             part += 1;
             Rng::new(seed, part)
         };
-        let tasks = &mut this.tasks;
+        let tasks = &mut self.tasks;
         tasks.push(runtime.spawn(Arc::clone(clients).renew(Arc::clone(ledger))));
-        for at in 0..this.registers.len() {
+        for at in 0..self.registers.len() {
             let (clients, ledger) = (Arc::clone(clients), Arc::clone(ledger));
-            tasks.push(runtime.spawn(Arc::clone(&this.registers).write(at, clients, ledger, rng())));
+            tasks.push(runtime.spawn(Arc::clone(&self.registers).write(at, clients, ledger, rng())));
         }
         for id in 1..=soak.extra_node {
             let address = soak.cluster.address(id).to_string();
-            let reader = Arc::clone(&this.registers).read(address.clone(), Arc::clone(ledger), rng());
+            let reader = Arc::clone(&self.registers).read(address.clone(), Arc::clone(ledger), rng());
             tasks.push(runtime.spawn(reader));
             let digests = health::compare_digests(id as u64, address.clone(), Arc::clone(ledger));
             tasks.push(runtime.spawn(digests));
@@ -91,33 +90,32 @@ impl Load {
         }
         for worker in 0..9 {
             let (clients, ledger) = (Arc::clone(clients), Arc::clone(ledger));
-            tasks.push(runtime.spawn(Arc::clone(&this.locks).acquire_and_release(
+            tasks.push(runtime.spawn(Arc::clone(&self.locks).acquire_and_release(
                 worker,
                 clients,
                 ledger,
                 rng(),
             )));
             let (clients, ledger) = (Arc::clone(&soak.clients), Arc::clone(&soak.ledger));
-            tasks.push(runtime.spawn(Arc::clone(&this.counters).increment(worker, clients, ledger, rng())));
+            tasks.push(runtime.spawn(Arc::clone(&self.counters).increment(worker, clients, ledger, rng())));
         }
-        for at in 0..this.queues.len() {
+        for at in 0..self.queues.len() {
             let (clients, ledger) = (Arc::clone(clients), Arc::clone(ledger));
-            tasks.push(runtime.spawn(Arc::clone(&this.queues).publish(at, clients, ledger, rng())));
+            tasks.push(runtime.spawn(Arc::clone(&self.queues).publish(at, clients, ledger, rng())));
             let consumers = [(0, Some(0)), (1, Some(0)), (1, Some(1)), (2, Some(1)), (2, None)];
             for (offset, group) in consumers {
                 let (clients, ledger) = (Arc::clone(&soak.clients), Arc::clone(&soak.ledger));
                 let consumer =
-                    Arc::clone(&this.queues).consume(at, group, at + offset, clients, ledger, rng());
+                    Arc::clone(&self.queues).consume(at, group, at + offset, clients, ledger, rng());
                 tasks.push(runtime.spawn(consumer));
             }
         }
         let nodes: Vec<_> = (1..soak.extra_node).map(|id| soak.cluster.address(id)).collect();
         for nth in 0..3 {
-            let (counters, ledger) = (Arc::clone(&this.counters), Arc::clone(ledger));
+            let (counters, ledger) = (Arc::clone(&self.counters), Arc::clone(ledger));
             let (nodes, rng) = (nodes.clone(), rng());
             let work = move || counters.increment_plainly(nth, &nodes, &ledger, rng);
-            this.threads.push(std::thread::spawn(work));
+            self.threads.push(std::thread::spawn(work));
         }
-        this
     }
 }

@@ -14,11 +14,9 @@ use quorate_client::reply::Code;
 use quorate_client::{Client, Lock};
 use quorate_harness::millis;
 use quorate_harness::rng::Rng;
-use quorate_protocol::op::shard_of;
 
 use super::clients::{Clients, pause};
 use super::results::{Ledger, Operation, Phase, lock};
-use crate::leaders_and_terms::SHARDS;
 
 const LOCKS: usize = 3;
 /// The test remembers this many of the highest fencing tokens, to notice a token that is granted
@@ -44,10 +42,6 @@ pub(super) struct Locks {
 /// shard, and their fencing tokens can be compared.
 fn name(at: usize) -> String {
     format!("{{locks}}-{at}")
-}
-
-fn shard() -> u16 {
-    shard_of(b"locks", SHARDS).0
 }
 
 impl Locks {
@@ -133,7 +127,7 @@ impl Locks {
             Ok(Some(held)) => held,
             Ok(None) => {
                 ledger.acknowledged(Operation::NotGranted);
-                ledger.served(shard());
+                ledger.served(ledger.shard_of(&name(at)));
                 return;
             }
             Err(error) => {
@@ -144,7 +138,7 @@ impl Locks {
         let (token, until) = (held.token(), sent + ttl);
         self.granted(at, &Holder { owner: owner.to_owned(), token, until }, newest, ledger);
         ledger.acknowledged(Operation::Lock);
-        ledger.served(shard());
+        ledger.served(ledger.shard_of(&name(at)));
         pause(rng, 1..40).await;
         if rng.chance(100) {
             // The client does not release this lock, to test that the lock becomes free when its
@@ -159,7 +153,7 @@ impl Locks {
         match released {
             Ok(true) => {
                 ledger.acknowledged(Operation::Unlock);
-                ledger.served(shard());
+                ledger.served(ledger.shard_of(&name(at)));
             }
             Ok(false) if in_time => {
                 ledger

@@ -1,6 +1,9 @@
 //! The soak test: a cluster of real processes under load and random faults, and an audit of all
 //! acknowledged operations.
 //!
+//! With `--aged`, the same load runs on an old, large cluster during planned operations: see
+//! `aged/`.
+//!
 //! After a violation the program exits with code 1 and prints the seed. The nodes' directories and
 //! logs remain.
 //!
@@ -8,6 +11,7 @@
 //! and schedulers are real. Only the simulator (`tests/simulated/simulator`) can repeat a run
 //! exactly.
 
+mod aged;
 mod availability_probe;
 mod clients;
 mod counters;
@@ -31,11 +35,11 @@ use clap::{Args, ValueEnum};
 use quorate_harness::network_namespaces::Network;
 use quorate_harness::rng::Rng;
 use quorate_harness::{Cluster, Place, millis};
+use tokio::runtime::Runtime;
 
 use clients::Clients;
 use faults::{Kind, Soak};
 use load::{FalseAck, Load};
-use queues::Queues;
 use results::Ledger;
 
 /// The options of a soak test.
@@ -62,6 +66,8 @@ pub(crate) struct Flags {
     /// Record a false acknowledgement, to show that the audit detects it
     #[arg(long, value_enum)]
     false_ack: Option<FalseAck>,
+    #[command(flatten)]
+    aged: aged::Flags,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -81,23 +87,25 @@ struct FaultStatistics {
 
 /// Runs a soak test.
 pub(crate) fn run(flags: &Flags) -> ExitCode {
+    if flags.aged.is_chosen {
+        return aged::run(&flags.aged, flags.seed, flags.false_ack);
+    }
     // The network comes first, because only later threads can reach the nodes.
     let (network, places) = network(flags.nodes + 1);
     if flags.slow_links && network.is_none() {
         println!("--slow-links needs network namespaces");
         return ExitCode::FAILURE;
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = runtime.expect("the system can start threads");
+    let runtime = runtime();
     let (extra_place, founders) = places.split_last().expect("the network has places for nodes");
     let mut cluster = Cluster::plan_at(founders.to_vec()).sharded().with_default_timing().spawned();
     let extra_node = cluster.plan_node_at(extra_place.clone());
     let addresses = (1..=extra_node).map(|id| cluster.address(id).to_string()).collect();
-    let ledger = Arc::new(Ledger::new());
-    let queues = Arc::new(Queues::new());
+    let ledger = Arc::new(Ledger::new(cluster.shards));
+    let mut load = Load::new(cluster.shards, flags.false_ack);
     let clients = runtime.block_on(async {
         let clients = Clients::connect(addresses, usize::from(flags.nodes)).await?;
-        queues.prepare(&clients.at(0)).await?;
+        load.queues.prepare(&clients.at(0)).await?;
         Ok::<_, quorate_client::Error>(Arc::new(clients))
     });
     let clients = clients.expect("a new cluster serves clients");
@@ -107,7 +115,7 @@ pub(crate) fn run(flags: &Flags) -> ExitCode {
         soak.kinds.clone_from(&flags.only);
     }
     println!("seed {}, {} minutes, {} nodes", flags.seed, flags.minutes, flags.nodes);
-    let load = Load::start(&runtime, &soak, queues, flags.seed, flags.false_ack);
+    load.start(&soak, flags.seed);
     if let Some(network) = soak.network.clone().filter(|_| flags.slow_links) {
         runtime.spawn(links::change(network, Arc::clone(&soak.ledger), Rng::new(flags.seed, 1)));
     }
@@ -116,9 +124,18 @@ pub(crate) fn run(flags: &Flags) -> ExitCode {
         soak.recover();
         inject_faults(soak, flags, &mut statistics);
     });
-    let audit_lines = catch_panic(&mut soak, |soak| final_audit::finish(soak, load)).unwrap_or_default();
+    let audit = |soak: &mut Soak| {
+        soak.recover();
+        final_audit::finish(soak, &mut load)
+    };
+    let audit_lines = catch_panic(&mut soak, audit).unwrap_or_default();
     summary(&soak, &statistics, &audit_lines);
     exit_code(&mut soak, flags.seed)
+}
+
+fn runtime() -> Runtime {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    runtime.expect("the system can start threads")
 }
 
 /// Creates a network between the nodes in which the test can cut connections. Returns `None` if the

@@ -12,7 +12,6 @@ use quorate_protocol::op::shard_of_topic;
 use super::clients::{Clients, pause};
 use super::message_audit::{GROUPS, Label, MAX_DELIVER, MessageAudit};
 use super::results::{Ledger, Operation, Phase, lock};
-use crate::leaders_and_terms::SHARDS;
 
 const TOPICS: usize = 4;
 /// A few messages have up to this size.
@@ -38,10 +37,10 @@ struct Topic {
 }
 
 impl Topic {
-    fn new(at: usize) -> Self {
+    fn new(at: usize, shards: u16) -> Self {
         let name = format!("jobs-{at}");
         let dead = format!("{{{name}}}dead");
-        let shard = shard_of_topic(name.as_bytes(), SHARDS).0;
+        let shard = shard_of_topic(name.as_bytes(), shards).0;
         Self { name, dead, shard, audit: Mutex::default() }
     }
 
@@ -65,6 +64,7 @@ impl Topic {
         let n = label.n;
         let bytes_max = if rng.chance(5) { LARGE_MESSAGE_BYTES } else { 400 };
         let body = format!("{} {}", label.text(), "m".repeat(rng.index(bytes_max)));
+        ledger.sends(body.len());
         let mut how = Publish::default().id(format!("publisher-{n}"));
         how = how.priority(u8::try_from(priority).expect("the priority is below 10"));
         if key > 0 {
@@ -244,8 +244,8 @@ impl Consumer {
 pub(super) struct Queues(Vec<Arc<Topic>>);
 
 impl Queues {
-    pub(super) fn new() -> Self {
-        Self((0..TOPICS).map(|at| Arc::new(Topic::new(at))).collect())
+    pub(super) fn new(shards: u16) -> Self {
+        Self((0..TOPICS).map(|at| Arc::new(Topic::new(at, shards))).collect())
     }
 
     pub(super) fn len(&self) -> usize {

@@ -15,7 +15,7 @@ use quorate_harness::rng::Rng;
 
 use super::clients::{Clients, pause};
 use super::results::{Ledger, Operation, Phase, lock};
-use crate::leaders_and_terms::{SHARDS, key_of};
+use crate::leaders_and_terms::key_among;
 
 /// The number of writers for each shard. Each writer uses a different client and writes its own
 /// key.
@@ -75,6 +75,7 @@ impl Register {
             _ => 0,
         };
         let value = value_of(n, padding_bytes);
+        ledger.sends(value.len());
         let key = self.key(epoch);
         match clients.at(self.client_index).set(key.clone(), value, Set::default()).await {
             Ok(true) => {
@@ -138,12 +139,12 @@ impl Register {
 pub(super) struct Registers(Vec<Register>);
 
 impl Registers {
-    pub(super) fn new() -> Self {
-        let pairs = (0..SHARDS).flat_map(|shard| (0..WRITERS).map(move |client_index| (shard, client_index)));
+    pub(super) fn new(shards: u16) -> Self {
+        let pairs = (0..shards).flat_map(|shard| (0..WRITERS).map(move |client_index| (shard, client_index)));
         let register = |(shard, client_index)| Register {
             shard,
             client_index,
-            tag: key_of(shard),
+            tag: key_among(shard, shards),
             known: Mutex::default(),
         };
         Self(pairs.map(register).collect())

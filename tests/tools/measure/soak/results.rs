@@ -12,9 +12,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use quorate_client::Error;
 use quorate_client::reply::Code;
 use quorate_harness::millis;
+use quorate_protocol::op::shard_of;
 
-/// The number of shards of the cluster.
-pub(super) const SHARDS: usize = 16;
 /// Only this many violations are stored and printed. The others are just counted.
 const VIOLATIONS_MAX: usize = 40;
 /// The number of digests (hashes of the state) that are stored for each shard, to compare them with
@@ -63,6 +62,10 @@ type Digests = BTreeMap<u64, (u64, String)>;
 /// violations.
 #[derive(Debug)]
 pub(super) struct Ledger {
+    /// The number of shards of the cluster.
+    pub(super) shards: u16,
+    /// True if the nodes have a limit of memory. Otherwise `-OOM` is a violation.
+    has_memory_limit: bool,
     start: u64,
     draining: AtomicBool,
     ended: AtomicBool,
@@ -73,6 +76,9 @@ pub(super) struct Ledger {
     /// The number of operations of clients without a session whose outcome is unknown.
     plain_doubts: AtomicU64,
     refused: AtomicU64,
+    refused_for_memory: AtomicU64,
+    /// The size of the values and messages that the clients have sent.
+    sent_bytes: AtomicU64,
     /// For each shard, the time of its last successful reply to a client.
     served: Vec<AtomicU64>,
     /// For each shard, the longest time without a successful reply since the test called
@@ -82,9 +88,11 @@ pub(super) struct Ledger {
 }
 
 impl Ledger {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(shards: u16) -> Self {
         let now = millis();
         Self {
+            shards,
+            has_memory_limit: false,
             start: now,
             draining: AtomicBool::new(false),
             ended: AtomicBool::new(false),
@@ -94,10 +102,20 @@ impl Ledger {
             doubts: AtomicU64::new(0),
             plain_doubts: AtomicU64::new(0),
             refused: AtomicU64::new(0),
-            served: (0..SHARDS).map(|_| AtomicU64::new(now)).collect(),
-            longest: (0..SHARDS).map(|_| AtomicU64::new(0)).collect(),
+            refused_for_memory: AtomicU64::new(0),
+            sent_bytes: AtomicU64::new(0),
+            served: (0..shards).map(|_| AtomicU64::new(now)).collect(),
+            longest: (0..shards).map(|_| AtomicU64::new(0)).collect(),
             digests: Mutex::default(),
         }
+    }
+
+    pub(super) fn with_memory_limit(self) -> Self {
+        Self { has_memory_limit: true, ..self }
+    }
+
+    pub(super) fn shard_of(&self, name: &str) -> u16 {
+        shard_of(name.as_bytes(), self.shards).0
     }
 
     /// Returns the time since the beginning of the test, as text.
@@ -127,13 +145,21 @@ impl Ledger {
         self.ended.store(true, Ordering::SeqCst);
     }
 
+    /// Lets new clients work on a restored cluster, whose log has nothing to do with the old one.
+    pub(super) fn resume(&self) {
+        lock(&self.digests).clear();
+        self.draining.store(false, Ordering::SeqCst);
+        self.ended.store(false, Ordering::SeqCst);
+    }
+
     /// Counts a violation of a guarantee, for example a lost write. Stores and prints the first
     /// ones.
     pub(super) fn violation(&self, what: &str) {
         let line = format!("{}: {what}", self.clock());
         self.violation_count.fetch_add(1, Ordering::SeqCst);
         let mut stored = lock(&self.violations);
-        if stored.len() < VIOLATIONS_MAX {
+        let is_repeated = stored.iter().any(|earlier| earlier.ends_with(what));
+        if stored.len() < VIOLATIONS_MAX && !is_repeated {
             println!("VIOLATION at {line}");
             stored.push(line);
         }
@@ -171,10 +197,34 @@ impl Ledger {
             self.doubts.fetch_add(1, Ordering::SeqCst);
         } else if is_temporary || error.is_retryable() {
             self.refused.fetch_add(1, Ordering::SeqCst);
+        } else if error.code() == Some(Code::Oom) {
+            self.out_of_memory(what);
         } else {
             self.violation(&format!("{what}: {error}"));
         }
         in_doubt
+    }
+
+    /// Counts a command that got `-OOM`.
+    pub(super) fn out_of_memory(&self, what: &str) {
+        self.refused_for_memory.fetch_add(1, Ordering::SeqCst);
+        if !self.has_memory_limit {
+            self.violation(&format!("{what} got -OOM"));
+        }
+    }
+
+    /// Returns the number of commands that got `-OOM` since the last call.
+    pub(super) fn take_out_of_memory(&self) -> u64 {
+        self.refused_for_memory.swap(0, Ordering::SeqCst)
+    }
+
+    /// Counts the size of a value or message that a client sends.
+    pub(super) fn sends(&self, bytes: usize) {
+        self.sent_bytes.fetch_add(bytes as u64, Ordering::SeqCst);
+    }
+
+    pub(super) fn sent_bytes(&self) -> u64 {
+        self.sent_bytes.load(Ordering::SeqCst)
     }
 
     /// Counts a failed command of a client without a session. `in_doubt` is true if the command may
@@ -216,7 +266,7 @@ impl Ledger {
 
     /// Returns the shards that have not served a client since the time `then`.
     pub(super) fn silent_since(&self, then: u64) -> Vec<usize> {
-        (0..SHARDS).filter(|shard| self.served[*shard].load(Ordering::SeqCst) <= then).collect()
+        (0..self.served.len()).filter(|shard| self.served[*shard].load(Ordering::SeqCst) <= then).collect()
     }
 
     /// Checks that a node has reported the same digest (a hash of the state) as other nodes for

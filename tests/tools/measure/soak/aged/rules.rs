@@ -1,0 +1,96 @@
+//! The rules of an aged cluster, and their limits. docs/internals/soak-test.md explains them.
+
+use std::fmt;
+
+use super::plan::MIB;
+
+/// The event loop may read this much from the disk while one request waits. A cloud volume needs
+/// half of the shortest election timeout for it.
+pub(super) const LOOP_READ_BYTES_MAX: u64 = 16 * MIB;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rule {
+    Load,
+    Unnoticed,
+    CatchUp,
+    Turn,
+    History,
+    /// The checked load and the inventory find nothing.
+    Data,
+    Completion,
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Self::Load => "rule 1 (a node can load what it held)",
+            Self::Unnoticed => "rule 2 (an operation causes no election and no refusal)",
+            Self::CatchUp => "rule 3 (a node fetches what it has missed, within its disk)",
+            Self::Turn => "rule 4 (a turn reads a bounded amount)",
+            Self::History => "rule 5 (a history costs no write and no replica)",
+            Self::Data => "safety (acknowledged data stays)",
+            Self::Completion => "progress (each step ends)",
+        })
+    }
+}
+
+/// Returns how much a node may receive if it has missed values and messages of this size. The
+/// margin is for the other parts of the entries, and for entries that are sent twice.
+pub(super) fn fetched_bytes_max(missed_bytes: u64) -> u64 {
+    missed_bytes * 3 / 2 + 16 * MIB
+}
+
+/// The term and the leader of a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Leadership {
+    pub(super) term: u64,
+    pub(super) leader: u64,
+    /// False if a node that runs is a better choice, so that the leader will hand over.
+    pub(super) is_preferred: bool,
+}
+
+/// Returns the number of unplanned elections. An operation that moves leaders may hand each shard
+/// over once, which takes one term.
+pub(super) fn unplanned_elections(before: Leadership, after: Leadership, moves_leaders: bool) -> u64 {
+    let has_moved = before.leader != after.leader;
+    let planned = u64::from(has_moved && moves_leaders) + u64::from(has_moved && !before.is_preferred);
+    after.term.saturating_sub(before.term + planned)
+}
+
+/// The violations of a run.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    pub(super) step: String,
+    lines: Vec<String>,
+}
+
+impl Findings {
+    pub(super) fn add(&mut self, rule: Rule, what: &str) {
+        let line = format!("{rule}: {}: {what}", self.step);
+        if !self.lines.contains(&line) {
+            println!("  VIOLATION of {line}");
+            self.lines.push(line);
+        }
+    }
+
+    pub(super) fn lines(&self) -> &[String] {
+        &self.lines
+    }
+}
+
+/// What an operation has taken.
+#[derive(Debug)]
+pub(super) struct Cost {
+    pub(super) name: String,
+    pub(super) time_ms: u64,
+    pub(super) cpu_ms: u64,
+    /// The most memory of one process, without mapped files.
+    pub(super) peak_bytes: u64,
+}
+
+impl fmt::Display for Cost {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (time, cpu) = (self.time_ms as f64 / 1000.0, self.cpu_ms as f64 / 1000.0);
+        write!(out, "{:<28} {time:>8.2} {cpu:>8.2} {:>9}", self.name, self.peak_bytes / MIB)
+    }
+}
