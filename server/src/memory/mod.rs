@@ -125,6 +125,13 @@ impl Budgets {
         usize::try_from(self.limit_bytes / parts).unwrap_or(max).max(1 << 20).min(max)
     }
 
+    /// The memory of the queue messages that are not in files, above which commits become slower.
+    /// Each shard keeps at least 1 MiB of them before it writes a file.
+    #[must_use]
+    pub fn message_bytes(self, shards: u16) -> usize {
+        self.part(8, usize::MAX).max(usize::from(shards) * (2 << 20)).min(128 << 20)
+    }
+
     /// The default of `--cache-max-memory`.
     #[must_use]
     pub fn cache_bytes(self) -> usize {

@@ -105,7 +105,7 @@ pub const CLOSE_REPORT_TIMEOUT_US: u64 = 500_000;
 /// clients. When a request arrives, the runtime first runs the tasks of all connections that are
 /// ready to read, and then this task. So one turn of the engine takes the requests of all these
 /// connections.
-pub async fn run(engine: Engine, shared: Arc<Shared>, disk: StorageThreads) {
+pub async fn run(engine: Engine, shared: Arc<Shared>, disk: StorageThreads, message_budget_bytes: usize) {
     let mut turns = Turns::new(engine, &shared);
     let mut batches = Vec::new();
     let mut timer_at_us = turns.next_tick_us;
@@ -131,7 +131,7 @@ pub async fn run(engine: Engine, shared: Arc<Shared>, disk: StorageThreads) {
         if now.mono >= tick_us {
             log_limit::log_counts(now.mono, false);
             release_if_requested();
-            disk.set_message_bytes(shared.counts.lock().message_bytes);
+            disk.set_message_bytes(shared.counts.lock().message_bytes, message_budget_bytes);
         }
         shared.turn_durations.observe(clock::mono() - now.mono);
         if sends && !batches.is_empty() {

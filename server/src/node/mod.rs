@@ -79,7 +79,8 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     ports.log_start(&meta, dir.path());
     let data = dir.path().to_owned();
     let disk = StorageThreads::start(dir, journal, DiskListener(Arc::clone(&shared)));
-    let engine = runtime.spawn(event_loop::run(engine, Arc::clone(&shared), disk));
+    let message_budget_bytes = config.budgets.message_bytes(meta.shards);
+    let engine = runtime.spawn(event_loop::run(engine, Arc::clone(&shared), disk, message_budget_bytes));
     let io_threads = IoThreads::start(config.client_threads, runtime.handle())
         .map_err(|error| format!("cannot start the client threads: {error}"))?;
     let io_threads = Arc::new(io_threads);

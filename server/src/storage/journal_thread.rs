@@ -35,12 +35,6 @@ use crate::os::threads;
 /// record, which proves that all earlier commits were synced. So recovery can distinguish a damaged
 /// commit from one that a crash has interrupted.
 const FRONTIER_DELAY: Duration = Duration::from_millis(10);
-/// If the queue messages in memory need more than this many bytes, the journal thread pauses after
-/// each commit. The background thread then gets a larger share of the disk, and moves the messages
-/// to files.
-const PAUSE_ABOVE_MESSAGE_BYTES: usize = 128 << 20;
-/// For each further such number of bytes, the pause grows by the duration of the commit.
-const PAUSE_UNIT_BYTES: usize = 64 << 20;
 /// The longest pause. A node whose commits take a second would count as slow, and lose its
 /// leadership.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
@@ -61,11 +55,11 @@ type Shared = Arc<(Mutex<Queue>, Condvar)>;
 /// Batches of writes to commit, and requests to read log entries: the shard and the first index.
 type Work = (Vec<Persist>, Vec<(ShardId, Index)>);
 
-/// Returns how long the journal thread pauses after a commit. The pause grows with the memory of
-/// the queue messages that are not in files.
-fn pause_after(commit: Duration, message_bytes: usize) -> Duration {
-    let units = message_bytes.saturating_sub(PAUSE_ABOVE_MESSAGE_BYTES) as f64 / PAUSE_UNIT_BYTES as f64;
-    commit.mul_f64(units).min(PAUSE_MAX)
+/// Returns how long the journal thread pauses after a commit, while the queue messages that are not
+/// in files need `percent` of their budget. The background thread then gets a larger share of the
+/// disk, and moves them to files.
+fn pause_after(commit: Duration, percent: usize) -> Duration {
+    commit.mul_f64(percent.saturating_sub(100) as f64 / 50.0).min(PAUSE_MAX)
 }
 
 /// Takes the removals that are left to the background thread, because no commit should wait for
@@ -94,7 +88,7 @@ fn written_bytes(ios: &[Io]) -> usize {
 #[derive(Debug)]
 pub struct StorageThreads {
     shared: Shared,
-    message_bytes: Arc<AtomicUsize>,
+    message_percent: Arc<AtomicUsize>,
     thread: Option<std::thread::JoinHandle<()>>,
     background: Background,
     page_loader: PageLoader,
@@ -112,19 +106,19 @@ impl StorageThreads {
         let background = Background::start(path, mappings, Arc::clone(&listener), Arc::clone(&disk_space));
         let remover = background.remover();
         let page_loader = PageLoader::start(&listener);
-        let message_bytes = Arc::<AtomicUsize>::default();
+        let message_percent = Arc::<AtomicUsize>::default();
         let worker = Worker {
             dir,
             journal,
             shared: Arc::clone(&shared),
-            message_bytes: Arc::clone(&message_bytes),
+            message_percent: Arc::clone(&message_percent),
             listener,
             disk_space,
             remover,
             unmeasured_bytes: 0,
         };
         let thread = threads::start("journal", move || worker.run());
-        Self { shared, message_bytes, thread: Some(thread), background, page_loader }
+        Self { shared, message_percent, thread: Some(thread), background, page_loader }
     }
 
     /// Submits a batch of journal writes and returns at once. `Listener::durable` reports when it
@@ -135,10 +129,10 @@ impl StorageThreads {
         wake.notify_one();
     }
 
-    /// Says how much memory the queue messages that are not in files need, in bytes. If it is much,
+    /// Says how much memory the queue messages that are not in files need. Above `budget_bytes`,
     /// commits become slower until the messages have moved to files.
-    pub fn set_message_bytes(&self, bytes: usize) {
-        self.message_bytes.store(bytes, Ordering::Relaxed);
+    pub fn set_message_bytes(&self, bytes: usize, budget_bytes: usize) {
+        self.message_percent.store(bytes.saturating_mul(100) / budget_bytes, Ordering::Relaxed);
     }
 
     /// Requests the log entries of a shard from the index `from` on, and returns at once.
@@ -192,7 +186,7 @@ struct Worker<L> {
     dir: DataDir,
     journal: Journal,
     shared: Shared,
-    message_bytes: Arc<AtomicUsize>,
+    message_percent: Arc<AtomicUsize>,
     listener: Arc<L>,
     disk_space: Arc<DiskSpace<L>>,
     remover: Remover,
@@ -250,7 +244,7 @@ impl<L: Listener> Worker<L> {
                 self.listener.commit_timed(commit_us);
             }
             let commit = Duration::from_micros(commit_us);
-            let pause = pause_after(commit, self.message_bytes.load(Ordering::Relaxed));
+            let pause = pause_after(commit, self.message_percent.load(Ordering::Relaxed));
             if !pause.is_zero() {
                 std::thread::sleep(pause);
             }
@@ -348,8 +342,8 @@ mod tests {
     #[test]
     fn many_messages_in_memory_slow_commits_down() {
         let commit = Duration::from_millis(10);
-        assert_eq!(pause_after(commit, PAUSE_ABOVE_MESSAGE_BYTES), Duration::ZERO);
-        assert_eq!(pause_after(commit, PAUSE_ABOVE_MESSAGE_BYTES + 2 * PAUSE_UNIT_BYTES), 2 * commit);
+        assert_eq!(pause_after(commit, 100), Duration::ZERO);
+        assert_eq!(pause_after(commit, 200), 2 * commit);
         assert_eq!(pause_after(commit, usize::MAX), PAUSE_MAX);
     }
 }
