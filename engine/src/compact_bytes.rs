@@ -4,9 +4,9 @@
 //! would keep the whole entry in memory. A large value takes up most of its entry, so it is shared.
 
 use bytes::Bytes;
-use quorate_protocol::limits::ENTRY_TARGET;
+use quorate_protocol::limits::{ENTRY_TARGET, SNAPSHOT_SLICE};
 
-const COPY_BELOW_BYTES: usize = 16 << 10;
+pub(crate) const COPY_BELOW_BYTES: usize = 16 << 10;
 /// A value up to this length is stored in one allocation with the name of its key. With a longer
 /// one, the rounding of the allocator would cost more than a second allocation.
 pub const INLINE_VALUE_MAX: usize = 512;
@@ -17,6 +17,17 @@ pub const INLINE_VALUE_MAX: usize = 512;
 #[must_use]
 pub(crate) fn compact_value(bytes: Bytes) -> Bytes {
     if (INLINE_VALUE_MAX + 1..ENTRY_TARGET).contains(&bytes.len()) {
+        Bytes::copy_from_slice(&bytes)
+    } else {
+        bytes
+    }
+}
+
+/// Like `compact_value`, for a value in a snapshot. It is shared only if the other rows of its chunk
+/// are a small part of it.
+#[must_use]
+pub(crate) fn compact_loaded_value(bytes: Bytes) -> Bytes {
+    if (INLINE_VALUE_MAX + 1..16 * SNAPSHOT_SLICE).contains(&bytes.len()) {
         Bytes::copy_from_slice(&bytes)
     } else {
         bytes

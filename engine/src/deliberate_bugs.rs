@@ -418,6 +418,10 @@ bugs! {
     ReturnedExpiredJobDropped,
     /// Keys are evicted for a full node however much memory it lacks.
     FutileEviction,
+    /// A replica that has dropped its state takes entries, and asks no leader for a snapshot.
+    DroppedStateTakesEntries,
+    /// A node that catches up reports the memory that its load takes.
+    CatchUpReportsMemory,
     /// No key is evicted for a full node, although that would end its shortage.
     EvictionWithheld,
     /// A full node refuses the transaction that completes a job with a result.

@@ -4,9 +4,11 @@
 //! `BTreeMap` is slow at this: it compares each new key with whole nodes, and moves elements
 //! between nodes at most removals. `DequeMap` stores its elements in ring buffers (blocks). A
 //! search takes constant time at both ends, and at or after the key of the last search. Otherwise
-//! it is binary. An insertion or removal within a block moves up to half of the block. If a block
-//! is split or merged, up to half of the list of blocks moves too: about 3 MiB with ten million
-//! elements.
+//! it is binary. An insertion or removal within a block moves up to half of the block.
+//!
+//! A snapshot fills some indexes in random order, which the running node has filled in rising
+//! order. They must not need more memory then. So a full block passes an element on to a near block
+//! with room, and is split only if there is none. The blocks are then about 95 % full.
 //!
 //! Invariants:
 //! - The keys rise within each block, and from block to block.
@@ -14,13 +16,17 @@
 //!   quarter of that, which limits the unused memory and the number of blocks.
 //! - A block is empty only if it is the only one.
 
-use alloc::collections::{VecDeque, vec_deque};
+use alloc::collections::VecDeque;
 use core::cell::Cell;
-use core::iter::Flatten;
 use core::ops::{Bound, Index, RangeBounds};
+
+use crate::paged_list::PagedList;
 
 /// The maximum number of elements in a block. Tests use small blocks, so that they get many.
 const BLOCK: usize = if cfg!(test) { 8 } else { 64 };
+
+/// A full block looks for room in this many blocks on each side.
+const NEAR_BLOCKS: usize = 8;
 
 /// The number of a block, and the number of an element in this block.
 type Position = (usize, usize);
@@ -28,7 +34,7 @@ type Position = (usize, usize);
 /// A sorted map. Its methods behave like those of `BTreeMap`.
 #[derive(Debug, Clone)]
 pub struct DequeMap<K, V> {
-    blocks: VecDeque<VecDeque<(K, V)>>,
+    blocks: PagedList<VecDeque<(K, V)>>,
     len: usize,
     /// Where the last search has ended. Later changes may have moved the elements.
     recent: Cell<Position>,
@@ -36,7 +42,7 @@ pub struct DequeMap<K, V> {
 
 impl<K, V> Default for DequeMap<K, V> {
     fn default() -> Self {
-        Self { blocks: VecDeque::new(), len: 0, recent: Cell::default() }
+        Self { blocks: PagedList::default(), len: 0, recent: Cell::default() }
     }
 }
 
@@ -145,26 +151,49 @@ impl<K: Ord, V> DequeMap<K, V> {
         None
     }
 
-    /// Adds a block if the one at this position is full. Returns where the new element belongs
-    /// then.
+    /// Makes room if the block at this position is full. Returns where the new element belongs then.
     fn make_room(&mut self, (block, at): Position) -> Position {
         const HALF: usize = BLOCK / 2;
         // Rising keys before later ones fill their blocks too. A snapshot is loaded in this order.
-        if at == 0 && block > 0 && self.blocks[block - 1].len() < BLOCK {
+        if at == 0 && block > 0 && self.has_room(block - 1) {
             return (block - 1, self.blocks[block - 1].len());
         }
-        match self.blocks.get_mut(block) {
-            Some(elements) if elements.len() < BLOCK => (block, at),
-            Some(elements) if at < BLOCK => {
-                let second_half = elements.split_off(HALF);
+        if self.has_room(block) {
+            return (block, at);
+        }
+        if at == BLOCK || self.len == 0 {
+            self.blocks.push_back(VecDeque::with_capacity(self.len.min(BLOCK)));
+            return self.end();
+        }
+        let mut near =
+            (1..=NEAR_BLOCKS).flat_map(|distance| [block.wrapping_sub(distance), block + distance]);
+        match near.find(|other| self.has_room(*other)) {
+            Some(earlier) if earlier < block => {
+                // A new first element of a block can also be the last one of the block before it.
+                let (block, at) = if at == 0 { (block - 1, BLOCK) } else { (block, at) };
+                for to in earlier..block {
+                    let moved = self.blocks[to + 1].pop_front();
+                    self.blocks[to].extend(moved);
+                }
+                (block, at - 1)
+            }
+            Some(later) => {
+                for from in (block..later).rev() {
+                    let moved = self.blocks[from].pop_back().expect("the block is full");
+                    self.blocks[from + 1].push_front(moved);
+                }
+                (block, at)
+            }
+            None => {
+                let second_half = self.blocks[block].split_off(HALF);
                 self.blocks.insert(block + 1, second_half);
                 if at <= HALF { (block, at) } else { (block + 1, at - HALF) }
             }
-            _ => {
-                self.blocks.push_back(VecDeque::with_capacity(self.len.min(BLOCK)));
-                self.end()
-            }
         }
+    }
+
+    fn has_room(&self, block: usize) -> bool {
+        self.blocks.get(block).is_some_and(|elements| elements.len() < BLOCK)
     }
 
     /// See `BTreeMap::remove`.
@@ -227,11 +256,15 @@ impl<K: Ord, V> DequeMap<K, V> {
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         self.blocks.iter_mut().flatten().map(|(key, value)| (&*key, value))
     }
+
+    pub(crate) fn into_elements(self) -> impl Iterator<Item = (K, V)> {
+        self.blocks.into_elements().flatten()
+    }
 }
 
 /// An iterator over elements of a `DequeMap`, in the order of their keys.
 pub(crate) struct Range<'a, K, V> {
-    blocks: &'a VecDeque<VecDeque<(K, V)>>,
+    blocks: &'a PagedList<VecDeque<(K, V)>>,
     start: Position,
     end: Position,
 }
@@ -264,15 +297,6 @@ impl<K, V> DoubleEndedIterator for Range<'_, K, V> {
             self.end = (block - 1, self.blocks[block - 1].len());
         }
         None
-    }
-}
-
-impl<K, V> IntoIterator for DequeMap<K, V> {
-    type Item = (K, V);
-    type IntoIter = Flatten<vec_deque::IntoIter<VecDeque<(K, V)>>>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        self.blocks.into_iter().flatten()
     }
 }
 
@@ -328,7 +352,7 @@ impl<K: Ord> DequeSet<K> {
     }
 
     pub(crate) fn into_keys(self) -> impl Iterator<Item = K> {
-        self.0.into_iter().map(|(key, ())| key)
+        self.0.into_elements().map(|(key, ())| key)
     }
 }
 
@@ -380,8 +404,27 @@ mod tests {
             assert_eq!((map.len(), map.get(&from)), (model.len(), model.get(&from)));
             assert_eq!(map.first_key_value(), model.first_key_value());
             assert_eq!(map.last_key_value(), model.last_key_value());
-            assert!(map.blocks.iter().all(|block| block.capacity() <= BLOCK));
-            assert!(map.blocks.iter().skip(1).rev().skip(1).all(|block| block.len() >= BLOCK / 4));
+            let (blocks, count) = (&map.blocks, map.blocks.len());
+            assert!((0..count).all(|block| blocks[block].capacity() <= BLOCK));
+            assert!((1..count.saturating_sub(1)).all(|block| blocks[block].len() >= BLOCK / 4));
+        }
+    }
+
+    #[test]
+    fn keys_in_any_order_fill_the_blocks() {
+        let orders: [fn(u64) -> u64; 4] = [
+            |n| n,
+            |n| u64::MAX - n,
+            |n| (n % 7) << 32 | n,
+            |n| xxhash_rust::xxh3::xxh3_64(&n.to_le_bytes()),
+        ];
+        for (number, key_of) in orders.into_iter().enumerate() {
+            let mut map = DequeMap::default();
+            for n in 0..10_000 {
+                map.insert(key_of(n), ());
+            }
+            let capacity: usize = map.blocks.iter_mut().map(|block| block.capacity()).sum();
+            assert!(capacity <= 10_800, "order {number} needs room for {capacity} elements");
         }
     }
 }

@@ -26,6 +26,8 @@ impl Lag {
         cluster.run(150);
         let leader = cluster.engine(1).report()[0].leader.expect("the shard has a leader").0;
         let late = leader % 3 + 1;
+        // With so little disk space, the leader keeps no log for the follower.
+        cluster.post(leader, Input::DiskSpace(150 << 20));
         cluster.cut_off.insert(NodeId(late));
         cluster.run(120);
         let mut lag = Self { cluster, leader, late };
@@ -99,6 +101,10 @@ fn a_loading_follower_stops_writes_that_it_could_not_hold() {
         lag.measure(free_mib_before, false);
         lag.fetch_a_part();
         lag.measure(0, is_exhausted);
+        if is_exhausted {
+            assert_eq!(lag.code(op("FETCH t")), None, "the load may yet free memory");
+            lag.cluster.run(150);
+        }
         assert_eq!(lag.code(set("new", "v")), Some(Code::Oom), "{free_mib_before} MiB were free");
     }
 }
@@ -133,4 +139,26 @@ fn a_snapshot_that_lacks_memory_does_not_blame_the_disk() {
     let reply = lag.cluster.answer(lag.late, id).expect("the snapshot is given up");
     let error = reply.failure().expect("the reply is an error").to_string();
     assert!(error.starts_with("BUSY the memory of this node is full"), "{error}");
+}
+
+#[test]
+fn the_replay_of_a_backlog_waits_for_its_message_files() {
+    let mut cluster = SimulatedCluster::new(1);
+    cluster.shards = 1;
+    cluster.message_memory = Some(MIB);
+    cluster.start(1);
+    cluster.run(150);
+    for _ in 0..160 {
+        let id = cluster.submit_next(1, vec![Op::Pub(Pub::new("jobs", "j".repeat(MIB / 4)).into())]);
+        cluster.run_until("a reply", |cluster| cluster.answer(1, id).is_some());
+    }
+    let written = cluster.engine(1).report()[0];
+    assert_eq!(written.snapshot, 0, "all messages are in the log");
+    cluster.start(1);
+    let mut peak_bytes = 0;
+    while cluster.engine(1).report()[0].applied < written.applied {
+        cluster.run_one();
+        peak_bytes = peak_bytes.max(cluster.engine(1).metrics().message_bytes);
+    }
+    assert!(peak_bytes <= 4 * MIB, "{peak_bytes} bytes of 40 MiB were in memory");
 }

@@ -115,7 +115,10 @@ impl Log {
             deferred: DeferredDrop::default(),
             bug: ActiveBug::default(),
         };
-        log.append(setup.entries.iter().map(to_raw_entry).collect());
+        // A list of all entries at once would need as much memory as the log.
+        for entries in setup.entries.chunks(1024) {
+            log.append(entries.iter().map(to_raw_entry).collect());
+        }
         log
     }
 
@@ -376,13 +379,14 @@ impl Storage for Log {
         Ok(self.stored.0 + self.entries.len() as u64)
     }
 
-    fn snapshot(&self, _request_index: u64, to: u64) -> raft::Result<Snapshot> {
+    fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let to: Replica = replica_of(to);
         // The snapshot is usable only under two conditions. Its configuration must contain the
         // receiver, which would reject it otherwise. And the log must contain all entries after the
-        // snapshot.
+        // snapshot. A follower that has asked for a snapshot may need an even newer one.
+        let least = self.base.0.max(request_index);
         let usable =
-            |snapshot: &&SnapshotMeta| snapshot.at.0 >= self.base.0 && snapshot.conf.replicas().contains(&to);
+            |snapshot: &&SnapshotMeta| snapshot.at.0 >= least && snapshot.conf.replicas().contains(&to);
         let Some(offered) = self.offered.as_ref().filter(usable) else {
             self.wanted.set(true);
             return Err(StorageError::SnapshotTemporarilyUnavailable.into());

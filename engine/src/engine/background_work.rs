@@ -6,8 +6,10 @@ use alloc::collections::VecDeque;
 
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::peer::SnapshotFrame;
+use quorate_protocol::resources::NodeMemory;
 
 use super::disk_space::DiskSpace;
+use super::fetch_memory::window_bytes;
 use super::local_shards::{LocalShards, incarnation_of};
 use super::resources::postponement_warning;
 use crate::effect::{Effect, Effects};
@@ -40,10 +42,12 @@ impl BackgroundWork {
         now: u64,
         shards: &mut LocalShards,
         disk: &DiskSpace,
+        memory: NodeMemory,
         fx: &mut Effects,
     ) -> bool {
         let active = shards.active();
         let fetching = active.iter().filter(|id| shards.get(*id).is_some_and(Shard::fetches)).count();
+        let mut fetch_position = 0;
         let mut has_finished_file = false;
         for id in active.iter() {
             let Some(shard) = shards.get_mut(id) else { continue };
@@ -53,7 +57,11 @@ impl BackgroundWork {
             let has_space = disk.has_space_for(shard.message_bytes() as u64);
             has_finished_file |= shard.write_messages(has_space, &mut self.may_write_slice);
             fx.extend(shard.take_page_loads().into_iter().map(Effect::LoadPages));
-            shard.load_rows(now, fetching, &mut self.load_budget_bytes);
+            if shard.fetches() {
+                shard.set_fetch_window(now, window_bytes(memory, fetch_position, fetching as u64));
+                fetch_position += 1;
+            }
+            shard.load_rows(now, &mut self.load_budget_bytes);
             while let Some(ios) = shard.background(&mut self.may_write_slice) {
                 self.last_number += 1;
                 self.in_flight.push_back((self.last_number, id, incarnation_of(shard)));

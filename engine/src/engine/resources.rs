@@ -7,8 +7,8 @@
 //! - A follower with a full disk stores no commands while its shard commits without it. Otherwise
 //!   it uses its reserve, and the leader admits only commands that need little. `ignores_entries` has
 //!   the exact rule.
-//! - A node that does not report any more limits its shards by its capacity alone. So a node that
-//!   fails during a shortage does not prolong it.
+//! - A node that does not report any more, or catches up, limits its shards by its capacity alone
+//!   (`reported_memory.rs`). So a node that fails during a shortage does not prolong it.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -29,9 +29,10 @@ use quorate_protocol::wire::Added;
 use super::config::Config;
 use super::disk_space::{DiskSpace, gain_of_fetch, ignores_entries};
 use super::eviction_outlook::{EvictionOutlook, eviction_helps};
+use super::fetch_memory::lacks_room_for_two_states;
 use super::local_shards::{LocalShards, nodes_of};
 use super::peer_reports::PeerReports;
-use super::reported_memory::{ReportedMemory, allocated_bytes};
+use super::reported_memory::{ReportedMemory, after_growth, expected_bytes, is_capacity_alone, with_use};
 use super::shared_settings::MemberSettings;
 use super::snapshot_scheduler::log_max_bytes;
 use crate::consensus::SNAPSHOT;
@@ -107,7 +108,7 @@ impl Resources {
             me,
             disk: DiskSpace::new(config.disk_reserve),
             memory: NodeMemory::UNLIMITED,
-            reported_memory: ReportedMemory::new(),
+            reported_memory: ReportedMemory::new(config.bug),
             memory_full_at_us: None,
             outlook: EvictionOutlook::default(),
             totals: Totals::default(),
@@ -124,6 +125,10 @@ impl Resources {
 
     pub(super) fn disk_mut(&mut self) -> &mut DiskSpace {
         &mut self.disk
+    }
+
+    pub(super) fn memory(&self) -> NodeMemory {
+        self.memory
     }
 
     pub(super) fn free_memory_bytes(&self) -> u64 {
@@ -185,11 +190,12 @@ impl Resources {
             (None, true, Some(true)) => 0,
             (None, true, _) => -signed(self.disk.reserve_bytes()),
         };
+        let measured = valid.filter(|report| !is_capacity_alone(report.memory));
         NodeState {
-            memory: memory_of(report, age_us, shards),
-            eviction: valid.and_then(|report| *report.eviction).unwrap_or(self.outlook.report()),
+            memory: self.memory_of(report, valid.is_some(), shards),
+            eviction: measured.and_then(|report| *report.eviction).unwrap_or(self.outlook.report()),
             disk: valid.map(|report| (report.is_disk_full, spare_bytes)),
-            history_bytes: valid
+            history_bytes: measured
                 .and_then(|report| *report.room)
                 .map_or(self.totals.histories.memory_bytes, |room| room.history_bytes),
             history_disk: report.history_disk.unwrap_or(self.history_disk()),
@@ -197,6 +203,28 @@ impl Resources {
                 let history_bytes = report.history_disk.map_or(0, |disk| disk.history_bytes);
                 ignores_entries(report.is_disk_full, spare_bytes, self.disk.reserve_bytes(), history_bytes)
             }),
+        }
+    }
+
+    /// Returns the memory that another node will have when it has applied what this node has.
+    fn memory_of(&self, report: &ResourceReport, is_valid: bool, shards: &LocalShards) -> NodeMemory {
+        let (mut then, mut now) = (0u64, 0u64);
+        for (id, bytes) in &report.replica_bytes {
+            then = then.saturating_add(*bytes);
+            now = now.saturating_add(shards.get(*id).map_or(*bytes, |own| own.footprint().memory_bytes));
+        }
+        let measured = Some(report.memory).filter(|memory| !is_capacity_alone(*memory));
+        let measured = measured.map(|memory| after_growth(memory, now.saturating_sub(then)));
+        if is_valid && let Some(memory) = measured {
+            return memory;
+        }
+        let own_bytes = shards.values().map(|shard| shard.footprint().memory_bytes).sum();
+        let expected = with_use(report.memory.capacity_bytes, expected_bytes(now, self.memory, own_bytes));
+        match measured {
+            Some(last) if last.free_bytes > expected.free_bytes => {
+                with_use(last.capacity_bytes, last.capacity_bytes.saturating_sub(last.free_bytes))
+            }
+            _ => expected,
         }
     }
 
@@ -222,7 +250,7 @@ impl Resources {
         let consensus = shard.consensus();
         let max =
             if self.memory.is_exhausted { 0 } else { (self.memory.free_bytes / 8).max(BACKLOG_MIN_BYTES) };
-        consensus.log_bytes() as u64 > max && (!consensus.is_synced() || shard.applied() < consensus.commit())
+        consensus.log_bytes() as u64 > max && (!consensus.is_synced() || shard.is_applying())
     }
 
     /// Returns true if the local replica may process this message of its leader.
@@ -246,6 +274,11 @@ impl Resources {
             .then(|| Reply::error(Code::Oom, format!("{}; use another node", Shortage::Memory(self.me))))
     }
 
+    /// `is_behind` is true while a replica of this node catches up, or is still missing.
+    pub(super) fn watch_catch_up(&mut self, now: u64, is_behind: bool, shards: &LocalShards) {
+        self.reported_memory.update(now, self.memory, is_behind, shards);
+    }
+
     /// Tells each shard what it may admit.
     pub(super) fn update(
         &mut self,
@@ -257,7 +290,6 @@ impl Resources {
         fx: &mut Effects,
     ) {
         self.disk.update(now, shards, fx);
-        self.reported_memory.update(now, self.memory, shards);
         self.outlook.update(now, shards, settings.key_limit().evictable);
         self.totals = Totals { expected_disk_bytes: signed(self.disk.kept_log_bytes()), ..Totals::default() };
         for shard in shards.values() {
@@ -269,7 +301,7 @@ impl Resources {
             self.totals.snapshot_bytes += shard.snapshot_size();
             self.totals.stored_bytes += footprint.stored_bytes;
             self.totals.expected_disk_bytes += signed(footprint.deleted_bytes());
-            if shard.has_second_state() {
+            if shard.awaits_snapshot() {
                 self.totals.expected_disk_bytes += gain_of_fetch(
                     shard.unfetched_message_bytes(),
                     footprint.stored_bytes,
@@ -404,9 +436,12 @@ impl Resources {
             if !disk.has_space_for(0) {
                 shard.postpone_fetching(now);
                 warn("disk space to fetch");
-            } else if memory.free_bytes == 0 && !shard.drop_state(meta) && memory.is_exhausted {
-                shard.postpone_fetching(now);
-                warn("memory to load");
+            } else if lacks_room_for_two_states(*memory) {
+                shard.drop_state(meta);
+                if self.reported_memory.stays_exhausted() {
+                    shard.postpone_fetching(now);
+                    warn("memory to load");
+                }
             }
         }
     }
@@ -444,27 +479,6 @@ impl Resources {
             fx.push(Effect::Link { peer, side: Side::Opener, frame: LinkFrame::Resources(report.clone()) });
         }
     }
-}
-
-/// Returns the memory that another node will have when it has applied what this node has.
-fn memory_of(report: &ResourceReport, age_us: u64, shards: &LocalShards) -> NodeMemory {
-    let (mut then, mut now) = (0u64, 0u64);
-    for (id, bytes) in &report.replica_bytes {
-        then = then.saturating_add(*bytes);
-        now = now.saturating_add(shards.get(*id).map_or(*bytes, |own| own.footprint().memory_bytes));
-    }
-    let [then, now] = [then, now].map(allocated_bytes);
-    let memory = report.memory;
-    let free_bytes = memory.free_bytes.saturating_sub(now.saturating_sub(then));
-    if age_us < REPORT_VALID_US {
-        let beyond_free = now.saturating_sub(then).saturating_sub(memory.free_bytes);
-        let excess_bytes = Added(memory.excess_bytes.map(|bytes| bytes.saturating_add(beyond_free)));
-        return NodeMemory { free_bytes, excess_bytes, ..memory };
-    }
-    let free_bytes = free_bytes.max(memory.capacity_bytes.saturating_sub(now));
-    let excess_bytes =
-        Added(Some(if free_bytes == 0 { now.saturating_sub(memory.capacity_bytes) } else { 0 }));
-    NodeMemory { free_bytes, excess_bytes, is_exhausted: false, ..memory }
 }
 
 /// Returns the warning that a snapshot was given up. `what` names the resource and the work.

@@ -66,6 +66,7 @@ impl Engine {
 
     fn watch_resources(&mut self, now: u64, fx: &mut Effects) {
         let (level, oldest_write) = (self.levels.known(), self.writes.oldest_start());
+        self.resources.watch_catch_up(now, !self.health.is_caught_up(), &self.shards);
         self.resources.update(now, level, &self.peer_reports, self.members.settings(), &mut self.shards, fx);
         self.resources.log_memory_shortage(now, fx);
         self.resources.make_room(now, &self.meta, &mut self.shards, fx);

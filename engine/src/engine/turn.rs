@@ -212,7 +212,7 @@ impl Engine {
         self.snapshot_commands.accept(now, shards, router, fx);
         self.snapshot_commands.answer(now, shards, disk, &self.writes, router, self.bug);
         self.snapshot_scheduler.run(now, shards, disk, &self.snapshot_commands);
-        if self.background.run(now, shards, disk, fx) {
+        if self.background.run(now, shards, disk, self.resources.memory(), fx) {
             self.snapshot_scheduler.request_check();
         }
     }

@@ -78,8 +78,14 @@ pub(super) fn load_snapshot(
     Ok(loader.into_state())
 }
 
-/// Copies the entries that stay in memory after the replay. Each is a slice of the buffer of a
-/// whole journal file, which it would keep from being freed.
+/// Copies an entry out of its mapped journal file before it is applied. A long value would
+/// otherwise stay in this file, whose pages the system may read again without a check.
+pub(super) fn copy_entry(entry: Entry) -> Entry {
+    Entry { data: Bytes::copy_from_slice(&entry.data), ..entry }
+}
+
+/// Copies the entries that stay in memory after the replay. The others stay in the mapped journal
+/// files until they are applied, because the log may be larger than the memory.
 pub(super) fn copy_newest(entries: &mut [Entry], kept_bytes: usize) {
     let mut copied_bytes = 0;
     for entry in entries.iter_mut().rev() {

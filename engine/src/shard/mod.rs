@@ -8,14 +8,14 @@
 //!
 //! Invariants:
 //! - A request is accepted only in the term that its `Forward` names.
-//! - A replica that has dropped its state applies no entry until it has installed a snapshot. Its
-//!   files stay, so it forgets nothing that it has acknowledged.
+//! - A replica that has dropped its state applies no entry until it has installed a snapshot.
 
 mod applied_state;
 mod apply;
 mod checkpoints;
 mod cold_messages;
 mod config;
+mod dropped_state;
 mod file_queue;
 mod footprint;
 mod history_room;
@@ -59,13 +59,14 @@ use checkpoints::Checkpoints;
 pub use cold_messages::PageLoad;
 use cold_messages::{COLD_READ_BYTES, ColdMessages, NextEntry};
 pub(crate) use config::{MemoryLimit, ReplicaConfig};
+use dropped_state::DroppedState;
 use file_queue::FileQueue;
 use footprint::Footprint;
 pub(crate) use history_room::HistoryRoom;
 pub(crate) use leader::ReachedNodes;
 use leader::{Context, Leader};
 pub(crate) use load::{LoadError, LoadedReplica};
-use load::{check_entry, copy_newest, load_snapshot};
+use load::{check_entry, copy_entry, copy_newest, load_snapshot};
 use message_files::MessageFiles;
 use metrics::ShardCounters;
 use newest_snapshot::NewestSnapshot;
@@ -77,7 +78,7 @@ pub(crate) use room::{Room, margin_bytes, signed};
 pub(crate) use shortage::ShardResources;
 pub use shortage::Shortage;
 use snapshot_fetcher::{FetchedSnapshot, SnapshotFetcher, Storage};
-pub(crate) use snapshot_fetcher::{PIECE, snapshot_gone};
+pub(crate) use snapshot_fetcher::{PIECE, WINDOW_BYTES, snapshot_gone};
 use snapshot_writer::SnapshotWriter;
 
 /// What the replica has to store and to send after it has applied entries.
@@ -105,15 +106,6 @@ pub(crate) struct Progress {
     pub skipped: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum StateStatus {
-    Whole,
-    /// The state lacks its data, which a fetched snapshot will replace.
-    Dropped,
-    /// An entry was committed while the state was dropped. The node must stop.
-    Missed,
-}
-
 pub(crate) struct Shard {
     config: ReplicaConfig,
     consensus: Consensus,
@@ -122,9 +114,10 @@ pub(crate) struct Shard {
     led_term: Option<Term>,
 
     applied: AppliedState,
-    state_status: StateStatus,
+    dropped: Option<DroppedState>,
     /// The last index that was in the journal when the node started.
     replayed: Index,
+    is_replay_paused: bool,
     checkpoints: Checkpoints,
     footprint: Footprint,
 
@@ -209,8 +202,9 @@ impl Shard {
             leader: None,
             led_term: None,
             applied: AppliedState::before_first_entry(State::new(config.shard, meta), config.bug),
-            state_status: StateStatus::Whole,
+            dropped: None,
             replayed: 0,
+            is_replay_paused: false,
             checkpoints: Checkpoints::default(),
             footprint: Footprint::default(),
             record,
@@ -276,6 +270,9 @@ impl Shard {
     /// Processes a Raft message. The offer of a snapshot reaches consensus only when the snapshot
     /// is fetched, or if this replica does not need it.
     pub(crate) fn receive(&mut self, now: u64, message: RaftMessage, meta: &Meta) {
+        if !self.suits_dropped_state(now, &message) {
+            return;
+        }
         if message.kind != SNAPSHOT {
             return self.consensus.receive(now, message);
         }
@@ -308,6 +305,7 @@ impl Shard {
         let applied = self.applied.index;
         let (fetcher, mut storage, _) = self.fetcher();
         fetcher.tick(now, applied, timing, &mut storage);
+        self.watch_dropped_state(now);
         self.footprint.measure(&mut self.applied, &self.message_files);
         self.age_pages(now);
         self.watch_activity(now);
@@ -498,6 +496,10 @@ impl Shard {
     ) -> usize {
         let (mut last, mut cold_bytes) = (None, 0);
         for entry in entries {
+            if self.pauses_replay_for_file() {
+                break;
+            }
+            let entry = if entry.index <= self.replayed { copy_entry(entry) } else { entry };
             let NextEntry::Ready(batch) = self.prepare_entry(&entry) else { break };
             last = Some(entry.index);
             self.apply(now, entry, batch, is_unanswered);
@@ -519,8 +521,7 @@ impl Shard {
         batch: Option<BatchReader>,
         is_unanswered: &impl Fn(&Requester) -> bool,
     ) {
-        if self.state_status != StateStatus::Whole {
-            self.state_status = StateStatus::Missed;
+        if self.dropped.is_some() {
             return;
         }
         let earlier_ms = self.applied.time_ms;
@@ -546,7 +547,7 @@ impl Shard {
         self.output.break_pushes(header.index);
         let installed = AppliedState::of_snapshot(&header, state, self.config.bug);
         core::mem::replace(&mut self.applied, installed).state.discard(&mut self.deferred);
-        self.state_status = StateStatus::Whole;
+        self.dropped = None;
         self.replayed = self.replayed.max(header.index);
         self.record.install_snapshot(at);
         self.newest.replace(file_bytes, header.time, None);

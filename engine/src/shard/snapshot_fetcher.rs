@@ -3,9 +3,9 @@
 //! Invariants:
 //! - A fetched snapshot is verified before it replaces the state: the checksum of each chunk while
 //!   it is loaded, and the digest of the whole state at the end.
-//! - A turn of the engine loads only a limited part of a snapshot. While much received data waits
-//!   to be loaded or written, the replica requests no more. So a large snapshot neither blocks the
-//!   node nor fills its memory.
+//! - A turn of the engine loads only a limited part of a snapshot. Data counts against the window
+//!   from its request until it is loaded and written. So a large snapshot neither blocks the node
+//!   nor fills its memory.
 
 use alloc::collections::BTreeMap;
 use alloc::vec;
@@ -30,9 +30,8 @@ use crate::timing::Timing;
 
 /// A snapshot is transferred in pieces of this size, in bytes.
 pub(crate) const PIECE: u64 = 1 << 20;
-/// The replicas of a node share this limit for snapshot data that was requested and has not arrived
-/// yet. But each replica may always request one piece.
-const WINDOW_BYTES: u64 = 8 * PIECE;
+/// The largest window of a replica.
+pub(crate) const WINDOW_BYTES: u64 = 8 * PIECE;
 /// If the sender has sent no piece to this node for this time, the replica requests the missing
 /// pieces again. They are lost only if a connection fails, and one may take seconds on a slow link.
 const PIECE_RETRY_US: u64 = 100 * TICK;
@@ -144,7 +143,7 @@ pub(super) struct SnapshotFetcher {
     shard: ShardId,
     fetch: Option<Fetch>,
     accepted: Option<FetchedSnapshot>,
-    /// This replica's share of `WINDOW_BYTES`.
+    /// See `set_window`.
     window_bytes: u64,
     /// The snapshot with this index is not fetched before this time.
     postponed: Option<(Index, u64)>,
@@ -176,6 +175,17 @@ impl SnapshotFetcher {
             }
             _ => 0,
         }
+    }
+
+    /// The offer of the snapshot that is being fetched.
+    pub(super) fn offer(&self) -> Option<&RaftMessage> {
+        self.fetch.as_ref().map(|fetch| &fetch.offer)
+    }
+
+    /// Sets how many bytes may be on their way to the state and the disk. 0 pauses the fetch.
+    pub(super) fn set_window(&mut self, now: u64, bytes: u64, queue: &FileQueue) {
+        self.window_bytes = bytes;
+        self.request_pieces(now, queue);
     }
 
     pub(super) fn take_frames(&mut self) -> Vec<(NodeId, SnapshotFrame)> {
@@ -210,15 +220,14 @@ impl SnapshotFetcher {
             waiting_since_us: now,
             requested_us: now,
         });
-        self.request_pieces(now, storage.queue);
     }
 
     fn request_pieces(&mut self, now: u64, queue: &FileQueue) {
         let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.lacks_data()) else { return };
-        let window = self.window_bytes.max(PIECE);
-        // If enough received data waits to be loaded, no more is requested. But if only an
-        // incomplete part is left, which cannot be loaded yet, more data must be requested.
-        if queue.is_full() || (fetch.loader.waiting() as u64 >= window && fetch.loader.has_work()) {
+        // An incomplete chunk does not count, because only more data lets it be loaded.
+        let unloaded_bytes = if fetch.loader.has_work() { fetch.loader.waiting() as u64 } else { 0 };
+        let window = self.window_bytes.saturating_sub(unloaded_bytes.max(queue.unwritten_bytes()));
+        if window == 0 {
             // This replica requests nothing now, so it must not take the silence of the sender for
             // a failure.
             fetch.waiting_since_us = now;
@@ -307,19 +316,16 @@ impl SnapshotFetcher {
         }
     }
 
-    /// Loads data that has arrived, and reduces `budget` by the work done. `fetchers` is the number
-    /// of local replicas that fetch a snapshot.
+    /// Loads data that has arrived, and reduces `budget` by the work done.
     ///
     /// # Errors
     /// If the snapshot is damaged. It is then given up, and the sender learns of the damage.
     pub(super) fn load(
         &mut self,
         now: u64,
-        fetchers: usize,
         budget: &mut usize,
         storage: &mut Storage<'_>,
     ) -> Result<(), Malformed> {
-        self.window_bytes = WINDOW_BYTES / fetchers.max(1) as u64;
         let Some(fetch) = self.fetch.as_mut().filter(|fetch| fetch.has_data_to_load()) else { return Ok(()) };
         fetch.waiting_since_us = now;
         match fetch.load(storage.message_files, budget) {

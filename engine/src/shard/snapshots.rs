@@ -12,26 +12,20 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use alloc::{format, vec};
 use bytes::Bytes;
-use core::mem::swap;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{Index, NodeId};
 use quorate_protocol::peer::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 
+use super::Shard;
 use super::file_queue::Synced;
-use super::footprint::Footprint;
 use super::newest_snapshot::SnapshotReport;
 use super::shortage::Shortage;
 use super::snapshot_writer::OwnSnapshot;
-use super::{Shard, StateStatus};
 use crate::consensus::KeptFor;
 use crate::deliberate_bugs::Bug;
-use crate::journal::{File, FilePart, Io, Meta};
+use crate::journal::{File, FilePart, Io};
 use crate::snapshot::Header;
-use crate::state::State;
 use crate::state::queues::FileNumber;
-
-/// A replica drops no state that is smaller than this.
-const DROPPED_STATE_MIN_BYTES: u64 = 1 << 20;
 
 /// The newest snapshot.
 impl Shard {
@@ -158,7 +152,7 @@ impl Shard {
         // No snapshot is written while another is fetched: if both had the same index, they would
         // use the same file.
         let is_idle = !self.writer.is_writing() && self.fetcher.is_idle();
-        is_idle && self.state_status == StateStatus::Whole && self.applied.index > self.record.snapshot().0
+        is_idle && self.dropped.is_none() && self.applied.index > self.record.snapshot().0
     }
 
     /// Returns true if the leader should write a new snapshot, because a follower cannot use the
@@ -218,7 +212,7 @@ impl Shard {
         ))
     }
 
-    fn cancel_writing(&mut self) {
+    pub(super) fn cancel_writing(&mut self) {
         if self.writer.cancel(&mut self.file_queue) {
             self.applied.state.cancel_snapshot_scan();
             self.message_files.cancel_snapshot();
@@ -254,10 +248,15 @@ impl Shard {
         self.fetcher.unfetched_message_bytes()
     }
 
-    /// Returns true from the start of a fetch until its snapshot replaces the state.
+    /// Returns true from the start of a fetch until a snapshot replaces the state.
     #[must_use]
-    pub(crate) fn has_second_state(&self) -> bool {
-        !self.fetcher.is_idle()
+    pub(crate) fn awaits_snapshot(&self) -> bool {
+        !self.fetcher.is_idle() || self.dropped.is_some()
+    }
+
+    /// See `SnapshotFetcher::set_window`.
+    pub(crate) fn set_fetch_window(&mut self, now: u64, bytes: u64) {
+        self.fetcher.set_window(now, bytes, &self.file_queue);
     }
 
     /// Returns the requests for pieces of a snapshot, and the reports of damaged ones.
@@ -280,9 +279,9 @@ impl Shard {
     }
 
     /// See `SnapshotFetcher::load`.
-    pub(crate) fn load_rows(&mut self, now: u64, fetchers: usize, budget: &mut usize) {
+    pub(crate) fn load_rows(&mut self, now: u64, budget: &mut usize) {
         let (fetcher, mut storage, _) = self.fetcher();
-        if let Err(malformed) = fetcher.load(now, fetchers, budget, &mut storage) {
+        if let Err(malformed) = fetcher.load(now, budget, &mut storage) {
             let shard = self.config.shard.0;
             self.output
                 .notice(format!("cannot load a snapshot of shard {shard} from another node: {malformed}"));
@@ -294,26 +293,6 @@ impl Shard {
         let (fetcher, mut storage, _) = self.fetcher();
         fetcher.postpone(now, &mut storage);
     }
-
-    /// Drops keys, locks, queues and stored replies, to make room for the snapshot that replaces
-    /// them. Returns false if the replica has no such data, or still works on it.
-    pub(crate) fn drop_state(&mut self, meta: &Meta) -> bool {
-        let is_idle = self.applied.index >= self.consensus.commit() && self.message_files.is_idle();
-        let is_large = self.footprint.memory_bytes >= DROPPED_STATE_MIN_BYTES;
-        if self.state_status != StateStatus::Whole || !is_idle || !is_large {
-            return false;
-        }
-        self.cancel_writing();
-        let (mut old, state) = (State::new(self.config.shard, meta), &mut self.applied.state);
-        swap(&mut old.keys, &mut state.keys);
-        swap(&mut old.queues, &mut state.queues);
-        swap(&mut old.locks, &mut state.locks);
-        swap(&mut old.dedup, &mut state.dedup);
-        old.discard(&mut self.deferred);
-        self.state_status = StateStatus::Dropped;
-        self.footprint = Footprint::default();
-        true
-    }
 }
 
 /// Message files. `MessageFiles` describes these functions.
@@ -321,6 +300,17 @@ impl Shard {
     #[must_use]
     pub(crate) fn has_files_to_write(&self) -> bool {
         self.message_files.has_work(&self.applied.state)
+    }
+
+    /// Lets the replay of the log wait for the file to which its messages move, if it is far ahead.
+    /// No commit slows a replay down, so it would bring the whole log into memory.
+    pub(super) fn pauses_replay_for_file(&mut self) -> bool {
+        let has_many = self.applied.state.queues.store().memory_bytes() > self.config.message_memory;
+        self.is_replay_paused = has_many && !self.reports_outcomes() && !self.message_files.is_idle();
+        if self.is_replay_paused {
+            self.consensus.set_applying(false);
+        }
+        self.is_replay_paused
     }
 
     #[must_use]
@@ -350,6 +340,9 @@ impl Shard {
 
     pub(crate) fn message_file_mapped(&mut self, now: u64, file: FileNumber, bytes: Option<Bytes>) {
         if self.message_files.is_syncing(file) {
+            if core::mem::take(&mut self.is_replay_paused) {
+                self.consensus.set_applying(true);
+            }
             return self.message_files.mapped(&mut self.applied.state, file, bytes);
         }
         let (fetcher, mut storage, _) = self.fetcher();
@@ -407,15 +400,7 @@ impl Shard {
     /// If the replica cannot continue, returns a text for the operator. The engine then stops.
     pub(crate) fn take_damage(&mut self) -> Option<String> {
         let damage = self.message_files.take_damage(&mut self.applied.state);
-        damage.or_else(|| {
-            (self.state_status == StateStatus::Missed).then(|| {
-                format!(
-                    "this node has dropped its state of shard {} to make memory for a snapshot, which no leader \
-                     sends any more. This node stops. Start it again: it then loads the state from its disk",
-                    self.config.shard.0
-                )
-            })
-        })
+        damage.or_else(|| self.describe_stranding())
     }
 }
 

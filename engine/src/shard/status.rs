@@ -47,6 +47,11 @@ impl Shard {
         self.applied.term
     }
 
+    /// Returns true if committed entries wait to be applied.
+    pub(crate) fn is_applying(&self) -> bool {
+        self.dropped.is_none() && self.applied.index < self.consensus.commit()
+    }
+
     /// Returns true if this replica sends replies when it applies the next entries.
     pub(crate) fn reports_outcomes(&self) -> bool {
         self.applied.index >= self.replayed
@@ -54,15 +59,15 @@ impl Shard {
 
     /// Replicas with the same applied index must have the same digest.
     pub(crate) fn digest(&self) -> u64 {
-        self.applied.state.digest()
+        self.dropped.as_ref().map_or_else(|| self.applied.state.digest(), |dropped| dropped.digest)
     }
 
     pub(crate) fn digest_at(&self, index: Index) -> Option<u64> {
-        self.checkpoints.digest_at(index, &self.applied)
+        self.checkpoints.digest_at(index, &self.applied).filter(|_| self.dropped.is_none())
     }
 
     pub(crate) fn recent_digests(&self) -> impl Iterator<Item = ReplicaDigest> {
-        let recent = self.checkpoints.recent(&self.applied);
+        let recent = self.checkpoints.recent(&self.applied).filter(|_| self.dropped.is_none());
         recent.map(|(index, digest)| ReplicaDigest { shard: self.config.shard, index, digest })
     }
 

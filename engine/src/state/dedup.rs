@@ -32,7 +32,7 @@ use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::activity::{ActivityCounter, DropCause};
 use crate::state::inventory::{Item, Listed};
-use crate::state::ordered_table::{Table, take_row};
+use crate::state::ordered_table::{Table, take_copied_row};
 use crate::state::outcome::Requester;
 use crate::state::request_rings::{Executed, RequestRings, size_of_reply};
 use crate::state::table_id::TableId;
@@ -236,7 +236,7 @@ impl Part for Dedup {
         if table != TableId::ExecutedRequests {
             return self.load_unindexed(table, input);
         }
-        let ((client, seq), row) = take_row(input)?;
+        let ((client, seq), row) = take_copied_row(input)?;
         // Before `LevelChange::LastSequenceRemoved`, a reply can outlast its session.
         if self.bug.is(Bug::OrphanedReplyRefused) && !self.has_session(client) {
             return Err(Malformed("a reply without a session"));

@@ -790,6 +790,11 @@ impl State {
         tables
     }
 
+    /// The number of rows in a table. 0 for the tables of messages, which count their size themselves.
+    pub fn row_count(&mut self, id: TableId) -> usize {
+        self.parts().find_map(|part| part.table(id)).map_or(0, |table| table.count())
+    }
+
     /// The sums of `Rows::count` and `Rows::excess_bytes` over the tables of the present level.
     pub(crate) fn row_totals(&mut self) -> (usize, u64) {
         let (level, mut rows, mut excess_bytes) = (self.level, 0, 0);

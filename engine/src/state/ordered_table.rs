@@ -387,7 +387,9 @@ impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> R
     }
 
     fn load_row(&mut self, input: &mut Bytes) -> Result<(), Malformed> {
-        let (key, value) = take_row(input)?;
+        // Only a type with a destructor can refer to the input. Steps are many, and copy their texts.
+        let may_share = core::mem::needs_drop::<(K, V)>() && self.id != TableId::StepEntries;
+        let (key, value) = if may_share { take_copied_row(input)? } else { take_row(input)? };
         self.insert(key, value);
         Ok(())
     }
@@ -408,6 +410,14 @@ pub(crate) fn discard(items: impl IntoIterator<IntoIter: Send + 'static>, deferr
 /// If the bytes are malformed.
 pub fn take_row<K: Wire, V: Wire>(input: &mut Bytes) -> Result<(K, V), Malformed> {
     Ok((K::take(input)?, V::take(input)?))
+}
+
+/// Like `take_row`, but the row shares no memory with other rows. Otherwise one short text would
+/// keep a whole piece of the snapshot in memory.
+pub(crate) fn take_copied_row<K: Wire, V: Wire>(input: &mut Bytes) -> Result<(K, V), Malformed> {
+    let rows = input.clone();
+    take_row::<K, V>(input)?;
+    take_row(&mut Bytes::copy_from_slice(&rows[..rows.len() - input.len()]))
 }
 
 pub(super) fn excess(table: TableId, row: &[u8]) -> u64 {

@@ -110,7 +110,7 @@ impl Part for Scripts {
 
     fn load_row(&mut self, _: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         let (sha, Script { text, loaded }) = take_row::<Bytes, Script>(input)?;
-        self.add(compact_bytes(sha), Script { text: compact_bytes(text), loaded });
+        self.add(compact_bytes(sha), Script { text: Bytes::copy_from_slice(&text), loaded });
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 pub mod event_loop;
 pub(crate) mod refusal_file;
 
+use std::collections::BTreeMap;
 use std::fs::DirBuilder;
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
@@ -12,9 +13,9 @@ use std::time::Duration;
 
 use quorate_engine::effect::{Input, MemberList};
 use quorate_engine::engine::{Config as EngineConfig, Engine};
-use quorate_engine::journal::{Entry, Journal, Meta, Recovered};
+use quorate_engine::journal::{Journal, Meta, Recovered};
 use quorate_engine::state::membership::identities;
-use quorate_protocol::id::{ClusterId, NodeId, ShardId};
+use quorate_protocol::id::{ClusterId, Identity, NodeId, ShardId};
 use quorate_protocol::limits::{ENGINE_QUEUE_BYTES_MAX, TRACKED_MAX};
 use quorate_protocol::peer::Join;
 use tokio::net::TcpListener;
@@ -60,15 +61,13 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     let security = start_security(config)?;
     let ports = runtime.block_on(Ports::bind(config))?;
     let (founding, joined_members) = runtime.block_on(founding(config, &security, &systemd))?;
-    let LoadedNode { dir, journal, meta, log, members, engine } =
+    let LoadedNode { dir, journal, meta, identities, members, engine } =
         open(&config.data_dir, &founding, |recovered| engine_config(config, recovered))?;
     mark_if_secured(&config.data_dir, &security)?;
     let description = description(config, &meta, ports.client_address.port(), limits.clients);
     let shared = shared_state(config, description, meta.shards, security);
     refusal_file::restore(&config.data_dir, &shared.peers);
-    shared.peers.address_book.begin(meta.founders.iter().cloned().chain(joined_members), identities(&log));
-    // The entries keep the buffers of all journal files in memory.
-    drop(log);
+    shared.peers.address_book.begin(meta.founders.iter().cloned().chain(joined_members), identities);
     if let Some(members) = members {
         shared.peers.address_book.set_members(members);
     }
@@ -160,9 +159,8 @@ pub(crate) struct LoadedNode {
     pub(crate) dir: DataDir,
     journal: Journal,
     meta: Meta,
-    /// The log entries of shard 0 after its snapshot. They may describe changes of the membership
-    /// that `members` lacks.
-    log: Vec<Entry>,
+    /// The directories and lives of the nodes in the log of shard 0, which `members` may lack.
+    identities: BTreeMap<NodeId, (Identity, u32)>,
     /// The member list of the cluster, as this node has last written it to the directory.
     members: Option<MemberList>,
     pub(crate) engine: Engine,
@@ -183,7 +181,8 @@ pub(crate) fn open(
         let (mut dir, recovered, start) =
             DataDir::load(path, founding, &unreadable).map_err(|error| error.to_string())?;
         let meta = recovered.meta.clone();
-        let log = recovered.entries.get(&ShardId::FIRST).cloned().unwrap_or_default();
+        let identities =
+            recovered.entries.get(&ShardId::FIRST).map(|log| identities(log)).unwrap_or_default();
         let members = recovered.members.clone();
         let lost: Vec<_> = recovered.lost().collect();
         let shards = recovered.records.len();
@@ -194,7 +193,7 @@ pub(crate) fn open(
         if engine.unreadable().is_empty() {
             let journal = dir.begin(start).map_err(|error| error.to_string())?;
             warn_of_lost_shards(&lost, shards);
-            return Ok(LoadedNode { dir, journal, meta, log, members, engine });
+            return Ok(LoadedNode { dir, journal, meta, identities, members, engine });
         }
         unreadable.extend(engine.unreadable().clone());
     }

@@ -4,9 +4,8 @@
 //! - Only one process uses a directory at a time.
 //! - All changes that recovery requires are on stable storage before `open` returns. So a node
 //!   sends nothing before its new boot number (the number of this start) is synced.
-//! - The newest log entries are copied out of the segments (the files of the journal), so that the
-//!   segment files can be reused. Snapshots stay mapped, and the engine checks the bytes that it
-//!   reads from them.
+//! - Segments (the files of the journal) and snapshots are mapped, so a start needs no memory for
+//!   them. The engine copies what it keeps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
@@ -24,14 +23,8 @@ use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use super::directory_lock::{LockError, lock_exclusively, lock_shared};
 use super::file_operations::{Disk, OnDiskFull, if_exists, prepared_path};
 use super::founding_record::founding_meta;
-use super::mmap::{self, Mappings};
+use super::mmap::Mappings;
 use super::quarantine;
-
-/// Approximate number of bytes that a journal record needs in addition to its log entry.
-const RECORD_OVERHEAD_BYTES: usize = 32;
-/// A starting node copies at most this many bytes of log entries into memory. Older entries stay in
-/// mapped files, because they may need more memory than the node has.
-const COPIED_LOG_MAX_BYTES: usize = 64 << 20;
 
 /// The expected identity of a data directory. An empty directory is initialized with it.
 #[derive(Debug, Clone)]
@@ -138,7 +131,8 @@ pub type Unreadable = BTreeMap<ShardId, Damage>;
 
 /// The state of a start between `load` and `begin`: the directory was read, but not changed yet.
 pub struct PendingStart {
-    files: DirFiles,
+    /// The numbers of the segments that the start has found.
+    segments: BTreeSet<u64>,
     /// The recovered state without the snapshots and log entries, which `load` returns separately.
     pub(super) recovered: Recovered,
     journal: Journal,
@@ -176,22 +170,22 @@ impl DataDir {
         let lock = lock(path)?;
         let mut dir = Self { disk: Disk::new(path), _lock: lock };
         let refused = |refusal| OpenError::Refused(path.to_owned(), refusal);
-        let mut files = read_files(path, &dir.disk.mappings, &BTreeSet::new()).map_err(failed)?;
-        match journal::read_meta(&files.contents).map_err(refused)? {
+        let mut contents = read_files(path, &dir.disk.mappings, false).map_err(failed)?;
+        match journal::read_meta(&contents).map_err(refused)? {
             Some((_, meta)) => dir.check_identity(&meta, founding)?,
             None => {
                 sync_directory_names(path).map_err(failed)?;
                 let mut ios = Vec::new();
                 found(&founding.meta().map_err(failed)?, founding.life, &mut ios);
                 dir.perform(&ios, &mut |wait| !wait).map_err(failed)?;
-                files = read_files(path, &dir.disk.mappings, &BTreeSet::new()).map_err(failed)?;
+                contents = read_files(path, &dir.disk.mappings, false).map_err(failed)?;
             }
         }
-        let (mut recovered, journal, ios) = dir.recover(&mut files, unreadable)?;
+        let options = Options { unreadable: unreadable.clone(), ..Options::new(SEGMENT_SIZE) };
+        let (recovered, journal, ios) = journal::recover(&contents, &options).map_err(refused)?;
         if quarantine::is_irreplaceable(&recovered) {
             return Err(OpenError::Irreplaceable(path.to_owned(), recovered.damage));
         }
-        copy_entries(&files, &mut recovered);
         let summary = Recovered {
             meta: recovered.meta.clone(),
             records: recovered.records.clone(),
@@ -203,7 +197,8 @@ impl DataDir {
             members: None,
             lockout_us: recovered.lockout_us,
         };
-        Ok((dir, recovered, PendingStart { files, recovered: summary, journal, ios }))
+        let segments = contents.segments.into_keys().collect();
+        Ok((dir, recovered, PendingStart { segments, recovered: summary, journal, ios }))
     }
 
     /// Reads the segment (journal file) that contains a log entry. A sealed segment, which gets no
@@ -223,13 +218,13 @@ impl DataDir {
     /// # Errors
     /// Returns an error whose text says what to do.
     pub fn begin(&mut self, start: PendingStart) -> Result<Journal, OpenError> {
-        let PendingStart { files, recovered, journal, ios } = start;
+        let PendingStart { segments, recovered, journal, ios } = start;
         for damage in &recovered.damage {
             tracing::warn!("{damage}; the other nodes will replace the shards that may have lost data");
         }
         let result = self
             .apply_recovery(&recovered, &ios)
-            .and_then(|()| self.free_unused_space(&files.contents, &ios, &journal));
+            .and_then(|()| self.free_unused_space(&segments, &ios, &journal));
         result.map_err(|error| OpenError::Io(self.path().to_owned(), error))?;
         Ok(journal)
     }
@@ -247,43 +242,14 @@ impl DataDir {
         self.perform(ios, &mut |wait| !wait)
     }
 
-    /// Recovers the state from the files. A mapped file must not change. So if recovery will write
-    /// to a mapped segment (journal file), this function reads the segment again as a copy.
-    fn recover(
-        &self,
-        files: &mut DirFiles,
-        unreadable: &Unreadable,
-    ) -> Result<(Recovered, Journal, Vec<Io>), OpenError> {
-        let options = Options { unreadable: unreadable.clone(), ..Options::new(SEGMENT_SIZE) };
-        loop {
-            let result = journal::recover(&files.contents, &options)
-                .map_err(|refusal| OpenError::Refused(self.path().to_owned(), refusal))?;
-            let written = result.2.iter().filter_map(|io| match io {
-                Io::Write { file: Name::Segment(number), .. } => Some(*number),
-                _ => None,
-            });
-            let mapped: BTreeSet<u64> = written
-                .filter(|number| {
-                    files.contents.segments.contains_key(number) && !files.copied.contains(number)
-                })
-                .collect();
-            if mapped.is_empty() {
-                return Ok(result);
-            }
-            drop(result);
-            *files = read_files(self.path(), &self.disk.mappings, &mapped)
-                .map_err(|error| OpenError::Io(self.path().to_owned(), error))?;
-        }
-    }
-
     /// Frees the unused space at the end of old segments (journal files). Recovery has ended these
     /// segments, so nothing more is written to them. Also removes segment files that were created
     /// in advance and are not needed. Each start begins a new segment, so many starts would
     /// otherwise fill the disk.
-    fn free_unused_space(&self, contents: &Contents, ios: &[Io], journal: &Journal) -> io::Result<()> {
+    fn free_unused_space(&self, segments: &BTreeSet<u64>, ios: &[Io], journal: &Journal) -> io::Result<()> {
         for io in ios {
             if let Io::Write { file: Name::Segment(number), offset, bytes } = io
-                && contents.segments.contains_key(number)
+                && segments.contains(number)
             {
                 let path = self.path().join(Name::Segment(*number).path());
                 // The write ends with a whole block, so the cut writes no part of the seal again.
@@ -343,47 +309,37 @@ impl DataDir {
     }
 }
 
-/// The content of all files of a directory.
-#[derive(Debug, Default)]
-pub(super) struct DirFiles {
-    pub(super) contents: Contents,
-    /// The segments (journal files) that were copied into memory. All other segments are mapped.
-    copied: BTreeSet<u64>,
-}
-
-/// Reads the files of a directory. Large files are mapped into memory. But a mapped file must not
-/// change. So segments (journal files) that may be written to later are copied instead: the last
-/// used one, all after it, and those in `copies`.
-pub(super) fn read_files(path: &Path, mappings: &Mappings, copies: &BTreeSet<u64>) -> io::Result<DirFiles> {
-    let mut files = DirFiles::default();
-    files.contents.meta = read_file(&path.join(Name::Meta.path()))?;
-    files.contents.hard = read_file(&path.join(Name::Manifest.path()))?;
-    files.contents.members = read_file(&path.join(Name::Members.path()))?;
-    let mut seen_used_segment = false;
+/// Reads the files of a directory, and maps the large ones into memory. `is_in_use` is true if a
+/// running node may reuse its segments (journal files), which are copied then.
+fn read_files(path: &Path, mappings: &Mappings, is_in_use: bool) -> io::Result<Contents> {
+    let mut contents = Contents {
+        meta: read_file(&path.join(Name::Meta.path()))?,
+        hard: read_file(&path.join(Name::Manifest.path()))?,
+        members: read_file(&path.join(Name::Members.path()))?,
+        ..Contents::default()
+    };
     for number in segment_numbers(path)?.into_iter().rev() {
         let name = Name::Segment(number);
-        let bytes = if seen_used_segment && !copies.contains(&number) {
-            let Some(file) = if_exists(File::open(path.join(name.path())))? else { continue };
-            mappings.map(name, &file)?
+        let bytes = if is_in_use {
+            read_file(&path.join(name.path()))?
         } else {
-            let Some(bytes) = read_file(&path.join(name.path()))? else { continue };
-            files.copied.insert(number);
-            bytes
+            if_exists(File::open(path.join(name.path())))?
+                .map(|file| mappings.map(name, &file))
+                .transpose()?
         };
-        seen_used_segment |= bytes.iter().take(8).any(|&byte| byte != 0);
-        files.contents.segments.insert(number, bytes);
+        contents.segments.extend(bytes.map(|bytes| (number, bytes)));
     }
     for (shard, index) in numbered_files(path, "snapshots", ".snap")? {
         let name = Name::Snapshot(shard, index);
         let Some(file) = if_exists(File::open(path.join(name.path())))? else { continue };
-        files.contents.snapshots.insert((shard, index), mappings.map(name, &file)?);
+        contents.snapshots.insert((shard, index), mappings.map(name, &file)?);
     }
     for (shard, number) in numbered_files(path, "messages", ".msg")? {
         let name = Name::Messages(shard, number);
         let Some(file) = if_exists(File::open(path.join(name.path())))? else { continue };
-        files.contents.messages.insert((shard, number), mappings.map(name, &file)?);
+        contents.messages.insert((shard, number), mappings.map(name, &file)?);
     }
-    Ok(files)
+    Ok(contents)
 }
 
 /// A data directory that is opened only for reading, for example by `quorate-server check`.
@@ -406,9 +362,7 @@ impl ReadOnlyDir {
     pub fn open(path: &Path) -> io::Result<Self> {
         let lock = if_exists(File::open(path.join("LOCK")))?;
         let lock_error = lock.as_ref().and_then(|file| lock_shared(file).err());
-        let copies =
-            if lock_error.is_some() { segment_numbers(path)?.into_iter().collect() } else { BTreeSet::new() };
-        let contents = read_files(path, &Mappings::default(), &copies)?.contents;
+        let contents = read_files(path, &Mappings::default(), lock_error.is_some())?;
         Ok(Self { contents, lock_error, _lock: lock })
     }
 
@@ -497,52 +451,6 @@ impl Founding {
             shards: self.shards,
             founders: self.founders.clone(),
         })
-    }
-}
-
-/// Copies the newest recovered log entries into memory, because they refer to mapped segments
-/// (journal files). Otherwise these files could not be reused, and the operating system might read
-/// their pages from the disk again, without a check. If at least half of a segment is in use, the
-/// segment is copied as a whole. Entries in older segments stay mapped until they are applied,
-/// because they may need more memory than the node has.
-fn copy_entries(files: &DirFiles, recovered: &mut Recovered) {
-    let segments: Vec<&Bytes> = files.contents.segments.values().collect();
-    let offset_in = |at: usize, data: &Bytes| {
-        let range = segments.get(at)?.as_ptr_range();
-        range.contains(&data.as_ptr()).then(|| data.as_ptr() as usize - range.start as usize)
-    };
-    // Most log entries lie in the same segment (journal file) as the entry before them. So this
-    // segment is searched first.
-    let mut last = 0;
-    let mut find = |data: &Bytes| {
-        let at = std::iter::once(last).chain(0..segments.len()).find(|&at| offset_in(at, data).is_some())?;
-        last = at;
-        Some((at, offset_in(at, data)?))
-    };
-    let mut used = vec![0; segments.len()];
-    for entry in recovered.entries.values().flatten() {
-        if let Some((at, _)) = find(&entry.data) {
-            used[at] += entry.data.len() + RECORD_OVERHEAD_BYTES;
-        }
-    }
-    let mut copied = 0;
-    let is_newest = |used: &&usize| {
-        copied += **used;
-        copied <= COPIED_LOG_MAX_BYTES
-    };
-    let first_copied = segments.len() - used.iter().rev().take_while(is_newest).count();
-    let whole = |(at, (segment, used)): (usize, (&&Bytes, &usize))| {
-        (at >= first_copied && *used >= segment.len() / 2).then(|| mmap::copy(segment))
-    };
-    let copies: Vec<Option<Bytes>> = segments.iter().zip(&used).enumerate().map(whole).collect();
-    for entry in recovered.entries.values_mut().flatten() {
-        let place = find(&entry.data).filter(|(at, _)| *at >= first_copied);
-        if let Some((at, from)) = place {
-            entry.data = match &copies[at] {
-                Some(copy) => copy.slice(from..from + entry.data.len()),
-                None => Bytes::copy_from_slice(&entry.data),
-            };
-        }
     }
 }
 

@@ -1,9 +1,10 @@
 //! Memory-mapped files: the operating system reads their pages from the disk on demand.
 //!
-//! Invariant: a mapped file is neither truncated nor written as long as its bytes are in use. But
-//! it may be deleted, because the operating system keeps its bytes until it is unmapped. Only files
-//! that are complete are mapped: snapshots, files with queue messages, and sealed segments (journal
-//! files that get no further entries). All other files are read into memory.
+//! Invariant: the bytes of a mapped file are neither cut off nor written as long as they are in
+//! use. But the file may be deleted, because the operating system keeps its bytes until it is
+//! unmapped. Only files that get no further data are mapped: snapshots, files with queue messages,
+//! and segments (journal files) that are sealed or of an earlier start. A start seals and shortens
+//! the last segment behind its entries, when only these are still in use.
 #![allow(
     unsafe_code,
     reason = "a mapping is sound only if the file does not change, and a disk error reaches its reader as a signal"
@@ -14,7 +15,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use memmap2::{Mmap, MmapOptions};
+use memmap2::Mmap;
 use parking_lot::Mutex;
 use quorate_engine::journal::File as Name;
 
@@ -81,16 +82,6 @@ pub(super) fn await_pages(part: &[u8]) {
     for byte in part.iter().step_by(PAGE_BYTES).chain(part.last()) {
         _ = std::hint::black_box(*byte);
     }
-}
-
-/// Copies bytes into new memory, for which the operating system may use large pages. This is much
-/// faster for many bytes: with small pages, the allocation of a GiB takes half a second.
-pub(super) fn copy(bytes: &[u8]) -> Bytes {
-    let Ok(mut memory) = MmapOptions::new().len(bytes.len()).populate().map_anon() else {
-        return Bytes::copy_from_slice(bytes);
-    };
-    memory.copy_from_slice(bytes);
-    Bytes::from_owner(memory)
 }
 
 /// The last line in the log file of the node after a disk error in a mapped file.

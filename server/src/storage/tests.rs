@@ -117,6 +117,19 @@ fn a_restart_recovers_all_commits() {
 }
 
 #[test]
+fn a_start_leaves_the_entries_in_their_segments() {
+    let scratch = scratch("mapped");
+    let (mut dir, _, mut journal) = DataDir::open(&scratch.0, &founding(2)).unwrap();
+    commit(&mut dir, &mut journal, 1);
+    drop((dir, journal));
+    let (dir, recovered, _) = DataDir::open(&scratch.0, &founding(2)).unwrap();
+    assert!(dir.disk.mappings.is_held(Name::Segment(1)), "a copy would take memory beside the state");
+    assert_eq!(recovered.entries[&ShardId(3)][0].data, vec![7; 5000], "the seal has left the entry");
+    drop(recovered);
+    assert!(!dir.disk.mappings.is_held(Name::Segment(1)));
+}
+
+#[test]
 fn commits_are_durable_without_direct_writes() {
     let scratch = scratch("buffered");
     let (mut dir, _, mut journal) = DataDir::open(&scratch.0, &founding(2)).unwrap();
@@ -369,12 +382,14 @@ fn a_freed_segment_is_reused_even_if_a_start_has_read_it() {
     assert_eq!(inode(&segment(3)), first);
     drop((dir, journal));
 
-    // The next start copies the log entries out of the segments (journal files). So these files can
-    // be reused, although the test still holds the entries.
+    // The engine copies the log entries that it keeps out of the segments (journal files). So these
+    // files can be reused.
     fs::write(scratch.0.join(Name::Snapshot(ShardId(3), FIT).path()), snapshot_file(FIT)).unwrap();
     let (mut dir, recovered, mut journal) = DataDir::open(&scratch.0, &founding(2)).unwrap();
     assert_eq!(recovered.damage, []);
-    let held: Vec<_> = recovered.entries[&ShardId(3)].clone();
+    let copy = |entry: &Entry| Entry { data: entry.data.to_vec().into(), ..entry.clone() };
+    let held: Vec<_> = recovered.entries[&ShardId(3)].iter().map(copy).collect();
+    drop(recovered);
     assert_eq!(
         held.iter().map(|entry| entry.index).collect::<Vec<_>>(),
         (FIT + 1..=2 * FIT + 1).collect::<Vec<_>>()

@@ -9,6 +9,8 @@ mod engine_tests;
 mod events;
 mod figures;
 mod forks;
+mod loads;
+mod memory;
 mod nodes;
 mod work;
 mod world;
@@ -17,9 +19,8 @@ use events::Event;
 use figures::{Check, Findings};
 use quorate_engine::deliberate_bugs::Bug;
 
-/// The allocator of the server, which makes this test quicker.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: memory::CountingAllocator = memory::CountingAllocator;
 
 /// The number of members in the smaller crowd.
 fn size() -> usize {

@@ -225,6 +225,8 @@ impl Plan {
         match bug {
             Bug::FutileEviction
             | Bug::EvictionWithheld
+            | Bug::DroppedStateTakesEntries
+            | Bug::CatchUpReportsMemory
             | Bug::HistoryKeptOnFullNode
             | Bug::JobKeyEndsWithDeath
             | Bug::JobKeyNeverEnds

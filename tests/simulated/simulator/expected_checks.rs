@@ -6,8 +6,8 @@ use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
-    cold_messages, failed_waits, frozen_leader, handovers, job_keys, returning_node, slow_disks,
-    small_replica, unreached_nodes,
+    cold_messages, failed_waits, frozen_leader, full_catch_up, handovers, job_keys, returning_node,
+    slow_disks, small_replica, unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -185,6 +185,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         }
         Bug::ReturnedExpiredJobDropped => Property("an expired job becomes a dead letter"),
         Bug::FutileEviction | Bug::EvictionWithheld => Property("keys are evicted only to end a shortage"),
+        Bug::DroppedStateTakesEntries | Bug::CatchUpReportsMemory => Property(full_catch_up::PROPERTY),
         Bug::FullNodeRefusesResults | Bug::ResultsExhaustReserve => Property("workers drain a full node"),
         Bug::SuspectHoldsForever => Property("a suspect can wait for another job"),
         Bug::OwnEvictionSettingsUsed => Property("a database that any member protects is kept"),

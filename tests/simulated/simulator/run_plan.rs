@@ -392,6 +392,12 @@ impl Plan {
         Self { nodes: 5, shards: 4, deletions: false, segment: 1 << 20, ..self.clone() }
     }
 
+    /// Changes the plan of a scenario: one shard, which writes a snapshot only on request.
+    #[must_use]
+    pub fn for_catch_up(&self) -> Self {
+        Self { shards: 1, store_evicts: false, ..self.for_slow_disks() }
+    }
+
     /// Changes the plan of a scenario: no snapshot and no new segment adds syncs to a write.
     #[must_use]
     pub fn for_slow_disks(&self) -> Self {

@@ -33,6 +33,7 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::DeletedEntriesExpected, 4),
     (Bug::DisplacedAttemptUnanswered, 3),
     (Bug::DoubleGrant, 3),
+    (Bug::DroppedStateTakesEntries, 3),
     (Bug::DurableKeysEvicted, 3),
     (Bug::EarlyExpiry, 3),
     (Bug::ElectionIgnoresDisk, 2),

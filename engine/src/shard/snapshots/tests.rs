@@ -8,9 +8,10 @@ use quorate_protocol::peer::RaftMessage;
 
 use crate::consensus::SNAPSHOT;
 use crate::deliberate_bugs::ActiveBug;
-use crate::journal::{Configuration, HardState};
+use crate::journal::{Configuration, HardState, Meta};
 use crate::shard::{MemoryLimit, ReplicaConfig};
 use crate::snapshot::Writer;
+use crate::state::State;
 
 const SHARD: ShardId = ShardId(3);
 const LEADER: Replica = Replica { node: NodeId(1), incarnation: 0 };
@@ -96,7 +97,7 @@ fn receive(shard: &mut Shard, index: Index, offset: u64, bytes: Bytes) {
 fn fetch(shard: &mut Shard, index: Index) {
     shard.receive(0, offer(index), &meta());
     receive(shard, index, 0, file(index));
-    shard.load_rows(0, 1, &mut usize::MAX.clone());
+    shard.load_rows(0, &mut usize::MAX.clone());
     assert!(!shard.fetches(), "the whole file has arrived");
 }
 
@@ -136,7 +137,7 @@ fn an_empty_piece_at_the_end_of_a_file_does_not_cancel_the_transfer() {
     let end = bytes.len() as u64;
     receive(&mut shard, 10, 0, bytes);
     receive(&mut shard, 10, end, Bytes::new());
-    shard.load_rows(0, 1, &mut usize::MAX.clone());
+    shard.load_rows(0, &mut usize::MAX.clone());
     do_all(&mut shard);
     while shard.progress(0, |_| true).is_some() {}
     assert_eq!(shard.applied(), 10);

@@ -17,7 +17,7 @@ use triomphe::{Arc, ThinArc};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::value::Value;
-use crate::compact_bytes::{INLINE_VALUE_MAX, compact_value};
+use crate::compact_bytes::{INLINE_VALUE_MAX, compact_loaded_value};
 use crate::hash::{Hash, Tree};
 use crate::state::ordered_table::Table;
 use crate::state::table_id::TableId;
@@ -316,7 +316,7 @@ impl Wire for Row {
         }
         let bytes = input.split_to(len);
         let value = if marked_len & IS_TREE == 0 {
-            let value = Value { is_hash: marked_len & IS_HASH != 0, ..compact_value(bytes).into() };
+            let value = Value { is_hash: marked_len & IS_HASH != 0, ..compact_loaded_value(bytes).into() };
             if marked_len & HAS_CHECKSUM == 0 { value } else { value.with_checksum() }
         } else {
             Hash::Tree(Arc::new(Tree::from_flat(&bytes))).into()

@@ -247,7 +247,7 @@ impl Cluster {
         self.post_kind(connection, command(line))
     }
 
-    fn post_kind(&mut self, connection: &mut Connection, kind: RequestKind) -> (u64, u64) {
+    pub(super) fn post_kind(&mut self, connection: &mut Connection, kind: RequestKind) -> (u64, u64) {
         connection.last_request += 1;
         let (conn, id) = (connection.conn, connection.last_request);
         let client = connection.session.map(|client| ClientSeq { client, seq: id, lowest: id });

@@ -10,6 +10,7 @@ pub(crate) mod failed_waits;
 mod failing_job;
 pub(crate) mod frozen_leader;
 mod full_backlog;
+pub(crate) mod full_catch_up;
 mod full_history;
 mod full_node;
 pub(crate) mod handovers;
@@ -33,7 +34,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 25] = [
+const PROPERTIES: [(&str, Scenario); 26] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -59,6 +60,7 @@ const PROPERTIES: [(&str, Scenario); 25] = [
     (cold_messages::PROPERTY, cold_messages::run),
     (returning_node::PROPERTY, returning_node::run),
     (small_replica::PROPERTY, small_replica::run),
+    (full_catch_up::PROPERTY, full_catch_up::run),
 ];
 
 #[must_use]

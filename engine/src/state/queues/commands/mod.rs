@@ -166,7 +166,7 @@ impl Queues {
     }
 
     /// Lets the replica move messages between memory and message files.
-    pub(crate) fn store_mut(&mut self) -> &mut MessageStore {
+    pub fn store_mut(&mut self) -> &mut MessageStore {
         self.messages.store_mut()
     }
 

@@ -1,5 +1,6 @@
 //! Loads the rows of a snapshot and the messages of its files, and checks their references.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::wire::{Malformed, Wire};
@@ -12,6 +13,7 @@ use crate::state::queues::parts::consumers::{FetchWaiter, SubscriptionKey};
 use crate::state::queues::parts::deliveries::{Delivery, SubqueueKey};
 use crate::state::queues::parts::history::{Event, HistoryRow};
 use crate::state::queues::parts::messages::{LoadedMessage, MappedChunk, Message};
+use crate::state::queues::parts::tenants::TenantRow;
 use crate::state::queues::parts::topics::Group;
 use crate::state::queues::types::{DeliveryKey, GroupNumber, NO_GROUP, NO_TOPIC, Topic, TopicNumber};
 use crate::state::table_id::TableId;
@@ -25,7 +27,8 @@ impl Part for Queues {
     fn load_row(&mut self, table: TableId, input: &mut Bytes) -> Result<(), Malformed> {
         match table {
             TableId::Topics => {
-                let (name, topic) = take_row::<Bytes, Topic>(input)?;
+                let (name, mut topic) = take_row::<Bytes, Topic>(input)?;
+                topic.settings.dlq = topic.settings.dlq.map(compact_bytes);
                 self.insert_topic(compact_bytes(name), topic);
             }
             TableId::Groups => {
@@ -48,9 +51,16 @@ impl Part for Queues {
                 self.check_group(group)?;
                 self.deliveries.set_tenant_served(group, tenant, served_at);
             }
-            TableId::Tenants => take_row(input).map(|(key, row)| self.load_tenant(key, row))?,
+            TableId::Tenants => {
+                let (key, mut row) = take_row::<_, Box<TenantRow>>(input)?;
+                for (group, _) in &mut row.windows {
+                    *group = Bytes::copy_from_slice(group);
+                }
+                self.load_tenant(key, row);
+            }
             TableId::Messages => {
-                let (id, message) = take_row::<u64, Message>(input)?;
+                let (id, mut message) = take_row::<u64, Message>(input)?;
+                message.copy_out_of_snapshot();
                 if self.index_if_event(id, &message)? {
                     self.messages.load_event(id, message)?;
                 } else {

@@ -232,7 +232,7 @@ impl PublisherIds {
         discard(self.counts, deferred);
         discard(self.deadlines.into_keys(), deferred);
         discard(self.by_message.into_keys(), deferred);
-        discard(self.names, deferred);
+        discard(self.names.into_elements(), deferred);
     }
 }
 

@@ -132,7 +132,7 @@ impl EventIndex {
 
     /// One item for each element and one for the index, so that their memory is freed in slices.
     pub(super) fn into_items(self) -> impl Iterator<Item = ()> + Send + 'static {
-        let events = self.events.into_iter().map(drop).chain(self.by_job.into_keys().map(drop));
+        let events = self.events.into_elements().map(drop).chain(self.by_job.into_keys().map(drop));
         events.chain(self.by_name.into_iter().map(drop)).chain([()])
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use core::num::NonZeroU64;
 use quorate_protocol::limits::VALUE_MAX;
 
-use super::rows::Message;
+use super::rows::{Message, MessageOptions};
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
 use crate::deque_map::DequeSet;
@@ -218,7 +218,9 @@ impl Backlogs {
             // All dead letters with the same origin share its memory.
             backlog.dead_letters.get_key_value(&origin).map_or(origin, |(shared, _)| shared.clone())
         });
-        let (unique, ttl, is_redriven) = (options.unique.clone(), options.ttl, options.is_redriven);
+        // The message may be in a mapped file, which the index must not keep or read.
+        let unique = options.unique.clone().map(compact_bytes);
+        let MessageOptions { ttl, is_redriven, .. } = **options;
         if unique.is_some() || ttl.is_some() || origin.is_some() || is_redriven {
             let first_id = message.first_id().and_then(NonZeroU64::new);
             self.moved.extend(first_id.map(|first_id| (first_id.get(), id)));

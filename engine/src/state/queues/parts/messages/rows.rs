@@ -8,6 +8,7 @@ use quorate_protocol::op::Headers;
 use quorate_protocol::wire::Added;
 use quorate_protocol::wire_struct;
 
+use crate::compact_bytes::COPY_BELOW_BYTES;
 use crate::state::queues::types::{Order, Reason};
 
 wire_struct! {
@@ -138,6 +139,19 @@ impl Message {
         let headers = details.headers.0.iter_mut().flat_map(|(name, value)| [name, value]);
         for text in headers.chain(details.reason.as_mut().map(|reason| &mut reason.text)) {
             *text = Bytes::copy_from_slice(text);
+        }
+    }
+
+    /// Copies what the store would share with the buffer from which the message was decoded.
+    pub(crate) fn copy_out_of_snapshot(&mut self) {
+        let copy = |text: &mut Bytes| *text = Bytes::copy_from_slice(text);
+        if self.body.len() >= COPY_BELOW_BYTES {
+            copy(&mut self.body);
+        }
+        let Some(options) = &mut self.options else { return };
+        [&mut options.tenant.0, &mut options.key, &mut options.unique].into_iter().flatten().for_each(copy);
+        if let Some(Origin { topic, group, tenant, key, .. }) = options.origin.as_deref_mut() {
+            [topic, group].into_iter().chain(&mut tenant.0).chain(key).for_each(copy);
         }
     }
 

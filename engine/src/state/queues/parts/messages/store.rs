@@ -465,7 +465,7 @@ impl MessageStore {
 
     /// Moves the oldest messages in memory to a new chunk. Returns the bytes that the caller must
     /// write to `file` at `offset`, or `None` if no messages are in memory.
-    pub(crate) fn move_to_chunk(&mut self, shard: ShardId, file: FileNumber, offset: u64) -> Option<Bytes> {
+    pub fn move_to_chunk(&mut self, shard: ShardId, file: FileNumber, offset: u64) -> Option<Bytes> {
         let (&first, _) = self.memory.rows.range(..).next()?;
         let mut bytes = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
         bytes.extend_from_slice(&[0; FRAME]);
@@ -497,7 +497,7 @@ impl MessageStore {
     }
 
     /// Lets the chunks of a new file refer to its mapping, which frees their buffers.
-    pub(crate) fn use_mapping(&mut self, file: FileNumber, bytes: &Bytes) {
+    pub fn use_mapping(&mut self, file: FileNumber, bytes: &Bytes) {
         for (_, chunk) in self.chunks.rows.iter_mut() {
             chunk.mapped.use_mapping(file, bytes);
         }
@@ -635,7 +635,7 @@ impl Rows for Memory {
     }
 
     fn discard_rows(&mut self, deferred: &mut DeferredDrop) {
-        deferred.push(core::mem::take(self).rows.into_iter().map(|(_, row)| row.message.body.len()));
+        deferred.push(core::mem::take(self).rows.into_elements().map(|(_, row)| row.message.body.len()));
     }
 
     fn load_row(&mut self, input: &mut Bytes) -> Result<(), Malformed> {
@@ -701,7 +701,7 @@ impl Rows for Chunks {
     }
 
     fn discard_rows(&mut self, deferred: &mut DeferredDrop) {
-        deferred.push(core::mem::take(self).rows.into_iter().map(|(_, chunk)| size_of_val(&*chunk.rows)));
+        deferred.push(core::mem::take(self).rows.into_elements().map(|(_, chunk)| size_of_val(&*chunk.rows)));
     }
 
     fn load_row(&mut self, input: &mut Bytes) -> Result<(), Malformed> {
