@@ -40,6 +40,7 @@ use crate::journal::{Entry, File, FilePart, Io, JournalSize, Persist};
 use crate::log_event::LogEvent;
 pub use crate::shard::PageLoad;
 pub use crate::shard_time::TICK;
+use crate::usage::Measurements;
 
 /// The time at which the engine processes an input, by two clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -232,6 +233,8 @@ pub enum Input {
     JournalSize(JournalSize),
     /// The memory that the node has left. Unlimited until the first such input.
     Memory(NodeMemory),
+    /// The sizes of the process and of its files, for reports only.
+    Measured(Box<Measurements>),
     /// Another node has sent a frame on the channel for snapshot transfers.
     Snapshot {
         /// The node that has sent the frame.

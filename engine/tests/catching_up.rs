@@ -2,6 +2,7 @@
 
 use crate::simulated_cluster::{SimulatedCluster, op, set};
 use quorate_engine::effect::{Input, NodeCommand, NodeMemory};
+use quorate_engine::engine::CatchUp;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::op::{Op, Pub};
 use quorate_protocol::reply::{Code, Reply};
@@ -92,6 +93,20 @@ fn the_loaded_part_of_a_snapshot_counts_once() {
     lag.cluster.run(60);
     lag.measure(0, false);
     assert_eq!(lag.code(set("newer", "v")), Some(Code::Oom), "after the load, each measurement counts");
+}
+
+#[test]
+fn a_follower_reports_how_much_of_a_snapshot_it_has() {
+    let mut lag = Lag::by_32_mib_of_keys();
+    lag.fetch_a_part();
+    let progress = lag.cluster.engine(lag.late).metrics().catch_up;
+    assert_eq!(progress.snapshots, 1);
+    assert!((1..32).contains(&(progress.fetched_bytes >> 20)), "{progress:?}");
+    lag.catch_up();
+    lag.cluster.run(60);
+    for node in 1..=3 {
+        assert_eq!(lag.cluster.engine(node).metrics().catch_up, CatchUp::default());
+    }
 }
 
 #[test]

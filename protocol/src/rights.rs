@@ -177,6 +177,7 @@ impl Rights {
                 | AclCommand::Log(_)
                 | AclCommand::ResetLog,
             ) => administrator()?,
+            Command::Node(NodeCommand::StatusWithTopics) => self.check_matching(Names::ALL, Access::Read)?,
             Command::Script(ScriptCommand::Load(_) | ScriptCommand::Exists(_))
             | Command::Node(
                 NodeCommand::Status | NodeCommand::Members | NodeCommand::Leader | NodeCommand::Shards,

@@ -59,5 +59,6 @@ mod system_limits;
 mod third_party_tools;
 mod tls;
 mod typed_input;
+mod usage;
 mod users;
 mod vanished_clients;

@@ -14,6 +14,7 @@ use crate::deliberate_bugs::ActiveBug;
 use crate::flow_control::WINDOW_BYTES_MIN;
 use crate::journal::SEGMENT_SIZE;
 use crate::shard::{MemoryLimit, ReplicaConfig};
+use crate::snapshot::LoadCounter;
 use crate::timing::ELECTION_TIMEOUT;
 use crate::turn_budget::TURN_WORK;
 
@@ -68,6 +69,8 @@ pub struct Config {
     pub zone: Option<Zone>,
     /// The highest feature level to which this node lets the cluster rise.
     pub max_level: FeatureLevel,
+    /// Counts the bytes of snapshots and messages that `Engine::new` has loaded.
+    pub load_counter: LoadCounter,
     /// A deliberate bug, which tests enable.
     pub bug: ActiveBug,
 }
@@ -95,6 +98,7 @@ impl Config {
             new_peer_address: None,
             zone: None,
             max_level: FeatureLevel::NEWEST,
+            load_counter: LoadCounter::default(),
             bug: ActiveBug::default(),
         }
     }
@@ -120,6 +124,7 @@ impl Config {
             in_flight_max: self.in_flight_max,
             window_bytes: self.window_bytes,
             quorum_reads: self.quorum_reads,
+            load_counter: self.load_counter,
             bug: self.bug,
         }
     }

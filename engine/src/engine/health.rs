@@ -28,6 +28,7 @@ use quorate_protocol::id::{Boot, NodeId, Replica, ShardId};
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{LedShard, LinkFrame, RaftFrame};
 
+use super::catch_up::CatchUp;
 use super::led_shards::LedShards;
 use super::local_shards::LocalShards;
 use super::members::Members;
@@ -36,7 +37,7 @@ use crate::consensus::{is_heartbeat_answer, is_of_leader};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Side, TICK};
 use crate::journal::Meta;
-use crate::shard::ReachedNodes;
+use crate::shard::{ReachedNodes, Shard};
 use crate::timing::Timing;
 use contacts::{Contacts, Fault};
 use disk_speed::DiskSpeed;
@@ -395,6 +396,14 @@ impl HealthWatch {
     pub(super) fn replicas(&self, id: ShardId) -> &[ReplicaHealth] {
         let report = self.leaders.leader(self.awake_us, id).and_then(|leader| self.reports.get(&leader));
         report.and_then(|report| report.replicas(id)).unwrap_or_default()
+    }
+
+    /// Returns the progress of a local replica, if it is behind.
+    pub(super) fn catch_up(&self, id: ShardId, shard: &Shard) -> Option<CatchUp> {
+        let late = self.replicas(id).iter().find(|replica| replica.node == self.me && !replica.is_caught_up);
+        let progress = CatchUp::of(shard, late.map_or(0, |replica| replica.lag_entries));
+        let is_behind = late.is_some() || self.history.is_behind(id, shard);
+        (is_behind && progress != CatchUp::default()).then_some(progress)
     }
 
     /// Returns the nodes that a shard cannot do without. `None` if no leader has judged it lately.

@@ -6,9 +6,11 @@
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::DATABASES;
 
+use super::catch_up::CatchUp;
 use super::health::StopRisk;
 use crate::shard::{Shard, Shortage};
 use crate::state::activity::Activity;
+use crate::usage::Usage;
 
 /// The counters and other measured values of one node. Counters start at 0 when the node starts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -91,6 +93,10 @@ pub struct Counts {
     pub directory: usize,
     /// The locks and queues of the shards that this node leads.
     pub activity: Activity,
+    /// What takes the memory and the disk space of the node, at the last `Input::Measured`.
+    pub usage: Usage,
+    /// The sum over the replicas that are behind.
+    pub catch_up: CatchUp,
 }
 
 impl Counts {

@@ -5,6 +5,7 @@
 
 use alloc::format;
 use alloc::vec::Vec;
+use core::cmp::Reverse;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::health::ReplicaHealth;
 use quorate_protocol::id::{Index, NodeId, ShardId, Term};
@@ -12,6 +13,7 @@ use quorate_protocol::members::Member;
 use quorate_protocol::placement::Zone;
 use quorate_protocol::reply::Reply;
 
+use super::catch_up::CatchUp;
 use super::health::{HealthWatch, StopRisk};
 use super::local_shards::LocalShards;
 use super::members::Members;
@@ -21,6 +23,11 @@ use crate::consensus::Role;
 use crate::journal::Meta;
 use crate::router::Router;
 use crate::shard::{Shard, SnapshotReport};
+use crate::usage::{Kind, NodeUsage, Parts, TopicUsage};
+
+/// STATUS TOPICS lists this many topics by memory, and as many by disk space.
+const LARGEST_TOPICS: usize = 10;
+const TOPIC_KINDS: [Kind; 4] = [Kind::Jobs, Kind::Steps, Kind::Names, Kind::Events];
 
 /// The status of one replica of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +69,7 @@ impl ShardReport {
 }
 
 /// What STATUS says about the node itself.
-pub(super) struct NodeStatus {
+pub(super) struct NodeStatus<'a> {
     pub(super) level: FeatureLevel,
     /// The level that shard 0 has stored for this node. `None` until its session is open.
     pub(super) reported_level: Option<FeatureLevel>,
@@ -70,12 +77,14 @@ pub(super) struct NodeStatus {
     pub(super) stop_risk: Option<StopRisk>,
     pub(super) lost: Vec<ShardId>,
     pub(super) is_disk_full: bool,
-    pub(super) is_memory_full: bool,
+    pub(super) free_memory_bytes: u64,
+    pub(super) usage: &'a NodeUsage,
+    pub(super) lists_topics: bool,
 }
 
 pub(super) fn status(
     meta: &Meta,
-    node: &NodeStatus,
+    node: &NodeStatus<'_>,
     members: &Members,
     shards: &LocalShards,
     health: &HealthWatch,
@@ -101,9 +110,12 @@ pub(super) fn status(
             ("differs_from", nodes(differing.map(|(_, node)| node))),
             ("writes", ok_unless(shard.describe_shortage())),
             ("lag", own.map_or(Reply::Nil, |replica| Reply::int(replica.lag_entries))),
+            ("snapshot_bytes", Reply::int(shard.snapshot_report().map_or(0, |report| report.bytes))),
+            ("catch_up", health.catch_up(id, shard).map_or(Reply::Nil, catch_up)),
         ])
     };
-    map([
+    let disk_advice = if node.is_disk_full { node.usage.disk_advice() } else { None };
+    let mut reply = map([
         ("node", Reply::int(meta.node.0)),
         ("cluster", Reply::text(format!("{:016x}", meta.cluster.0))),
         ("boot", Reply::int(meta.boot.0)),
@@ -115,7 +127,7 @@ pub(super) fn status(
         ("shards", Reply::Array(shards.iter().map(shard_status).collect())),
         ("reported_level", level(node.reported_level)),
         ("disk", fullness(node.is_disk_full)),
-        ("memory", fullness(node.is_memory_full)),
+        ("memory", fullness(node.free_memory_bytes == 0)),
         ("election_timeout_ms", Reply::int(round_trips.election_timeout_us() / 1000)),
         ("links", Reply::Array(round_trips.iter().map(link).collect())),
         ("zone", zone_or_nil(members.own_zone())),
@@ -128,7 +140,52 @@ pub(super) fn status(
             "differing_settings",
             Reply::Array(members.settings().differences().into_iter().map(Reply::text).collect()),
         ),
+        ("memory_usage", parts(&node.usage.usage.memory, &Kind::IN_MEMORY)),
+        ("disk_usage", parts(&node.usage.usage.disk, &Kind::ON_DISK)),
+        ("memory_advice", node.usage.memory_advice(node.free_memory_bytes).map_or(Reply::Nil, Reply::text)),
+        ("disk_advice", disk_advice.map_or(Reply::Nil, Reply::text)),
+    ]);
+    if node.lists_topics
+        && let Reply::Map(fields) = &mut reply
+    {
+        fields.push((Reply::text("topics"), largest_topics(shards)));
+    }
+    reply
+}
+
+fn catch_up(progress: CatchUp) -> Reply {
+    let fetched_bytes = (progress.snapshots > 0).then_some(progress.fetched_bytes);
+    map([
+        ("entries", Reply::int(progress.entries)),
+        ("fetched_bytes", fetched_bytes.map_or(Reply::Nil, Reply::int)),
+        ("total_bytes", progress.total_bytes.map_or(Reply::Nil, Reply::int)),
     ])
+}
+
+fn parts(parts: &Parts, kinds: &[Kind]) -> Reply {
+    Reply::Map(kinds.iter().map(|kind| (Reply::text(kind.name()), Reply::int(parts[*kind]))).collect())
+}
+
+/// The largest topics by memory, then the further ones by disk space.
+fn largest_topics(shards: &LocalShards) -> Reply {
+    let mut topics: Vec<TopicUsage> =
+        shards.values().flat_map(|shard| shard.largest_topics(LARGEST_TOPICS)).collect();
+    topics.sort_by_cached_key(|topic| Reverse(topic.usage.disk.total()));
+    let disk_min_bytes =
+        topics.iter().take(LARGEST_TOPICS).next_back().map_or(0, |last| last.usage.disk.total());
+    topics.sort_by_cached_key(|topic| Reverse(topic.usage.memory.total()));
+    let further =
+        topics.iter().skip(LARGEST_TOPICS).filter(|topic| topic.usage.disk.total() >= disk_min_bytes);
+    let describe = |topic: &TopicUsage| {
+        map([
+            ("topic", Reply::Bulk(topic.name.clone())),
+            ("memory_usage", parts(&topic.usage.memory, &TOPIC_KINDS)),
+            ("disk_usage", parts(&topic.usage.disk, &TOPIC_KINDS)),
+        ])
+    };
+    Reply::Array(
+        topics.iter().take(LARGEST_TOPICS).chain(further.take(LARGEST_TOPICS)).map(describe).collect(),
+    )
 }
 
 pub(super) fn members(

@@ -197,7 +197,7 @@ impl Tree {
         fields
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.count
     }
 

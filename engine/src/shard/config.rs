@@ -6,6 +6,7 @@ use quorate_protocol::limits::STORE_MAX;
 use quorate_protocol::members::SharedSettings;
 
 use crate::deliberate_bugs::ActiveBug;
+use crate::snapshot::LoadCounter;
 
 /// The settings with which a replica is created or loaded.
 #[derive(Debug, Clone, Copy)]
@@ -28,6 +29,7 @@ pub(crate) struct ReplicaConfig {
     pub window_bytes: usize,
     /// If true, a majority confirms each read, even during the leader lease.
     pub quorum_reads: bool,
+    pub load_counter: LoadCounter,
     pub bug: ActiveBug,
 }
 

@@ -14,7 +14,7 @@ use quorate_protocol::wire::{Malformed, Wire};
 
 use crate::consensus::Change;
 use crate::journal::{COMMANDS, CONFIGURATION, Entry, File, Meta, ReplicaRecord};
-use crate::snapshot::{Header, Loader};
+use crate::snapshot::{Header, LoadCounter, Loader};
 use crate::state::State;
 use crate::state::command_batch::Batch;
 use crate::state::queues::FileNumber;
@@ -63,11 +63,13 @@ pub(super) fn load_snapshot(
     snapshot: &Bytes,
     messages: &BTreeMap<FileNumber, Bytes>,
     meta: &Meta,
+    counter: LoadCounter,
 ) -> Result<(Header, State), LoadError> {
     let undecodable = |why: Malformed| {
         LoadError::Undecodable(format!("{} ({})", File::Snapshot(shard, index).path(), why.0))
     };
     let mut loader = Loader::new(shard, index, meta);
+    loader.set_counter(counter);
     loader.copy_input();
     loader.take(snapshot.clone());
     if !loader.work(&mut usize::MAX.clone()).map_err(undecodable)? {

@@ -160,7 +160,7 @@ impl Shard {
         copy_newest(&mut entries, config.log_memory);
         let index = record.snapshot.0;
         let loaded = (index > 0)
-            .then(|| load_snapshot((config.shard, index), &snapshot, &messages, meta))
+            .then(|| load_snapshot((config.shard, index), &snapshot, &messages, meta, config.load_counter))
             .transpose()?;
         let snapshot_conf = loaded.as_ref().map(|(header, _)| header.conf.clone()).unwrap_or_default();
         let last_entry = entries.last().map(|entry| entry.index);

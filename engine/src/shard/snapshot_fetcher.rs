@@ -164,6 +164,17 @@ impl SnapshotFetcher {
         self.fetch.as_ref().is_some_and(|fetch| !fetch.is_complete())
     }
 
+    /// The bytes that have arrived, and the whole size once it is known.
+    pub(super) fn progress(&self) -> Option<(u64, Option<u64>)> {
+        let Fetch { part, file_bytes, received, .. } = self.fetch.as_ref()?;
+        match part {
+            Part::State => Some((*received, None)),
+            Part::Messages { length, .. } => Some((file_bytes + received, Some(file_bytes + length))),
+            Part::Loading { .. } => Some((file_bytes + received, Some(file_bytes + received))),
+            Part::Complete => None,
+        }
+    }
+
     pub(super) fn has_data_to_load(&self) -> bool {
         self.fetch.as_ref().is_some_and(Fetch::has_data_to_load)
     }

@@ -1,6 +1,7 @@
 //! What the engine can ask about a replica, for routes, status reports and metrics.
 
 use alloc::string::{String, ToString};
+use alloc::vec::Vec;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Index, NodeId, Term};
 use quorate_protocol::peer::HistorySize;
@@ -14,6 +15,10 @@ use super::shortage::{ShardResources, describe_stuck_topic};
 use crate::consensus::{Consensus, Role, SNAPSHOT};
 use crate::journal::COMMANDS;
 use crate::state::keys::Keys;
+use crate::usage::{Kind, TopicUsage, Usage};
+
+/// The memory of a key in the leader's directory of cached keys, with a name of usual length.
+const CACHED_KEY_BYTES: u64 = 120;
 
 impl Shard {
     pub(crate) fn consensus(&self) -> &Consensus {
@@ -138,6 +143,22 @@ impl Shard {
 
     pub(crate) fn footprint(&self) -> Footprint {
         self.footprint
+    }
+
+    pub(crate) fn usage(&mut self) -> Usage {
+        let mut usage = self.applied.state.usage();
+        usage.memory[Kind::Log] += self.consensus.log_bytes() as u64;
+        usage.memory[Kind::Cache] += self.cached_keys() as u64 * CACHED_KEY_BYTES;
+        usage
+    }
+
+    pub(crate) fn largest_topics(&self, count: usize) -> Vec<TopicUsage> {
+        self.applied.state.queues.view().largest_topics(count)
+    }
+
+    /// See `SnapshotFetcher::progress`.
+    pub(crate) fn fetch_progress(&self) -> Option<(u64, Option<u64>)> {
+        self.fetcher.progress()
     }
 
     pub(crate) fn counters(&self) -> ShardCounters {

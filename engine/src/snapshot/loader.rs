@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use bytes::Bytes;
+use core::sync::atomic::{AtomicU64, Ordering};
 use quorate_protocol::id::{Index, ShardId};
 use quorate_protocol::snapshot_chunks::{Chunks, FOOTER, HEADER, MessageChunks, ROWS};
 use quorate_protocol::wire::{Malformed, Wire};
@@ -12,6 +13,18 @@ use crate::deferred_drop::DeferredDrop;
 use crate::persistent_types::Meta;
 use crate::state::State;
 use crate::state::queues::{FileNumber, MappedChunk};
+
+/// Where loaders add up the bytes that they have read, so that another thread can show progress.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LoadCounter(pub Option<&'static AtomicU64>);
+
+impl LoadCounter {
+    fn add(self, bytes: usize) {
+        if let Some(counter) = self.0 {
+            counter.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
+    }
+}
 
 /// Loads a snapshot piece by piece into a new state.
 pub struct Loader {
@@ -25,6 +38,7 @@ pub struct Loader {
     is_mapped: bool,
     rows: u64,
     complete: bool,
+    counter: LoadCounter,
 }
 
 impl Loader {
@@ -39,7 +53,12 @@ impl Loader {
             is_mapped: false,
             rows: 0,
             complete: false,
+            counter: LoadCounter::default(),
         }
+    }
+
+    pub fn set_counter(&mut self, counter: LoadCounter) {
+        self.counter = counter;
     }
 
     /// Declares that the input is a file that is mapped into memory. The loaded state then gets
@@ -94,6 +113,7 @@ impl Loader {
                 continue;
             }
             let Some((kind, payload)) = self.chunks.next()? else { break };
+            self.counter.add(payload.len());
             // Computing the checksum of a chunk takes time too, so it uses a part of the budget.
             *budget = budget.saturating_sub(payload.len() / 8);
             match kind {
@@ -128,7 +148,7 @@ impl Loader {
         &mut self,
         files: &BTreeMap<FileNumber, Bytes>,
     ) -> Result<(), Malformed> {
-        load_chunks(&mut self.state, self.chunks.of().0, files)
+        load_chunks(&mut self.state, self.chunks.of().0, files, self.counter)
     }
 
     /// The second phase of `load_messages`: checks that no message is missing.
@@ -172,9 +192,11 @@ pub(crate) fn load_chunks(
     state: &mut State,
     shard: ShardId,
     files: &BTreeMap<FileNumber, Bytes>,
+    counter: LoadCounter,
 ) -> Result<(), Malformed> {
     for (&file, bytes) in files {
         for chunk in MessageChunks::new(shard, bytes.clone()) {
+            counter.add(chunk.payload.len());
             state.queues.load_chunk(MappedChunk::new(file, chunk))?;
         }
     }

@@ -32,8 +32,8 @@ mod writer;
 pub(crate) use check::chunk_at;
 pub use check::{check, check_until_damage, compare_version, read_header};
 pub use header::Header;
-pub use loader::Loader;
 pub(crate) use loader::load_chunks;
+pub use loader::{LoadCounter, Loader};
 pub(crate) use sections::Sections;
 pub use writer::Writer;
 

@@ -37,6 +37,7 @@ pub mod timeline;
 mod transaction;
 #[cfg(test)]
 mod transcript;
+mod usage;
 pub mod users;
 mod withdrawal;
 pub mod work_budget;

@@ -9,8 +9,14 @@ use crate::peer::SnapshotAt;
 use crate::placement::{LeaderChoice, Zone};
 use crate::reply::{Code, Failure};
 
-pub(super) fn status(_: &mut Words<'_>) -> Parsed {
-    Ok(Command::Node(NodeCommand::Status))
+pub(super) fn status(words: &mut Words<'_>) -> Parsed {
+    if words.rest.is_empty() {
+        return Ok(Command::Node(NodeCommand::Status));
+    }
+    match subcommand(words)?.as_str() {
+        "TOPICS" => Ok(Command::Node(NodeCommand::StatusWithTopics)),
+        _ => Err(words.syntax("STATUS takes only TOPICS")),
+    }
 }
 
 pub(super) fn members(_: &mut Words<'_>) -> Parsed {

@@ -17,6 +17,8 @@ use crate::reply::{Code, Failure, Reply};
 pub enum NodeCommand {
     /// STATUS: shows the state of this node.
     Status,
+    /// STATUS TOPICS: also lists the largest topics of this node.
+    StatusWithTopics,
     /// MEMBERS: lists the nodes of the cluster.
     Members,
     /// LEADER: shows the leader of shard 0.

@@ -690,14 +690,18 @@ pub static TABLE: &[Spec] = &[
     row!(110 "SSUBSCRIBE" -2 Flags::PUBSUB, NONE, LiveMessages, Idempotent, live_messages::subscribe_sharded, "SSUBSCRIBE channel [channel ...]",
         "Subscribes to channels of SPUBLISH. Messages arrive as `smessage channel message`.",
         "for each channel: ssubscribe, channel, number of these subscriptions", "O(log n) per channel"),
-    row!(64 "STATUS" 1 FAST, NONE, Cluster, Read, cluster::status, "STATUS", "Shows the state of this node and of its replicas.",
+    row!(64 "STATUS" -1 FAST, NONE, Cluster, Read, cluster::status, "STATUS [TOPICS]",
+        "Shows the state of this node and of its replicas. TOPICS adds its largest topics, and needs the right to read all names.",
         "a map: node, cluster, boot, role, level (the cluster's feature level), reported_level (this node's; nil until the \
         cluster has stored it), session, stop (ok, or no and the reason), lost (shards whose replica on this node must be replaced), disk and memory (ok or \
         full), election_timeout_ms, links (node and round_trip_us for each node that answers), \
         zone and leader_zone (or nil), survives_zone_loss (ok, or no and the reason; nil without zones), \
         differing_settings (a text for each setting that is not the same on all members), \
+        memory_usage and disk_usage (bytes by kind), memory_advice and disk_advice (nil, or the largest part and what to do), \
         and shards: for each its role, term, leader, commit and applied index, digest, snapshot index, level, \
-        differs_from (nodes whose replica differs), writes (ok, or why new data is refused), and lag (as in SHARDS; nil if unknown)",
+        differs_from (nodes whose replica differs), writes (ok, or why new data is refused), lag (as in SHARDS; nil if unknown), \
+        snapshot_bytes, and catch_up (nil, or the entries that it lacks, and fetched_bytes and total_bytes of a snapshot). \
+        With TOPICS also topics: topic, memory_usage and disk_usage of the ten with the most memory, and with the most disk space",
         "O(shards)"),
     row!(159 "STRICT" 1 FAST, NONE, Connection, Never, keys::strict, "STRICT",
         "Anywhere between MULTI and EXEC: if any command of this transaction fails, none takes effect, and EXEC returns \

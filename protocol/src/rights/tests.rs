@@ -87,6 +87,12 @@ fn a_list_needs_a_pattern_within_the_users_names() {
 }
 
 #[test]
+fn the_largest_topics_need_the_right_to_read_all_names() {
+    check("+@all ~app:*", "STATUS", "STATUS TOPICS");
+    check("+status %R~*", "STATUS, STATUS TOPICS", "GET k");
+}
+
+#[test]
 fn administration_needs_the_command_and_all_names() {
     let commands = "ACL SETUSER x, ACL DELUSER x, ACL LIST, ACL USERS, ACL GETUSER x, ACL LOG, ACL LOG RESET, \
                     MEMBER DRAIN 1, MEMBER LEAD 1, SNAPSHOT, SNAPSHOT LIST, SNAPSHOT READ 0 1 0, CLIENT LIST, CLIENT KILL ID 1, \

@@ -67,6 +67,7 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
     let details = lock_details(query, rows_of(&waits).iter().chain(others)).await;
     let (status, members, shards) =
         tokio::join!(query.ask(&[b"STATUS"]), query.ask(&[b"MEMBERS"]), query.ask(&[b"SHARDS"]));
+    let largest_topics = Reply::Array(query.largest_topics(b"*").await);
     let data = json!({
         "node": node.own.0.0,
         "identity": identity(query, node),
@@ -74,6 +75,7 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
         "status": to_json(&status, usize::MAX),
         "members": to_json(&members, usize::MAX),
         "shards": to_json(&shards, usize::MAX),
+        "largest_topics": to_json(&largest_topics, usize::MAX),
         "history": history.points(),
         "topics": first_rows(&topics, lacks_topics),
     "schedules": schedules,

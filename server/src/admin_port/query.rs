@@ -7,6 +7,8 @@ use quorate_engine::effect::RequestKind;
 use quorate_protocol::acl::Access;
 use quorate_protocol::command::Command;
 use quorate_protocol::id::ShardId;
+use quorate_protocol::limits::MATCH_WORK;
+use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::reply::{Code, Reply};
 use tokio::time::timeout;
 
@@ -74,6 +76,16 @@ impl<'a> Query<'a> {
             Ok(kind) => self.request(kind).await,
             Err(error) => error,
         }
+    }
+
+    /// Returns those of the node's largest topics that match. A viewer with prefixes gets none.
+    pub(super) async fn largest_topics(&self, pattern: &[u8]) -> Vec<Reply> {
+        let (status, mut work) = (self.ask(&[b"STATUS", b"TOPICS"]).await, MATCH_WORK);
+        let topics = rows_of(field(&status, "topics")).iter();
+        topics
+            .filter(|row| matches_pattern(pattern, bytes_of(field(row, "topic")), &mut work))
+            .cloned()
+            .collect()
     }
 
     /// Like `ask`, for the rows that some shards have of a list. The shards are asked one after the

@@ -20,12 +20,13 @@ use crate::metrics;
 const EVENT_LOOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The path, the type and the content of each file of the status page.
-const PAGE_FILES: [(&str, &str, &str); 17] = [
+const PAGE_FILES: [(&str, &str, &str); 18] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/page/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/page/main.js", JAVASCRIPT, include_str!("page/main.js")),
     ("/page/cluster.js", JAVASCRIPT, include_str!("page/cluster.js")),
+    ("/page/usage.js", JAVASCRIPT, include_str!("page/usage.js")),
     ("/page/work.js", JAVASCRIPT, include_str!("page/work.js")),
     ("/page/topic.js", JAVASCRIPT, include_str!("page/topic.js")),
     ("/page/job.js", JAVASCRIPT, include_str!("page/job.js")),

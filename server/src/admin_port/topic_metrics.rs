@@ -31,6 +31,7 @@ pub(super) async fn respond(query: &Query<'_>, pattern: &[u8], shared: &Shared) 
     }
     let topics = rows_of(&reply);
     let families = of_topics(topics).into_iter().chain([run_times(topics)]).chain(of_groups(topics));
+    let families = families.chain(of_largest(&query.largest_topics(pattern).await));
     ok(metrics::CONTENT_TYPE, metrics::encode(families))
 }
 
@@ -48,6 +49,26 @@ fn of_topics(topics: &[Reply]) -> [Family; 6] {
             "topic",
             topics.iter().map(|topic| (bytes_of(field(topic, "topic")), number_of(field(topic, name)))),
         )
+    })
+}
+
+/// Unlike the other families, these describe the replicas on this node.
+fn of_largest(topics: &[Reply]) -> [Family; 2] {
+    [
+        ("memory_usage", Family::gauge("topic_memory_bytes", "Memory of the largest topics on this node")),
+        ("disk_usage", Family::gauge("topic_disk_bytes", "Disk space of the largest topics on this node")),
+    ]
+    .map(|(name, mut family)| {
+        for topic in topics {
+            let Reply::Map(parts) = field(topic, name) else { continue };
+            for (kind, bytes) in parts {
+                family.add(
+                    &[("topic", bytes_of(field(topic, "topic"))), ("kind", bytes_of(kind))],
+                    number_of(bytes),
+                );
+            }
+        }
+        family
     })
 }
 

@@ -4,6 +4,9 @@
 //! can block a thread for half a second. But mimalloc maps 32 MiB for each thread, and an rlimit
 //! counts mapped memory, used or not. So a process with such a limit uses the system's allocator.
 //!
+//! The process uses no transparent huge pages. The kernel would join the 4 KiB pages that remain
+//! after deletions into pages of 2 MiB, and so take back what the allocator has returned.
+//!
 //! Invariant: the choice is made at the first allocation and never changes.
 #![allow(unsafe_code, reason = "allocators have no safe interface")]
 
@@ -15,6 +18,8 @@ use std::sync::atomic::{AtomicIsize, AtomicU64, Ordering};
 
 use mimalloc::MiMalloc;
 use rustix::process::{Resource, getrlimit};
+
+use crate::os::platform::avoid_huge_pages;
 
 /// The number of mimalloc's option `purge_delay`.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
@@ -38,6 +43,7 @@ thread_local! {
 /// Configures the allocator that suits the process. Returns true if that is mimalloc. This function
 /// must not allocate.
 fn choose() -> bool {
+    avoid_huge_pages();
     let has_rlimit = [Resource::As, Resource::Data].iter().any(|kind| getrlimit(*kind).current.is_some());
     if has_rlimit {
         system::configure();

@@ -9,7 +9,8 @@
 //!
 //! Subtlety: after scattered deletions, the allocator cannot return the freed memory to the system,
 //! but new data can probably use it. So such memory counts as free. If new data does not fit into
-//! it, the process grows until it is exhausted.
+//! it, the process grows. This fragmentation may take a quarter of the reserve. The node is then
+//! full, and the next quarter remains for locks, results and deliveries.
 
 use quorate_engine::effect::NodeMemory;
 use quorate_protocol::wire::Added;
@@ -28,11 +29,19 @@ pub(super) struct Headroom {
     pub(super) growth_bytes: u64,
     /// The number of bytes by which it may grow until it is about to reach the limit.
     pub(super) until_critical_bytes: u64,
+    /// For reports: the freed memory that the process still has, and that of other processes.
+    pub(super) reusable_bytes: u64,
+    pub(super) others_bytes: u64,
 }
 
 impl Headroom {
-    pub(super) const UNLIMITED: Self =
-        Self { memory: NodeMemory::UNLIMITED, growth_bytes: u64::MAX, until_critical_bytes: u64::MAX };
+    pub(super) const UNLIMITED: Self = Self {
+        memory: NodeMemory::UNLIMITED,
+        growth_bytes: u64::MAX,
+        until_critical_bytes: u64::MAX,
+        reusable_bytes: 0,
+        others_bytes: 0,
+    };
 
     pub(super) fn min(self, other: Self) -> Self {
         let memory = NodeMemory {
@@ -42,11 +51,8 @@ impl Headroom {
             is_exhausted: self.memory.is_exhausted || other.memory.is_exhausted,
         };
         let growth_bytes = self.growth_bytes.min(other.growth_bytes);
-        Self {
-            memory,
-            growth_bytes,
-            until_critical_bytes: self.until_critical_bytes.min(other.until_critical_bytes),
-        }
+        let tighter = if self.until_critical_bytes < other.until_critical_bytes { self } else { other };
+        Self { memory, growth_bytes, ..tighter }
     }
 }
 
@@ -77,9 +83,12 @@ impl Gauge {
         // The more is reusable, the larger are the free blocks, and the more data fits into them.
         let size = self.size_bytes - self.reusable_bytes / 8;
         let until_exhausted = (full + reserve / 2).saturating_sub(size);
-        let free_bytes = full.saturating_sub(self.size_bytes - self.reusable_bytes).min(until_exhausted);
-        let beyond_full = (self.size_bytes - self.reusable_bytes).saturating_sub(full);
-        let excess_bytes = Added(Some(beyond_full.max(size.saturating_sub(full + reserve / 2))));
+        let in_use = self.size_bytes - self.reusable_bytes;
+        let free_bytes = full.saturating_sub(in_use).min((full + reserve / 4).saturating_sub(size));
+        // Commands have shares of half the reserve. With fragmentation, these are counted in the
+        // last sixteenth before exhaustion, so that results still stop before deliveries do.
+        let fragmented_excess = (reserve / 2).saturating_sub(until_exhausted.saturating_mul(8));
+        let excess_bytes = Added(Some(in_use.saturating_sub(full).max(fragmented_excess)));
         Headroom {
             memory: NodeMemory {
                 capacity_bytes,
@@ -89,6 +98,8 @@ impl Gauge {
             },
             growth_bytes: full.saturating_sub(self.size_bytes),
             until_critical_bytes: (full + reserve / 4 * 3).saturating_sub(size),
+            reusable_bytes: self.reusable_bytes,
+            others_bytes,
         }
     }
 }
@@ -110,9 +121,9 @@ mod tests {
         assert_eq!(after(gauge, 100, 80, 0), (200, false));
         assert_eq!(after(gauge, 304, 250, 0), (0, false));
         assert_eq!(*gauge.headroom(400 << 20, 0).memory.excess_bytes, Some(4 << 20));
-        assert_eq!(after(gauge, 304, 210, 0), (36, false), "40 MiB were deleted");
+        assert_eq!(after(gauge, 304, 210, 0), (26, false), "40 MiB were deleted");
         assert_eq!(after(gauge, 304, 250, 0), (0, false), "new data has taken their place");
-        assert_eq!(after(gauge, 304, 10, 0).0, 76, "all was deleted");
+        assert_eq!(after(gauge, 304, 10, 0).0, 51, "all was deleted");
         assert_eq!(after(gauge, 24, 10, 0), (276, false), "the system has got it back");
     }
 
@@ -122,6 +133,27 @@ mod tests {
         after(gauge, 300, 280, 0);
         after(gauge, 300, 100, 0);
         assert_eq!(after(gauge, 370, 170, 0), (0, true));
+    }
+
+    #[test]
+    fn fragmentation_stops_new_data_then_locks_then_results_and_deliveries_last() {
+        let gauge = &mut Gauge::default();
+        after(gauge, 300, 280, 0);
+        after(gauge, 300, 40, 0);
+        // New data that does not fit into the freed memory. The reserve has 100 MiB.
+        let mut grow_until = |is_reached: fn(NodeMemory) -> bool| {
+            while !is_reached(gauge.headroom(400 << 20, 0).memory) {
+                gauge.update(gauge.size_bytes + (1 << 20), gauge.allocated_bytes + (1 << 20));
+            }
+            gauge.size_bytes >> 20
+        };
+        let sizes = [
+            grow_until(|memory| memory.free_bytes == 0),
+            grow_until(|memory| *memory.excess_bytes >= Some((100 << 20) / 8)),
+            grow_until(|memory| *memory.excess_bytes >= Some((100 << 20) / 4)),
+            grow_until(|memory| memory.is_exhausted),
+        ];
+        assert_eq!(sizes, [349, 367, 369, 372]);
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! The memory of the process: its limits, the budgets that follow from them, and the thread that
 //! measures its use.
 //!
-//! Nothing counts what the single parts of a node need. The thread measures the whole process, so
-//! it sees whatever fills the memory. The engine then refuses new data (docs/operating/memory.md).
+//! The thread measures the whole process, so it sees whatever fills the memory. The engine then
+//! refuses new data (docs/operating/memory.md). The sizes of the single parts are only reported.
 
 pub mod allocator;
 pub mod client_memory;
@@ -14,7 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_engine::effect::NodeMemory;
+use quorate_engine::usage::MeasuredMemory;
 use quorate_protocol::limits::{CACHE_MEMORY, CLIENT_MEMORY, CLIENT_MEMORY_MIN, VALUE_MAX};
 
 use crate::os::clock;
@@ -38,8 +40,6 @@ const RELEASED_MIN_BYTES: u64 = 8 << 20;
 const RELEASE_DELAYS_US: (u64, u64) = (3_000_000, 200_000);
 /// The memory for the copies of the largest value on its way to the disk.
 const LARGE_WRITE_BYTES: u64 = 4 * VALUE_MAX as u64;
-/// Below this limit, the process uses no huge pages. Their unused parts take about 20 MiB.
-const HUGE_PAGES_LIMIT_BYTES: u64 = 256 << 20;
 
 /// The replies of one connection may take one part in this many of the free memory, and always the
 /// second number of bytes.
@@ -50,14 +50,20 @@ const REPLY_WINDOW_MIN_BYTES: usize = 128 << 10;
 /// rest before the thread measures again, so they compare this number themselves.
 static CRITICAL_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 /// The latest measurements, for the metrics and INFO.
-static RESIDENT_BYTES: AtomicU64 = AtomicU64::new(0);
+static MEASURED: Mutex<MeasuredMemory> = Mutex::new(MeasuredMemory::UNKNOWN);
 static LIMIT_BYTES: AtomicU64 = AtomicU64::new(0);
 static FREE_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
 /// The resident memory of the process without mapped files, as it was last measured.
 #[must_use]
 pub fn resident_bytes() -> u64 {
-    RESIDENT_BYTES.load(Ordering::Relaxed)
+    measured().resident_bytes
+}
+
+/// The latest measurement of the process.
+#[must_use]
+pub fn measured() -> MeasuredMemory {
+    *MEASURED.lock()
 }
 
 /// The smallest memory limit of the process at present, if it knows one.
@@ -110,13 +116,6 @@ impl Budgets {
         let smallest = all.iter().min_by_key(|limit| limit.bytes);
         let limit_bytes = smallest.map_or(u64::MAX, |limit| limit.bytes);
         Self { limit_bytes, source: smallest.map(limits::Limit::name) }
-    }
-
-    /// Chooses the size of pages that suits the limit. This must precede the start of threads.
-    pub fn choose_page_size(self) {
-        if self.limit_bytes < HUGE_PAGES_LIMIT_BYTES {
-            crate::os::platform::avoid_huge_pages();
-        }
     }
 
     /// Returns one of `parts` equal parts of the limit, but at least 1 MiB and at most `max`.
@@ -195,7 +194,6 @@ impl Watcher {
     fn measure(&mut self, now_us: u64) -> Headroom {
         let allocated = allocator::live_bytes();
         let process = ProcessMemory::read(allocated);
-        RESIDENT_BYTES.store(process.resident_bytes, Ordering::Relaxed);
         self.resident.update(process.resident_bytes, allocated);
         self.data.update(process.data_bytes, allocated);
         self.address_space.update(process.address_space_bytes, allocated);
@@ -222,6 +220,13 @@ impl Watcher {
             gauge.headroom(limit.bytes, *others)
         });
         let headroom = each.fold(Headroom::UNLIMITED, Headroom::min);
+        *MEASURED.lock() = MeasuredMemory {
+            resident_bytes: process.resident_bytes,
+            allocated_bytes: allocated,
+            capacity_bytes: headroom.memory.capacity_bytes,
+            freed_bytes: headroom.reusable_bytes,
+            other_processes_bytes: headroom.others_bytes,
+        };
         let critical = match headroom.until_critical_bytes {
             0 => 0,
             // A buffer that grows leaves its old copies behind, which stay resident for a while.

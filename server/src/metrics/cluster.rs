@@ -52,6 +52,16 @@ pub(super) fn replication(counts: &Counts) -> Vec<Family> {
         Family::counter("elections_won", "Elections won by this node").of(counts.led),
         Family::gauge("applied_entries", "Sum of the applied log indexes of all replicas on this node")
             .of(counts.applied),
+        Family::gauge(
+            "catch_up_entries",
+            "Committed entries that this node must still apply, while it is behind",
+        )
+        .of(counts.catch_up.entries),
+        Family::gauge(
+            "catch_up_fetched_bytes",
+            "Bytes that have arrived of the snapshots that this node fetches",
+        )
+        .of(counts.catch_up.fetched_bytes),
         Family::gauge("log_bytes", "Log entries in memory, in bytes").of(counts.log_bytes),
     ]
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use quorate_engine::engine::{Counts, Health};
+use quorate_engine::usage::Kind;
 
 use super::family::Family;
 use crate::memory;
@@ -38,6 +39,10 @@ pub(super) fn resources(shared: &Shared, counts: &Counts, health: &Health) -> Ve
             .of(counts.free_memory),
         Family::gauge("memory_limit_bytes", "Smallest memory limit of this node")
             .if_known(memory::limit_bytes()),
+        Family::gauge("memory_usage_bytes", "Resident memory of this node, by what takes it")
+            .by("kind", Kind::IN_MEMORY.map(|kind| (kind.name(), counts.usage.memory[kind]))),
+        Family::gauge("disk_usage_bytes", "Disk space of the data directory, by what takes it")
+            .by("kind", Kind::ON_DISK.map(|kind| (kind.name(), counts.usage.disk[kind]))),
         Family::gauge("disk_free_bytes", "Free space on the disk of this node")
             .if_known(health.disk_free_bytes),
         Family::gauge("disk_size_bytes", "Used and free space on the disk of this node")

@@ -1,6 +1,8 @@
 //! Starts and stops a node: its ports, its data directory and its tasks.
 
 pub mod event_loop;
+mod measurements;
+mod progress;
 pub(crate) mod refusal_file;
 
 use std::collections::BTreeMap;
@@ -38,6 +40,7 @@ use crate::storage::founding_record::founding_meta;
 use crate::storage::{DataDir, Founding, OpenError, StorageThreads, Unreadable, check_place};
 use crate::{admin_port, memory, peers};
 use event_loop::DiskListener;
+use progress::LOADING_STATUS;
 
 /// The time limit for a stopping node to answer the requests that it has already read.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,14 +49,12 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 pub const RESIGN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The approximate memory of a key that the node remembers for CLIENT TRACKING.
 const TRACKED_KEY_BYTES: usize = 512;
-const LOADING_STATUS: &str = "loading the data directory";
 
 /// Runs a node until it is stopped.
 ///
 /// # Errors
 /// If the node cannot start. The text is one line that says what to do.
 pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
-    config.budgets.choose_page_size();
     let systemd = Systemd::start();
     systemd.set_status(LOADING_STATUS);
     let limits = open_files::connection_limits(config.max_clients, config.client_threads)?;
@@ -61,8 +62,7 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     let security = start_security(config)?;
     let ports = runtime.block_on(Ports::bind(config))?;
     let (founding, joined_members) = runtime.block_on(founding(config, &security, &systemd))?;
-    let LoadedNode { dir, journal, meta, identities, members, engine } =
-        open(&config.data_dir, &founding, |recovered| engine_config(config, recovered))?;
+    let LoadedNode { dir, journal, meta, identities, members, engine } = load(config, &founding, &systemd)?;
     mark_if_secured(&config.data_dir, &security)?;
     let description = description(config, &meta, ports.client_address.port(), limits.clients);
     let shared = shared_state(config, description, meta.shards, security);
@@ -99,6 +99,7 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
         tokio::spawn(Arc::clone(&shared.logins).follow_secret());
         tokio::spawn(Arc::clone(&shared.scripts).serve());
         tokio::spawn(refusal_file::save(data.clone(), Arc::clone(&shared.peers)));
+        start_reports(&data, &shared, &client_registry);
         tokio::spawn(peers::read_pieces(data, Arc::clone(&shared.peers)));
         tokio::spawn(peers::log_suppressed_warnings(Arc::clone(&shared.peers)));
         tokio::spawn(peers::accept_all(ports.peer, limits.peers, me, Arc::clone(&shared.peers)));
@@ -125,6 +126,16 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     let _ = runtime.block_on(engine);
     runtime.shutdown_background();
     Ok(())
+}
+
+fn start_reports(data: &Path, shared: &Arc<Shared>, clients: &Arc<ClientRegistry>) {
+    tokio::spawn(measurements::report(data.to_owned(), Arc::clone(shared), Arc::clone(clients)));
+    tokio::spawn(progress::log_catch_up(Arc::clone(shared)));
+}
+
+fn load(config: &Config, founding: &Founding, systemd: &Systemd) -> Result<LoadedNode, String> {
+    let _progress = progress::show_start(systemd.clone());
+    open(&config.data_dir, founding, |recovered| engine_config(config, recovered))
 }
 
 /// Transfers the leadership of this node, and then lets the `tasks` of its clients end.
@@ -281,6 +292,7 @@ fn engine_config(config: &Config, recovered: &Recovered) -> Result<EngineConfig,
         new_peer_address: new_peer_address(config, recovered)?,
         zone: config.zone.clone(),
         max_level: config.levels().allowed,
+        load_counter: progress::begin_load(recovered),
         ..defaults
     })
 }

@@ -4,6 +4,7 @@
 //! alone, if the system refuses another thread.
 
 use std::fmt::Display;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 use std::{io, panic};
@@ -16,6 +17,33 @@ use super::output::STDERR;
 /// and the exit code 1, like every other failed start.
 pub fn start(name: &str, work: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
     Builder::new().name(name.to_owned()).spawn(work).unwrap_or_else(|error| exit_without_thread(&error))
+}
+
+/// Calls a function at intervals on a thread of its own, until this value is dropped.
+#[derive(Debug)]
+pub struct Repeater(Option<(mpsc::Sender<()>, JoinHandle<()>)>);
+
+impl Repeater {
+    /// The first call comes after `interval`. If the system refuses the thread, none comes.
+    pub fn start(name: &str, interval: Duration, mut work: impl FnMut() + Send + 'static) -> Self {
+        let (sender, receiver) = mpsc::channel();
+        let thread = Builder::new().name(name.to_owned()).spawn(move || {
+            while receiver.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
+                work();
+            }
+        });
+        Self(thread.ok().map(|thread| (sender, thread)))
+    }
+}
+
+impl Drop for Repeater {
+    fn drop(&mut self) {
+        if let Some((sender, thread)) = self.0.take() {
+            drop(sender);
+            // The result is ignored: a panic of the thread was already reported when it happened.
+            let _ = thread.join();
+        }
+    }
 }
 
 fn exit_without_thread(why: &dyn Display) -> ! {

@@ -132,6 +132,7 @@ pub(super) fn load(
     let failed =
         |why| format!("{}: cannot read the snapshot of shard {}: {why}", path.display(), part.shard.0);
     let mut loader = Loader::new(part.shard, part.index, meta);
+    loader.set_counter(progress::RESTORE_COUNTER);
     loader.copy_input();
     loader.take(bytes.clone());
     if !loader.work(&mut usize::MAX.clone()).map_err(|error| failed(error.0))? {

@@ -71,8 +71,8 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
     // A node without a replica of shard 0 also needs to know whether there are users.
     let is_needed = |shard| shard == ShardId::FIRST || holds(shard, &meta);
     let parts: Vec<_> = backup.parts.into_iter().filter(|(part, _)| is_needed(part.shard)).collect();
-    let progress = progress::of_shards("restoring", parts.len() as u64);
-    for (part, snapshot) in progress.wrap_iter(parts.into_iter()) {
+    let progress = progress::of_restore(parts.iter().map(|(part, _)| part.bytes).sum());
+    for (part, snapshot) in parts {
         let (header, state, messages) = load(&part, &snapshot, &meta, &flags.file)?;
         if state.has_users() {
             directory.require_secret().map_err(failed)?;
@@ -105,6 +105,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         records.push((part.shard, record(&header)));
         bytes += length;
     }
+    drop(progress);
     let shards = records.len();
     let _progress = progress::of_phase("writing the directory to the disk");
     directory.finish(&meta, records).map_err(failed)?;
@@ -135,13 +136,17 @@ fn write_shard(
 ) -> Result<u64, String> {
     let (shard, failed) = (header.shard, |error| write_error(path, error));
     let mut writer = Writer::new(header.clone(), state);
-    let next = || writer.slice(state).map(|(_, slice)| slice);
+    let next =
+        || writer.slice(state).map(|(_, slice)| slice).inspect(|slice| progress::note_written(slice.len()));
     let mut length = directory.write(Name::Snapshot(shard, header.index), next).map_err(failed)?;
     if let Some(why) = writer.defect() {
         return Err(format!("the restored shard {} would not load ({why}); report this as a bug", shard.0));
     }
     if !messages.is_empty() {
-        let mut messages = messages.chunks(PIECE_BYTES).map(Bytes::copy_from_slice);
+        let mut messages = messages
+            .chunks(PIECE_BYTES)
+            .inspect(|piece| progress::note_written(piece.len()))
+            .map(Bytes::copy_from_slice);
         length += directory.write(Name::Messages(shard, 1), || messages.next()).map_err(failed)?;
     }
     Ok(length)

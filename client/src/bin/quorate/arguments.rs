@@ -130,7 +130,7 @@ pub(crate) enum Verb {
     CanStop,
     /// List the nodes of the cluster.
     Members,
-    /// Show the queues or the locks. For single jobs, see `quorate job`.
+    /// Show queues, locks, or the usage of memory and disks. For single jobs, see `quorate job`.
     Show {
         /// The subcommand.
         #[command(subcommand)]
@@ -192,6 +192,8 @@ pub(crate) enum ShowVerb {
     Queues(Selection),
     /// Show the holders of locks, and who waits for whom. Locks with waiters come first.
     Locks(Selection),
+    /// Show what takes the memory and the disk of each node, and the largest topics.
+    Usage,
 }
 
 #[derive(Debug, clap::Args)]

@@ -57,6 +57,15 @@ pub(crate) fn number(number: Option<u64>) -> String {
     number.map_or_else(|| "-".to_owned(), |number| number.to_string())
 }
 
+pub(crate) fn size(bytes: u64) -> String {
+    const MIB: u64 = 1 << 20;
+    match bytes / MIB {
+        0 => format!("{} KiB", bytes.div_ceil(1 << 10)),
+        1..10 => format!("{}.{} MiB", bytes / MIB, bytes % MIB * 10 / MIB),
+        mib => format!("{mib} MiB"),
+    }
+}
+
 /// Takes milliseconds since 1970.
 pub(crate) fn time(ms: Option<u64>) -> String {
     ms.map_or_else(|| "-".to_owned(), format_utc)

@@ -30,6 +30,7 @@ mod levels;
 mod lock;
 mod member;
 mod misplaced_flags;
+mod node_notes;
 mod output;
 mod pages;
 mod piped_input;

@@ -10,8 +10,10 @@ use crate::aliases::with_groups;
 use crate::connection::{Cluster, View};
 use crate::contacts::WRONG_ADDRESS_CURE;
 use crate::error::CliError;
+use crate::fields::field;
 use crate::levels::reported_level;
-use crate::output::{Screen, heading};
+use crate::node_notes;
+use crate::output::{self, Screen, heading};
 use crate::survey::Survey;
 
 /// The state of a shard, combined from the replies of all nodes.
@@ -89,6 +91,25 @@ fn note_failures(screen: &Screen, survey: &Survey, uses_tls: bool) {
             }
             _ => {}
         }
+    }
+}
+
+fn add_node_notes(row: &mut serde_json::Value, node: u64, survey: &Survey) {
+    for name in ["memory_advice", "disk_advice"] {
+        row[name] = json!(survey.replies.get(&node).and_then(|reply| field(reply, name)).map(output::json));
+    }
+    row["catch_up"] = json!(node_notes::catch_up(node, &survey.replies));
+}
+
+fn print_node_notes(screen: &Screen, survey: &Survey) {
+    let advice: Vec<String> =
+        survey.replies.iter().flat_map(|(node, reply)| node_notes::advice(*node, reply)).collect();
+    advice.iter().for_each(|line| screen.line(line));
+    if !advice.is_empty() {
+        screen.line("quorate show usage has all parts, and the largest topics");
+    }
+    for line in survey.replies.keys().filter_map(|node| node_notes::catch_up(*node, &survey.replies)) {
+        screen.line(&line);
     }
 }
 
@@ -205,6 +226,7 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
             let exposure = exposures.get(&member.node);
             row["tls"] = json!(exposure.map(|exposure| exposure.has_tls));
             row["open_to"] = json!(exposure.map(|exposure| &exposure.open_to));
+            add_node_notes(&mut row, member.node, &survey);
             row
         });
         let rows = shards.iter().map(|(number, shard)| {
@@ -252,6 +274,7 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
     for warning in exposures.iter().filter_map(|(&node, exposure)| exposure.warning(node)) {
         screen.line(&warning);
     }
+    print_node_notes(screen, &survey);
     note_failures(screen, &survey, cluster.uses_tls());
     Ok(ExitCode::SUCCESS)
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_client::reply::Reply;
 use quorate_client::{Error, Node, Status};
 
 use crate::contacts::Contacts;
@@ -19,6 +20,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Survey {
     /// The result of a node that does not reply is an error.
     pub(crate) statuses: BTreeMap<u64, Result<Status, Error>>,
+    /// The whole replies to STATUS.
+    pub(crate) replies: BTreeMap<u64, Reply>,
     pub(crate) reports: BTreeMap<u64, LevelReport>,
     pub(crate) exposures: BTreeMap<u64, Exposure>,
     pub(crate) positions: Positions,
@@ -29,6 +32,7 @@ pub(crate) struct Survey {
 struct Answer {
     node: Node,
     status: Status,
+    reply: Reply,
     report: LevelReport,
     lag: LagReport,
     exposure: Option<Exposure>,
@@ -39,7 +43,7 @@ async fn ask(mut node: Node) -> Result<Answer, Error> {
     let (fields, members) = (node.call(["STATUS"]).await?, node.call(["MEMBERS"]).await?);
     let lag = LagReport::of(status.node, &fields, &members, &node.call(["SHARDS"]).await?);
     let exposure = Exposure::read(&mut node).await?;
-    Ok(Answer { node, status, report: LevelReport::of(&fields, &members), lag, exposure })
+    Ok(Answer { node, status, report: LevelReport::of(&fields, &members), reply: fields, lag, exposure })
 }
 
 impl Survey {
@@ -75,6 +79,7 @@ impl Survey {
         for (id, task) in tasks {
             let status = task.await.unwrap_or(Err(Error::Timeout)).map(|answer| {
                 self.reports.insert(id, answer.report);
+                self.replies.insert(id, answer.reply);
                 self.lags.insert(id, answer.lag);
                 self.exposures.extend(answer.exposure.map(|exposure| (id, exposure)));
                 nodes.push((id, answer.node));

@@ -163,8 +163,13 @@ impl<'a> Directory<'a> {
         } else {
             return Ok(None);
         };
-        snapshot::load_chunks(&mut state, shard, &self.message_files(shard))
-            .map_err(|why| undecodable(why.0))?;
+        snapshot::load_chunks(
+            &mut state,
+            shard,
+            &self.message_files(shard),
+            snapshot::LoadCounter::default(),
+        )
+        .map_err(|why| undecodable(why.0))?;
         if state.queues.store().lacks_chunks() {
             let bytes = state.queues.store().missing_bytes();
             losses.push(format!(

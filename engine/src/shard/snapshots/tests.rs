@@ -30,6 +30,7 @@ fn meta() -> Meta {
 
 fn follower() -> Shard {
     let replica_config = ReplicaConfig {
+        load_counter: crate::snapshot::LoadCounter::default(),
         seed: 1,
         shard: SHARD,
         rank: 1,

@@ -47,6 +47,8 @@ pub(super) struct Keyspace {
     dropped: DeferredDrop,
     /// The memory that the keys use.
     pub bytes: u64,
+    /// The sum of `Row::extra_bytes`.
+    pub extra_bytes: u64,
     /// The number of keys whose values are hashes.
     pub hashes: usize,
 }
@@ -62,6 +64,7 @@ impl Keyspace {
             of_jobs: JobIndex::default(),
             dropped,
             bytes: 0,
+            extra_bytes: 0,
             hashes: 0,
         }
     }
@@ -77,6 +80,7 @@ impl Keyspace {
     /// Adds a row, in place of the one with the same name. Returns that one.
     pub(super) fn store(&mut self, row: Row, touched: u64) -> Option<Row> {
         self.bytes += row.cost();
+        self.extra_bytes += row.extra_bytes();
         self.hashes += usize::from(row.is_hash());
         self.of_jobs.add(&row);
         let indexed = row.deadline().map(|deadline| (deadline, row.by_deadline().clone()));
@@ -103,6 +107,7 @@ impl Keyspace {
     /// Removes a row that has left the table from the sums and the indexes.
     fn unindex(&mut self, row: &Row) {
         self.bytes -= row.cost();
+        self.extra_bytes = self.extra_bytes.saturating_sub(row.extra_bytes());
         self.hashes -= usize::from(row.is_hash());
         self.of_jobs.remove(row);
         if let Some(deadline) = row.deadline() {
@@ -130,6 +135,7 @@ impl Keyspace {
         self.dropped.push(core::mem::take(&mut self.of_jobs).into_rows().map(|row| row.value_len()));
         self.expired = Default::default();
         self.bytes = 0;
+        self.extra_bytes = 0;
         self.hashes = 0;
     }
 

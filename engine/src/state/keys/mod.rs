@@ -142,6 +142,11 @@ impl Keys {
         self.spaces.bytes()
     }
 
+    /// An estimate of the memory of long values and large hashes that `bytes` does not count.
+    pub(crate) fn extra_bytes(&self) -> u64 {
+        self.spaces.iter().map(|(_, space)| space.extra_bytes).sum()
+    }
+
     /// Returns true if a key has not expired at the shard time `time`.
     fn is_live(&self, row: &Row, time: u64) -> bool {
         row.deadline().is_none_or(|deadline| !is_over(self.shard_time(deadline), time))

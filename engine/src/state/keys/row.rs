@@ -24,6 +24,8 @@ use crate::state::table_id::TableId;
 
 /// A name and a value up to this total length are joined on the stack.
 const JOINED_ON_STACK_MAX: usize = 384;
+const LARGE_VALUE_BYTES: usize = 112;
+const TREE_FIELD_BYTES: usize = 12;
 /// This bit is set in the encoded length of a value that has a checksum.
 const HAS_CHECKSUM: u32 = 1 << 31;
 /// This bit is set in the encoded length of a hash.
@@ -253,6 +255,13 @@ impl Row {
     /// The memory that the key uses.
     pub(super) fn cost(&self) -> u64 {
         (self.name().len() + self.value_len()) as u64 + STORE_ROW
+    }
+
+    /// An estimate of the memory beyond `cost` that a long value or the tree of a hash needs.
+    pub(super) fn extra_bytes(&self) -> u64 {
+        let Some(value) = self.by_deadline().header().large_value.as_deref() else { return 0 };
+        let tree_bytes = value.tree().map_or(0, |tree| TREE_FIELD_BYTES * tree.count() + value.len() / 6);
+        (LARGE_VALUE_BYTES + tree_bytes) as u64
     }
 
     /// See `Value::checksum`.

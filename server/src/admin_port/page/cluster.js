@@ -15,6 +15,7 @@ import {
   plural,
   sentence,
   show,
+  size,
   table,
 } from "./view.js";
 
@@ -28,6 +29,8 @@ import {
 
 /** A disk is slow if its last syncs each took longer than this, as in the log. */
 const SLOW_SYNC_MS = 100;
+/** The verdict shows the progress of at most this many shards. */
+const CATCH_UPS_MAX = 4;
 /** The time between two points of the history. */
 const POINT_MS = 2000;
 /** A slow command is mentioned for a minute. */
@@ -49,6 +52,17 @@ function troubleOf(member) {
   return member.contact === "none" ? "does not answer" : member.impairment;
 }
 
+/** @type {(status: Status) => string[]} */
+function catchUps({ shards }) {
+  return shards.flatMap(({ shard, catch_up: progress }) => {
+    if (!progress) return [];
+    const start = `this node catches up in shard ${shard}`;
+    if (progress.fetched_bytes === null) return [`${start}: ${count(progress.entries)} log entries remain`];
+    const whole = progress.total_bytes === null ? "" : ` of ${size(progress.total_bytes)}`;
+    return [`${start}: it has fetched ${size(progress.fetched_bytes)}${whole} of a snapshot`];
+  });
+}
+
 /** @type {(data: Data, status: Status, members: Member[], shards: Shard[]) => Answer} */
 function judgeCluster(data, status, members, shards) {
   const leaderless = shards.filter((shard) => shard.leader === null).map((shard) => shard.shard);
@@ -65,6 +79,9 @@ function judgeCluster(data, status, members, shards) {
   const isImpaired = members.some((member) => member.node === data.node && member.impairment);
   if (!isImpaired && syncs.length === 3 && Math.min(...syncs) > SLOW_SYNC_MS) warnings.push("this node has a slow disk");
   if (status.memory === "full" && refusals.size === 0) warnings.push("the memory of this node is full");
+  if (status.memory_advice) warnings.push(`this node is short of memory; ${status.memory_advice}`);
+  if (status.disk_advice) warnings.push(`this node is short of disk space; ${status.disk_advice}`);
+  warnings.push(...catchUps(status).slice(0, CATCH_UPS_MAX));
   if (data.not_ready && leaderless.length === 0) warnings.push(data.not_ready);
   const lines = [...faults, ...warnings].map(sentence);
   if (leaderless.length > 0) {

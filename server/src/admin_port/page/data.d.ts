@@ -16,6 +16,7 @@ export interface Data {
   status: Status | Failure;
   members: Member[] | Failure;
   shards: Shard[] | Failure;
+  largest_topics: { topic: string; memory_usage: Parts; disk_usage: Parts }[];
   history: Point[];
   topics: List<Topic>;
   schedules: Schedule[];
@@ -34,7 +35,20 @@ export interface Status {
   lost: number[];
   disk: "ok" | "full";
   memory: "ok" | "full";
-  shards: { shard: number; differs_from: number[]; writes: string }[];
+  shards: { shard: number; differs_from: number[]; writes: string; catch_up: CatchUp | null }[];
+  memory_usage: Parts;
+  disk_usage: Parts;
+  memory_advice: string | null;
+  disk_advice: string | null;
+}
+
+/** Bytes by kind. */
+export type Parts = Record<string, number>;
+
+export interface CatchUp {
+  entries: number;
+  fetched_bytes: number | null;
+  total_bytes: number | null;
 }
 
 /** A row of MEMBERS. */

@@ -6,6 +6,7 @@ import { beginSearch, search, showFound, typedSearch } from "./finder.js";
 import { fragment, here, request } from "./routes.js";
 import { fillSearch, hasUnsentSearch, submitSearch } from "./search.js";
 import { beginTopic, showTopic } from "./topic.js";
+import { showUsage } from "./usage.js";
 import { byId, show } from "./view.js";
 import { deadLetters, longWaits, showLocks, showSchedules, showTopics } from "./work.js";
 
@@ -75,6 +76,7 @@ function showData(data) {
   showTopics(data, last?.data, (atMs - (last?.atMs ?? 0)) / 1000);
   showSchedules(data);
   showLocks(data);
+  showUsage(data);
   last = { data, atMs };
 }
 

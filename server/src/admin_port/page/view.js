@@ -93,6 +93,12 @@ export function count(amount) {
   return amount.toLocaleString("en", { maximumFractionDigits: amount < 10 ? 1 : 0 });
 }
 
+/** @type {(bytes: number) => string} */
+export function size(bytes) {
+  if (bytes < 2 ** 20) return `${count(Math.ceil(bytes / 2 ** 10))} KiB`;
+  return bytes < 2 ** 30 ? `${count(bytes / 2 ** 20)} MiB` : `${count(bytes / 2 ** 30)} GiB`;
+}
+
 /** @type {(ms: number) => string} */
 export function duration(ms) {
   // Two digits would round a higher value to 1,000 ms.

@@ -38,7 +38,8 @@ pub(crate) fn read_proc(name: &str) -> String {
     String::from_utf8_lossy(&bytes).into_owned()
 }
 
-/// Makes the kernel give the process only small pages from now on.
+/// Makes the kernel give the process only small pages from now on. This overrides both the system's
+/// setting `always` and the `madvise` of the allocator; see `PR_SET_THP_DISABLE` in prctl(2).
 pub(crate) fn avoid_huge_pages() {
     // If this fails, the process only needs more memory.
     let _ = rustix::thread::disable_transparent_huge_pages(true);

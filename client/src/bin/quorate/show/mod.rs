@@ -1,4 +1,4 @@
-//! `quorate show`: lists the queues or the locks, as a table or as JSON.
+//! `quorate show`: lists the queues, the locks or the usage, as a table or as JSON.
 //!
 //! Invariant: the commands of the `--monitor` user are enough. No message is read, and no value
 //! except the rule of a schedule.
@@ -7,6 +7,7 @@ mod locks;
 mod queues;
 mod requests;
 mod schedules;
+mod usage;
 
 use std::process::ExitCode;
 
@@ -26,13 +27,16 @@ pub(crate) async fn run(
     hints: &Hints<'_>,
     verb: ShowVerb,
 ) -> Result<ExitCode, CliError> {
+    let (ShowVerb::Queues(args) | ShowVerb::Locks(args)) = &verb else {
+        return usage::show(cluster, screen).await;
+    };
     let client = cluster.client().await?;
-    let (ShowVerb::Queues(args) | ShowVerb::Locks(args)) = &verb;
     let show = async |patterns, is_partial| {
         let selection = Selection { patterns, count: args.count.into(), is_partial };
-        match verb {
-            ShowVerb::Queues(_) => queues::show(&client, screen, hints, &selection).await,
-            ShowVerb::Locks(_) => locks::show(&client, screen, &selection).await,
+        if matches!(verb, ShowVerb::Queues(_)) {
+            queues::show(&client, screen, hints, &selection).await
+        } else {
+            locks::show(&client, screen, &selection).await
         }
     };
     let has_more = match show(vec![args.pattern.clone()], false).await {

@@ -95,6 +95,7 @@ impl Queues {
             && let Some(job) = self.view().find_parent(&parent)
         {
             self.steps.reopen_child(job, parent.entry.1, ctx.time);
+            self.statistics.mark_changed(job.1);
         }
         self.note_begun(key);
     }

@@ -104,6 +104,7 @@ impl Queues {
             Due::PublisherId => {
                 let (_, (topic, id)) = self.publisher_ids.first_deadline().expect("it is due").clone();
                 self.publisher_ids.remove(self.topics.get(topic), id).expect("every indexed key has a row");
+                self.statistics.mark_changed(topic);
                 self.statistics.count_drop(DropCause::DedupWindow);
                 if self.bug.is(Bug::DedupWindowEndsForAll) {
                     self.topics.forget_publisher_ids(topic, ctx.at.serial());

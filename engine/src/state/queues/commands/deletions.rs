@@ -218,6 +218,7 @@ impl Queues {
         }
         while let Some(topic) = self.publisher_ids.first_swept().filter(|_| budget.take(1)) {
             self.publisher_ids.sweep(self.topics.get(topic), SWEPT_IDS_PER_UNIT);
+            self.statistics.mark_changed(topic);
             self.remove_topic_if_idle(ctx.level, topic);
         }
     }

@@ -63,6 +63,7 @@ impl Queues {
         event.put(&mut encoded);
         self.dispatch.count_moved(ctx, encoded.len());
         let id = self.counters.next_moved_id(ctx);
+        self.statistics.mark_changed(key.0);
         self.history.add(history, id, &event);
         self.messages.add_event(id, history, encoded.into());
     }
@@ -113,10 +114,11 @@ impl Queues {
     }
 
     fn drop_oldest_event(&mut self, history: HistoryNumber, cause: DropCause) {
-        let is_deleted = self.history.row(history).topic.is_none();
+        let topic = self.history.row(history).topic;
         let Some(id) = self.history.remove_oldest(history) else { return };
-        self.messages.remove_event(id);
-        if !is_deleted {
+        self.messages.remove_event(history, id);
+        if let Some(topic) = topic {
+            self.statistics.mark_changed(topic);
             self.statistics.count_drop(cause);
         }
     }

@@ -67,6 +67,7 @@ impl Queues {
             // The events of the removal have needed the name.
             for (topic, id) in forgotten {
                 self.publisher_ids.remove(self.topics.get(topic), id);
+                self.statistics.mark_changed(topic);
             }
             jobs += u64::from(has_changed);
         }
@@ -77,6 +78,7 @@ impl Queues {
     fn change_descendants(&mut self, ctx: &Ctx, found: Descendants, action: JobAction, out: &mut Outcomes) {
         for (parent, labels) in &found.forgotten {
             self.steps.forget_children(*parent, labels);
+            self.statistics.mark_changed(parent.1);
         }
         // Children go before their parents, so that their events still show them.
         for message in found.messages.into_iter().rev() {

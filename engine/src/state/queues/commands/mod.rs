@@ -258,6 +258,7 @@ impl Queues {
         self.deliveries.discard_index(deferred);
         self.consumers.discard_index(deferred);
         self.publisher_ids.discard_index(deferred);
+        self.steps.discard_index(deferred);
         self.tenants.discard_index(deferred);
         self.history.discard_index(deferred);
         self.messages.discard_index(deferred);

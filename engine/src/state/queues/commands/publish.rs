@@ -65,6 +65,7 @@ impl Queues {
         let topic = self.open_topic(&op.topic);
         self.count(ctx, &op.topic, Counted::Published);
         if let Some(publisher_id) = op.id.take() {
+            self.statistics.mark_changed(topic);
             // A message that no group gets has ended already.
             if op.is_name.is_some() && !self.topics.groups_of(topic).is_empty() {
                 self.publisher_ids.add_name(self.topics.get(topic), publisher_id, id);
@@ -163,6 +164,10 @@ impl Queues {
     /// text and the earlier one was not delivered yet.
     fn find_duplicate(&mut self, ctx: &Ctx, op: &Pub) -> Option<u64> {
         let topic = self.topics.find(&op.topic)?;
+        if op.id.is_some() {
+            // `repeat` may remove a forgotten ID.
+            self.statistics.mark_changed(topic.number);
+        }
         if let Some(id) = &op.id
             && !self.bug.is(Bug::DedupeIgnored)
             && let Some(first) =
@@ -190,6 +195,7 @@ impl Queues {
             self.view().check_publisher_id(ctx, op, &QueuePlan::default())?;
         }
         self.publisher_ids.add(topic, id.clone(), first, ctx.time);
+        self.statistics.mark_changed(topic.number);
         Ok(())
     }
 

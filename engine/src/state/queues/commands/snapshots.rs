@@ -134,7 +134,7 @@ impl Queues {
     pub fn load_chunk(&mut self, chunk: MappedChunk) -> Result<(), Malformed> {
         for (id, message) in self.messages.load_chunk(chunk)? {
             if self.index_if_event(id, &message)? {
-                self.messages.count_event(message.body.len());
+                self.messages.count_event(message.topic, message.body.len());
             } else {
                 let loaded = self.messages.index_loaded(id, &message)?;
                 self.count_loaded_message(loaded);

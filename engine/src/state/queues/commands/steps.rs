@@ -54,6 +54,7 @@ impl Queues {
             self.steps.check_room(job, 1, bytes).map_err(|text| Reply::error(Code::TooBig, text))?;
         }
         let (number, key) = (self.steps.open(job, || self.counters.next_number()), (job.1, job.0));
+        self.statistics.mark_changed(key.0);
         // The job no longer counts toward `JobHold::new_max`.
         if self.note_begun(key) && self.job_hold.get().is_some() {
             self.dispatch.wake(key.0);
@@ -163,6 +164,7 @@ impl Queues {
         label: Label,
         outcome: (StepEntryState, Option<&[u8]>),
     ) {
+        self.statistics.mark_changed(group);
         if self.steps.close_entry(job, label, outcome, ctx.time, self.deliveries.delayed_attempt((group, id)))
         {
             self.end_delay(ctx, (group, id));

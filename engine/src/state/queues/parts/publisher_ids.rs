@@ -45,6 +45,7 @@ wire_struct! {
 struct Counts {
     stored: usize,
     known: usize,
+    text_bytes: u64,
 }
 
 tables! {
@@ -57,6 +58,7 @@ tables! {
         }
         local {
             counts: BTreeMap<TopicNumber, Counts>,
+            text_bytes: u64,
             deadlines: DequeSet<(u64, (TopicNumber, Bytes))>,
             /// By the ID of the message, for QREMOVE FORGET.
             by_message: DequeSet<(u64, (TopicNumber, Bytes))>,
@@ -74,6 +76,15 @@ impl PublisherIds {
     /// The number of a topic's IDs, including the forgotten ones.
     pub(crate) fn stored(&self, topic: TopicNumber) -> usize {
         self.counts.get(&topic).map_or(0, |counts| counts.stored)
+    }
+
+    /// The sum of the lengths of these IDs.
+    pub(crate) fn text_bytes(&self, topic: TopicNumber) -> u64 {
+        self.counts.get(&topic).map_or(0, |counts| counts.text_bytes)
+    }
+
+    pub(crate) fn all_text_bytes(&self) -> u64 {
+        self.text_bytes
     }
 
     pub(crate) fn known(&self, topic: TopicNumber) -> usize {
@@ -167,6 +178,8 @@ impl PublisherIds {
     pub(crate) fn insert(&mut self, topic: &Topic, id: Bytes, row: PublisherId) {
         let counts = self.counts.entry(topic.number).or_default();
         counts.stored += 1;
+        counts.text_bytes += id.len() as u64;
+        self.text_bytes += id.len() as u64;
         counts.known += usize::from(row.message > topic.forgotten);
         let key = (topic.number, compact_bytes(id));
         if row.until == NEVER {
@@ -183,6 +196,8 @@ impl PublisherIds {
         let row = self.rows.remove(&key)?;
         let counts = self.counts.get_mut(&topic.number).expect("every row is counted");
         counts.stored -= 1;
+        counts.text_bytes -= key.1.len() as u64;
+        self.text_bytes -= key.1.len() as u64;
         counts.known -= usize::from(row.message > topic.forgotten);
         if counts.stored == 0 {
             self.counts.remove(&topic.number);

@@ -10,6 +10,7 @@
 //! | `begun_jobs.rs` | which job is next while a node is short of room |
 //! | `deadlines.rs` | the next deadline of any part |
 //! | `read_forecast.rs` | which messages a log entry will read |
+//! | `usage.rs` | the memory and the disk space of topics |
 //! | `checks/` | whether a command is accepted: limits, transactions, full nodes |
 //! | `replies/` | the commands that only read, and figures for metrics and logs |
 
@@ -23,6 +24,7 @@ pub(super) mod jobs;
 pub(super) mod read_forecast;
 pub(super) mod replies;
 mod topics;
+mod usage;
 
 use crate::deliberate_bugs::ActiveBug;
 use crate::state::queues::parts::consumers::Consumers;

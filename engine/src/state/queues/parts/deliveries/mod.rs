@@ -115,6 +115,10 @@ impl Deliveries {
         self.rows.get(&key).map(Box::as_ref)
     }
 
+    pub(crate) fn row_count(&self) -> usize {
+        self.rows.len()
+    }
+
     pub(crate) fn contains(&self, key: DeliveryKey) -> bool {
         self.rows.contains(&key)
     }

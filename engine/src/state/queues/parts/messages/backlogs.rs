@@ -38,6 +38,9 @@ pub(crate) struct Backlog {
     stored_dead_letters: usize,
     /// The number of stored bodies of up to 2 KiB, up to 4 KiB, and so on, without the small ones.
     by_size: [u32; SIZE_CLASSES],
+    /// The sum of `Message::payload_bytes`, and the number of messages with `IndexedOptions`.
+    payload_bytes: u64,
+    options_count: usize,
 }
 
 impl Backlog {
@@ -77,6 +80,14 @@ impl Backlog {
     /// The number of messages, including the purged ones.
     pub(crate) fn stored(&self) -> usize {
         self.stored
+    }
+
+    pub(crate) fn payload_bytes(&self) -> u64 {
+        self.payload_bytes
+    }
+
+    pub(crate) fn options_count(&self) -> usize {
+        self.options_count
     }
 
     /// The IDs of the stored messages for which `Message::is_main` is true.
@@ -170,9 +181,19 @@ pub(super) struct Backlogs {
     moved: BTreeSet<(u64, u64)>,
     /// The counts of purged dead letters, until they are freed. A million topics may share a DLQ.
     dropped: Vec<BTreeMap<OriginGroup, usize>>,
+    /// The sum over all topics.
+    payload_bytes: u64,
 }
 
 impl Backlogs {
+    pub(super) fn payload_bytes(&self) -> u64 {
+        self.payload_bytes
+    }
+
+    pub(super) fn options_count(&self) -> usize {
+        self.options.len()
+    }
+
     pub(super) fn of(&self, topic: TopicNumber) -> &Backlog {
         &self.by_topic[&topic]
     }
@@ -205,6 +226,8 @@ impl Backlogs {
     pub(super) fn add(&mut self, id: u64, message: &Message) {
         let backlog = self.by_topic.get_mut(&message.topic).expect("every topic has a backlog");
         backlog.stored += 1;
+        backlog.payload_bytes += u64::from(message.payload_bytes());
+        self.payload_bytes += u64::from(message.payload_bytes());
         if let Some(count) = backlog.size_class(message.payload_bytes()) {
             *count += 1;
         }
@@ -235,6 +258,7 @@ impl Backlogs {
             };
             backlog.count_dead_letter(id, &options, |count| count + 1);
             backlog.stored_dead_letters += usize::from(options.origin.is_some());
+            backlog.options_count += 1;
             self.options.insert(id, options);
         }
     }
@@ -244,18 +268,19 @@ impl Backlogs {
         &mut self,
         topic: TopicNumber,
         id: u64,
-        payload_bytes: impl FnOnce() -> u32,
+        payload_bytes: u32,
     ) -> (bool, Option<Bytes>) {
         let backlog = self.by_topic.get_mut(&topic).expect("every topic has a backlog");
         backlog.stored -= 1;
-        if backlog.by_size != [0; SIZE_CLASSES]
-            && let Some(count) = backlog.size_class(payload_bytes())
-        {
+        backlog.payload_bytes = backlog.payload_bytes.saturating_sub(payload_bytes.into());
+        self.payload_bytes = self.payload_bytes.saturating_sub(payload_bytes.into());
+        if let Some(count) = backlog.size_class(payload_bytes) {
             *count = count.saturating_sub(1);
         }
         backlog.purged -= usize::from(id <= backlog.last_purged);
         let unique = self.options.remove(&id).and_then(|options| {
             backlog.count_dead_letter(id, &options, |count| count - 1);
+            backlog.options_count -= 1;
             backlog.stored_dead_letters -= usize::from(options.origin.is_some());
             if let Some(first_id) = options.first_id {
                 self.moved.remove(&(first_id.get(), id));

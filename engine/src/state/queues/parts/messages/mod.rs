@@ -21,6 +21,7 @@ mod store;
 mod ttls;
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use core::iter;
@@ -30,6 +31,7 @@ use quorate_protocol::wire::{Added, Malformed};
 
 use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::state::ordered_table::discard;
 use crate::state::outcome::Ctx;
 use crate::state::queues::types::{HistoryNumber, NEVER, NO_TOPIC, Reason, TopicNumber, shard_time};
 use crate::state::table_id::TableId;
@@ -60,6 +62,8 @@ tables! {
             backlogs: Backlogs,
             events: usize,
             event_bytes: u64,
+            /// `event_bytes` for each history that has events.
+            history_bytes: BTreeMap<HistoryNumber, u64>,
             bug: ActiveBug,
         }
     }
@@ -90,21 +94,41 @@ impl Messages {
         (self.events, self.event_bytes)
     }
 
+    pub(crate) fn event_bytes_of(&self, history: HistoryNumber) -> u64 {
+        self.history_bytes.get(&history).copied().unwrap_or(0)
+    }
+
+    /// The sum of `Message::payload_bytes` over all topics.
+    pub(crate) fn all_payload_bytes(&self) -> u64 {
+        self.backlogs.payload_bytes()
+    }
+
+    /// The number of messages for which `options` returns something.
+    pub(crate) fn options_count(&self) -> usize {
+        self.backlogs.options_count()
+    }
+
     /// Stores an encoded event like a message, so that files and backups contain it too.
     pub(crate) fn add_event(&mut self, id: u64, history: HistoryNumber, event: Bytes) {
-        self.count_event(event.len());
+        self.count_event(history, event.len());
         self.store.insert(id, Message { topic: history, options: None, body: event });
     }
 
     /// Called for each event in a loaded chunk.
-    pub(crate) fn count_event(&mut self, bytes: usize) {
+    pub(crate) fn count_event(&mut self, history: HistoryNumber, bytes: usize) {
+        *self.history_bytes.entry(history).or_default() += bytes as u64;
         self.events += 1;
         self.event_bytes += bytes as u64;
     }
 
-    pub(crate) fn remove_event(&mut self, id: u64) {
+    pub(crate) fn remove_event(&mut self, history: HistoryNumber, id: u64) {
+        let bytes = u64::from(self.store.payload_bytes(id).expect("an indexed event is stored"));
         self.events -= 1;
-        self.event_bytes -= u64::from(self.store.payload_bytes(id).expect("an indexed event is stored"));
+        self.event_bytes -= bytes;
+        match self.event_bytes_of(history).saturating_sub(bytes) {
+            0 => self.history_bytes.remove(&history),
+            rest => self.history_bytes.insert(history, rest),
+        };
         self.store.delete(id);
     }
 
@@ -226,7 +250,7 @@ impl Messages {
     /// Deletes a message. Returns true if it was in the main subqueue, and its UNIQUE text.
     #[inline]
     pub(crate) fn remove(&mut self, topic: TopicNumber, id: u64) -> (bool, Option<Bytes>) {
-        let removed = self.backlogs.remove(topic, id, || self.store.payload_bytes(id).unwrap_or(0));
+        let removed = self.backlogs.remove(topic, id, self.store.payload_bytes(id).unwrap_or(0));
         self.ttls.remove(id);
         self.store.delete(id);
         removed
@@ -363,6 +387,7 @@ impl Messages {
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
         self.ttls.discard_index(deferred);
         self.backlogs.discard(deferred);
+        discard(self.history_bytes, deferred);
     }
 
     /// Returns true if both have the same indexes.
@@ -370,6 +395,7 @@ impl Messages {
     pub(crate) fn has_indexes_of(&self, other: &Self) -> bool {
         self.backlogs == other.backlogs
             && self.ttls == other.ttls
+            && self.history_bytes == other.history_bytes
             && self.event_totals() == other.event_totals()
     }
 }

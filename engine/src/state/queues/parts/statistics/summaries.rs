@@ -1,9 +1,9 @@
-//! A summary of each topic, the sums over all topics, and their order by depth and by age.
+//! A summary of each topic, the sums over all topics, and their order by depth, age and size.
 //!
 //! A command only marks the topic or group that it changes, which costs it almost nothing. The
 //! ticks of the replica compute the summaries again (`Queues::update_summaries`).
 //!
-//! Invariant: `total`, `by_depth` and `by_age` follow from `summaries`.
+//! Invariant: `total` and the orders follow from `summaries`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
@@ -12,6 +12,10 @@ use core::cmp::Reverse;
 use crate::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::discard;
 use crate::state::queues::types::TopicNumber;
+use crate::usage::Space;
+
+/// Smaller topics are not ranked by size, because a shard may have a million of them.
+const RANKED_MIN_BYTES: u64 = 4 << 10;
 
 /// Numbers of messages, as `Activity` describes them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -35,6 +39,7 @@ impl Amounts {
 pub(crate) struct Summary {
     pub name: Bytes,
     pub messages: usize,
+    pub space: Space,
     pub amounts: Amounts,
     /// The shard time since which the oldest ready message waits, unless it is a dead letter.
     pub ready_since_ms: Option<u64>,
@@ -50,6 +55,8 @@ pub(crate) struct TopicSummaries {
     summaries: BTreeMap<TopicNumber, Summary>,
     by_depth: BTreeSet<(Reverse<usize>, Bytes)>,
     by_age: BTreeSet<(u64, TopicNumber)>,
+    by_memory: BTreeSet<(u64, TopicNumber)>,
+    by_disk: BTreeSet<(u64, TopicNumber)>,
     total: Amounts,
 }
 
@@ -81,6 +88,12 @@ impl TopicSummaries {
                 (*other == depth && name.starts_with(&prefix)).then_some(name)
             })
         })
+    }
+
+    /// The `count` topics with the most memory, then those with the most disk space.
+    pub(crate) fn largest(&self, count: usize) -> impl Iterator<Item = TopicNumber> {
+        let orders = [&self.by_memory, &self.by_disk];
+        orders.into_iter().flat_map(move |order| order.iter().rev().take(count).map(|(_, topic)| *topic))
     }
 
     #[cfg(test)]
@@ -115,6 +128,11 @@ impl TopicSummaries {
         self.total.combine(summary.amounts, |sum, part| sum + part);
         self.by_depth.insert((Reverse(summary.messages), summary.name.clone()));
         self.by_age.extend(summary.ready_since_ms.map(|time| (time, topic)));
+        let Space { memory_bytes, disk_bytes } = summary.space;
+        if memory_bytes.max(disk_bytes) >= RANKED_MIN_BYTES {
+            self.by_memory.insert((memory_bytes, topic));
+            self.by_disk.insert((disk_bytes, topic));
+        }
         self.summaries.insert(topic, summary);
     }
 
@@ -123,6 +141,8 @@ impl TopicSummaries {
         let Some(summary) = self.summaries.remove(&topic) else { return };
         self.total.combine(summary.amounts, |sum, part| sum - part);
         self.by_depth.remove(&(Reverse(summary.messages), summary.name));
+        self.by_memory.remove(&(summary.space.memory_bytes, topic));
+        self.by_disk.remove(&(summary.space.disk_bytes, topic));
         if let Some(time) = summary.ready_since_ms {
             self.by_age.remove(&(time, topic));
         }
@@ -133,5 +153,7 @@ impl TopicSummaries {
         discard(self.summaries, deferred);
         discard(self.by_depth, deferred);
         discard(self.by_age, deferred);
+        discard(self.by_memory, deferred);
+        discard(self.by_disk, deferred);
     }
 }

@@ -36,7 +36,13 @@ fn the_total_and_the_order_follow_the_summaries() {
         let amounts = Amounts { ready, ..Amounts::default() };
         statistics.set_summary(
             topic,
-            Summary { name: name.into(), messages: ready, amounts, ready_since_ms: Some(topic) },
+            Summary {
+                name: name.into(),
+                messages: ready,
+                space: crate::usage::Space::default(),
+                amounts,
+                ready_since_ms: Some(topic),
+            },
         );
     }
     statistics.remove_summary(3);

@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use super::Steps;
+use super::counts::StepCounts;
 use super::rows::{DEAD, DurableJob, JobKey, Parent, StepEntry, StepEntryState, kind_and_name};
 use crate::deliberate_bugs::Bug;
 use crate::state::queues::types::Label;
@@ -41,7 +42,7 @@ impl Steps {
     }
 
     fn remove_job(&mut self, job @ (_, group): JobKey) {
-        let Some(row) = self.jobs.remove(&job) else { return };
+        let Some(row) = self.take(job) else { return };
         // The parent of a dead letter has learned of the failure when the child died.
         let parent = row.parent.filter(|_| group != DEAD && !self.bug.is(Bug::RemovedChildUnreported));
         if parent.is_some() || row.entries > REMOVED_AT_ONCE_MAX {
@@ -82,7 +83,9 @@ impl Steps {
 
     /// Takes a job out without ending it. The caller must pass it to `add_dead_letter`.
     pub(crate) fn take(&mut self, job: JobKey) -> Option<DurableJob> {
-        self.jobs.remove(&job)
+        self.jobs
+            .remove(&job)
+            .inspect(|row| self.counts.replace(job.1, StepCounts::of(row), StepCounts::default()))
     }
 
     /// Stores a job that has become the dead letter `id`. It keeps its entries and its parent.
@@ -91,7 +94,7 @@ impl Steps {
         row.spent_attempts = 0;
         row.wait.attempt = 0;
         row.wait.open = 0;
-        self.jobs.insert((id, DEAD), row);
+        self.insert_job((id, DEAD), row);
         if self.bug.is(Bug::DeadLetterLosesSteps) {
             self.end((id, DEAD));
         }
@@ -100,9 +103,9 @@ impl Steps {
     /// Called when the dead letter `id` has returned to its group as `job`. If it has died after a
     /// timeout, it may wait for this signal again. Returns its parent, for `reopen_child`.
     pub(crate) fn revive(&mut self, id: u64, job: JobKey, now: u64) -> Option<Box<Parent>> {
-        let mut row = self.jobs.remove(&(id, DEAD))?;
+        let mut row = self.take((id, DEAD))?;
         let (parent, last_timeout) = (row.parent.clone(), row.last_timeout.take());
-        self.jobs.insert(job, row);
+        self.insert_job(job, row);
         if let Some(label) = last_timeout.filter(|label| self.entry(job, label).is_some()) {
             self.put(job, label, StepEntry::new(StepEntryState::Open, None, now));
         }
@@ -130,8 +133,10 @@ impl Steps {
             self.entries.change(&key, |entry| entry.position -= removed_before(entry.position));
         }
         self.jobs.change(&parent, |row| {
+            let before = StepCounts::of(row);
             row.entries -= removed_before(u16::MAX);
             row.bytes = row.bytes.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
+            self.counts.replace(parent.1, before, StepCounts::of(row));
         });
     }
 

@@ -8,6 +8,7 @@
 //! | `rows.rs` | the rows |
 //! | `waits.rs` | how a job waits for signals and children |
 //! | `ends.rs` | how a job ends, becomes a dead letter, and returns |
+//! | `counts.rs` | the sizes by group |
 //! | `marks.rs` | which entries a worker does not know yet |
 //!
 //! Invariants:
@@ -17,6 +18,7 @@
 //!   `close_entry` closes them, and it reports the last one. So no wake-up is lost.
 //! - No command finds the entries of a job in `ended`.
 
+mod counts;
 mod ends;
 mod marks;
 mod rows;
@@ -28,16 +30,22 @@ use alloc::string::String;
 use quorate_protocol::limits::{CHILD_REASON_BYTES, ENTRIES_BYTES_MAX, ENTRIES_MAX, ENTRY_VALUE_MAX};
 use quorate_protocol::wire::Added;
 
+use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
-use crate::state::ordered_table::{ROW_MEMORY_BYTES, Rows, Table};
-use crate::state::queues::types::{Label, Seniority};
+use crate::state::ordered_table::{ORDINARY_ROW_BYTES, ROW_MEMORY_BYTES, Rows, Table};
+use crate::state::queues::types::{GroupNumber, Label, Seniority};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
+use counts::GroupCounts;
+pub(crate) use counts::StepCounts;
 use rows::StepEntryKey;
 pub(crate) use rows::{
     DEAD, DurableJob, JobKey, JobWait, Parent, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key,
     kind_and_name,
 };
+
+/// The length of an encoded entry without its name and its value.
+const ENTRY_FIXED_BYTES: u64 = 32;
 
 tables! {
     pub(crate) struct Steps {
@@ -49,6 +57,7 @@ tables! {
             ended: Table<u64, Option<Box<Parent>>> = Table::new(TableId::EndedDurableJobs),
         }
         local {
+            counts: GroupCounts,
             bug: ActiveBug,
         }
     }
@@ -81,6 +90,23 @@ impl Steps {
     /// An estimate of the memory of all jobs and their entries.
     pub(crate) fn memory_bytes(&self) -> u64 {
         (self.jobs.len() + self.entries.len()) as u64 * ROW_MEMORY_BYTES + self.entries.excess_bytes()
+    }
+
+    pub(crate) fn counts_of(&self, group: GroupNumber) -> StepCounts {
+        self.counts.of(group)
+    }
+
+    /// This includes the entries that ended jobs have left.
+    pub(crate) fn all_counts(&self) -> StepCounts {
+        let (total, entries) = (self.counts.total(), self.entries.len());
+        // A child counts a reason that it may never get, so the lengths of the rows are a limit.
+        let bytes_max =
+            self.entries.excess_bytes() + entries as u64 * (ORDINARY_ROW_BYTES - ENTRY_FIXED_BYTES);
+        StepCounts { entries, bytes: total.bytes.min(bytes_max), ..total }
+    }
+
+    pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
+        self.counts.discard(deferred);
     }
 
     pub(crate) fn mean_job_bytes(&self) -> u64 {
@@ -144,7 +170,7 @@ impl Steps {
             return row.number;
         }
         let number = new_number();
-        self.jobs.insert(job, DurableJob { number, ..DurableJob::default() });
+        self.insert_job(job, DurableJob { number, ..DurableJob::default() });
         number
     }
 
@@ -169,11 +195,17 @@ impl Steps {
         seniority: Option<Seniority>,
     ) {
         let (parent, child_seniority) = (Some(Box::new(parent)), Added(seniority));
-        self.jobs.insert(child, DurableJob { number, child_seniority, parent, ..DurableJob::default() });
+        self.insert_job(child, DurableJob { number, child_seniority, parent, ..DurableJob::default() });
     }
 
     pub(crate) fn load_job(&mut self, job: JobKey, row: DurableJob) {
-        self.jobs.insert(job, row);
+        self.insert_job(job, row);
+    }
+
+    fn insert_job(&mut self, job: JobKey, row: DurableJob) {
+        let new = StepCounts::of(&row);
+        let old = self.jobs.insert(job, row).as_ref().map(StepCounts::of).unwrap_or_default();
+        self.counts.replace(job.1, old, new);
     }
 
     /// Notes that the delivery `attempt` of a job has made progress, so earlier ones do not count.
@@ -192,7 +224,7 @@ impl Steps {
     fn put(&mut self, job: JobKey, label: Label, mut entry: StepEntry) {
         let entries = &mut self.entries;
         self.jobs.change(&job, |row| {
-            let key = (row.number, label);
+            let (key, before) = ((row.number, label), StepCounts::of(row));
             let (freed, added) = match entries.get(&key) {
                 Some(old) => {
                     entry.position = old.position;
@@ -206,6 +238,7 @@ impl Steps {
             };
             row.bytes = u32::try_from((row.bytes as usize + added).saturating_sub(freed)).unwrap_or(u32::MAX);
             entries.insert(key, entry);
+            self.counts.replace(job.1, before, StepCounts::of(row));
         });
     }
 }

@@ -37,11 +37,13 @@ impl View<'_> {
 
     pub(crate) fn summary(&self, topic: TopicNumber) -> Summary {
         let (name, messages) = (self.topics.name(topic).clone(), self.messages.backlog(topic).len());
+        let space = self.topic_space(topic);
         let mut amounts = Amounts::default();
         if self.is_dead_letter_topic(topic) {
             return Summary {
                 name,
                 messages,
+                space,
                 amounts: Amounts { dead: messages, ..amounts },
                 ready_since_ms: None,
             };
@@ -55,6 +57,7 @@ impl View<'_> {
         Summary {
             name,
             messages,
+            space,
             amounts,
             ready_since_ms: self.unheld_ready_since(topic).map(|(since, _)| since).min(),
         }
