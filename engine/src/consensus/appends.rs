@@ -29,7 +29,7 @@ const PROBE_BYTES_MAX: usize = 1 << 10;
 /// The largest window, as a multiple of the smallest.
 const GROWTH_MAX: usize = 32;
 /// A window takes at most this part of the free memory, because both nodes hold its entries.
-const FREE_MEMORY_PARTS: u64 = 8;
+const FREE_MEMORY_PARTS: u64 = 16;
 /// Longer than the target for proposals, so that a follower with a slow disk keeps up.
 const TARGET_LATENCY_US: u64 = 300_000;
 

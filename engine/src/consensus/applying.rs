@@ -3,27 +3,36 @@
 //! The `raft` crate returns each committed entry once. So it only says here how far the log may be
 //! applied, and the entries come from the log.
 //!
+//! A follower that stores entries faster than it applies them would fill its memory. So it delays
+//! its acknowledgements, and the leader's window (`appends.rs`) stops further entries.
+//!
 //! Invariant: a change of the replicas is the first entry of its batch. So it takes effect when all
 //! earlier entries are applied, and no pause comes between that and the entry itself.
 
 use quorate_protocol::id::Index;
+use quorate_protocol::peer::RaftMessage;
 
 use super::log::{APPLY_BYTES, size_of_committed};
-use super::raft_conversion::{from_raw_entry, is_change};
+use super::raft_conversion::{from_raw_entry, is_acknowledgement, is_change};
 use super::{Change, Consensus, Progress};
 use crate::journal::CONFIGURATION;
+
+/// The log of a follower may take this part of the free memory, and two of the smallest windows.
+const FREE_MEMORY_PARTS: u64 = 32;
 
 pub(super) struct Applying {
     applied: Index,
     /// The entries up to this index are committed, and on the disk of this node.
     pub(super) released: Index,
     is_paused: bool,
+    /// The newest acknowledgement, while the follower is far behind in applying.
+    delayed: Option<RaftMessage>,
 }
 
 impl Applying {
     /// The state after a snapshot with this index.
     pub(super) fn after(index: Index) -> Self {
-        Self { applied: index, released: index, is_paused: false }
+        Self { applied: index, released: index, is_paused: false, delayed: None }
     }
 
     pub(super) fn has_entries(&self) -> bool {
@@ -45,6 +54,28 @@ impl Consensus {
         self.raw.advance_apply_to(index);
         let replicated = self.replicated().unwrap_or(index);
         self.raw.mut_store().limit_memory(index, replicated);
+    }
+
+    fn is_far_behind(&self) -> bool {
+        let least_bytes = 2 * self.appends.window_bytes as u64;
+        self.applying.applied < self.commit()
+            && self.log_bytes() as u64 > least_bytes + self.appends.free_memory_bytes / FREE_MEMORY_PARTS
+    }
+
+    /// Returns true if entries can be applied, or a delayed acknowledgement can be sent.
+    pub(super) fn can_apply_or_acknowledge(&self) -> bool {
+        self.applying.has_entries() || (self.applying.delayed.is_some() && !self.is_far_behind())
+    }
+
+    /// Delays or releases the acknowledgement. No other message in `after_persist` overtakes it.
+    pub(super) fn pace_leader(&mut self, progress: &mut Progress) {
+        let messages = &mut progress.after_persist;
+        if self.is_far_behind() && messages.iter().all(is_acknowledgement) {
+            self.applying.delayed = messages.pop().or(self.applying.delayed.take());
+            messages.clear();
+        } else if let Some(delayed) = self.applying.delayed.take() {
+            messages.insert(0, delayed);
+        }
     }
 
     /// On the leader: returns the index of the last entry that all replicas have.

@@ -69,6 +69,11 @@ pub fn is_of_leader(kind: u8) -> bool {
     [1, 5, SNAPSHOT].contains(&kind)
 }
 
+/// Returns true if the message tells the leader that a follower has stored entries.
+pub(super) fn is_acknowledgement(message: &RaftMessage) -> bool {
+    message.kind == 2 && !message.reject
+}
+
 /// Returns true if a message of this kind responds to an append or a heartbeat.
 pub(super) fn is_answer(kind: u8) -> bool {
     [2, 6].contains(&kind)

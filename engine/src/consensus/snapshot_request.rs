@@ -1,7 +1,8 @@
 //! Lets a follower ask for a snapshot, although its leader has the entries that it lacks.
 //!
 //! The `raft` crate has such a request, but it would also answer heartbeats with it, and would let
-//! a snapshot replace acknowledged entries. So the request is set only while an append is processed.
+//! a snapshot replace acknowledged entries. So the request is set only while an append is
+//! processed.
 
 use quorate_protocol::id::Index;
 use quorate_protocol::peer::RaftMessage;
