@@ -5,6 +5,7 @@
 //! refuses new data (docs/operating/memory.md). The sizes of the single parts are only reported.
 
 pub mod allocator;
+mod churn;
 pub mod client_memory;
 mod gauge;
 mod limits;
@@ -21,6 +22,7 @@ use quorate_protocol::limits::{CACHE_MEMORY, CLIENT_MEMORY, CLIENT_MEMORY_MIN, V
 
 use crate::os::clock;
 use crate::os::threads;
+use churn::Churn;
 use client_memory::ClientMemory;
 use gauge::{Gauge, Headroom};
 use limits::{Limit, ProcessMemory, Source};
@@ -188,6 +190,7 @@ struct Watcher {
     peak_bytes: u64,
     /// The last time at which nearly `peak_bytes` were allocated.
     peak_at_us: u64,
+    churn: Churn,
 }
 
 impl Watcher {
@@ -234,6 +237,9 @@ impl Watcher {
         };
         CRITICAL_BYTES.store(critical, Ordering::Relaxed);
         self.release_freed_memory(now_us, allocated, headroom);
+        if self.churn.needs_release(now_us, process.resident_bytes.saturating_sub(allocated), headroom) {
+            allocator::release();
+        }
         headroom
     }
 
