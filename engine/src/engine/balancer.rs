@@ -16,6 +16,7 @@ use super::health::{Fitness, HealthWatch, Reach};
 use super::local_shards::LocalShards;
 use super::members::Members;
 use super::peer_reports::{PeerReports, REPORT_TICKS};
+use crate::effect::{Effect, Effects, Level};
 use crate::journal::Meta;
 use crate::persistent_types::UNKNOWN_INCARNATION;
 use crate::placement::{is_in_leader_zone, rank};
@@ -78,6 +79,7 @@ pub(super) fn balance(
     shards: &mut LocalShards,
     members: &Members,
     candidates: &Candidates<'_>,
+    fx: &mut Effects,
 ) {
     let Candidates { me, fitness, reports, .. } = *candidates;
     if reports.current_replicas(now, ShardId::FIRST, shards).is_none() {
@@ -87,6 +89,7 @@ pub(super) fn balance(
     let life = |node| members.life_of(node);
     let is_willing = |node| candidates.is_willing(node);
     let may_lead = |node| is_willing(node) && candidates.reaches_enough(node);
+    let mut handed_over = Vec::new();
     for (id, shard) in shards.iter_mut() {
         let wanted = members.placement().voters(id);
         shard.set_election_priority(rank(wanted, me), fitness.avoids_leadership());
@@ -98,16 +101,18 @@ pub(super) fn balance(
         {
             continue;
         }
-        if fitness.avoids_leadership() {
+        let has_begun = if fitness.avoids_leadership() {
             // A leader that some members do not reach is better than none.
-            let _ = shard.transfer_leadership(now, may_lead) || shard.transfer_leadership(now, is_willing);
-        } else if !has_changed && may_transfer {
-            may_transfer = !shard.transfer_to_preferred(
-                now,
-                &candidates.better_leaders(id, wanted, &members.list().placement),
-                may_lead,
-            );
-        }
+            shard.transfer_leadership(now, may_lead) || shard.transfer_leadership(now, is_willing)
+        } else {
+            let better_leaders = || candidates.better_leaders(id, wanted, &members.list().placement);
+            !has_changed && may_transfer && shard.transfer_to_preferred(now, &better_leaders(), may_lead)
+        };
+        may_transfer &= !has_begun;
+        handed_over.extend(has_begun.then(|| id.0.to_string()));
+    }
+    if !handed_over.is_empty() {
+        fx.push(Effect::Log(Level::Info, format!("this node hands over shards {}", handed_over.join(", "))));
     }
 }
 

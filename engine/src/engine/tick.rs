@@ -39,7 +39,7 @@ impl Engine {
         }
         if self.ticks.is_multiple_of(REPORT_TICKS) {
             self.check_health(now, fx);
-            self.manage_replicas(now, timing);
+            self.manage_replicas(now, timing, fx);
         }
         self.members.announce_move(now, self.levels.known(), &mut self.router);
         self.announce_level(fx);
@@ -99,7 +99,7 @@ impl Engine {
         }
     }
 
-    fn manage_replicas(&mut self, now: u64, timing: Timing) {
+    fn manage_replicas(&mut self, now: u64, timing: Timing, fx: &mut Effects) {
         let (fitness, leads_first_shard) = (self.fitness(), self.leads_first_shard());
         let Self { meta, shards, members, peer_reports, router, .. } = self;
         let may_transfer = self.ticks.is_multiple_of(TRANSFER_TICKS);
@@ -125,7 +125,7 @@ impl Engine {
             reports: peer_reports,
             health: &self.health,
         };
-        balance(now, may_transfer, shards, members, &candidates);
+        balance(now, may_transfer, shards, members, &candidates, fx);
     }
 
     pub(super) fn fitness(&self) -> Fitness {

@@ -13,7 +13,7 @@ use super::backlog::{filler, topic};
 use super::machines::Machines;
 use super::mix::Sample;
 use super::plan::{EXTRA_NODE, FOUNDERS, Fill, MIB, Plan};
-use super::rules::{Cost, Findings, LOOP_READ_BYTES_MAX, Leadership, Rule, unplanned_elections};
+use super::rules::{Cost, Findings, LOOP_READ_BYTES_MAX, Leadership, Rule, handovers, unplanned_elections};
 use super::session::{AGED_DATABASE, LOAD_DATABASE, Session, error_of, words};
 use super::watch::{Refusals, Seen, Watch};
 use crate::soak::clients::Clients;
@@ -46,6 +46,8 @@ pub(super) struct Operator<'a> {
     pub(super) blames_history: bool,
     /// Of each shard, at the last check. Empty if elections do not count.
     leaderships: BTreeMap<u64, Leadership>,
+    /// The handovers of each shard that the nodes had logged at the last check.
+    handovers: BTreeMap<u64, u64>,
     step_began_ms: u64,
     /// The length of each node's log at the end of the last step.
     log_lengths: [usize; EXTRA_NODE],
@@ -95,6 +97,7 @@ impl<'a> Operator<'a> {
             refusals: Refusals::default(),
             blames_history: false,
             leaderships: BTreeMap::new(),
+            handovers: BTreeMap::new(),
             step_began_ms: 0,
             log_lengths: [0; EXTRA_NODE],
         }
@@ -102,6 +105,7 @@ impl<'a> Operator<'a> {
 
     /// Starts the checked load and the bystanders, and counts elections from now on.
     pub(super) fn start_load(&mut self) {
+        self.handovers = self.logged_handovers();
         self.leaderships = self.leaderships().unwrap_or_default();
         FOUNDERS.iter().for_each(|node| self.watch.node(*node).has_bystander = true);
         if self.plan.has_load {
@@ -312,12 +316,25 @@ impl<'a> Operator<'a> {
         Ok(usize::try_from(leader).expect("the id is small"))
     }
 
+    fn logged_handovers(&self) -> BTreeMap<u64, u64> {
+        let mut counts = BTreeMap::new();
+        for node in 1..=EXTRA_NODE {
+            handovers(&self.soak.cluster.log(node)).for_each(|shard| *counts.entry(shard).or_default() += 1);
+        }
+        counts
+    }
+
     /// Compares the terms with those of the last check.
     pub(super) fn check_terms(&mut self, moves_leaders: bool) -> Result<(), String> {
         let present = self.retry(|this| this.leaderships())?;
+        let mut logged = self.logged_handovers();
         for (shard, before) in &mut self.leaderships {
             let after = present[shard];
-            let count = unplanned_elections(*before, after, moves_leaders);
+            // A handover may be logged, but not yet complete. It then counts in the next check.
+            let counted = self.handovers.entry(*shard).or_default();
+            let new = logged.remove(shard).unwrap_or(0).saturating_sub(*counted);
+            *counted += new.min(after.term.saturating_sub(before.term));
+            let count = unplanned_elections(*before, after, moves_leaders, new);
             if count > 0 {
                 let what = format!(
                     "{count} unplanned elections in shard {shard}: node {} led in term {}, node {} leads in term {}",

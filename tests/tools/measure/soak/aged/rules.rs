@@ -49,12 +49,23 @@ pub(super) struct Leadership {
     pub(super) is_preferred: bool,
 }
 
-/// Returns the number of unplanned elections. An operation that moves leaders may hand each shard
-/// over once, which takes one term.
-pub(super) fn unplanned_elections(before: Leadership, after: Leadership, moves_leaders: bool) -> u64 {
+/// Returns the number of unplanned elections. A handover takes one term. Releases up to 0.5.0 log
+/// no handovers, so an operation that moves leaders may also hand each shard over once.
+pub(super) fn unplanned_elections(
+    before: Leadership,
+    after: Leadership,
+    moves_leaders: bool,
+    logged_handovers: u64,
+) -> u64 {
     let has_moved = before.leader != after.leader;
     let planned = u64::from(has_moved && moves_leaders) + u64::from(has_moved && !before.is_preferred);
-    after.term.saturating_sub(before.term + planned)
+    after.term.saturating_sub(before.term + planned.max(logged_handovers))
+}
+
+/// Returns the shard of each handover in the log of a node.
+pub(super) fn handovers(log: &str) -> impl Iterator<Item = u64> {
+    let lists = log.lines().filter_map(|line| Some(line.split_once("this node hands over shards ")?.1));
+    lists.flat_map(|list| list.split(", ")).filter_map(|shard| shard.parse().ok())
 }
 
 /// The violations of a run.
