@@ -23,8 +23,8 @@ pub(crate) fn compact_value(bytes: Bytes) -> Bytes {
     }
 }
 
-/// Like `compact_value`, for a value in a snapshot. It is shared only if the other rows of its chunk
-/// are a small part of it.
+/// Like `compact_value`, for a value in a snapshot. It is shared only if the other rows of its
+/// chunk are a small part of it.
 #[must_use]
 pub(crate) fn compact_loaded_value(bytes: Bytes) -> Bytes {
     if (INLINE_VALUE_MAX + 1..16 * SNAPSHOT_SLICE).contains(&bytes.len()) {

@@ -151,7 +151,8 @@ impl<K: Ord, V> DequeMap<K, V> {
         None
     }
 
-    /// Makes room if the block at this position is full. Returns where the new element belongs then.
+    /// Makes room if the block at this position is full. Returns where the new element belongs
+    /// then.
     fn make_room(&mut self, (block, at): Position) -> Position {
         const HALF: usize = BLOCK / 2;
         // Rising keys before later ones fill their blocks too. A snapshot is loaded in this order.

@@ -38,7 +38,7 @@ pub use quorate_protocol::resources::NodeMemory;
 
 use crate::journal::{Entry, File, FilePart, Io, JournalSize, Persist};
 use crate::log_event::LogEvent;
-pub use crate::shard::PageLoad;
+pub use crate::page_load::PageLoad;
 pub use crate::shard_time::TICK;
 use crate::usage::Measurements;
 

@@ -56,6 +56,11 @@ fn a_log_that_grows_is_replaced_by_snapshots_and_a_restart_finds_the_same_state(
     assert!(matches!(&last, Reply::Bulk(value) if value.starts_with(b"251v")), "{last:?}");
 }
 
+/// With so little disk space, nodes 1 and 2 remove old log entries. So node 3 needs snapshots.
+fn keep_no_log_for_absent_nodes(cluster: &mut SimulatedCluster) {
+    (1..=2).for_each(|node| cluster.post(node, Input::DiskSpace(150 << 20)));
+}
+
 #[test]
 fn a_node_that_was_cut_off_for_long_fetches_snapshots() {
     let mut cluster = SimulatedCluster::with_floor(3, 64 << 10);
@@ -64,8 +69,7 @@ fn a_node_that_was_cut_off_for_long_fetches_snapshots() {
     cluster.cut_off.insert(NodeId(3));
     cluster.run(60);
     let behind = cluster.engine(3).report();
-    // While node 3 is cut off, the other nodes remove old log entries. So node 3 needs a snapshot
-    // to catch up.
+    keep_no_log_for_absent_nodes(&mut cluster);
     write_and_publish(&mut cluster, 1, 31, 400);
     cluster.cut_off.clear();
     cluster.run_until("node 3 catches up", |cluster| cluster.agree(&[1, 2, 3]));
@@ -108,6 +112,7 @@ fn a_node_with_a_slow_disk_requests_no_more_than_it_can_write() {
     cluster.run(30);
     cluster.cut_off.insert(NodeId(3));
     cluster.run(60);
+    keep_no_log_for_absent_nodes(&mut cluster);
     let value = "v".repeat(60_000);
     for n in 0..400 {
         cluster.submit_next(1, vec![set(&format!("{{one}}{n}"), &value)]);

@@ -70,8 +70,8 @@ pub struct Recovered {
     /// The log entries of each shard that follow its snapshot, or all entries if it has no
     /// snapshot. No index is missing between them.
     pub entries: BTreeMap<ShardId, Vec<Entry>>,
-    /// The entries up to each snapshot that the journal still has, for replicas that lack them: each
-    /// of their terms, with the index of its first entry.
+    /// The entries up to each snapshot that the journal still has, for replicas that lack them:
+    /// each of their terms, with the index of its first entry.
     pub kept_terms: BTreeMap<ShardId, Vec<(Index, Term)>>,
     /// Descriptions of unreadable data, which the node writes to its log output. The replicas that
     /// may have lost acknowledged data have the standing `Lost` in `rows`.

@@ -11,17 +11,18 @@
 //!   the estimate has missed.
 
 use alloc::vec::Vec;
-use quorate_protocol::id::{Index, ShardId};
+use quorate_protocol::id::Index;
 
 use super::Shard;
 use super::leader::ConnKey;
 use crate::consensus::APPLY_BYTES;
 use crate::deliberate_bugs::Bug;
 use crate::journal::{COMMANDS, Entry};
+use crate::page_load::{PageLoad, Purpose};
 use crate::shard_time::TICK;
 use crate::state::command_batch::BatchReader;
 use crate::state::outcome::Audience;
-use crate::state::queues::{FileSlice, ReadForecast};
+use crate::state::queues::ReadForecast;
 use crate::state::work_budget::WorkBudget;
 
 const COLD_READS_MAX: usize = 16;
@@ -30,34 +31,6 @@ pub(super) const COLD_READ_BYTES: usize = APPLY_BYTES / COLD_READS_MAX;
 /// A loaded page counts as cold again after one to two of these periods. It is short, because a
 /// node near its memory limit has only some MiB of page cache.
 const PAGE_PERIOD_US: u64 = 2 * TICK;
-
-/// Parts of message files that the server loads from the disk (`Effect::LoadPages`).
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PageLoad {
-    pub shard: ShardId,
-    pub slices: Vec<FileSlice>,
-    pub(super) purpose: Purpose,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Purpose {
-    /// The entry with this index waits.
-    Entry(Index),
-    /// Entries will probably read the pages soon.
-    ReadAhead,
-    /// A read of this connection waits.
-    Read(ConnKey),
-    /// The messages move out of a file that is mostly unused.
-    Reclaim,
-}
-
-impl PageLoad {
-    /// Returns true if writes may wait for this load. It must then not wait for the other loads.
-    #[must_use]
-    pub fn is_urgent(&self) -> bool {
-        matches!(self.purpose, Purpose::Entry(_) | Purpose::ReadAhead)
-    }
-}
 
 #[derive(Default)]
 pub(super) struct ColdMessages {
@@ -141,15 +114,15 @@ impl Shard {
         self.output.take_page_loads()
     }
 
-    /// Called when the server has done a load. An earlier replica of the shard may have requested it.
+    /// Called when the server has done a load. An earlier replica may have requested it.
     pub(crate) fn pages_loaded(&mut self, load: &PageLoad) {
         self.applied.state.queues.store_mut().note_loaded(&load.slices);
         match load.purpose {
             Purpose::Entry(index) if index == self.cold.waited => self.consensus.set_applying(true),
             Purpose::Entry(_) | Purpose::ReadAhead => {}
-            Purpose::Read(conn) => {
+            Purpose::Read { node, number } => {
                 if let Some(leader) = &mut self.leader {
-                    leader.pages_loaded(conn);
+                    leader.pages_loaded(ConnKey { node, number });
                 }
             }
             Purpose::Reclaim => self.message_files.pages_loaded(),

@@ -28,12 +28,12 @@ use bytes::Bytes;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::snapshot_chunks::has_sound_messages;
 
-use super::cold_messages::Purpose;
 use super::config::ReplicaConfig;
 use super::file_queue::{FileQueue, Synced};
 use super::output::PendingOutput;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{File, FilePart, Io};
+use crate::page_load::Purpose;
 use crate::state::State;
 use crate::state::queues::{FileNumber, MappedChunk};
 

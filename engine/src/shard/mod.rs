@@ -56,7 +56,6 @@ use crate::turn_budget::TurnBudget;
 use applied_state::AppliedState;
 use apply::Applier;
 use checkpoints::Checkpoints;
-pub use cold_messages::PageLoad;
 use cold_messages::{COLD_READ_BYTES, ColdMessages, NextEntry};
 pub(crate) use config::{MemoryLimit, ReplicaConfig};
 use dropped_state::DroppedState;

@@ -8,7 +8,7 @@ use quorate_protocol::id::{ConnId, Index, ShardId};
 use quorate_protocol::peer::{Answer, JobDelivery, Push, Response};
 use quorate_protocol::tracked_push::{DeliverySeq, NumberedPush, PushInDoubt, TrackedPush};
 
-use super::cold_messages::{PageLoad, Purpose};
+use crate::page_load::{PageLoad, Purpose};
 use crate::state::outcome::Requester;
 use crate::state::queues::FileSlice;
 

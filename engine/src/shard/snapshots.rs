@@ -119,8 +119,8 @@ impl Shard {
         self.parts_of_snapshot(&SnapshotAt { of_messages, offset, ..*at }, length)
     }
 
-    /// Removes log entries that are part of the snapshot and that no other replica needs. A follower
-    /// with a full disk takes no entries, but a snapshot may free its disk.
+    /// Removes log entries that are part of the snapshot and that no other replica needs. A
+    /// follower with a full disk takes no entries, but a snapshot may free its disk.
     pub(crate) fn compact(&mut self) {
         let kept_for = if self.resources.needs_snapshot_for_room {
             KeptFor::Nobody

@@ -791,7 +791,8 @@ impl State {
         tables
     }
 
-    /// The number of rows in a table. 0 for the tables of messages, which count their size themselves.
+    /// The number of rows in a table. 0 for the tables of messages, which count their size
+    /// themselves.
     pub fn row_count(&mut self, id: TableId) -> usize {
         self.parts().find_map(|part| part.table(id)).map_or(0, |table| table.count())
     }

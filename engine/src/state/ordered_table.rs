@@ -387,7 +387,8 @@ impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> R
     }
 
     fn load_row(&mut self, input: &mut Bytes) -> Result<(), Malformed> {
-        // Only a type with a destructor can refer to the input. Steps are many, and copy their texts.
+        // Only a type with a destructor can refer to the input. Steps are many, and copy their
+        // texts.
         let may_share = core::mem::needs_drop::<(K, V)>() && self.id != TableId::StepEntries;
         let (key, value) = if may_share { take_copied_row(input)? } else { take_row(input)? };
         self.insert(key, value);

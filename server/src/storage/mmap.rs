@@ -65,8 +65,8 @@ fn map_held(file: &File, held: Option<Arc<()>>) -> io::Result<Bytes> {
     Ok(Bytes::from_owner(Owner { map: Some(map), _held: held }))
 }
 
-/// Begins to read the pages of a part of a mapped file from the disk. Without this advice, an access
-/// would also read the pages around them, by default 128 KiB.
+/// Begins to read the pages of a part of a mapped file from the disk. Without this advice, an
+/// access would also read the pages around them, by default 128 KiB.
 pub(super) fn request_pages(part: &[u8]) {
     // SAFETY: `sysconf` has no preconditions.
     let page_bytes = usize::try_from(unsafe { nix::libc::sysconf(nix::libc::_SC_PAGESIZE) });

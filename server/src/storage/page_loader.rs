@@ -5,7 +5,8 @@
 //! - Each load is reported once, unless the node stops.
 //! - A load for which writes may wait has another thread than searches have.
 //! - The loads of a thread take turns, so a long one does not delay one whose pages are cached.
-//! - A thread has at most `PARALLEL_READS` reads in progress, behind which a commit may have to wait.
+//! - A thread has at most `PARALLEL_READS` reads in progress, behind which a commit may have to
+//!   wait.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -24,7 +24,7 @@ use super::request::{ConnKey, Read, Request};
 use super::weights::{self, TURN_WEIGHT};
 use crate::consensus::Consensus;
 use crate::deliberate_bugs::Bug;
-use crate::shard::cold_messages::Purpose;
+use crate::page_load::Purpose;
 use crate::shard::output::PendingOutput;
 use crate::shard_time::TICK;
 use crate::state::queues::FileSlice;
@@ -223,7 +223,7 @@ impl Reads {
         let mut reads = self.slow.remove(&conn).unwrap_or_default();
         reads.push_front(Read { loads: read.loads + 1, ..read });
         self.loading.insert(conn, reads);
-        cx.output.load_pages(Purpose::Read(conn), slices);
+        cx.output.load_pages(Purpose::Read { node: conn.node, number: conn.number }, slices);
     }
 
     pub(super) fn pages_loaded(&mut self, conn: ConnKey) {

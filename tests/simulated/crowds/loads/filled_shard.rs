@@ -6,7 +6,8 @@
 //! | `%` | a value of a random size, from one byte to over a MiB |
 //! | `~` | a random long duration |
 //! | `?` | one of 16 numbers |
-//! | `^`, `$` | the last delivery as `id@attempt`; the ID from the last FETCH or first PUB of the item |
+//! | `^` | the last delivery as `id@attempt` |
+//! | `$` | the ID from the last FETCH or first PUB of the item |
 //! | `CONNECT`, `SESSION` | the next commands use a new connection; a new client session |
 //! | `FILE` | all messages move to a message file |
 

@@ -14,7 +14,8 @@ const SHARD: ShardId = ShardId(1);
 const BODY_BYTES: usize = 16_000;
 const MESSAGES: usize = 120;
 const DATA_BYTES: u64 = (MESSAGES * BODY_BYTES) as u64;
-/// The segments that a journal has in any case, and what is written before a node notices the limit.
+/// The segments that a journal has in any case, and what is written before a node notices the
+/// limit.
 const OTHER_LOG_BYTES: u64 = 320 << 10;
 /// Before this time, a leader may delay its snapshots for a silent follower.
 const AWAY_US: u64 = 10_100_000;

@@ -1,5 +1,6 @@
 //! A history grows beyond the disk of one replica. Its oldest events must go in time, so that this
-//! replica can stand in when another node fails. If other data has filled that disk, all events stay.
+//! replica can stand in when another node fails. If other data has filled that disk, all events
+//! stay.
 
 use quorate_protocol::id::ShardId;
 

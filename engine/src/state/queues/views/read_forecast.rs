@@ -1,7 +1,8 @@
 //! Estimates which messages a log entry will read, from the state before the entry.
 //!
 //! A message is read when it is delivered, when it moves to another topic, and when its end adds an
-//! event. The replica has the cold ones loaded before it applies the entry (`shard/cold_messages.rs`).
+//! event. The replica has the cold ones loaded before it applies the entry
+//! (`shard/cold_messages.rs`).
 //!
 //! Invariant: a wrong estimate changes no result. The event loop then waits for the disk.
 

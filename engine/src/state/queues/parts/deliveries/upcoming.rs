@@ -34,7 +34,8 @@ impl<'a> Turns<'a> {
 }
 
 /// Serves the lane with the highest priority, and among those the least served one. `others` must
-/// be in this order. There may be millions, so each is opened only when the one before it is served.
+/// be in this order. There may be millions, so each is opened only when the one before it is
+/// served.
 pub(super) fn in_turns<'a>(first: Lane<'a>, mut others: impl Iterator<Item = Lane<'a>> + 'a) -> Upcoming<'a> {
     let mut turns = Turns::default();
     turns.add(first);

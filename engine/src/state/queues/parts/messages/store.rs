@@ -36,7 +36,7 @@ use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::pages::FileNumber;
+use super::pages::{FileNumber, FileSlice, InChunk, LoadedPages};
 use super::rows::Message;
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;

@@ -7,11 +7,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::snapshot_chunks::FRAME;
 
-use super::{Chunk, MessageStore, hash_of};
+use super::{Chunk, FileNumber, FileSlice, InChunk, LoadedPages, Message, MessageStore, hash_of};
 use crate::deliberate_bugs::Bug;
 use crate::state::ordered_table::take_row;
-use crate::state::queues::parts::messages::pages::{FileNumber, FileSlice, InChunk, LoadedPages};
-use crate::state::queues::parts::messages::rows::Message;
 
 /// When consumers have read half of a chunk, this many of the next chunks are loaded in advance.
 const READ_AHEAD_CHUNKS: usize = 4;
