@@ -242,7 +242,8 @@ fn only_the_event_loop_steps_and_only_the_clock_reads_time() {
 fn unsafe_stands_in_few_files() {
     let may_have = ["storage/mmap.rs", "main.rs", "memory/allocator.rs", "scripts/work_limit.rs"];
     let mut may_have = may_have.map(|file| format!("server/src/{file}")).to_vec();
-    may_have.extend(["tests/harness/network/host.rs", "tests/simulated/crowds/forks.rs"].map(String::from));
+    let in_tests = ["harness/network/host.rs", "simulated/crowds/forks.rs", "simulated/crowds/memory.rs"];
+    may_have.extend(in_tests.map(|file| format!("tests/{file}")));
     let hits = lines_with(&["unsafe "], |source| is_not_this(source) && !may_have.contains(&source.name));
     none("unsafe code", &hits);
 }

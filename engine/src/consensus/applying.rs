@@ -10,7 +10,6 @@
 //! earlier entries are applied, and no pause comes between that and the entry itself.
 
 use quorate_protocol::id::Index;
-use quorate_protocol::peer::RaftMessage;
 
 use super::log::{APPLY_BYTES, size_of_committed};
 use super::raft_conversion::{from_raw_entry, is_acknowledgement, is_change};
@@ -19,26 +18,6 @@ use crate::journal::CONFIGURATION;
 
 /// The log of a follower may take this part of the free memory, and two of the smallest windows.
 const FREE_MEMORY_PARTS: u64 = 32;
-
-pub(super) struct Applying {
-    applied: Index,
-    /// The entries up to this index are committed, and on the disk of this node.
-    pub(super) released: Index,
-    is_paused: bool,
-    /// The newest acknowledgement, while the follower is far behind in applying.
-    delayed: Option<RaftMessage>,
-}
-
-impl Applying {
-    /// The state after a snapshot with this index.
-    pub(super) fn after(index: Index) -> Self {
-        Self { applied: index, released: index, is_paused: false, delayed: None }
-    }
-
-    pub(super) fn has_entries(&self) -> bool {
-        !self.is_paused && self.applied < self.released
-    }
-}
 
 impl Consensus {
     /// While this is false, `Progress::committed` stays empty. A snapshot of another node ends the

@@ -13,48 +13,12 @@ use quorate_protocol::id::Index;
 use raft::ProgressState;
 
 use super::Consensus;
+use super::laggards::KeptFor;
 use super::raft_conversion::{raw_id, replica_of};
 
 /// Entries that a snapshot has replaced stay in memory for a follower that is silent for an
 /// election timeout and so many round trips, in which TCP repeats lost packets.
 const PATIENT_ROUND_TRIPS: u64 = 16;
-
-/// For whom a replica keeps the entries that its snapshot has replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeptFor {
-    /// In the journal, for each replica that lacks them.
-    All,
-    /// Only in the memory of a leader, for the followers that respond.
-    Responding,
-    Nobody,
-}
-
-/// What the replicas of a shard lack, as far as this one knows.
-pub(super) struct Laggards {
-    /// No replica that can catch up by the log lacks an entry up to this index.
-    have: Index,
-    /// `have` when it last covered all replicas. It stands for those that are silent in a new term.
-    had: Index,
-    /// True if the followers understand this index in a heartbeat.
-    pub(super) is_announced: bool,
-}
-
-impl Laggards {
-    /// After a start, all entries in the journal may be needed, until a leader says otherwise.
-    pub(super) fn unknown(kept_after: Index) -> Self {
-        Self { have: kept_after, had: kept_after, is_announced: false }
-    }
-
-    /// The field `index` of a heartbeat: the first entry that a replica may lack, or 0.
-    pub(super) fn announcement(&self) -> Index {
-        if self.is_announced { self.have.saturating_add(1) } else { 0 }
-    }
-
-    pub(super) fn receive(&mut self, announcement: Index) {
-        self.have = announcement.checked_sub(1).unwrap_or(Index::MAX);
-        self.had = self.have;
-    }
-}
 
 impl Consensus {
     /// From now on, heartbeats say what replicas lack (`LevelChange::MissedLogKept`).

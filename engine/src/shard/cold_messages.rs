@@ -11,44 +11,65 @@
 //!   the estimate has missed.
 
 use alloc::vec::Vec;
-use quorate_protocol::id::Index;
 
 use super::Shard;
 use super::leader::ConnKey;
+use super::load::copy_entry;
 use crate::consensus::APPLY_BYTES;
 use crate::deliberate_bugs::Bug;
 use crate::journal::{COMMANDS, Entry};
 use crate::page_load::{PageLoad, Purpose};
 use crate::shard_time::TICK;
 use crate::state::command_batch::BatchReader;
-use crate::state::outcome::Audience;
+use crate::state::outcome::{Audience, Requester};
 use crate::state::queues::ReadForecast;
 use crate::state::work_budget::WorkBudget;
 
 const COLD_READS_MAX: usize = 16;
 /// What a cold read counts toward the `APPLY_BYTES` of a turn.
-pub(super) const COLD_READ_BYTES: usize = APPLY_BYTES / COLD_READS_MAX;
+const COLD_READ_BYTES: usize = APPLY_BYTES / COLD_READS_MAX;
 /// A loaded page counts as cold again after one to two of these periods. It is short, because a
 /// node near its memory limit has only some MiB of page cache.
 const PAGE_PERIOD_US: u64 = 2 * TICK;
 
-#[derive(Default)]
-pub(super) struct ColdMessages {
-    /// The newest entry that has waited for a load.
-    waited: Index,
-    next_period_us: u64,
-}
-
 /// What the replica does with its next entry.
-pub(super) enum NextEntry {
+enum NextEntry {
     /// The entry can be applied. Contains its commands if they are decoded already.
     Ready(Option<BatchReader>),
     Waits,
 }
 
 impl Shard {
+    /// Applies entries until one must wait. Returns what their cold reads count toward
+    /// `APPLY_BYTES`.
+    pub(super) fn apply_entries(
+        &mut self,
+        now: u64,
+        entries: Vec<Entry>,
+        is_unanswered: &impl Fn(&Requester) -> bool,
+    ) -> usize {
+        let (mut last, mut cold_bytes) = (None, 0);
+        for entry in entries {
+            if self.pauses_replay_for_file() {
+                break;
+            }
+            let entry = if entry.index <= self.replayed { copy_entry(entry) } else { entry };
+            let NextEntry::Ready(batch) = self.prepare_entry(&entry) else { break };
+            last = Some(entry.index);
+            self.apply(now, entry, batch, is_unanswered);
+            cold_bytes += self.count_cold_reads() * COLD_READ_BYTES;
+            if cold_bytes >= APPLY_BYTES {
+                break;
+            }
+        }
+        if let Some(index) = last {
+            self.consensus.note_applied(index);
+        }
+        cold_bytes
+    }
+
     /// Requests the cold messages of the next entry, and pauses the entries until they are loaded.
-    pub(super) fn prepare_entry(&mut self, entry: &Entry) -> NextEntry {
+    fn prepare_entry(&mut self, entry: &Entry) -> NextEntry {
         let state = &self.applied.state;
         let store = state.queues.store();
         if !store.has_files()

@@ -14,6 +14,7 @@ use quorate_protocol::peer::RaftMessage;
 
 use super::Shard;
 use super::footprint::Footprint;
+use super::waits::DroppedState;
 use crate::deliberate_bugs::Bug;
 use crate::journal::Meta;
 use crate::state::State;
@@ -22,16 +23,6 @@ use crate::state::State;
 const DROPPED_STATE_MIN_BYTES: u64 = 1 << 20;
 /// The time that a leader gets to write the snapshot for which the replica has asked.
 const OFFER_WAIT_US: u64 = 30_000_000;
-
-#[derive(Debug)]
-pub(super) struct DroppedState {
-    /// The digest that the state had.
-    pub(super) digest: u64,
-    /// If the replica has asked for a snapshot: the time until which it waits for an offer.
-    offer_deadline_us: Option<u64>,
-    /// True if no leader gives it a snapshot, as one of an earlier release may not.
-    is_stranded: bool,
-}
 
 impl Shard {
     /// Drops keys, locks, queues and stored replies, to make room for the snapshot that replaces

@@ -34,6 +34,7 @@ mod snapshot_fetcher;
 mod snapshot_writer;
 mod snapshots;
 mod status;
+mod waits;
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -45,7 +46,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::peer::{Forward, RaftMessage, Response};
 use quorate_protocol::reply::Reply;
 
-use crate::consensus::{APPLY_BYTES, Consensus, SNAPSHOT, Setup};
+use crate::consensus::{Consensus, SNAPSHOT, Setup};
 use crate::deferred_drop::DeferredDrop;
 use crate::journal::{Configuration, Entry, File, HardState, Meta, RESET, ReplicaRecord, Standing};
 use crate::state::State;
@@ -56,16 +57,14 @@ use crate::turn_budget::TurnBudget;
 use applied_state::AppliedState;
 use apply::Applier;
 use checkpoints::Checkpoints;
-use cold_messages::{COLD_READ_BYTES, ColdMessages, NextEntry};
 pub(crate) use config::{MemoryLimit, ReplicaConfig};
-use dropped_state::DroppedState;
 use file_queue::FileQueue;
 use footprint::Footprint;
 pub(crate) use history_room::HistoryRoom;
 pub(crate) use leader::ReachedNodes;
 use leader::{Context, Leader};
 pub(crate) use load::{LoadError, LoadedReplica};
-use load::{check_entry, copy_entry, copy_newest, load_snapshot};
+use load::{check_entry, copy_newest, load_snapshot};
 use message_files::MessageFiles;
 use metrics::ShardCounters;
 use newest_snapshot::NewestSnapshot;
@@ -79,6 +78,7 @@ pub use shortage::Shortage;
 use snapshot_fetcher::{FetchedSnapshot, SnapshotFetcher, Storage};
 pub(crate) use snapshot_fetcher::{PIECE, WINDOW_BYTES, snapshot_gone};
 use snapshot_writer::SnapshotWriter;
+use waits::{ColdMessages, DroppedState};
 
 /// What the replica has to store and to send after it has applied entries.
 #[derive(Debug, Default)]
@@ -483,34 +483,6 @@ impl Shard {
     /// Returns true if `flush` must confirm some of them again.
     pub(crate) fn resume_waiting_reads(&mut self, now: u64, budget: &mut TurnBudget) -> bool {
         self.leader(now).is_some_and(|(leader, mut cx)| leader.resume_waiting_reads(&mut cx, budget))
-    }
-
-    /// Applies entries until one must wait. Returns what their cold reads count toward
-    /// `APPLY_BYTES`.
-    fn apply_entries(
-        &mut self,
-        now: u64,
-        entries: Vec<Entry>,
-        is_unanswered: &impl Fn(&Requester) -> bool,
-    ) -> usize {
-        let (mut last, mut cold_bytes) = (None, 0);
-        for entry in entries {
-            if self.pauses_replay_for_file() {
-                break;
-            }
-            let entry = if entry.index <= self.replayed { copy_entry(entry) } else { entry };
-            let NextEntry::Ready(batch) = self.prepare_entry(&entry) else { break };
-            last = Some(entry.index);
-            self.apply(now, entry, batch, is_unanswered);
-            cold_bytes += self.count_cold_reads() * COLD_READ_BYTES;
-            if cold_bytes >= APPLY_BYTES {
-                break;
-            }
-        }
-        if let Some(index) = last {
-            self.consensus.note_applied(index);
-        }
-        cold_bytes
     }
 
     fn apply(

@@ -25,6 +25,7 @@ mod message_audit;
 mod queues;
 mod registers;
 mod results;
+mod running;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -35,12 +36,12 @@ use clap::{Args, ValueEnum};
 use quorate_harness::network_namespaces::Network;
 use quorate_harness::rng::Rng;
 use quorate_harness::{Cluster, Place, millis};
-use tokio::runtime::Runtime;
 
 use clients::Clients;
 use faults::{Kind, Soak};
 use load::{FalseAck, Load};
 use results::Ledger;
+use running::{catch_panic, runtime};
 
 /// The options of a soak test.
 #[derive(Debug, Args)]
@@ -133,11 +134,6 @@ pub(crate) fn run(flags: &Flags) -> ExitCode {
     exit_code(&mut soak, flags.seed)
 }
 
-fn runtime() -> Runtime {
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    runtime.expect("the system can start threads")
-}
-
 /// Creates a network between the nodes in which the test can cut connections. Returns `None` if the
 /// system does not permit this. Also returns the IP address and the network namespace of each node.
 fn network(nodes: u8) -> (Option<Arc<Network>>, Vec<Place>) {
@@ -151,19 +147,6 @@ fn network(nodes: u8) -> (Option<Arc<Network>>, Vec<Place>) {
             (None, vec![Place::here(); usize::from(nodes)])
         }
     }
-}
-
-/// Runs `action`, and records a panic in it as a violation. A panic usually means that a wait in
-/// `action` has timed out.
-fn catch_panic<T>(soak: &mut Soak, action: impl FnOnce(&mut Soak) -> T) -> Option<T> {
-    let ledger = Arc::clone(&soak.ledger);
-    let done = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| action(soak)));
-    let failed = |panic: Box<dyn std::any::Any + Send>| {
-        let text = panic.downcast_ref::<String>().cloned();
-        let text = text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()));
-        ledger.violation(&text.unwrap_or_else(|| "the action panicked".to_owned()));
-    };
-    done.map_err(failed).ok()
 }
 
 /// Injects one fault after the other, until the time is over or there is a violation.

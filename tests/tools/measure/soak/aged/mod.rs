@@ -24,8 +24,9 @@ use std::process::ExitCode;
 use quorate_harness::external_programs::or_skip;
 use quorate_harness::loop_disk::enter_mount_namespace;
 
+use super::final_audit;
 use super::load::FalseAck;
-use super::{catch_panic, final_audit, runtime};
+use super::running::{catch_panic, runtime};
 use machines::Machines;
 use operator::Operator;
 pub(super) use plan::Flags;

@@ -26,6 +26,27 @@ pub struct FileSlice {
     pub bytes: Bytes,
 }
 
+/// What the reads of the store have noted.
+#[derive(Default)]
+pub(super) struct Reads {
+    pub(super) pages: LoadedPages,
+    pub(super) trial: Option<Trial>,
+    /// The messages that were read from cold pages, until `take_cold_reads` reports them.
+    pub(super) cold: usize,
+    /// The chunks that consumers will probably read next.
+    pub(super) ahead: Vec<FileSlice>,
+    pub(super) newest_file: FileNumber,
+    /// A file in which a message had a wrong hash, until `take_damage` reports it.
+    pub(super) damaged: Option<FileNumber>,
+}
+
+/// A call of `MessageStore::try_read` in progress.
+pub(super) struct Trial {
+    pub(super) slices: Vec<FileSlice>,
+    pub(super) may_skip: bool,
+    pub(super) has_skipped: bool,
+}
+
 /// Some bytes of a chunk's payload.
 pub(super) struct InChunk<'a> {
     pub file: FileNumber,

@@ -36,7 +36,7 @@ use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::pages::{FileNumber, FileSlice, InChunk, LoadedPages};
+use super::pages::{FileNumber, FileSlice, InChunk, Reads, Trial};
 use super::rows::Message;
 use crate::compact_bytes::compact_bytes;
 use crate::deferred_drop::DeferredDrop;
@@ -45,7 +45,6 @@ use crate::deque_map::DequeMap;
 use crate::state::ordered_table::{Rows, take_row};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
-use reads::Reads;
 
 /// A chunk of a message file is complete when its messages have at least this many bytes.
 const CHUNK_BYTES: usize = 256 << 10;

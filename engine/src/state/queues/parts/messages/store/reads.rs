@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::snapshot_chunks::FRAME;
 
-use super::{Chunk, FileNumber, FileSlice, InChunk, LoadedPages, Message, MessageStore, hash_of};
+use super::{Chunk, FileNumber, FileSlice, InChunk, Message, MessageStore, Trial, hash_of};
 use crate::deliberate_bugs::Bug;
 use crate::state::ordered_table::take_row;
 
@@ -16,27 +16,6 @@ const READ_AHEAD_CHUNKS: usize = 4;
 /// A search ends its page when it has read at this many places of the files. A disk with 3,000
 /// operations a second needs a tenth of a second for them.
 const SEARCHED_PLACES_MAX: usize = 256;
-
-/// What the reads of the store have noted.
-#[derive(Default)]
-pub(super) struct Reads {
-    pages: LoadedPages,
-    trial: Option<Trial>,
-    /// The messages that were read from cold pages, until `take_cold_reads` reports them.
-    cold: usize,
-    /// The chunks that consumers will probably read next.
-    ahead: Vec<FileSlice>,
-    newest_file: FileNumber,
-    /// A file in which a message had a wrong hash, until `take_damage` reports it.
-    pub(super) damaged: Option<FileNumber>,
-}
-
-/// A call of `MessageStore::try_read` in progress.
-struct Trial {
-    slices: Vec<FileSlice>,
-    may_skip: bool,
-    has_skipped: bool,
-}
 
 impl Chunk {
     fn place(&self, range: core::ops::Range<usize>) -> InChunk<'_> {
