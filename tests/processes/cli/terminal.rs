@@ -32,7 +32,7 @@ fn backup_restore_and_salvage_show_progress_only_on_a_terminal() {
         command.args(["--node-id", "1", "--initial-cluster", "1=127.0.0.1:1", "--data-dir"]);
         command
     };
-    shows_progress(restore, &restored, &["checking the backup", "restoring", "of 1 shards"]);
+    shows_progress(restore, &restored, &["checking the backup", "restoring", " %, "]);
     cluster.kill(1);
     let salvage = || {
         let mut command = Command::new(binary());
