@@ -21,7 +21,7 @@ use quorate_engine::journal::{
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 
 use super::directory_lock::{LockError, lock_exclusively, lock_shared};
-use super::file_operations::{Disk, OnDiskFull, if_exists, prepared_path};
+use super::file_operations::{Disk, OnDiskFull, free_bytes, if_exists, prepared_path};
 use super::founding_record::founding_meta;
 use super::mmap::Mappings;
 use super::quarantine;
@@ -318,15 +318,20 @@ fn read_files(path: &Path, mappings: &Mappings, is_in_use: bool) -> io::Result<C
         members: read_file(&path.join(Name::Members.path()))?,
         ..Contents::default()
     };
+    // The segments after the last sealed one have holes. On a tmpfs, a read of a mapped hole takes
+    // space, and raises SIGBUS if there is none.
+    let mut avoids_holes = free_bytes(path).is_ok_and(|free| free < 4 * SEGMENT_SIZE);
     for number in segment_numbers(path)?.into_iter().rev() {
         let name = Name::Segment(number);
-        let bytes = if is_in_use {
+        let bytes = if is_in_use || avoids_holes {
             read_file(&path.join(name.path()))?
         } else {
             if_exists(File::open(path.join(name.path())))?
                 .map(|file| mappings.map(name, &file))
                 .transpose()?
         };
+        let is_used = bytes.as_ref().is_some_and(|bytes| bytes.iter().take(8).any(|&byte| byte != 0));
+        avoids_holes &= !is_used;
         contents.segments.extend(bytes.map(|bytes| (number, bytes)));
     }
     for (shard, index) in numbered_files(path, "snapshots", ".snap")? {
