@@ -96,6 +96,23 @@ fn snapshot_indexes(cluster: &Cluster, node: usize) -> Vec<u64> {
     indexes.take(cluster.shards.into()).collect()
 }
 
+/// A node keeps the log for an absent one until it is longer than half of the data. So this
+/// overwrites one key until the node has removed all its present segments.
+fn outgrow_kept_log(cluster: &Cluster, node: usize) {
+    let segments = || -> BTreeSet<u64> {
+        let files = std::fs::read_dir(cluster.data_dir(node).join("journal")).expect("the journal exists");
+        files.filter_map(|file| file.ok()?.file_name().to_str()?.strip_suffix(".seg")?.parse().ok()).collect()
+    };
+    let (present, value) = (segments(), "v".repeat(1 << 20));
+    assert!(!present.is_empty(), "the node has segments");
+    poll("the removal of the segments", || {
+        let mut client = cluster.resp_client(node);
+        (0..4).for_each(|_| drop(client.ask(["SET", "filler", &value])));
+        client.ask(["SNAPSHOT"]);
+        segments().is_disjoint(&present).then_some(())
+    });
+}
+
 /// Stops node 3 until the others have dropped the log that it needs. Then starts it with this
 /// program, and waits until it has installed a snapshot of each shard.
 fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &Path) {
@@ -104,6 +121,7 @@ fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &Path) {
     let log_bytes =
         |cluster: &Cluster, node| quorate_harness::metrics::metric(cluster, node, "quorate_log_bytes");
     for node in [1, 2] {
+        outgrow_kept_log(cluster, node);
         // A leader keeps the entries for a follower that it has heard of lately.
         poll("the compaction of the log", || {
             let before = log_bytes(cluster, node);
