@@ -4,6 +4,7 @@ use quorate_protocol::id::{NodeId, Replica, ShardId};
 use quorate_protocol::peer::{RaftEntry, RaftMessage};
 use raft::eraftpb::{Entry as RawEntry, EntryType, Message, MessageType};
 
+use crate::compact_bytes::compact_bytes;
 use crate::journal::{COMMANDS, CONFIGURATION, Entry};
 
 /// Returns the ID of a replica in the `raft` crate. It has the node in the low 32 bits, and the
@@ -102,6 +103,8 @@ pub(super) fn to_raw(message: RaftMessage) -> Option<Message> {
     raw.context = message.context;
     for entry in message.entries {
         let RaftEntry { term, index, kind, data } = entry;
+        // A small entry would keep its whole frame in memory, with the entries of other shards.
+        let data = compact_bytes(data);
         raw.entries.push(to_raw_entry(&Entry { shard: message.shard, term, index, kind, data }));
     }
     Some(raw)
