@@ -268,6 +268,7 @@ impl NodeUsage {
         let cure = match largest {
             Kind::Cache => Some("lower --cache-max-memory"),
             Kind::Log => Some("wait until all replicas have caught up"),
+            Kind::Other => Some("restart this node, and if that does not help, delete data"),
             kind => kind.cure(),
         };
         if let Some(cure) = cure {

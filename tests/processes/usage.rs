@@ -79,6 +79,10 @@ impl Node {
         });
     }
 
+    fn add_long_options(&mut self, option: &str) {
+        self.send(40_000, |rng| format!("PUB backlog job {option} {:x<240}", name(rng)));
+    }
+
     fn add_names(&mut self, count: usize) {
         assert_eq!(self.ask(&format!("QSET named DEDUP {HOUR_MS}")), "OK");
         self.send(count, |rng| format!("PUB named job NAME {}", name(rng)));
@@ -183,9 +187,11 @@ fn disk_bytes(path: &Path) -> u64 {
 #[test]
 fn the_parts_add_up_whichever_kind_is_the_largest() {
     type Fill = fn(&mut Node);
-    let mixes: [(&str, Fill); 5] = [
+    let mixes: [(&str, Fill); 7] = [
         ("keys", |node| node.add_keys(30_000)),
         ("jobs", |node| node.add_backlog(50_000)),
+        ("jobs", |node| node.add_long_options("KEY")),
+        ("jobs", |node| node.add_long_options("UNIQUE")),
         ("steps", |node| node.add_steps(10_000)),
         ("names", |node| node.add_names(50_000)),
         ("events", |node| node.add_events(50_000)),

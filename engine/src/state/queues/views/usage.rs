@@ -19,6 +19,8 @@ const DELIVERY: Space = Space::new(200, 100);
 const INDEXED_OPTIONS: Space = Space::new(180, 64);
 /// The memory of these options while the message is not in a file.
 const DECODED_OPTIONS_BYTES: u64 = 280;
+/// A byte of KEY is in the row of a delivery and in its subqueue, and in the message's file.
+const KEY_BYTE: Space = Space::new(2, 2);
 const NAME: Space = Space::new(275, 28);
 const DURABLE_JOB: Space = Space::new(160, 48);
 const STEP_ENTRY: Space = Space::new(170, 32);
@@ -31,7 +33,9 @@ struct Contents {
     messages: usize,
     message_bytes: u64,
     deliveries: usize,
+    key_bytes: usize,
     indexed_options: usize,
+    unique_bytes: usize,
     names: usize,
     name_bytes: u64,
     steps: StepCounts,
@@ -46,7 +50,9 @@ impl Contents {
         usage.add(Kind::Jobs, TOPIC.times(self.topics));
         usage.add(Kind::Jobs, MESSAGE.times(self.messages));
         usage.add(Kind::Jobs, DELIVERY.times(self.deliveries));
-        usage.add(Kind::Jobs, INDEXED_OPTIONS.times(self.indexed_options));
+        usage.add(Kind::Jobs, KEY_BYTE.times(self.key_bytes));
+        usage
+            .add(Kind::Jobs, INDEXED_OPTIONS.times(self.indexed_options).with_data(self.unique_bytes as u64));
         usage.disk[Kind::Jobs] += self.message_bytes;
         usage.add(Kind::Names, NAME.times(self.names).with_data(self.name_bytes));
         usage.add(Kind::Steps, DURABLE_JOB.times(self.steps.jobs));
@@ -106,7 +112,9 @@ impl View<'_> {
             messages: self.messages.len(),
             message_bytes: self.messages.all_payload_bytes(),
             deliveries: self.deliveries.row_count(),
+            key_bytes: self.deliveries.key_bytes(),
             indexed_options: self.messages.options_count(),
+            unique_bytes: self.messages.all_unique_bytes(),
             names: self.publisher_ids.len(),
             name_bytes: self.publisher_ids.all_text_bytes(),
             steps: self.steps.all_counts(),
@@ -123,6 +131,7 @@ impl View<'_> {
             messages: backlog.stored(),
             message_bytes: backlog.payload_bytes(),
             indexed_options: backlog.options_count(),
+            unique_bytes: backlog.unique_bytes(),
             names: self.publisher_ids.stored(topic),
             name_bytes: self.publisher_ids.text_bytes(topic),
             ..Contents::default()
@@ -130,6 +139,7 @@ impl View<'_> {
         for &group in self.topics.groups_of(topic) {
             let deliveries = self.deliveries.of(group);
             contents.deliveries += deliveries.unleased_count() + deliveries.leased();
+            contents.key_bytes += deliveries.key_bytes;
             contents.steps += self.steps.counts_of(group);
         }
         if let Some(history) = self.history.of_topic(topic) {

@@ -34,6 +34,8 @@ pub(crate) struct GroupDeliveries {
     /// The number of jobs that have begun, and the leased ones among them.
     begun: usize,
     leased_begun: BTreeSet<BegunId>,
+    /// The total length of the option KEY in all rows.
+    pub(crate) key_bytes: usize,
     bug: ActiveBug,
 }
 

@@ -101,6 +101,8 @@ tables! {
             /// The jobs that have begun, and the number of the leased ones.
             seniorities: BTreeMap<DeliveryKey, Seniority>,
             leased_begun: usize,
+            /// The sum of `GroupDeliveries::key_bytes`.
+            key_bytes: usize,
             bug: ActiveBug,
         }
     }
@@ -117,6 +119,10 @@ impl Deliveries {
 
     pub(crate) fn row_count(&self) -> usize {
         self.rows.len()
+    }
+
+    pub(crate) fn key_bytes(&self) -> usize {
+        self.key_bytes
     }
 
     pub(crate) fn contains(&self, key: DeliveryKey) -> bool {
@@ -347,6 +353,7 @@ impl Deliveries {
         let ready = self.rows.insert(key, leased.into());
         if let Some(ready) = &ready {
             self.index_begun(key, ready, false);
+            self.count_key(key.0, ready, usize::saturating_sub);
         }
         let group = self.group(key.0);
         let (change, has_tenants) =
@@ -410,8 +417,16 @@ impl Deliveries {
         }
     }
 
+    fn count_key(&mut self, group: GroupNumber, delivery: &Delivery, change: fn(usize, usize) -> usize) {
+        let Some(text) = &delivery.key else { return };
+        self.key_bytes = change(self.key_bytes, text.len());
+        let group = self.group(group);
+        group.key_bytes = change(group.key_bytes, text.len());
+    }
+
     fn index(&mut self, key: DeliveryKey, delivery: &Delivery) {
         self.group(key.0).add(key.1, delivery);
+        self.count_key(key.0, delivery, usize::saturating_add);
         self.index_begun(key, delivery, true);
         match &delivery.state {
             MessageState::Ready | MessageState::ReadySince(_) => {}
@@ -451,6 +466,7 @@ impl Deliveries {
             }
         }
         self.index_begun(key, delivery, false);
+        self.count_key(key.0, delivery, usize::saturating_sub);
         self.group(key.0).remove(key.1, delivery)
     }
 

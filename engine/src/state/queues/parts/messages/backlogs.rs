@@ -41,6 +41,8 @@ pub(crate) struct Backlog {
     /// The sum of `Message::payload_bytes`, and the number of messages with `IndexedOptions`.
     payload_bytes: u64,
     options_count: usize,
+    /// The total length of the option UNIQUE.
+    unique_bytes: usize,
 }
 
 impl Backlog {
@@ -84,6 +86,10 @@ impl Backlog {
 
     pub(crate) fn payload_bytes(&self) -> u64 {
         self.payload_bytes
+    }
+
+    pub(crate) fn unique_bytes(&self) -> usize {
+        self.unique_bytes
     }
 
     pub(crate) fn options_count(&self) -> usize {
@@ -181,13 +187,18 @@ pub(super) struct Backlogs {
     moved: BTreeSet<(u64, u64)>,
     /// The counts of purged dead letters, until they are freed. A million topics may share a DLQ.
     dropped: Vec<BTreeMap<OriginGroup, usize>>,
-    /// The sum over all topics.
+    /// The sums over all topics.
     payload_bytes: u64,
+    unique_bytes: usize,
 }
 
 impl Backlogs {
     pub(super) fn payload_bytes(&self) -> u64 {
         self.payload_bytes
+    }
+
+    pub(super) fn unique_bytes(&self) -> usize {
+        self.unique_bytes
     }
 
     pub(super) fn options_count(&self) -> usize {
@@ -259,6 +270,9 @@ impl Backlogs {
             backlog.count_dead_letter(id, &options, |count| count + 1);
             backlog.stored_dead_letters += usize::from(options.origin.is_some());
             backlog.options_count += 1;
+            let unique_bytes = options.unique.as_ref().map_or(0, Bytes::len);
+            backlog.unique_bytes += unique_bytes;
+            self.unique_bytes += unique_bytes;
             self.options.insert(id, options);
         }
     }
@@ -281,6 +295,9 @@ impl Backlogs {
         let unique = self.options.remove(&id).and_then(|options| {
             backlog.count_dead_letter(id, &options, |count| count - 1);
             backlog.options_count -= 1;
+            let unique_bytes = options.unique.as_ref().map_or(0, Bytes::len);
+            backlog.unique_bytes = backlog.unique_bytes.saturating_sub(unique_bytes);
+            self.unique_bytes = self.unique_bytes.saturating_sub(unique_bytes);
             backlog.stored_dead_letters -= usize::from(options.origin.is_some());
             if let Some(first_id) = options.first_id {
                 self.moved.remove(&(first_id.get(), id));

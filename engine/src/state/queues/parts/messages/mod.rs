@@ -103,6 +103,10 @@ impl Messages {
         self.backlogs.payload_bytes()
     }
 
+    pub(crate) fn all_unique_bytes(&self) -> usize {
+        self.backlogs.unique_bytes()
+    }
+
     /// The number of messages for which `options` returns something.
     pub(crate) fn options_count(&self) -> usize {
         self.backlogs.options_count()
