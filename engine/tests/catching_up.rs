@@ -177,3 +177,43 @@ fn the_replay_of_a_backlog_waits_for_its_message_files() {
     }
     assert!(peak_bytes <= 4 * MIB, "{peak_bytes} bytes of 40 MiB were in memory");
 }
+
+#[test]
+fn a_follower_that_cannot_apply_stops_the_entries_of_its_leader() {
+    let mut lag = Lag::by((0..64).map(|_| Op::Pub(Pub::new("jobs", "j".repeat(MIB / 8)).into())));
+    lag.catch_up();
+    lag.measure(32, false);
+    let late = NodeId(lag.late);
+    lag.cluster.suspended_loads.insert(late, Vec::new());
+    lag.cluster.submit_next(lag.late, vec![op("FETCH jobs")]);
+    lag.cluster.run_until("a load", |cluster| !cluster.suspended_loads[&late].is_empty());
+    for _ in 0..128 {
+        assert_eq!(lag.code(set("key", &"v".repeat(MIB / 8))), None);
+    }
+    let log_bytes = lag.cluster.engine(lag.late).metrics().log_bytes;
+    assert!((2 * MIB..8 * MIB).contains(&log_bytes), "the follower holds {log_bytes} bytes of 16 MiB");
+    for input in lag.cluster.suspended_loads.remove(&late).expect("the loads are suspended") {
+        lag.cluster.post(lag.late, input);
+    }
+    lag.catch_up();
+}
+
+#[test]
+fn a_small_entry_does_not_keep_its_frame_in_memory() {
+    let mut lag = Lag::by([set("first", "v")].into_iter());
+    lag.catch_up();
+    lag.cluster.submit_next(lag.leader, vec![set("second", "v")]);
+    let frame = loop {
+        if let Some((to, Input::Raft { frame, .. })) = lag.cluster.inbox.front_mut()
+            && to.0 == lag.late
+            && let Some(entry) = frame.messages.iter_mut().flat_map(|message| &mut message.entries).next()
+        {
+            entry.data = entry.data.to_vec().into();
+            break entry.data.clone();
+        }
+        assert!(!lag.cluster.inbox.is_empty(), "the entry is on its way");
+        lag.cluster.run_one();
+    };
+    lag.catch_up();
+    assert!(frame.is_unique(), "the follower still refers to the received bytes");
+}

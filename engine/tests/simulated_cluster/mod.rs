@@ -102,6 +102,8 @@ pub(crate) struct SimulatedCluster {
     /// durable (`Input::Persisted`), until the test calls `resume_commits`.
     pub(crate) suspended_commits: BTreeSet<NodeId>,
     unreported_commits: BTreeMap<NodeId, u64>,
+    /// For each of these nodes: the results of its loads of cold pages, which it does not get.
+    pub(crate) suspended_loads: BTreeMap<NodeId, Vec<Input>>,
     /// If set, the network loses all Raft messages of this kind.
     pub(crate) lost_message_kind: Option<u8>,
     /// For each node: how many bytes of snapshots other nodes have sent to it.
@@ -163,6 +165,7 @@ impl SimulatedCluster {
             suspended_writers: BTreeSet::new(),
             suspended_plans: Vec::new(),
             suspended_commits: BTreeSet::new(),
+            suspended_loads: BTreeMap::new(),
             unreported_commits: BTreeMap::new(),
             lost_message_kind: None,
             sent: BTreeMap::new(),
@@ -322,6 +325,9 @@ impl SimulatedCluster {
         match effects::perform(node, disk, effect) {
             Outcome::DiskDone(Input::Persisted(seq)) if self.suspended_commits.contains(&node) => {
                 self.unreported_commits.insert(node, seq);
+            }
+            Outcome::DiskDone(input @ Input::PagesLoaded(_)) if self.suspended_loads.contains_key(&node) => {
+                self.suspended_loads.entry(node).or_default().push(input);
             }
             Outcome::DiskDone(input) => self.inbox.push_back((node, input)),
             Outcome::Sent(to, input) => self.send(node, to, input),
