@@ -11,6 +11,8 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Added;
 
 const LITTLE_SPACE_BYTES: u64 = 16 << 20;
+/// With so little disk space, a node keeps no log for an absent one, which then needs a snapshot.
+const NO_SPACE_FOR_LOG_BYTES: u64 = 150 << 20;
 const CAPACITY_BYTES: u64 = 4 << 20;
 
 /// The shard of all keys and topics in these tests.
@@ -346,6 +348,7 @@ fn a_snapshot_that_fills_the_disk_is_removed_and_written_later() {
 fn a_follower_without_memory_for_two_states_drops_the_old_one() {
     let (mut cluster, leader, [small, _]) = cluster(false);
     write(&mut cluster, leader, 40);
+    cluster.post(leader, Input::DiskSpace(NO_SPACE_FOR_LOG_BYTES));
     cluster.cut_off.insert(NodeId(small));
     cluster.run(120);
     // The follower needs more than one tick for this much.
@@ -370,6 +373,7 @@ fn a_follower_without_memory_for_two_states_drops_the_old_one() {
 #[test]
 fn a_follower_frees_the_space_of_a_fetched_snapshot_whose_data_is_already_deleted() {
     let (mut cluster, leader, [late, _]) = cluster(false);
+    cluster.post(leader, Input::DiskSpace(NO_SPACE_FOR_LOG_BYTES));
     cluster.cut_off.insert(NodeId(late));
     cluster.run(120);
     write(&mut cluster, leader, 40);

@@ -1,5 +1,6 @@
 //! Tests nodes that start again from snapshots and message files.
 
+use quorate_engine::effect::Input;
 use quorate_engine::journal::File;
 use quorate_thread_cluster::{Setup, ThreadCluster};
 
@@ -11,6 +12,8 @@ fn a_follower_fetches_the_files_that_it_has_missed_and_serves_them_after_a_resta
     });
     cluster.wait_for_preferred_leaders();
     cluster.kill(3);
+    // With so little disk space, node 1 keeps no log for node 3.
+    cluster.shared(1).engine_queue.post_urgent(Input::DiskSpace(150 << 20), 0);
     let (client, bodies) = (cluster.connect(1), Vec::from_iter((0..300).map(|n| format!("{n:01000}"))));
     for (n, body) in bodies.iter().enumerate() {
         cluster.ask(client, &format!("PUB jobs {body}"));
