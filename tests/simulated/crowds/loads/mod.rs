@@ -20,6 +20,8 @@ const PIECE_BYTES: usize = 1 << 20;
 const GROWTH_MAX: u64 = 13;
 /// A load may take 10 s for each GiB of memory.
 const BLOCKS_PER_KIB_MAX: u64 = (10_000_000 * BLOCKS_PER_US) >> 20;
+/// A message in a file takes hardly any memory, but a start decodes it.
+const BLOCKS_PER_FILED_MESSAGE_MAX: u64 = BLOCKS_PER_US / 2;
 
 /// What a snapshot consists of.
 struct Files {
@@ -126,7 +128,8 @@ fn measure(fill: Fill, items: usize, findings: &mut Vec<String>) -> [u64; 3] {
         require(peak_bytes <= way.bytes_max(held_bytes, &files), figures.clone());
         if way == Way::Start {
             require(loaded_bytes <= held_bytes + held_bytes / 50 + (128 << 10), figures.clone());
-            require(blocks <= BLOCKS_PER_KIB_MAX * (held_bytes >> 10), figures);
+            let filed = if files.messages.is_empty() { 0 } else { items as u64 };
+            require(blocks <= BLOCKS_PER_KIB_MAX * (held_bytes >> 10) + BLOCKS_PER_FILED_MESSAGE_MAX * filed, figures);
         }
         blocks
     })
