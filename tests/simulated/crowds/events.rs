@@ -4,7 +4,7 @@ use quorate_engine::deliberate_bugs::Bug;
 use quorate_engine::effect::Input;
 
 use crate::crowd::Crowd;
-use crate::figures::{Figures, Findings, Start, check};
+use crate::figures::{DELAY_MAX_US, Figures, Findings, Start, check};
 use crate::forks::Fork;
 use crate::world::{TIMER_US, World};
 
@@ -77,6 +77,9 @@ impl Event {
             Self::LeaderEnds => (alone.delay.0, alone.elections) = (1_200_000, 2),
             // The new leader restarts the lease of a bystander, which by chance was almost over.
             Self::LeaderResigns => alone.delay.0 = alone.delay.0.max(TIMER_US),
+            // Timers end in order. One of a bystander may by chance follow those of the whole
+            // crowd, and each turn until then also writes a slice of the snapshot.
+            Self::Snapshot => alone.delay.0 += DELAY_MAX_US / 2,
             _ => {}
         }
     }
