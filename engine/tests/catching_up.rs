@@ -214,6 +214,7 @@ fn a_small_entry_does_not_keep_its_frame_in_memory() {
         assert!(!lag.cluster.inbox.is_empty(), "the entry is on its way");
         lag.cluster.run_one();
     };
+    lag.cluster.run(5);
     lag.catch_up();
     assert!(frame.is_unique(), "the follower still refers to the received bytes");
 }
