@@ -10,8 +10,8 @@ use quorate_harness::{Client, Cluster, millis, poll};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::task::JoinSet;
 
-use crate::leaders_and_terms::terms;
 use crate::lock_memory::send_all;
+use crate::shards::terms;
 
 /// This outlasts the session of a dead node.
 const WATCH_TIME: Duration = Duration::from_secs(15);

@@ -10,13 +10,11 @@ mod commands_by_id;
 mod crowds;
 mod follower_catch_up;
 mod history;
-mod idle_nodes;
 mod instructions;
-mod leader_stop;
-mod leaders_and_terms;
 mod lock_memory;
 mod memory_limit;
 mod queue_limits;
+mod shards;
 mod soak;
 
 use std::process::ExitCode;
@@ -26,22 +24,10 @@ use clap::Parser;
 /// The command line.
 #[derive(Debug, Parser)]
 enum Args {
-    /// Measure what clients of other nodes see when a leader is stopped (SIGTERM)
-    LeaderStop {
-        /// The number of stops
-        #[arg(long, default_value_t = 10)]
-        rounds: usize,
-    },
     /// Measure the delays of a bystander beside many waiters or due jobs
     Crowds(crowds::Flags),
     /// Count the instructions and allocations of each operation, with valgrind
     Instructions(instructions::Flags),
-    /// Measure the CPU time and wake-ups of three idle nodes
-    Idle {
-        /// The duration of the measurement
-        #[arg(long, default_value_t = 30)]
-        seconds: u64,
-    },
     /// Stop a node, write gigabytes to the others, and measure how the node catches up
     Lag {
         /// The size of all messages that the node misses, in GiB
@@ -76,10 +62,8 @@ enum Args {
 
 fn main() -> ExitCode {
     match Args::parse() {
-        Args::LeaderStop { rounds } => leader_stop::measure(rounds),
         Args::Crowds(flags) => crowds::measure(&flags),
         Args::Instructions(flags) => instructions::measure(&flags),
-        Args::Idle { seconds } => idle_nodes::measure(seconds),
         Args::Lag { gib } => follower_catch_up::measure(gib),
         Args::History { thousands } => history::measure(thousands),
         Args::LockMemory { locks } => lock_memory::measure(locks),

@@ -13,7 +13,7 @@ use quorate_harness::rng::Rng;
 
 use super::clients::pause;
 use super::results::{Ledger, Phase, is_ended_session};
-use crate::leaders_and_terms::key_among;
+use crate::shards::key_among;
 
 const OPTIONS: Options = Options {
     timeout: Some(Duration::from_millis(1500)),

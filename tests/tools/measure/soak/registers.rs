@@ -15,7 +15,7 @@ use quorate_harness::rng::Rng;
 
 use super::clients::{Clients, pause};
 use super::results::{Ledger, Operation, Phase, lock};
-use crate::leaders_and_terms::key_among;
+use crate::shards::key_among;
 
 /// The number of writers for each shard. Each writer uses a different client and writes its own
 /// key.

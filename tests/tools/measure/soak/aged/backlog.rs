@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use quorate_harness::rng::Rng;
 
 use super::session::{Session, Words, error_of, words};
-use crate::leaders_and_terms::key_among;
+use crate::shards::key_among;
 
 pub(super) const ORDERS: &str = "orders";
 pub(super) const MAILS: &str = "mails";
