@@ -18,7 +18,8 @@
 #
 # Systems: quorate (3 nodes), quorate-sharded (the same with 16 shards), quorate-baseline (another
 # build), etcd (3 nodes), nats (3 nodes), rabbitmq (3 nodes), redis and valkey (they sync every
-# write), redis-cache and valkey-cache (they write no files), memcached.
+# write), redis-cache and valkey-cache (they write no files), memcached, replication (3 nodes of the
+# floor of a replicated write).
 #
 # The system quorate-secure is 3 nodes with a secret and the user `bench`. To log in as this user,
 # run `. DIRECTORY/data/quorate-secure.env` in the shell that starts bench-client.
@@ -31,7 +32,8 @@
 #   BENCH_HOSTS            IP=NAMESPACE for each node of quorate and etcd, instead of loopback;
 #                          NAMESPACE is the file of a network namespace
 #   BENCH_TLS              if `yes`, redis and valkey use TLS, with DIRECTORY/data/redis.crt
-#   BENCH_CLIENT           the bench-client of `report` (default: target/release/bench-client)
+#   BENCH_CLIENT           the bench-client of `report` and of replication
+#                          (default: target/release/bench-client)
 #   BASE_PORT              the first of 70 ports to use (default: 17400)
 #   OWNER_PID              the systems stop when this process has ended
 set -euo pipefail
@@ -178,6 +180,17 @@ wait_for_ready() {
         sleep 0.1
     done
     fail "the node on port $2 is not ready after 30 s: see the logs in $directory"
+}
+
+start_replication() {
+    local id port followers=("127.0.0.1:$((base_port + 1))" "127.0.0.1:$((base_port + 2))")
+    for id in 1 2 3; do
+        port=$((base_port + id - 1))
+        run "replication$id" "${BENCH_CLIENT:-target/release/bench-client}" internal-replication-node \
+            "$directory/data/replication$id" "127.0.0.1:$port" "${followers[@]}"
+        followers=()
+        ports+=" $port"
+    done
 }
 
 start_etcd() {

@@ -209,9 +209,9 @@ pub(crate) struct StartOptions {
 }
 
 /// The process ids in one value of `--pids`.
-type Pids = Vec<u32>;
+pub(crate) type Pids = Vec<u32>;
 
-fn pids(text: &str) -> Result<Pids, String> {
+pub(crate) fn pids(text: &str) -> Result<Pids, String> {
     let pids: Option<Pids> = input::list(text).map(|pid| input::number(pid).ok()).collect();
     pids.filter(|pids| !pids.is_empty()).ok_or_else(|| "give process ids, such as 4711,4712".to_owned())
 }
@@ -244,7 +244,7 @@ fn value_bytes(text: &str) -> Result<usize, String> {
 }
 
 /// Parses the size of a message. A message must have room for the time at which it was published.
-fn message_bytes(text: &str) -> Result<usize, String> {
+pub(crate) fn message_bytes(text: &str) -> Result<usize, String> {
     let bytes = value_bytes(text)?;
     if bytes >= TIMESTAMP_BYTES { Ok(bytes) } else { Err(format!("give at least {TIMESTAMP_BYTES} bytes")) }
 }
@@ -377,7 +377,7 @@ impl QueueOptions {
     /// When there are no producers or no consumers.
     pub(crate) fn workload(&self, load: &LoadOptions) -> Result<Workload, String> {
         if self.cycle {
-            return Ok(Workload::Cycle { value_bytes: self.value_size });
+            return Ok(Workload::Cycle { value_bytes: self.value_size, backlog: 0 });
         }
         let (clients, producers) = (load.clients, self.producers.unwrap_or(load.clients / 2));
         if producers == 0 || producers >= clients {

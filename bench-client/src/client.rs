@@ -27,7 +27,7 @@ pub(crate) struct Shared {
     pub(crate) name: Bytes,
     pub(crate) clients: usize,
     pub(crate) start_ns: u64,
-    pub(crate) end_ns: u64,
+    end_ns: AtomicU64,
     /// Contains one permit for each message that producers may still publish. Producers take
     /// permits before they publish messages, and consumers return them when they acknowledge
     /// messages. So producers cannot get far ahead of the consumers.
@@ -55,7 +55,7 @@ impl Shared {
             name,
             clients,
             start_ns: time_ns.start,
-            end_ns: time_ns.end,
+            end_ns: AtomicU64::new(time_ns.end),
             publish_permits: Semaphore::new(backlog_max),
             backlog_max,
             starters: AtomicUsize::new(starters),
@@ -67,8 +67,17 @@ impl Shared {
         String::from_utf8_lossy(&self.name)
     }
 
+    pub(crate) fn end_ns(&self) -> u64 {
+        self.end_ns.load(Ordering::Relaxed)
+    }
+
+    /// Ends the run at this time, unless it ends earlier anyway.
+    pub(crate) fn end_by(&self, end_ns: u64) {
+        self.end_ns.fetch_min(end_ns, Ordering::Relaxed);
+    }
+
     pub(crate) fn is_over(&self) -> bool {
-        now_ns() >= self.end_ns
+        now_ns() >= self.end_ns()
     }
 
     pub(crate) fn note_starter_ended(&self) {
@@ -194,7 +203,7 @@ impl Client {
     /// Returns true if this client must start no more operations, because the run is over.
     pub(crate) fn has_ended(&self) -> bool {
         match &self.schedule {
-            Some(schedule) => schedule.next_ns >= self.shared.end_ns,
+            Some(schedule) => schedule.next_ns >= self.shared.end_ns(),
             None => self.shared.is_over(),
         }
     }
@@ -224,7 +233,7 @@ impl Drop for Client {
     /// that has finished normally has no such operations.
     fn drop(&mut self) {
         let overdue = self.schedule.as_ref().map_or(0, |schedule| {
-            self.shared.end_ns.saturating_sub(schedule.next_ns).div_ceil(schedule.interval_ns)
+            self.shared.end_ns().saturating_sub(schedule.next_ns).div_ceil(schedule.interval_ns)
         });
         let open = self.open.get() as u64 + overdue * self.batch as u64;
         self.recorder.errors(UNANSWERED, open);

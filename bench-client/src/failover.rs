@@ -104,7 +104,7 @@ pub(crate) fn measure(cluster: &impl Cluster, running: &Running, freeze: bool) -
 
 /// Waits until a write through each node succeeds. Returns the index of the leader in the list of
 /// servers.
-async fn wait_until_ready(cluster: &impl Cluster, servers: &[String]) -> Result<usize, String> {
+pub(crate) async fn wait_until_ready(cluster: &impl Cluster, servers: &[String]) -> Result<usize, String> {
     let mut reason = String::new();
     let ready = async {
         loop {

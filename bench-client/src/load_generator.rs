@@ -145,7 +145,7 @@ impl<T: Target> Worker<T> {
         if !subscribers.is_empty() {
             let shared = Arc::clone(&self.shared);
             clients.spawn_local(async move {
-                sleep(Duration::from_nanos(shared.end_ns.saturating_sub(now_ns()))).await;
+                sleep(Duration::from_nanos(shared.end_ns().saturating_sub(now_ns()))).await;
                 while !shared.is_drained() {
                     sleep(DRAIN_CHECK).await;
                 }
@@ -156,7 +156,7 @@ impl<T: Target> Worker<T> {
         }
         let timer = Timer::new().map_err(|error| error.to_string())?;
         let mut at_ns = self.shared.start_ns + nanos(self.load.warmup);
-        while at_ns <= self.shared.end_ns {
+        while at_ns <= self.shared.end_ns() {
             timer.sleep_until(at_ns).await.map_err(|error| error.to_string())?;
             // Sending fails only if the main thread has stopped the measurement, because another
             // thread has failed.
@@ -176,8 +176,16 @@ impl<T: Target> Worker<T> {
 pub(crate) enum Progress<'a> {
     Preparation,
     WarmUp,
-    /// An interval has ended. Contains its results and the number of errors since the start.
-    Interval(&'a Point, u64),
+    /// The warm-up has ended.
+    Start,
+    /// An interval has ended.
+    Interval {
+        point: &'a Point,
+        /// The number of errors since the start.
+        errors: u64,
+        /// The receiver may set this, to end the run after two further intervals.
+        is_enough: &'a mut bool,
+    },
     CleanUp,
 }
 
@@ -276,7 +284,7 @@ fn run_clients<T: Target>(
         })
         .collect();
     drop(sender);
-    let run = collect(workload, load, &shared, (intervals, interval), &counts, progress);
+    let run = collect(workload, load, &shared, interval, &counts, progress);
     drop(counts);
     for worker in workers {
         worker.join().map_err(|_| "a thread of the load generator has failed".to_owned())??;
@@ -293,7 +301,7 @@ fn collect(
     workload: &Workload,
     load: &Load,
     shared: &Shared,
-    (intervals, interval): (u32, Duration),
+    interval: Duration,
     counts: &mpsc::Receiver<Counts>,
     progress: &mut impl FnMut(Progress<'_>),
 ) -> Result<Run, String> {
@@ -311,7 +319,10 @@ fn collect(
     next().ok_or_else(ended)?;
     let (start_ns, servers, own_before_us) = (now_ns(), usage()?, own_cpu_us());
     let (mut total, mut points) = (Counts::new(series.len()), Vec::new());
-    for _ in 0..intervals {
+    progress(Progress::Start);
+    let mut collected_ns = shared.start_ns + nanos(load.warmup);
+    while collected_ns < shared.end_ns() {
+        collected_ns += nanos(interval);
         let counts = next().ok_or_else(ended)?;
         total.add(&counts);
         let mut operations = Counts::new(1);
@@ -325,10 +336,22 @@ fn collect(
         let point = Point {
             at: interval.as_secs_f64() * (points.len() + 1) as f64,
             ops_per_second: latencies.len() as f64 / interval.as_secs_f64(),
+            operations: latencies.len(),
             p50_ns: latencies.value_at_quantile(0.5),
             p99_ns: latencies.value_at_quantile(0.99),
+            max_ns: latencies.max(),
         };
-        progress(Progress::Interval(&point, total.error_count()));
+        let mut is_enough = false;
+        progress(Progress::Interval {
+            point: &point,
+            errors: total.error_count(),
+            is_enough: &mut is_enough,
+        });
+        if is_enough {
+            // The threads may be ahead of this one. The new end must be one that none has passed.
+            let passed = now_ns().saturating_sub(collected_ns) / nanos(interval);
+            shared.end_by(collected_ns + (passed + 2) * nanos(interval));
+        }
         points.push(point);
     }
     let seconds = Duration::from_nanos(now_ns() - start_ns).as_secs_f64();

@@ -27,6 +27,7 @@ mod resp;
 mod runtime;
 mod shared_connection;
 mod socket;
+mod sustained;
 mod system_launcher;
 mod system_under_test;
 mod workload;
@@ -146,6 +147,8 @@ enum Command {
         #[command(flatten)]
         load: LoadOptions,
     },
+    /// Fill a cluster, and measure the latency at a fixed rate while its nodes write snapshots
+    Sustained(sustained::SustainedOptions),
     /// Kill the leader and measure the time to the next successful write
     Failover(FailoverOptions),
     /// Measure Quorate and other systems in turn, on this machine
@@ -157,6 +160,10 @@ enum Command {
     /// Show how many round trips between the nodes each kind of request takes; needs root
     #[cfg(feature = "compare")]
     RoundTrips(compare::links::round_trips::RoundTripsOptions),
+    /// A process that `compare` starts; not for users
+    #[cfg(feature = "compare")]
+    #[command(hide = true)]
+    InternalReplicationNode(compare::replication::NodeOptions),
 }
 
 impl Command {
@@ -181,13 +188,14 @@ impl Command {
             | Self::Publish { load, .. }
             | Self::Queue { load, .. }
             | Self::Connect { load } => load.check(),
+            Self::Sustained(options) => options.check(),
             Self::Failover(options) => options.check(),
             #[cfg(feature = "compare")]
             Self::Compare(options) => options.check(),
             #[cfg(feature = "compare")]
             Self::Links(options) => options.check(),
             #[cfg(feature = "compare")]
-            Self::RoundTrips(_) => Ok(()),
+            Self::RoundTrips(_) | Self::InternalReplicationNode(_) => Ok(()),
         }
     }
 }
@@ -221,6 +229,7 @@ fn main() -> ExitCode {
             Err("each operation opens a connection of its own: omit --connections".to_owned())
         }
         Command::Connect { load } => run(&Workload::Connect, &load),
+        Command::Sustained(options) => sustained::run(&options),
         Command::Failover(options) => failover(&options),
         #[cfg(feature = "compare")]
         Command::Compare(options) => compare::run(&options),
@@ -228,6 +237,8 @@ fn main() -> ExitCode {
         Command::Links(options) => compare::links::run(&options),
         #[cfg(feature = "compare")]
         Command::RoundTrips(options) => compare::links::round_trips::run(&options),
+        #[cfg(feature = "compare")]
+        Command::InternalReplicationNode(options) => compare::replication::run(&options),
     };
     match done {
         Ok(()) => ExitCode::SUCCESS,

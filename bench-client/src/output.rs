@@ -37,6 +37,12 @@ pub(crate) fn write_json(json: Option<&Path>, figures: &Value) -> Result<(), Str
     }
 }
 
+/// Creates the file if it is missing, so that a wrong path is reported before a long measurement.
+pub(crate) fn check_writable(path: &Path) -> Result<(), String> {
+    let opened = fs::File::options().append(true).create(true).open(path);
+    opened.map(drop).map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
 pub(crate) fn write_file(path: &Path, text: &str) -> Result<(), String> {
     fs::write(path, text).map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

@@ -1,5 +1,5 @@
 //! Draws throughput and latency as an SVG file. The upper diagrams show them over time, the lower
-//! one shows the latency of each percentile.
+//! one shows the latency of each percentile. A sustained load has one diagram for each run instead.
 
 use std::ops::Range;
 
@@ -12,7 +12,9 @@ use crate::recorder::Point;
 use crate::report::number;
 
 const SIZE: (u32, u32) = (960, 960);
+const TIMELINE_HEIGHT: u32 = 320;
 const TITLE_SIZE: u32 = 20;
+const TIMELINE_TITLE_SIZE: u32 = 17;
 const LABEL_SIZE: u32 = 13;
 /// The approximate space for the labels of an axis, in pixels.
 const AXIS_SIZE: u32 = 50;
@@ -43,11 +45,13 @@ pub(crate) struct Plot<'a> {
 type Line = (String, Vec<(f64, f64)>);
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-/// One of the three diagrams in the SVG file.
+/// One of the diagrams in the SVG file.
 struct Panel<'a> {
     x: &'a str,
     y: &'a str,
     lines: Vec<Line>,
+    /// Two opposite corners of each shaded area.
+    snapshots: Vec<[(f64, f64); 2]>,
     show_x: fn(&f64) -> String,
     /// The position of the legend. `None`: no legend, because the diagram has the same lines as the
     /// one above it.
@@ -78,6 +82,7 @@ impl Plot<'_> {
             x: "seconds",
             y: "operations/s",
             lines: of_runs(|point| point.ops_per_second),
+            snapshots: Vec::new(),
             show_x: show,
             legend: Some(SeriesLabelPosition::UpperRight),
         };
@@ -88,6 +93,7 @@ impl Plot<'_> {
             x: "seconds",
             y: "p99 latency, ms",
             lines: of_runs(|point| millis(point.p99_ns)),
+            snapshots: Vec::new(),
             show_x: show,
             legend: None,
         };
@@ -98,6 +104,7 @@ impl Plot<'_> {
             x: "percentile",
             y: "latency, ms",
             lines: lines.collect(),
+            snapshots: Vec::new(),
             show_x: show_percentile,
             legend: Some(SeriesLabelPosition::LowerRight),
         };
@@ -106,6 +113,80 @@ impl Plot<'_> {
         root.present()?;
         Ok(())
     }
+}
+
+/// The latency of one run over time.
+pub(crate) struct Timeline<'a> {
+    pub(crate) name: String,
+    pub(crate) points: &'a [Point],
+    /// For each node, the seconds in which it wrote snapshots.
+    pub(crate) snapshots: Vec<Vec<Range<f64>>>,
+}
+
+impl Timeline<'_> {
+    fn lines(&self) -> Vec<Line> {
+        let line = |name: &str, latency_ns: fn(&Point) -> u64| {
+            let points = self.points.iter().filter(|point| point.operations > 0);
+            (name.to_owned(), points.map(|point| (point.at, millis(latency_ns(point)))).collect())
+        };
+        vec![
+            line("slowest", |point| point.max_ns),
+            line("p99", |point| point.p99_ns),
+            line("median", |point| point.p50_ns),
+        ]
+    }
+
+    /// Each node gets an equal band of the logarithmic axis `y`, the first node at the top.
+    fn snapshot_areas(&self, y: &Range<f64>) -> Vec<[(f64, f64); 2]> {
+        let band = (y.start / y.end).powf(1.0 / self.snapshots.len() as f64);
+        let mut top = y.end;
+        let mut areas = Vec::new();
+        for of_node in &self.snapshots {
+            areas.extend(of_node.iter().map(|time| [(time.start, top), (time.end, top * band)]));
+            top *= band;
+        }
+        areas
+    }
+}
+
+/// Returns an SVG file with one diagram for each run. All have the same axes.
+pub(crate) fn timelines_to_svg(title: &str, runs: &[Timeline<'_>]) -> Result<String, String> {
+    let mut svg = String::new();
+    draw_timelines(title, runs, &mut svg).map_err(|error| format!("cannot draw the SVG: {error}"))?;
+    Ok(svg)
+}
+
+fn draw_timelines(
+    title: &str,
+    runs: &[Timeline<'_>],
+    svg: &mut String,
+) -> Result<(), Box<dyn std::error::Error>> {
+    /// The space to the right of the lines is for the legend.
+    const WIDTH_FACTOR: f64 = 1.15;
+    let height = TITLE_SIZE + TIMELINE_HEIGHT * u32::try_from(runs.len())?;
+    let root = SVGBackend::with_string(svg, (SIZE.0, height)).into_drawing_area();
+    root.fill(&WHITE)?;
+    let root = root.titled(title, ("sans-serif", TIMELINE_TITLE_SIZE))?;
+    let all_lines: Vec<Line> = runs.iter().flat_map(Timeline::lines).collect();
+    let end = highest(&all_lines, |(x, _)| x) * WIDTH_FACTOR;
+    let y = latency_range(&all_lines);
+    for (run, area) in runs.iter().zip(root.split_evenly((runs.len(), 1))) {
+        let panel = Panel {
+            x: "seconds",
+            y: "latency, ms",
+            lines: run.lines(),
+            snapshots: run.snapshot_areas(&y),
+            show_x: show,
+            legend: Some(SeriesLabelPosition::UpperRight),
+        };
+        panel.draw(
+            &area.titled(&run.name, ("sans-serif", TIMELINE_TITLE_SIZE))?,
+            0.0..end,
+            y.clone().log_scale(),
+        )?;
+    }
+    root.present()?;
+    Ok(())
 }
 
 impl Panel<'_> {
@@ -132,6 +213,13 @@ impl Panel<'_> {
             .x_label_formatter(&self.show_x)
             .y_label_formatter(&show)
             .draw()?;
+        if !self.snapshots.is_empty() {
+            let shade = BLACK.mix(0.2).filled();
+            chart
+                .draw_series(self.snapshots.iter().map(|corners| Rectangle::new(*corners, shade)))?
+                .label("snapshot")
+                .legend(move |(x, y)| Rectangle::new([(x, y - 5), (x + 18, y + 5)], shade));
+        }
         let mut names: Vec<&str> = Vec::new();
         for (name, points) in &self.lines {
             let known = names.iter().position(|known| known == name);
@@ -206,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_run_without_operations_can_be_drawn() {
-        let points = [Point { at: 1.0, ops_per_second: 0.0, p50_ns: 0, p99_ns: 0 }];
+        let points = [Point { at: 1.0, ..Point::default() }];
         let latencies = crate::recorder::Counts::new(1).latencies.remove(0);
         let plot = Plot {
             title: "100 % < all & more".to_owned(),

@@ -1,5 +1,7 @@
 //! Creates the keys and topics of a workload before a measurement, and removes them afterwards.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use tokio::task::{JoinSet, LocalSet};
 
@@ -18,6 +20,10 @@ const BACKLOG_BATCH: usize = 512;
 /// The maximum number of connections that write the keys before a measurement and remove them
 /// afterwards.
 const CONNECTIONS_MAX: usize = 16;
+/// How often a batch of keys is sent before the preparation fails. Gigabytes at full speed can
+/// overload a cluster or cause an election, and it then refuses some writes.
+const WRITE_ATTEMPTS: usize = 10;
+const WRITE_RETRY_PAUSE: Duration = Duration::from_millis(300);
 
 /// Prepares a measurement: writes the keys that will be read, or creates the topic.
 ///
@@ -39,8 +45,8 @@ pub(crate) async fn prepare<T: Target>(
         | Workload::Lock { .. }
         | Workload::Live(_)
         | Workload::Script { .. } => Ok(()),
-        Workload::Publish { .. } | Workload::Cycle { .. } => session.create_topic(&shared.name).await,
-        Workload::Flow { value_bytes, backlog, .. } => {
+        Workload::Publish { .. } => session.create_topic(&shared.name).await,
+        Workload::Cycle { value_bytes, backlog } | Workload::Flow { value_bytes, backlog, .. } => {
             session.create_topic(&shared.name).await?;
             for sent in (0..*backlog).step_by(BACKLOG_BATCH) {
                 let (count, message) = (BACKLOG_BATCH.min(backlog - sent), stamped(*value_bytes, now_ns()));
@@ -57,7 +63,7 @@ pub(crate) async fn prepare<T: Target>(
 
 /// Writes the value to all keys or to their `fields`, or removes all keys if `value` is `None`.
 /// Uses several connections to save time.
-async fn for_all_keys<T: Target>(
+pub(crate) async fn for_all_keys<T: Target>(
     target: &T,
     names: &KeyNames,
     fields: &[Bytes],
@@ -73,7 +79,7 @@ async fn for_all_keys<T: Target>(
             let keys: Vec<Bytes> = keys.map(|key| names.get(key)).collect();
             for batch in keys.chunks(KEY_BATCH) {
                 match &value {
-                    Some(value) => write_keys(&mut session, batch, &fields, value).await?,
+                    Some(value) => write_keys_with_retries(&mut session, batch, &fields, value).await?,
                     None => session.remove_keys(batch).await?,
                 }
             }
@@ -90,12 +96,38 @@ async fn for_all_keys<T: Target>(
     local.run_until(all_done).await
 }
 
+async fn write_keys_with_retries(
+    session: &mut impl Session,
+    keys: &[Bytes],
+    fields: &[Bytes],
+    value: &Bytes,
+) -> Result<(), Disconnected> {
+    for _ in 1..WRITE_ATTEMPTS {
+        if try_write_keys(session, keys, fields, value).await?.is_none() {
+            return Ok(());
+        }
+        tokio::time::sleep(WRITE_RETRY_PAUSE).await;
+    }
+    write_keys(session, keys, fields, value).await
+}
+
 pub(crate) async fn write_keys(
     session: &mut impl Session,
     keys: &[Bytes],
     fields: &[Bytes],
     value: &Bytes,
 ) -> Result<(), Disconnected> {
+    let refused = try_write_keys(session, keys, fields, value).await?;
+    refused.map_or(Ok(()), |reason| Err(Disconnected(format!("a key cannot be written: {reason}"))))
+}
+
+/// Returns the reason if a write is refused.
+async fn try_write_keys(
+    session: &mut impl Session,
+    keys: &[Bytes],
+    fields: &[Bytes],
+    value: &Bytes,
+) -> Result<Option<String>, Disconnected> {
     let requests: Vec<_> = keys.iter().cloned().map(KeyRequest::Set).collect();
     let mut refused = None;
     let mut done = |_, outcome| {
@@ -109,7 +141,7 @@ pub(crate) async fn write_keys(
     for field in fields {
         session.access_field(&requests, field, value, &mut done).await?;
     }
-    refused.map_or(Ok(()), |reason| Err(Disconnected(format!("a key cannot be written: {reason}"))))
+    Ok(refused)
 }
 
 /// Removes the keys or the topic of the measurement.

@@ -10,7 +10,9 @@ use quorate_security::Dialer;
 use crate::clock::now_ns;
 use crate::connection::{Connection, Connector};
 use crate::encoding::{Protocol, Verb};
-use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, RespServers, Session, Target};
+use crate::system_under_test::{
+    Disconnected, KeyRequest, LockMode, Outcome, ReplicaStatus, RespServers, Session, Target,
+};
 
 const LOCK: Verb = Verb("LOCK", 1);
 const UNLOCK: Verb = Verb("UNLOCK", 2);
@@ -98,20 +100,11 @@ impl Quorate {
     /// Returns the index of the last log entry that the first server has applied in shard 0.
     #[cfg(feature = "compare")]
     pub(crate) async fn applied_index(&self) -> Result<u64, Disconnected> {
-        fn find(reply: &Reply) -> Option<u64> {
-            match reply {
-                Reply::Array(elements) => elements.iter().find_map(find),
-                Reply::Map(fields) => fields.iter().find_map(|field| match field {
-                    (Reply::Bulk(name), Reply::Int(index)) if name == "applied" => {
-                        Some(index.cast_unsigned())
-                    }
-                    (_, value) => find(value),
-                }),
-                _ => None,
-            }
-        }
-        let status = self.connector.open(&self.servers[0]).await?.call(STATUS, &[]).await?;
-        find(&status).ok_or_else(|| Disconnected("STATUS shows no replica".to_owned()))
+        let replicas = self.connect(0).await?.replicas().await?;
+        replicas
+            .first()
+            .map(|replica| replica.applied_index)
+            .ok_or_else(|| Disconnected("STATUS shows no replica".to_owned()))
     }
 }
 
@@ -164,7 +157,36 @@ fn is_code(text: &str) -> bool {
     text.split(' ').next().is_some_and(|word| word.bytes().all(|byte| byte.is_ascii_uppercase()))
 }
 
+fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {
+    let Reply::Map(fields) = map else { return None };
+    fields.iter().find(|(key, _)| matches!(key, Reply::Bulk(key) if key == name)).map(|(_, value)| value)
+}
+
+/// Reads a row of `shards` in the reply to STATUS.
+fn replica_status(row: &Reply) -> Option<ReplicaStatus> {
+    let number = |name| match field(row, name)? {
+        Reply::Int(number) => Some(number.cast_unsigned()),
+        _ => None,
+    };
+    Some(ReplicaStatus {
+        shard: number("shard")?,
+        term: number("term")?,
+        applied_index: number("applied")?,
+        snapshot_index: number("snapshot"),
+    })
+}
+
 impl Session for QuorateSession {
+    /// The connection must not use RESP, whose replies have no maps.
+    async fn replicas(&mut self) -> Result<Vec<ReplicaStatus>, Disconnected> {
+        let status = self.connection.call(STATUS, &[]).await?;
+        if let Some(failure) = status.failure() {
+            return Err(Disconnected(format!("STATUS is refused: {failure}")));
+        }
+        let Some(Reply::Array(rows)) = field(&status, "shards") else { return Ok(Vec::new()) };
+        Ok(rows.iter().filter_map(replica_status).collect())
+    }
+
     async fn ping(&mut self) -> Result<Outcome, Disconnected> {
         Ok(outcome(&self.connection.call(PING, &[]).await?))
     }

@@ -130,13 +130,15 @@ impl Recorder {
 }
 
 /// The results of one interval: a point in the diagrams over time.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Point {
     /// Seconds since the start of the run.
     pub(crate) at: f64,
     pub(crate) ops_per_second: f64,
+    pub(crate) operations: u64,
     pub(crate) p50_ns: u64,
     pub(crate) p99_ns: u64,
+    pub(crate) max_ns: u64,
 }
 
 /// The results of one run.

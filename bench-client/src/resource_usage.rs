@@ -2,8 +2,9 @@
 //! disks.
 //!
 //! The number of written bytes is that of the whole disk, so it includes the writes of other
-//! programs. The kernel also counts bytes for each process (`/proc/PID/io`), but these are useless
-//! for databases: a write of 4 KiB into a cached file may count as 2 MiB.
+//! programs. The kernel also counts bytes for each process (`/proc/PID/io`), but these can be too
+//! high: a write of 4 KiB into a cached file may count as 2 MiB. Direct writes and files that are
+//! written once count correctly.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -36,6 +37,13 @@ impl Usage {
             cpu += cpu_us(pid)?;
         }
         Ok(Self { cpu_us: cpu, written_bytes: written_bytes(&devices(pids)) })
+    }
+
+    /// The usage of one process, with its own count of written bytes instead of that of the disk.
+    pub(crate) fn of_process(pid: u32) -> Result<Self, String> {
+        let counts = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
+        let written_bytes = counts.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok());
+        Ok(Self { cpu_us: cpu_us(&pid)?, written_bytes })
     }
 
     /// Returns the resources that were used since an earlier call of `of`.

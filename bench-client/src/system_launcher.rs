@@ -81,6 +81,7 @@ impl Systems {
         bash.args(names).env("BENCH_NODES", setup.nodes.to_string());
         bash.env("BENCH_TLS", if setup.has_tls { "yes" } else { "no" });
         bash.envs(setup.baseline.map(|baseline| ("BENCH_BASELINE", baseline)));
+        bash.envs(std::env::current_exe().ok().map(|client| ("BENCH_CLIENT", client)));
         let server = setup.server.map(Path::to_owned).or_else(server_beside_this);
         run(bash.envs(server.map(|server| ("QUORATE_SERVER_BINARY", server))))?;
         Ok(Self { directory: setup.directory.to_owned(), variables })

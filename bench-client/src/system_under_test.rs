@@ -45,12 +45,27 @@ pub(crate) struct LockMode {
     pub(crate) waits: bool,
 }
 
+/// What a node reports about its replica of one shard.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ReplicaStatus {
+    pub(crate) shard: u64,
+    pub(crate) term: u64,
+    pub(crate) applied_index: u64,
+    /// The last log entry in the newest complete snapshot. `None` if the system does not report it.
+    pub(crate) snapshot_index: Option<u64>,
+}
+
 /// The connection of one client to a measured system. If a system has no locks or no queues, the
 /// default functions return an error.
 pub(crate) trait Session {
     /// Sends a request that the server answers without any work.
     async fn ping(&mut self) -> Result<Outcome, Disconnected> {
         Err(missing("PING"))
+    }
+
+    /// Returns the replicas of the connected node, if the system reports them.
+    async fn replicas(&mut self) -> Result<Vec<ReplicaStatus>, Disconnected> {
+        Ok(Vec::new())
     }
 
     /// Sends all requests together. Calls `done` for each reply as it arrives, with the index of

@@ -52,8 +52,9 @@ pub(crate) enum Workload {
     Lock { pattern: LockPattern },
     /// Clients publish messages that no client fetches.
     Publish { pipeline: usize, value_bytes: usize },
-    /// Each client publishes a message, fetches one and acknowledges it.
-    Cycle { value_bytes: usize },
+    /// Each client publishes a message, fetches one and acknowledges it. The queue contains at
+    /// least `backlog` messages all the time.
+    Cycle { value_bytes: usize, backlog: usize },
     /// Some clients publish messages in batches. The others fetch and acknowledge them in batches.
     /// The queue contains at least `backlog` messages all the time.
     Flow { producers: usize, consumers: usize, batch: usize, value_bytes: usize, backlog: usize },
@@ -119,7 +120,7 @@ impl fmt::Display for Workload {
                 write!(f, "PUB, {value_bytes} B")?;
                 write_pipeline(f, *pipeline)
             }
-            Self::Cycle { value_bytes } => write!(f, "PUB, FETCH and ACK in turn, {value_bytes} B"),
+            Self::Cycle { value_bytes, .. } => write!(f, "PUB, FETCH and ACK in turn, {value_bytes} B"),
             Self::Flow { producers, consumers, batch, value_bytes, backlog } => {
                 write!(
                     f,
@@ -223,7 +224,7 @@ impl Workload {
                 }
                 Ok(())
             }
-            Self::Cycle { value_bytes } => cycle(session, client, *value_bytes).await,
+            Self::Cycle { value_bytes, .. } => cycle(session, client, *value_bytes).await,
             Self::Flow { producers, batch, value_bytes, .. } if client.index < *producers => {
                 produce(session, client, *batch, *value_bytes).await
             }

@@ -117,7 +117,12 @@ impl Contender {
             System::Etcd => measure(name, &Etcd::new(servers, of_library), workload, load),
             System::Nats => measure(name, &Nats::new(servers, of_library), workload, load),
             System::RabbitMq => measure(name, &RabbitMq { servers }, workload, load),
-            System::Redis | System::RedisCache | System::Valkey | System::ValkeyCache | System::Network => {
+            System::Redis
+            | System::RedisCache
+            | System::Valkey
+            | System::ValkeyCache
+            | System::Replication
+            | System::Network => {
                 measure(name, &Redis::new(servers[0].clone(), dialer, connections), workload, load)
             }
             System::Memcached => measure(name, &Memcached { server: servers[0].clone() }, workload, load),

@@ -6,11 +6,11 @@ use futures_util::future::join_all;
 
 use super::shared_clients::SharedClients;
 use crate::failover::Cluster;
-use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, Session, Target};
+use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, ReplicaStatus, Session, Target};
 
 /// The lease of a client in etcd, in seconds. When it ends, etcd releases the locks of the client.
 /// So it must be longer than a measurement.
-const LEASE_SECONDS: i64 = 3600;
+const LEASE_SECONDS: i64 = 30 * 24 * 3600;
 
 /// An etcd cluster.
 #[derive(Clone)]
@@ -74,6 +74,12 @@ async fn access_key(mut client: Client, request: &KeyRequest, value: &Bytes) -> 
 }
 
 impl Session for EtcdSession {
+    async fn replicas(&mut self) -> Result<Vec<ReplicaStatus>, Disconnected> {
+        let status = self.client.status().await.map_err(|error| disconnected(&error))?;
+        let applied_index = status.raft_applied_index();
+        Ok(vec![ReplicaStatus { shard: 0, term: status.raft_term(), applied_index, snapshot_index: None }])
+    }
+
     async fn access_keys(
         &mut self,
         requests: &[KeyRequest],

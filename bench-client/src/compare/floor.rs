@@ -47,6 +47,22 @@ impl Disk {
         let file = file.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
         Ok(Self { file: Arc::new(file), next_page: 0 })
     }
+
+    /// Writes and syncs the bytes as whole pages. At the end of the file, it starts again at the
+    /// beginning. `buffer` only saves an allocation.
+    pub(super) fn append(&mut self, bytes: &[u8], buffer: &mut Vec<u8>) -> io::Result<()> {
+        let pages = bytes.len().div_ceil(PAGE_BYTES);
+        buffer.resize((pages + 1) * PAGE_BYTES, 0);
+        let start = buffer.as_ptr().align_offset(PAGE_BYTES);
+        let aligned = &mut buffer[start..start + pages * PAGE_BYTES];
+        aligned[..bytes.len()].copy_from_slice(bytes);
+        if self.next_page + pages > FILE_PAGES {
+            self.next_page = 0;
+        }
+        self.file.write_all_at(aligned, (self.next_page * PAGE_BYTES) as u64)?;
+        self.next_page += pages;
+        Ok(())
+    }
 }
 
 fn write_page(file: &File, page: usize) -> io::Result<()> {

@@ -11,14 +11,15 @@
 
 mod amqp;
 mod contender;
-mod etcd;
+pub(crate) mod etcd;
 mod floor;
 pub(crate) mod links;
 mod memcached;
-mod nats;
+pub(crate) mod nats;
 mod plan;
 mod rabbitmq;
 mod redis;
+pub(crate) mod replication;
 mod shared_clients;
 mod system;
 mod table;
@@ -79,7 +80,7 @@ pub(crate) struct CompareOptions {
     /// Use TLS, and for Quorate a login. It is compared with Quorate without TLS, and with redis
     #[arg(long)]
     tls: bool,
-    /// Of the other systems, start only these, and measure no floors
+    /// Of the other systems, start only these, and measure neither the disk nor the network
     #[arg(long, value_name = "NAME,…", value_delimiter = ',', value_parser = PEER_NAMES)]
     peers: Vec<String>,
     /// Compare Quorate only with this other build of quorate-server, and with --peers
@@ -245,7 +246,7 @@ fn compare(
                 access.connection_count()
             );
         }
-        // The CPU time of a floor is that of the load generator, so the notes would be wrong.
+        // The disk and the network use the load generator's CPU time, so the notes would be wrong.
         let notes = if system.id().is_some() { report::notes(figures, &load) } else { String::new() };
         (report::errors(runs) + &notes).lines().for_each(|line| text += &format!("\n  - {line}"));
     }

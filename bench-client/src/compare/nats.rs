@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use async_nats::jetstream::consumer::{AckPolicy, PullConsumer, pull};
-use async_nats::jetstream::stream::{Config, StorageType};
+use async_nats::jetstream::stream::{Config, RetentionPolicy, StorageType};
 use async_nats::jetstream::{Context, Message};
 use async_nats::{Client, ConnectOptions};
 use bytes::Bytes;
@@ -29,11 +29,17 @@ const WAITING_FETCHES_MAX: i64 = 100_000;
 pub(crate) struct Nats {
     servers: Vec<String>,
     shared: SharedClients<Client>,
+    retention: RetentionPolicy,
 }
 
 impl Nats {
     pub(crate) fn new(servers: Vec<String>, connections: usize) -> Self {
-        Self { servers, shared: SharedClients::new(connections) }
+        Self { servers, shared: SharedClients::new(connections), retention: RetentionPolicy::Limits }
+    }
+
+    /// Lets streams delete acknowledged messages, so that a backlog keeps its size.
+    pub(crate) fn with_work_queues(self) -> Self {
+        Self { retention: RetentionPolicy::WorkQueue, ..self }
     }
 }
 
@@ -41,7 +47,7 @@ impl Target for Nats {
     type Session = NatsSession;
 
     fn for_runtime(&self) -> Self {
-        Self::new(self.servers.clone(), self.shared.connections())
+        Self { retention: self.retention, ..Self::new(self.servers.clone(), self.shared.connections()) }
     }
 
     async fn connect(&self, client: usize) -> Result<NatsSession, Disconnected> {
@@ -52,6 +58,7 @@ impl Target for Nats {
         Ok(NatsSession {
             context: async_nats::jetstream::new(connected),
             replicas,
+            retention: self.retention,
             consumer: None,
             fetched: Vec::new(),
         })
@@ -61,6 +68,7 @@ impl Target for Nats {
 pub(crate) struct NatsSession {
     context: Context,
     replicas: usize,
+    retention: RetentionPolicy,
     consumer: Option<PullConsumer>,
     fetched: Vec<Message>,
 }
@@ -80,6 +88,7 @@ impl Session for NatsSession {
             subjects: vec![text(topic)],
             storage: StorageType::File,
             num_replicas: self.replicas,
+            retention: self.retention,
             ..Config::default()
         };
         let stream = self.context.create_stream(config).await.map_err(|error| disconnected(&error))?;

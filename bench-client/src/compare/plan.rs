@@ -27,9 +27,9 @@ const ETCD_CLIENTS_FACTOR: usize = 4;
 /// A workload that several systems have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Comparison {
-    /// Durable writes of 128 B by 1 client: Quorate, etcd, one redis, and the disk alone
+    /// Durable writes of 128 B by 1 client: Quorate, etcd, one redis, and the floors
     SetAlone,
-    /// Durable writes of 128 B by 64 clients: Quorate, etcd and one redis
+    /// Durable writes of 128 B by 64 clients: Quorate, etcd, one redis, and the floors
     Set,
     /// Durable writes of 128 B by 1 client, as the libraries send them: Quorate and etcd
     SetLibraryAlone,
@@ -119,7 +119,8 @@ impl Comparison {
     /// Returns the workload, the number of clients, and the systems beside Quorate.
     fn load(self) -> (Workload, usize, &'static [System]) {
         use System::{
-            Disk, Etcd, Memcached, Nats, Network, RabbitMq, Redis, RedisCache, Valkey, ValkeyCache,
+            Disk, Etcd, Memcached, Nats, Network, RabbitMq, Redis, RedisCache, Replication, Valkey,
+            ValkeyCache,
         };
         let (set, value_bytes) = (keys(0.0, 1, VALUE_BYTES, KEYS), VALUE_BYTES);
         let lock = |pattern| Workload::Lock { pattern };
@@ -127,8 +128,8 @@ impl Comparison {
             Workload::Live(Live { subscribers, patterns, pipeline: 200, value_bytes: 16 })
         };
         match self {
-            Self::SetAlone => (set, 1, &[Etcd, Redis, Valkey, Disk, Network]),
-            Self::Set => (set, MANY_CLIENTS, &[Etcd, Redis, Valkey, Network]),
+            Self::SetAlone => (set, 1, &[Etcd, Redis, Valkey, Replication, Disk, Network]),
+            Self::Set => (set, MANY_CLIENTS, &[Etcd, Redis, Valkey, Replication, Network]),
             Self::SetLibraryAlone => (set, 1, &[Etcd]),
             Self::SetLibrary => (set, MANY_CLIENTS, &[Etcd]),
             Self::Get => (keys(1.0, 16, 64, KEYS), MANY_CLIENTS, &[RedisCache, ValkeyCache]),
@@ -141,7 +142,9 @@ impl Comparison {
                 let flow = Workload::Flow { producers: 4, consumers: 4, batch: 64, value_bytes, backlog: 0 };
                 (flow, 8, &[Nats, RabbitMq, Redis, Valkey])
             }
-            Self::QueueCycle => (Workload::Cycle { value_bytes }, MANY_CLIENTS, &[Nats, Redis, Valkey]),
+            Self::QueueCycle => {
+                (Workload::Cycle { value_bytes, backlog: 0 }, MANY_CLIENTS, &[Nats, Redis, Valkey])
+            }
             Self::GetCold => (keys(1.0, 64, 256, COLD_KEYS), 4, &[RedisCache, ValkeyCache]),
             Self::Live => (live(5000, 0), 1, &[RedisCache, ValkeyCache]),
             Self::LivePatterns => (live(1, 5000), 1, &[RedisCache, ValkeyCache]),

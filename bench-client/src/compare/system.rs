@@ -3,7 +3,8 @@
 use crate::system_launcher::Setup;
 
 /// The values of `--peers`.
-pub(super) const PEER_NAMES: [&str; 6] = ["etcd", "nats", "rabbitmq", "redis", "valkey", "memcached"];
+pub(super) const PEER_NAMES: [&str; 7] =
+    ["etcd", "nats", "rabbitmq", "redis", "valkey", "memcached", "replication"];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum System {
@@ -20,6 +21,8 @@ pub(super) enum System {
     Valkey,
     ValkeyCache,
     Memcached,
+    /// The floor of a replicated write.
+    Replication,
     /// The floor of a durable write.
     Disk,
     /// The floor of a request.
@@ -43,6 +46,7 @@ impl System {
             Self::Valkey => "valkey",
             Self::ValkeyCache => "valkey-cache",
             Self::Memcached => "memcached",
+            Self::Replication => "replication",
             Self::Disk | Self::Network => return None,
         })
     }
@@ -59,6 +63,7 @@ impl System {
             Self::Redis | Self::RedisCache => "redis",
             Self::Valkey | Self::ValkeyCache => "Valkey",
             Self::Memcached => "memcached",
+            Self::Replication => "replication",
             Self::Disk => "disk",
             Self::Network => "network",
         }
@@ -81,7 +86,7 @@ impl System {
     /// Returns true if it is fair to measure this system beside a Quorate with this setup.
     pub(super) fn is_peer_in(self, setup: &Setup<'_>) -> bool {
         match self {
-            Self::Etcd | Self::Nats | Self::RabbitMq => setup.nodes > 1 && !setup.has_tls,
+            Self::Etcd | Self::Nats | Self::RabbitMq | Self::Replication => setup.nodes > 1 && !setup.has_tls,
             Self::Memcached => !setup.has_tls,
             _ => true,
         }
@@ -112,6 +117,9 @@ impl System {
             Self::Redis | Self::Valkey => ONE_DISK,
             Self::RedisCache | Self::ValkeyCache => "1 process; everything is lost when it ends",
             Self::Memcached => "1 process with one thread, like redis; everything is lost when it ends",
+            Self::Replication => {
+                "the floor: 3 processes without state or consensus; a request is synced on 2 of them before its answer"
+            }
             Self::Disk => "the floor: no server; a direct, synced write of 4 KiB into an existing file",
             Self::Network => {
                 "the floor: a thread of the load generator sends each request back; its CPU time is the client's"
