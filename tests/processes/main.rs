@@ -4,6 +4,7 @@ mod admin_port;
 mod aliases;
 mod alone;
 mod bench_client;
+mod bench_client_sustained;
 mod browser;
 mod bursts;
 mod cache_hits;
