@@ -2,7 +2,7 @@
 # Runs the benchmarks of docs/benchmarks.md, which also says what to install first. Each part
 # writes DIRECTORY/PART.txt. Run it as root on an idle machine, with DIRECTORY on a disk.
 #
-#   bench-client/benchmarks.sh DIRECTORY [PART…]     by default all parts, in about an hour
+#   bench-client/benchmarks.sh DIRECTORY [PART…]     by default all parts, in two hours or more
 #
 # Environment:
 #   QUORATE_SERVER_BINARY  the server, with `quorate` beside it (default: the one in PATH)
@@ -14,7 +14,7 @@
 set -euo pipefail
 
 parts=(three-nodes one-node own-connections fixed-rate many-clients tls slow-links restate python typescript
-    go celery steps full-node tenants callers history crowds threads heavy-writer memory backlog)
+    go celery steps full-node tenants callers history crowds threads heavy-writer memory backlog floor sustained)
 
 fail() {
     echo "benchmarks.sh: $*" >&2
@@ -62,6 +62,25 @@ part_many-clients() {
 }
 
 part_tls() { compare tls set-alone set get lock queue-cycle --tls --peers redis; }
+
+part_floor() {
+    local clients
+    for clients in 1 8 64; do
+        compare "floor-$clients" set --clients "$clients" --connections 64 --peers replication
+    done
+}
+
+# sustained WORKLOAD OPTION…: also writes sustained-WORKLOAD.json and a diagram.
+sustained() {
+    "$client" sustained "$@" --protocol library --data-dir "$TMPDIR/systems" \
+        --json "$results/sustained-$1.json" --svg "$results/sustained-$1.svg"
+}
+
+part_sustained() {
+    sustained set --peers etcd
+    sustained lock --peers etcd
+    sustained queue --value-size 1k --rate 200 --peers nats
+}
 
 part_slow-links() {
     "$client" links --data-dir "$TMPDIR/systems"
