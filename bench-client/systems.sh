@@ -354,6 +354,8 @@ start() {
 }
 
 stop_after() {
+    # Ctrl-C reaches this process too. After a second one, the owner ends without stopping anything.
+    trap '' INT
     local first
     first="$(head -n 1 "$directory/processes")"
     while [ -n "$(start_time "$1")" ]; do sleep 1; done
