@@ -43,7 +43,7 @@ fn a_run_ends_after_two_snapshots_of_each_node_and_draws_them() {
     let svg = scratch.path().join("set.svg");
     let json = scratch.path().join("set.json");
     let pids: Vec<String> = (1..=3).map(|id| cluster.pid(id).to_string()).collect();
-    let mut command = bench(&cluster, "sustained --fill 10k --rate 50");
+    let mut command = bench(&cluster, "sustained --fill 10k --rate 50 --max-seconds 120");
     command.args(["--pids", &pids.join(",")]).arg("--svg").arg(&svg);
     command.stdout(fs::File::create(&json).expect("the file is writable"));
     let mut child = command.spawn().expect("the program starts");
@@ -77,7 +77,7 @@ fn a_run_without_enough_snapshots_reports_its_figures_and_fails() {
 #[test]
 fn ctrl_c_removes_the_fill() {
     let cluster = Cluster::start(1);
-    let words = "sustained lock --fill 100k --fill-value-size 512 --rate 20";
+    let words = "sustained lock --fill 100k --fill-value-size 512 --rate 20 --seconds 120";
     let child = bench(&cluster, words).spawn().expect("the program starts");
     let mut client = cluster.client(1);
     poll("the whole fill", || (client.ask("DBSIZE") == "200").then_some(()));
@@ -91,7 +91,7 @@ fn ctrl_c_stops_the_nodes_that_the_command_has_started() {
     let base = poll("a range of free ports", || next_ports(12).first().copied());
     let connect = |id: u16| Client::try_new(([127, 0, 0, 1], base + 3 * id).into());
     let mut command = Command::new(bench_client());
-    command.args("sustained lock --fill 7k --rate 20 --server-binary".split(' ')).arg(binary());
+    command.args("sustained lock --fill 7k --rate 20 --seconds 120 --server-binary".split(' ')).arg(binary());
     command.arg("--data-dir").arg(scratch.path()).env("BASE_PORT", base.to_string());
     let child = command.stdout(Stdio::null()).spawn().expect("the program starts");
     poll("the whole fill", || (connect(1)?.ask("DBSIZE") == "7").then_some(()));
