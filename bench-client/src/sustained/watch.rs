@@ -17,7 +17,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_millis(800);
 /// After the last snapshot, a run goes on for this share of its time, up to `EXTRA_SECONDS_MAX`.
 /// The nodes remove their old files only then, which can delay clients too.
 const EXTRA_SHARE: f64 = 0.25;
-const EXTRA_SECONDS_MAX: f64 = 10.0;
+const EXTRA_SECONDS_MAX: f64 = 20.0;
 
 pub(super) struct Watch<T: Target> {
     cluster: T,
