@@ -1,26 +1,27 @@
 //! A map from the names of cached keys, for millions of them.
 //!
 //! A B-tree of names would read a name from memory at each step of a search, and a hash table would
-//! pause the engine when it grows. So this is a B-tree of hashes, with the names beside the values.
+//! pause the engine when it grows. So this is a trie of hashes, with the names beside the values.
 //!
-//! Invariant: a key is in at most one of the two trees. Clients can choose names with equal hashes,
+//! Invariant: a key is in at most one of the two maps. Clients can choose names with equal hashes,
 //! so a hash alone never identifies a key.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::collections::btree_map::Entry;
 use xxhash_rust::xxh3::xxh3_64;
+
+use crate::hash_trie::{HashTrie, Occupied};
 
 #[derive(Debug, Clone)]
 pub(super) struct KeyMap<V> {
-    pub(super) by_hash: BTreeMap<u64, (Box<[u8]>, V)>,
+    pub(super) by_hash: HashTrie<u64, (Box<[u8]>, V)>,
     /// The keys whose hash belonged to another key when they were inserted.
     pub(super) collided: BTreeMap<Box<[u8]>, V>,
 }
 
 impl<V> Default for KeyMap<V> {
     fn default() -> Self {
-        Self { by_hash: BTreeMap::new(), collided: BTreeMap::new() }
+        Self { by_hash: HashTrie::default(), collided: BTreeMap::new() }
     }
 }
 
@@ -34,22 +35,22 @@ impl<V> KeyMap<V> {
         if self.len() == 0 {
             return None;
         }
-        match self.by_hash.get(&hash(key)) {
-            Some((name, value)) if **name == *key => Some(value),
+        match self.by_hash.get(hash(key)) {
+            Some((_, (name, value))) if **name == *key => Some(value),
             _ => self.collided.get(key),
         }
     }
 
     /// Returns the old value.
     pub(super) fn insert(&mut self, key: &[u8], value: V) -> Option<V> {
-        match self.by_hash.entry(hash(key)) {
-            Entry::Occupied(mut entry) if *entry.get().0 == *key => {
-                Some(core::mem::replace(&mut entry.get_mut().1, value))
-            }
-            Entry::Occupied(_) => self.collided.insert(key.into(), value),
-            Entry::Vacant(entry) => {
-                entry.insert((key.into(), value));
-                self.collided.remove(key)
+        match self.by_hash.try_insert((hash(key), (key.into(), value))) {
+            Ok(()) => self.collided.remove(key),
+            Err(Occupied { stored: (_, stored), refused: (_, (name, value)) }) => {
+                if stored.0 == name {
+                    Some(core::mem::replace(&mut stored.1, value))
+                } else {
+                    self.collided.insert(name, value)
+                }
             }
         }
     }
@@ -58,15 +59,17 @@ impl<V> KeyMap<V> {
         if self.len() == 0 {
             return None;
         }
-        match self.by_hash.entry(hash(key)) {
-            Entry::Occupied(entry) if *entry.get().0 == *key => Some(entry.remove().1),
+        match self.by_hash.get(hash(key)) {
+            Some((hash, (name, _))) if **name == *key => {
+                self.by_hash.remove(*hash).map(|(_, (_, value))| value)
+            }
             _ => self.collided.remove(key),
         }
     }
 
     /// Removes any key.
     pub(super) fn pop(&mut self) -> Option<(Box<[u8]>, V)> {
-        self.by_hash.pop_first().map(|(_, entry)| entry).or_else(|| self.collided.pop_first())
+        self.by_hash.pop_last().map(|(_, entry)| entry).or_else(|| self.collided.pop_first())
     }
 
     pub(super) fn len(&self) -> usize {

@@ -22,7 +22,7 @@ use super::key_map::KeyMap;
 impl<V> KeyMap<V> {
     pub(super) fn iter(&self) -> impl Iterator<Item = (&[u8], &V)> {
         let Self { by_hash, collided } = self;
-        let by_hash = by_hash.values().map(|(name, value)| (name, value));
+        let by_hash = by_hash.runs_from(0).flatten().map(|(_, (name, value))| (name, value));
         by_hash.chain(collided).map(|(name, value)| (&**name, value))
     }
 }

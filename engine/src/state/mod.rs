@@ -29,6 +29,7 @@ mod refusals;
 mod request_rings;
 pub mod scripts;
 pub mod sessions;
+pub mod sorted_map;
 pub mod table_id;
 pub(crate) mod tables;
 #[cfg(test)]

@@ -13,14 +13,13 @@
 
 use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
-use alloc::collections::btree_map::Entry;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::ops::Bound;
 use quorate_protocol::wire::{Malformed, Wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::deferred_drop::DeferredDrop;
+use crate::state::sorted_map::SortedMap;
 use crate::state::table_id::TableId;
 
 /// Estimates of size assume that an encoded row has this length. Tables count what exceeds it.
@@ -32,12 +31,13 @@ pub const ROW_MEMORY_BYTES: u64 = 256;
 /// is more than a turn inserts, so the scan ends even while keys are loaded in their order.
 const SKIPPED_ROWS_MAX: usize = 32_768;
 
-struct Row<V> {
+/// A value, and its row's part of the digest.
+pub struct Row<V> {
     hash: u64,
-    value: V,
+    pub(crate) value: V,
 }
 
-struct SnapshotScan<K, V> {
+struct SnapshotScan<K, V, M> {
     /// The last key that was written to the snapshot. The snapshot continues after it.
     cursor: Option<K>,
     /// For each row that has changed before it was written to the snapshot: its value when the
@@ -46,37 +46,24 @@ struct SnapshotScan<K, V> {
     /// The rows that `remove_all` has removed before the snapshot was complete. The snapshot
     /// continues with them, and ignores later changes of the table. `None` if the rows were not
     /// removed.
-    frozen: Option<BTreeMap<K, Row<V>>>,
+    frozen: Option<M>,
 }
 
 /// A table whose rows are sorted by key. Its ID is part of the hash of every row, so two tables
 /// have different digests even if their rows are equal.
-pub struct Table<K, V> {
+pub struct Table<K, V, M = BTreeMap<K, Row<V>>> {
     id: TableId,
-    rows: BTreeMap<K, Row<V>>,
+    rows: M,
     digest: u64,
     /// See `Rows::excess_bytes`.
     excess_bytes: u64,
-    scan: Option<SnapshotScan<K, V>>,
+    scan: Option<SnapshotScan<K, V, M>>,
     /// Rows that `remove_all` has removed, but whose memory is not freed yet.
-    dropped: Vec<BTreeMap<K, Row<V>>>,
+    dropped: Vec<M>,
     scratch: Vec<u8>,
 }
 
 impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
-    #[must_use]
-    pub fn new(id: TableId) -> Self {
-        Self {
-            id,
-            rows: BTreeMap::new(),
-            digest: 0,
-            excess_bytes: 0,
-            scan: None,
-            dropped: Vec::new(),
-            scratch: Vec::new(),
-        }
-    }
-
     #[must_use]
     pub fn with_rows(id: TableId, rows: impl IntoIterator<Item = (K, V)>) -> Self {
         let mut table = Self::new(id);
@@ -84,16 +71,6 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
             table.insert(key, value);
         }
         table
-    }
-
-    #[must_use]
-    pub fn len(&self) -> usize {
-        self.rows.len()
-    }
-
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
     }
 
     #[must_use]
@@ -132,22 +109,64 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
         old
     }
 
+    /// Changes the value of `key` in place. Returns the result of `change`, or `None` if the key
+    /// has no row.
+    pub fn change<R>(&mut self, key: &K, change: impl FnOnce(&mut V) -> R) -> Option<R> {
+        if self.scan.is_some() {
+            let old = self.rows.get(key)?.value.clone();
+            self.save_old_row(key, || (key.clone(), Some(old)));
+        }
+        let row = self.rows.get_mut(key)?;
+        subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, key, &row.value);
+        let result = change(&mut row.value);
+        let hash = hash_row(self.id, &mut self.scratch, key, &row.value);
+        self.excess_bytes += excess(self.id, &self.scratch);
+        self.digest = self.digest.wrapping_sub(row.hash).wrapping_add(hash);
+        row.hash = hash;
+        Some(result)
+    }
+}
+
+impl<K: Ord + Clone + Wire, V: Clone + Wire, M: SortedMap<K, Row<V>>> Table<K, V, M> {
+    #[must_use]
+    pub fn new(id: TableId) -> Self {
+        Self {
+            id,
+            rows: M::default(),
+            digest: 0,
+            excess_bytes: 0,
+            scan: None,
+            dropped: Vec::new(),
+            scratch: Vec::new(),
+        }
+    }
+
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.rows.len()
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    pub(crate) fn map(&self) -> &M {
+        &self.rows
+    }
+
     /// Like `insert`, for keys that contain more than is compared: replaces the key too. `bare`
     /// returns an equal key without this content, which a snapshot scan keeps for a new row.
     pub fn replace(&mut self, key: K, value: V, bare: impl FnOnce(&K) -> K) -> Option<(K, V)> {
         let row = self.count_row(&key, value);
-        match self.rows.entry(key.clone()) {
-            Entry::Vacant(place) => {
-                place.insert(row);
-                self.save_old_row(&key, || (bare(&key), None));
-                None
-            }
-            Entry::Occupied(old) => {
-                let (old_key, old) = old.remove_entry();
-                self.rows.insert(key, row);
-                Some(self.uncount_row(old_key, old))
-            }
+        let scanned = self.scan.is_some().then(|| key.clone());
+        if let Some((old_key, old)) = self.rows.replace(key, row) {
+            return Some(self.uncount_row(old_key, old));
         }
+        if let Some(key) = scanned {
+            self.save_old_row(&key, || (bare(&key), None));
+        }
+        None
     }
 
     /// Adds a new row to the digest and to `excess_bytes`.
@@ -175,23 +194,6 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
         subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, &key, &row.value);
         self.save_old_row(&key, || (key.clone(), Some(row.value.clone())));
         (key, row.value)
-    }
-
-    /// Changes the value of `key` in place. Returns the result of `change`, or `None` if the key
-    /// has no row.
-    pub fn change<R>(&mut self, key: &K, change: impl FnOnce(&mut V) -> R) -> Option<R> {
-        if self.scan.is_some() {
-            let old = self.rows.get(key)?.value.clone();
-            self.save_old_row(key, || (key.clone(), Some(old)));
-        }
-        let row = self.rows.get_mut(key)?;
-        subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, key, &row.value);
-        let result = change(&mut row.value);
-        let hash = hash_row(self.id, &mut self.scratch, key, &row.value);
-        self.excess_bytes += excess(self.id, &self.scratch);
-        self.digest = self.digest.wrapping_sub(row.hash).wrapping_add(hash);
-        row.hash = hash;
-        Some(result)
     }
 
     /// Saves the old value of a changed row for the snapshot scan. Does nothing if the scan has
@@ -230,6 +232,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     ) where
         K: Send + 'static,
         V: Send + 'static,
+        M::IntoIter: Send + 'static,
     {
         for rows in self.dropped.drain(..) {
             deferred.push(rows.into_iter().map(move |(key, row)| weight(&key, &row.value)));
@@ -242,10 +245,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
         let Some(mut scan) = self.scan.take() else { return false };
         let SnapshotScan { cursor, saved, frozen } = &mut scan;
         let rows = frozen.as_ref().unwrap_or(&self.rows);
-        let after = cursor.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        // This searches the tree only for the first row. The iterator then moves from row to row,
-        // which is fast.
-        let mut live = rows.range((after, Bound::Unbounded)).peekable();
+        let mut live = rows.iter_after(cursor.as_ref()).peekable();
         let mut skipped = 0;
         let last = loop {
             let is_saved = match (live.peek(), saved.first_key_value()) {
@@ -267,6 +267,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
                 break Some(key.into_owned());
             }
         };
+        drop(live);
         let has_more = last.is_some();
         scan.cursor = last;
         self.scan = Some(scan);
@@ -285,6 +286,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     ) where
         K: Send + 'static,
         V: Send + 'static,
+        M::IntoIter: Send + 'static,
     {
         self.remove_all();
         if let Some(SnapshotScan { saved, frozen, .. }) = self.scan.take() {
@@ -341,7 +343,12 @@ pub trait Rows {
     fn check_row(&mut self, input: &mut Bytes) -> Result<u64, Malformed>;
 }
 
-impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> Rows for Table<K, V> {
+impl<K, V, M> Rows for Table<K, V, M>
+where
+    K: Ord + Clone + Wire + Send + 'static,
+    V: Clone + Wire + Send + 'static,
+    M: SortedMap<K, Row<V>, IntoIter: Send + 'static>,
+{
     fn id(&self) -> TableId {
         self.id
     }
@@ -391,7 +398,7 @@ impl<K: Ord + Clone + Wire + Send + 'static, V: Clone + Wire + Send + 'static> R
         // texts.
         let may_share = core::mem::needs_drop::<(K, V)>() && self.id != TableId::StepEntries;
         let (key, value) = if may_share { take_copied_row(input)? } else { take_row(input)? };
-        self.insert(key, value);
+        self.replace(key, value, K::clone);
         Ok(())
     }
 

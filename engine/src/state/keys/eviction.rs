@@ -8,8 +8,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::database::DatabaseSet;
 
-use super::{Keys, Keyspace, Row};
+use super::{Keys, Row};
 use crate::deliberate_bugs::Bug;
+use crate::hash_trie::Hashed;
 
 /// A key of a random sample, which the leader may evict.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,11 +52,9 @@ impl Keys {
             .iter()
             .filter(|(database, _)| databases.contains(*database) || self.bug.is(Bug::DurableKeysEvicted));
         let mut sources: Vec<_> = spaces
-            .map(|(database, Keyspace { rows, .. })| {
-                (
-                    database,
-                    rows.range(Row::first_with(from)..).chain(rows.range(..Row::first_with(from))).peekable(),
-                )
+            .map(|(database, space)| {
+                let lower = space.rows_from(0).take_while(move |(row, _)| row.hash() < from);
+                (database, space.rows_from(from).chain(lower).peekable())
             })
             .collect();
         core::iter::from_fn(move || {

@@ -13,8 +13,9 @@ use quorate_protocol::wire::{Malformed, Wire};
 use super::expired_count::ExpiredCount;
 use super::job_index::JobIndex;
 use super::row::{ByDeadline, Row};
+use super::row_map::RowMap;
 use crate::deferred_drop::DeferredDrop;
-use crate::state::ordered_table::{Rows, Table};
+use crate::state::ordered_table::{self, Rows, Table};
 use crate::state::table_id::TableId;
 use crate::state::tables::Tables;
 
@@ -35,7 +36,7 @@ impl Wire for Touched {
 pub(super) type Deadlines<'a> = (&'a BTreeSet<ByDeadline>, fn(u64) -> Moment);
 
 pub(super) struct Keyspace {
-    pub rows: Table<Row, Touched>,
+    pub rows: Table<Row, Touched, RowMap<ordered_table::Row<Touched>>>,
     /// The keys with a deadline in wall-clock time (EXPIREAT).
     pub absolute: BTreeSet<ByDeadline>,
     /// The keys with a deadline in shard time (EXPIRE).
@@ -69,6 +70,16 @@ impl Keyspace {
         }
     }
 
+    #[inline]
+    pub(super) fn find(&self, name: &[u8]) -> Option<(&Row, &Touched)> {
+        self.rows.map().find(name).map(|(row, stored)| (row, &stored.value))
+    }
+
+    /// The rows whose hash is at least `hash`, in order.
+    pub(super) fn rows_from(&self, hash: u64) -> impl Iterator<Item = (&Row, &Touched)> {
+        self.rows.map().iter_from(hash).map(|(row, stored)| (row, &stored.value))
+    }
+
     pub(super) fn deadlines(&self) -> [Deadlines<'_>; 2] {
         [(&self.absolute, Moment::Unix), (&self.relative, Moment::Shard)]
     }
@@ -83,7 +94,7 @@ impl Keyspace {
         self.extra_bytes += row.extra_bytes();
         self.hashes += usize::from(row.is_hash());
         self.of_jobs.add(&row);
-        let indexed = row.deadline().map(|deadline| (deadline, row.by_deadline().clone()));
+        let indexed = row.deadline().map(|deadline| (deadline, row.by_deadline()));
         let old = self.rows.replace(row, Touched(Cell::new(touched)), |row| Row::named(row.name()));
         // The old row leaves the index first, because it may have the same place there.
         if let Some((old, _)) = &old {
@@ -112,8 +123,9 @@ impl Keyspace {
         self.of_jobs.remove(row);
         if let Some(deadline) = row.deadline() {
             let (rows, expired) = self.deadlines_like(deadline);
-            expired.note_removed(row.by_deadline());
-            let existed = rows.remove(row.by_deadline());
+            let row = row.by_deadline();
+            expired.note_removed(&row);
+            let existed = rows.remove(&row);
             assert!(existed, "every deadline is indexed");
         }
     }

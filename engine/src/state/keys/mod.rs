@@ -28,6 +28,7 @@ mod keyspace;
 mod level_2_estimates;
 mod read;
 mod row;
+mod row_map;
 mod scan;
 mod undo;
 mod value;
@@ -347,7 +348,7 @@ impl Keys {
 
     fn find(&self, key: &[u8]) -> Option<(&Row, &Touched)> {
         let (database, name) = self.split(key);
-        Row::find(&self.spaces[database].rows, name)
+        self.spaces[database].find(name)
     }
 
     /// The row of a key, even if the key has expired.
@@ -458,7 +459,7 @@ impl Keys {
 impl Part for Keys {
     fn list_items(&self, items: &mut Vec<Listed>) {
         for (database, space) in self.spaces.iter() {
-            for (row, _) in space.rows.iter() {
+            for (row, _) in space.rows_from(0) {
                 let (key, deadline) =
                     (self.key_of(database, row.name()), row.deadline().map(|at| self.shard_time(at)));
                 let value = row.to_value();

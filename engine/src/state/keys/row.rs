@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::value::Value;
 use crate::compact_bytes::{INLINE_VALUE_MAX, compact_loaded_value};
 use crate::hash::{Hash, Tree};
-use crate::state::ordered_table::Table;
+use crate::hash_trie::Hashed;
 use crate::state::table_id::TableId;
 
 /// A name and a value up to this total length are joined on the stack.
@@ -74,26 +74,20 @@ struct Header {
     large_value: Option<Box<Value>>,
 }
 
-/// A row without its hash, sorted by deadline and name. This order decides which keys a log entry
-/// removes if it cannot remove all expired ones, so all releases must keep it.
 #[derive(Debug, Clone)]
-pub(super) struct ByDeadline(ThinArc<Header, u8>);
+struct Data(ThinArc<Header, u8>);
 
-impl ByDeadline {
-    pub(super) fn name(&self) -> &[u8] {
+impl Data {
+    fn name(&self) -> &[u8] {
         &self.0.slice[..self.header().name_len as usize]
     }
 
-    pub(super) fn value(&self) -> &[u8] {
+    fn value(&self) -> &[u8] {
         self.header().large_value.as_deref().map_or(&self.0.slice[self.name().len()..], |value| &value.bytes)
     }
 
-    pub(super) fn value_len(&self) -> usize {
+    fn value_len(&self) -> usize {
         self.header().large_value.as_deref().map_or(self.0.slice.len() - self.name().len(), Value::len)
-    }
-
-    pub(super) fn deadline_ms(&self) -> u64 {
-        self.header().deadline_ms
     }
 
     fn header(&self) -> &Header {
@@ -101,12 +95,40 @@ impl ByDeadline {
     }
 }
 
+/// A row, sorted by deadline and name. This order decides which keys a log entry removes if it
+/// cannot remove all expired ones, so all releases must keep it.
+#[derive(Debug, Clone)]
+pub(super) struct ByDeadline {
+    /// With this copy in the index, a search reads only rows with the same deadline.
+    deadline_ms: u64,
+    data: Data,
+}
+
+impl ByDeadline {
+    pub(super) fn name(&self) -> &[u8] {
+        self.data.name()
+    }
+
+    pub(super) fn value_len(&self) -> usize {
+        self.data.value_len()
+    }
+
+    pub(super) fn deadline_ms(&self) -> u64 {
+        self.deadline_ms
+    }
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct Row {
     /// With the hash in the table, a search reads only the row that it finds.
     hash: u64,
-    /// `None` in the bound of a search (`first_with`), which therefore needs no allocation.
-    data: Option<ByDeadline>,
+    data: Data,
+}
+
+impl Hashed for Row {
+    fn hash(&self) -> u64 {
+        self.hash
+    }
 }
 
 fn length(len: usize) -> u32 {
@@ -153,7 +175,7 @@ impl Row {
 
     #[inline]
     pub(super) fn job_tie(&self) -> Option<JobTie> {
-        let row = self.by_deadline();
+        let row = &self.data;
         row.header().large_value.as_ref()?;
         let tie = Some(&row.0.slice[row.name().len()..]).filter(|tie| !tie.is_empty())?;
         JobTie::from_wire(Bytes::copy_from_slice(tie)).ok()
@@ -181,7 +203,7 @@ impl Row {
             name_len: length(name.len()),
             large_value,
         };
-        Self { hash: xxh3_64(name), data: Some(ByDeadline(ThinArc::from_header_and_slice(header, bytes))) }
+        Self { hash: xxh3_64(name), data: Data(ThinArc::from_header_and_slice(header, bytes)) }
     }
 
     /// Returns a row without a value, which is equal to all rows with this name.
@@ -189,41 +211,35 @@ impl Row {
         Self::from_parts(name, name, false, None, 0, None)
     }
 
-    /// Returns a bound that is sorted before all keys with this hash. It can only be compared.
-    pub(super) fn first_with(hash: u64) -> Self {
-        Self { hash, data: None }
+    #[cfg(test)]
+    pub(super) fn with_hash(self, hash: u64) -> Self {
+        Self { hash, ..self }
     }
 
-    /// Searches for the row with this name.
-    pub(super) fn find<'a, V: Clone + Wire>(
-        rows: &'a Table<Self, V>,
-        name: &[u8],
-    ) -> Option<(&'a Self, &'a V)> {
-        let hash = xxh3_64(name);
-        let mut candidates = rows.range(Self::first_with(hash)..).take_while(|(row, _)| row.hash == hash);
-        candidates.find(|(row, _)| row.name() == name)
-    }
-
-    pub(super) fn hash(&self) -> u64 {
-        self.hash
+    /// Brings a short row into the processor's cache. Nothing depends on what this reads, so the
+    /// processor waits for the rows of several calls at once.
+    #[inline]
+    pub(super) fn prefetch(&self) {
+        let bytes = &self.data.0.slice;
+        core::hint::black_box((bytes.get(bytes.len() / 2).copied(), bytes.last().copied()));
     }
 
     pub(super) fn name(&self) -> &[u8] {
-        self.by_deadline().name()
+        self.data.name()
     }
 
     /// The value of a string. For a hash, use `to_hash`.
     pub(super) fn value(&self) -> &[u8] {
-        self.by_deadline().value()
+        self.data.value()
     }
 
     /// The length of `to_value`.
     pub(super) fn value_len(&self) -> usize {
-        self.by_deadline().value_len()
+        self.data.value_len()
     }
 
     fn tree(&self) -> Option<&Arc<Tree>> {
-        self.by_deadline().header().large_value.as_ref()?.tree()
+        self.data.header().large_value.as_ref()?.tree()
     }
 
     /// `None` for a string.
@@ -233,7 +249,7 @@ impl Row {
 
     /// Returns a copy of a short value, and shares a large one. A hash has its flat form.
     pub(super) fn to_value(&self) -> Bytes {
-        match self.by_deadline().header().large_value.as_deref() {
+        match self.data.header().large_value.as_deref() {
             None => Bytes::copy_from_slice(self.value()),
             Some(large) => large.tree().map_or_else(|| large.bytes.clone(), |tree| tree.to_flat()),
         }
@@ -241,7 +257,7 @@ impl Row {
 
     /// Like `to_value`, for another row.
     pub(super) fn to_stored(&self) -> Value {
-        let large = self.by_deadline().header().large_value.as_deref();
+        let large = self.data.header().large_value.as_deref();
         large.map_or_else(
             || Value { is_hash: self.is_hash(), ..Bytes::copy_from_slice(self.value()).into() },
             Value::clone,
@@ -249,7 +265,7 @@ impl Row {
     }
 
     pub(super) fn is_hash(&self) -> bool {
-        self.by_deadline().header().is_hash
+        self.data.header().is_hash
     }
 
     /// The memory that the key uses.
@@ -259,14 +275,14 @@ impl Row {
 
     /// An estimate of the memory beyond `cost` that a long value or the tree of a hash needs.
     pub(super) fn extra_bytes(&self) -> u64 {
-        let Some(value) = self.by_deadline().header().large_value.as_deref() else { return 0 };
+        let Some(value) = self.data.header().large_value.as_deref() else { return 0 };
         let tree_bytes = value.tree().map_or(0, |tree| TREE_FIELD_BYTES * tree.count() + value.len() / 6);
         (LARGE_VALUE_BYTES + tree_bytes) as u64
     }
 
     /// See `Value::checksum`.
     pub(super) fn checksum(&self) -> Option<u64> {
-        self.by_deadline().header().large_value.as_ref()?.checksum()
+        self.data.header().large_value.as_ref()?.checksum()
     }
 
     fn put_with(&self, value: &[u8], out: &mut Vec<u8>) {
@@ -283,12 +299,12 @@ impl Row {
 
     /// The log position of the last write, as a number (`LogPos::serial`).
     pub(super) fn version(&self) -> u64 {
-        self.by_deadline().header().version
+        self.data.header().version
     }
 
     /// The time after which the key expires; `None` if it never expires.
     pub(super) fn deadline(&self) -> Option<Moment> {
-        let header = self.by_deadline().header();
+        let header = self.data.header();
         match header.deadline_kind {
             DeadlineKind::None => None,
             DeadlineKind::Unix => Some(Moment::Unix(header.deadline_ms)),
@@ -296,8 +312,8 @@ impl Row {
         }
     }
 
-    pub(super) fn by_deadline(&self) -> &ByDeadline {
-        self.data.as_ref().expect("a bound is only compared")
+    pub(super) fn by_deadline(&self) -> ByDeadline {
+        ByDeadline { deadline_ms: self.data.header().deadline_ms, data: self.data.clone() }
     }
 }
 
@@ -380,10 +396,7 @@ macro_rules! sorted_by {
     };
 }
 
-sorted_by!(Row, |a: &Row, b: &Row| {
-    let by_name = || a.data.as_ref().map(ByDeadline::name).cmp(&b.data.as_ref().map(ByDeadline::name));
-    a.hash.cmp(&b.hash).then_with(by_name)
-});
+sorted_by!(Row, |a: &Row, b: &Row| a.hash.cmp(&b.hash).then_with(|| a.name().cmp(b.name())));
 sorted_by!(ByDeadline, |a: &ByDeadline, b: &ByDeadline| {
     a.deadline_ms().cmp(&b.deadline_ms()).then_with(|| a.name().cmp(b.name()))
 });
@@ -391,7 +404,7 @@ sorted_by!(ByDeadline, |a: &ByDeadline, b: &ByDeadline| {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state::ordered_table::Rows;
+    use crate::state::ordered_table::{Rows, Table};
 
     #[test]
     fn a_row_is_encoded_as_its_name_value_version_and_deadline() {
@@ -416,17 +429,6 @@ mod tests {
         let rows =
             keys.map(|(name, ms)| Row::new(name.as_bytes(), Value::default(), 1, Some(Moment::Shard(ms))));
         assert!(rows.is_sorted_by(|a, b| a.by_deadline() < b.by_deadline()));
-    }
-
-    #[test]
-    fn names_with_the_same_hash_are_different_rows() {
-        let hash = xxh3_64(b"b");
-        let rows = ["", "a", "b", "c"].map(|name| Row { hash, ..Row::named(name.as_bytes()) });
-        assert!(Row::first_with(hash) < rows[0] && rows[3] < Row::first_with(hash + 1));
-        let mut table = Table::with_rows(TableId::Keys, rows.into_iter().zip(0u64..));
-        assert_eq!(Row::find(&table, b"b").map(|(_, value)| *value), Some(2));
-        assert_eq!(table.remove(&Row::named(b"b")), Some(2));
-        assert_eq!((Row::find(&table, b"b"), table.len()), (None, 3));
     }
 
     #[test]

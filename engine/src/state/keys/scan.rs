@@ -20,7 +20,8 @@ use quorate_protocol::op::{Cursor, KeyType, Scan, ScanScope};
 use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::reply::{Code, Reply};
 
-use super::{Keys, Row};
+use super::Keys;
+use crate::hash_trie::Hashed;
 
 impl Keys {
     /// Answers SCAN. The reply contains the cursor for the next call. After the last key of this
@@ -48,7 +49,7 @@ impl Keys {
     /// Returns the names of a page, and the next cursor if this shard has further keys.
     fn page(&self, op: &Scan, from: Cursor, time: u64, level: FeatureLevel) -> (Reply, Option<u64>) {
         let ScanScope { database, only } = op.scope.unwrap_or_default();
-        let rows = self.spaces[database].rows.range(Row::first_with(from.hash)..).take_while(|_| !op.none);
+        let rows = self.spaces[database].rows_from(from.hash).take_while(|_| !op.none);
         let (mut names, mut work, mut last, mut next) = (Vec::new(), MATCH_WORK, None, None);
         // Short names do not count, so that their pages are the same at all feature levels.
         let mut long_name_bytes = 0;

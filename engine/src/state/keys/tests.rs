@@ -15,6 +15,7 @@ use quorate_protocol::op::{
 use quorate_protocol::wire::Added;
 
 use super::*;
+use crate::hash_trie::Hashed;
 
 struct Script {
     store: Keys,
@@ -206,10 +207,10 @@ fn random_commands_agree_with_a_simple_map() {
         assert_eq!(s.store.next_deadline(), map.values().filter_map(|(_, d)| *d).min().map(over_at));
     }
     let space = &s.store.spaces[Database::FIRST];
-    let rows = space.rows.iter().map(|(row, _)| row).filter(|row| row.deadline().is_some());
-    let deadlines = rows.map(|row| row.by_deadline().clone()).collect();
+    let rows = space.rows_from(0).map(|(row, _)| row).filter(|row| row.deadline().is_some());
+    let deadlines = rows.map(Row::by_deadline).collect();
     assert_eq!((space.absolute.len(), &space.relative), (0, &deadlines), "the index matches the rows");
-    assert_eq!(s.store.bytes(), space.rows.iter().map(|(row, _)| row.cost()).sum::<u64>());
+    assert_eq!(s.store.bytes(), space.rows_from(0).map(|(row, _)| row.cost()).sum::<u64>());
 }
 
 fn text(value: &str) -> Reply {
@@ -391,7 +392,7 @@ fn a_scan_returns_every_key_that_exists_throughout() {
     assert!(shown.values().all(|&times| times == 1));
     let old = Scan { cursor: 1 << 56, count: 10, ..Scan::of_keys(bytes("*")) };
     let Reply::Array(page) = s.store.scan(&old, 0, FeatureLevel::FIRST) else { panic!() };
-    let next = s.store.spaces[Database::FIRST].rows.iter().nth(10).unwrap().0.hash() >> 8;
+    let next = s.store.spaces[Database::FIRST].rows_from(0).nth(10).unwrap().0.hash() >> 8;
     assert_eq!(page[0], text(&((1 << 56) | next).to_string()));
     let Reply::Array(names) = s.apply(Op::KeysAtOnce(bytes("stays:4?"))) else { panic!() };
     assert_eq!(names.len(), 10);

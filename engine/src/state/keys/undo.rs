@@ -10,6 +10,7 @@ use quorate_protocol::database::Database;
 
 use super::keyspace::Keyspaces;
 use super::row::Row;
+use crate::hash_trie::Hashed;
 
 /// The vectors keep their memory from one transaction to the next.
 #[derive(Default)]
@@ -52,7 +53,7 @@ impl UndoLog {
     pub(super) fn undo(&mut self, spaces: &mut Keyspaces, time: u64) {
         let Self { versions, written, removed } = core::mem::take(self);
         for (database, hash) in written {
-            let rows = spaces[database].rows.range(Row::first_with(hash)..).map(|(row, _)| row);
+            let rows = spaces[database].rows_from(hash).map(|(row, _)| row);
             let new = rows
                 .take_while(|row| row.hash() == hash)
                 .find(|row| versions.contains(&row.version()))

@@ -1,0 +1,51 @@
+//! What a `Table` needs of the structure that holds its rows.
+
+use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
+use core::ops::Bound;
+
+#[expect(clippy::len_without_is_empty, reason = "only `Table` calls it")]
+pub trait SortedMap<K, V>: Default + IntoIterator<Item = (K, V)> {
+    fn len(&self) -> usize;
+
+    /// Inserts an entry. Returns the one that it replaces, with its stored key.
+    fn replace(&mut self, key: K, value: V) -> Option<(K, V)>;
+
+    fn remove_entry(&mut self, key: &K) -> Option<(K, V)>;
+
+    /// Returns the entries after `cursor` in order, or all without one.
+    fn iter_after<'a>(&'a self, cursor: Option<&'a K>) -> impl Iterator<Item = (&'a K, &'a V)>
+    where
+        V: 'a;
+}
+
+impl<K: Ord + Clone, V> SortedMap<K, V> for BTreeMap<K, V> {
+    fn len(&self) -> usize {
+        self.len()
+    }
+
+    fn replace(&mut self, key: K, value: V) -> Option<(K, V)> {
+        match self.entry(key.clone()) {
+            Entry::Vacant(place) => {
+                place.insert(value);
+                None
+            }
+            Entry::Occupied(old) => {
+                let old = old.remove_entry();
+                self.insert(key, value);
+                Some(old)
+            }
+        }
+    }
+
+    fn remove_entry(&mut self, key: &K) -> Option<(K, V)> {
+        self.remove_entry(key)
+    }
+
+    fn iter_after<'a>(&'a self, cursor: Option<&'a K>) -> impl Iterator<Item = (&'a K, &'a V)>
+    where
+        V: 'a,
+    {
+        self.range((cursor.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+    }
+}
