@@ -125,6 +125,16 @@ bugs! {
     MissedLogDropped,
     /// The log for an absent replica grows without a limit.
     MissedLogUnlimited,
+    /// Snapshots are always written at full speed.
+    UpkeepUnpaced,
+    /// All replicas begin a snapshot at the same size of the log.
+    SnapshotsBeginTogether,
+    /// The pace of a snapshot does not rise with the load.
+    PaceIgnoresLog,
+    /// A snapshot keeps its pace when the memory or the disk gets short.
+    PaceIgnoresRoom,
+    /// A snapshot keeps its pace when a client or a follower waits.
+    PaceIgnoresWaiters,
     /// Events give way only for the disks of a majority.
     HistoryFillsMinority,
     /// Events go for a full disk that they have not filled.

@@ -14,6 +14,7 @@ use super::local_shards::{LocalShards, incarnation_of};
 use super::resources::postponement_warning;
 use crate::effect::{Effect, Effects};
 use crate::shard::{PIECE, Shard, snapshot_gone};
+use crate::upkeep_pace::UpkeepPace;
 
 /// In one turn, all shards together load about this much of the snapshots that they fetch.
 const LOAD_BUDGET_BYTES: usize = 512 << 10;
@@ -22,8 +23,6 @@ const LOAD_BUDGET_BYTES: usize = 512 << 10;
 pub(super) struct BackgroundWork {
     /// What this turn may still load.
     load_budget_bytes: usize,
-    /// A turn writes at most one slice of a snapshot or a message file.
-    may_write_slice: bool,
     last_number: u64,
     /// The unfinished `Effect::Background`: each with its number, shard and incarnation.
     in_flight: VecDeque<(u64, ShardId, u32)>,
@@ -32,7 +31,6 @@ pub(super) struct BackgroundWork {
 impl BackgroundWork {
     pub(super) fn begin_turn(&mut self) {
         self.load_budget_bytes = LOAD_BUDGET_BYTES;
-        self.may_write_slice = true;
     }
 
     /// Continues to write, load and verify files. Returns true if a shard has written the last
@@ -43,6 +41,7 @@ impl BackgroundWork {
         shards: &mut LocalShards,
         disk: &DiskSpace,
         memory: NodeMemory,
+        pace: &mut UpkeepPace,
         fx: &mut Effects,
     ) -> bool {
         let active = shards.active();
@@ -55,14 +54,14 @@ impl BackgroundWork {
             fx.extend(shard.take_wanted_maps().into_iter().map(Effect::Map));
             fx.extend(shard.new_cold_file().map(Effect::BypassCache));
             let has_space = disk.has_space_for(shard.message_bytes() as u64);
-            has_finished_file |= shard.write_messages(has_space, &mut self.may_write_slice);
+            has_finished_file |= shard.write_messages(has_space, pace);
             fx.extend(shard.take_page_loads().into_iter().map(Effect::LoadPages));
             if shard.fetches() {
                 shard.set_fetch_window(now, window_bytes(memory, fetch_position, fetching as u64));
                 fetch_position += 1;
             }
             shard.load_rows(now, &mut self.load_budget_bytes);
-            while let Some(ios) = shard.background(&mut self.may_write_slice) {
+            while let Some(ios) = shard.background(pace) {
                 self.last_number += 1;
                 self.in_flight.push_back((self.last_number, id, incarnation_of(shard)));
                 fx.push(Effect::Background { number: self.last_number, ios });

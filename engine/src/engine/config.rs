@@ -33,8 +33,8 @@ pub struct Config {
     pub seed: u64,
     /// The address to which clients connect. This node reports it to the others.
     pub client_address: String,
-    /// A shard writes a new snapshot when the journal has grown by this many bytes, plus half the
-    /// size of all snapshots, since the shard's oldest log entry was written.
+    /// A shard writes a new snapshot when the journal has grown by this many bytes, plus a part of
+    /// the size of all snapshots, since the shard's oldest log entry was written.
     pub log_floor: u64,
     /// Each shard keeps about this many bytes of applied log entries in memory for followers that
     /// lack them. Older entries are read from the journal.

@@ -115,9 +115,14 @@ impl DiskSpace {
         self.journal.kept_bytes
     }
 
+    /// The log that this node needs for a start, without the open segment.
+    pub(super) fn own_log_bytes(&self) -> u64 {
+        self.journal.bytes - self.journal.kept_bytes
+    }
+
     /// `log_max_bytes` is the size of the log at which a snapshot is due.
     pub(super) fn growth_until_snapshot(&self, log_max_bytes: u64) -> u64 {
-        growth_until_snapshot(self.journal.bytes - self.journal.kept_bytes, log_max_bytes, self.reserve_bytes)
+        growth_until_snapshot(self.own_log_bytes(), log_max_bytes, self.reserve_bytes)
     }
 
     /// `data_bytes` is the disk space of the state of all replicas.

@@ -119,6 +119,10 @@ impl LocalShards {
         self.in_background.extend(ids);
     }
 
+    pub(super) fn has_background_work(&self) -> bool {
+        !self.in_background.is_empty()
+    }
+
     pub(super) fn wake_at(&mut self, id: ShardId, at_us: u64) {
         let (first_us, ids) = self.alarm.get_or_insert((at_us, ShardSet::default()));
         *first_us = at_us.min(*first_us);

@@ -34,7 +34,7 @@ use super::local_shards::{LocalShards, nodes_of};
 use super::peer_reports::PeerReports;
 use super::reported_memory::{ReportedMemory, after_growth, expected_bytes, is_capacity_alone, with_use};
 use super::shared_settings::MemberSettings;
-use super::snapshot_scheduler::log_max_bytes;
+use super::upkeep_rules::log_max_bytes;
 use crate::consensus::SNAPSHOT;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, Side};

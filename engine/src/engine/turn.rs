@@ -31,6 +31,7 @@ impl Engine {
     pub(super) fn end_turn(&mut self, now: u64, fx: &mut Effects) {
         self.shards.begin_turn(now);
         self.background.begin_turn();
+        self.snapshot_scheduler.begin_turn(now, &self.shards);
         self.live.begin_turn();
         self.router.begin_turn();
         self.read_budget.begin_turn();
@@ -211,8 +212,9 @@ impl Engine {
         let disk = self.resources.disk();
         self.snapshot_commands.accept(now, shards, router, fx);
         self.snapshot_commands.answer(now, shards, disk, &self.writes, router, self.bug);
-        self.snapshot_scheduler.run(now, shards, disk, &self.snapshot_commands);
-        if self.background.run(now, shards, disk, self.resources.memory(), fx) {
+        let memory = self.resources.memory();
+        self.snapshot_scheduler.run(now, shards, disk, memory, &self.snapshot_commands);
+        if self.background.run(now, shards, disk, memory, self.snapshot_scheduler.pace(), fx) {
             self.snapshot_scheduler.request_check();
         }
     }

@@ -36,6 +36,7 @@ use crate::journal::{File, FilePart, Io};
 use crate::page_load::Purpose;
 use crate::state::State;
 use crate::state::queues::{FileNumber, MappedChunk};
+use crate::upkeep_pace::UpkeepPace;
 
 /// When a message file is this many times as long as `Config::message_memory`, the next messages go
 /// to a new file. The same length limits the wasted space: if the deleted messages in all files
@@ -309,16 +310,15 @@ impl MessageFiles {
         self.is_idle() && unused > self.file_limit()
     }
 
-    /// Continues the work on message files. `may_slice` is `true` while this turn may still write
-    /// to a file. If the function writes, it sets `may_slice` to `false`. Returns true if it has
-    /// completed a file, for which a snapshot may have waited.
+    /// Continues the work on message files. Returns true if it has completed a file, for which a
+    /// snapshot may have waited.
     pub(super) fn work(
         &mut self,
         state: &mut State,
         queue: &mut FileQueue,
         output: &mut PendingOutput,
         may_begin: bool,
-        may_slice: &mut bool,
+        pace: &mut UpkeepPace,
     ) -> bool {
         self.check_next_chunk();
         match self.work {
@@ -326,12 +326,12 @@ impl MessageFiles {
                 // The file of a fetched or restored snapshot can be far larger than the memory.
                 if state.queues.store().memory_bytes() > self.memory_max_bytes {
                     self.begin_file();
-                } else if !self.is_loading {
-                    self.reclaim(state, output);
+                } else if !self.is_loading && pace.has_credit() {
+                    self.reclaim(state, output, pace);
                 }
             }
-            Work::Writing(number) if take(may_slice) => {
-                self.write_chunk(state, queue, number);
+            Work::Writing(number) if pace.take_slice().is_some() => {
+                self.write_chunk(state, queue, number, pace);
                 let is_full = self.lengths[&number] >= self.file_limit();
                 if is_full || state.queues.store().memory_bytes() == 0 {
                     self.end_file(queue);
@@ -344,7 +344,7 @@ impl MessageFiles {
     }
 
     /// Moves a chunk of a file that is mostly unused back to memory, or has it loaded first.
-    fn reclaim(&mut self, state: &mut State, output: &mut PendingOutput) {
+    fn reclaim(&mut self, state: &mut State, output: &mut PendingOutput, pace: &mut UpkeepPace) {
         let store = state.queues.store_mut();
         let Some(chunk) = store.next_reclaimed(self.file_limit()) else { return };
         let ids = store.ids_in_chunk(chunk);
@@ -352,7 +352,9 @@ impl MessageFiles {
         if self.is_loading {
             output.load_pages(Purpose::Reclaim, store.slices_of(ids));
         } else {
+            let before = store.memory_bytes();
             store.reclaim(chunk);
+            pace.spend(store.memory_bytes().saturating_sub(before));
         }
     }
 
@@ -360,9 +362,16 @@ impl MessageFiles {
         self.is_loading = false;
     }
 
-    fn write_chunk(&mut self, state: &mut State, queue: &mut FileQueue, number: FileNumber) {
+    fn write_chunk(
+        &mut self,
+        state: &mut State,
+        queue: &mut FileQueue,
+        number: FileNumber,
+        pace: &mut UpkeepPace,
+    ) {
         let offset = self.lengths[&number];
         let Some(bytes) = state.queues.store_mut().move_to_chunk(self.shard, number, offset) else { return };
+        pace.spend(bytes.len());
         self.add_length(number, bytes.len());
         queue.push(Io::Write { file: File::Messages(self.shard, number), offset, bytes });
     }

@@ -21,6 +21,7 @@ mod footprint;
 mod history_room;
 mod leader;
 mod load;
+mod log_size;
 mod message_files;
 mod metrics;
 mod newest_snapshot;
@@ -65,6 +66,7 @@ pub(crate) use leader::ReachedNodes;
 use leader::{Context, Leader};
 pub(crate) use load::{LoadError, LoadedReplica};
 use load::{check_entry, copy_newest, load_snapshot};
+pub(crate) use log_size::LogSize;
 use message_files::MessageFiles;
 use metrics::ShardCounters;
 use newest_snapshot::NewestSnapshot;
@@ -170,7 +172,11 @@ impl Shard {
             this.applied = AppliedState::of_snapshot(&header, state, config.bug);
         }
         this.replayed = last_entry.unwrap_or(index);
-        this.newest.replace(snapshot.len() as u64, this.applied.time_ms, last_entry.map(|_| 0));
+        this.newest.replace(
+            snapshot.len() as u64,
+            this.applied.time_ms,
+            last_entry.map(|_| LogSize::default()),
+        );
         this.message_files.found(&messages, &this.applied.state);
         this.footprint.measure(&mut this.applied, &this.message_files);
         Ok(this)

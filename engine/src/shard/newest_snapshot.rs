@@ -6,6 +6,7 @@
 use alloc::collections::BTreeMap;
 use quorate_protocol::id::{Index, NodeId, Term};
 
+use super::log_size::LogSize;
 use crate::consensus::Consensus;
 use crate::shard_time::TICK;
 
@@ -35,7 +36,7 @@ pub(super) struct NewestSnapshot {
     time_ms: u64,
     /// The node's counter of written log bytes when the first entry after the snapshot was written.
     /// The older this entry, the sooner a new snapshot is due.
-    oldest_entry: Option<u64>,
+    oldest_entry: Option<LogSize>,
     /// True if another node could not load the snapshot. The leader then replaces it.
     is_rejected: bool,
     /// The nodes that fetch a snapshot from here, with the time of their last request for a piece.
@@ -46,7 +47,7 @@ pub(super) struct NewestSnapshot {
 }
 
 impl NewestSnapshot {
-    pub(super) fn replace(&mut self, file_bytes: u64, time_ms: u64, oldest_entry: Option<u64>) {
+    pub(super) fn replace(&mut self, file_bytes: u64, time_ms: u64, oldest_entry: Option<LogSize>) {
         self.replaced_bytes += core::mem::replace(&mut self.file_bytes, file_bytes);
         self.time_ms = time_ms;
         self.oldest_entry = oldest_entry;
@@ -69,11 +70,11 @@ impl NewestSnapshot {
         })
     }
 
-    pub(super) fn oldest_entry(&self) -> Option<u64> {
+    pub(super) fn oldest_entry(&self) -> Option<LogSize> {
         self.oldest_entry
     }
 
-    pub(super) fn note_entries(&mut self, log_counter: u64) {
+    pub(super) fn note_entries(&mut self, log_counter: LogSize) {
         self.oldest_entry.get_or_insert(log_counter);
     }
 

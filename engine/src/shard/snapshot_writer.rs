@@ -3,12 +3,14 @@
 use alloc::vec::Vec;
 
 use super::file_queue::{FileQueue, Synced};
+use super::log_size::LogSize;
 use super::shortage::Shortage;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{File, Io};
 use crate::shard_time::TICK;
 use crate::snapshot::{Header, Writer};
 use crate::state::State;
+use crate::upkeep_pace::UpkeepPace;
 
 /// After a snapshot was given up, the next attempt waits this long.
 pub(super) const POSTPONEMENT_US: u64 = 500 * TICK;
@@ -17,7 +19,7 @@ pub(super) struct OwnSnapshot {
     pub writer: Writer,
     /// The node's counter of written log bytes when the snapshot began. Entries that were written
     /// since then are not part of it.
-    pub log_counter: u64,
+    pub log_counter: LogSize,
     is_syncing: bool,
 }
 
@@ -38,7 +40,7 @@ pub(super) struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn begin(&mut self, header: Header, state: &mut State, log_counter: u64) {
+    pub(super) fn begin(&mut self, header: Header, state: &mut State, log_counter: LogSize) {
         self.defect = None;
         self.writing =
             Some(OwnSnapshot { writer: Writer::new(header, state), log_counter, is_syncing: false });
@@ -52,18 +54,25 @@ impl SnapshotWriter {
         self.writing.as_ref().map_or(0, |writing| writing.writer.len())
     }
 
-    /// Queues the next slice, or the sync after the last one. Returns false if there is neither.
-    pub(super) fn write_slice(&mut self, state: &mut State, queue: &mut FileQueue, bug: ActiveBug) -> bool {
-        let Some(writing) = self.writing.as_mut().filter(|writing| !writing.is_syncing) else { return false };
+    /// Queues the next slice, or the sync after the last one, if the pace allows that.
+    pub(super) fn write_slice(
+        &mut self,
+        state: &mut State,
+        queue: &mut FileQueue,
+        pace: &mut UpkeepPace,
+        bug: ActiveBug,
+    ) {
+        let Some(writing) = self.writing.as_mut().filter(|writing| !writing.is_syncing) else { return };
+        let Some(slice_bytes) = pace.take_slice() else { return };
         let file = writing.file();
-        if let Some((offset, bytes)) = writing.writer.slice(state) {
+        if let Some((offset, bytes)) = writing.writer.slice_of(slice_bytes, state) {
+            pace.spend(bytes.len());
             queue.push(Io::Write { file, offset, bytes });
         } else {
             writing.is_syncing = true;
             let sync = (!bug.is(Bug::SnapshotUnsynced)).then_some(Io::Sync { file });
             queue.push_sync(Synced::WrittenSnapshot, Vec::from_iter(sync));
         }
-        true
     }
 
     /// Called when the file is synced.

@@ -18,6 +18,7 @@ use quorate_protocol::peer::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 
 use super::Shard;
 use super::file_queue::Synced;
+use super::log_size::LogSize;
 use super::newest_snapshot::SnapshotReport;
 use super::shortage::Shortage;
 use super::snapshot_writer::OwnSnapshot;
@@ -26,6 +27,7 @@ use crate::deliberate_bugs::Bug;
 use crate::journal::{File, FilePart, Io};
 use crate::snapshot::Header;
 use crate::state::queues::FileNumber;
+use crate::upkeep_pace::UpkeepPace;
 
 /// The newest snapshot.
 impl Shard {
@@ -56,12 +58,12 @@ impl Shard {
     /// Returns the value that the node's counter of written log bytes had when the first entry
     /// after the newest snapshot was written.
     #[must_use]
-    pub(crate) fn oldest_entry(&self) -> Option<u64> {
+    pub(crate) fn oldest_entry(&self) -> Option<LogSize> {
         self.newest.oldest_entry()
     }
 
     /// Notes that entries of this shard are being written.
-    pub(crate) fn note_written(&mut self, log_counter: u64) {
+    pub(crate) fn note_written(&mut self, log_counter: LogSize) {
         self.newest.note_entries(log_counter);
     }
 
@@ -159,8 +161,29 @@ impl Shard {
     /// present one.
     #[must_use]
     pub(crate) fn wants_snapshot(&self) -> bool {
-        let wants = self.consensus.wants_snapshot() || self.newest.is_rejected();
-        self.consensus.leads() && wants && self.may_begin_snapshot()
+        self.is_snapshot_unusable() && self.may_begin_snapshot()
+    }
+
+    fn is_snapshot_unusable(&self) -> bool {
+        self.consensus.leads() && (self.consensus.wants_snapshot() || self.newest.is_rejected())
+    }
+
+    /// Returns true if a replica or a client waits for the files that this node writes. Who copies
+    /// the newest snapshot must begin again when the next one is complete.
+    #[must_use]
+    pub(crate) fn is_upkeep_awaited(&self, now: u64) -> bool {
+        self.is_snapshot_unusable()
+            || self.newest.is_fetched()
+            || self.newest.is_copied(now)
+            || self.resources.needs_snapshot_for_room
+            || self.awaits_snapshot()
+            || !self.reports_outcomes()
+    }
+
+    /// The position of this replica among those of its shard.
+    #[must_use]
+    pub(crate) fn position(&self) -> usize {
+        self.consensus.conf().voters.iter().filter(|voter| voter.node < self.consensus.me().node).count()
     }
 
     /// Returns true if a snapshot would have freed more than `bytes` at each call for `delay_us`.
@@ -168,7 +191,7 @@ impl Shard {
         self.footprint.has_shrunk(now, bytes, delay_us)
     }
 
-    pub(crate) fn begin_snapshot(&mut self, log_counter: u64) {
+    pub(crate) fn begin_snapshot(&mut self, log_counter: LogSize) {
         let (at, conf) = ((self.applied.index, self.applied.term), self.consensus.conf().clone());
         let header = Header::new(self.config.shard, at, self.applied.time_ms, conf);
         self.writer.begin(header, &mut self.applied.state, log_counter);
@@ -302,6 +325,12 @@ impl Shard {
         self.message_files.has_work(&self.applied.state)
     }
 
+    /// Returns true if messages do not leave the memory in time, for example behind a snapshot.
+    #[must_use]
+    pub(crate) fn has_overdue_messages(&self) -> bool {
+        self.message_bytes() / 5 > self.config.message_memory / 4
+    }
+
     /// Lets the replay of the log wait for the file to which its messages move, if it is far ahead.
     /// No commit slows a replay down, so it would bring the whole log into memory.
     pub(super) fn pauses_replay_for_file(&mut self) -> bool {
@@ -328,10 +357,10 @@ impl Shard {
         self.message_files.has_large_unused_files(&self.applied.state)
     }
 
-    pub(crate) fn write_messages(&mut self, has_space: bool, may_slice: &mut bool) -> bool {
+    pub(crate) fn write_messages(&mut self, has_space: bool, pace: &mut UpkeepPace) -> bool {
         let may_begin = has_space && !self.fetcher.is_fetching();
         let Self { message_files, applied, file_queue, output, .. } = self;
-        message_files.work(&mut applied.state, file_queue, output, may_begin, may_slice)
+        message_files.work(&mut applied.state, file_queue, output, may_begin, pace)
     }
 
     pub(crate) fn moves_messages_before_snapshot(&mut self, has_space: bool) -> bool {
@@ -360,14 +389,10 @@ impl Shard {
 
 /// The exchange with the server.
 impl Shard {
-    /// Returns the next batch of file operations, unless too many are in progress. `may_slice` is
-    /// `true` while this turn may still write a part of a snapshot, and becomes `false` when one
-    /// was written.
-    pub(crate) fn background(&mut self, may_slice: &mut bool) -> Option<Vec<Io>> {
-        self.file_queue.pop(|queue| {
-            *may_slice =
-                *may_slice && !self.writer.write_slice(&mut self.applied.state, queue, self.config.bug);
-        })
+    /// Returns the next batch of file operations, unless too many are in progress.
+    pub(crate) fn background(&mut self, pace: &mut UpkeepPace) -> Option<Vec<Io>> {
+        self.file_queue
+            .pop(|queue| self.writer.write_slice(&mut self.applied.state, queue, pace, self.config.bug))
     }
 
     /// Called when the server has executed the oldest batch of file operations.

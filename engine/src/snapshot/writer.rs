@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::limits::SNAPSHOT_SLICE as SLICE;
+use quorate_protocol::limits::SNAPSHOT_SLICE;
 use quorate_protocol::snapshot_chunks::{self, FOOTER, FRAME, HEADER, Place, ROWS};
 use quorate_protocol::wire::{Malformed, Wire};
 
@@ -52,18 +52,23 @@ impl Writer {
     /// Returns the next bytes of the snapshot file and their offset in it. `None` when the file is
     /// complete.
     pub fn slice(&mut self, state: &mut State) -> Option<(u64, Bytes)> {
+        self.slice_of(SNAPSHOT_SLICE, state)
+    }
+
+    /// Like `slice`, for about `bytes`, which must not exceed `SNAPSHOT_SLICE`.
+    pub(crate) fn slice_of(&mut self, bytes: usize, state: &mut State) -> Option<(u64, Bytes)> {
         if self.is_complete {
             return None;
         }
         let start = self.offset;
-        let mut out = Vec::with_capacity(SLICE + SLICE / 8);
+        let mut out = Vec::with_capacity(bytes + bytes / 8);
         if start == 0 {
             let header = self.header.to_wire();
             self.chunk(HEADER, &header, &mut out);
         }
         let rows = out.len();
         out.extend_from_slice(&[0; FRAME]);
-        let has_more = self.write_sections(state, rows + SLICE, &mut out);
+        let has_more = self.write_sections(state, rows + bytes, &mut out);
         self.offset += snapshot_chunks::complete(ROWS, self.place(), &mut out[rows..]);
         if !has_more {
             let mut footer = Vec::new();

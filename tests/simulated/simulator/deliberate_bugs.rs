@@ -236,6 +236,11 @@ impl Plan {
             | Bug::ColdReadAnswered
             | Bug::MissedLogDropped
             | Bug::MissedLogUnlimited
+            | Bug::UpkeepUnpaced
+            | Bug::SnapshotsBeginTogether
+            | Bug::PaceIgnoresLog
+            | Bug::PaceIgnoresRoom
+            | Bug::PaceIgnoresWaiters
             | Bug::HistoryFillsMinority
             | Bug::FutileEventDrops
             | Bug::UnreachedNodeServed

@@ -6,8 +6,8 @@ use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
-    cold_messages, failed_waits, frozen_leader, full_catch_up, handovers, job_keys, returning_node,
-    slow_disks, small_replica, unreached_nodes,
+    cold_messages, failed_waits, frozen_leader, full_catch_up, handovers, job_keys, paced_snapshots,
+    returning_node, slow_disks, small_replica, unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -203,6 +203,11 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
             Property(job_keys::LIFETIME)
         }
         Bug::ColdEntryApplied | Bug::ColdReadAnswered => Property(cold_messages::PROPERTY),
+        Bug::UpkeepUnpaced
+        | Bug::SnapshotsBeginTogether
+        | Bug::PaceIgnoresLog
+        | Bug::PaceIgnoresRoom
+        | Bug::PaceIgnoresWaiters => Property(paced_snapshots::PROPERTY),
         Bug::MissedLogDropped | Bug::MissedLogUnlimited => Property(returning_node::PROPERTY),
         Bug::HistoryFillsMinority | Bug::FutileEventDrops => Property(small_replica::PROPERTY),
         Bug::SpareKeysKept => Property(job_keys::ROOM),

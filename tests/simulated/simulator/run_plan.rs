@@ -419,6 +419,12 @@ impl Plan {
         }
     }
 
+    /// Changes the plan of a scenario: one shard, whose data decides when a snapshot is due.
+    #[must_use]
+    pub fn for_paced_snapshots(&self) -> Self {
+        Self { segment: 256 << 10, log_floor: 64 << 10, ..self.for_catch_up() }
+    }
+
     /// Returns the plan of a second cluster for `progress/`, which has the same kinds of faults
     /// until `end`. Most wall clocks are right, or no absolute deadline would have a known time.
     #[must_use]

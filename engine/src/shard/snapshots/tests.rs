@@ -106,7 +106,7 @@ fn fetch(shard: &mut Shard, index: Index) {
 /// order.
 fn do_all(shard: &mut Shard) -> Vec<Io> {
     let mut done = Vec::new();
-    while let Some(ios) = shard.background(&mut false) {
+    while let Some(ios) = shard.background(&mut UpkeepPace::default()) {
         done.extend(ios);
         shard.background_done(0);
     }
@@ -117,7 +117,10 @@ fn do_all(shard: &mut Shard) -> Vec<Io> {
 fn the_sync_of_a_cancelled_snapshot_does_not_confirm_the_next_one() {
     let mut shard = follower();
     fetch(&mut shard, 10);
-    assert!(shard.background(&mut false).is_some() && shard.background(&mut false).is_some());
+    assert!(
+        shard.background(&mut UpkeepPace::default()).is_some()
+            && shard.background(&mut UpkeepPace::default()).is_some()
+    );
     shard.background_done(0);
     // The disk is slow: another snapshot arrives while the first one is being synced.
     fetch(&mut shard, 20);

@@ -266,6 +266,15 @@ impl Disk {
         self.files.values().map(|state| state.live.len() as u64).sum()
     }
 
+    /// The highest index of the snapshot files of a shard, complete or not. 0 without one.
+    #[must_use]
+    pub fn last_snapshot(&self, shard: ShardId) -> u64 {
+        match self.files.range(..=File::Snapshot(shard, u64::MAX)).next_back() {
+            Some((File::Snapshot(of, index), _)) if *of == shard => *index,
+            _ => 0,
+        }
+    }
+
     /// The size of all segments of the journal.
     #[must_use]
     pub fn journal_bytes(&self) -> u64 {

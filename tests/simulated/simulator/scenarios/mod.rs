@@ -16,6 +16,7 @@ mod full_node;
 pub(crate) mod handovers;
 pub(crate) mod job_keys;
 mod late_founder;
+pub(crate) mod paced_snapshots;
 pub(crate) mod returning_node;
 pub(crate) mod slow_disks;
 pub(crate) mod small_replica;
@@ -34,7 +35,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 26] = [
+const PROPERTIES: [(&str, Scenario); 27] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -61,6 +62,7 @@ const PROPERTIES: [(&str, Scenario); 26] = [
     (returning_node::PROPERTY, returning_node::run),
     (small_replica::PROPERTY, small_replica::run),
     (full_catch_up::PROPERTY, full_catch_up::run),
+    (paced_snapshots::PROPERTY, paced_snapshots::run),
 ];
 
 #[must_use]
