@@ -28,7 +28,9 @@ use super::file_operations::{
 };
 use super::listener::Listener;
 use super::mmap::Mappings;
-use super::spare_files::{SpareFiles, SpareSegments, limit_old_contents};
+use super::old_files::{LITTLE_SPACE_BYTES, OldFiles};
+use super::removals::STEP_INTERVAL_US;
+use super::spare_files::limit_old_contents;
 use super::uncached_file::UncachedFile;
 use crate::memory::allocator::release_if_requested;
 use crate::os::clock;
@@ -37,14 +39,16 @@ use crate::os::threads;
 
 /// Interval between two checks of the free space of the disk.
 const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The same interval while tasks wait.
-const BUSY_CHECK_INTERVAL_US: u64 = 20_000;
-/// With less free space than this, no file is kept or removed later to save time.
-pub(super) const LITTLE_SPACE_BYTES: u64 = 128 << 20;
+/// The same interval while there are tasks.
+const BUSY_CHECK_INTERVAL_US: u64 = STEP_INTERVAL_US;
 /// If a write fails because the disk is full, it is repeated after this delay.
 pub(super) const FULL_DISK_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// If the disk has less free space than this, no spare files are kept.
-const SPARE_FILES_SPACE_BYTES: u64 = 1 << 30;
+
+/// A commit may wait for a sync of the file. The engine writes small slices if it is in no hurry.
+fn sync_interval_bytes(io: &Io) -> usize {
+    let Io::Write { bytes, .. } = io else { return SYNC_INTERVAL_BYTES };
+    (2 * bytes.len()).clamp(SYNC_INTERVAL_BYTES / 4, SYNC_INTERVAL_BYTES)
+}
 
 #[derive(Debug)]
 enum Task {
@@ -107,13 +111,12 @@ impl Background {
     ) -> Self {
         let shared = Arc::<Shared>::default();
         let worker = Worker {
+            old_files: OldFiles::new(&path),
             path,
             shared: Arc::clone(&shared),
             listener,
             disk_space,
             mappings,
-            spare_files: SpareFiles::default(),
-            spare_segments: SpareSegments::default(),
             check_at_us: 0,
             reused: BTreeMap::new(),
             next_uncached: None,
@@ -164,9 +167,8 @@ struct Worker<L> {
     listener: Arc<L>,
     disk_space: Arc<DiskSpace<L>>,
     mappings: Arc<Mappings>,
-    spare_files: SpareFiles,
-    spare_segments: SpareSegments,
-    /// The time of the next check of the free space while tasks wait.
+    old_files: OldFiles,
+    /// The time of the next check of the free space.
     check_at_us: u64,
     /// The unfinished files that overwrite a spare file, each with the length of its new contents.
     reused: BTreeMap<Name, u64>,
@@ -202,7 +204,7 @@ impl<L: Listener> Worker<L> {
                 },
             }
         }
-        self.spare_files.remove_all();
+        self.old_files.close();
     }
 
     /// Maps a file into memory. Returns `None` if the file was removed or cannot be mapped.
@@ -221,18 +223,15 @@ impl<L: Listener> Worker<L> {
 
     fn check_free_space(&mut self) {
         let free = self.disk_space.last_free_bytes();
-        if free < SPARE_FILES_SPACE_BYTES {
-            self.spare_files.remove_all();
-        }
-        self.spare_files.remove_expired(clock::mono());
-        self.spare_segments.remove_unused(&self.path, clock::mono(), free < LITTLE_SPACE_BYTES);
+        self.old_files.tidy(clock::mono(), free);
         if free < LITTLE_SPACE_BYTES {
             // Now the journal thread removes files itself. An open file would keep its space.
             let is_removed = |name: &Name| matches!(self.path.join(name.path()).try_exists(), Ok(false));
             self.uncached.take_if(|(name, _)| is_removed(name));
             self.open.take_if(|(name, _)| is_removed(name));
         }
-        self.disk_space.reserve_checked(ensure_reserve(&self.path).unwrap_or(false));
+        self.disk_space
+            .reserve_checked(ensure_reserve(&self.path).unwrap_or(false), self.old_files.releasable_bytes());
     }
 
     /// Writes and syncs of an open file still succeed after its removal. Without this check, the
@@ -250,8 +249,8 @@ impl<L: Listener> Worker<L> {
     /// `None` if the thread must end.
     fn next_task(&mut self) -> Option<Task> {
         loop {
-            let is_idle = self.shared.queue.lock().tasks.is_empty();
-            if is_idle || clock::mono() >= self.check_at_us {
+            let is_due = clock::mono() >= self.check_at_us;
+            if is_due {
                 self.check_directory();
                 self.check_free_space();
                 self.check_at_us = clock::mono() + BUSY_CHECK_INTERVAL_US;
@@ -259,7 +258,13 @@ impl<L: Listener> Worker<L> {
             }
             let mut queue = self.shared.queue.lock();
             if queue.tasks.is_empty() && !queue.closed {
-                let _ = self.shared.wake.wait_for(&mut queue, FREE_SPACE_CHECK_INTERVAL);
+                let is_idle = is_due && !self.old_files.is_removing();
+                let pause = if is_idle {
+                    FREE_SPACE_CHECK_INTERVAL
+                } else {
+                    Duration::from_micros(BUSY_CHECK_INTERVAL_US)
+                };
+                let _ = self.shared.wake.wait_for(&mut queue, pause);
             }
             if queue.closed || !queue.tasks.is_empty() {
                 return queue.tasks.pop_front().filter(|_| !queue.closed);
@@ -289,7 +294,7 @@ impl<L: Listener> Worker<L> {
                 if self.is_abandoned(io) {
                     break;
                 }
-                self.spare_files.remove_all();
+                self.old_files.tidy(clock::mono(), 0);
                 let waits = !use_reserve(&self.path)?;
                 self.disk_space.write_failed(Writer::Background, waits);
                 if waits {
@@ -300,7 +305,7 @@ impl<L: Listener> Worker<L> {
                 }
             }
             self.disk_space.write_done(Writer::Background);
-            if self.unsynced_bytes >= SYNC_INTERVAL_BYTES
+            if self.unsynced_bytes >= sync_interval_bytes(io)
                 && let Some((_, file)) = &self.open
             {
                 file.sync_data()?;
@@ -343,11 +348,11 @@ impl<L: Listener> Worker<L> {
                 self.open.take_if(|(open, _)| open == file);
                 self.uncached.take_if(|(open, _)| open == file);
                 self.reused.remove(file);
-                let path = self.path.join(file.path());
-                if matches!(file, Name::Messages(..)) && !self.mappings.is_held(*file) {
-                    self.spare_files.add(clock::mono(), path)
+                self.check_at_us = 0;
+                if self.mappings.is_held(*file) {
+                    remove_if_exists(&self.path.join(file.path()))
                 } else {
-                    remove_if_exists(&path)
+                    self.old_files.add(clock::mono(), *file)
                 }
             }
         }
@@ -393,7 +398,7 @@ impl<L: Listener> Worker<L> {
                 self.unsynced_bytes = 0;
             }
             let path = self.path.join(name.path());
-            if matches!(name, Name::Messages(..)) && self.spare_files.reuse(&path)? {
+            if matches!(name, Name::Messages(..)) && self.old_files.reuse_for_messages(&path)? {
                 self.reused.insert(name, 0);
             }
             let options = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).clone();

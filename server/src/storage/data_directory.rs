@@ -25,6 +25,7 @@ use super::file_operations::{Disk, OnDiskFull, free_bytes, if_exists, prepared_p
 use super::founding_record::founding_meta;
 use super::mmap::Mappings;
 use super::quarantine;
+use super::spare_segments::is_spare;
 
 /// The expected identity of a data directory. An empty directory is initialized with it.
 #[derive(Debug, Clone)]
@@ -263,7 +264,7 @@ impl DataDir {
         for file in fs::read_dir(self.path().join("journal"))? {
             let path = file?.path();
             let is_prepared = path.extension().is_some_and(|end| end == "making" || end == "next");
-            if is_prepared && path != prepared {
+            if is_prepared && path != prepared && !is_spare(&path) {
                 fs::remove_file(path)?;
             }
         }
@@ -356,6 +357,8 @@ pub struct ReadOnlyDir {
     pub lock_error: Option<LockError>,
     /// If no process uses the directory, this shared lock prevents the start of a node on it.
     _lock: Option<File>,
+    /// A running node does not shorten these when it removes them (`removals.rs`).
+    _snapshots: Vec<File>,
 }
 
 impl ReadOnlyDir {
@@ -368,7 +371,11 @@ impl ReadOnlyDir {
         let lock = if_exists(File::open(path.join("LOCK")))?;
         let lock_error = lock.as_ref().and_then(|file| lock_shared(file).err());
         let contents = read_files(path, &Mappings::default(), lock_error.is_some())?;
-        Ok(Self { contents, lock_error, _lock: lock })
+        let open = |&(shard, index): &(ShardId, u64)| {
+            File::open(path.join(Name::Snapshot(shard, index).path())).ok()
+        };
+        let snapshots = contents.snapshots.keys().filter_map(open).collect();
+        Ok(Self { contents, lock_error, _lock: lock, _snapshots: snapshots })
     }
 
     /// Returns the places in a data directory where starts after damage have preserved files.

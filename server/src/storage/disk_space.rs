@@ -1,5 +1,6 @@
 //! Measures the free space of the disk. It includes the reserve, a file that keeps space for the
-//! time when another program has filled the disk.
+//! time when another program has filled the disk. The engine also counts the old files that go
+//! when space gets short (`old_files.rs`), so that it refuses no write because of them.
 //!
 //! The engine decides what a node does with little space (`engine/resources.rs`). The threads here
 //! only measure it, and take from the reserve when a write fails.
@@ -28,6 +29,9 @@ pub(super) enum Writer {
 struct State {
     /// The free bytes that the engine knows. `None` before the first report.
     reported: Option<u64>,
+    /// The same without the old files.
+    measured: Option<u64>,
+    releasable_bytes: u64,
     /// For each `Writer`: true while it waits for space.
     waits: [bool; 2],
     /// True from a failed write until the reserve is whole again. The system may show free space
@@ -49,7 +53,7 @@ impl<L: Listener> DiskSpace<L> {
 
     /// The free bytes at the last measurement, including the reserve.
     pub(super) fn last_free_bytes(&self) -> u64 {
-        self.state.lock().reported.unwrap_or(u64::MAX)
+        self.state.lock().measured.unwrap_or(u64::MAX)
     }
 
     /// Notes that a write has found no space. `waits` is true if the reserve is used up too.
@@ -68,14 +72,15 @@ impl<L: Listener> DiskSpace<L> {
         }
     }
 
-    /// Notes whether the reserve is whole, and measures the disk.
-    pub(super) fn reserve_checked(&self, is_whole: bool) {
+    /// Notes whether the reserve is whole and what old files would free, and measures the disk.
+    pub(super) fn reserve_checked(&self, is_whole: bool, releasable_bytes: u64) {
         // An operator may enlarge the disk while the node runs.
         if let Ok(bytes) = size_bytes(&self.path) {
             self.listener.size_measured(bytes);
         }
         let mut state = self.state.lock();
         state.is_short = !is_whole;
+        state.releasable_bytes = releasable_bytes;
         self.report(&mut state);
     }
 
@@ -88,6 +93,9 @@ impl<L: Listener> DiskSpace<L> {
         let reserve = fs::metadata(reserve_path(&self.path)).map_or(0, |meta| meta.len());
         let free = if state.is_short { free.min(2 * SEGMENT_SIZE) } else { free };
         let free = if state.waits.contains(&true) { 0 } else { free.saturating_add(reserve) };
+        state.measured = Some(free);
+        let free =
+            if state.is_short || free == 0 { free } else { free.saturating_add(state.releasable_bytes) };
         let free = if free == u64::MAX { free } else { free / GRANULARITY_BYTES * GRANULARITY_BYTES };
         if state.reported.replace(free) != Some(free) {
             self.listener.free_space_changed(free);

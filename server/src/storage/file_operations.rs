@@ -11,7 +11,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,6 +21,7 @@ use rustix::fs::statvfs;
 
 use super::direct_io::DirectSegment;
 use super::mmap::Mappings;
+use super::spare_segments::{self, spare_paths};
 use crate::os::open_files::open_patiently;
 use crate::os::platform;
 
@@ -36,12 +37,6 @@ pub(super) const SYNC_INTERVAL_BYTES: usize = 512 << 10;
 /// The maximum number of files that stay open: `meta`, `hardstate`, `members`, and the segments in
 /// use.
 const OPEN_FILES_MAX: usize = 5;
-/// The maximum number of spare segments: old journal files that are kept for reuse. A snapshot
-/// makes several of them free at once. Reusing one is faster than creating a new one, which must be
-/// filled with zeroes.
-pub(super) const SPARE_SEGMENTS_MAX: u8 = 4;
-/// If the disk has less free space, only one spare segment is kept.
-const SPARE_SEGMENTS_SPACE_BYTES: u64 = 1 << 30;
 
 /// Only one thread at a time may change the reserve file.
 static RESERVE: Mutex<()> = Mutex::new(());
@@ -177,7 +172,7 @@ impl Disk {
 
     /// Closes a file and forgets what this process has recorded about it. This must happen before
     /// the file is removed, or its name is given to another file.
-    fn forget(&mut self, name: Name) {
+    pub(super) fn forget(&mut self, name: Name) {
         self.open.retain(|(open, _)| *open != name);
         self.synced_names.retain(|synced| *synced != name);
         self.direct.take_if(|direct| direct.is_for(name));
@@ -201,7 +196,7 @@ impl Disk {
     }
 
     fn make(&mut self, name: Name, path: &Path, size: u64) -> io::Result<()> {
-        if size == SEGMENT_SIZE && take_spare(&self.path, path)? {
+        if size == SEGMENT_SIZE && spare_segments::take(&self.path, path)? {
             return Ok(());
         }
         let file = self.file(name)?;
@@ -262,26 +257,16 @@ impl Disk {
         Ok(())
     }
 
-    /// Removes a file. A segment (journal file) that can be reused becomes a spare one. A file with
-    /// a second name (a hard link) is not reused: the second name preserves its content after
-    /// damage.
+    /// Removes a file at once, at a start or on a disk with little space. One segment stays for reuse.
     fn remove(&mut self, name: Name) -> io::Result<()> {
         self.forget(name);
         let path = self.path_of(name);
-        let whole = |meta: fs::Metadata| {
-            meta.len() == SEGMENT_SIZE && meta.blocks() * 512 >= meta.len() && meta.nlink() == 1
-        };
-        let spares_max = || {
-            let has_space = free_bytes(&self.path).is_ok_and(|free| free >= SPARE_SEGMENTS_SPACE_BYTES);
-            if has_space { SPARE_SEGMENTS_MAX } else { 1 }
-        };
-        if matches!(name, Name::Segment(_))
-            && fs::metadata(&path).is_ok_and(whole)
+        if let Name::Segment(number) = name
             && !self.mappings.is_held(name)
-            && let Some(spare) =
-                spare_paths(&self.path).take(spares_max().into()).find(|spare| !spare.exists())
+            && spare_paths(&self.path).next().is_none()
+            && spare_segments::add(&path, number)
         {
-            return fs::rename(path, spare);
+            return Ok(());
         }
         remove_if_exists(&path)
     }
@@ -342,25 +327,6 @@ pub(super) fn reserve_path(path: &Path) -> PathBuf {
     path.join("journal").join("reserve")
 }
 
-/// Returns the paths of the spare segments: old segment files that are kept for reuse.
-pub(super) fn spare_paths(path: &Path) -> impl Iterator<Item = PathBuf> {
-    let journal = path.join("journal");
-    (1..=SPARE_SEGMENTS_MAX).map(move |number| journal.join(format!("spare-{number}")))
-}
-
-/// Renames a spare segment (an old journal file that is kept for reuse) to `to`. Returns false if
-/// there is none.
-fn take_spare(path: &Path, to: &Path) -> io::Result<bool> {
-    for spare in spare_paths(path) {
-        match fs::rename(spare, to) {
-            Ok(()) => return Ok(true),
-            Err(error) if error.kind() == ErrorKind::NotFound => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(false)
-}
-
 fn write_zeroes(file: &File, from: u64, to: u64) -> io::Result<()> {
     let zeroes =
         vec![0; usize::try_from(to.saturating_sub(from)).unwrap_or(usize::MAX).min(ZERO_WRITE_BYTES)];
@@ -393,7 +359,7 @@ pub(super) fn prepare(path: &Path, name: Name, size: u64, commit_bytes: usize) -
     if fs::metadata(&prepared).is_ok_and(|meta| meta.len() == size) {
         return Ok(());
     }
-    if size == SEGMENT_SIZE && take_spare(path, &prepared)? {
+    if size == SEGMENT_SIZE && spare_segments::take(path, &prepared)? {
         return if segment_exists() { remove_if_exists(&prepared) } else { Ok(()) };
     }
     if !ensure_reserve(path)? || free_bytes(path)? < 2 * size {

@@ -21,11 +21,12 @@ use quorate_engine::effect::PageLoad;
 use quorate_engine::journal::{File, Io, Journal, Persist};
 use quorate_protocol::id::{Index, ShardId};
 
-use super::background_thread::{Background, FULL_DISK_RETRY_DELAY, LITTLE_SPACE_BYTES, Remover};
+use super::background_thread::{Background, FULL_DISK_RETRY_DELAY, Remover};
 use super::data_directory::DataDir;
 use super::disk_space::{DiskSpace, Writer};
-use super::file_operations::{LARGE_COMMIT_BYTES, SPARE_SEGMENTS_MAX, is_full, prepare};
+use super::file_operations::{LARGE_COMMIT_BYTES, is_full, prepare};
 use super::listener::Listener;
+use super::old_files::LITTLE_SPACE_BYTES;
 use super::page_loader::PageLoader;
 use crate::memory::allocator::release_if_requested;
 use crate::os::clock;
@@ -63,17 +64,9 @@ fn pause_after(commit: Duration, percent: usize) -> Duration {
 }
 
 /// Takes the removals that are left to the background thread, because no commit should wait for
-/// them. The first segments are not among them: they are only renamed, for reuse.
+/// them.
 fn take_late_removals(ios: &mut Vec<Io>) -> Vec<Io> {
-    let mut segments = 0;
-    let is_late = |io: &mut Io| match io {
-        Io::Remove { file: File::Segment(_) } => {
-            segments += 1;
-            segments > usize::from(SPARE_SEGMENTS_MAX)
-        }
-        io => matches!(io, Io::Remove { file: File::Messages(..) | File::Snapshot(..) }),
-    };
-    ios.extract_if(.., is_late).collect()
+    ios.extract_if(.., |io| matches!(io, Io::Remove { .. })).collect()
 }
 
 fn is_large_write(io: &Io) -> bool {
@@ -234,7 +227,7 @@ impl<L: Listener> Worker<L> {
                 return self.listener.failed(format!("the disk failed, so this node stops: {path}: {error}"));
             }
             self.journal.done();
-            self.remover.remove(late);
+            self.remove_later(late);
             if let Some(size) = self.journal.take_size() {
                 self.listener.journal_measured(size);
             }
@@ -249,6 +242,15 @@ impl<L: Listener> Worker<L> {
                 std::thread::sleep(pause);
             }
         }
+    }
+
+    fn remove_later(&mut self, removals: Vec<Io>) {
+        for io in &removals {
+            if let Io::Remove { file } = io {
+                self.dir.disk.forget(*file);
+            }
+        }
+        self.remover.remove(removals);
     }
 
     fn perform(&mut self, ios: &[Io]) -> io::Result<()> {

@@ -14,9 +14,12 @@ pub mod founding_record;
 mod journal_thread;
 mod listener;
 mod mmap;
+mod old_files;
 mod page_loader;
 mod quarantine;
+mod removals;
 mod spare_files;
+mod spare_segments;
 mod uncached_file;
 
 pub use backup_restore::RestoreTarget;

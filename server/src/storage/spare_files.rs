@@ -1,4 +1,4 @@
-//! Reuses message files whose messages were all consumed, and removes spare files that stay unused.
+//! Reuses message files whose messages were all consumed.
 //!
 //! While consumers work through a backlog, a node removes a file for each one that it creates. To
 //! free blocks and allocate them again is slow, above all on virtual disks and with the mount
@@ -17,39 +17,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use super::file_operations::{if_exists, remove_if_exists, spare_paths};
+use super::file_operations::{if_exists, remove_if_exists};
 
 /// The maximum size of all spare files together.
 const SPARE_BYTES_MAX: u64 = 128 << 20;
 /// A spare file is removed if no new file needs it within this time.
 const SPARE_LIFETIME_US: u64 = 3_000_000;
-/// Spare segments are removed if the journal has neither added nor taken one for this time.
-const SPARE_SEGMENT_LIFETIME_US: u64 = 10_000_000;
-
-/// Watches the spare segments, which the journal keeps for reuse (`file_operations.rs`).
-#[derive(Debug, Default)]
-pub(super) struct SpareSegments {
-    count: usize,
-    changed_at_us: u64,
-}
-
-impl SpareSegments {
-    /// Removes the spare segments of the data directory if the journal grows too slowly to need
-    /// them, or if the disk `lacks_space`. With space, one stays: a new segment is first filled
-    /// with zeros, which would double the writes of an idle node.
-    pub(super) fn remove_unused(&mut self, directory: &Path, now_us: u64, lacks_space: bool) {
-        let spares: Vec<PathBuf> = spare_paths(directory).filter(|path| path.exists()).collect();
-        if std::mem::replace(&mut self.count, spares.len()) != spares.len() {
-            self.changed_at_us = now_us;
-        }
-        if (lacks_space || now_us > self.changed_at_us + SPARE_SEGMENT_LIFETIME_US)
-            && let Err(error) =
-                spares.iter().skip(usize::from(!lacks_space)).try_for_each(|path| remove_if_exists(path))
-        {
-            tracing::warn!("cannot remove a file that is no longer needed: {error}");
-        }
-    }
-}
 
 #[derive(Debug)]
 struct SpareFile {
@@ -63,16 +36,20 @@ struct SpareFile {
 pub(super) struct SpareFiles(VecDeque<SpareFile>);
 
 impl SpareFiles {
-    /// Makes a file a spare file, or else removes it. The file must not be mapped into memory.
-    pub(super) fn add(&mut self, now_us: u64, path: PathBuf) -> io::Result<()> {
+    /// Makes a file that is not mapped a spare file. Returns false if it must be removed instead.
+    pub(super) fn add(&mut self, now_us: u64, path: &Path) -> io::Result<bool> {
         self.0.retain(|spare| spare.path != path);
-        let Some(meta) = if_exists(fs::metadata(&path))? else { return Ok(()) };
+        let Some(meta) = if_exists(fs::metadata(path))? else { return Ok(false) };
         let bytes: u64 = self.0.iter().map(|spare| spare.bytes).sum();
         if meta.nlink() > 1 || bytes + meta.len() > SPARE_BYTES_MAX {
-            return remove_if_exists(&path);
+            return Ok(false);
         }
-        self.0.push_back(SpareFile { path, bytes: meta.len(), until_us: now_us + SPARE_LIFETIME_US });
-        Ok(())
+        self.0.push_back(SpareFile {
+            path: path.to_owned(),
+            bytes: meta.len(),
+            until_us: now_us + SPARE_LIFETIME_US,
+        });
+        Ok(true)
     }
 
     /// Must be called before a message file is opened for writing. If the file is new, gives its
@@ -93,18 +70,10 @@ impl SpareFiles {
         Ok(renamed.is_some())
     }
 
-    /// Removes the spare files that were not needed in time.
-    pub(super) fn remove_expired(&mut self, now_us: u64) {
+    /// Gives up the spare files that were not needed in time. The caller must remove them.
+    pub(super) fn take_expired(&mut self, now_us: u64) -> Vec<PathBuf> {
         let count = self.0.partition_point(|spare| spare.until_us <= now_us);
-        for spare in self.0.drain(..count) {
-            if let Err(error) = remove_if_exists(&spare.path) {
-                tracing::warn!("cannot remove a file that is no longer needed: {error}");
-            }
-        }
-    }
-
-    pub(super) fn remove_all(&mut self) {
-        self.remove_expired(u64::MAX);
+        self.0.drain(..count).map(|spare| spare.path).collect()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Tests of the data directory on real files: starts, failing disks, full disks, reused segments.
 
 mod message_files;
+mod old_files;
 mod quarantine;
 
 use std::ffi::CString;
@@ -22,7 +23,8 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
 use super::data_directory::directories_to_sync;
 use super::direct_io::DirectSegment;
-use super::file_operations::{Disk, SYNC_INTERVAL_BYTES, prepare, prepared_path, reserve_path, spare_paths};
+use super::file_operations::{Disk, SYNC_INTERVAL_BYTES, prepare, prepared_path, reserve_path};
+use super::spare_segments::spare_paths;
 use super::*;
 
 /// The events that the storage threads have reported.
@@ -371,13 +373,13 @@ fn a_freed_segment_is_reused_even_if_a_start_has_read_it() {
     let scratch = scratch("again-and-again");
     let inode = |path: &Path| fs::metadata(path).unwrap().ino();
     let segment = |number| scratch.0.join(Name::Segment(number).path());
-    let spare = spare_paths(&scratch.0).next().unwrap();
+    let spare = || spare_paths(&scratch.0).next().unwrap();
     let (mut dir, _, mut journal) = DataDir::open(&scratch.0, &founding(2)).unwrap();
     fill(&mut dir, &mut journal, 1..=FIT + 1, (0, 0));
     let first = inode(&segment(1));
     assert!(segment(2).exists());
     fill(&mut dir, &mut journal, FIT + 2..=FIT + 2, (FIT, 1));
-    assert!(!segment(1).exists() && inode(&spare) == first, "the segment file becomes a spare one");
+    assert!(!segment(1).exists() && inode(&spare()) == first, "the segment file becomes a spare one");
     fill(&mut dir, &mut journal, FIT + 3..=2 * FIT + 1, (FIT, 1));
     assert_eq!(inode(&segment(3)), first);
     drop((dir, journal));
@@ -580,19 +582,4 @@ fn a_node_can_stop_while_its_disk_is_full() {
     thread.close();
     let events = listener.0.0.lock();
     assert_eq!((events.durable, events.failed.as_ref()), (0, None));
-}
-
-#[test]
-fn one_spare_segment_stays_until_the_disk_lacks_space() {
-    let scratch = scratch("last-spare");
-    fs::create_dir_all(scratch.0.join("journal")).unwrap();
-    for path in spare_paths(&scratch.0) {
-        fs::write(path, b"").unwrap();
-    }
-    let mut segments = super::spare_files::SpareSegments::default();
-    let left = [(0, false), (60, false), (3600, false), (3601, true)].map(|(seconds, lacks_space)| {
-        segments.remove_unused(&scratch.0, seconds * 1_000_000, lacks_space);
-        spare_paths(&scratch.0).filter(|path| path.exists()).count()
-    });
-    assert_eq!(left, [4, 1, 1, 0]);
 }

@@ -3,6 +3,7 @@
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::mem::offset_of;
+use std::os::fd::AsRawFd;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::OpenOptionsExt;
 use std::os::unix::net::SocketAddr;
@@ -30,6 +31,21 @@ pub(crate) fn open_uncached(path: &Path, flags: OFlags) -> Option<File> {
 /// Gives an empty file this many bytes on the disk, without writing them.
 pub(crate) fn allocate(file: &File, bytes: u64) -> io::Result<()> {
     Ok(fallocate(file, FallocateFlags::empty(), 0, bytes)?)
+}
+
+/// Returns true if it is certain that nobody else has this file open or mapped, in any process.
+/// Only then does the kernel grant a write lease; see "Leases" in fcntl(2).
+#[allow(unsafe_code, reason = "neither nix nor rustix has leases")]
+pub(crate) fn is_only_user(file: &File) -> bool {
+    /// libc lacks this number for glibc. Only PA-RISC has another one.
+    const F_SETSIG: libc::c_int = 10;
+    // SAFETY: the descriptor is open, and these commands take an integer.
+    let set = |command, value: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, value) } == 0;
+    // Whoever opens the file during the lease causes a signal. SIGIO would end this process, whereas
+    // SIGURG is ignored.
+    set(F_SETSIG, libc::SIGURG)
+        && set(libc::F_SETLEASE, libc::F_WRLCK)
+        && set(libc::F_SETLEASE, libc::F_UNLCK)
 }
 
 /// Returns the text of a file below `/proc`, or an empty text if it cannot be read.

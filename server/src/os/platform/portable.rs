@@ -24,6 +24,11 @@ pub(crate) fn allocate(_: &File, _: u64) -> io::Result<()> {
     Err(ErrorKind::Unsupported.into())
 }
 
+/// Large files are then removed at once.
+pub(crate) fn is_only_user(_: &File) -> bool {
+    false
+}
+
 pub(crate) fn read_proc(_: &str) -> String {
     String::new()
 }
