@@ -240,7 +240,13 @@ fn only_the_event_loop_steps_and_only_the_clock_reads_time() {
 
 #[test]
 fn unsafe_stands_in_few_files() {
-    let may_have = ["storage/mmap.rs", "main.rs", "memory/allocator.rs", "scripts/work_limit.rs"];
+    let may_have = [
+        "storage/mmap.rs",
+        "main.rs",
+        "memory/allocator.rs",
+        "os/platform/linux.rs",
+        "scripts/work_limit.rs",
+    ];
     let mut may_have = may_have.map(|file| format!("server/src/{file}")).to_vec();
     let in_tests = ["harness/network/host.rs", "simulated/crowds/forks.rs", "simulated/crowds/memory.rs"];
     may_have.extend(in_tests.map(|file| format!("tests/{file}")));

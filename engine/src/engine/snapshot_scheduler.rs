@@ -51,8 +51,8 @@ impl SnapshotScheduler {
     pub(super) fn new(config: &Config, stored: &Recovered) -> Self {
         let mut written = LogSize::default();
         written.add_entries(stored.entries.values().flatten().map(|entry| entry.data.len() as u64).sum());
-        // Each stored entry may have had a commit of its own. Without their padding, a long log would
-        // outgrow its disk after a restart.
+        // Each stored entry may have had a commit of its own. Without their padding, a long log
+        // would outgrow its disk after a restart.
         let padding_bytes = BLOCK * stored.entries.values().flatten().count() as u64;
         let snapshot_bytes = stored.snapshots.values().map(|file| file.len() as u64).sum();
         written.disk_bytes += padding_bytes.min(paced_bytes(snapshot_bytes));
@@ -141,7 +141,8 @@ impl SnapshotScheduler {
         shrunk: ShardSet,
     ) {
         self.paced_from_bytes = None;
-        // Followers do not delay the snapshot of a shrunk shard: they catch up sooner with the new one.
+        // Followers do not delay the snapshot of a shrunk shard: they catch up sooner with the new
+        // one.
         let can_begin = |shard: &Shard| disk.admits_snapshot(now, shard) && !shard.is_snapshot_copied(now);
         let shrunk = shrunk.iter().find(|id| shards.get(*id).is_some_and(can_begin));
         let wanted =

@@ -40,8 +40,8 @@ impl LogLimits {
         let usual_bytes = log_max_bytes(self.floor_bytes, self.snapshot_bytes);
         let sixteenth = paced_bytes(self.snapshot_bytes) / 16;
         let lead = (position % 3) as u64;
-        // After a pause, the journal adds a block that `log` lacks. Its measured size has these blocks,
-        // but says nothing about a shard with a recent snapshot.
+        // After a pause, the journal adds a block that `log` lacks. Its measured size has these
+        // blocks, but says nothing about a shard with a recent snapshot.
         let is_old = log.disk_bytes > usual_bytes - 2 * sixteenth;
         let disk_bytes = if is_old { log.disk_bytes.max(self.journal_bytes) } else { log.disk_bytes };
         log.entry_bytes > usual_bytes + sixteenth - lead * sixteenth

@@ -257,7 +257,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Removes a file at once, at a start or on a disk with little space. One segment stays for reuse.
+    /// Removes a file at once, at a start or on a disk with little space. One segment stays for
+    /// reuse.
     fn remove(&mut self, name: Name) -> io::Result<()> {
         self.forget(name);
         let path = self.path_of(name);

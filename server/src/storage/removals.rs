@@ -1,8 +1,8 @@
 //! Frees the space of removed files in steps.
 //!
 //! Commits wait while the file system frees the blocks of a large file, above all with the mount
-//! option `discard`. So a file loses its name at once, but stays open and is shortened step by step.
-//! After a crash, the file system frees the rest.
+//! option `discard`. So a file loses its name at once, but stays open and is shortened step by
+//! step. After a crash, the file system frees the rest.
 //!
 //! Invariant: a file is shortened only if it has no other name, and nobody else has it open or
 //! mapped. A reader would lose bytes, or get SIGBUS.
