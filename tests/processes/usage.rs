@@ -268,6 +268,8 @@ fn a_fragmented_node_serves_workers_and_names_the_cure() {
     let status = node.wait_for_status("the memory is fragmented");
     assert!(status.contains("`unused`") && status.contains("restart this node"), "{status}");
 
+    // The node does this itself within seconds. Before that, a start repeats the deletions.
+    assert!(!node.ask("SNAPSHOT").starts_with('-'));
     node.cluster.stop(1);
     node.cluster.spawn(1);
     node.cluster.wait_ready(1);
