@@ -2,10 +2,11 @@
 //! each of them stores its name and its owner several times: in the table of holders and in the
 //! indexes.
 
+use alloc::boxed::Box;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::wire::{Malformed, Wire};
-use triomphe::ThinArc;
 
 /// The maximum length of a name that is stored in the `Name` itself. For a longer name, the `Name`
 /// contains a pointer.
@@ -21,9 +22,9 @@ const _: () = assert!(size_of::<Name>() == 16, "a name takes little memory");
 enum Repr {
     /// A short name: its length, and its bytes followed by zeros.
     Short(u8, [u8; SHORT_MAX]),
-    /// A long name. All copies of it share one allocation. The pointer of an `Arc<[u8]>` would take
-    /// 16 bytes instead of 8.
-    Long(ThinArc<(), u8>),
+    /// A long name. All copies of it share one allocation. With `Arc<[u8]>` instead of
+    /// `Arc<Box<[u8]>>`, the pointer would take 16 bytes instead of 8.
+    Long(Arc<Box<[u8]>>),
 }
 
 impl Name {
@@ -41,7 +42,7 @@ impl From<&[u8]> for Name {
                 start.copy_from_slice(name);
                 Repr::Short(u8::try_from(name.len()).expect("a short name"), short)
             }
-            None => Repr::Long(ThinArc::from_header_and_slice((), name)),
+            None => Repr::Long(Arc::new(name.into())),
         })
     }
 }
@@ -64,7 +65,7 @@ impl core::ops::Deref for Name {
     fn deref(&self) -> &[u8] {
         match &self.0 {
             Repr::Short(length, name) => &name[..usize::from(*length)],
-            Repr::Long(name) => &name.slice,
+            Repr::Long(name) => name,
         }
     }
 }
