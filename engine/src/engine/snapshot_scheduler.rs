@@ -4,7 +4,7 @@
 //! replaced all entries in them. So a shard writes a snapshot when its oldest log entry is too old:
 //! since this entry was written, the journal has exceeded its limits (`upkeep_rules.rs`). If this
 //! holds for several shards, the shard with the oldest entry goes first. Such a snapshot is paced,
-//! unless somebody waits for it or the node is short of room.
+//! unless it is awaited or the node is short of room.
 //!
 //! A shard also writes a snapshot after a fifth of its data was deleted, and when a follower or a
 //! client needs one (`snapshot_commands.rs`). These have priority, and are written at full speed.

@@ -41,7 +41,7 @@ pub(crate) fn is_only_user(file: &File) -> bool {
     const F_SETSIG: libc::c_int = 10;
     // SAFETY: the descriptor is open, and these commands take an integer.
     let set = |command, value: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, value) } == 0;
-    // Whoever opens the file during the lease causes a signal. SIGIO would end this process,
+    // An open of the file during the lease causes a signal. SIGIO would end this process,
     // whereas SIGURG is ignored.
     set(F_SETSIG, libc::SIGURG)
         && set(libc::F_SETLEASE, libc::F_WRLCK)
