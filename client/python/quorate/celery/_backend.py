@@ -6,21 +6,33 @@ import math
 import random
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from celery import exceptions, maybe_signature, states
 from celery.backends.base import KeyValueStoreBackend
 from celery.result import GroupResult, ResultSet, allow_join_result
 
-from .._arguments import Name, millis
+from .._arguments import Name, millis, word
 from .._blocking import Client
-from .._errors import Error, InDoubtError, TooLargeError, UnavailableError, UsageError, is_transient
+from .._errors import (
+    Error,
+    InDoubtError,
+    RefusedError,
+    TooLargeError,
+    UnavailableError,
+    UsageError,
+    is_transient,
+)
 from .._io import green
 from .._observers import WAIT_MAX
 from .._protocol.ports import clock
 from ._callbacks import Callbacks
 from ._chords import Chord
 from ._settings import Settings, UrlParts, masked, shared_client
+from ._state_logs import shared_logs, states_after
+from ._warnings import check_backend, warn_of_ignored, warn_once
 
 Meta = dict[str, Any]
 
@@ -30,33 +42,57 @@ _CHORD_TTL_MIN = 7 * 86_400
 # A wait that is almost over still gives its last read this time.
 _READ_WITHIN_MIN = 1.0
 _ERROR_PAUSE = 1.0
+_STATE_LOG_TTL = 60
 
 log = logging.getLogger("quorate")
 
 
-def _get_many(client: Client, keys: Sequence[Name]) -> list[bytes | None]:
-    """Reads in parts if the keys, or their values, are too many for one request."""
+def _get_many(client: Client, keys: Sequence[Name], step: int = 1) -> list[bytes | None]:
+    """Reads in parts, each a multiple of `step`, if one request cannot hold all keys or values."""
     if len(keys) <= _KEYS_PER_READ:
         try:
             return client.get_many(keys)
         except TooLargeError:
-            if len(keys) == 1:
+            if len(keys) == step:
                 raise
-    return _get_many(client, keys[: len(keys) // 2]) + _get_many(client, keys[len(keys) // 2 :])
+    half = len(keys) // step // 2 * step
+    return _get_many(client, keys[:half], step) + _get_many(client, keys[half:], step)
+
+
+@dataclass
+class _Seen:
+    """What one wait has read of one task."""
+
+    key: bytes
+    cursor: bytes | None
+    value: bytes | None = None
+
+    def advance(self, value: bytes | None, state_log: bytes | None) -> list[bytes]:
+        """Returns the new states. The last one is the present state."""
+        unread, self.cursor = states_after(self.cursor, state_log or b"")
+        if value is None:
+            return []
+        if value != (unread[-1] if unread else self.value):
+            unread.append(value)
+        self.value = value
+        return unread
 
 
 class Backend(KeyValueStoreBackend):
     """The result backend for `quorate://` and `quorates://`."""
 
     supports_autoexpire = True
+    supports_failure_expires = True
     supports_native_join = True
+    supports_result_compression = True
     # Only then does Celery call the callbacks of a group.
     is_async = True
 
     def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
         if not url:
             raise UsageError("the result backend needs a URL, such as quorate://host1,host2:7411")
-        default_prefix = app.conf.result_backend_transport_options.get("global_keyprefix", "")
+        transport_options = app.conf.result_backend_transport_options
+        default_prefix = transport_options.get("global_keyprefix", "")
         parts = UrlParts.of(url)
         if set(parts.login) & set("/?#"):
             # Celery would not find such a password, and show it in `report` and `inspect conf`.
@@ -67,6 +103,13 @@ class Backend(KeyValueStoreBackend):
         super().__init__(app=app, url=url, **options)
         self.task_keyprefix = f"{self._settings.prefix}celery-task-meta-".encode()
         self.group_keyprefix = f"{self._settings.prefix}celery-taskset-meta-".encode()
+        self._state_logs = shared_logs(self._settings)
+        self._state_log_ttl = self.prepare_expires(
+            transport_options.get("state_log_expires", _STATE_LOG_TTL) or 0
+        )
+        check_backend(app.conf)
+        if 0 < (self._expiry("result_chord_expires") or 0) < _CHORD_TTL_MIN:
+            warn_of_ignored("result_chord_expires below 7 days", "an unfinished chord is kept for 7 days")
 
     def __reduce__(self, args: tuple[Any, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
         return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
@@ -77,6 +120,32 @@ class Backend(KeyValueStoreBackend):
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, InDoubtError) or (isinstance(exc, Error) and is_transient(exc))
 
+    # Settings
+
+    def prepare_compression(self, compression: str | None) -> Any:
+        try:
+            return super().prepare_compression(compression)
+        except exceptions.ImproperlyConfigured:
+            # Earlier releases have ignored the setting, so programs with a wrong value must go on.
+            warn_once("result_compression names an unknown method, so results are not compressed")
+            return None
+
+    def prepare_expires(self, value: Any, type: Any = None) -> Any:
+        """As with Redis, the value may be text, such as that of an environment variable."""
+        seconds = super().prepare_expires(value, type)
+        return float(seconds or 0) if isinstance(seconds, str) else seconds
+
+    def _expiry(self, setting: str) -> float | None:
+        """Returns None if it is not set. 0 means no expiry."""
+        value = self.app.conf.get(setting)
+        if value is None:
+            return None
+        with suppress(TypeError, ValueError):
+            if 0 <= (seconds := float(self.prepare_expires(value))) < math.inf:
+                return seconds
+        warn_of_ignored(f"this value of {setting}", "give seconds or a timedelta, or 0 for no expiry")
+        return None
+
     # Keys
 
     def get(self, key: Name) -> bytes | None:
@@ -86,12 +155,42 @@ class Backend(KeyValueStoreBackend):
         return _get_many(self._client, keys)
 
     def set(self, key: Name, value: bytes | str) -> None:
-        self._client.set(key, value, ttl=self.expires or None)
+        self._set(key, value, self.expires)
+
+    def _set_with_state(self, key: bytes, value: bytes | str, state: str) -> None:
+        if state == states.FAILURE and (ttl := self._expiry("result_failure_expires")) is not None:
+            self._set(key, value, ttl)
+        elif state in states.READY_STATES or not self._set_with_log(key, value):
+            self.set(key, value)
+
+    def _set_with_log(self, key: bytes, value: bytes | str) -> bool:
+        # A subclass that overrides `set` expects each state there.
+        if not self._state_log_ttl or type(self).set is not Backend.set:
+            return False
+        log_ttl = min(self._state_log_ttl, self.expires or math.inf)
+        return self._state_logs.store(key, word(value), self.expires or None, log_ttl)
+
+    def _set(self, key: Name, value: bytes | str, ttl: float | None) -> None:
+        try:
+            self._client.set(key, value, ttl=ttl or None)
+        except RefusedError as error:
+            if error.code != "OOM" or not self._state_logs.make_room():
+                raise
+            self._client.set(key, value, ttl=ttl or None)
 
     def delete(self, key: Name) -> None:
         self._client.delete(key)
 
+    def _forget(self, task_id: str) -> None:
+        super()._forget(task_id)
+        self._state_logs.forget(self.get_key_for_task(task_id))
+
     # Waiting for results
+
+    def on_task_call(self, producer: Any, task_id: str) -> Any:
+        """As with Redis, the sender of a task also gets the states from before its `get()`."""
+        self._state_logs.set_cursor(self.get_key_for_task(task_id))
+        return super().on_task_call(producer, task_id)
 
     def wait_for_pending(
         self,
@@ -152,36 +251,69 @@ class Backend(KeyValueStoreBackend):
     ) -> Iterator[tuple[str, Meta]]:
         """Yields the results as they become ready, and outlasts an outage within `timeout`."""
         until = math.inf if timeout is None else clock() + timeout
-        pending: dict[str, bytes | None] = dict.fromkeys(task_ids)
+        keys = {task_id: self.get_key_for_task(task_id) for task_id in task_ids}
+        seen = {task_id: _Seen(key, self._state_logs.cursor_of(key)) for task_id, key in keys.items()}
+        pending = dict(seen)
         awaited, version, rounds = "", None, 0
-        while pending:
-            if awaited not in pending:
-                # If results come in their order, a wait for the first would end at each of them.
-                awaited, version = random.SystemRandom().choice(list(pending)), None
-            pause = min(interval or 0.5, until - clock(), WAIT_MAX)
-            try:
-                version, values = self._read(list(pending), awaited, version, pause, until)
-            except UnavailableError as error:
-                if clock() >= until:
-                    raise exceptions.TimeoutError(f"The operation timed out: {error}") from error
-                log.warning("cannot read results, and will try again: %s", error)
-                continue
-            for (task_id, known), value in zip(list(pending.items()), values, strict=True):
-                if value is None or value == known:
+        try:
+            while pending:
+                if awaited not in pending:
+                    # If results come in their order, a wait for the first would end at each one.
+                    awaited, version = random.SystemRandom().choice(list(pending)), None
+                pause = min(interval or 0.5, until - clock(), WAIT_MAX)
+                try:
+                    new_version, values = self._read(list(pending), awaited, version, pause, until)
+                    # Only the version shows that a task has reported the same state again.
+                    written = awaited if new_version != version else None
+                    changed = {
+                        task_id: value
+                        for (task_id, task), value in zip(pending.items(), values, strict=True)
+                        if value != task.value or task_id == written or task.cursor is None
+                    }
+                    with_logs = self._read_with_logs(list(changed), until) if on_message else {}
+                except UnavailableError as error:
+                    if clock() >= until:
+                        raise exceptions.TimeoutError(f"The operation timed out: {error}") from error
+                    log.warning("cannot read results, and will try again: %s", error)
                     continue
-                pending[task_id], meta = value, self.decode_result(value)
-                if on_message:
-                    on_message(meta)
-                if meta["status"] in READY_STATES:
-                    del pending[task_id]
-                    yield task_id, meta
-            rounds += 1
-            if pending and clock() >= until:
-                raise exceptions.TimeoutError("The operation timed out.")
-            if pending and on_interval:
-                on_interval()
-            if rounds == max_iterations:
-                return
+                version = new_version
+                for task_id, value in changed.items():
+                    meta = None
+                    for state in pending[task_id].advance(*with_logs.get(task_id, (value, None))):
+                        meta = self.decode_result(state)
+                        if on_message:
+                            on_message(meta)
+                    if meta and meta["status"] in READY_STATES:
+                        del pending[task_id]
+                        yield task_id, meta
+                rounds += 1
+                if pending and clock() >= until:
+                    raise exceptions.TimeoutError("The operation timed out.")
+                if pending and on_interval:
+                    on_interval()
+                if rounds == max_iterations:
+                    return
+        finally:
+            # The next wait, such as one after a timeout, continues here.
+            for task in seen.values():
+                if on_message and task.cursor is not None:
+                    self._state_logs.set_cursor(task.key, task.cursor)
+
+    def _read_with_logs(self, task_ids: list[str], until: float) -> dict[str, list[bytes | None]]:
+        """Reads each result together with its log. Returns nothing if the cluster refuses that."""
+        if not (self._state_log_ttl and self._state_logs.is_allowed):
+            return {}
+        keys = map(self.get_key_for_task, task_ids)
+        names = [name for key in keys for name in (key, self._state_logs.name_of(key))]
+        try:
+            values = _get_many(self._reader(until), names, step=2)
+        except RefusedError as error:
+            self._state_logs.note_refusal(error)
+            return {}
+        return {task_id: values[2 * at : 2 * at + 2] for at, task_id in enumerate(task_ids)}
+
+    def _reader(self, until: float) -> Client:
+        return self._client.with_timeout(min(max(until - clock(), _READ_WITHIN_MIN), self._settings.timeout))
 
     def _read(
         self, task_ids: list[str], awaited: str, version: int | None, pause: float, until: float
@@ -191,9 +323,7 @@ class Backend(KeyValueStoreBackend):
         A group is complete only when any one of its results is, so one wait is enough.
         """
         keys, place = list(map(self.get_key_for_task, task_ids)), task_ids.index(awaited)
-        client = self._client.with_timeout(
-            min(max(until - clock(), _READ_WITHIN_MIN), self._settings.timeout)
-        )
+        client = self._reader(until)
         wait = () if version is None or pause <= 0 else ("AFTER", version, "WAIT", millis("interval", pause))
         value, new_version = client.call("GETV", keys.pop(place), *wait)[:2]
         values = _get_many(client, keys)
@@ -277,4 +407,7 @@ class Backend(KeyValueStoreBackend):
         return Chord(self._client, self._settings.prefix, group_id, self._chord_ttl())
 
     def _chord_ttl(self) -> float | None:
-        return max(self.expires, _CHORD_TTL_MIN) if self.expires else None
+        ttl = self._expiry("result_chord_expires")
+        if ttl is None:
+            ttl = self.expires
+        return max(ttl, _CHORD_TTL_MIN) if ttl else None

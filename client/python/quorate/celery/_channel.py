@@ -22,6 +22,7 @@ from ._envelope import Envelope, delay_of, encode
 from ._rejections import present_reason
 from ._settings import Settings, shared_client
 from ._time_limit import OutageError, TimeLimit
+from ._warnings import warn_of_ignored
 
 log = logging.getLogger("quorate")
 
@@ -113,8 +114,15 @@ class Channel(virtual.Channel):
 
     # Queues and bindings
 
+    def prepare_queue_arguments(self, arguments: Any, expires: float | None = None, **_: Any) -> Any:
+        """Lets `queue_declare` see `Queue(expires=...)`."""
+        return arguments if expires is None else {**arguments, "x-expires": expires * 1000}
+
     def queue_declare(self, queue: str | None = None, passive: bool = False, **options: Any) -> Any:
         name = queue or f"amq.gen-{uuid()}"
+        # Celery gives arguments to its temporary queues, which end with their consumers here.
+        if not options.get("auto_delete") and "x-expires" in (options.get("arguments") or {}):
+            warn_of_ignored("the queue argument x-expires", "a queue keeps its tasks until it is deleted")
         is_new = not passive and options.get("auto_delete")
         return queue_declare_ok_t(name, 0 if is_new else self._size(name), 0)
 

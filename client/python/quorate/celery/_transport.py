@@ -21,6 +21,7 @@ from ._channel import Channel
 from ._inbox import Inbox
 from ._settings import Settings, UrlParts, masked
 from ._time_limit import OutageError, TimeLimit
+from ._warnings import check_broker
 
 _CONNECT_PAUSE = 0.25
 # For kombu, a time of 0 means no limit.
@@ -88,6 +89,7 @@ class Transport(virtual.Transport):
         self.settings = _broker_settings(self._url, client.transport_options.get("global_keyprefix", ""))
         if client.ssl and not (self._url.scheme == "quorates" or self.settings.ca_file):
             raise UsageError("broker_use_ssl has no effect; for TLS, write quorates://host?ca_file=ca.pem")
+        check_broker(client)
         self._receiving: tuple[Inbox, Subscriptions] | None = None
         self._hub: Any = None
         self._connecting_took = 0.0

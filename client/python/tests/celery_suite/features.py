@@ -5,15 +5,20 @@ import re
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 import unittest
+from datetime import timedelta
 from pathlib import Path
 from unittest import mock
 
 from celery import chord, group
 from celery.exceptions import ChordError, TaskRevokedError
+from celery.exceptions import TimeoutError as ResultTimeoutError
+from kombu import Queue
 
 from nodes import PATIENCE, clean_environment, poll
+from quorate.celery import Backend
 
 from .. import REPOSITORY
 from ..support import in_thread, shared_node
@@ -48,6 +53,26 @@ class FeatureTest(unittest.TestCase):
         self.assertTrue(0 < self.site.client.ttl(self.app.backend.get_key_for_task(result.id)) <= 600)
         result.forget()
         self.assertEqual(self.app.AsyncResult(result.id).state, "PENDING")
+
+    def test_on_message_gets_each_state_of_a_task(self):
+        for task_id, is_late in ((None, False), (None, True), ("with{tag}", True)):
+            result, messages = self.task("report", 100).apply_async(task_id=task_id), []
+            if is_late:
+                poll("the end of the task", self.app.AsyncResult(result.id).ready)
+            result.get(PATIENCE, on_message=messages.append)
+            self.assertEqual([message["result"] for message in messages], list(range(101)))
+
+    def test_on_message_gets_each_state_of_a_group(self):
+        results, messages = group(self.task("report", 100) for _ in range(4))(), []
+        self.assertEqual(results.get(PATIENCE, on_message=messages.append), [100] * 4)
+        for result in results:
+            numbers = [message["result"] for message in messages if message["task_id"] == result.id]
+            self.assertEqual(numbers, list(range(101)))
+
+    def test_default_settings_cause_no_warning(self):
+        self.inspect().ping()
+        self.task("retry_once", 0).delay().get(PATIENCE)
+        self.assertNotIn("with Quorate", self.worker.log())
 
     def test_a_failure_reaches_the_caller(self):
         with self.assertRaisesRegex(ValueError, "on purpose"):
@@ -192,6 +217,166 @@ class FeatureTest(unittest.TestCase):
         for reason, pattern in zip(reasons, patterns, strict=True):
             self.assertRegex(reason, "(?s)^" + pattern)
         self.assertEqual(self.site.count("messages", "feeds"), 0)
+
+
+def report(result, states):
+    for state in states:
+        result.backend.store_result(result.id, state, "PROGRESS")
+
+
+class StateTest(SiteTest):
+    """The test reports in place of a worker, so that it decides when a caller reads."""
+
+    def unread(self, result):
+        messages = []
+        self.assertRaises(ResultTimeoutError, result.get, 0.01, on_message=messages.append)
+        return [message["result"] for message in messages]
+
+    def logs(self, site):
+        return list(site.client.scan(f"{site.prefix}celery-task-states-*"))
+
+    def test_the_sender_gets_earlier_and_equal_states_and_continues_after_a_timeout(self):
+        result = self.site(result_compression="gzip").task("echo", 1).delay()
+        for states in ([1, 1, 2], [2, 2], [3, 1]):
+            report(result, states)
+            self.assertEqual(self.unread(result), states)
+
+    def test_slow_waiters_get_all_from_the_present_state_on_in_their_own_database(self):
+        site = self.site(f"quorate://{shared_node().nodes[0].address}/3")
+        result, barrier = site.app.AsyncResult("task"), threading.Barrier(4, timeout=PATIENCE)
+
+        def wait():
+            def note(message):
+                numbers.append(message["result"])
+                if len(numbers) == 1:
+                    barrier.wait()
+                    barrier.wait()
+
+            numbers = []
+            site.app.AsyncResult("task").get(PATIENCE, on_message=note)
+            return numbers
+
+        report(result, ["earlier", 0])
+        waiters = [in_thread(wait) for _ in range(3)]
+        barrier.wait()
+        Backend(site.app, site.url.replace("/3?", "/4?")).store_result("task", "foreign", "PROGRESS")
+        report(result, range(1, 100))
+        site.app.backend.mark_as_done("task", 100)
+        barrier.wait()
+        self.assertEqual([waiter.result(PATIENCE) for waiter in waiters], [list(range(101))] * 3)
+
+    def test_a_state_without_a_log_entry_arrives_in_its_order(self):
+        result = self.site().task("echo", 1).delay()
+        for states in ([1, 2, "x" * 300_000], [3, 4]):
+            report(result, states)
+            self.assertEqual(self.unread(result), states)
+
+    def test_users_with_narrow_rights(self):
+        cluster, password = shared_node(is_secure=True), os.urandom(16).hex()
+        for user, keys, commands, expected in (
+            ("no-channels", "*", [], [1, 2, 3]),
+            ("no-logs", "celery-task-meta-*", [], [3]),
+            ("no-append", "*", ["-append"], [3]),
+        ):
+            with self.subTest(user):
+                url = f"quorates://{user}:{password}@localhost:{cluster.nodes[0].port}"
+                site = self.site(url, f"&ca_file={cluster.ca_file}")
+                rights = [f"~{site.prefix}{keys}", "resetchannels", "+@all", *commands]
+                cluster.call("ACL", "SETUSER", user, "on", f">{password}", *rights)
+                result = site.app.AsyncResult("task")
+                with (self.assertLogs if expected == [3] else self.assertNoLogs)("quorate", "WARNING"):
+                    self.assertEqual(self.unread(result), [])
+                    report(result, [1, 2, 3])
+                self.assertEqual(self.unread(result), expected)
+                result.forget()
+
+    def test_a_log_is_cut_expires_and_is_forgotten(self):
+        site = self.site()
+        result = site.task("echo", 1).delay()
+        for batch in range(8):
+            states = [f"{batch}" * size for size in (1, 90_000, 700, 120_000)]
+            report(result, states)
+            self.assertEqual(self.unread(result), states)
+        (name,) = self.logs(site)
+        self.assertLessEqual(len(site.client.get(name)), 512 << 10)
+        self.assertTrue(0 < site.client.ttl(name) <= 60)
+        result.forget()
+        self.assertEqual(self.logs(site), [])
+
+    def test_a_process_deletes_its_older_logs(self):
+        site = self.site(result_expires=600)
+        for number in range(40):
+            report(site.app.AsyncResult(f"task{number}"), ["x" * 200_000])
+        self.assertIn(len(self.logs(site)), range(10, 23))
+
+    def test_logs_can_be_switched_off(self):
+        site = self.site(result_backend_transport_options={"state_log_expires": 0})
+        result = site.task("echo", 1).delay()
+        report(result, [1, 2])
+        self.assertEqual((self.unread(result), self.logs(site)), ([2], []))
+
+    def test_a_subclass_gets_each_state_in_set(self):
+        class Subclass(Backend):
+            set = mock.Mock()
+
+        site = self.site()
+        Subclass(site.app, site.url).mark_as_started("task")
+        Subclass.set.assert_called_once()
+
+
+class SettingTest(SiteTest):
+    def assert_ttl(self, site, key, hours):
+        self.assertTrue(site.client.exists(key))
+        self.assertEqual(round(site.client.call("TTL", key) / 3600), hours)
+
+    def test_failures_have_their_own_expiry(self):
+        for setting, hours in ((None, 1), (7200, 2), ("7200", 2), (timedelta(hours=3), 3), (0, 0), (-1, 1)):
+            site = self.site(result_expires="3600")
+            site.app.conf.result_failure_expires = setting
+            backend = site.app.backend
+            backend.mark_as_failure("failed", ValueError())
+            backend.mark_as_done("done", 1)
+            self.assert_ttl(site, backend.get_key_for_task("failed"), hours)
+            self.assert_ttl(site, backend.get_key_for_task("done"), 1)
+
+    def test_chords_have_their_own_expiry(self):
+        for hours, expected in ((1000, 1000), (0, 0), (1, 7 * 24)):
+            site = self.site(result_chord_expires=hours * 3600)
+            site.app.backend.set_chord_size("group", 2)
+            self.assert_ttl(site, f"{site.prefix}celery-chord-{{group}}.size", expected)
+
+    def test_compressed_and_plain_results_are_readable_with_either_setting(self):
+        site, text = self.site(result_compression="gzip"), "x" * 100_000
+        plain = Backend(self.site().app, site.url)
+        site.app.backend.mark_as_done("compressed", text)
+        plain.mark_as_done("plain", text)
+        self.assertLess(len(site.client.get(plain.get_key_for_task("compressed"))), 1000)
+        self.assertEqual(plain.get_result("compressed"), text)
+        self.assertEqual(site.app.AsyncResult("plain").get(PATIENCE), text)
+
+    def test_each_ignored_setting_warns_once_without_its_value(self):
+        settings = {
+            "redis_password": "secret",
+            "redis_socket_timeout": 5,
+            "result_compression": "unknown",
+            "broker_port": 1,
+            "broker_vhost": "shop",
+            "broker_failover_strategy": "shuffle",
+        }
+        backend_options = {"retry_policy": {}, "result_chord_ordered": False}
+        with self.assertLogs("quorate", "WARNING") as logs:
+            for _ in range(2):
+                site = self.site(
+                    result_backend_transport_options=backend_options,
+                    broker_transport_options={"visibility_timeout": 1, "queue_order_strategy": "sorted"},
+                    **settings,
+                )
+                site.task("echo", 1).delay()
+                with site.app.connection() as connection:
+                    Queue("brief", expires=10)(connection).declare()
+        names = [*settings, *backend_options, "visibility_timeout", "x-expires"]
+        self.assertCountEqual([re.search(r"\w+[-_]\w+", line)[0] for line in logs.output], names)
+        self.assertNotIn("secret", str(logs.output))
 
 
 class ManualTest(SiteTest):

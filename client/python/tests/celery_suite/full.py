@@ -60,6 +60,15 @@ class FullTest(SiteTest):
         make_room()
         self.assertEqual(site.app.AsyncResult("callback").get(PATIENCE), [2])
 
+    def test_earlier_states_make_room_for_a_result(self):
+        site = self.site(self.url)
+        for number in range(20):
+            site.app.backend.store_result("task", number, "PROGRESS")
+        self.fill(site)
+        site.app.backend.store_result("task", 20, "PROGRESS")
+        site.app.backend.mark_as_done("task", "x" * 1000)
+        self.assertEqual(site.app.AsyncResult("task").result, "x" * 1000)
+
     def test_a_result_waits_for_room(self):
         site = self.site(self.url, result_backend_always_retry=True)
         make_room = self.fill(site)

@@ -47,6 +47,12 @@ def _add_plain_tasks(app):
     def repeat(text, times):
         return text * times
 
+    @app.task(name="report", bind=True, shared=False)
+    def report(self, count):
+        for number in range(count):
+            self.update_state(state="PROGRESS", meta=number)
+        return count
+
     @app.task(name="fail", shared=False)
     def fail():
         raise ValueError("on purpose")
