@@ -132,6 +132,11 @@ class Node:
         self._data = directory / f"node{number}"
         self._process: subprocess.Popen[bytes] | None = None
 
+    @property
+    def pid(self) -> int:
+        assert self._process, "the node was never started"
+        return self._process.pid
+
     def start(self) -> None:
         assert not self.is_retired, "the cluster is closed"
         flags = [f"--node-id={self.number}", f"--data-dir={self._data}", f"--listen={self.address}"]
@@ -184,12 +189,13 @@ class Cluster:
         shards: int = 1,
         is_secure: bool = False,
         has_peer_proxies: bool = False,
+        make_proxy: Callable[[int], Proxy] = Proxy,
     ) -> None:
         self.shards = shards
         self.directory = Path(tempfile.mkdtemp(prefix="quorate-"))
         self.ca_file = self.directory / "keys" / "ca.pem" if is_secure else None
         self.nodes = [Node(number, self.directory) for number in range(1, size + 1)]
-        self.peer_proxies = {node: Proxy(node.peer_port) for node in self.nodes if has_peer_proxies}
+        self.peer_proxies = {node: make_proxy(node.peer_port) for node in self.nodes if has_peer_proxies}
         """The other nodes reach a node through its proxy."""
         try:
             self._found(server, flags)

@@ -1,0 +1,135 @@
+"""Keeps the instances of an application busy, and checks the replies that they get."""
+
+import contextlib
+import itertools
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from nodes import PATIENCE, in_thread, poll
+from programs import Program, RequestError
+from sentinels import Settings
+
+# The pause between two rounds leaves the processors to the nodes.
+PAUSE_SECONDS = 0.01
+ROUNDS = 5
+# A request that failed can still take the lock later. Then only the end of its lease frees it.
+SHORT_LEASE_SECONDS = 20
+LONG_LEASE_SECONDS = 3600
+
+
+class Loop:
+    """Repeats a round in a thread. A round returns whether it has written something."""
+
+    def __init__(self, run_round: Callable[[], bool]) -> None:
+        self.errors = 0
+        self._write_times: list[float] = []
+        self._must_stop = threading.Event()
+        self._thread = in_thread(lambda: self._run(run_round))
+
+    def _run(self, run_round: Callable[[], bool]) -> None:
+        while not self._must_stop.wait(PAUSE_SECONDS):
+            try:
+                if run_round():
+                    self._write_times.append(time.monotonic())
+            except RequestError:
+                self.errors += 1
+
+    def wait_for_progress(self) -> None:
+        goal = len(self._write_times) + ROUNDS
+        poll("the application writes", lambda: len(self._write_times) >= goal or self._thread.done())
+        if self._thread.done():
+            self._thread.result()
+
+    def longest_gap_seconds(self, since: float) -> float:
+        times = [since] + [at for at in self._write_times if at > since]
+        return max(later - earlier for earlier, later in itertools.pairwise(times))
+
+    def cancel(self) -> None:
+        self._must_stop.set()
+
+    def finish(self) -> None:
+        self.cancel()
+        self._thread.result(PATIENCE)
+
+
+def persist(program: Program, *words: object) -> int | bool:
+    """Repeats a request until it gets a reply other than an error."""
+
+    def attempt() -> list[int | bool] | None:
+        with contextlib.suppress(RequestError):
+            return [program.ask(*words)]
+        return None
+
+    return poll(f"a reply to {words[0]}", attempt)[0]
+
+
+class CounterAndLocks:
+    """The instances share a counter, compete for one lock, and try another that is always held."""
+
+    def __init__(self, command: list[str | Path], settings: Settings, log: Path) -> None:
+        self._start_program = lambda: Program(command, settings, log)
+        self._programs: list[Program] = []
+        self._owners = itertools.count(1)
+        self._mutex = threading.Lock()
+        self._counts = {0}
+        self._lease_ends: dict[int, float] = {}
+        self._lasting_owner: int | None = None
+
+    def start_instance(self) -> Loop:
+        program = self._start_program()
+        self._programs.append(program)
+        return Loop(lambda: self._run_round(program))
+
+    def _run_round(self, program: Program) -> bool:
+        owner = next(self._owners)
+        if self._lasting_owner is None:
+            # The reply does not matter: the following attempts show that the lock is held.
+            persist(program, "lock", "shop:held", owner, LONG_LEASE_SECONDS)
+            self._lasting_owner = owner
+            return False
+        self._count(program)
+        lease_end = time.monotonic() + SHORT_LEASE_SECONDS
+        try:
+            if not program.ask("lock", "shop:contended", owner, SHORT_LEASE_SECONDS):
+                return False
+            with self._as_only_holder(owner, lease_end):
+                self._count(program)
+                assert not program.ask("lock", "shop:held", owner, 1), "a held lock was granted again"
+            return True
+        finally:
+            # Also after a refusal: a client that resends its request is refused by its own lock.
+            persist(program, "unlock", "shop:contended", owner)
+
+    @contextlib.contextmanager
+    def _as_only_holder(self, owner: int, lease_end: float):
+        with self._mutex:
+            self._lease_ends[owner] = lease_end
+            holders = [holder for holder, end in self._lease_ends.items() if end > time.monotonic()]
+        assert len(holders) <= 1, f"a lock has the holders {holders}"
+        try:
+            yield
+        finally:
+            with self._mutex:
+                del self._lease_ends[owner]
+
+    def _count(self, program: Program) -> None:
+        """The counter may skip values, because clients resend a request whose reply was lost."""
+        with self._mutex:
+            highest = max(self._counts)
+        count = program.ask("count")
+        with self._mutex:
+            assert count > highest, f"a write was lost: the counter went from {highest} to {count}"
+            assert count not in self._counts, f"a write was lost: two writes returned {count}"
+            self._counts.add(count)
+
+    def check_at_end(self) -> None:
+        holder, rival = self._programs
+        self._count(rival)
+        holder.ask("unlock", "shop:held", self._lasting_owner)
+        assert rival.ask("lock", "shop:held", next(self._owners), 1), "the holder could not release its lock"
+
+    def close(self) -> None:
+        for program in self._programs:
+            program.close()
