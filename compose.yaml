@@ -23,6 +23,8 @@ x-environment: &environment
   QUORATE_ALLOW: anonymous
   QUORATE_PEER_LISTEN: 0.0.0.0:7412
   QUORATE_INITIAL_CLUSTER: 1=quorate-1:7412,2=quorate-2:7412,3=quorate-3:7412
+  # For Redis clients in other containers: QUORATE_SENTINEL_MASTER=mymaster docker compose up
+  QUORATE_SENTINEL_MASTER: ${QUORATE_SENTINEL_MASTER:-}
 
 services:
   quorate-1:
@@ -31,6 +33,7 @@ services:
       <<: *environment
       QUORATE_NODE_ID: 1
       QUORATE_ADVERTISE: 127.0.0.1:7411
+      QUORATE_SENTINEL_ADVERTISE: quorate-1:7411
     ports: ["127.0.0.1:7411:7411", "127.0.0.1:7413:7413"]
     volumes: ["quorate-1:/var/lib/quorate"]
 
@@ -40,6 +43,7 @@ services:
       <<: *environment
       QUORATE_NODE_ID: 2
       QUORATE_ADVERTISE: 127.0.0.1:7421
+      QUORATE_SENTINEL_ADVERTISE: quorate-2:7411
     ports: ["127.0.0.1:7421:7411", "127.0.0.1:7423:7413"]
     volumes: ["quorate-2:/var/lib/quorate"]
 
@@ -49,6 +53,7 @@ services:
       <<: *environment
       QUORATE_NODE_ID: 3
       QUORATE_ADVERTISE: 127.0.0.1:7431
+      QUORATE_SENTINEL_ADVERTISE: quorate-3:7411
     ports: ["127.0.0.1:7431:7411", "127.0.0.1:7433:7413"]
     volumes: ["quorate-3:/var/lib/quorate"]
 

@@ -103,7 +103,9 @@ fn policy_and_wait_ms(command: &Command) -> Result<(RetryPolicy, u64), Error> {
             | ConnectionCommand::SessionClose(_),
         ) => usage("the client manages its sessions itself; do not send SESSION"),
         Command::Connection(ConnectionCommand::Quit) => usage("use close() to end the connection"),
-        Command::Live(LiveCommand::Subscribe(_) | LiveCommand::Unsubscribe(_)) => usage(
+        Command::Live(
+            LiveCommand::Subscribe(_) | LiveCommand::SubscribeToEvents(_) | LiveCommand::Unsubscribe(_),
+        ) => usage(
             "use subscribe_channels() or subscribe_patterns(), which renew the subscription after a reconnect",
         ),
         // PUBLISH is not resent, because the subscribers could then get the message twice.

@@ -135,6 +135,14 @@ bugs! {
     PaceIgnoresRoom,
     /// A snapshot keeps its pace when a client or a follower waits.
     PaceIgnoresWaiters,
+    /// Sentinels name the ready node with the lowest id, so its return moves the clients again.
+    ReturningNodeNamed,
+    /// Each Sentinel chooses the master among the nodes that it reaches itself.
+    OwnMasterNamed,
+    /// A Sentinel learns of missed live messages only from the node of their publisher.
+    MessageGapsNotRelayed,
+    /// A Sentinel names a master and keeps its clients while it is cut off.
+    CutOffSentinelServes,
     /// Events give way only for the disks of a majority.
     HistoryFillsMinority,
     /// Events go for a full disk that they have not filled.

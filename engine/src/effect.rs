@@ -35,6 +35,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::peer::{LinkFrame, Push, RaftFrame, SharedWork, SnapshotAt, SnapshotFrame};
 use quorate_protocol::reply::{Code, Reply};
 pub use quorate_protocol::resources::NodeMemory;
+use quorate_protocol::sentinel::AnnouncedNode;
 
 use crate::journal::{Entry, File, FilePart, Io, JournalSize, Persist};
 use crate::log_event::LogEvent;
@@ -410,6 +411,18 @@ pub enum TrackEffect {
     Gap,
 }
 
+/// What a node with `--sentinel-master` tells the clients of Redis Sentinel.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SentinelView {
+    pub master_name: String,
+    pub me: AnnouncedNode,
+    /// False while the node starts or is cut off. Then it names no node.
+    pub is_ready: bool,
+    pub master: Option<AnnouncedNode>,
+    /// The other Sentinels that the node reaches.
+    pub others: Vec<AnnouncedNode>,
+}
+
 /// An action that the engine requests from its caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
@@ -504,6 +517,11 @@ pub enum Effect {
         /// The text for the client. If it is empty, the client gets no error.
         reason: String,
     },
+    /// Answer SENTINEL with this view from now on. If the node is no longer ready, close its Redis
+    /// connections.
+    Sentinel(Box<SentinelView>),
+    /// These subscribers may have missed a live message. Close those with the text protocol.
+    MessagesMissed(Vec<u64>),
     /// The new list of cluster members, after a change.
     Members(MemberList),
     /// The cluster has this feature level. From now on, exchange no frames with a node whose

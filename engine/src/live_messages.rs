@@ -23,14 +23,14 @@ mod subscriptions;
 mod unanswered;
 mod waiting;
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::mem::take;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::{LIVE_BACKLOG_BYTES_MAX, LIVE_WINDOW_BYTES};
-use quorate_protocol::live_messages::LiveRequest;
+use quorate_protocol::live_messages::{LiveMessage, LiveRequest};
 use quorate_protocol::reply::Reply;
 
 use crate::deliberate_bugs::ActiveBug;
@@ -57,6 +57,8 @@ enum Job {
 
 /// Who waits for the replies to a request.
 enum Origin {
+    /// The events of this node as a Sentinel need no reply.
+    Events,
     Own {
         number: u64,
     },
@@ -92,10 +94,10 @@ pub(crate) struct LiveMessages {
 
 impl LiveMessages {
     /// `turn_work` is the budget of a turn. The window is in proportion to it.
-    pub(crate) fn new(turn_work: usize, bug: ActiveBug) -> Self {
+    pub(crate) fn new(turn_work: usize, is_sentinel: bool, bug: ActiveBug) -> Self {
         Self {
             budget: TurnBudget::new(turn_work),
-            subscriptions: Subscriptions::new(bug),
+            subscriptions: Subscriptions::new(is_sentinel, bug),
             unanswered: Unanswered::default(),
             window_bytes: LIVE_WINDOW_BYTES / TURN_WORK * turn_work.max(1),
             waiting_changes: Waiting::new(0),
@@ -200,7 +202,9 @@ impl LiveMessages {
                 self.change_bytes -= bytes;
                 let reply = match change {
                     _ if !router.is_connected(conn) => return,
-                    Change::Subscribe(channels) => subscriptions.subscribe(conn, channels, budget),
+                    Change::Subscribe(channels, scope) => {
+                        subscriptions.subscribe(conn, channels, scope, budget)
+                    }
                     Change::Unsubscribe(channels) => subscriptions.unsubscribe(conn, channels, budget),
                 };
                 router.complete(conn, request, reply);
@@ -217,6 +221,7 @@ impl LiveMessages {
 
     fn reply(&mut self, origin: Origin, replies: Vec<Reply>, router: &mut Router) {
         match origin {
+            Origin::Events => {}
             Origin::Own { number } => self.unanswered.own_node_replied(number, replies, router),
             Origin::Peer { node, number, bytes } => {
                 let left_bytes =
@@ -246,13 +251,42 @@ impl LiveMessages {
         }
     }
 
-    /// Adds the requests of another node to the backlog.
-    pub(crate) fn requested(&mut self, node: NodeId, requests: Vec<(u64, LiveRequest)>, fx: &mut Effects) {
+    /// Delivers the events of a Sentinel to the subscribers of this node.
+    pub(crate) fn publish_events(&mut self, events: Vec<LiveMessage>) {
+        if !events.is_empty() {
+            self.backlog.push_back(Job::Request(Origin::Events, Execution::of_events(events)));
+        }
+    }
+
+    /// Returns the nodes that may lack a message of this node's clients, since the last call.
+    /// From now on, the nodes in `expected` should get each message.
+    pub(crate) fn take_unconfirmed(&mut self, expected: &[NodeId]) -> BTreeSet<NodeId> {
+        self.unanswered.take_unconfirmed(expected)
+    }
+
+    /// Called when this node may have missed a message.
+    pub(crate) fn close_subscribers(&self, fx: &mut Effects) {
+        let conns = self.subscriptions.receivers();
+        if !conns.is_empty() {
+            fx.push(Effect::LogEvent(Level::Warn, LogEvent::SubscribersClosed(conns.len())));
+            fx.push(Effect::MessagesMissed(conns));
+        }
+    }
+
+    /// Adds the requests of another node to the backlog. Returns true if it has dropped one.
+    pub(crate) fn requested(
+        &mut self,
+        node: NodeId,
+        requests: Vec<(u64, LiveRequest)>,
+        fx: &mut Effects,
+    ) -> bool {
+        let mut has_dropped = false;
         for (number, request) in requests {
             let held_bytes = self.peer_bytes.entry(node).or_default();
             if *held_bytes >= LIVE_BACKLOG_BYTES_MAX {
                 self.replies.entry(node).or_default().push((number, empty_replies(&request)));
                 fx.push(Effect::LogEvent(Level::Warn, LogEvent::LiveMessageOfNodeDropped(node)));
+                has_dropped = true;
                 continue;
             }
             let bytes = OVERHEAD_BYTES + request.weight();
@@ -260,6 +294,7 @@ impl LiveMessages {
             let origin = Origin::Peer { node, number: Some(number), bytes };
             self.backlog.push_back(Job::Request(origin, Execution::new(compact_request(request))));
         }
+        has_dropped
     }
 
     /// Processes the replies of another node to the requests of this node.

@@ -11,8 +11,10 @@ use quorate_protocol::database::{Database, split};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::{LIVE_BACKLOG_BYTES_MAX, NAME_MAX};
 
+/// The beginning of the line about a key that has reached its largest size.
+pub const FULL_KEY: &str = "refused a write to the full key";
 /// The beginnings of the notices that are counted separately, so that none hides another.
-const NOTICE_SUBJECTS: [&str; 3] = ["DEADLOCK DETECTED: lease", "DEADLOCK DETECTED", "LOCKFORCE"];
+const NOTICE_SUBJECTS: [&str; 4] = ["DEADLOCK DETECTED: lease", "DEADLOCK DETECTED", "LOCKFORCE", FULL_KEY];
 
 /// An event for the log. `Display` writes its line, with keys in ASCII, so that no key can insert
 /// a line break.
@@ -28,6 +30,8 @@ pub enum LogEvent {
     LiveMessagesOfClientDropped(u64),
     /// There is no room for a live message from this node.
     LiveMessageOfNodeDropped(NodeId),
+    /// So many subscribers may have missed a live message.
+    SubscribersClosed(usize),
 }
 
 impl LogEvent {
@@ -40,6 +44,7 @@ impl LogEvent {
             Self::LiveMessagesOfClientDropped(_) | Self::LiveMessageOfNodeDropped(_) => {
                 "dropped live messages"
             }
+            Self::SubscribersClosed(_) => "closed subscribers",
             Self::Notice(line) => NOTICE_SUBJECTS
                 .into_iter()
                 .find(|subject| line.starts_with(subject))
@@ -48,7 +53,7 @@ impl LogEvent {
     }
 }
 
-fn shown(key: &[u8]) -> String {
+pub(crate) fn shown_key(key: &[u8]) -> String {
     let (database, name) = split(key);
     let start = name[..name.len().min(NAME_MAX)].escape_ascii();
     let rest = if name.len() > NAME_MAX { "..." } else { "" };
@@ -63,11 +68,16 @@ impl fmt::Display for LogEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let backlog_mib = LIVE_BACKLOG_BYTES_MAX >> 20;
         match self {
-            Self::Invalidated(key) => write!(f, "Received INVAL for {}. State -> I", shown(key)),
+            Self::Invalidated(key) => write!(f, "Received INVAL for {}. State -> I", shown_key(key)),
             Self::Cached { key, states: [old, new] } => {
-                write!(f, "{}: State {old} -> {new}", shown(key))
+                write!(f, "{}: State {old} -> {new}", shown_key(key))
             }
             Self::Notice(line) => f.write_str(line),
+            Self::SubscribersClosed(count) => write!(
+                f,
+                "this node may have missed a live message, so it closes the Redis connections among its {count} \
+                 subscribers; if this repeats, check the links between the nodes"
+            ),
             Self::LiveMessagesOfClientDropped(conn) => write!(
                 f,
                 "dropped live messages of the closed connection {conn}: {backlog_mib} MiB of such messages \

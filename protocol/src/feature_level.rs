@@ -210,6 +210,8 @@ pub enum LevelChange {
     MissedLogKept,
     /// Nodes report `ResourceReport::history_disk`.
     HistoryDisksReported,
+    /// Nodes with `--sentinel-master` send `LinkFrame::Sentinel`.
+    SentinelReports,
 }
 
 impl LevelChange {
@@ -297,7 +299,8 @@ impl LevelChange {
             | Self::UnreachedPassedOver
             | Self::FormerSessionsEnded
             | Self::MissedLogKept
-            | Self::HistoryDisksReported => FeatureLevel(6),
+            | Self::HistoryDisksReported
+            | Self::SentinelReports => FeatureLevel(6),
         }
     }
 }

@@ -39,6 +39,7 @@ pub mod reply;
 pub mod resources;
 pub mod resp;
 pub mod rights;
+pub mod sentinel;
 mod shared_work;
 pub mod snapshot_chunks;
 pub mod snapshot_messages;

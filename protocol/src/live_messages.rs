@@ -136,6 +136,9 @@ pub enum LiveCommand {
     /// the command, the channel or pattern, and the present number of subscriptions of the
     /// connection.
     Subscribe(ChannelNames),
+    /// `Subscribe` of a user who lacks the right to it. The client gets only the events of
+    /// Sentinels, whatever else its patterns match.
+    SubscribeToEvents(ChannelNames),
     /// UNSUBSCRIBE, PUNSUBSCRIBE or SUNSUBSCRIBE. Without names, all subscriptions of this kind
     /// end. The client gets the same arrays as for `Subscribe`.
     Unsubscribe(ChannelNames),

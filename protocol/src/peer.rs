@@ -37,6 +37,7 @@ use crate::members::MemberList;
 pub use crate::push::{Delivery, EndedSubscription, FullDelivery, JobDelivery, LostLock, Push};
 use crate::reply::Reply;
 use crate::resources::ResourceReport;
+use crate::sentinel::SentinelReport;
 pub use crate::shared_work::SharedWork;
 pub use crate::snapshot_messages::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 use crate::tracked_push::TrackedPush;
@@ -506,6 +507,8 @@ wire_enum! {
         Health(report: HealthReport) = 9,
         /// Replaces `Pushes` if one of them is not plain (`LevelChange::LostPushesReturned`).
         TrackedPushes(pushes: Vec<(ConnId, TrackedPush)>) = 10,
+        /// From the node that opened the link (`LevelChange::SentinelReports`).
+        Sentinel(report: Box<SentinelReport>) = 11,
     }
 }
 
@@ -578,6 +581,7 @@ impl LinkFrame {
             Self::Digests(digests) => MESSAGE_OVERHEAD_BYTES + size_of::<ReplicaDigest>() * digests.len(),
             Self::Resources(report) => MESSAGE_OVERHEAD_BYTES + 16 * report.replica_bytes.len(),
             Self::Health(report) => MESSAGE_OVERHEAD_BYTES + report.weight(),
+            Self::Sentinel(report) => MESSAGE_OVERHEAD_BYTES + report.weight(),
             Self::UsersChanged(_) => MESSAGE_OVERHEAD_BYTES,
             Self::LiveReplies(replies) => replies
                 .iter()

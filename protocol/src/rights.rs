@@ -243,6 +243,7 @@ impl Rights {
             | C::Ping(_)
             | C::Echo(_)
             | C::Ready
+            | C::Sentinel(_)
             | C::Time
             | C::Info(_)
             | C::SelectOther
@@ -286,7 +287,7 @@ impl Rights {
             LiveCommand::Publish(message) => channel(&message.channel),
             LiveCommand::Channels(filter) => self.check_channels(Names::of_glob(filter.pattern.as_ref())),
             LiveCommand::NumPat => self.check_channels(Names::ALL),
-            LiveCommand::Unsubscribe(_) => Ok(()),
+            LiveCommand::SubscribeToEvents(_) | LiveCommand::Unsubscribe(_) => Ok(()),
         }
     }
 

@@ -1,9 +1,10 @@
 //! The state that the tasks of a node share.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
+use quorate_engine::effect::SentinelView;
 use quorate_engine::engine::{Counts, Health};
 use quorate_engine::turn_budget::{SOCKET_WORK, TURN_WORK};
 use quorate_protocol::id::NodeId;
@@ -70,6 +71,10 @@ pub struct Shared {
     pub counts: Arc<Mutex<Counts>>,
     /// What the engine knows about the cluster. The event loop updates it with `counts`.
     pub health: Mutex<Health>,
+    /// The answers to SENTINEL. `None` without `--sentinel-master`.
+    pub sentinel: Mutex<Option<SentinelView>>,
+    /// True once this Sentinel has been ready, and then cut off.
+    pub was_cut_off: AtomicBool,
     /// The number of journal commits that reached stable storage since the start of this node.
     pub commits: AtomicU64,
     /// How long these commits took. Only the journal thread writes it.
@@ -118,6 +123,8 @@ impl Shared {
             stopping: CancellationToken::new(),
             counts: Arc::default(),
             health: Mutex::default(),
+            sentinel: Mutex::default(),
+            was_cut_off: AtomicBool::new(false),
             commits: AtomicU64::new(0),
             commit_durations: Histogram::default(),
             turn_durations: Histogram::default(),
@@ -131,6 +138,11 @@ impl Shared {
     pub(crate) async fn wait_to_close(&self) {
         let _permit = self.closing.acquire().await;
         yield_now().await;
+    }
+
+    /// Returns true if the Redis clients of this node should look for another one.
+    pub(crate) fn is_cut_off_sentinel(&self) -> bool {
+        self.sentinel.lock().as_ref().is_some_and(|view| !view.is_ready)
     }
 
     /// Returns why the node serves no clients, for `/readyz` and READY. `life` counts how often the

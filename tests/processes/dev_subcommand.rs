@@ -138,6 +138,17 @@ fn a_local_cluster_keeps_its_number_of_shards() {
 }
 
 #[test]
+fn the_sentinels_of_a_local_cluster_answer_as_soon_as_it_is_shown() {
+    let scratch = Scratch::new();
+    let dev = Dev::start_with(3, base_port(3), scratch.path(), &["--sentinel-master", "shop"]);
+    for node in 1..=3 {
+        assert!(
+            dev.client(node).ask_all("SENTINEL GET-MASTER-ADDR-BY-NAME shop").starts_with("1) 127.0.0.1\n")
+        );
+    }
+}
+
+#[test]
 fn nodes_end_with_their_parent_process() {
     let scratch = Scratch::new();
     let (base, data) = (base_port(3), scratch.path().join("data"));

@@ -85,7 +85,7 @@ fn all_names_and_categories_are_those_of_a_real_redis() {
         redis.ask(line.split(' ')).elements().iter().map(Value::text).collect()
     };
     let (names, free) = (list("COMMAND LIST"), allowed_by("-@all"));
-    let is_exempt = |name: &str| ["auth", "hello", "quit", "reset"].contains(&name);
+    let is_exempt = |name: &str| ["auth", "hello", "quit", "reset", "role"].contains(&name);
     for name in &names {
         assert_eq!(allowed_by(&format!("+@all -{name}")).contains(name), is_exempt(name), "{name}");
     }

@@ -38,6 +38,7 @@ use quorate_protocol::peer::{
 };
 use quorate_protocol::placement::{PlacementRules, Zone};
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::sentinel::{AnnouncedNode, Availability, MessageGap, SentinelReport};
 use quorate_protocol::snapshot_chunks;
 use quorate_protocol::tracked_push::{DeliverySeq, NumberedPush, PushInDoubt, TrackedPush};
 use quorate_protocol::wire::Wire;
@@ -268,9 +269,26 @@ fn link_frames() -> Vec<LinkFrame> {
         }),
         LinkFrame::Answers(answers),
         LinkFrame::Health(health_report()),
+        sentinel_report(),
         tracked_pushes(Push::Message(delivery.clone())),
         LinkFrame::Pushes(vec![(conn(), Push::Message(delivery)), (conn(), lost), (conn(), ended)]),
     ]
+}
+
+fn sentinel_report() -> LinkFrame {
+    let sender = AnnouncedNode { node: NodeId(2), host: "db2".into(), port: 7411 };
+    let gaps = vec![MessageGap { from: NodeId(2), to: NodeId(3), version: (Boot(1), 9) }];
+    let master = Some(sender.clone());
+    LinkFrame::Sentinel(
+        SentinelReport {
+            master_name: "shop".into(),
+            sender,
+            availability: Availability::Ready,
+            master,
+            gaps,
+        }
+        .into(),
+    )
 }
 
 fn tracked_pushes(push: Push) -> LinkFrame {

@@ -13,6 +13,7 @@ use super::founding_check::InitialQuorum;
 use crate::deliberate_bugs::ActiveBug;
 use crate::flow_control::WINDOW_BYTES_MIN;
 use crate::journal::SEGMENT_SIZE;
+use crate::sentinel::SentinelConfig;
 use crate::shard::{MemoryLimit, ReplicaConfig};
 use crate::snapshot::LoadCounter;
 use crate::timing::ELECTION_TIMEOUT;
@@ -67,6 +68,8 @@ pub struct Config {
     pub new_peer_address: Option<String>,
     /// The zone of this node.
     pub zone: Option<Zone>,
+    /// If set, the node answers as a Redis Sentinel.
+    pub sentinel: Option<SentinelConfig>,
     /// The highest feature level to which this node lets the cluster rise.
     pub max_level: FeatureLevel,
     /// Counts the bytes of snapshots and messages that `Engine::new` has loaded.
@@ -97,6 +100,7 @@ impl Config {
             initial_quorum: InitialQuorum::Majority,
             new_peer_address: None,
             zone: None,
+            sentinel: None,
             max_level: FeatureLevel::NEWEST,
             load_counter: LoadCounter::default(),
             bug: ActiveBug::default(),

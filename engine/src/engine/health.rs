@@ -369,6 +369,11 @@ impl HealthWatch {
         node == self.me || self.contacts.is_heard(self.awake_us, node)
     }
 
+    /// The other nodes that this one hears, and that have a link to it.
+    pub(super) fn reporting_nodes(&self) -> impl Iterator<Item = NodeId> {
+        self.contacts.served(self.awake_us).map(|(node, _)| node)
+    }
+
     pub(super) fn reached_nodes(&self, own_boot: Boot) -> ReachedNodes {
         let is_deaf =
             |node: NodeId| self.reports.get(&node).is_some_and(|report| report.silent.contains(&self.me));

@@ -269,7 +269,8 @@ impl Resources {
 
     /// Returns an error for SUBSCRIBE and related commands if this node has no memory for them.
     pub(super) fn subscription_refusal(&self, command: &LiveCommand) -> Option<Reply> {
-        let is_subscription = matches!(command, LiveCommand::Subscribe(_));
+        let is_subscription =
+            matches!(command, LiveCommand::Subscribe(_) | LiveCommand::SubscribeToEvents(_));
         (self.memory.is_exhausted && is_subscription)
             .then(|| Reply::error(Code::Oom, format!("{}; use another node", Shortage::Memory(self.me))))
     }

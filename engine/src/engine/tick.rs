@@ -1,6 +1,8 @@
 //! The regular work of a tick: timers, reports to other nodes, and the placement of replicas.
 
 use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::id::ShardId;
+use quorate_protocol::members::MemberStanding;
 
 use super::balancer::{Candidates, TRANSFER_TICKS, balance, forget_drained_members};
 use super::health::{DIGEST_TICKS, Fitness, Observed};
@@ -10,6 +12,7 @@ use super::{Engine, Phase, warning};
 use crate::consensus::{HEARTBEAT_TICKS, Role};
 use crate::deliberate_bugs::Bug;
 use crate::effect::{Effect, Effects, Level};
+use crate::sentinel::Surroundings;
 use crate::timing::{ELECTION_TIMEOUT, Timing};
 
 impl Engine {
@@ -51,6 +54,39 @@ impl Engine {
         self.router.set_timing(timing);
         self.router.tick(now);
         self.live.tick(now, self.levels.known(), &mut self.router);
+        self.run_sentinel(now, fx);
+    }
+
+    fn run_sentinel(&mut self, now: u64, fx: &mut Effects) {
+        let around = self.sentinel.is_some().then(|| self.surroundings());
+        let Some((sentinel, around)) = self.sentinel.as_mut().zip(around) else { return };
+        for node in self.live.take_unconfirmed(&around.other_members) {
+            sentinel.gaps.add(now, node);
+        }
+        let events = sentinel.tick(now, &around, fx);
+        self.live.publish_events(events);
+        if sentinel.gaps.take_miss(now) {
+            self.live.close_subscribers(fx);
+        }
+    }
+
+    fn surroundings(&self) -> Surroundings {
+        let me = self.meta.node;
+        let members = self.members.list().members.iter().map(|member| member.node);
+        Surroundings {
+            is_ready: (self.has_sessions() && self.health.reaches_leader())
+                || self.bug.is(Bug::CutOffSentinelServes),
+            is_stopping: self.phase == Phase::Resigning,
+            is_draining: self.standing_of(me).is_some_and(|standing| standing != MemberStanding::Active),
+            may_report: self.levels.known().has(LevelChange::SentinelReports),
+            leader: self.router.leader(ShardId::FIRST),
+            voters: match self.shards.get(ShardId::FIRST) {
+                Some(shard) => shard.consensus().conf().voters.iter().map(|voter| voter.node).collect(),
+                None => self.peer_reports.holders(ShardId::FIRST, &self.shards),
+            },
+            other_members: members.filter(|node| *node != me).collect(),
+            reached: self.health.reporting_nodes().chain([me]).collect(),
+        }
     }
 
     fn choose_timing(&mut self, now: u64, fx: &mut Effects) -> Timing {

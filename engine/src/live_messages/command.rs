@@ -5,6 +5,7 @@ use core::mem::take;
 use bytes::Bytes;
 use quorate_protocol::live_messages::{ChannelNames, LiveCommand, LiveRequest};
 
+use super::subscriptions::Scope;
 use super::unanswered::ReplyForm;
 use crate::compact_bytes::compact_bytes;
 use crate::router::LiveTask;
@@ -20,7 +21,7 @@ pub(super) enum Command {
 
 /// A command that concerns only this node.
 pub(super) enum Change {
-    Subscribe(ChannelNames),
+    Subscribe(ChannelNames, Scope),
     Unsubscribe(ChannelNames),
 }
 
@@ -35,7 +36,12 @@ impl Command {
             }
         };
         match command {
-            LiveCommand::Subscribe(channels) => Self::Change(Change::Subscribe(compact_names(channels))),
+            LiveCommand::Subscribe(channels) => {
+                Self::Change(Change::Subscribe(compact_names(channels), Scope::All))
+            }
+            LiveCommand::SubscribeToEvents(channels) => {
+                Self::Change(Change::Subscribe(compact_names(channels), Scope::Events))
+            }
             LiveCommand::Unsubscribe(channels) => Self::Change(Change::Unsubscribe(compact_names(channels))),
             LiveCommand::Publish(message) => {
                 request(LiveRequest::Publish([message].into()), ReplyForm::Number)
@@ -52,7 +58,7 @@ impl Command {
 
     pub(super) fn bytes(&self) -> usize {
         let content_bytes = match self {
-            Self::Change(Change::Subscribe(channels) | Change::Unsubscribe(channels)) => channels.weight(),
+            Self::Change(Change::Subscribe(channels, _) | Change::Unsubscribe(channels)) => channels.weight(),
             Self::Request(request, form) => request.weight() + form.reply_bytes(),
         };
         OVERHEAD_BYTES + content_bytes

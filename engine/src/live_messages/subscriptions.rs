@@ -14,6 +14,7 @@ use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveDelivery, L
 use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::sentinel::is_event_channel;
 
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::router::Router;
@@ -27,10 +28,22 @@ const COUNTED_PER_UNIT: usize = 32;
 const COMPARISONS_PER_UNIT: usize = 64;
 
 type Subscription = (ChannelKind, Bytes);
+/// The connections that have a subscription.
+type Subscribers = BTreeMap<u64, Scope>;
+
+/// Which of the matching messages a subscriber gets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Scope {
+    All,
+    /// Only the events of this node as a Sentinel.
+    Events,
+}
 
 /// A request, and how far its execution has come.
 pub(super) struct Execution {
     request: LiveRequest,
+    /// True if the messages are events of this node as a Sentinel.
+    has_events: bool,
     replies: Vec<Reply>,
     /// The channel or pattern with which an interrupted search continues.
     next_name: Option<Bytes>,
@@ -42,20 +55,32 @@ pub(super) struct Execution {
 
 impl Execution {
     pub(super) fn new(request: LiveRequest) -> Self {
-        Self { request, replies: Vec::new(), next_name: None, receivers: 0, listed_bytes: 0 }
+        Self {
+            request,
+            has_events: false,
+            replies: Vec::new(),
+            next_name: None,
+            receivers: 0,
+            listed_bytes: 0,
+        }
+    }
+
+    pub(super) fn of_events(events: Vec<LiveMessage>) -> Self {
+        Self { has_events: true, ..Self::new(LiveRequest::Publish(events)) }
     }
 }
 
 #[derive(Default)]
 pub(super) struct Subscriptions {
     bug: ActiveBug,
-    subscribers: BTreeMap<Subscription, BTreeSet<u64>>,
+    is_sentinel: bool,
+    subscribers: BTreeMap<Subscription, Subscribers>,
     by_connection: BTreeMap<u64, BTreeSet<Subscription>>,
 }
 
 impl Subscriptions {
-    pub(super) fn new(bug: ActiveBug) -> Self {
-        Self { bug, ..Self::default() }
+    pub(super) fn new(is_sentinel: bool, bug: ActiveBug) -> Self {
+        Self { bug, is_sentinel, ..Self::default() }
     }
 
     /// Continues a request: delivers messages to this node's clients, or counts or lists their
@@ -66,19 +91,23 @@ impl Subscriptions {
         router: &mut Router,
         budget: &mut TurnBudget,
     ) -> Option<Vec<Reply>> {
-        let Execution { request, replies, next_name, receivers, listed_bytes } = execution;
+        let Execution { request, has_events, replies, next_name, receivers, listed_bytes } = execution;
         let (kind, pattern) = match request {
             LiveRequest::Publish(messages) => {
                 while let Some(message) = messages.get(replies.len()) {
                     budget.has_room().then_some(())?;
-                    self.deliver(message, next_name, receivers, router, budget)?;
+                    // A node that is no Sentinel lets its clients publish on any channel.
+                    let is_forged = self.is_sentinel && !*has_events && is_event_channel(&message.channel);
+                    if !is_forged {
+                        self.deliver(message, next_name, receivers, router, budget)?;
+                    }
                     replies.push(Reply::int(take(receivers)));
                 }
                 return Some(take(replies));
             }
             LiveRequest::Subscribers(ChannelNames { kind, names }) => {
                 budget.spend(names.len());
-                let count = |name| self.subscribers.get(&(*kind, name)).map_or(0, BTreeSet::len);
+                let count = |name| self.subscribers.get(&(*kind, name)).map_or(0, Subscribers::len);
                 return Some(names.drain(..).map(|name| Reply::int(count(name) as u64)).collect());
             }
             LiveRequest::Channels(filter) => (filter.kind, filter.pattern.as_ref()),
@@ -108,9 +137,14 @@ impl Subscriptions {
             return Some(());
         }
         let is_new = next_pattern.is_none() || self.bug.is(Bug::InterruptedMessageRepeated);
-        let mut send = |conns: &BTreeSet<u64>, pattern: Option<&Bytes>, budget: &mut TurnBudget| {
-            *receivers += conns.len() as u64;
-            for conn in conns {
+        let is_event = self.is_sentinel && is_event_channel(&message.channel);
+        let mut send = |conns: &Subscribers, pattern: Option<&Bytes>, budget: &mut TurnBudget| {
+            for (conn, scope) in conns {
+                if *scope == Scope::Events && !is_event {
+                    budget.spend(1);
+                    continue;
+                }
+                *receivers += 1;
                 let push = Push::Live(LiveDelivery { pattern: pattern.cloned(), message: message.clone() });
                 budget.spend(delivery_work(push.weight()));
                 router.push(*conn, push);
@@ -137,7 +171,7 @@ impl Subscriptions {
         kind: ChannelKind,
         next: &mut Option<Bytes>,
         budget: &mut TurnBudget,
-        mut visit: impl FnMut(&Bytes, &BTreeSet<u64>, &mut TurnBudget),
+        mut visit: impl FnMut(&Bytes, &Subscribers, &mut TurnBudget),
     ) -> Option<()> {
         let later = self.subscribers.range((kind, next.take().unwrap_or_default())..);
         // The first name is always visited, so that each call makes progress.
@@ -152,7 +186,13 @@ impl Subscriptions {
         Some(())
     }
 
-    pub(super) fn subscribe(&mut self, conn: u64, channels: ChannelNames, budget: &mut TurnBudget) -> Reply {
+    pub(super) fn subscribe(
+        &mut self,
+        conn: u64,
+        channels: ChannelNames,
+        scope: Scope,
+        budget: &mut TurnBudget,
+    ) -> Reply {
         let ChannelNames { kind, names } = channels;
         let own = self.by_connection.entry(conn).or_default();
         budget.spend(change_work(names.len(), own.len()));
@@ -166,10 +206,8 @@ impl Subscriptions {
         let mut count = count(own, kind);
         let mut replies = Vec::new();
         for name in names {
-            if own.insert((kind, name.clone())) {
-                self.subscribers.entry((kind, name.clone())).or_default().insert(conn);
-                count += 1;
-            }
+            count += u64::from(own.insert((kind, name.clone())));
+            self.subscribers.entry((kind, name.clone())).or_default().insert(conn, scope);
             replies.push(notice(["subscribe", "psubscribe", "ssubscribe"], kind, Reply::Bulk(name), count));
         }
         Reply::Array(replies)
@@ -213,6 +251,18 @@ impl Subscriptions {
         if conns.is_empty() {
             self.subscribers.remove(subscription);
         }
+    }
+
+    /// Returns the connections that can get a message of a client.
+    pub(super) fn receivers(&self) -> Vec<u64> {
+        let receives = |conn: &u64, subscription: &Subscription| {
+            !is_event_channel(&subscription.1) && self.subscribers[subscription][conn] == Scope::All
+        };
+        let connections = self.by_connection.iter();
+        connections
+            .filter(|(conn, own)| own.iter().any(|one| receives(conn, one)))
+            .map(|(conn, _)| *conn)
+            .collect()
     }
 
     pub(super) fn has_connection(&self, conn: u64) -> bool {

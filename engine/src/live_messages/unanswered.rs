@@ -37,6 +37,10 @@ pub(super) enum ReplyForm {
 }
 
 impl ReplyForm {
+    fn is_for_messages(&self) -> bool {
+        matches!(self, Self::Number | Self::Transaction(..))
+    }
+
     /// Returns the memory of the replies that are known already.
     pub(super) fn reply_bytes(&self) -> usize {
         let Self::Transaction(replies, _) = self else { return 0 };
@@ -83,6 +87,10 @@ pub(super) struct Unanswered {
     /// Nodes that have not replied in time. Requests are still sent to such a node, but no client
     /// waits for its reply until it has replied again.
     silent: BTreeSet<NodeId>,
+    /// The nodes that should confirm each message. Empty unless this node is a Sentinel.
+    expected: Vec<NodeId>,
+    /// The nodes whose confirmation of a message is not awaited, since `take_unconfirmed`.
+    unconfirmed: BTreeSet<NodeId>,
 }
 
 impl Unanswered {
@@ -90,9 +98,17 @@ impl Unanswered {
         self.bytes
     }
 
+    pub(super) fn take_unconfirmed(&mut self, expected: &[NodeId]) -> BTreeSet<NodeId> {
+        self.expected = expected.to_vec();
+        take(&mut self.unconfirmed)
+    }
+
     /// Adds a request that goes to this node and to all linked ones, and returns its number.
     pub(super) fn insert(&mut self, now: u64, caller: Caller, form: ReplyForm, router: &Router) -> u64 {
-        let awaited = router.linked_nodes().filter(|node| !self.silent.contains(node)).collect();
+        let awaited: Vec<NodeId> = router.linked_nodes().filter(|node| !self.silent.contains(node)).collect();
+        if form.is_for_messages() {
+            self.unconfirmed.extend(self.expected.iter().filter(|node| !awaited.contains(node)));
+        }
         let request =
             Request { caller, since_us: now, form, replies: Vec::new(), awaits_own_node: true, awaited };
         self.last_number += 1;
@@ -139,6 +155,9 @@ impl Unanswered {
         let changed =
             self.requests.iter_mut().filter_map(|(number, one)| one.stop_awaiting(peer).then_some(*number));
         for number in changed.collect::<Vec<u64>>() {
+            if self.requests[&number].form.is_for_messages() {
+                self.unconfirmed.insert(peer);
+            }
             self.complete_if_answered(number, router);
         }
     }
@@ -150,7 +169,12 @@ impl Unanswered {
             && !is_recent(&first.since_us)
         {
             let is_late = |node: &mut NodeId| !self.reported_us.get(node).is_some_and(is_recent);
-            self.silent.extend(first.awaited.extract_if(.., is_late));
+            for node in first.awaited.extract_if(.., is_late) {
+                self.silent.insert(node);
+                if first.form.is_for_messages() {
+                    self.unconfirmed.insert(node);
+                }
+            }
             if !self.complete_if_answered(number, router) {
                 return;
             }

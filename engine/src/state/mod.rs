@@ -611,7 +611,8 @@ impl State {
             key_write!() | key_read!() => {
                 let of_job =
                     if let Op::JobSet(op) = &op { Some((op.set.key.clone(), op.job.clone())) } else { None };
-                push_reply(out, *requester, self.keys.apply(ctx, op));
+                let reply = self.apply_to_key(ctx, op, out);
+                push_reply(out, *requester, reply);
                 if let Some((key, job)) = of_job {
                     self.tie_to_job(ctx, &key, Some(&job));
                 }
@@ -620,6 +621,14 @@ impl State {
                 push_reply(out, *requester, Reply::error(Code::Err, "this is not a command on keys"))
             }
         }
+    }
+
+    fn apply_to_key(&mut self, ctx: &Ctx, op: Op, out: &mut Outcomes) -> Reply {
+        keys::full_keys::apply_and_log(
+            op,
+            |op| self.keys.apply(ctx, op),
+            |line| out.push(Outcome::Notice(line)),
+        )
     }
 
     fn with_membership(&mut self, change: impl FnOnce(&mut Membership) -> Reply) -> Reply {

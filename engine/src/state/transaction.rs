@@ -63,8 +63,8 @@ impl State {
         let checked = self.check_exec(ctx, requester, &commands.0);
         let mut replies = alloc::vec![Reply::OK; commands.0.len()];
         let mut commands = commands.0;
-        let applied =
-            checked.and_then(|budget| self.apply_to_keys(ctx, &mut commands, &mut replies).map(|()| budget));
+        let applied = checked
+            .and_then(|budget| self.apply_to_keys(ctx, &mut commands, &mut replies, out).map(|()| budget));
         let mut fetch_budget = match applied {
             Ok(fetch_budget) => fetch_budget,
             Err(reason) => {
@@ -105,7 +105,13 @@ impl State {
     ///
     /// # Errors
     /// If a command of a strict transaction fails. All keys are then as they were before.
-    fn apply_to_keys(&mut self, ctx: &Ctx, commands: &mut [Op], replies: &mut [Reply]) -> Result<(), String> {
+    fn apply_to_keys(
+        &mut self,
+        ctx: &Ctx,
+        commands: &mut [Op],
+        replies: &mut [Reply],
+        out: &mut Outcomes,
+    ) -> Result<(), String> {
         let is_strict = is_strict(commands);
         let of_jobs = job_key_writes(commands);
         if is_strict {
@@ -116,7 +122,7 @@ impl State {
                 continue;
             }
             let name = op.name_in_errors();
-            replies[at] = self.keys.apply(&context_of(ctx, at), core::mem::replace(op, Op::Strict));
+            replies[at] = self.apply_to_key(&context_of(ctx, at), core::mem::replace(op, Op::Strict), out);
             if self.bug.is(Bug::StrictRefusesConditions) && is_strict && replies[at] == Reply::Nil {
                 replies[at] = Reply::error(Code::Err, "the condition does not hold");
             }

@@ -60,6 +60,8 @@ pub(crate) fn perform(from: NodeId, disk: &mut Disk, effect: Effect) -> Outcome 
         Effect::Reply { .. }
         | Effect::Push { .. }
         | Effect::Close { .. }
+        | Effect::Sentinel(_)
+        | Effect::MessagesMissed(_)
         | Effect::Members(_)
         | Effect::FeatureLevel(_)
         | Effect::Users(_)

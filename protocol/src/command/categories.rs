@@ -37,8 +37,9 @@ pub fn category_names() -> impl Iterator<Item = &'static str> {
     CATEGORIES.iter().copied().chain(redis_names::EMPTY_CATEGORIES.split(' '))
 }
 
-/// No rule forbids these. Redis exempts those that it has, too.
-const ALWAYS: &[&str] = &["AUTH", "CANCEL", "HELLO", "HELP", "QUIT", "READY", "RESET", "SESSION", "STRICT"];
+/// No rule forbids these. Clients need them to connect, and to find their node.
+const ALWAYS: &[&str] =
+    &["AUTH", "CANCEL", "HELLO", "HELP", "QUIT", "READY", "RESET", "ROLE", "SENTINEL", "SESSION", "STRICT"];
 const BITMAP: &[&str] = &["BITCOUNT", "GETBIT", "SETBIT"];
 /// These commands on keys work on any type in Redis. All others are in `string`.
 const KEYSPACE: &[&str] = &[

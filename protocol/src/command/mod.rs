@@ -29,6 +29,7 @@ mod redis_names;
 mod redis_types;
 mod request;
 mod scripts;
+mod sentinel;
 mod steps;
 mod table;
 mod tenants;
@@ -41,8 +42,8 @@ pub use categories::{CATEGORIES, Verb, category_names};
 pub use client_tracking::{Track, Tracks};
 pub use docs::{command_count, command_docs, command_info, command_list, help, markdown};
 pub use parsed::{
-    AclCommand, ClientKill, ClientSwitch, Command, ConnectionCommand, Credentials, Eval, NodeCommand,
-    ScriptCommand, ScriptSource, SlowLogCommand, no_database,
+    AclCommand, ClientKill, ClientSwitch, Command, ConnectionCommand, Credentials, Eval, MasterQuery,
+    NodeCommand, ScriptCommand, ScriptSource, SentinelCommand, SlowLogCommand, no_database,
 };
 pub use request::{find_request, parse, parse_as};
 pub use table::{Family, Flags, Resend, Spec, TABLE, find, find_number};

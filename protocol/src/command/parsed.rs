@@ -53,6 +53,8 @@ pub enum ConnectionCommand {
     Auth(Box<Credentials>),
     /// READY: checks that the node serves clients.
     Ready,
+    /// SENTINEL and ROLE: tell a client of Redis Sentinel which node to use.
+    Sentinel(SentinelCommand),
     /// CLIENT ID: returns the id of the connection.
     ClientId,
     /// CLIENT GETNAME: returns the name of the connection.
@@ -161,6 +163,36 @@ impl ConnectionCommand {
             _ => None,
         }
     }
+}
+
+/// ROLE, or a subcommand of SENTINEL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum SentinelCommand {
+    /// ROLE: says whether the node takes writes.
+    Role,
+    /// SENTINEL MASTERS: describes the master, in a list.
+    Masters,
+    /// SENTINEL MYID: returns the id of this Sentinel.
+    MyId,
+    /// A query about the master with this name.
+    About(Bytes, MasterQuery),
+    /// A subcommand that Quorate refuses, with what to use instead.
+    Administer(&'static str),
+}
+
+/// A subcommand of SENTINEL that has the name of a master.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MasterQuery {
+    /// GET-MASTER-ADDR-BY-NAME.
+    Address,
+    /// MASTER.
+    State,
+    /// REPLICAS or SLAVES.
+    Replicas,
+    /// SENTINELS.
+    Sentinels,
+    /// CKQUORUM.
+    Quorum,
 }
 
 /// A subcommand of SLOWLOG.

@@ -9,8 +9,8 @@ use std::sync::LazyLock;
 use super::argument_reader::Words;
 use super::parsed::Parsed;
 use super::{
-    cluster, connection, hashes, history, jobs, keys, live_messages, locks, queues, scripts, steps, tenants,
-    users,
+    cluster, connection, hashes, history, jobs, keys, live_messages, locks, queues, scripts, sentinel, steps,
+    tenants, users,
 };
 use crate::op::Op;
 
@@ -644,6 +644,9 @@ pub static TABLE: &[Spec] = &[
     row!(80 "RESET" 1 FAST, NONE, Connection, Idempotent, connection::reset, "RESET",
         "Makes the connection as good as a new one: releases its locks, messages and subscriptions, resets its name, \
         protocol version, transaction and tracking, and logs out.", "RESET", "O(1)"),
+    row!(167 "ROLE" 1 FAST, NONE, Connection, Read, sentinel::role, "ROLE",
+        "Lets a client of Redis Sentinel check that this node takes writes. It needs `--sentinel-master`.",
+        "`[master, 0, []]`, or `[sentinel, []]` on a node that is not ready", "O(1)"),
     row!(97 "SCAN" -2 READ, NONE, Keys, Read, keys::scan, "SCAN cursor [MATCH pattern] [COUNT n] [TYPE type]",
         "Lists keys page by page. Begin with cursor 0, and continue with the returned cursor until it is 0. Keys that exist during \
         the whole scan are all returned.",
@@ -654,6 +657,10 @@ pub static TABLE: &[Spec] = &[
     row!(81 "SELECT" 2 FAST, NONE, Connection, Idempotent, connection::select, "SELECT database",
         "Selects a database from 0 to 15 for the following commands on keys. If that is refused, these commands fail until a \
         SELECT succeeds.", "OK", "O(1)"),
+    row!(168 "SENTINEL" -2 FAST, NONE, Connection, Read, sentinel::sentinel,
+        "SENTINEL GET-MASTER-ADDR-BY-NAME name | MASTER name | MASTERS | SENTINELS name | REPLICAS name | SLAVES name | CKQUORUM name | MYID | HELP",
+        "Tells a client of Redis Sentinel which node to use, and which other nodes it can ask. It needs `--sentinel-master`.",
+        "as in Redis, without replicas. On a node that is not ready: nil or an empty list, and an error for MASTER and CKQUORUM", "O(nodes)"),
     row!(82 "SESSION" -2 FAST, NONE, Connection, No, connection::session, "SESSION OPEN [shard] | RESUME id | CLOSE id",
         "Opens, resumes or closes a client session (binary protocol). A request in a session takes effect once, even if it is sent again.",
         "OPEN: `[id, number of shards]`; RESUME: the id; CLOSE: OK", "O(log n)"),

@@ -39,6 +39,8 @@ pub const VARIABLES: &[&str] = &[
     "PEER_LISTEN",
     "SCRIPTS",
     "SECRET_FILE",
+    "SENTINEL_ADVERTISE",
+    "SENTINEL_MASTER",
     "SERVER",
     "SERVER_BINARY",
     "SHARDS",

@@ -15,8 +15,10 @@ use quorate_protocol::command::{
     parse_as,
 };
 use quorate_protocol::database::{Database, split};
+use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::reply::{Code, Failure};
 use quorate_protocol::rights::{Denial, Rights};
+use quorate_protocol::sentinel::{are_for_events, is_event_channel};
 
 use super::account::Identity;
 use super::audit;
@@ -50,6 +52,8 @@ pub struct Caller {
     secured: Option<Arc<SecuredCaller>>,
     /// `None` while it is unknown which database the client means.
     pub(crate) database: Option<Database>,
+    /// With `--sentinel-master`, every user may listen to the events, and none may publish them.
+    pub(crate) is_on_sentinel: bool,
 }
 
 #[derive(Debug)]
@@ -61,7 +65,8 @@ struct SecuredCaller {
 
 impl Caller {
     /// Any client of a node without a secret.
-    pub(crate) const OPEN: Self = Self { secured: None, database: Some(Database::FIRST) };
+    pub(crate) const OPEN: Self =
+        Self { secured: None, database: Some(Database::FIRST), is_on_sentinel: false };
 
     pub(crate) fn new(identity: Identity, address: SocketAddr, refusals: Arc<Refusals>) -> Self {
         Self { secured: Some(Arc::new(SecuredCaller { identity, address, refusals })), ..Self::OPEN }
@@ -81,9 +86,26 @@ impl Caller {
     pub(crate) fn parse_found(&self, found: Found<'_>) -> Result<Command, Failure> {
         let mut command = self.parse_plain(found);
         if let Ok(command) = &mut command {
+            self.check_channel(command)?;
             self.complete(command)?;
         }
         command
+    }
+
+    /// A forged event would send other clients, with their passwords, to any address.
+    fn check_channel(&self, command: &Command) -> Result<(), Failure> {
+        match command {
+            Command::Live(LiveCommand::Publish(message))
+                if self.is_on_sentinel && is_event_channel(&message.channel) =>
+            {
+                let channel = message.channel.escape_ascii();
+                let text = format!(
+                    "with --sentinel-master, only the nodes publish on '{channel}'; use another channel"
+                );
+                Err(Failure { code: Code::NoPerm, text })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Adds what the words of a request do not say.
@@ -116,7 +138,7 @@ impl Caller {
 
     fn parse_plain(&self, found: Found<'_>) -> Result<Command, Failure> {
         if let Some(caller) = &self.secured {
-            return caller.parse(found);
+            return caller.parse(found, self.is_on_sentinel);
         }
         let (spec, args) = found?;
         let command = parse_as(spec, args)?;
@@ -199,7 +221,7 @@ impl Caller {
 }
 
 impl SecuredCaller {
-    fn parse(&self, found: Found<'_>) -> Result<Command, Failure> {
+    fn parse(&self, found: Found<'_>, is_on_sentinel: bool) -> Result<Command, Failure> {
         if let Identity::Unknown(missing) = self.identity {
             return found.map_err(|_| missing.failure()).and_then(|(spec, args)| missing.parse(spec, args));
         }
@@ -207,7 +229,10 @@ impl SecuredCaller {
         let mut command = parse_as(spec, args)?;
         match &self.identity {
             Identity::User(account, _) => {
-                account.rights().permit(spec, args, &mut command).map_err(|denial| self.refuse(denial))?;
+                if let Err(denial) = account.rights().permit(spec, args, &mut command) {
+                    let limited = if is_on_sentinel { limited_to_events(command) } else { None };
+                    return limited.ok_or_else(|| self.refuse(denial));
+                }
             }
             Identity::Anonymous if manages_users(&command) => {
                 let text = "Authentication required. To see or change users, log in, for example as root.";
@@ -223,6 +248,17 @@ impl SecuredCaller {
             self.refusals.note_denial(self.identity.name().unwrap_or_default(), self.address, &denial);
         }
         denial.failure
+    }
+}
+
+/// Returns the form of a command that needs no right on a Sentinel, if it has one.
+fn limited_to_events(command: Command) -> Option<Command> {
+    match command {
+        Command::Live(LiveCommand::Subscribe(channels)) if are_for_events(&channels) => {
+            Some(Command::Live(LiveCommand::SubscribeToEvents(channels)))
+        }
+        Command::Live(LiveCommand::Unsubscribe(_)) => Some(command),
+        _ => None,
     }
 }
 

@@ -463,6 +463,12 @@ impl<S: Session, T: Stream> Connection<S, T> {
                 }
                 Output::Close(why) => self.close_with_error(Code::Err, why, Unanswered::Abandon),
                 Output::Kill => return Err(killed()),
+                // The client would take an error for the reply to its next request.
+                Output::SendAway if self.session.is_redis_client() => {
+                    return self
+                        .flush()
+                        .and(Err(io::Error::other("closed so that the client connects again")));
+                }
                 Output::Reply(id, reply)
                     if self.get_batch.as_ref().is_some_and(|batch| batch.request == id) =>
                 {
@@ -519,6 +525,12 @@ impl<S: Session, T: Stream> Connection<S, T> {
             if response.class == RequestClass::Fetch {
                 self.close_within(SLOW_READER_TIMEOUT);
             }
+        }
+        // The client may have connected after the node had sent the others away.
+        if response.reply.failure().is_some_and(|failure| failure.code == Code::ClusterDown)
+            && self.node.shared.is_cut_off_sentinel()
+        {
+            self.node.shared.output_queues.send(self.node.conn, Output::SendAway);
         }
         self.meter.finish(response.call.take(), &response.reply, &self.node);
         self.session.encode(response, &self.node, self.stream.output());

@@ -12,7 +12,7 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resp::Dialect;
 
 use super::node_handle::NodeHandle;
-use super::{config_commands, info};
+use super::{config_commands, info, sentinel_commands};
 use crate::os::clock;
 
 /// Runs a command. HELLO and RESET change `dialect`, beginning with their own reply. The caller
@@ -36,6 +36,7 @@ pub(super) fn run(command: ConnectionCommand, dialect: &mut Dialect, node: &Node
             };
             hello(*dialect, name, node)
         }
+        ConnectionCommand::Sentinel(command) => sentinel_commands::run(&command, shared),
         ConnectionCommand::ClientId => Reply::int(*conn),
         ConnectionCommand::ClientGetName => match client.address_and_name().1 {
             name if name.is_empty() => Reply::Nil,

@@ -61,6 +61,7 @@ impl Login {
             penalty: None,
         });
         let mut login = Self { caller: Caller::OPEN, state: state.map(Box::new) };
+        login.caller.is_on_sentinel = shared.sentinel.lock().is_some();
         login.log_out();
         login
     }
@@ -76,9 +77,10 @@ impl Login {
 
     fn set_identity(&mut self, identity: Identity) {
         if let Some(state) = &self.state {
-            let database = self.caller.database;
+            let Caller { database, is_on_sentinel, .. } = self.caller;
             self.caller = Caller::new(identity, state.address, Arc::clone(state.logins.refusals()));
             self.caller.database = database;
+            self.caller.is_on_sentinel = is_on_sentinel;
         }
     }
 

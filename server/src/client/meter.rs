@@ -15,6 +15,7 @@ use quorate_protocol::limits::SLOW_LOG_WORDS_MAX;
 use quorate_protocol::reply::{Failure, Reply};
 
 use super::call::{Admission, Call, Timing};
+use super::hidden_errors;
 use super::node_handle::NodeHandle;
 use crate::os::clock;
 use crate::statistics::slow_log::SlowCommand;
@@ -154,6 +155,7 @@ impl Meter {
         let Some(call) = call.or_else(|| Some(*self.deferred.take()?)) else { return };
         if let Reply::Error(failure) = reply {
             self.counters.count_error(failure);
+            hidden_errors::warn(&call, failure, node);
         }
         let Some(spec) = call.spec.filter(|_| call.admission == Admission::Accepted) else { return };
         let duration_us = match call.timing {

@@ -58,7 +58,7 @@ impl NewConnection {
         loop {
             tokio::select! {
                 biased;
-                // No other output can come before the first request.
+                // Only `Kill` and `SendAway` can come before the first request.
                 () = self.node.output_queue.woken() => return Err(killed()),
                 ready = readable(&self.socket, &self.node) => ready?,
                 () = self.node.shared.stopping.cancelled() => return Ok(None),

@@ -308,7 +308,10 @@ impl<C> Pipeline<C> {
     pub(super) fn batch_subscribes(&self) -> bool {
         self.batch.iter().any(|request| {
             matches!(request.kind.op(), Some(Op::Sub(_)))
-                || matches!(request.kind, RequestKind::Live(LiveCommand::Subscribe(_)))
+                || matches!(
+                    request.kind,
+                    RequestKind::Live(LiveCommand::Subscribe(_) | LiveCommand::SubscribeToEvents(_))
+                )
         })
     }
 

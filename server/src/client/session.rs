@@ -105,6 +105,11 @@ pub(super) trait Session {
         false
     }
 
+    /// Returns true if the client notices a failed node only by the end of its connection.
+    fn is_redis_client(&self) -> bool {
+        false
+    }
+
     fn held_bytes(&self) -> usize {
         0
     }

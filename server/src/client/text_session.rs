@@ -37,7 +37,7 @@ use super::request_reader::{InvalidRequest, RequestReader, request_bytes};
 use super::session::{Handled, Session, Unanswered};
 use super::switches::Switches;
 use super::transaction::{LocalReplies, Transaction, TransactionAction, engine_request};
-use super::{acl_commands, local_commands};
+use super::{acl_commands, local_commands, sentinel_commands};
 use crate::access::CommandName;
 use crate::cache::client_tracking::TrackedReply;
 use crate::scripts::{EvalRequest, ScriptClient, ScriptRequest, Ticket, warn_of_several_shards};
@@ -65,7 +65,7 @@ pub(super) struct ReplyContext {
 enum ReplyFormat {
     Plain,
     /// Nil stands for a missing array, which has a form of its own in RESP2.
-    Exec,
+    Array,
     /// A byte string is a reply that a script has encoded already.
     Encoded,
 }
@@ -89,6 +89,8 @@ enum ReplyHandler {
 /// How a request is answered.
 enum Action {
     Reply(Reply),
+    /// Like `Reply`, with `ReplyFormat::Array`.
+    ReplyWithArray(Reply),
     /// Like `Reply`, with a value that the client may cache.
     ReplyFromCache(Reply, Option<Box<TrackedReply>>),
     Send(RequestKind),
@@ -98,6 +100,8 @@ enum Action {
     Delete(Vec<Bytes>),
     /// The request is a script or RESET, which `begin_deferred` continues.
     Defer,
+    /// The connection ends without a reply.
+    Disconnect,
 }
 
 pub(super) struct TextSession {
@@ -187,7 +191,7 @@ impl Session for TextSession {
             }
             self.settle_database(reply, node);
         }
-        let is_deferred = matches!(action, Action::Defer);
+        let is_deferred = matches!(action, Action::Defer | Action::Disconnect);
         if let Some(script) = &mut self.script {
             script.add_successors(self.lookahead, reader.undecoded(), node);
         }
@@ -234,7 +238,11 @@ impl Session for TextSession {
             Output::Push(push) if !self.output_dialect.has_pushes() && !matches!(push, Push::Live(_)) => {}
             Output::Push(push) => resp::encode_push(self.output_dialect, &push.encode(), output),
             Output::Invalidate(stale) => self.tracking.invalidate(stale, self.output_dialect, output),
-            Output::Close(_) | Output::Kill | Output::CheckLogin | Output::ReleaseMemory => {}
+            Output::Close(_)
+            | Output::Kill
+            | Output::SendAway
+            | Output::CheckLogin
+            | Output::ReleaseMemory => {}
         }
         None
     }
@@ -248,7 +256,7 @@ impl Session for TextSession {
         let ReplyContext { dialect, has_causes, format, tracked_reply, .. } = response.context;
         self.output_dialect = dialect;
         match (format, &response.reply) {
-            (ReplyFormat::Exec, Reply::Nil) if dialect == Dialect::Resp2 => {
+            (ReplyFormat::Array, Reply::Nil) if dialect == Dialect::Resp2 => {
                 output.extend_from_slice(b"*-1\r\n")
             }
             (ReplyFormat::Encoded, Reply::Bulk(bytes)) => output.extend_from_slice(bytes),
@@ -309,6 +317,10 @@ impl Session for TextSession {
 
     fn is_subscriber(&self) -> bool {
         self.subscriptions.has_topics() || self.subscriptions.has_channels() || self.tracking.is_on()
+    }
+
+    fn is_redis_client(&self) -> bool {
+        self.request_dialect != Dialect::Inline || self.subscriptions.has_channels()
     }
 
     fn held_bytes(&self) -> usize {
@@ -401,10 +413,27 @@ impl TextSession {
                 self.drops_lost_locks = true;
                 Action::Defer
             }
-            Ok(Command::Connection(command)) => {
-                Action::Reply(self.connection_command(command, pipeline, node))
-            }
+            Ok(Command::Connection(command)) => self
+                .sentinel_action(&command, node)
+                .unwrap_or_else(|| Action::Reply(self.connection_command(command, pipeline, node))),
             Err(failure) => Action::Reply(Reply::Error(failure.into())),
+        }
+    }
+
+    /// Returns `None` if `--sentinel-master` does not concern the command.
+    fn sentinel_action(&self, command: &ConnectionCommand, node: &NodeHandle) -> Option<Action> {
+        if let ConnectionCommand::Sentinel(command) = command {
+            return Some(Action::ReplyWithArray(sentinel_commands::run(command, &node.shared)));
+        }
+        if !self.login.caller().is_on_sentinel || !self.is_redis_client() {
+            return None;
+        }
+        match (command, self.login.missing()) {
+            // Redisson logs in to Sentinels only if PING fails without a login, as in Redis.
+            (ConnectionCommand::Ping(_), Some(missing)) => {
+                Some(Action::Reply(Reply::Error(missing.failure().into())))
+            }
+            _ => sentinel_commands::ends_handshake(command, &node.shared).then_some(Action::Disconnect),
         }
     }
 
@@ -517,6 +546,13 @@ impl TextSession {
             Action::Reply(reply) | Action::ReplyFromCache(reply, _) => {
                 self.send(RequestKind::Answered(reply), bytes, None, pipeline);
             }
+            Action::ReplyWithArray(reply) => {
+                let context = ReplyContext { format: ReplyFormat::Array, ..self.context(None) };
+                if pipeline.is_empty() {
+                    return Some(Response::local(reply, context));
+                }
+                pipeline.push(RequestKind::Answered(reply), None, None, bytes, context);
+            }
             Action::Delete(keys) => {
                 for (op, slice) in DeleteSlice::all(&keys) {
                     let bytes = op.weight();
@@ -533,6 +569,7 @@ impl TextSession {
                 self.send(kind, bytes + more_bytes, Some(handler), pipeline)
             }
             Action::Defer => self.begin_deferred(pipeline, node),
+            Action::Disconnect => pipeline.close(),
         }
         None
     }
@@ -611,7 +648,7 @@ impl TextSession {
                 if pipeline.is_empty() {
                     self.settle_database(&reply, node);
                 }
-                context.format = ReplyFormat::Exec;
+                context.format = ReplyFormat::Array;
                 if let Some(tracked_reply) = &mut context.tracked_reply {
                     tracked_reply.insert_replies(local_replies.positions());
                 }

@@ -24,6 +24,7 @@ pub(super) struct Addresses {
     pub(super) admin_listen: SocketAddr,
     pub(super) advertise: String,
     pub(super) peer_advertise: String,
+    pub(super) sentinel_advertise: Option<String>,
     pub(super) origin: Origin,
 }
 
@@ -51,7 +52,26 @@ impl AddressCheck<'_> {
         let origin = self.origin(peer_listen)?;
         let peer_advertise = self.peer_address(&origin, peer_listen)?;
         let advertise = self.client_address(&origin, listen)?;
-        Ok(Addresses { listen, peer_listen, admin_listen, advertise, peer_advertise, origin })
+        let sentinel_advertise = flags
+            .sentinel_advertise
+            .as_deref()
+            .map(|text| {
+                parse_address(
+                    "--sentinel-advertise",
+                    input::without_scheme(text, CLIENT_SCHEMES),
+                    listen.port(),
+                )
+            })
+            .transpose()?;
+        Ok(Addresses {
+            listen,
+            peer_listen,
+            admin_listen,
+            advertise,
+            peer_advertise,
+            sentinel_advertise,
+            origin,
+        })
     }
 
     fn origin(&mut self, peer_listen: SocketAddr) -> Result<Origin, String> {

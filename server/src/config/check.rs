@@ -13,12 +13,12 @@ use quorate_protocol::limits::{CLIENT_MEMORY_MIN, CONNECTIONS_MAX, NODE_ID_MAX, 
 use quorate_protocol::placement::Zone;
 use quorate_security::input;
 
-use super::addresses::{AddressCheck, Addresses};
+use super::addresses::AddressCheck;
 use super::effective::{Config, Origin};
 use super::error::SettingsError;
-use super::file;
 use super::flags::NodeFlags;
 use super::values::{Eviction, PageAccess, Quorum, Switch, usage_error, without_blank_variables};
+use super::{file, sentinel};
 use crate::memory::Budgets;
 use crate::security::SecurityFlags;
 use crate::storage::founding_record::founding_meta;
@@ -82,8 +82,8 @@ fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
         warnings.push(format!("QUORATE_DATA_DIR is empty, so the data directory is {}", data_dir.display()));
     }
     let stored = founding_meta(&data_dir).ok().flatten().map(|meta| meta.founders);
-    let Addresses { listen, peer_listen, admin_listen, advertise, peer_advertise, origin } =
-        AddressCheck { flags, node, stored, warnings: &mut warnings }.run()?;
+    let addresses = AddressCheck { flags, node, stored, warnings: &mut warnings }.run()?;
+    let announced = addresses.sentinel_advertise.as_ref().unwrap_or(&addresses.advertise);
     let client_threads =
         check_count("client-threads", flags.client_threads.unwrap_or(1), CLIENT_THREADS_MAX)?;
     let bytes = |size: Option<u64>| size.map(|bytes| usize::try_from(bytes).unwrap_or(usize::MAX));
@@ -94,15 +94,17 @@ fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
     let cache_memory = bytes(flags.cache_max_memory).unwrap_or(budgets.cache_bytes());
     Ok(Config {
         node,
-        listen,
-        peer_listen,
-        admin_listen,
-        advertise,
+        listen: addresses.listen,
+        peer_listen: addresses.peer_listen,
+        admin_listen: addresses.admin_listen,
+        sentinel: sentinel::check(flags.sentinel_master.as_deref(), node, announced)?,
+        sentinel_advertise: addresses.sentinel_advertise,
+        advertise: addresses.advertise,
         zone: check_zone(flags.zone.as_deref().unwrap_or_default())?,
         data_dir,
-        peer_advertise,
-        shards: flags.shards.map(|shards| check_shards(shards, &origin)).transpose()?,
-        origin,
+        peer_advertise: addresses.peer_advertise,
+        shards: flags.shards.map(|shards| check_shards(shards, &addresses.origin)).transpose()?,
+        origin: addresses.origin,
         security,
         allowed,
         log_format: flags.log_format.unwrap_or_default(),

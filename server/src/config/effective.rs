@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use quorate_engine::engine::InitialQuorum;
+use quorate_engine::sentinel::SentinelConfig;
 use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::id::{ClusterId, NodeId};
@@ -31,6 +32,10 @@ pub struct Config {
     pub admin_listen: SocketAddr,
     /// The client address that this node announces.
     pub advertise: String,
+    /// If set, the node answers as a Redis Sentinel.
+    pub sentinel: Option<SentinelConfig>,
+    /// The value of `--sentinel-advertise`, if it is given.
+    pub sentinel_advertise: Option<String>,
     /// The zone of this node.
     pub zone: Option<Zone>,
     /// The data directory.
@@ -126,10 +131,10 @@ impl Config {
     #[must_use]
     pub fn host_names(&self) -> Vec<String> {
         // The advertised address of an old data directory may be any text.
-        let addresses = [&self.advertise, &self.peer_advertise];
+        let addresses = [&self.advertise, &self.peer_advertise].into_iter().chain(&self.sentinel_advertise);
         let hosts = addresses.map(|address| address.rsplit_once(':').map_or(&address[..], |(host, _)| host));
         let listed = self.security.iter().flat_map(SecuritySettings::tls_names).cloned();
-        hosts.into_iter().filter_map(|host| certificate_name(host).ok()).chain(listed).collect()
+        hosts.filter_map(|host| certificate_name(host).ok()).chain(listed).collect()
     }
 
     /// Returns the effective settings as names and values.
@@ -178,6 +183,8 @@ impl Config {
             .chain(shards)
             .chain(level)
             .chain(self.zone.iter().map(|zone| ("zone", zone.to_string())))
+            .chain(self.sentinel.iter().map(|own| ("sentinel-master", own.master_name.clone())))
+            .chain(self.sentinel_advertise.clone().map(|address| ("sentinel-advertise", address)))
             .chain(self.max_memory.map(|bytes| ("max-memory", bytes.to_string())))
             .chain(self.security.iter().flat_map(SecuritySettings::settings))
             .chain((!self.allowed.is_empty()).then(|| ("allow", Allow::list(&self.allowed))))

@@ -8,6 +8,7 @@ use clap::Args;
 use quorate_protocol::database::DatabaseSet;
 use quorate_security::input;
 
+use super::sentinel::check_master_name;
 use super::values::{Eviction, LogFormat, PageAccess, Quorum, Switch, choice, path};
 
 /// The settings of a node as given on the command line or in a file. All are optional.
@@ -36,6 +37,13 @@ pub struct NodeFlags {
     /// needed with --join.
     #[arg(long, env = "QUORATE_PEER_ADVERTISE", value_name = "HOST:PORT")]
     pub(super) peer_advertise: Option<String>,
+    /// Answer as a Redis Sentinel for a master with this name, so that Redis clients fail over; the
+    /// same on all nodes.
+    #[arg(long, env = "QUORATE_SENTINEL_MASTER", value_name = "NAME", value_parser = check_master_name)]
+    pub(super) sentinel_master: Option<String>,
+    /// Address of this node that Sentinels give to Redis clients, if it differs from --advertise.
+    #[arg(long, env = "QUORATE_SENTINEL_ADVERTISE", value_name = "HOST:PORT")]
+    pub(super) sentinel_advertise: Option<String>,
     /// Zone of this node, such as eu-west-1a; when all nodes have one, the replicas of each shard
     /// spread over the zones.
     #[arg(long, env = "QUORATE_ZONE", value_name = "NAME")]

@@ -11,6 +11,7 @@ mod error;
 mod file;
 mod flags;
 mod founders;
+pub(crate) mod sentinel;
 pub(crate) mod values;
 
 pub(crate) use check::{check_node_id, of_node, read};

@@ -187,6 +187,7 @@ impl Turns {
     /// The first tick is due at once.
     #[must_use]
     pub fn new(engine: Engine, shared: &Shared) -> Self {
+        *shared.sentinel.lock() = engine.sentinel_view().cloned();
         shared.engine.set(Some(engine));
         let engine = Arc::clone(&shared.engine);
         let (fx, evicted, turn, wake_queue) = Default::default();
@@ -287,6 +288,15 @@ fn perform(
             }
             Effect::Push { conn, push } => wake_queue.add(output_queues, conn, Output::Push(push)),
             Effect::Close { conn, reason } => wake_queue.add(output_queues, conn, Output::Close(reason)),
+            Effect::Sentinel(view) => {
+                let is_newly_cut_off = !view.is_ready && !shared.is_cut_off_sentinel();
+                *shared.sentinel.lock() = Some(*view);
+                if is_newly_cut_off {
+                    shared.was_cut_off.store(true, Ordering::Relaxed);
+                    wake_queue.send_away(output_queues, output_queues.connections());
+                }
+            }
+            Effect::MessagesMissed(conns) => wake_queue.send_away(output_queues, conns),
             Effect::Members(members) => shared.peers.address_book.set_members(members),
             Effect::FeatureLevel(level) => shared.peers.address_book.set_cluster_level(level),
             Effect::Users(users) => shared.logins.set_users(users),
@@ -341,6 +351,8 @@ fn perform_io(effect: Effect, shared: &Shared, disk: &StorageThreads, batches: &
         Effect::Reply { .. }
         | Effect::Push { .. }
         | Effect::Close { .. }
+        | Effect::Sentinel(_)
+        | Effect::MessagesMissed(_)
         | Effect::Members(_)
         | Effect::FeatureLevel(_)
         | Effect::Users(_)

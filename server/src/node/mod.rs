@@ -291,6 +291,7 @@ fn engine_config(config: &Config, recovered: &Recovered) -> Result<EngineConfig,
         initial_quorum: config.initial_quorum,
         new_peer_address: new_peer_address(config, recovered)?,
         zone: config.zone.clone(),
+        sentinel: config.sentinel.clone(),
         max_level: config.levels().allowed,
         load_counter: progress::begin_load(recovered),
         ..defaults

@@ -204,6 +204,7 @@ async fn first_reply(output_queue: &OutputQueue) -> Result<Reply, String> {
                 | Output::Invalidate(_)
                 | Output::ReleaseMemory
                 | Output::Kill
+                | Output::SendAway
                 | Output::CheckLogin
                 | Output::ScriptAction(_) => {}
             }

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_engine::log_event::FULL_KEY;
+use quorate_engine::state::keys::full_keys::apply_and_log;
 use quorate_engine::state::outcome::Ctx;
 use quorate_protocol::command::{Command, ConnectionCommand, no_such_database};
 use quorate_protocol::feature_level::FeatureLevel;
@@ -19,6 +21,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::key_values::{KeyValue, KeyValues, VALUES_BYTES_MAX, too_large};
 use super::spare_keys::SpareKeys;
 use crate::access::{Caller, CommandName};
+use crate::os::log_limit;
 
 /// A script can change no further key when all keys of its copy have more than this size, which
 /// includes their names.
@@ -181,7 +184,7 @@ impl KeyCopy {
             return refusal;
         }
         self.depends_on_commit_time |= self.has_racing_deadline(&op);
-        let reply = self.apply(op.clone());
+        let reply = apply_and_log(op.clone(), |op| self.apply(op), |line| log_limit::warn(FULL_KEY, line));
         if reply.failure().is_none() {
             self.commands.push(without_value_in_reply(op));
         }

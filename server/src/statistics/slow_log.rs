@@ -158,7 +158,8 @@ fn words(command: &SlowCommand<'_>) -> Vec<Reply> {
 fn public_args(spec: &'static Spec, args: &[Bytes]) -> usize {
     match spec.name {
         "AUTH" => 0,
-        "HELLO" => 1,
+        // Tools for Redis may try SENTINEL SET with `auth-pass`.
+        "HELLO" | "SENTINEL" => 1,
         "ACL" => usize::from(Verb::of(spec, args.first().map(|arg| &arg[..])).subcommand.is_some()),
         // Tools for Redis may try to set `requirepass`.
         "CONFIG" if args.first().is_some_and(|arg| arg.eq_ignore_ascii_case(b"SET")) => 2,

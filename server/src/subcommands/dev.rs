@@ -84,6 +84,7 @@ fn start(flags: &DevFlags) -> Result<Vec<Node>, String> {
         command.args(["--listen", &client, "--peer-listen", &peer, "--admin-listen", &admin]);
         command.args(["--page-access", "full"]);
         command.args(flags.shards.map(|shards| format!("--shards={shards}")));
+        command.args(flags.sentinel_master.iter().map(|name| format!("--sentinel-master={name}")));
         command.arg("--data-dir").arg(data_dir.join(format!("node{id}")));
         let args = command.get_args().filter(|arg| *arg != END_WITH_STDIN);
         let words = std::iter::once(program.as_os_str()).chain(args);
@@ -225,15 +226,18 @@ fn agreed_leader(nodes: &[Node], majority_suffices: bool) -> Option<String> {
     (agreed && nodes.iter().any(|node| node.client == leader)).then_some(leader)
 }
 
-/// Asks a node for the client address of the leader.
+/// Asks a node for the client address of the leader. A Sentinel must also name a master, because
+/// some clients give up at their first nil.
 fn leader_seen_by(client: &str) -> Option<String> {
     let mut stream = TcpStream::connect(client).ok()?;
     stream.set_read_timeout(Some(REPLY_TIMEOUT)).ok()?;
-    stream.write_all(b"LEADER\r\n").ok()?;
+    stream.write_all(b"LEADER\r\nSENTINEL MASTERS\r\n").ok()?;
     let mut lines = BufReader::new(stream).lines();
     let first = lines.next()?.ok()?;
     first.starts_with("1) ").then_some(())?;
-    Some(lines.next()?.ok()?.trim_start_matches("2) ").to_owned())
+    let leader = lines.next()?.ok()?.trim_start_matches("2) ").to_owned();
+    let masters = lines.next()?.ok()?;
+    (masters.starts_with("1)") || masters.starts_with("-ERR unknown command")).then_some(leader)
 }
 
 fn print_cluster(nodes: &[Node], leader: &str) {

@@ -20,6 +20,9 @@ pub struct DevFlags {
     /// Number of shards of a new cluster; it cannot be changed later [default: 1].
     #[arg(long, value_name = "N", value_parser = shard_count())]
     pub shards: Option<u16>,
+    /// Let the nodes answer as Redis Sentinels for a master with this name.
+    #[arg(long, value_name = "NAME", value_parser = config::sentinel::check_master_name)]
+    pub sentinel_master: Option<String>,
     /// Client port of the first node. Node i uses BASE_PORT + 10 * (i - 1) for clients, the next
     /// port for peers and the one after that for admin.
     #[arg(long, default_value_t = 7411, value_parser = clap::value_parser!(u16).range(1..=65_400))]

@@ -35,6 +35,8 @@ pub enum Output {
     Close(String),
     /// The connection must end at once: because of CLIENT KILL, or because it has not logged in.
     Kill,
+    /// A Redis client must connect again, so that it asks the Sentinels and renews its state.
+    SendAway,
     /// The user of the connection may have changed.
     CheckLogin,
     /// The next action of this connection's script.
@@ -50,7 +52,7 @@ impl Output {
             Self::Push(push) => 64 + push.weight(),
             Self::Invalidate(stale) => stale.weight(),
             Self::Reply(..) | Self::Close(_) | Self::Kill | Self::ReleaseMemory => 0,
-            Self::CheckLogin | Self::ScriptAction(_) => 0,
+            Self::SendAway | Self::CheckLogin | Self::ScriptAction(_) => 0,
         }
     }
 
@@ -191,6 +193,13 @@ impl OutputQueues {
     /// Removes the queue of a connection that has ended.
     pub fn remove(&self, conn: u64) {
         self.by_conn.lock().remove(&conn);
+    }
+
+    /// Returns the numbers of all connections, in order.
+    pub(crate) fn connections(&self) -> Vec<u64> {
+        let mut conns: Vec<u64> = self.by_conn.lock().keys().copied().collect();
+        conns.sort_unstable();
+        conns
     }
 
     /// Passes the queue of a connection to `visit`, unless the connection has ended.

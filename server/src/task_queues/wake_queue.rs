@@ -65,6 +65,13 @@ impl WakeQueue {
         }
     }
 
+    /// Adds `Output::SendAway` for each of the connections.
+    pub(crate) fn send_away(&mut self, output_queues: &OutputQueues, conns: Vec<u64>) {
+        for conn in conns {
+            self.add(output_queues, conn, Output::SendAway);
+        }
+    }
+
     /// Wakes as many connections as fit into a turn.
     pub(crate) fn wake_some(&mut self) {
         for kind in [OutputKind::Reply, OutputKind::Push] {

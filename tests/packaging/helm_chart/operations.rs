@@ -56,12 +56,16 @@ fn a_secure_cluster_is_updated_and_grows_to_five_nodes_under_load() {
     assert!(succeed(&pods, 1, "user add app --prefix app:").contains("quorates://app:"));
     let mut load = start_load(&pods);
 
-    assert!(pods.upgrade("{shards: 4, settings: {store-eviction: lru}}"));
+    assert!(pods.upgrade("{shards: 4, settings: {store-eviction: lru, sentinel-master: shop}}"));
     roll(&mut pods, 3);
     load.wait_for_progress();
     assert!(succeed(&pods, 1, "CONFIG GET store-eviction").contains("lru"));
+    let master = succeed(&pods, 1, "SENTINEL GET-MASTER-ADDR-BY-NAME shop");
+    assert!((1..=3).any(|pod| master.contains(&pods.cluster.port(pod).to_string())), "{master}");
 
-    assert!(!pods.upgrade("{shards: 4, settings: {store-eviction: lru}, replicas: 5}"));
+    assert!(
+        !pods.upgrade("{shards: 4, settings: {store-eviction: lru, sentinel-master: shop}, replicas: 5}")
+    );
     (4..=5).for_each(|pod| pods.start(pod));
     for pod in 4..=5 {
         pods.wait_ready(pod);

@@ -58,7 +58,14 @@ impl Nodes {
             self.secured_nodes.entry(channel).or_insert_with(|| Cluster::start_secured(1));
         }
         let nodes = if is_secured { &self.secured_nodes } else { &self.nodes };
-        let connect = |channel: &Channel| Connection::open(*channel, &nodes[channel], &peer);
+        let sentinel = scenario.probes.iter().any(|probe| probe.line.contains("SENTINEL")).then(|| {
+            let mut cluster = Cluster::plan(1);
+            cluster.flags = vec!["--sentinel-master", "shop"];
+            cluster.spawned()
+        });
+        let connect = |channel: &Channel| {
+            Connection::open(*channel, sentinel.as_ref().unwrap_or(&nodes[channel]), &peer)
+        };
         let mut connections: Vec<Connection<'_>> = scenario.channels.iter().map(connect).collect();
         scenario.run(|probe| {
             let mut resp3 = None;

@@ -27,6 +27,7 @@ mod restarts;
 mod round_trips;
 mod scripts;
 mod seeded;
+mod sentinel;
 mod suspects;
 mod text_order;
 mod waiting_commands;

@@ -241,6 +241,10 @@ impl Plan {
             | Bug::PaceIgnoresLog
             | Bug::PaceIgnoresRoom
             | Bug::PaceIgnoresWaiters
+            | Bug::ReturningNodeNamed
+            | Bug::OwnMasterNamed
+            | Bug::MessageGapsNotRelayed
+            | Bug::CutOffSentinelServes
             | Bug::HistoryFillsMinority
             | Bug::FutileEventDrops
             | Bug::UnreachedNodeServed

@@ -7,7 +7,7 @@ use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
     cold_messages, failed_waits, frozen_leader, full_catch_up, handovers, job_keys, paced_snapshots,
-    returning_node, slow_disks, small_replica, unreached_nodes,
+    returning_node, sentinels, slow_disks, small_replica, unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -208,6 +208,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::PaceIgnoresLog
         | Bug::PaceIgnoresRoom
         | Bug::PaceIgnoresWaiters => Property(paced_snapshots::PROPERTY),
+        Bug::ReturningNodeNamed | Bug::OwnMasterNamed | Bug::CutOffSentinelServes => {
+            Property(sentinels::MASTER)
+        }
+        Bug::MessageGapsNotRelayed => Property(sentinels::SUBSCRIBERS),
         Bug::MissedLogDropped | Bug::MissedLogUnlimited => Property(returning_node::PROPERTY),
         Bug::HistoryFillsMinority | Bug::FutileEventDrops => Property(small_replica::PROPERTY),
         Bug::SpareKeysKept => Property(job_keys::ROOM),

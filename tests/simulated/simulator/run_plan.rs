@@ -7,8 +7,10 @@ use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
 use quorate_engine::engine::{Config, InitialQuorum};
 use quorate_engine::journal::{Meta, Options};
 use quorate_engine::placement::Ring;
+use quorate_engine::sentinel::SentinelConfig;
 use quorate_harness::rng::Rng;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
+use quorate_protocol::sentinel::AnnouncedNode;
 
 use super::workload::profile::Profile;
 
@@ -126,6 +128,8 @@ pub struct Plan {
     pub wrong_clock: Option<usize>,
     /// If true, the monotonic clock of a frozen node stands still, and no read relies on a lease.
     pub stopping_clocks: bool,
+    /// If true, the nodes answer as Redis Sentinels.
+    pub sentinels: bool,
     /// The number of clients.
     pub clients: usize,
     /// If true, clients that hold a lock also write keys with its fencing token.
@@ -562,6 +566,10 @@ impl Plan {
             config.initial_quorum = InitialQuorum::All;
         }
         config.disk_reserve = self.disk_reserve.unwrap_or(config.disk_reserve);
+        config.sentinel = self.sentinels.then(|| SentinelConfig {
+            master_name: "master".into(),
+            announced: AnnouncedNode { node, host: config.client_address.clone(), port: 1 },
+        });
         config.bug = self.active_bug;
         config
     }

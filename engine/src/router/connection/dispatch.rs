@@ -156,7 +156,7 @@ impl Connection {
         let Kind::Live(command) = &self.requests[&id].kind else { unreachable!("the caller has seen it") };
         let may_begin = match **command {
             _ if !self.order.is_ordered => true,
-            LiveCommand::Subscribe(_) | LiveCommand::Unsubscribe(_) => {
+            LiveCommand::Subscribe(_) | LiveCommand::SubscribeToEvents(_) | LiveCommand::Unsubscribe(_) => {
                 self.requests.first_key_value().is_some_and(|(first, _)| *first == id)
             }
             _ => self.order.is_settled() || ctx.bug.is(Bug::PublishOvertakesWrites),

@@ -21,6 +21,7 @@ mod backup_restore;
 pub mod eviction;
 mod expired_count;
 pub mod forecast;
+pub mod full_keys;
 mod hashes;
 mod job_index;
 mod job_keys;

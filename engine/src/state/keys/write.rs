@@ -17,6 +17,8 @@ use crate::deliberate_bugs::Bug;
 use crate::numbers::{SumError, decimal, parse_integer};
 use crate::state::outcome::Ctx;
 
+pub(super) const STRING_TOO_LONG: &str = "string exceeds maximum allowed size (proto-max-bulk-len)";
+
 impl Keys {
     /// Applies SET with its condition and its deadline.
     pub(super) fn set(&mut self, ctx: &Ctx, op: Set) -> Reply {
@@ -151,7 +153,7 @@ impl Keys {
         let end = offset.saturating_add(part.len());
         let length = end.max(old.map_or(0, |row| row.value().len()));
         if length > VALUE_MAX {
-            return Reply::error(Code::Err, "string exceeds maximum allowed size (proto-max-bulk-len)");
+            return Reply::error(Code::Err, STRING_TOO_LONG);
         }
         if let Err(full) = self.check_capacity(self.growth(old, key, length)) {
             return full;

@@ -74,7 +74,9 @@ impl Subscriptions {
                 let message = message.clone().unwrap_or_default();
                 Some(Reply::Array(vec![Reply::text("pong"), Reply::Bulk(message)]))
             }
-            Command::Live(LiveCommand::Subscribe(_) | LiveCommand::Unsubscribe(_))
+            Command::Live(
+                LiveCommand::Subscribe(_) | LiveCommand::SubscribeToEvents(_) | LiveCommand::Unsubscribe(_),
+            )
             | Command::Connection(ConnectionCommand::Quit | ConnectionCommand::Reset) => None,
             _ => {
                 let text = format!(
@@ -100,7 +102,14 @@ impl Subscriptions {
             (_, Some(Op::Unsub(op))) => {
                 Some(SubscriptionChange::Unsub((copy(&op.topic), op.group.as_ref().map(copy))))
             }
-            (RequestKind::Live(LiveCommand::Subscribe(channels) | LiveCommand::Unsubscribe(channels)), _) => {
+            (
+                RequestKind::Live(
+                    LiveCommand::Subscribe(channels)
+                    | LiveCommand::SubscribeToEvents(channels)
+                    | LiveCommand::Unsubscribe(channels),
+                ),
+                _,
+            ) => {
                 self.awaits_channels = true;
                 Some(SubscriptionChange::Channels(channels.kind))
             }

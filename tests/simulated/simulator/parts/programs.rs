@@ -61,6 +61,8 @@ pub struct HostState {
     pub deliveries: BTreeMap<u64, Vec<Delivery>>,
     /// The removed jobs of which each connection was told.
     pub removals: BTreeMap<u64, Vec<JobDelivery>>,
+    /// How many live messages each connection has got.
+    pub live_messages: BTreeMap<u64, usize>,
     next_conn: u64,
 }
 
@@ -80,6 +82,7 @@ impl Host {
             replies,
             deliveries,
             removals,
+            live_messages: BTreeMap::new(),
             next_conn: FIRST_PROGRAM_CONN,
         })))
     }

@@ -18,6 +18,7 @@ pub(crate) mod job_keys;
 mod late_founder;
 pub(crate) mod paced_snapshots;
 pub(crate) mod returning_node;
+pub(crate) mod sentinels;
 pub(crate) mod slow_disks;
 pub(crate) mod small_replica;
 mod step_commits;
@@ -35,7 +36,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 27] = [
+const PROPERTIES: [(&str, Scenario); 29] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -63,6 +64,8 @@ const PROPERTIES: [(&str, Scenario); 27] = [
     (small_replica::PROPERTY, small_replica::run),
     (full_catch_up::PROPERTY, full_catch_up::run),
     (paced_snapshots::PROPERTY, paced_snapshots::run),
+    (sentinels::MASTER, sentinels::name_master),
+    (sentinels::SUBSCRIBERS, sentinels::close_subscribers),
 ];
 
 #[must_use]

@@ -308,6 +308,8 @@ impl World {
                 }
                 Effect::Push { conn, push } => self.send_push(at, conn, push),
                 Effect::Close { conn, reason } => self.close_connection(at, conn, reason),
+                Effect::Sentinel(view) => self.set_sentinel_view(at, &view),
+                Effect::MessagesMissed(conns) => self.close_subscribers(at, conns),
                 Effect::Members(_) => {}
                 Effect::Users(users) => self.set_users(at, &users),
                 Effect::UsersValidUntil(until) => self.set_users_valid_until(at, until),

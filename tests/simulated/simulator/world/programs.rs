@@ -5,6 +5,7 @@
 
 use std::task::{Context, Poll, Waker};
 
+use quorate_engine::effect::SentinelView;
 use quorate_engine::effect::{Input, Request};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::peer::Push;
@@ -125,7 +126,23 @@ impl World {
         match push {
             Push::Message(delivery) => host.deliveries.entry(conn).or_default().push(delivery),
             Push::Removed(job) => host.removals.entry(conn).or_default().push(job),
+            Push::Live(_) => *host.live_messages.entry(conn).or_default() += 1,
             _ => {}
+        }
+    }
+
+    /// Performs `Effect::Sentinel`. Only scenarios have Sentinels, so all clients are programs.
+    pub fn set_sentinel_view(&mut self, at: usize, view: &SentinelView) {
+        self.note(at, &[98], || format!("{view:?}"));
+        if !view.is_ready {
+            self.host.0.borrow_mut().open.retain(|_, (node, _)| *node != at);
+        }
+    }
+
+    /// Performs `Effect::MessagesMissed`.
+    pub fn close_subscribers(&mut self, at: usize, conns: Vec<u64>) {
+        for conn in conns {
+            self.close_connection(at, conn, "it may have missed a message".into());
         }
     }
 
