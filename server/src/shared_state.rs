@@ -140,7 +140,8 @@ impl Shared {
         yield_now().await;
     }
 
-    /// Returns true if the Redis clients of this node should look for another one.
+    /// Returns true if the Redis clients of this node should look for another one: it is a
+    /// Sentinel that is cut off, or still starts.
     pub(crate) fn is_cut_off_sentinel(&self) -> bool {
         self.sentinel.lock().as_ref().is_some_and(|view| !view.is_ready)
     }

@@ -16,7 +16,8 @@ pub(super) enum Handled<C> {
     Incomplete,
     /// It is the last request of the pipeline.
     Pending(Call),
-    /// It is a script or RESET, which may need several requests of the pipeline.
+    /// It is a script or RESET, which may need several requests of the pipeline. Or it has closed
+    /// the connection, and gets no reply.
     Deferred(Call),
     Answered(Call, Response<C>),
 }
