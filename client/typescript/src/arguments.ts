@@ -4,7 +4,7 @@
 
 import { types } from "node:util";
 import { UsageError } from "./errors.js";
-import type { Fence, JobId, TopicOptions, Value } from "./options.js";
+import type { CallOptions, Fence, JobId, TopicOptions, Value } from "./options.js";
 import type { Word } from "./protocol/frames.js";
 
 function kindOf(value: unknown): string {
@@ -162,3 +162,4 @@ export function optionsCheck<T extends object>(...names: (keyof T & string)[]): 
 }
 
 export const CALL = ["signal", "timeout"] as const;
+export const checkCall = optionsCheck<CallOptions>(...CALL);

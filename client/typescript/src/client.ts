@@ -7,6 +7,7 @@ import {
   addRate,
   addTime,
   CALL,
+  checkCall,
   checkFunction,
   count,
   duration,
@@ -20,6 +21,8 @@ import {
   word,
   wordsOf,
 } from "./arguments.js";
+import type { Core } from "./core.js";
+import { itemsOf, type Sender } from "./cursor.js";
 import { ConflictError, hasCode, InDoubtError, lacksRoom, messageOf, UsageError } from "./errors.js";
 import { type Computed, Fills } from "./fills.js";
 import { type Hook, Hooks } from "./hooks.js";
@@ -27,10 +30,10 @@ import { isMarkerUnusable, MARKER_TTL_MS, markerOf } from "./invalidation.js";
 import { SocketHost } from "./io/sockets.js";
 import { now, unlessAborted } from "./io/time.js";
 import { Transport, warnOnConsole } from "./io/transport.js";
-import { checkBase, LIFETIME_MAX_MS, LIFETIME_MS, RESULT_HEADER } from "./job-format.js";
-import { JobHandle } from "./job-handle.js";
-import { historyFilter, type JobEvent, jobEvent, newestEvent } from "./job-history.js";
-import { type JobInfo, jobInfo, pages } from "./job-info.js";
+import { LIFETIME_MAX_MS, LIFETIME_MS, RESULT_HEADER } from "./jobs/format.js";
+import { checkRemove, checkRetry, JobHandle } from "./jobs/handle.js";
+import { historyFilter, jobEvent, type JobEvent, newestEvent } from "./jobs/history.js";
+import { jobInfo, type JobInfo } from "./jobs/info.js";
 import { LeaseKeeper } from "./leases.js";
 import { type Claim, claimOf, LockTable } from "./lock-table.js";
 import { Lock } from "./lock.js";
@@ -39,7 +42,6 @@ import {
   ACK_IDS_MAX,
   answerWords,
   childrenFlag,
-  countHeaders,
   type Delivery,
   extendWords,
   mayBeDuplicate,
@@ -47,12 +49,15 @@ import {
   MESSAGE_OPTIONS,
   nackWords,
   nameWord,
-  type Published,
+  publication,
+  type Publication,
   published,
-  publishWords,
+  type Published,
+  type PublishReply,
   receipt,
   removalFlags,
   Source,
+  withResult,
 } from "./messages.js";
 import {
   changes,
@@ -99,27 +104,26 @@ import { isSelect, requestFor, split, topicName } from "./protocol/routing.js";
 import { DATABASES, parseUrl, type Url } from "./protocol/url.js";
 import { data, dataOrNull, decoded, fieldsOf, type Reply } from "./replies.js";
 import { listSchedules, removeSchedule, type Schedule } from "./schedules.js";
-import { type TenantInfo, tenantInfo, tenantWords } from "./tenants.js";
+import { tenantInfo, type TenantInfo, tenantWords } from "./tenants.js";
 import {
   entryWords,
   execReplies,
   keyWords,
-  type Publication,
   type Rewrite,
   SET_OPTIONS,
   setWords,
   Transaction,
 } from "./transaction.js";
 import { Values } from "./values.js";
-import { type Handler, Worker } from "./worker.js";
+import { type Handler, Worker } from "./worker/worker.js";
 
 /** When a PUB gets the option FULL, which a cluster knows from feature level 4 on. */
+type Parser<T> = (item: RawReply) => T;
 type Full = "always" | "if known" | "never";
 
 const CLIENT = ["ca", "caFile", "database", "strict", "exactValues", "timeout", "onWarning"] as const;
 const checkClient = optionsCheck<ClientOptions>(...CLIENT);
 const checkConnect = optionsCheck<ClientOptions & CallOptions>(...CLIENT, "signal");
-const checkCall = optionsCheck<CallOptions>(...CALL);
 const checkRead = optionsCheck<ReadOptions>("binary", ...CALL);
 const checkSet = optionsCheck<SetOptions>(...SET_OPTIONS, "fence", ...CALL);
 const checkCompute = optionsCheck<ComputeOptions>("ttl", "wait", "binary", ...CALL);
@@ -147,8 +151,6 @@ const checkHistory = optionsCheck<HistoryOptions>(
   "maxBody",
   ...CALL,
 );
-const checkRemove = optionsCheck<RemoveOptions>("forgetId", "children", ...CALL);
-const checkRetry = optionsCheck<RetryOptions>("children", ...CALL);
 const checkGroup = optionsCheck<GroupOptions>("group", ...CALL);
 const checkPause = optionsCheck<PauseOptions>("group", "tenant", ...CALL);
 const checkTenant = optionsCheck<TenantOptions>("rate", "maxLeased", "maxLength", "reset", ...CALL);
@@ -201,14 +203,9 @@ export async function connect(
  */
 export class Client {
   readonly #transport: Transport;
-  readonly #keeper: LeaseKeeper;
-  readonly #locks: LockTable;
+  readonly #core: Core;
   readonly #memberships: Memberships;
   readonly #fills: Fills;
-  readonly #values: Values;
-  readonly #workers = new Set<Worker<unknown>>();
-  readonly #hooks = new Hooks();
-  readonly #isStrict: boolean;
   #closing: Promise<void> | undefined;
 
   /** Creates a client that connects at its first call. The function `connect` describes `url`. */
@@ -217,21 +214,22 @@ export class Client {
     checkClient(options);
     const { ca, database = parsed.database, timeout = 30_000, onWarning = warnOnConsole } = options;
     checkFunction("onWarning", onWarning);
-    this.#isStrict = flag("strict", options.strict);
-    this.#values = new Values(flag("exactValues", options.exactValues), (message) =>
-      this.#transport.warn(message),
-    );
+    const isStrict = flag("strict", options.strict);
+    const isExact = flag("exactValues", options.exactValues);
     if (!Number.isInteger(database) || database < 0 || database >= DATABASES) {
       throw new UsageError("database must be an integer from 0 to 15");
     }
     if (ca !== undefined && options.caFile !== undefined) throw new UsageError("give ca or caFile, not both");
     const caFile = ca === undefined ? options.caFile || process.env.QUORATE_CA_FILE || undefined : undefined;
     const host = new SocketHost(parsed.isTls, ca === undefined ? ca : word(ca).toString(), caFile);
-    this.#transport = new Transport({ ...parsed, database }, host, timeout, onWarning);
-    this.#keeper = new LeaseKeeper(this.#transport);
-    this.#locks = new LockTable(this.#transport, this.#keeper);
-    this.#memberships = new Memberships(this.#transport, this.#locks);
-    this.#fills = new Fills(this.#transport);
+    const transport = new Transport({ ...parsed, database }, host, timeout, onWarning);
+    this.#transport = transport;
+    const keeper = new LeaseKeeper(transport);
+    const locks = new LockTable(transport, keeper);
+    const values = new Values(isExact, (message) => transport.warn(message));
+    this.#core = { transport, keeper, locks, values, hooks: new Hooks(), isStrict, workers: new Set() };
+    this.#memberships = new Memberships(transport, locks);
+    this.#fills = new Fills(transport);
   }
 
   /** Connects and logs in now. Unlike other calls, it fails when each node was tried once. */
@@ -290,9 +288,9 @@ export class Client {
   ): Promise<Reply<Binary>[]> {
     checkRead(options);
     if (!(transaction instanceof Transaction)) throw new TypeError("commit needs a Transaction");
-    if (transaction.belongsToJob)
+    if (transaction.values)
       throw new UsageError("the worker commits job.transaction when the handler returns");
-    const replies = await this.#commit(transaction, this.#isStrict, options);
+    const replies = await this.#commit(transaction, this.#core.isStrict, options);
     return replies.map((reply) => decoded(reply, options.binary));
   }
 
@@ -435,15 +433,7 @@ export class Client {
   ): AsyncGenerator<Data<Binary>, void, undefined> {
     checkRead(options);
     const filter = ["MATCH", word(pattern), "COUNT", "1000"];
-    let cursor = "0";
-    do {
-      const [next, keys] = (await this.#read(["SCAN", cursor, ...filter], options)) as [Buffer, Buffer[]];
-      yield* untilAborted(
-        keys.map((key) => data(key, options.binary)),
-        options,
-      );
-      cursor = next.toString();
-    } while (cursor !== "0");
+    yield* this.#list(["SCAN"], filter, (key) => data(key as Buffer, options.binary), options);
   }
 
   /**
@@ -548,8 +538,8 @@ export class Client {
   /** Like `lock`, but it does not wait by default, and returns null if others hold the lock. */
   async tryLock(name: string, options: LockOptions = {}): Promise<Lock | null> {
     checkLock(options);
-    const lease = await this.#locks.acquire(claimOf("plain", name, options, 30_000, 0));
-    return lease ? new Lock(this.#locks, lease) : null;
+    const lease = await this.#core.locks.acquire(claimOf("plain", name, options, 30_000, 0));
+    return lease ? new Lock(this.#core.locks, lease) : null;
   }
 
   /**
@@ -627,7 +617,7 @@ export class Client {
 
   /** Adds code around each later publication and each later job of this client. */
   addHook(hook: Hook): void {
-    this.#hooks.add(hook);
+    this.#core.hooks.add(hook);
   }
 
   /** Publishes a value as JSON, and returns its id when a majority has stored it. */
@@ -636,11 +626,7 @@ export class Client {
   publish(topic: string, body: Value, options?: PublishOptions): Promise<number>;
   async publish(topic: string, body: unknown, options: PublishOptions = {}): Promise<number> {
     checkPublish(options);
-    return (await this.#publish(
-      this.#publishWords(topic, body, options),
-      countHeaders(options),
-      options,
-    )) as number;
+    return (await this.#publish(this.#publication(topic, body, options), options)).id;
   }
 
   /** Like `publish` with `json`, but it also tells whether the message was a duplicate. */
@@ -652,9 +638,8 @@ export class Client {
   publishFull(topic: string, body: Value, options?: PublishOptions): Promise<Published>;
   async publishFull(topic: string, body: unknown, options: PublishOptions = {}): Promise<Published> {
     checkPublish(options);
-    const words = this.#publishWords(topic, body, options);
     const full = mayBeDuplicate(options) ? "always" : "never";
-    const { id, duplicate } = published(await this.#publish(words, countHeaders(options), options, full));
+    const { id, duplicate } = await this.#publish(this.#publication(topic, body, options), options, full);
     return { id, duplicate: duplicate ?? false };
   }
 
@@ -681,19 +666,16 @@ export class Client {
     if (isGiven && options.resultTtl !== undefined) {
       options = { ...options, headers: { ...options.headers, [RESULT_HEADER]: lifetime } };
     }
-    const words = this.#publishWords(topic, body, options);
-    checkBase(topic);
-    if (!isGiven) words.push("HEADER", RESULT_HEADER, lifetime);
-    const headers = countHeaders(options) + Number(!isGiven);
+    const message = withResult(this.#publication(topic, body, options), options, lifetime);
     // The refusal of a name must not count as one of FULL, which has a lower level.
     const full = options.name !== undefined ? "always" : mayBeDuplicate(options) ? "if known" : "never";
-    const { id, duplicate } = published(await this.#publish(words, headers, options, full));
-    return new JobHandle(this.#transport, this.#values, topic, id, full === "never" ? false : duplicate);
+    const { id, duplicate } = await this.#publish(message, options, full);
+    return new JobHandle(this.#core, topic, id, full === "never" ? false : duplicate);
   }
 
   /** Returns the handle for the id from `submit` or `publish`. It sends nothing. */
   job<Result = unknown, Progress = unknown>(topic: string, id: JobId): JobHandle<Result, Progress> {
-    return new JobHandle(this.#transport, this.#values, topic, id);
+    return new JobHandle(this.#core, topic, id);
   }
 
   /**
@@ -718,8 +700,12 @@ export class Client {
    */
   async *history(topic: string, options: HistoryOptions = {}): AsyncGenerator<JobEvent, void, undefined> {
     checkHistory(options);
-    for await (const page of this.#pages("QHISTORY", topic, historyFilter(options), options))
-      yield* untilAborted(page.map(jobEvent), options);
+    yield* this.#list(
+      ["QHISTORY", text("topic", topic), "CURSOR"],
+      historyFilter(options),
+      jobEvent,
+      options,
+    );
   }
 
   /** Yields the jobs of a topic, the oldest first. It reads them in pages, and delivers none. */
@@ -732,8 +718,7 @@ export class Client {
     addOption(filter, "TENANT", options.tenant);
     addOption(filter, "KEY", options.key);
     addOption(filter, "CONTAINS", options.contains);
-    for await (const page of this.#pages("PEEK", topic, filter, options))
-      yield* untilAborted(page.map(jobInfo), options);
+    yield* this.#list(["PEEK", text("topic", topic), "CURSOR"], filter, jobInfo, options);
   }
 
   /** Yields the tenants that have jobs, limits or a pause, by name. It needs feature level 4. */
@@ -741,8 +726,7 @@ export class Client {
     checkGroup(options);
     const filter: Word[] = [];
     addOption(filter, "GROUP", options.group);
-    for await (const page of this.#pages("QTENANTS", topic, filter, options))
-      yield* untilAborted(page.map(tenantInfo), options);
+    yield* this.#list(["QTENANTS", text("topic", topic), "CURSOR"], filter, tenantInfo, options);
   }
 
   /** Removes jobs in any state, and returns their number with children. A running handler cannot commit. */
@@ -834,16 +818,7 @@ export class Client {
    */
   worker(topic: string, handler: Handler, options?: WorkerOptions): Worker;
   worker(topic: string, handler: Handler, options: WorkerOptions = {}): Worker<unknown> {
-    const crew = {
-      transport: this.#transport,
-      keeper: this.#keeper,
-      locks: this.#locks,
-      values: this.#values,
-      hooks: this.#hooks,
-      isStrict: this.#isStrict,
-      workers: this.#workers,
-    };
-    return new Worker(crew, topic, handler, options);
+    return new Worker(this.#core, topic, handler, options);
   }
 
   /** Returns the schedules of a topic, by name. It scans the keys. */
@@ -913,11 +888,12 @@ export class Client {
   }
 
   async #close(): Promise<void> {
-    while (this.#workers.size > 0) await Promise.all([...this.#workers].map((worker) => worker.stop()));
+    while (this.#core.workers.size > 0)
+      await Promise.all([...this.#core.workers].map((worker) => worker.stop()));
     this.#transport.isClosing = true;
     this.#memberships.close();
-    this.#locks.close();
-    this.#keeper.close();
+    this.#core.locks.close();
+    this.#core.keeper.close();
     await this.#transport.close();
   }
 
@@ -947,21 +923,21 @@ export class Client {
 
   async #commit(transaction: Transaction, isStrict: boolean, options: CallOptions): Promise<RawReply[]> {
     if (transaction.isEmpty) return [];
-    transaction.checkValues(this.#values);
+    transaction.checkValues(this.#core.values);
     return await this.#aroundPublish(transaction.publications, options, async (rewrite) => {
       const request = transaction.request("session", undefined, rewrite, isStrict);
       return execReplies(await this.#send(request, options), isStrict);
     });
   }
 
-  #publishWords(topic: string, body: unknown, options: PublishOptions): Word[] {
-    return publishWords(topic, this.#values.body(body, options.json), options);
+  #publication(topic: string, body: unknown, options: PublishOptions): Publication {
+    return publication(topic, this.#core.values.body(body, options.json), options);
   }
 
-  #publish(words: Word[], headers: number, options: CallOptions, full: Full = "never"): Promise<RawReply> {
-    return this.#aroundPublish([{ words, headers }], options, (rewrite) =>
-      this.#sendMessage(rewrite?.(words) ?? words, full, options),
-    );
+  #publish(message: Publication, options: CallOptions, full: Full = "never"): Promise<PublishReply> {
+    return this.#aroundPublish([message], options, (rewrite) =>
+      this.#sendMessage(rewrite?.(message.words) ?? message.words, full, options),
+    ).then(published);
   }
 
   /** A slow hook must not hold up a caller who has cancelled. */
@@ -970,8 +946,8 @@ export class Client {
     { signal }: CallOptions,
     send: (rewrite?: Rewrite) => Promise<T>,
   ): Promise<T> {
-    if (!this.#hooks.publish) return send();
-    return unlessAborted(() => this.#hooks.around(publications, send), signal);
+    if (!this.#core.hooks.publish) return send();
+    return unlessAborted(() => this.#core.hooks.around(publications, send), signal);
   }
 
   #sendMessage(words: Word[], full: Full, options: CallOptions): Promise<RawReply> {
@@ -1008,19 +984,19 @@ export class Client {
     await this.#send(requestFor(words), options);
   }
 
-  #pages(command: string, topic: string, filter: Word[], options: CallOptions): AsyncGenerator<RawReply[]> {
-    return pages((words) => this.#read(words, options), command, topic, filter);
+  async *#list<T>(head: Word[], filter: Word[], parse: Parser<T>, options: CallOptions): AsyncGenerator<T> {
+    for await (const item of itemsOf((words) => this.#read(words, options), head, filter)) {
+      options.signal?.throwIfAborted();
+      yield parse(item);
+    }
   }
 
   async #acquire(claim: Claim): Promise<Lock> {
-    return new Lock(this.#locks, await this.#locks.acquireOrThrow(claim));
+    return new Lock(this.#core.locks, await this.#core.locks.acquireOrThrow(claim));
   }
 
   /** Returns a function whose commands share one time limit. */
-  #senderToDatabase0({
-    timeout = this.#transport.timeout,
-    signal,
-  }: CallOptions): (words: Word[]) => Promise<RawReply> {
+  #senderToDatabase0({ timeout = this.#transport.timeout, signal }: CallOptions): Sender {
     const until = now() + timeout;
     return (words) => this.#transport.send(requestFor(words).inDatabase0(), until - now(), signal);
   }
@@ -1071,14 +1047,6 @@ function urlOf(url: string | undefined): Url {
   if (url === undefined) return parseUrl(process.env.QUORATE_URL || "quorate://127.0.0.1", "QUORATE_URL");
   if (typeof url === "string") return parseUrl(url);
   throw new UsageError('the URL must be one string, such as "quorate://host1,host2:7411"');
-}
-
-/** The caller may need long for the items of one page. */
-function* untilAborted<T>(page: T[], { signal }: CallOptions): Generator<T, void, undefined> {
-  for (const item of page) {
-    signal?.throwIfAborted();
-    yield item;
-  }
 }
 
 function sumOf(replies: RawReply[]): number {

@@ -1,11 +1,11 @@
 // Runs the hooks of an application around publishing and handling.
 
 import { hasCause, UsageError } from "./errors.js";
-import type { Job } from "./job.js";
-import { addHeaders } from "./messages.js";
+import { addHeaders, type Publication } from "./messages.js";
 import type { Value } from "./options.js";
 import type { Word } from "./protocol/frames.js";
-import type { Publication, Rewrite } from "./transaction.js";
+import type { Rewrite } from "./transaction.js";
+import type { Job } from "./worker/job.js";
 
 /** A message that is about to be published. */
 export interface OutgoingMessage {

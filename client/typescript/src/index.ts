@@ -30,19 +30,9 @@ export {
   WaitTimeoutError,
 } from "./errors.js";
 export type { Hook, OutgoingMessage } from "./hooks.js";
-export type { JobHandle } from "./job-handle.js";
-export type { JobEntry, JobEvent } from "./job-history.js";
-export type { JobGroupInfo, JobInfo } from "./job-info.js";
-export {
-  type Child,
-  type DeadLetter,
-  type Job,
-  type JobLock,
-  Postpone,
-  Reject,
-  Retry,
-  Suspended,
-} from "./job.js";
+export type { JobHandle } from "./jobs/handle.js";
+export type { JobEntry, JobEvent } from "./jobs/history.js";
+export type { JobGroupInfo, JobInfo } from "./jobs/info.js";
 export type { Lock } from "./lock.js";
 export type { Delivery, Message, Published } from "./messages.js";
 export type { Member, Versioned, VersionedHash } from "./observers.js";
@@ -90,4 +80,6 @@ export type { Schedule } from "./schedules.js";
 export type { TenantInfo } from "./tenants.js";
 export { Transaction } from "./transaction.js";
 export { VERSION } from "./version.js";
-export type { Handler, Worker } from "./worker.js";
+export { Postpone, Reject, Retry, Suspended } from "./worker/errors.js";
+export type { Child, DeadLetter, Job, JobLock } from "./worker/job.js";
+export type { Handler, Worker } from "./worker/worker.js";

@@ -1,10 +1,8 @@
 // A held lock, as its holder sees it.
 
-import { CALL, optionsCheck } from "./arguments.js";
+import { checkCall } from "./arguments.js";
 import type { LockLease, LockTable } from "./lock-table.js";
 import type { CallOptions, Fence } from "./options.js";
-
-const checkCall = optionsCheck<CallOptions>(...CALL);
 
 /**
  * A lock that was acquired. The client renews its lease in the background, and it keeps the process

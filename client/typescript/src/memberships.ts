@@ -5,7 +5,7 @@
 
 import { once } from "node:events";
 import { ClosedError, messageOf } from "./errors.js";
-import { after, Bell } from "./io/time.js";
+import { pause } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import type { Claim, LockLease, LockTable } from "./lock-table.js";
 import { Lock } from "./lock.js";
@@ -69,7 +69,7 @@ export class Memberships {
         this.#transport.warn(
           `cannot join ${JSON.stringify(claim.name)}, and will try again: ${messageOf(error)}`,
         );
-        await new Bell().until(() => false, after(REFUSED_PAUSE_MS), signal);
+        await pause(REFUSED_PAUSE_MS, signal);
       }
     }
   }

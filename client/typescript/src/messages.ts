@@ -1,9 +1,10 @@
 // Messages of topics, and the commands that fetch and answer them.
 
+import type { AsyncResource } from "node:async_hooks";
 import { addOption, addTime, fenceWords, flag, positiveMillis, text, word } from "./arguments.js";
 import { UsageError } from "./errors.js";
 import type { Transport } from "./io/transport.js";
-import { shorten } from "./job-format.js";
+import { checkBase, RESULT_HEADER, shorten } from "./jobs/format.js";
 import type {
   ConsumerOptions,
   NackOptions,
@@ -56,7 +57,7 @@ export class Message implements Delivery {
   readonly body: Buffer;
 
   /** @internal */
-  constructor(source: Source, row: Row) {
+  constructor(source: Pick<Source, "topic" | "group">, row: Row) {
     this.topic = source.topic;
     this.group = source.group;
     this.id = row.id;
@@ -121,8 +122,12 @@ export function addHeaders(words: Word[], headers: Readonly<Record<string, Value
   return words;
 }
 
-export function countHeaders({ headers }: PublishOptions): number {
-  return headers ? Object.keys(headers).length : 0;
+/** A PUB whose last words are its `headers`. */
+export interface Publication {
+  readonly words: Word[];
+  readonly headers: number;
+  /** Where the hooks run, if the commit has another context than the caller. */
+  readonly context?: AsyncResource | undefined;
 }
 
 /** Refuses what would give different jobs one name, so that all but the first were dropped. */
@@ -135,7 +140,7 @@ export function nameWord(name: Value): Word {
 }
 
 /** The headers come last, so that hooks can replace them. */
-export function publishWords(topic: string, body: Word, options: PublishOptions): Word[] {
+export function publication(topic: string, body: Word, options: PublishOptions): Publication {
   const words = ["PUB", text("topic", topic), body];
   if (options.name !== undefined) {
     if (options.id !== undefined || options.unique !== undefined)
@@ -154,15 +159,25 @@ export function publishWords(topic: string, body: Word, options: PublishOptions)
   addTime(words, "AT", "at", options.at?.valueOf());
   addTime(words, "TTL", "ttl", options.ttl);
   if (options.fence !== undefined) words.push(...fenceWords(options.fence));
-  return options.headers === undefined ? words : addHeaders(words, options.headers);
+  if (options.headers === undefined) return { words, headers: 0 };
+  return { words: addHeaders(words, options.headers), headers: Object.keys(options.headers).length };
+}
+
+/** Asks the worker to store a result, unless the caller's headers do that already. */
+export function withResult(message: Publication, { headers }: PublishOptions, lifetime: string): Publication {
+  checkBase(message.words[1] as string);
+  if (headers?.[RESULT_HEADER] !== undefined) return message;
+  return { words: [...message.words, "HEADER", RESULT_HEADER, lifetime], headers: message.headers + 1 };
 }
 
 export function mayBeDuplicate({ name, id, unique }: PublishOptions): boolean {
   return name !== undefined || id !== undefined || unique !== undefined;
 }
 
-/** Reads the reply to PUB. Only that to PUB FULL tells of a duplicate. */
-export function published(reply: RawReply): { id: number; duplicate: boolean | null } {
+/** Only the reply to PUB FULL tells of a duplicate. */
+export type PublishReply = { id: number; duplicate: boolean | null };
+
+export function published(reply: RawReply): PublishReply {
   if (typeof reply !== "object") return { id: reply as number, duplicate: null };
   const { id, duplicate } = reply as { id: number; duplicate: number };
   return { id, duplicate: duplicate === 1 };

@@ -7,8 +7,8 @@ import { context, propagation, ROOT_CONTEXT, SpanKind, SpanStatusCode, trace } f
 import type { Attributes, Span, Tracer, TracerProvider } from "@opentelemetry/api";
 import { checkPlainOptions } from "./arguments.js";
 import type { Client } from "./client.js";
-import { describe } from "./job-format.js";
-import { Postpone, Suspended } from "./job.js";
+import { describe } from "./jobs/format.js";
+import { Postpone, Suspended } from "./worker/errors.js";
 import { VERSION } from "./version.js";
 
 // All headers of a message may have 8 KiB. Large baggage must not displace the trace.

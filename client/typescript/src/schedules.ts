@@ -9,10 +9,12 @@
 // rule still has workers. docs/coding/writing-a-library.md has all steps, and the stored formats.
 
 import { isDeepStrictEqual } from "node:util";
+import type { Core } from "./core.js";
+import { itemsOf, type Sender } from "./cursor.js";
 import { isTransient, messageOf, UsageError } from "./errors.js";
-import { after, Bell } from "./io/time.js";
+import { pause } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
-import { baseOf } from "./job-format.js";
+import { baseOf } from "./jobs/format.js";
 import { ackWords, giveBack, type Message, Source } from "./messages.js";
 import { keyState } from "./observers.js";
 import type { ScheduleOptions } from "./options.js";
@@ -21,7 +23,6 @@ import { Request } from "./protocol/request.js";
 import { tagOf, topicName } from "./protocol/routing.js";
 import { makeRule, nextTime, portable, type Rule } from "./rules.js";
 import { Transaction } from "./transaction.js";
-import type { Values } from "./values.js";
 
 const TICK_LEASE_MS = 5000;
 // The alert for a stalled queue begins at 30 s.
@@ -57,23 +58,16 @@ interface State {
   next: number;
 }
 
-type Send = (words: Word[]) => Promise<RawReply>;
-
 function namesOf(topic: string, name: string): { key: string; ticks: string } {
   const prefix = baseOf(topic);
   return { key: `${prefix}:schedule:${name}`, ticks: `${prefix}:ticks:${name}` };
 }
 
-export async function listSchedules(send: Send, topic: string): Promise<Schedule[]> {
+export async function listSchedules(send: Sender, topic: string): Promise<Schedule[]> {
   const prefix = namesOf(topic, "").key;
   const filter = ["MATCH", `${prefix.replace(/[\\*?[\]]/g, "\\$&")}*`, "COUNT", "1000"];
   const found = new Set<string>();
-  let cursor = "0";
-  do {
-    const [next, keys] = (await send(["SCAN", cursor, ...filter])) as [Buffer, Buffer[]];
-    for (const key of keys) found.add(key.toString());
-    cursor = next.toString();
-  } while (cursor !== "0");
+  for await (const key of itemsOf(send, ["SCAN"], filter)) found.add((key as Buffer).toString());
   if (found.size === 0) return [];
   const keys = [...found].sort();
   const values = (await send(["MGET", ...keys])) as (Buffer | null)[];
@@ -84,7 +78,7 @@ export async function listSchedules(send: Send, topic: string): Promise<Schedule
   });
 }
 
-export async function removeSchedule(send: Send, topic: string, name: string): Promise<boolean> {
+export async function removeSchedule(send: Sender, topic: string, name: string): Promise<boolean> {
   const { key, ticks } = namesOf(topic, name);
   // The key goes last, so that a removal that has failed still shows in the list.
   await send(["PURGE", ticks]);
@@ -110,12 +104,11 @@ export class Ticker {
 
   /** `signal` ends `run`. */
   constructor(
-    { transport, values }: { transport: Transport; values: Values },
+    { transport, values }: Core,
     signal: AbortSignal,
-    topic: string,
+    { source: { topic }, isJson }: { source: Source; isJson: boolean },
     name: string,
     options: ScheduleOptions<unknown>,
-    isJson: boolean,
   ) {
     this.#transport = transport;
     this.#signal = signal;
@@ -151,7 +144,7 @@ export class Ticker {
         if (!this.#isInstalled && !isTransient(error)) throw error;
         this.#transport.warn(`the schedule ${JSON.stringify(this.#name)} is delayed: ${messageOf(error)}`);
         [tick, this.#idleChecks] = [undefined, 0];
-        await this.#pause(ERROR_PAUSE_MS);
+        await pause(ERROR_PAUSE_MS, this.#signal);
       }
     }
     // Otherwise the other workers would wait for the end of its lease.
@@ -218,7 +211,7 @@ export class Ticker {
     const hasWorkers = info?.groups.some((group) => group.waiting > 0 || group.unacknowledged > 0);
     this.#idleChecks = hasWorkers ? 0 : this.#idleChecks + 1;
     if (this.#idleChecks >= IDLE_CHECKS) await this.#install(transaction, next, time, this.#coveredUntil);
-    else await this.#pause(CHECK_AFTER_MS);
+    else await pause(CHECK_AFTER_MS, this.#signal);
   }
 
   /** Stores the own rule. A job that the stored rule owes stays due. */
@@ -235,10 +228,6 @@ export class Ticker {
 
   #store(transaction: Transaction, state: State): Promise<boolean> {
     return this.#commitWithTick(transaction.set(this.#key, JSON.stringify(state)), state.next);
-  }
-
-  async #pause(duration: number): Promise<void> {
-    await new Bell().until(() => this.#signal.aborted, after(duration), this.#signal);
   }
 
   /** Returns false if the key has changed. That makes a repetition safe without a session. */

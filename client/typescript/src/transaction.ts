@@ -18,10 +18,10 @@ import { mayHaveLargeNumber } from "./json.js";
 import {
   ackWords,
   childrenFlag,
-  countHeaders,
   type Delivery,
   MESSAGE_OPTIONS,
-  publishWords,
+  publication,
+  type Publication,
   removalFlags,
 } from "./messages.js";
 import type {
@@ -39,15 +39,7 @@ import type { RawReply, Word } from "./protocol/frames.js";
 import { Request, type Resend } from "./protocol/request.js";
 import { isSelect, nameIn } from "./protocol/routing.js";
 import { isFromLoop, refuseSurplusName } from "./surplus-names.js";
-import { type Encoded, encodeBody, encodeValue, type Use, type Values } from "./values.js";
-
-/** A PUB whose last words are its `headers`. */
-export interface Publication {
-  readonly words: Word[];
-  readonly headers: number;
-  /** Where the hooks run, if the commit has another context than the caller. */
-  readonly context?: AsyncResource | undefined;
-}
+import { encodeBody, type Encoded, encodeValue, type Use, type Values } from "./values.js";
 
 /** Gives the words to send in the place of a command. */
 export type Rewrite = (command: Word[]) => Word[];
@@ -78,8 +70,6 @@ export class Transaction {
    * @internal
    */
   values: Values | undefined;
-  /** @internal */
-  belongsToJob = false;
   /** @internal */
   keepsContexts = false;
   /** @internal */
@@ -174,10 +164,10 @@ export class Transaction {
   publish(topic: string, body: Value, options?: MessageOptions): this;
   publish(topic: string, body: unknown, options: MessageOptions = {}): this {
     checkMessage(options);
-    const words = publishWords(topic, "", options);
+    const { words, headers } = publication(topic, "", options);
     this.#addWithValue(words, 2, "body", (isExact) => encodeBody(body, options.json, isExact));
     const context = this.keepsContexts ? new AsyncResource("quorate.publish") : undefined;
-    this.publications.push({ words, headers: countHeaders(options), context });
+    this.publications.push({ words, headers, context });
     return this;
   }
 

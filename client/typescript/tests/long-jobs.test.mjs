@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { Postpone, Reject, UsageError, WaitTimeoutError } from "quorate";
-import { EntryCache } from "../dist/job-entries.js";
+import { EntryCache } from "../dist/worker/steps/cache.js";
 import { poll } from "./nodes.mjs";
 import { nodeTest } from "./support.mjs";
 

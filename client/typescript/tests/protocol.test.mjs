@@ -204,7 +204,7 @@ test("imports run one way, also those of types", () => {
   };
   const files = readdirSync(new URL("../src", import.meta.url), { recursive: true });
   for (const file of files.filter((name) => name.endsWith(".ts"))) visit(file, []);
-  assert.ok(done.has("worker.ts"));
+  assert.ok(done.has(join("worker", "worker.ts")));
 });
 
 test("the errors of older nodes have their causes", () => {

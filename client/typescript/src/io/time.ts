@@ -115,3 +115,8 @@ export function after(duration: number): () => number {
   const time = now() + duration;
   return () => time;
 }
+
+/** Resolves after `duration`, or as soon as the signal aborts. */
+export async function pause(duration: number, signal: AbortSignal): Promise<void> {
+  await new Bell().until(() => signal.aborted, after(duration), signal);
+}

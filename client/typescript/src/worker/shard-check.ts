@@ -4,14 +4,14 @@
 // that needs only the rights of its commit. A shard is a range of slots, so few names need that.
 
 import { randomUUID } from "node:crypto";
-import { hasCause, hasCode, UsageError } from "./errors.js";
-import type { Transport } from "./io/transport.js";
-import type { Claim } from "./lock-table.js";
-import type { Word } from "./protocol/frames.js";
-import { slotOf, tagOf, topicName } from "./protocol/routing.js";
-import { Transaction } from "./transaction.js";
+import { hasCause, hasCode, UsageError } from "../errors.js";
+import type { Transport } from "../io/transport.js";
+import type { Claim } from "../lock-table.js";
+import type { Word } from "../protocol/frames.js";
+import { slotOf, tagOf, topicName } from "../protocol/routing.js";
+import { Transaction } from "../transaction.js";
 
-export class TopicShard {
+export class ShardCheck {
   readonly #transport: Transport;
   readonly #topic: string;
   #firstSlot: number;

@@ -1,17 +1,17 @@
 // The locks of one job. They fence its transaction, and end with its commit or failure.
 
 import { randomUUID } from "node:crypto";
-import { fenceWords } from "./arguments.js";
-import { DeadlockError, FencedError, lacksRoom, LockLostError, UsageError } from "./errors.js";
-import { now } from "./io/time.js";
-import { type Claim, claimOf, type LockLease, type LockTable } from "./lock-table.js";
-import type { JobLockOptions } from "./options.js";
-import type { Word } from "./protocol/frames.js";
+import { fenceWords } from "../arguments.js";
+import { DeadlockError, FencedError, lacksRoom, LockLostError, UsageError } from "../errors.js";
+import { now } from "../io/time.js";
+import { type Claim, claimOf, type LockLease, type LockTable } from "../lock-table.js";
+import type { JobLockOptions } from "../options.js";
+import type { Word } from "../protocol/frames.js";
 
 export class JobLocks {
   readonly #table: LockTable;
   readonly #checkShard: (claim: Claim) => Promise<void> | undefined;
-  // With one owner for all, the cluster can detect a deadlock.
+  // All locks of a job have one owner, so that the cluster can detect a deadlock.
   readonly #owner = randomUUID();
   #ended = new AbortController();
   readonly #requested = new Map<string, { mode: string; lease: Promise<LockLease> }>();
@@ -30,7 +30,8 @@ export class JobLocks {
     return this.#waits > 0;
   }
 
-  get isInUse(): boolean {
+  /** A lock that the job still waits for counts too. */
+  get holdsAny(): boolean {
     return this.isWaiting || this.#held.length > 0;
   }
 
@@ -51,7 +52,7 @@ export class JobLocks {
     return this.#refusals.has(error);
   }
 
-  acquire(name: string, options: JobLockOptions, ttl: number): Promise<LockLease> {
+  take(name: string, options: JobLockOptions, ttl: number): Promise<LockLease> {
     const { signal } = this.#ended;
     const claim = claimOf("job", name, { ...options, owner: this.#owner, signal }, ttl, Infinity);
     const mode = claim.mode.join(" ").toLowerCase() || "exclusive";
@@ -84,12 +85,6 @@ export class JobLocks {
     this.#ended.abort(reason);
   }
 
-  /** Also releases the locks. */
-  end(reason: Error): void {
-    this.endWaits(reason);
-    this.release();
-  }
-
   /** Afterwards, the job can take its locks again. */
   release(): void {
     // The wait of a failed step would count as a lock outside of the steps, and prevent the undo.
@@ -118,35 +113,5 @@ export class JobLocks {
     } finally {
       if (--this.#waits === 0) this.#waited += now() - this.#waitingSince;
     }
-  }
-}
-
-/** The promise of `job.lock` or a step. It is in `ignored` until someone asks for its result. */
-export class JobCall<T> extends Promise<T> {
-  static override readonly [Symbol.species] = Promise;
-  #ignored: Set<unknown> | undefined;
-
-  static of<T>(result: Promise<T>, ignored: Set<unknown>): Promise<T> {
-    const call = new JobCall<T>((resolve) => resolve(result));
-    // An ignored call fails its job, and must not end the process.
-    call.catch(() => undefined);
-    call.#ignored = ignored.add(call);
-    return call;
-  }
-
-  /** Like `of`, for a call that has its value already. The value must be no promise. */
-  static ofValue<T>(value: T, ignored: Set<unknown>): Promise<T> {
-    const call = new JobCall<T>((resolve) => resolve(value));
-    call.#ignored = ignored.add(call);
-    return call;
-  }
-
-  // For a subclass of Promise, `await` calls this too.
-  override then<A = T, B = never>(
-    onValue?: ((value: T) => A | PromiseLike<A>) | null,
-    onError?: ((error: unknown) => B | PromiseLike<B>) | null,
-  ): Promise<A | B> {
-    this.#ignored?.delete(this);
-    return super.then(onValue, onError);
   }
 }

@@ -1,6 +1,8 @@
 // Follows and steers one job, from any process.
 
-import { addOption, CALL, flag, jobId, optionsCheck, text } from "./arguments.js";
+import { addOption, CALL, checkCall, flag, jobId, optionsCheck, text } from "../arguments.js";
+import type { Core } from "../core.js";
+import { itemsOf } from "../cursor.js";
 import {
   AuthError,
   hasCause,
@@ -8,22 +10,27 @@ import {
   JobGoneError,
   TooLargeError,
   UnavailableError,
-} from "./errors.js";
-import { now, TIMER_MAX_MS } from "./io/time.js";
-import type { Transport } from "./io/transport.js";
-import type { EntryRow } from "./job-entries.js";
-import { keyOf, TIMED_OUT } from "./job-format.js";
-import { historyFilter, type JobEvent, jobEvent, newestEvent } from "./job-history.js";
-import { type JobInfo, jobInfo, pages } from "./job-info.js";
-import { deleteProgress } from "./job-progress.js";
-import { labelOf } from "./job.js";
-import { childrenFlag, removalFlags } from "./messages.js";
-import { WAIT_MAX_MS } from "./observers.js";
-import type { CallOptions, CancelOptions, JobId, JobInfoOptions, JobState, RetryOptions } from "./options.js";
-import type { RawReply, Word } from "./protocol/frames.js";
-import { Request } from "./protocol/request.js";
-import { requestFor } from "./protocol/routing.js";
-import type { Values } from "./values.js";
+} from "../errors.js";
+import { now, TIMER_MAX_MS } from "../io/time.js";
+import type { Transport } from "../io/transport.js";
+import { childrenFlag, removalFlags } from "../messages.js";
+import { WAIT_MAX_MS } from "../observers.js";
+import type {
+  CallOptions,
+  CancelOptions,
+  JobId,
+  JobInfoOptions,
+  JobState,
+  RemoveOptions,
+  RetryOptions,
+} from "../options.js";
+import type { RawReply, Word } from "../protocol/frames.js";
+import { Request } from "../protocol/request.js";
+import { requestFor } from "../protocol/routing.js";
+import type { EntryRow } from "../worker/steps/cache.js";
+import { keyOf, labelOf, PROGRESS_TIMEOUT_MS, TIMED_OUT } from "./format.js";
+import { historyFilter, jobEvent, type JobEvent, newestEvent } from "./history.js";
+import { jobInfo, type JobInfo } from "./info.js";
 
 // Below feature level 4, a caller asks again and again whether its job is dead or gone. A result
 // still ends the wait at once.
@@ -35,9 +42,8 @@ const GAP_PER_LAG = 30;
 const EXPLAIN_WITHIN_MS = 3000;
 const GONE = "it was removed, has expired or never existed, or its result has expired or was not stored";
 
-const checkCall = optionsCheck<CallOptions>(...CALL);
-const checkCancel = optionsCheck<CancelOptions>("forgetId", "children", ...CALL);
-const checkRetry = optionsCheck<RetryOptions>("children", ...CALL);
+export const checkRemove = optionsCheck<RemoveOptions>("forgetId", "children", ...CALL);
+export const checkRetry = optionsCheck<RetryOptions>("children", ...CALL);
 const checkInfo = optionsCheck<JobInfoOptions>("maxBody", ...CALL);
 
 /** The stored result, and the reply to QGET. */
@@ -74,20 +80,12 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   readonly topic: string;
   /** Names the job for life. Another process passes it to `Client.job`. */
   readonly id: number;
-  readonly #transport: Transport;
-  readonly #values: Values;
+  readonly #core: Core;
   readonly #duplicate: boolean | null;
 
   /** @internal */
-  constructor(
-    transport: Transport,
-    values: Values,
-    topic: string,
-    id: JobId,
-    duplicate: boolean | null = null,
-  ) {
-    this.#transport = transport;
-    this.#values = values;
+  constructor(core: Core, topic: string, id: JobId, duplicate: boolean | null = null) {
+    this.#core = core;
     this.topic = text("topic", topic);
     this.id = jobId(id);
     this.#duplicate = duplicate;
@@ -119,10 +117,10 @@ export class JobHandle<Result = unknown, Progress = unknown> {
       (await this.#wait([...this.#getWithoutBody(), "RESULT", key], WAIT_MAX_MS, until, signal)) as Sight;
     while (now() < until) {
       try {
-        const [stored, job] = await this.#transport.level.choose(4, wait, () =>
+        const [stored, job] = await this.#core.transport.level.choose(4, wait, () =>
           this.#poll(key, pace, until, signal),
         );
-        if (stored) return this.#values.decode(key, stored) as Result;
+        if (stored) return this.#core.values.decode(key, stored) as Result;
         if (job === null) throw await this.#goneError(GONE, until, signal);
         this.#throwIfDead(job);
       } catch (error) {
@@ -140,7 +138,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     checkCall(options);
     const key = keyOf(this.topic, "progress", this.id);
     const stored = (await this.#send(["GET", key], options)) as Buffer | null;
-    return stored && (this.#values.decode(key, stored) as Progress);
+    return stored && (this.#core.values.decode(key, stored) as Progress);
   }
 
   /**
@@ -173,8 +171,9 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     checkInfo(options);
     const filter = historyFilter({ job: this.id, maxBody: options.maxBody });
     const events: JobEvent[] = [];
-    for await (const page of pages((words) => this.#send(words, options), "QHISTORY", this.topic, filter))
-      events.push(...page.map(jobEvent));
+    const command = ["QHISTORY", this.topic, "CURSOR"];
+    for await (const event of itemsOf((words) => this.#send(words, options), command, filter))
+      events.push(jobEvent(event));
     return events;
   }
 
@@ -183,7 +182,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
    * is done or gone.
    */
   async cancel(options: CancelOptions = {}): Promise<boolean> {
-    checkCancel(options);
+    checkRemove(options);
     if (!flag("children", options.children)) return await this.#remove(options);
     const oneByOne = (): Promise<boolean> => this.#removeOneByOne(options);
     const atOnce = (): Promise<boolean> =>
@@ -191,7 +190,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
         if (!(error instanceof TooLargeError)) throw error;
         return oneByOne();
       });
-    return await this.#transport.level.choose(5, atOnce, oneByOne);
+    return await this.#core.transport.level.choose(5, atOnce, oneByOne);
   }
 
   /**
@@ -200,7 +199,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
    * the job is done or gone, and needs feature level 4.
    */
   async signal(name: string, value?: unknown, options: CallOptions = {}): Promise<boolean> {
-    return await this.#signal(name, this.#values.encode("signal", value), options);
+    return await this.#signal(name, this.#core.values.encode("signal", value), options);
   }
 
   /** Like `signal`, but the `waitFor` throws `WaitTimeoutError`. So a test need not wait. */
@@ -230,7 +229,10 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   async #remove(options: CancelOptions): Promise<boolean> {
     const words = ["QREMOVE", this.topic, String(this.id), ...removalFlags(options)];
     if (!(await this.#send(words, options))) return false;
-    await deleteProgress(this.#transport, this.topic, this.id);
+    // The job is removed already, so a failure must not reach the caller. The key then expires.
+    const request = new Request(["DEL", keyOf(this.topic, "progress", this.id)], "repeat").inDatabase0();
+    const timeout = Math.min(PROGRESS_TIMEOUT_MS, this.#core.transport.timeout);
+    await this.#core.transport.send(request, timeout).catch(() => null);
     return true;
   }
 
@@ -240,7 +242,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     const isRemoved = await this.#remove({ ...options, children: false });
     for (const { kind, state, topic, id } of (entries ?? []) as unknown as EntryRow[]) {
       if (String(kind) !== "child" || String(state) !== "open") continue;
-      const child = new JobHandle(this.#transport, this.#values, String(topic), id!);
+      const child = new JobHandle(this.#core, String(topic), id!);
       await child.cancel({ children: true, timeout, signal });
     }
     return isRemoved;
@@ -261,8 +263,8 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     until: number,
     signal?: AbortSignal,
   ): Promise<Sight> {
-    const waiting = waitingOf.get(this.#transport) ?? { count: 0 };
-    waitingOf.set(this.#transport, waiting);
+    const waiting = waitingOf.get(this.#core.transport) ?? { count: 0 };
+    waitingOf.set(this.#core.transport, waiting);
     const [start, { step }] = [now(), pace];
     const [left, gap] = [until - start, gapBetweenChecks(++waiting.count, pace.lag)];
     // A short time limit must leave time for the question whether the job is dead.
@@ -307,7 +309,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   #wait(words: Word[], waitMax: number, until: number, signal?: AbortSignal): Promise<RawReply> {
     const wait = Math.min(waitMax, restOf(until));
     // With the client's timeout, a large result on a slow link would be requested again for ever.
-    return this.#transport.send(
+    return this.#core.transport.send(
       Request.waiting(words, "WAIT", wait).inDatabase0(),
       restOf(until) - wait,
       signal,
@@ -315,6 +317,6 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   }
 
   #send(words: Word[], { timeout, signal }: CallOptions): Promise<RawReply> {
-    return this.#transport.send(requestFor(words).inDatabase0(), timeout, signal);
+    return this.#core.transport.send(requestFor(words).inDatabase0(), timeout, signal);
   }
 }

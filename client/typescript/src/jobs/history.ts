@@ -1,10 +1,11 @@
 // The history of a topic: QHISTORY, and its events.
 
-import { addOption, jobId } from "./arguments.js";
-import { fieldsOf, pages, type Sender } from "./job-info.js";
-import { nameWord, textsOf } from "./messages.js";
-import type { HistoryOptions, JobOutcome } from "./options.js";
-import type { RawReply, Word } from "./protocol/frames.js";
+import { addOption, jobId } from "../arguments.js";
+import { itemsOf, type Sender } from "../cursor.js";
+import { nameWord, textsOf } from "../messages.js";
+import type { HistoryOptions, JobOutcome } from "../options.js";
+import type { RawReply, Word } from "../protocol/frames.js";
+import { camelCased } from "./info.js";
 
 /** A job has failed in a consumer group, or has left it. What does not apply is null. */
 export interface JobEvent {
@@ -92,14 +93,14 @@ export function jobEvent(reply: RawReply): JobEvent {
   const row = reply as unknown as EventRow;
   return {
     ...{ body: null, size: null, steps: null, dlq: null },
-    ...fieldsOf(row),
+    ...camelCased(row),
     publishedAt: dateOf(row.published_at),
     startedAt: dateOf(row.started_at),
     endedAt: new Date(row.ended_at),
     headers: row.headers ? textsOf(row.headers) : null,
-    parent: row.parent ? fieldsOf(row.parent) : null,
+    parent: row.parent ? camelCased(row.parent) : null,
     entries: (row.entries ?? []).map((entry) => ({
-      ...fieldsOf(entry),
+      ...camelCased(entry),
       value: entry.value,
       awaited: Boolean(entry.awaited),
     })),
@@ -125,6 +126,6 @@ export async function newestEvent(
   options: HistoryOptions,
 ): Promise<JobEvent | undefined> {
   const filter = [...historyFilter({ ...options, maxBody: 0 }), "COUNT", "1"];
-  for await (const [event] of pages(send, "QHISTORY", topic, filter)) if (event) return jobEvent(event);
+  for await (const event of itemsOf(send, ["QHISTORY", topic, "CURSOR"], filter)) return jobEvent(event);
   return undefined;
 }

@@ -5,14 +5,16 @@
 // - values.ts has the format of their values.
 
 import { inspect, types } from "node:util";
-import { RefusedError, UsageError } from "./errors.js";
-import { tagOf, topicName } from "./protocol/routing.js";
+import { RefusedError, UsageError } from "../errors.js";
+import { tagOf, topicName } from "../protocol/routing.js";
 
 export const RESULT_HEADER = "quorate-result";
 /** The value of a signal that ends its wait as a timeout. */
 export const TIMED_OUT = "timeout:";
 export const LIFETIME_MS = 3_600_000;
 export const LIFETIME_MAX_MS = 1e15 - 1;
+/** A request for progress waits only this long, so that an outage does not stop its caller. */
+export const PROGRESS_TIMEOUT_MS = 3000;
 
 const REASON_BYTES_MAX = 4096;
 const GAP = "\n[...]\n";
@@ -28,13 +30,17 @@ export function checkBase(topic: string): void {
   }
 }
 
+export function labelOf(job: { topic: string; id: number }): string {
+  return `job ${job.id} of ${JSON.stringify(job.topic)}`;
+}
+
 export function keyOf(topic: string, kind: "result" | "progress", firstId: number): string {
   return `${baseOf(topic)}:${kind}:${firstId}`;
 }
 
-export function lifetimeOf(header: Buffer | undefined): string {
+export function lifetimeOf(header: Buffer | undefined): number {
   const digits = header?.toString() ?? "";
-  return String((/^\d{1,15}$/.test(digits) && Number(digits)) || LIFETIME_MS);
+  return (/^\d{1,15}$/.test(digits) && Number(digits)) || LIFETIME_MS;
 }
 
 /** Returns `Type: message`, then the stack with its causes. A handler can throw anything. */

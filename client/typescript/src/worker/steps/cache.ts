@@ -20,7 +20,7 @@ export interface EntryRow {
 }
 
 /** The reply to QSTEPS with KNOWN. */
-export interface NewEntries {
+interface NewEntries {
   mark: Buffer;
   skipped: number;
   entries: EntryRow[];
@@ -37,19 +37,15 @@ export interface Entry {
   readonly id: number | null;
 }
 
-export function isOpenRow(row: EntryRow): boolean {
-  return String(row.state) === "open";
-}
-
 /** A part of a reply would keep the whole reply in memory, and a small `Buffer.from` its whole pool. */
 function copyOf(value: Buffer): Stored {
   return isUtf8(value) ? value.toString() : Buffer.from(new Uint8Array(value).buffer);
 }
 
-/** Those of one job, by their names. */
+/** The entries of one job, by their names. */
 export class Entries {
   readonly steps = new Map<string, Stored>();
-  /** Sleeps are among them. */
+  /** A sleep is stored as a signal. */
   readonly signals = new Map<string, Entry>();
   readonly children = new Map<string, Entry>();
 
@@ -68,12 +64,16 @@ export class KnownEntries extends Entries {
   mark = "0";
   sizeBytes = 0;
 
-  /** Returns what is known after the reply to QSTEPS with `mark`. */
-  after({ mark, skipped, entries }: NewEntries): KnownEntries {
+  /** Returns what is known after the reply to QSTEPS with `mark`. Open entries go to `open` instead. */
+  after(reply: unknown, open: Entries): KnownEntries {
+    const { mark, skipped, entries } = reply as NewEntries;
     const known = skipped > 0 ? this : new KnownEntries();
     known.mark = String(mark);
     for (const row of entries) {
-      if (isOpenRow(row)) continue;
+      if (String(row.state) === "open") {
+        open.add(row);
+        continue;
+      }
       known.add(row);
       known.sizeBytes += String(row.kind) === "step" ? STEP_BYTES : OTHER_ENTRY_BYTES;
       known.sizeBytes += row.name.length + (row.value?.length ?? 0) + (row.topic?.length ?? 0);
@@ -84,7 +84,7 @@ export class KnownEntries extends Entries {
 
 /** What a worker knows of its jobs that wait, by their ids. */
 export class EntryCache {
-  /** Only tests change it. */
+  /** Only tests change this limit. */
   static bytesMax = 32 << 20;
   /** The least recently used comes first. */
   readonly #jobs = new Map<number, KnownEntries>();

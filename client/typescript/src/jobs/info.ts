@@ -1,9 +1,8 @@
 // What the cluster knows about a job: the replies to QGET and PEEK.
 
-import { text } from "./arguments.js";
-import { textsOf } from "./messages.js";
-import type { JobState } from "./options.js";
-import type { RawReply, Word } from "./protocol/frames.js";
+import { textsOf } from "../messages.js";
+import type { JobState } from "../options.js";
+import type { RawReply } from "../protocol/frames.js";
 
 /** A job, as one consumer group has it. What does not apply is null. */
 export interface JobGroupInfo {
@@ -66,25 +65,7 @@ export interface JobInfo extends Pick<
   groups: JobGroupInfo[];
 }
 
-export type Sender = (words: Word[]) => Promise<RawReply>;
-
-/** Follows the cursor of a command. A page can be empty before the last one. */
-export async function* pages(
-  send: Sender,
-  command: string,
-  topic: string,
-  filter: Word[],
-): AsyncGenerator<RawReply[]> {
-  let cursor = "0";
-  do {
-    const words = [command, text("topic", topic), "CURSOR", cursor, ...filter];
-    const [next, page] = (await send(words)) as [Buffer, RawReply[]];
-    yield page;
-    cursor = next.toString();
-  } while (cursor !== "0");
-}
-
-export function fieldsOf(map: object): object {
+export function camelCased(map: object): object {
   return Object.fromEntries(
     Object.entries(map).map(([name, value]) => [
       name.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase()),
@@ -95,5 +76,5 @@ export function fieldsOf(map: object): object {
 
 export function jobInfo(reply: RawReply): JobInfo {
   const map = reply as { headers: Record<string, Buffer>; groups: object[] };
-  return { ...fieldsOf(map), headers: textsOf(map.headers), groups: map.groups.map(fieldsOf) } as JobInfo;
+  return { ...camelCased(map), headers: textsOf(map.headers), groups: map.groups.map(camelCased) } as JobInfo;
 }

@@ -1,4 +1,4 @@
-// What the handler of a worker gets, and the errors with which it steers a retry.
+// What the handler of a worker gets. Its methods check their arguments, and call the delivery.
 
 import {
   addTime,
@@ -9,43 +9,20 @@ import {
   optionsCheck,
   text,
   timeLeft,
-} from "./arguments.js";
-import {
-  hasCause,
-  JobLostError,
-  lacksRoom,
-  messageOf,
-  refusalWith,
-  UnavailableError,
-  UsageError,
-} from "./errors.js";
-import { idempotencyKey } from "./idempotency-key.js";
-import { nextTurn, now } from "./io/time.js";
-import type { Transport } from "./io/transport.js";
-import { checkBase, LIFETIME_MS, RESULT_HEADER } from "./job-format.js";
-import { JobLocks } from "./job-locks.js";
-import { ProgressKeeper } from "./job-progress.js";
-import { progressWords } from "./job-results.js";
-import { ENDED, Lease, type LeaseKeeper } from "./leases.js";
-import type { LockLease, LockTable } from "./lock-table.js";
-import {
-  countHeaders,
-  type Delivery,
-  extendWords,
-  Message,
-  publishWords,
-  type Row,
-  type Source,
-  textsOf,
-} from "./messages.js";
-import type { Fence, JobLockOptions, SpawnOptions, Value, WaitOptions } from "./options.js";
-import type { Word } from "./protocol/frames.js";
-import { isFromLoop, refuseSurplusName } from "./surplus-names.js";
-import type { TopicShard } from "./topic-shard.js";
-import { Transaction } from "./transaction.js";
-import type { Values } from "./values.js";
-
-const NO_LONGER_LEASED = "it was removed, or its lease or connection has ended";
+} from "../arguments.js";
+import { refusalWith, UsageError } from "../errors.js";
+import { idempotencyKey } from "../idempotency-key.js";
+import { LIFETIME_MS } from "../jobs/format.js";
+import { Message, publication, type Publication, textsOf, withResult } from "../messages.js";
+import type { Fence, JobLockOptions, SpawnOptions, Value, WaitOptions } from "../options.js";
+import type { Word } from "../protocol/frames.js";
+import { isFromLoop, refuseSurplusName } from "../surplus-names.js";
+import type { Transaction } from "../transaction.js";
+import type { Values } from "../values.js";
+import { deferred } from "./errors.js";
+import type { CallGuard } from "./guard.js";
+import type { JobLease } from "./lease.js";
+import type { Outcome } from "./rules/outcome.js";
 
 const checkLock = optionsCheck<JobLockOptions>("wait", "ttl", "shared", "slots", "timeout");
 const checkSpawn = optionsCheck<SpawnOptions>("tenant", "priority", "delay", "at", "ttl", "json", "headers");
@@ -65,15 +42,12 @@ export interface Child<Result = unknown> {
   result(): Promise<Result>;
 }
 
-/** The PUB of a child, without PARENT. Its last words are so many `headers`. */
-export interface Spawn {
-  readonly name: string;
-  readonly words: Word[];
-  readonly headers: number;
-}
+/** The PUB of a child, without PARENT. */
+export type Spawn = Publication & { readonly name: string };
 
-/** The steps of one delivery. */
-export interface StepCalls {
+/** What a job needs from `StepCalls`. */
+export interface Steps {
+  replay(name: string): unknown;
   step(name: string, work: () => unknown): Promise<unknown>;
   wait(name: string, awaited: Word[]): Promise<unknown>;
   spawn(spawns: Spawn[]): Promise<number[]>;
@@ -81,23 +55,16 @@ export interface StepCalls {
   result(name: string): Promise<unknown>;
 }
 
-/** The run of a handler for one delivery. It decides how the delivery ends. */
-export interface Run {
-  readonly steps: StepCalls;
-  /** Whether the handler can go on with the next delivery of its job, after a late lease. */
-  readonly mayTakeNextDelivery: boolean;
-  /** Throws if the ending is decided, or the job is lost. */
-  checkOpen(): void;
-  /** Makes a call that the handler must await. */
-  call<T>(work: () => Promise<T>): Promise<T>;
-  /** The short way of a step that is stored. After `undefined`, the step needs `call`. */
-  replay(name: string): Promise<unknown> | undefined;
-  /** Resolves when a call after the end may throw. For an endless loop of such calls, that is never. */
-  refuse(): Promise<void>;
-  /** Returns the job without a failure, because it needs an upgrade. Returns the error to throw. */
-  waitForLevel(refusal: Error): unknown;
-  /** Answers now, because the worker's grace is over. */
-  abort(): void;
+/** What a job needs from its `Delivery`. */
+export interface JobDelivery {
+  readonly data: unknown;
+  readonly transaction: Transaction;
+  readonly steps: Steps;
+  readonly guard: CallGuard;
+  decide(outcome: Outcome): unknown;
+  onOutcome(listener: (error: unknown) => unknown): void;
+  setProgress(value: unknown): Promise<void>;
+  takeLock(name: string, options: JobLockOptions): Promise<JobLock>;
 }
 
 /** A lock that ends with its job. */
@@ -118,126 +85,6 @@ export interface DeadLetter {
   readonly reason: string | null;
 }
 
-/** What jobs need from their client. */
-export interface JobCrew {
-  readonly transport: Transport;
-  readonly keeper: LeaseKeeper;
-  readonly locks: LockTable;
-  readonly values: Values;
-  readonly hooks: { readonly publish: unknown };
-}
-
-export function labelOf(job: Pick<Delivery, "topic" | "id">): string {
-  return `job ${job.id} of ${JSON.stringify(job.topic)}`;
-}
-
-/**
- * It is lost only when the cluster says so, because it stands still during an outage, and a late
- * commit is refused anyway.
- */
-export class JobLease extends Lease {
-  readonly job: Job;
-  readonly receivedAt: number;
-  readonly crew: JobCrew;
-  readonly row: Row;
-  /** No handler was idle for this job when the worker asked for it. */
-  isAhead = false;
-  startedAt = 0;
-  /** It is set when the handler begins. */
-  run!: Run;
-  shard: TopicShard | undefined;
-  locks: JobLocks | undefined;
-  /** It is set when the handler writes progress. */
-  progress: ProgressKeeper | undefined;
-  /** The plain locks under which the handler seems to have written to its transaction. */
-  plainLocks: Set<LockLease> | undefined;
-  #listeners: ((error: unknown) => unknown)[] | undefined;
-  #isReported = false;
-  #outcome: unknown;
-
-  constructor(source: Source, row: Row, ttl: number, receivedAt: number, crew: JobCrew) {
-    super(ttl);
-    this.crew = crew;
-    this.row = row;
-    this.job = new Job(source, row, this);
-    this.receivedAt = receivedAt;
-    this.restart(receivedAt);
-  }
-
-  listen(listener: (error: unknown) => unknown): void {
-    (this.#listeners ??= []).push(listener);
-    if (this.#isReported) this.#callListeners();
-  }
-
-  /** Only the first outcome counts. */
-  report(fault: unknown): void {
-    if (this.#isReported) return;
-    this.#isReported = true;
-    this.#outcome = fault;
-    if (this.#listeners) this.#callListeners();
-  }
-
-  #callListeners(): void {
-    for (const listener of this.#listeners!.splice(0).reverse()) {
-      new Promise((resolve) => resolve(listener(this.#outcome))).catch((error) =>
-        this.crew.transport.warn("a function of job.onOutcome has failed", error),
-      );
-    }
-  }
-
-  /** Returns whether a blocked event loop may have let the lease end. */
-  isLate(time: number): boolean {
-    return time < this.toleratedUntil || (!this.request && time > this.renewAt + this.ttl / 2);
-  }
-
-  /**
-   * A handler that has blocked the event loop would do so in each attempt. It gets the time to
-   * finish, because a late commit counts until the job is delivered again.
-   */
-  override beforeRenewal(): void {
-    if (now() > this.renewAt + this.ttl / 2) this.toleratedUntil = now() + this.ttl;
-  }
-
-  override onEnd(loss: string): void {
-    super.onEnd(loss);
-    this.locks?.endWaits(this.error(loss));
-  }
-
-  /** It goes by time, because AsyncLocalStorage would slow each promise of the process. */
-  notePlainLocks(): void {
-    for (const lock of this.crew.locks.plainLocksSince(this.startedAt))
-      (this.plainLocks ??= new Set()).add(lock);
-  }
-
-  renewal(): Word[] {
-    return extendWords(this.job, this.ttl);
-  }
-
-  error(loss: string): JobLostError {
-    const why = loss === ENDED ? NO_LONGER_LEASED : loss;
-    return new JobLostError(`the worker no longer has ${labelOf(this.job)}: ${why}`);
-  }
-}
-
-async function writeProgress(lease: JobLease, value: unknown): Promise<void> {
-  const { transport, keeper } = lease.crew;
-  if (lease.loss !== undefined) throw lease.signal.reason;
-  const set = progressWords(lease, value);
-  // A late job may still commit. Its renewal decides whether it is lost.
-  const wasLate = lease.isLate(now());
-  try {
-    await (lease.progress ??= new ProgressKeeper(lease)).write(set);
-  } catch (error) {
-    if (error instanceof UnavailableError || lacksRoom(error)) {
-      return transport.warn(`the progress of ${labelOf(lease.job)} is not stored: ${messageOf(error)}`);
-    }
-    if (!hasCause(error, "delivery_ended")) throw error;
-    if (wasLate || lease.isLate(now()) || lease.job.isSealed) return;
-    keeper.end(lease, NO_LONGER_LEASED);
-    throw lease.signal.reason;
-  }
-}
-
 function known<T>(name: string, value: T | undefined): T {
   if (value === undefined) throw new UsageError(`job.${name} needs feature level 3; upgrade the cluster`);
   return value;
@@ -246,13 +93,14 @@ function known<T>(name: string, value: T | undefined): T {
 /** A message that a worker has given to its handler. */
 export class Job<Body = unknown> extends Message {
   readonly #lease: JobLease;
-  #data: Body | undefined;
-  #transaction: Transaction | undefined;
-  #isSealed = false;
+  readonly #delivery: JobDelivery;
+  readonly #values: Values;
 
   /** @internal */
-  constructor(source: Source, row: Row, lease: JobLease) {
-    super(source, row);
+  constructor(lease: JobLease, delivery: JobDelivery, values: Values) {
+    super(lease, lease.row);
+    this.#delivery = delivery;
+    this.#values = values;
     this.#lease = lease;
   }
 
@@ -261,8 +109,9 @@ export class Job<Body = unknown> extends Message {
    * client's option `exactValues` says which integers are a `bigint`.
    */
   get data(): Body {
-    if (this.#data === undefined) throw new UsageError("job.data needs a worker with the option json: true");
-    return this.#data;
+    const { data } = this.#delivery;
+    if (data === undefined) throw new UsageError("job.data needs a worker with the option json: true");
+    return data as Body;
   }
 
   /** The headers of the message, decoded as UTF-8. */
@@ -300,10 +149,10 @@ export class Job<Body = unknown> extends Message {
     if (surplus.some((part) => part !== undefined) && !isFromLoop(label, surplus))
       throw new TypeError("job.idempotencyKey takes at most 1 argument; put all parts into one label");
     text("the label", label);
-    const { row, run } = this.#lease;
+    const { row } = this.#lease;
     if (row.salt === undefined) {
       const why = "job.idempotencyKey needs feature level 5, so upgrade the cluster";
-      throw run.waitForLevel(refusalWith("ERR", why, "needs_level"));
+      throw this.#delivery.decide(deferred("no_room", this.#lease, refusalWith("ERR", why, "needs_level")));
     }
     return idempotencyKey([row.salt, this.topic, this.group ?? "default", this.firstId, label]);
   }
@@ -338,30 +187,12 @@ export class Job<Body = unknown> extends Message {
    */
   onOutcome(listener: (error: unknown) => unknown): void {
     checkFunction("the listener", listener);
-    this.#lease.listen(listener);
+    this.#delivery.onOutcome(listener);
   }
 
   /** @internal */
   get assumedFirstId(): number {
     return this.#lease.row.first_id ?? this.id;
-  }
-
-  /** @internal */
-  get isSealed(): boolean {
-    return this.#isSealed;
-  }
-
-  /**
-   * Returns the error if the body is wrong.
-   * @internal
-   */
-  parse(): Reject | undefined {
-    try {
-      this.#data = this.#lease.crew.values.parse(this.body) as Body;
-      return undefined;
-    } catch (error) {
-      return new Reject(`the body is not JSON: ${messageOf(error)}`);
-    }
   }
 
   /**
@@ -371,15 +202,10 @@ export class Job<Body = unknown> extends Message {
    * The progress of a submitted job stays while the job exists, and for `resultTtl` after it is done.
    */
   setProgress(value: unknown): Promise<void> {
-    const lease = this.#lease;
-    // It may be the listener of an event, where an error would end the process.
+    // This method may be the listener of an event, where an error would end the process.
     if (arguments.length > 1)
-      lease.crew.values.warnOnce("arguments of progress", "job.setProgress stores only its first argument");
-    const written = writeProgress(lease, value).catch(async (error) => {
-      // Without a turn, a loop that catches this error would stop the event loop for ever.
-      await (lease.loss === undefined ? nextTurn() : lease.run.refuse());
-      throw error;
-    });
+      this.#values.warnOnce("arguments of progress", "job.setProgress stores only its first argument");
+    const written = this.#delivery.setProgress(value);
     // A callback often cannot await it, and a cancelled job must not end the process.
     written.catch(() => undefined);
     return written;
@@ -399,29 +225,16 @@ export class Job<Body = unknown> extends Message {
   }
 
   /**
-   * If the cluster does not say the failures, each earlier attempt counts.
-   * @internal
-   */
-  get assumedFailures(): number {
-    return this.#lease.row.failures ?? this.attempt - 1;
-  }
-
-  /**
    * Waits for a lock that fences `transaction`, and is released with the job's commit or failure.
    * A second call with this name returns the same lock, or throws `UsageError` if it asks for
    * another mode. In a cluster with several shards, the name needs the `{tag}` of the topic.
    */
   lock(name: string, options: JobLockOptions = {}): Promise<JobLock> {
-    return this.#lease.run.call(() => this.#lock(name, options));
-  }
-
-  async #lock(name: string, options: JobLockOptions): Promise<JobLock> {
-    checkLock(options);
-    const lease = this.#lease;
-    lease.run.checkOpen();
-    lease.locks ??= new JobLocks(lease.crew.locks, (claim) => lease.shard?.check(claim, lease.renewal()));
-    const { token, signal } = await lease.locks.acquire(name, options, lease.ttl);
-    return { name, token, signal };
+    return this.#delivery.guard.call(async () => {
+      checkLock(options);
+      const { token, signal } = await this.#delivery.takeLock(name, options);
+      return { name, token, signal };
+    });
   }
 
   /**
@@ -435,7 +248,7 @@ export class Job<Body = unknown> extends Message {
    * This call and the five below need feature level 4, and each needs a name of its own.
    */
   step<T>(name: string, work: () => T | PromiseLike<T>): Promise<T> {
-    const replayed = typeof work === "function" && this.#lease.run.replay(name);
+    const replayed = typeof work === "function" && this.#delivery.guard.replay(this.#delivery.steps, name);
     if (replayed) return replayed as Promise<T>;
     return this.#callSteps(async (steps) => {
       checkFunction("a step", work);
@@ -534,25 +347,21 @@ export class Job<Body = unknown> extends Message {
 
   /** Takes the bodies by the names of their children. */
   async #spawn(
-    steps: StepCalls,
+    steps: Steps,
     topic: string,
     bodies: [string, unknown][],
     options: SpawnOptions,
   ): Promise<Child[]> {
     checkSpawn(options);
-    const shared = publishWords(topic, "", {
+    const shared = publication(topic, "", {
       ...options,
       delay: timeLeft(options.delay),
       ttl: timeLeft(options.ttl),
       tenant: options.tenant ?? this.#lease.row.tenant,
     });
-    checkBase(topic);
-    const isGiven = options.headers?.[RESULT_HEADER] !== undefined;
-    if (!isGiven) shared.push("HEADER", RESULT_HEADER, String(LIFETIME_MS));
-    const headers = countHeaders(options) + Number(!isGiven);
+    const { words, headers } = withResult(shared, options, String(LIFETIME_MS));
     const spawns = bodies.map(([name, body]) => {
-      const words = ["PUB", topic, this.#lease.crew.values.body(body, options.json), ...shared.slice(3)];
-      return { name, words, headers };
+      return { name, words: words.with(2, this.#values.body(body, options.json)), headers };
     });
     const ids = await steps.spawn(spawns);
     return spawns.map(({ name }, at) => this.#child(name, topic, ids[at]!));
@@ -562,20 +371,13 @@ export class Job<Body = unknown> extends Message {
     return { name, topic, id, result: () => this.#callSteps((steps) => steps.result(name)) };
   }
 
-  #callSteps<T>(call: (steps: StepCalls) => Promise<T>): Promise<T> {
-    const { run } = this.#lease;
-    return run.call(() => call(run.steps));
+  #callSteps<T>(call: (steps: Steps) => Promise<T>): Promise<T> {
+    return this.#delivery.guard.call(() => call(this.#delivery.steps));
   }
 
   /** Commits together with the acknowledgement when the handler returns, and so exactly once. */
   get transaction(): Transaction {
-    this.#transaction ??= new Transaction();
-    this.#transaction.belongsToJob = true;
-    this.#transaction.values = this.#lease.crew.values;
-    this.#transaction.keepsContexts = this.#lease.crew.hooks.publish !== undefined;
-    this.#transaction.onCommand ??= () => this.#lease.notePlainLocks();
-    if (this.#isSealed) this.#transaction.seal();
-    return this.#transaction;
+    return this.#delivery.transaction;
   }
 
   /**
@@ -585,60 +387,4 @@ export class Job<Body = unknown> extends Message {
   get signal(): AbortSignal {
     return this.#lease.signal;
   }
-
-  /**
-   * Refuses further commands, and returns the transaction unless it is empty.
-   * @internal
-   */
-  seal(): Transaction | undefined {
-    this.#isSealed = true;
-    this.#transaction?.seal();
-    return this.#transaction?.isEmpty ? undefined : this.#transaction;
-  }
-}
-
-const DELAY_MS_MAX = 400 * 86_400_000;
-
-/** Throw it in a handler to let the job fail, and run again after `delay`. There is no warning. */
-export class Retry extends Error {
-  /** The name of the class. */
-  override name = "Retry";
-  /** The time until the next attempt, in milliseconds. */
-  readonly delay: number;
-  /** @internal */
-  readonly isCut: boolean;
-
-  /** Takes the delay in milliseconds. It counts as at most 400 days, with a warning. */
-  constructor(delay: number) {
-    super(`run the job again after ${delay} ms`);
-    this.delay = Math.min(millis("delay", timeLeft(delay)), DELAY_MS_MAX);
-    this.isCut = delay > DELAY_MS_MAX;
-  }
-}
-
-/** Throw it in a handler to run the job again after `delay`, without a failure or a commit. */
-export class Postpone extends Error {
-  /** The name of the class. */
-  override name = "Postpone";
-  /** The time until the next attempt, in milliseconds. */
-  readonly delay: number;
-
-  /** Takes the delay in milliseconds, at most 400 days. */
-  constructor(delay: number) {
-    super(`postpone the job by ${delay} ms`);
-    this.delay = millis("delay", timeLeft(delay));
-    if (delay > DELAY_MS_MAX) throw new UsageError("a job can be postponed by at most 400 days");
-  }
-}
-
-/** Throw it in a handler to make the job a dead letter at once. Its message is the reason. */
-export class Reject extends Error {
-  /** The name of the class. */
-  override name = "Reject";
-}
-
-/** Leaves a handler whose job waits. A `catch` should throw it again. */
-export class Suspended extends Error {
-  /** The name of the class. */
-  override name = "Suspended";
 }

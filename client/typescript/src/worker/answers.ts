@@ -1,0 +1,126 @@
+// Sends the answers of a worker: ACKs in batches, and NACKs in the form that the cluster knows.
+
+import { ClosedError, messageOf } from "../errors.js";
+import type { Transport } from "../io/transport.js";
+import { ACK_IDS_MAX, answerWords, nackWords, receipt, type Source } from "../messages.js";
+import type { Word } from "../protocol/frames.js";
+import { Request } from "../protocol/request.js";
+import { TOO_LATE } from "./errors.js";
+import type { JobLease } from "./lease.js";
+import { doubledDelay, type Nack } from "./rules/outcome.js";
+
+const LEVEL_3_DELAY_MS_MAX = 30 * 86_400_000;
+
+export class Answers {
+  /** Whether the ACK of an overdue job has no reply yet. */
+  hasOverdueAck = false;
+  readonly #transport: Transport;
+  readonly #source: Source;
+  readonly #onAnswered: () => void;
+  readonly #acks: string[] = [];
+  #isAcking = false;
+  #unanswered = 0;
+
+  constructor(transport: Transport, source: Source, onAnswered: () => void) {
+    this.#transport = transport;
+    this.#source = source;
+    this.#onAnswered = onAnswered;
+  }
+
+  /** The ACKs that wait for their batch, and the requests without a reply. */
+  get backlog(): number {
+    return this.#acks.length + this.#unanswered;
+  }
+
+  ack(lease: JobLease, time: number): void {
+    this.hasOverdueAck ||= lease.isOverdue(time);
+    this.#acks.push(receipt(lease));
+    if (!this.#isAcking) void this.#track(this.#sendBatches());
+  }
+
+  /** The NACK waits for `earlier`, a request that needs the lease. */
+  nack(lease: JobLease, nack: Nack, earlier?: Promise<void>): void {
+    const send = (): Promise<void> => this.#sendNack(lease, nack);
+    void this.#track(earlier ? earlier.then(send) : send());
+  }
+
+  /** Sends the next batch now, if there is one. */
+  async sendAcks(): Promise<void> {
+    if (this.#acks.length > 0) await this.#track(this.#sendAck(this.#acks.splice(0, ACK_IDS_MAX)));
+  }
+
+  /** Only one ACK is on its way. The jobs that end meanwhile form the next batch. */
+  async #sendBatches(): Promise<void> {
+    this.#isAcking = true;
+    // The other jobs that end in this turn of the event loop join the first batch.
+    await new Promise((resolve) => process.nextTick(resolve));
+    while (this.#acks.length > 0) await this.sendAcks();
+    this.#isAcking = this.hasOverdueAck = false;
+  }
+
+  async #sendAck(receipts: string[]): Promise<void> {
+    const { reply, maybeApplied } = await this.#send(answerWords("ACK", this.#source, receipts));
+    // A repetition does not count the jobs that an earlier attempt has acknowledged.
+    const late = typeof reply === "number" && !maybeApplied ? receipts.length - reply : 0;
+    if (late > 0) this.#warn(late === 1 ? "a job" : `${late} jobs`, TOO_LATE);
+  }
+
+  async #sendNack(lease: JobLease, nack: Nack): Promise<void> {
+    // Below feature level 3, a job has no first id, and NACK no reason.
+    if (lease.row.first_id === undefined) nack = { ...nack, reason: undefined };
+    const needsLevel4 = nack.backoff || hasLongDelay(nack) || lease.row.expires_in !== undefined;
+    const options = nack.backoff ? ["BACKOFF", "FULL"] : ["FULL"];
+    const newer = (): Promise<Request> => this.#send([...nackWords(lease, nack), ...options]);
+    const older = (): Promise<Request> => this.#nackAtLevel3(lease, nack);
+    const request = await (needsLevel4 ? this.#transport.level.choose(4, newer, older) : older());
+    if ((request.reply as { dropped?: number } | null)?.dropped) {
+      this.#transport.warn(
+        `${lease.label} will be dropped, because its ttl is over before it can run again; ` +
+          'configureTopic with { onExpiry: "dead" } keeps such jobs as dead letters',
+      );
+    }
+    // The cluster does not count the failure of a delivery that had ended, although the log has named it.
+    const wasStale = !request.reply && !request.maybeApplied;
+    if (wasStale && !nack.keep) this.#transport.warn(`${lease.label} ${TOO_LATE}`);
+  }
+
+  /** Level 3 has no BACKOFF, and shorter delays. */
+  async #nackAtLevel3(lease: JobLease, nack: Nack): Promise<Request> {
+    let { delay } = nack;
+    if (nack.backoff) {
+      const info = await this.#send(["QINFO", lease.topic]).catch(() => null);
+      const hasBackoff = (info?.reply as { backoff?: number[] } | null)?.backoff?.length;
+      if (!hasBackoff) delay = doubledDelay(lease.row.failures ?? lease.attempt - 1, Math.random());
+    } else if (hasLongDelay(nack)) {
+      this.#transport.warn(`${lease.label} is delayed by only 30 days; a longer delay needs feature level 4`);
+      delay = LEVEL_3_DELAY_MS_MAX;
+    }
+    return await this.#send(nackWords(lease, { ...nack, delay }));
+  }
+
+  /** An answer names its delivery, so a repetition changes nothing and needs no session. */
+  async #send(words: Word[]): Promise<Request> {
+    const request = new Request(words, "repeat");
+    await this.#transport.cleanUp(request);
+    return request;
+  }
+
+  async #track(sending: Promise<unknown>): Promise<void> {
+    this.#unanswered++;
+    try {
+      await sending;
+    } catch (error) {
+      if (!(error instanceof ClosedError)) this.#warn("jobs", `may run again: ${messageOf(error)}`);
+    }
+    this.#unanswered--;
+    this.#onAnswered();
+  }
+
+  #warn(jobs: string, trouble: string): void {
+    this.#transport.warn(`${jobs} of ${JSON.stringify(this.#source.topic)} ${trouble}`);
+  }
+}
+
+function hasLongDelay({ delay = 0 }: Nack): boolean {
+  return delay > LEVEL_3_DELAY_MS_MAX;
+}

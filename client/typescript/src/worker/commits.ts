@@ -1,0 +1,179 @@
+// Sends the commits and the steps of a worker's jobs, and repeats those that find no room.
+
+import type { Core } from "../core.js";
+import {
+  AuthError,
+  ConflictError,
+  FencedError,
+  hasCause,
+  lacksRoom,
+  messageOf,
+  RefusedError,
+  TooLargeError,
+} from "../errors.js";
+import { now, pause } from "../io/time.js";
+import { ENDED } from "../leases.js";
+import { ackWords } from "../messages.js";
+import { backoff } from "../protocol/connection.js";
+import type { RawReply, Word } from "../protocol/frames.js";
+import type { Request } from "../protocol/request.js";
+import { execReplies, type Transaction } from "../transaction.js";
+import type { Values } from "../values.js";
+import { deferred, encodeOrReject, lost, outcomeFor, Reject } from "./errors.js";
+import type { JobLease } from "./lease.js";
+import type { JobLocks } from "./locks.js";
+import { progressExpiry } from "./progress.js";
+import type { Outcome } from "./rules/outcome.js";
+import type { RoomWait } from "./rules/room.js";
+
+// The key for a longer result of a child is only a copy, which a full node drops. As ordinary keys,
+// those of a backlog would fill the node.
+const CHILD_KEY_BYTES_MAX = 1 << 10;
+
+/** What commits together with the ACK of a job. */
+export interface Commit {
+  readonly transaction: Transaction;
+  readonly locks: JobLocks | undefined;
+  readonly result: Word | undefined;
+  readonly hasProgress: boolean;
+}
+
+export function encodeResult(lease: JobLease, value: unknown, values: Values): Word {
+  const result = encodeOrReject(values, value);
+  // A larger result would commit the child, and still count as failed for its parent.
+  const bytes = lease.row.parent ? Buffer.byteLength(result) : 0;
+  if (bytes <= 1 << 20) return result;
+  throw new Reject(`the result has ${bytes} bytes, but that of a child may have only 1 MiB`);
+}
+
+export class Committer {
+  readonly #core: Core;
+  readonly #room: RoomWait;
+  readonly #stop: AbortSignal;
+
+  /** After `stop`, nothing waits for room. */
+  constructor(core: Core, room: RoomWait, stop: AbortSignal) {
+    this.#core = core;
+    this.#room = room;
+    this.#stop = stop;
+  }
+
+  /** Throws the errors that are failures of the job. A NACK after a commit changes nothing. */
+  async commit(lease: JobLease, { transaction, locks, result, hasProgress }: Commit): Promise<Outcome> {
+    const { transport, hooks, isStrict } = this.#core;
+    const ofLocks = locks?.commands() ?? [];
+    const forParent = result && lease.row.parent ? ["RESULT", result] : [];
+    const last = [[...ackWords(lease), ...forParent], ...ofLocks];
+    let copy: Word[] | undefined;
+    if (result) {
+      // With several groups, NX lets the first result stay.
+      const set = ["SET", lease.key("result"), result, "PX", String(lease.resultTtl), "NX"];
+      last.push(...transaction.switchToDatabase0(transport.database));
+      if (lease.row.parent && Buffer.byteLength(result) > CHILD_KEY_BYTES_MAX) copy = lease.boundToJob(set);
+      else last.push(set);
+    }
+    const attempts: Request[] = [];
+    try {
+      const replies = await hooks.around(transaction.publications, async (rewrite) => {
+        const attempt = (commands: Word[][]): Promise<RawReply> => {
+          // The ACK aborts a repetition, so this needs no session.
+          attempts.push(transaction.request("repeat", commands, rewrite, isStrict));
+          return this.#sendOnce(attempts.at(-1)!);
+        };
+        const sendWith = (commands: Word[][]): Promise<RawReply> =>
+          this.#untilRoom(lease, () => (copy ? this.#withCopy(attempt, commands, copy) : attempt(commands)));
+        const expiry = result ? progressExpiry(lease, hasProgress) : [];
+        const reply = await sendWith([...last, ...expiry]).catch((error) => {
+          // A worker that writes no progress needs no right to its key.
+          if (expiry.length === 0 || !(error instanceof AuthError)) throw error;
+          return sendWith(last);
+        });
+        return execReplies(reply, isStrict);
+      });
+      locks?.onCommit(ofLocks.length);
+      for (const reply of replies) {
+        if (reply instanceof RefusedError) {
+          const advice = "connect with { strict: true }, so that such a job commits nothing and fails";
+          transport.warn(`${lease.label} is committed, but one command failed: ${reply.message}; ${advice}`);
+        }
+      }
+      return { kind: "committed" };
+    } catch (error) {
+      if (result && error instanceof TooLargeError) {
+        throw new Reject(`the result, together with job.transaction, is too large: ${error.message}`);
+      }
+      if (attempts.length === 0) throw error;
+      const maybeApplied = attempts.some((request) => request.maybeApplied);
+      return this.#afterRefusal(lease, error, transaction.length, maybeApplied);
+    }
+  }
+
+  /** Sends a request of a step, and repeats it while it finds no room. */
+  write(lease: JobLease, nextRequest: () => Request): Promise<RawReply> {
+    return this.#untilRoom(lease, () => this.#sendOnce(nextRequest()), true);
+  }
+
+  #sendOnce(request: Request): Promise<RawReply> {
+    request.reportsFullDisk = true;
+    return this.#core.transport.send(request);
+  }
+
+  /** Commits without the copy of a result if that may be what the cluster refuses. */
+  async #withCopy(
+    attempt: (commands: Word[][]) => Promise<RawReply>,
+    commands: Word[][],
+    copy: Word[],
+  ): Promise<RawReply> {
+    const { level } = this.#core.transport;
+    try {
+      if (level.mayReach(6)) return await attempt([...commands, copy]);
+    } catch (error) {
+      if (!(error instanceof RefusedError)) throw error;
+      if (hasCause(error, "delivery_ended", "topic_full", "tenant_full")) throw error;
+      level.isRefused(6, error);
+    }
+    return await attempt(commands);
+  }
+
+  async #untilRoom(lease: JobLease, send: () => Promise<RawReply>, isStep = false): Promise<RawReply> {
+    let refusedSince: number | undefined;
+    for (let refusals = 0; ; refusals++) {
+      // What `send` throws at once is no refusal of the cluster, and must not be repeated.
+      const sending = send();
+      try {
+        const reply = await sending;
+        if (refusals > 0) this.#room.noteSuccess();
+        return reply;
+      } catch (error) {
+        if (!this.#mayCommitLater(error, isStep) || this.#stop.aborted || lease.loss !== undefined)
+          throw error;
+        if (!this.#room.mayWait((error as RefusedError).cause, (refusedSince ??= now()), now())) throw error;
+      }
+      await pause(backoff(refusals), this.#stop);
+    }
+  }
+
+  /** `length` is the number of the handler's own commands. */
+  #afterRefusal(lease: JobLease, error: unknown, length: number, maybeApplied: boolean): Outcome {
+    if (error instanceof ConflictError) return outcomeFor("returned", lease, error);
+    if (this.#mayCommitLater(error)) {
+      if (lease.loss !== undefined) throw lease.error(lease.loss);
+      return deferred("no_room", lease, error);
+    }
+    if (!(error instanceof RefusedError)) {
+      const warning = [`${lease.label} may run again: ${messageOf(error)}`] as const;
+      return { ...outcomeFor("returned", lease, error), warning };
+    }
+    if ((error.command ?? 0) <= length) throw error;
+    if (error instanceof FencedError) return deferred("lock_lost", lease, error);
+    if (!hasCause(error, "delivery_ended")) throw error;
+    // An earlier attempt may have committed the job. Otherwise the worker has lost it.
+    if (maybeApplied) return { kind: "committed" };
+    return lost(lease, lease.error(ENDED), ENDED);
+  }
+
+  #mayCommitLater(error: unknown, isStep = false): boolean {
+    // After a failover, the next node may not know the new level yet.
+    return lacksRoom(error) || ((isStep || this.#core.isStrict) && hasCause(error, "needs_level"));
+  }
+}

@@ -1,0 +1,388 @@
+// One delivery, from the start of its handler to its answer.
+//
+// Invariants:
+// - No call sends anything once the delivery has an outcome, or its handler has ended.
+// - `#finish` alone tells the cluster, the log and the listeners. It runs once: when the handler has
+//   ended or is given up and `#requests` is 0, or else at the end of the worker's grace.
+
+import { AsyncResource } from "node:async_hooks";
+import { types } from "node:util";
+import { messageOf, UsageError } from "../errors.js";
+import { nextTurn, now, TimerAlarm } from "../io/time.js";
+import { ENDED } from "../leases.js";
+import { type LockLease, RELEASED } from "../lock-table.js";
+import type { JobLockOptions } from "../options.js";
+import type { RawReply } from "../protocol/frames.js";
+import type { Request } from "../protocol/request.js";
+import { Transaction } from "../transaction.js";
+import { type Commit, encodeResult } from "./commits.js";
+import type { WorkerContext } from "./context.js";
+import { classify, failed, lost, outcomeFor, Reject, Suspended } from "./errors.js";
+import { CallGuard, type GuardedDelivery, NOT_AWAITED } from "./guard.js";
+import { Job, type JobDelivery, type JobLock } from "./job.js";
+import type { Holder, JobLease } from "./lease.js";
+import { JobLocks } from "./locks.js";
+import { Progress } from "./progress.js";
+import { Decision } from "./rules/decision.js";
+import { isFailure, type Outcome } from "./rules/outcome.js";
+import { StepCalls } from "./steps/calls.js";
+import type { EndOf, StepDelivery } from "./steps/store.js";
+
+export const JOB_SCOPE = "quorate.job";
+const LIMIT_CHECK_MIN_MS = 100;
+const OVER_LIMIT = "it has run for longer than its timeLimit";
+const STOPPED = "the worker has stopped";
+const DONE: Outcome = { kind: "done" };
+
+export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDelivery {
+  readonly job: Job;
+  data: unknown;
+  hasReturned = false;
+  readonly #lease: JobLease;
+  readonly #worker: WorkerContext;
+  readonly #decision = new Decision();
+  /** The outcome from the end of the handler, its commit, the time limit or the stop. */
+  #outcomeAtEnd: Outcome | undefined;
+  #finished: Outcome | undefined;
+  #isGivenUp = false;
+  /** Hooks see a wait as a return, although it has left the handler with an error. */
+  #isSuspended = false;
+  /** The requests of steps that have no reply yet. */
+  #requests = 0;
+  #hasWarnedOfLoop = false;
+  #hasWarnedOfLateCall = false;
+
+  // Most jobs need none of these, so they are created at their first use.
+  locks: JobLocks | undefined;
+  progress: Progress | undefined;
+  #transaction: Transaction | undefined;
+  #steps: StepCalls | undefined;
+  #guard: CallGuard | undefined;
+  #limitAlarm: TimerAlarm | undefined;
+  #listeners: ((error: unknown) => unknown)[] | undefined;
+  /** The plain locks under which the handler seems to have written to its transaction. */
+  #plainLocks: Set<LockLease> | undefined;
+
+  constructor(lease: JobLease, worker: WorkerContext) {
+    this.#lease = lease;
+    this.#worker = worker;
+    this.job = new Job(lease, this, worker.values);
+    lease.holder = this;
+  }
+
+  async runHandler(): Promise<void> {
+    try {
+      const rejection = this.#worker.isJson ? this.#parseBody() : undefined;
+      if (rejection) await this.#showToHooks(rejection);
+      if (this.#worker.timeLimit !== Infinity) this.#watchTimeLimit();
+      const value = await this.#worker.scope.runInAsyncScope(this.#callHandler, this);
+      if (this.#isGivenUp) return;
+      this.#close();
+      this.hasReturned = !this.#isSuspended;
+      const commit = this.#onReturn(value);
+      if (commit) this.#answer(await commit);
+    } catch (thrown) {
+      this.#close();
+      this.#answer(this.#outcome ?? this.#outcomeOf(thrown));
+    }
+  }
+
+  // For the lease
+
+  onLoss(loss: string): void {
+    this.locks?.endWaits(this.#lease.error(loss));
+  }
+
+  takeNextDelivery(): boolean {
+    if (this.#steps?.mayHaveWaited || this.#outcome) return false;
+    Object.assign(this.job, { attempt: ++this.#lease.attempt });
+    return true;
+  }
+
+  returnAtStop(): void {
+    this.#giveUp(STOPPED, outcomeFor("returned", this.#lease, this.#lease.error(STOPPED)));
+    this.#finish(this.#outcome!);
+  }
+
+  // For the job
+
+  get steps(): StepCalls {
+    return (this.#steps ??= new StepCalls(this.#lease, this.#worker, this));
+  }
+
+  get guard(): CallGuard {
+    return (this.#guard ??= new CallGuard(this));
+  }
+
+  get transaction(): Transaction {
+    this.#transaction ??= new Transaction();
+    this.#transaction.values = this.#worker.values;
+    this.#transaction.keepsContexts = this.#worker.hooks.publish !== undefined;
+    this.#transaction.onCommand ??= () => this.#notePlainLocks();
+    if (this.#decision.isClosed) this.#transaction.seal();
+    return this.#transaction;
+  }
+
+  onOutcome(listener: (error: unknown) => unknown): void {
+    (this.#listeners ??= []).push(listener);
+    if (this.#finished) this.#callListeners(this.#finished);
+  }
+
+  setProgress(value: unknown): Promise<void> {
+    this.progress ??= new Progress(this.#lease, this.#worker, this.#decision);
+    return this.progress.store(value).catch(async (error) => {
+      // Without a turn, a loop that catches this error would stop the event loop for ever.
+      await (this.#lease.loss === undefined ? nextTurn() : this.guard.refuse());
+      throw error;
+    });
+  }
+
+  takeLock(name: string, options: JobLockOptions): Promise<JobLock> {
+    const { locks, shardCheck } = this.#worker;
+    this.checkOpen();
+    this.locks ??= new JobLocks(locks, (claim) => shardCheck.check(claim, this.#lease.renewal()));
+    return this.locks.take(name, options, this.#lease.ttl);
+  }
+
+  // For the steps and the guard
+
+  get isOver(): boolean {
+    return !this.#decision.isOpen || this.#lease.loss !== undefined;
+  }
+
+  checkOpen(): void {
+    if (!this.isOver) return;
+    const mayStillRun = !this.#decision.isClosed || this.#isGivenUp;
+    if (this.#outcome && mayStillRun) throw this.#outcome.error;
+    if (this.#lease.loss !== undefined) throw this.#lease.error(this.#lease.loss);
+    throw new UsageError("the handler of this job has ended; is an await missing in it?");
+  }
+
+  /** Only the first outcome counts. Returns the error that the call must throw. */
+  decide(outcome: Outcome): unknown {
+    const { error } = this.#decision.decide(outcome);
+    return this.#outcome?.error ?? error;
+  }
+
+  /** Decides as if the handler had thrown this error. */
+  fail(error: unknown): unknown {
+    return this.decide(classify(this.#lease, error, this.locks));
+  }
+
+  /** Decides that the job runs again at once, without a failure. */
+  suspend(why: string): unknown {
+    return this.decide(outcomeFor("returned", this.#lease, new Suspended(why)));
+  }
+
+  /** Sends a request unless `isOver`. An outcome from `endOf` overrules others, and its error is thrown. */
+  async write(nextRequest: () => Request, endOf?: EndOf): Promise<RawReply> {
+    const checked = (): Request => {
+      this.checkOpen();
+      return nextRequest();
+    };
+    this.#requests++;
+    try {
+      const reply = await this.#worker.committer.write(this.#lease, checked);
+      const outcome = endOf?.(reply);
+      if (outcome) throw this.#overrule(outcome);
+      return reply;
+    } finally {
+      this.#requests--;
+      if (this.#outcome) this.#answer(this.#outcome);
+    }
+  }
+
+  onEndlessLoop(): void {
+    const { label, loss = ENDED } = this.#lease;
+    if (this.#hasWarnedOfLoop) return;
+    this.#hasWarnedOfLoop = true;
+    this.#worker.transport.warn(
+      `the handler of ${label} goes on after its delivery has ended; a loop probably catches ` +
+        "every error. Let Suspended and the errors of steps pass",
+    );
+    if (this.#decision.isClosed) return;
+    this.#giveUp("its delivery has ended", lost(this.#lease, this.#lease.error(loss), loss));
+  }
+
+  onLateError(error: unknown): void {
+    if (this.#hasWarnedOfLateCall || this.#outcome?.warning) return;
+    this.#hasWarnedOfLateCall = true;
+    const message = `a call of ${this.#lease.label} has failed after its handler had returned`;
+    this.#worker.transport.warn(`${message}; await each call`, error);
+  }
+
+  // The handler
+
+  #parseBody(): Reject | undefined {
+    try {
+      this.data = this.#worker.values.parse(this.job.body);
+      return undefined;
+    } catch (error) {
+      return new Reject(`the body is not JSON: ${messageOf(error)}`);
+    }
+  }
+
+  #callHandler(): unknown {
+    const { job } = this;
+    const { handler, hooks } = this.#worker;
+    const scope = new AsyncResource(JOB_SCOPE);
+    if (!hooks.handle) return scope.runInAsyncScope(handler, undefined, job);
+    return scope.runInAsyncScope(hooks.handle, undefined, job, async () => {
+      try {
+        return await handler(job);
+      } catch (error) {
+        if (!(error instanceof Suspended && this.#outcome)) throw error;
+        this.#isSuspended = true;
+        return undefined;
+      }
+    });
+  }
+
+  /** Hooks also see a job whose body is wrong, so that it has a trace. They cannot change its outcome. */
+  async #showToHooks(rejection: Reject): Promise<never> {
+    const { scope, hooks } = this.#worker;
+    try {
+      await scope.runInAsyncScope(() => hooks.handle?.(this.job, () => Promise.reject(rejection)));
+    } catch {
+      // This is the rejection itself, or the error of a hook that has read job.data.
+    }
+    throw rejection;
+  }
+
+  /** A lock counts if it is newer than the job. AsyncLocalStorage is exact, but slows each promise. */
+  #notePlainLocks(): void {
+    for (const lock of this.#worker.locks.plainLocksSince(this.#lease.begunAt))
+      (this.#plainLocks ??= new Set()).add(lock);
+  }
+
+  /** A wait for a lock does not count: one dead holder would fail all jobs behind it. */
+  #timeLeft(): number {
+    const time = now();
+    return this.#lease.begunAt + this.#worker.timeLimit + (this.locks?.waitedUntil(time) ?? 0) - time;
+  }
+
+  #watchTimeLimit(): void {
+    const alarm = new TimerAlarm(() => {
+      const left = this.#timeLeft();
+      if (left > 0) return alarm.set(now() + Math.max(left, this.locks?.isWaiting ? LIMIT_CHECK_MIN_MS : 0));
+      this.#onTimeLimit();
+    });
+    alarm.set(now() + this.#timeLeft());
+    this.#limitAlarm = alarm;
+  }
+
+  #onTimeLimit(): void {
+    const lease = this.#lease;
+    const error = lease.error(OVER_LIMIT);
+    const reason = `the job has run for longer than its time limit of ${this.#worker.timeLimit} ms`;
+    this.#giveUp(OVER_LIMIT, lease.loss ? lost(lease, error, lease.loss) : failed(lease, error, reason));
+  }
+
+  // The end
+
+  get #outcome(): Outcome | undefined {
+    return this.#decision.standing ?? this.#outcomeAtEnd;
+  }
+
+  #outcomeOf(thrown: unknown): Outcome {
+    return classify(this.#lease, thrown, this.locks, this.#steps?.adviceOnRunningStep());
+  }
+
+  #close(): void {
+    this.#decision.close();
+    this.#limitAlarm?.clear();
+    this.#transaction?.seal();
+  }
+
+  /** Answers, or returns the commit, or throws the error that decides. */
+  #onReturn(value: unknown): Promise<Outcome> | void {
+    const { locks, progress } = this;
+    const lease = this.#lease;
+    // No timer interrupts a handler that blocks the event loop, so the clock decides.
+    if (this.#limitAlarm && this.#timeLeft() <= 0) return this.#onTimeLimit();
+    if (this.#outcome) return this.#answer(this.#outcome);
+    this.#checkReturn(value);
+    const result = lease.hasResult ? encodeResult(lease, value, this.#worker.values) : undefined;
+    const time = now();
+    const isOverdue = lease.isOverdue(time);
+    if (result || locks || (this.#transaction && !this.#transaction.isEmpty)) {
+      const { transaction } = this;
+      return this.#commit(isOverdue, { transaction, locks, result, hasProgress: progress !== undefined });
+    }
+    if (isOverdue || lease.loss !== undefined || progress?.writing) return this.#commit(isOverdue);
+    this.#answer(DONE, time);
+  }
+
+  #checkReturn(value: unknown): void {
+    this.#steps?.checkReturn();
+    if (this.#guard?.ignored.size || this.locks?.isWaiting) throw new UsageError(NOT_AWAITED);
+    if (value && types.isGeneratorObject(value)) {
+      throw new UsageError("the handler has returned a generator, which nothing would run; iterate over it");
+    }
+    const released = this.#plainLocks && [...this.#plainLocks].find(({ loss }) => loss === RELEASED);
+    if (!released) return;
+    const name = JSON.stringify(released.name);
+    this.#worker.warnOnce(
+      "plain lock",
+      `${this.#lease.label} wrote to job.transaction while the lock ${name} was held, but commits after its ` +
+        `release; to protect the transaction, use job.lock(${name})`,
+    );
+  }
+
+  async #commit(isOverdue: boolean, commit?: Commit): Promise<Outcome> {
+    const lease = this.#lease;
+    if (this.progress?.writing) await this.progress.writing;
+    if (isOverdue) await this.#worker.supply.endFetch();
+    if (lease.loss === undefined) return commit ? await this.#worker.committer.commit(lease, commit) : DONE;
+    // A handler that was told of the loss may have returned without doing its work.
+    if (commit || lease.hasSignal) throw lease.error(lease.loss);
+    // A late ACK still counts until the job is delivered again.
+    return { kind: "done", error: lease.error(lease.loss) };
+  }
+
+  /** The cluster has ended the delivery at a QWAIT, so the answer for any other outcome would be stale. */
+  #overrule(outcome: Outcome): unknown {
+    if (this.#finished) return outcome.error;
+    const replaced = this.#decision.overrule(outcome) ?? this.#outcomeAtEnd;
+    const mistake = outcome.kind === "waiting" && replaced?.nack?.reason;
+    if (mistake)
+      outcome.warning = [`${this.#lease.label} waits, although its handler has a mistake: ${mistake}`];
+    return outcome.error;
+  }
+
+  /** Ends the delivery although its handler may still run. An earlier outcome stands. */
+  #giveUp(why: string, outcome: Outcome): void {
+    this.#isGivenUp ||= !this.#decision.isClosed;
+    if (!this.#outcome) this.#outcomeAtEnd = outcome;
+    this.#close();
+    this.#worker.keeper.end(this.#lease, why);
+    this.#answer(outcome);
+  }
+
+  /** An earlier outcome stands. `time` saves a look at the clock, which matters for empty jobs. */
+  #answer(outcome: Outcome, time?: number): void {
+    const first = this.#outcome ?? (this.#outcomeAtEnd = outcome);
+    if (this.#decision.isClosed && this.#requests === 0) this.#finish(first, time);
+  }
+
+  #finish(outcome: Outcome, time?: number): void {
+    if (this.#finished) return;
+    this.#finished = outcome;
+    const { transport, entryCache, supply } = this.#worker;
+    if (outcome.warning) transport.warn(...outcome.warning);
+    if (this.#steps && (outcome.error === undefined || isFailure(outcome))) entryCache.take(this.#lease.id);
+    if (this.#listeners) this.#callListeners(outcome);
+    this.progress?.stop();
+    this.locks?.endWaits(this.#lease.error("it has ended"));
+    this.locks?.release();
+    supply.finish(this.#lease, outcome, outcome.nack && this.progress?.keep(), time);
+  }
+
+  #callListeners(outcome: Outcome): void {
+    for (const listener of this.#listeners!.splice(0).reverse()) {
+      new Promise((resolve) => resolve(listener(outcome.error))).catch((error) =>
+        this.#worker.transport.warn("a function of job.onOutcome has failed", error),
+      );
+    }
+  }
+}

@@ -1,0 +1,102 @@
+// The lease of one delivery, and what FETCH has said about its job.
+//
+// A lease is lost only when the cluster says so. It stands still during an outage, and a late commit
+// is refused anyway.
+
+import { JobLostError } from "../errors.js";
+import { now } from "../io/time.js";
+import { keyOf, labelOf, lifetimeOf, RESULT_HEADER } from "../jobs/format.js";
+import { ENDED, Lease } from "../leases.js";
+import { extendWords, type Row, type Source } from "../messages.js";
+import type { Word } from "../protocol/frames.js";
+
+export const REMOVED = "it was removed";
+const NO_LONGER_LEASED = "it was removed, or its lease or connection has ended";
+
+/** The delivery whose handler has the job. */
+export interface Holder {
+  onLoss(loss: string): void;
+  /** Returns whether the handler goes on with the next delivery of its job, after an overdue lease. */
+  takeNextDelivery(): boolean;
+  returnAtStop(): void;
+}
+
+export class JobLease extends Lease {
+  readonly topic: string;
+  readonly group: string | undefined;
+  readonly id: number;
+  attempt: number;
+  readonly tenant: string | undefined;
+  readonly row: Row;
+  readonly receivedAt: number;
+  /** No handler was idle for this job when the worker asked for it. */
+  isAhead = false;
+  begunAt = 0;
+  holder: Holder | undefined;
+
+  constructor(source: Source, row: Row, ttl: number, receivedAt: number) {
+    super(ttl);
+    this.topic = source.topic;
+    this.group = source.group;
+    this.id = row.id;
+    this.attempt = row.attempt;
+    // In Latin-1, two names that are not UTF-8 stay different.
+    this.tenant = row.tenant?.toString("latin1");
+    this.row = row;
+    this.receivedAt = receivedAt;
+    this.restart(receivedAt);
+  }
+
+  get label(): string {
+    return labelOf(this);
+  }
+
+  get isDeadLetter(): boolean {
+    return this.row.topic !== undefined;
+  }
+
+  /** A dead letter keeps the header, but what its handler returns is not the result of the job. */
+  get hasResult(): boolean {
+    return (this.row.headers?.[RESULT_HEADER] ?? this.row.parent) !== undefined && !this.isDeadLetter;
+  }
+
+  get resultTtl(): number {
+    return lifetimeOf(this.row.headers?.[RESULT_HEADER]);
+  }
+
+  key(kind: "result" | "progress"): string {
+    return keyOf(this.topic, kind, this.row.first_id ?? this.id);
+  }
+
+  /** Returns a SET that also binds its key to the job. It needs feature level 6. */
+  boundToJob(set: Word[]): Word[] {
+    return [...set, "JOB", this.topic, String(this.id)];
+  }
+
+  /** Returns whether a blocked event loop may have let the lease end. */
+  isOverdue(time: number): boolean {
+    return time < this.toleratedUntil || (!this.request && time > this.renewAt + this.ttl / 2);
+  }
+
+  /**
+   * A handler that has blocked the event loop would do so in each attempt. It gets the time to
+   * finish, because a late commit counts until the job is delivered again.
+   */
+  override beforeRenewal(): void {
+    if (now() > this.renewAt + this.ttl / 2) this.toleratedUntil = now() + this.ttl;
+  }
+
+  override onEnd(loss: string): void {
+    super.onEnd(loss);
+    this.holder?.onLoss(loss);
+  }
+
+  renewal(): Word[] {
+    return extendWords(this, this.ttl);
+  }
+
+  error(loss: string): JobLostError {
+    const why = loss === ENDED ? NO_LONGER_LEASED : loss;
+    return new JobLostError(`the worker no longer has ${this.label}: ${why}`);
+  }
+}

@@ -1,0 +1,141 @@
+// One run of a worker: it connects the parts, and ends them in order at the stop.
+
+import { AsyncResource } from "node:async_hooks";
+import type { Core } from "../core.js";
+import { ClosedError, isTransient, messageOf } from "../errors.js";
+import { after, Bell, now, onAbort, pause } from "../io/time.js";
+import { SETTLE_WITHIN_MS } from "../io/transport.js";
+import { isDrained } from "../messages.js";
+import { Request } from "../protocol/request.js";
+import type { Ticker } from "../schedules.js";
+import { Committer } from "./commits.js";
+import type { Settings, WorkerContext } from "./context.js";
+import { Delivery, JOB_SCOPE } from "./delivery.js";
+import { RoomWait } from "./rules/room.js";
+import { ShardCheck } from "./shard-check.js";
+import { EntryCache } from "./steps/cache.js";
+import { Supply } from "./supply.js";
+
+const REFUSED_PAUSE_MS = 1000;
+const LEVEL_WARNING_PAUSE_MS = 60_000;
+const EMPTY_CHECK_MS = 20;
+
+export class WorkerRun {
+  readonly #core: Core;
+  readonly #settings: Settings;
+  readonly #stopper = new AbortController();
+  readonly stopSignal: AbortSignal = this.#stopper.signal;
+  readonly #bell = new Bell();
+  readonly #errors: unknown[] = [];
+  #supply: Supply | undefined;
+  /** Resolves after the stop. It is undefined until the run has begun. */
+  ended: Promise<void> | undefined;
+  #graceEndsAt = Infinity;
+
+  constructor(core: Core, settings: Settings) {
+    this.#core = core;
+    this.#settings = settings;
+  }
+
+  /** Throws the first error that has stopped the worker. */
+  async untilStopped(tickers: Ticker[], roomWaitMs: number, signal?: AbortSignal): Promise<void> {
+    if (this.#core.transport.isClosing) throw new ClosedError();
+    this.#supply = this.#newSupply(new RoomWait(roomWaitMs));
+    if (signal?.aborted || this.stopSignal.aborted) void this.stop();
+    const unlisten = signal && onAbort(signal, () => void this.stop());
+    this.#core.workers.add(this);
+    await (this.ended = this.#work(this.#supply, tickers));
+    this.#core.workers.delete(this);
+    unlisten?.();
+    if (this.#errors.length > 0) throw this.#errors[0];
+  }
+
+  async stop(grace = this.#settings.grace): Promise<void> {
+    this.#graceEndsAt = Math.min(this.#graceEndsAt, now() + grace);
+    this.#supply?.stop();
+    this.#stopper.abort();
+    this.#bell.ring();
+    await this.ended;
+  }
+
+  /** Stops when no job is ready or leased, or when `signal` has aborted. */
+  async stopWhenEmpty(signal: AbortSignal): Promise<void> {
+    const { topic, group } = this.#settings.source;
+    try {
+      if (this.#core.isStrict) await this.#probeStrict();
+      while (!signal.aborted && !(await isDrained(this.#core.transport, topic, group, this.stopSignal)))
+        await pause(EMPTY_CHECK_MS, this.stopSignal);
+      void this.stop();
+    } catch (error) {
+      if (!this.stopSignal.aborted) this.#fail(error);
+    }
+  }
+
+  async #work(supply: Supply, tickers: Ticker[]): Promise<void> {
+    const ticking = tickers.map((ticker) => ticker.run().catch((error) => this.#fail(error)));
+    if (this.#core.isStrict) await this.#waitForLevel();
+    supply.start();
+    await this.#bell.until(
+      () => this.stopSignal.aborted && supply.isDrained,
+      () => this.#graceEndsAt,
+    );
+    supply.abort();
+    await Promise.all(ticking);
+    await this.#bell.until(() => supply.isDrained, after(SETTLE_WITHIN_MS));
+  }
+
+  #newSupply(room: RoomWait): Supply {
+    const { transport, keeper } = this.#core;
+    const supply = new Supply(transport, keeper, {
+      ...this.#settings,
+      start: (lease) => void new Delivery(lease, context).runHandler(),
+      onError: (error) => this.#fail(error),
+      onProgress: () => this.#bell.ring(),
+    });
+    const warned = new Set<string>();
+    const context: WorkerContext = {
+      ...this.#core,
+      ...this.#settings,
+      scope: new AsyncResource(JOB_SCOPE),
+      stopSignal: this.stopSignal,
+      supply,
+      committer: new Committer(this.#core, room, this.stopSignal),
+      shardCheck: new ShardCheck(transport, this.#settings.source.topic),
+      entryCache: new EntryCache(),
+      warnOnce(subject, message) {
+        if (!warned.has(subject)) transport.warn(message);
+        warned.add(subject);
+      },
+      hasLevel4: false,
+    };
+    return supply;
+  }
+
+  #fail(error: unknown): void {
+    this.#errors.push(error);
+    void this.stop();
+  }
+
+  /** Sends a read that the cluster refuses unless it has strict transactions. */
+  async #probeStrict(): Promise<void> {
+    const probe = new Request(["EXEC", "0", "1", "STRICT"], "read");
+    await this.#core.transport.send(probe, undefined, this.stopSignal);
+  }
+
+  /** Waits until the cluster accepts STRICT, or the worker stops. No job could commit before. */
+  async #waitForLevel(): Promise<void> {
+    const { transport } = this.#core;
+    const topic = JSON.stringify(this.#settings.source.topic);
+    for (let warnAt = 0; !this.stopSignal.aborted; await pause(REFUSED_PAUSE_MS, this.stopSignal)) {
+      try {
+        return await this.#probeStrict();
+      } catch (error) {
+        if (this.stopSignal.aborted) return;
+        if (!transport.level.isRefused(4, error) && !isTransient(error)) return this.#fail(error);
+        if (now() < warnAt) continue;
+        warnAt = now() + LEVEL_WARNING_PAUSE_MS;
+        transport.warn(`the strict worker of ${topic} takes no job yet: ${messageOf(error)}`);
+      }
+    }
+  }
+}

@@ -1,0 +1,266 @@
+// The durable steps of one delivery. docs/coding/writing-a-library.md has the rules.
+//
+// A call replays its stored entry, or does its work. It never answers, but can decide the outcome.
+
+import { StepFailedError, UsageError, WaitTimeoutError } from "../../errors.js";
+import { nextTurn } from "../../io/time.js";
+import { shorten, TIMED_OUT } from "../../jobs/format.js";
+import type { Word } from "../../protocol/frames.js";
+import { classify, encodeOrReject, Reject } from "../errors.js";
+import { NOT_AWAITED } from "../guard.js";
+import type { Spawn, Steps } from "../job.js";
+import type { JobLease } from "../lease.js";
+import { failsForGood } from "../rules/outcome.js";
+import { type Advice, type CallKind, Overlap } from "../rules/overlap.js";
+import type { Stored } from "./cache.js";
+import { type StepDelivery, StepStore, type StepWorker } from "./store.js";
+
+const JOINED_MAX = 1024;
+const FAILED = "error:";
+const IS_STORED =
+  " (this failure is stored, because the handler made another call after it, so a retry repeats it; " +
+  "publish a new job, or rename the call)";
+const ONE_AT_A_TIME = "steps, waits and joins run one at a time; do not nest them, and await each";
+const ADVICE: Record<Advice, string> = {
+  parallel: `${ONE_AT_A_TIME}: for work in parallel, use job.spawn and job.join; put a timeout inside the function of its step`,
+  join: `${ONE_AT_A_TIME}: to wait for several children, use job.join(children), and then read each result`,
+  deadline: `${ONE_AT_A_TIME}: for a signal with a deadline, use job.waitFor(name, { timeout })`,
+};
+
+function failure(name: string, reason: string, note = ""): StepFailedError {
+  const noted = reason.replace(/\n|$/, (endOfSummary) => note + endOfSummary);
+  return new StepFailedError(`${JSON.stringify(name)} has failed: ${noted}`, reason);
+}
+
+function isStoredFailure(stored: Stored): boolean {
+  const start = typeof stored === "string" ? stored : stored.toString("latin1", 0, FAILED.length);
+  return start.startsWith(FAILED);
+}
+
+export class StepCalls implements Steps {
+  /** Whether a QWAIT may have ended the delivery. */
+  mayHaveWaited = false;
+  readonly #lease: JobLease;
+  readonly #worker: StepWorker;
+  readonly #delivery: StepDelivery;
+  readonly #store: StepStore;
+  readonly #overlap = new Overlap();
+  #loading: Promise<void> | undefined;
+  /** The calls that wait for `#loading`. Each may turn out to be no read. */
+  readonly #unjudged: CallKind[] = [];
+  /** The reasons of thrown failures, by name. The handler has caught them if it goes on. */
+  readonly #thrown = new Map<string, string>();
+  #storingFailures: Promise<void> | undefined;
+  /** The name of the running step, from the start of its function. */
+  #begunStep: string | undefined;
+
+  constructor(lease: JobLease, worker: StepWorker, delivery: StepDelivery) {
+    this.#lease = lease;
+    this.#worker = worker;
+    this.#delivery = delivery;
+    this.#store = new StepStore(lease, worker, delivery);
+  }
+
+  /** Throws if the handler has returned while a call runs that may be no read. */
+  checkReturn(): void {
+    const advice = this.#unjudged.includes("wait") ? "deadline" : this.#overlap.atReturn();
+    if (advice) throw new Reject(ADVICE[advice]);
+    if (this.#overlap.running || this.#unjudged.length > 0) throw new UsageError(NOT_AWAITED);
+  }
+
+  /** A step that loses a race with a timer runs on, so the handler gets no `StepFailedError` for its undo. */
+  adviceOnRunningStep(): string | undefined {
+    if (this.#begunStep === undefined) return undefined;
+    const name = JSON.stringify(this.#begunStep);
+    return `the step ${name} was still running; put a timeout inside the function of its step`;
+  }
+
+  /**
+   * Admits a stored step, and returns its value. After `undefined`, `step` decides what happens.
+   * Each delivery repeats all earlier steps, so this needs no promise.
+   */
+  replay(name: string): unknown {
+    const stored = this.#store.step(name);
+    if (stored === undefined || isStoredFailure(stored)) return undefined;
+    if (this.#delivery.isOver || this.#worker.stopSignal.aborted || this.#delivery.locks?.holdsAny)
+      return undefined;
+    try {
+      const value = this.#worker.values.decodeCopy(name, stored);
+      return this.#overlap.claimStored(name) ? value : undefined;
+    } catch {
+      return undefined;
+    }
+  }
+
+  async step(name: string, work: () => unknown): Promise<unknown> {
+    await this.#call("step", [name], () => this.#run(name, work));
+    return this.#valueOfStep(name);
+  }
+
+  async wait(name: string, awaited: Word[]): Promise<unknown> {
+    await this.#call("wait", [name], () => this.#wait(awaited));
+    const { state, value } = this.#store.signal(name)!;
+    if (awaited[0] === "SLEEP") return undefined;
+    if (state !== "timeout" && value !== TIMED_OUT)
+      return value === null ? null : this.#worker.values.decodeCopy(name, value);
+    this.#thrown.set(name, "the signal has not come in time");
+    const note = this.#store.has("step", name) ? IS_STORED : "";
+    throw new WaitTimeoutError(`the signal ${JSON.stringify(name)} has not come in time${note}`);
+  }
+
+  async spawn(spawns: Spawn[]): Promise<number[]> {
+    const names = spawns.map(({ name }) => name);
+    await this.#call("spawn", names, () => this.#store.spawn(spawns));
+    return names.map((name) => this.#store.child(name)!.id!);
+  }
+
+  join(names: string[]): Promise<void> {
+    return this.#call("join", names, async () => {
+      const open = names.filter((name) => !this.#store.has("join", name));
+      while (open.length > 0) await this.#wait(["CHILDREN", ...open.splice(0, JOINED_MAX)]);
+    });
+  }
+
+  async result(name: string): Promise<unknown> {
+    await this.join([name]);
+    if (!this.#store.has("step", name)) {
+      const entry = this.#store.child(name)!;
+      if (entry.state === "failed") {
+        this.#thrown.set(name, String(entry.value));
+        throw failure(name, String(entry.value));
+      }
+      if (entry.value !== null) return this.#worker.values.decodeCopy(name, entry.value);
+      await this.#store.readResultKey(name, entry);
+    }
+    return this.#valueOfStep(name);
+  }
+
+  /** Checks a call, and does its `work` unless it is a read. A join uses the names of earlier spawns. */
+  async #call(kind: CallKind, names: string[], work: () => Promise<void>): Promise<void> {
+    this.#admit(kind === "join" ? [] : names);
+    if (!this.#store.isLoaded) {
+      this.#unjudged.push(kind);
+      // A failed load decides the outcome, so it need not be repeated.
+      await (this.#loading ??= this.#store.load());
+      this.#unjudged.shift();
+      this.#delivery.checkOpen();
+    }
+    if (names.every((name) => this.#store.has(kind, name))) return;
+    const advice = this.#overlap.begin(kind);
+    // A wait can be nested in a step only after the step's function has begun. Before, the two race.
+    const isRace = kind === "wait" && this.#begunStep === undefined;
+    if (advice) throw this.#delivery.fail(new Reject(ADVICE[isRace ? "deadline" : advice]));
+    try {
+      if (this.#thrown.size > 0) this.#storingFailures = this.#storeFailures(this.#storingFailures);
+      // Even without failures, this await lets the other calls of a `Promise.all` show their overlap.
+      await this.#storingFailures;
+      this.#checkMayGoOn();
+      await work();
+    } finally {
+      this.#overlap.end();
+    }
+  }
+
+  #admit(names: string[]): void {
+    this.#delivery.checkOpen();
+    if (this.#worker.stopSignal.aborted && this.#begunStep === undefined)
+      throw this.#delivery.suspend("the worker stops");
+    if ((this.#lease.group ?? "default") !== "default" || this.#lease.isDeadLetter) {
+      const fault = "neither dead letters nor other groups than default have steps; publish a job for this";
+      throw this.#delivery.fail(new Reject(fault));
+    }
+    this.#checkMayGoOn();
+    const fault = this.#overlap.claim(names);
+    if (fault) throw this.#delivery.fail(new Reject(fault));
+  }
+
+  #checkMayGoOn(): void {
+    this.#delivery.checkOpen();
+    if (!this.#delivery.locks?.holdsAny || this.#begunStep !== undefined) return;
+    const fault = "the job holds a lock outside of its steps; call job.lock inside the step that needs it";
+    throw this.#delivery.fail(new Reject(fault));
+  }
+
+  /** Stores caught failures, or such a call could succeed later, after the handler has begun its undo. */
+  async #storeFailures(earlier: Promise<void> | undefined): Promise<void> {
+    const caught = [...this.#thrown];
+    this.#thrown.clear();
+    await earlier;
+    for (const [name, reason] of caught) {
+      if (this.#store.has("step", name)) continue;
+      await this.#store.store(name, FAILED + shorten(reason));
+      if (!isStoredFailure(this.#store.step(name)!))
+        throw this.#delivery.suspend("the step has committed after all");
+    }
+  }
+
+  async #run(name: string, work: () => unknown): Promise<void> {
+    const { job } = this.#delivery;
+    const outer = job.transaction.take();
+    let hasReturned = false;
+    this.#begunStep = name;
+    try {
+      await this.#worker.hooks.aroundStep(job, name, async () => {
+        this.#delivery.checkOpen();
+        const value = await work();
+        this.#delivery.checkOpen();
+        const stored = this.#encode(name, value);
+        if (this.#delivery.locks?.isWaiting)
+          throw new UsageError("a step has returned without waiting for job.lock");
+        // From here on, a write to job.transaction is one of the job again.
+        const own = job.transaction.take();
+        hasReturned = true;
+        if (own || this.#delivery.locks?.holdsAny) await this.#store.commit(name, stored, own);
+        else await this.#store.store(name, stored);
+      });
+    } catch (error) {
+      if (!hasReturned) job.transaction.take();
+      throw this.#delivery.isOver ? error : this.#onStepError(name, error);
+    } finally {
+      this.#begunStep = undefined;
+      if (outer) job.transaction.putBack(outer);
+      this.#delivery.locks?.release();
+    }
+  }
+
+  /** Returns the error that the step throws. */
+  #onStepError(name: string, error: unknown): unknown {
+    const { job, locks } = this.#delivery;
+    const outcome = classify(this.#lease, error, locks);
+    if (!failsForGood(outcome, job.isLastAttempt)) return this.#delivery.decide(outcome);
+    // The handler can catch this failure and still succeed, so it does not decide the outcome.
+    const step = `the step ${JSON.stringify(name)} of ${this.#lease.label}`;
+    this.#worker.transport.warn(`${step} has failed for good`, error);
+    const reason = outcome.nack?.reason ?? "";
+    this.#thrown.set(name, reason);
+    return Object.assign(failure(name, reason), { cause: error });
+  }
+
+  #encode(name: string, value: unknown): Word {
+    try {
+      return encodeOrReject(this.#worker.values, value, name);
+    } catch (error) {
+      throw this.#delivery.fail(error);
+    }
+  }
+
+  #valueOfStep(name: string): unknown {
+    const stored = this.#store.step(name);
+    if (stored === undefined)
+      throw this.#delivery.fail(new UsageError("a step hook has returned without awaiting next"));
+    if (isStoredFailure(stored)) throw failure(name, String(stored).slice(FAILED.length), IS_STORED);
+    return this.#worker.values.decodeCopy(name, stored);
+  }
+
+  async #wait(awaited: Word[]): Promise<void> {
+    // QWAIT can end the delivery, and a misuse could then no longer make a dead letter. So the other
+    // side of a race must begin first, also if it is inside an async function.
+    await nextTurn();
+    if (this.#delivery.progress) await this.#delivery.progress.keep();
+    this.#checkMayGoOn();
+    this.mayHaveWaited = true;
+    await this.#store.wait(awaited);
+    this.mayHaveWaited = false;
+    this.#delivery.checkOpen();
+  }
+}

@@ -1,0 +1,299 @@
+// Fetches the jobs of a worker, keeps those that wait for a free slot, and starts them.
+//
+// A worker fetches one job for each idle handler, and as many ahead as `Prefetch` allows. A job that
+// then finds no handler goes back to the topic, so that it does not wait behind a slow one while
+// other workers are idle.
+
+import { hostname } from "node:os";
+import { isTransient, messageOf, RefusedError } from "../errors.js";
+import { now, TimerAlarm } from "../io/time.js";
+import { type Transport, WITHDRAWN } from "../io/transport.js";
+import type { LeaseKeeper } from "../leases.js";
+import { ACK_IDS_MAX, type Row, rowsOf, type Source } from "../messages.js";
+import { Fifo } from "../protocol/fifo.js";
+import type { RawReply } from "../protocol/frames.js";
+import { Request } from "../protocol/request.js";
+import { Answers } from "./answers.js";
+import { JobLease, REMOVED } from "./lease.js";
+import type { Outcome } from "./rules/outcome.js";
+import { fetchCount, limitsIn, Prefetch, type TopicInfo } from "./rules/prefetch.js";
+
+const PREFETCH_BYTES_MAX = 16 << 20;
+const LIMITS_TIMEOUT_MS = 5000;
+const UNSTARTED_FOR_MS = 1000;
+// Each wait that ends costs the cluster writes to its disks. So the waits are long, and end at a
+// whole minute, where those of all workers share these writes.
+const BLOCK_MAX_MS = 600_000;
+const MINUTE_MS = 60_000;
+// Below feature level 3 there is neither FULL nor CANCEL, so a stop waits for the last FETCH.
+const OLD_BLOCK_MS = 2000;
+// A FETCH for jobs ahead waits briefly, because later jobs may be slow, or their tenant may get a limit.
+const BLOCK_AHEAD_AMONG_TENANTS_MS = 1000;
+const OVERDUE_PAUSE_MS = 100;
+const ERROR_PAUSE_MS = 1000;
+// Jobs begin for this long without a pause. Handlers that never wait must not delay answers and renewals.
+const TURN_MS = 10;
+// With the process id, the name of a worker then fits into its 128 bytes.
+const HOST_BYTES_MAX = 112;
+
+export interface SupplySettings {
+  readonly source: Source;
+  readonly lease: number;
+  readonly concurrency: number;
+}
+
+interface Consumer extends SupplySettings {
+  /** Runs the job, and calls `finish` later. */
+  start(lease: JobLease): void;
+  /** No further job can be fetched. */
+  onError(error: unknown): void;
+  /** `isDrained` may have changed. */
+  onProgress(): void;
+}
+
+export class Supply {
+  readonly #answers: Answers;
+  readonly #prefetch = new Prefetch();
+  readonly #transport: Transport;
+  readonly #keeper: LeaseKeeper;
+  readonly #consumer: Consumer;
+  readonly #alarm = new TimerAlarm(() => this.#onAlarm());
+  readonly #listener = {
+    onDisconnect: () => this.#interrupt(),
+    // The reply that delivers a removed job may have come in the same read, and must be handled first.
+    onPush: (push: RawReply) => void setImmediate(() => this.#onPush(push)),
+  };
+  readonly #name = `${Buffer.from(hostname()).toString("utf8", 0, HOST_BYTES_MAX)}:${process.pid}`;
+  readonly #ready = new Fifo<JobLease>();
+  readonly #running = new Set<JobLease>();
+  #readyBytes = 0;
+  #turnEndsAt = 0;
+  #isYielding = false;
+  #isStopping = false;
+  #fetch: Request | undefined;
+  #fetchAt = 0;
+  #isFetchFull = false;
+
+  constructor(transport: Transport, keeper: LeaseKeeper, consumer: Consumer) {
+    this.#answers = new Answers(transport, consumer.source, () => this.#advance());
+    this.#transport = transport;
+    this.#keeper = keeper;
+    this.#consumer = consumer;
+  }
+
+  get isDrained(): boolean {
+    return this.#running.size === 0 && !this.#fetch && this.#answers.backlog === 0;
+  }
+
+  start(): void {
+    this.#transport.listeners.add(this.#listener);
+    this.#advance();
+  }
+
+  /** After an overdue job: ends the FETCH, which may have got the next delivery of this very job. */
+  async endFetch(): Promise<void> {
+    const request = this.#fetch;
+    if (request) this.#transport.abandon(request);
+    await request?.settled;
+  }
+
+  /** Frees the slot of a job, and answers. A NACK waits for `earlier`. */
+  finish(lease: JobLease, { kind, nack }: Outcome, earlier?: Promise<void>, time = now()): void {
+    this.#running.delete(lease);
+    this.#keeper.drop(lease);
+    this.#prefetch.noteEnd(lease.tenant, lease.begunAt, time);
+    if (kind === "done") this.#answers.ack(lease, time);
+    else if (nack) this.#answers.nack(lease, nack, earlier);
+    this.#advance(time);
+  }
+
+  stop(): void {
+    this.#isStopping = true;
+    this.#interrupt();
+  }
+
+  /** Answers all jobs now. Their handlers can no longer commit. */
+  abort(): void {
+    for (const lease of this.#running) lease.holder?.returnAtStop();
+    if (this.#fetch) this.#transport.abandon(this.#fetch);
+    this.#alarm.clear();
+    this.#transport.listeners.delete(this.#listener);
+  }
+
+  #advance(time = now()): void {
+    if (this.#isStopping) return this.#consumer.onProgress();
+    while (this.#ready.length > 0 && this.#running.size < this.#consumer.concurrency) {
+      if (time > this.#turnEndsAt) {
+        this.#yield();
+        break;
+      }
+      const lease = this.#ready.first!;
+      const heldUntil = lease.isAhead
+        ? this.#prefetch.heldUntil(lease.tenant, time, this.#running)
+        : undefined;
+      if (heldUntil !== undefined && time < heldUntil) {
+        this.#alarm.set(heldUntil);
+        break;
+      }
+      this.#ready.shift();
+      this.#readyBytes -= lease.row.body.length;
+      if (heldUntil !== undefined) {
+        this.#answers.nack(lease, { keep: true });
+        continue;
+      }
+      lease.begunAt = time;
+      this.#running.add(lease);
+      this.#keeper.keep(lease);
+      this.#consumer.start(lease);
+      if (this.#running.size < this.#consumer.concurrency) time = now();
+    }
+    if (!this.#fetch && !this.#isStopping) this.#fill(time);
+  }
+
+  #yield(): void {
+    if (this.#isYielding) return;
+    this.#isYielding = true;
+    setImmediate(() => {
+      this.#isYielding = false;
+      this.#turnEndsAt = now() + TURN_MS;
+      this.#onAlarm();
+    });
+  }
+
+  #fill(time: number): void {
+    if (time < this.#fetchAt) return this.#alarm.set(this.#fetchAt);
+    const free = this.#consumer.concurrency - this.#running.size;
+    if (this.#prefetch.shouldAskLimits(time, this.#running)) void this.#askLimits();
+    const count = fetchCount(free, this.#ready.length, this.#prefetch.count(time, this.#running));
+    if (count === 0 || this.#readyBytes >= PREFETCH_BYTES_MAX || this.#answers.backlog >= ACK_IDS_MAX) return;
+    // A FETCH would deliver an overdue job again, and so make its answer stale.
+    if (this.#answers.hasOverdueAck || this.#overdueJobs().length > 0)
+      return this.#alarm.set(time + OVERDUE_PAUSE_MS);
+    // The ACKs go first, or jobs that have ended would still count against their tenants.
+    if (this.#prefetch.hasTenants) void this.#answers.sendAcks();
+    void this.#fetchJobs(count, free - this.#ready.length);
+  }
+
+  async #askLimits(): Promise<void> {
+    const { topic, group = "default" } = this.#consumer.source;
+    const limits = await this.#transport.send(new Request(["QINFO", topic], "read"), LIMITS_TIMEOUT_MS).then(
+      (info) => limitsIn((info ?? {}) as TopicInfo, group),
+      // A user without the right to QINFO may still fetch ahead.
+      (error) => ({ hasTenants: this.#prefetch.hasTenants, hasLimit: !(error instanceof RefusedError) }),
+    );
+    this.#prefetch.noteLimits(limits, now());
+  }
+
+  #overdueJobs(): JobLease[] {
+    const time = now();
+    return [...this.#running].filter((lease) => lease.loss === undefined && lease.isOverdue(time));
+  }
+
+  /** `forIdle` is negative if more jobs are ready than handlers are idle. */
+  async #fetchJobs(count: number, forIdle: number): Promise<void> {
+    const { level } = this.#transport;
+    const isFull = (this.#isFetchFull = level.mayReach(3));
+    const isNamed = isFull && level.mayReach(5);
+    const idleBlock = isFull ? BLOCK_MAX_MS - (Date.now() % MINUTE_MS) : OLD_BLOCK_MS;
+    const request = this.#consumer.source.fetch(
+      this.#transport,
+      count,
+      count > forIdle && this.#prefetch.hasTenants ? BLOCK_AHEAD_AMONG_TENANTS_MS : idleBlock,
+      isNamed ? ["FULL", "WORKER", this.#name] : isFull ? ["FULL"] : [],
+    );
+    request.undo = (reply) => {
+      this.#admit(rowsOf(reply), forIdle);
+      this.#yield();
+    };
+    this.#fetch = request;
+    try {
+      const rows = rowsOf(await this.#transport.send(request));
+      if (!isFull && rows.length > 0) await this.#complete(rows);
+      this.#admit(rows, forIdle);
+    } catch (error) {
+      // Without FULL, it is the connection's database that needs the level.
+      const isExpected = (isFull && level.isRefused(isNamed ? 5 : 3, error)) || this.#isStopping;
+      if (!isExpected && messageOf(error) !== WITHDRAWN) this.#onFetchError(error);
+      await request.settled;
+    }
+    this.#fetch = undefined;
+    this.#advance();
+  }
+
+  /** The level may have risen since FULL was refused, and a submitted job must get its result. */
+  async #complete(rows: Row[]): Promise<void> {
+    const { source, lease } = this.#consumer;
+    const complete = async (row: Row): Promise<void> => {
+      const request = new Request(["QGET", source.topic, String(row.id), "MAXBODY", "0"], "read");
+      const found = await this.#transport.send(request, Math.min(OLD_BLOCK_MS, lease / 6));
+      const { first_id, age, key, headers, state } = (found ?? {}) as Partial<Row> & { state?: Buffer };
+      Object.assign(row, { first_id, age, key, headers }, String(state) === "dead" && { topic: null });
+      this.#transport.level.forget();
+    };
+    await complete(rows[0]!).then(
+      () => Promise.allSettled(rows.slice(1).map(complete)),
+      () => undefined,
+    );
+  }
+
+  #admit(rows: Row[], forIdle: number): void {
+    const { source, lease } = this.#consumer;
+    const time = now();
+    const overdue = this.#overdueJobs();
+    this.#turnEndsAt = time + TURN_MS;
+    for (const [index, row] of rows.entries()) {
+      if (row.tenant) this.#prefetch.noteTenant();
+      // If no other worker had the job in between, its handler can go on with the new delivery.
+      const previous = overdue.find(({ id, attempt }) => id === row.id && attempt + 1 === row.attempt);
+      if (previous?.holder?.takeNextDelivery()) continue;
+      const received = new JobLease(source, row, lease, time);
+      received.isAhead = index >= forIdle;
+      this.#ready.push(received);
+      this.#readyBytes += row.body.length;
+    }
+    if (this.#isStopping) this.#giveBack();
+    else this.#alarm.set(this.#returnAt());
+  }
+
+  #onFetchError(error: unknown): void {
+    this.#fetchAt = now() + ERROR_PAUSE_MS;
+    if (!isTransient(error)) return this.#consumer.onError(error);
+    const topic = JSON.stringify(this.#consumer.source.topic);
+    this.#transport.warn(`jobs of ${topic} cannot be fetched now: ${messageOf(error)}`);
+  }
+
+  #returnAt(): number {
+    return (this.#ready.first?.receivedAt ?? Infinity) + Math.min(UNSTARTED_FOR_MS, this.#consumer.lease / 3);
+  }
+
+  #onAlarm(): void {
+    if (now() >= this.#returnAt()) this.#giveBack();
+    this.#alarm.set(this.#returnAt());
+    this.#advance();
+  }
+
+  /** After a lost connection or at the stop, no job that waits here may begin. */
+  #interrupt(): void {
+    this.#giveBack();
+    if (!this.#isStopping || !this.#fetch) return;
+    if (this.#isFetchFull || !this.#fetch.isSent) this.#transport.abandon(this.#fetch);
+  }
+
+  #giveBack(): void {
+    this.#readyBytes = 0;
+    for (const lease of this.#ready.drain()) this.#answers.nack(lease, { keep: true });
+  }
+
+  #onPush(push: RawReply): void {
+    const { topic, group = "default" } = this.#consumer.source;
+    if (!Array.isArray(push)) return;
+    const [kind, ofTopic, ofGroup, id] = push as [Buffer, Buffer, Buffer, number];
+    if (String(kind) !== "removed" || String(ofTopic) !== topic || String(ofGroup) !== group) return;
+    for (const lease of this.#running) if (lease.id === id) this.#keeper.end(lease, REMOVED);
+    for (const lease of this.#ready.drain()) {
+      if (lease.id === id) this.#readyBytes -= lease.row.body.length;
+      else this.#ready.push(lease);
+    }
+    this.#advance();
+  }
+}
