@@ -260,3 +260,21 @@ impl LogPos {
         self.index * ENTRY_OFFSETS + offset
     }
 }
+
+wire_struct! {
+    /// Identifies the state of a message in a consumer group. The keys of one group are adjacent.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct DeliveryKey {
+        /// The number of the group within its shard.
+        pub group: u64,
+        /// The ID of the message.
+        pub id: u64,
+    }
+}
+
+impl DeliveryKey {
+    /// A lower bound for all keys.
+    pub const MIN: Self = Self { group: 0, id: 0 };
+    /// An upper bound for all keys.
+    pub const MAX: Self = Self { group: u64::MAX, id: u64::MAX };
+}

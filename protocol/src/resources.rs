@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 
-use crate::id::ShardId;
+use crate::id::{DeliveryKey, ShardId};
 use crate::wire::Added;
 use crate::wire_struct;
 
@@ -138,9 +138,8 @@ wire_struct! {
         pub new_max: u32,
         /// A group also gets new jobs while fewer than this many have begun or are leased.
         pub under_way_max: u32,
-        /// The group and the ID of the jobs that are delivered before all others, and beyond
-        /// `begun_max`.
-        pub favored: Vec<(u64, u64)>,
+        /// The jobs that are delivered before all others, and beyond `begun_max`.
+        pub favored: Vec<DeliveryKey>,
         /// A topic none of whose jobs can end. It is only reported.
         pub stuck_topic: Option<Bytes>,
     }

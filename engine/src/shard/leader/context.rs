@@ -1,6 +1,6 @@
 //! What a leader borrows from its replica for one call.
 
-use quorate_protocol::id::NodeId;
+use quorate_protocol::id::{DeliveryKey, NodeId};
 
 use super::growth::Growth;
 use crate::consensus::Consensus;
@@ -60,7 +60,7 @@ impl Context<'_> {
         signed(self.applied.state.keys.bytes().saturating_sub(self.resources.key_bytes[0]))
     }
 
-    pub(super) fn begun_job(&self, key: (u64, u64)) -> Option<BegunJob> {
+    pub(super) fn begun_job(&self, key: DeliveryKey) -> Option<BegunJob> {
         self.applied.state.queues.view().begun_job(key, self.applied.state.keys.clock())
     }
 }

@@ -10,6 +10,7 @@
 //! - to an older job, if its wait is long.
 
 use alloc::vec::Vec;
+use quorate_protocol::id::DeliveryKey;
 use quorate_protocol::resources::JobHold;
 
 use super::context::Context;
@@ -62,7 +63,7 @@ impl FavoredJobs {
         Self { places: jobs.map(|job| Place { job, active_us: cx.now }).collect(), least_step_bytes: None }
     }
 
-    pub(super) fn keys(&self) -> impl Iterator<Item = (u64, u64)> {
+    pub(super) fn keys(&self) -> impl Iterator<Item = DeliveryKey> {
         self.places.iter().map(|place| place.job.key)
     }
 

@@ -73,7 +73,7 @@ impl Queues {
         started: &mut StartTimes,
     ) -> Option<(ConnId, DeliverySeq)> {
         self.note_answer(conn, group, receipt);
-        let key = (group, receipt.id);
+        let key = DeliveryKey { group, id: receipt.id };
         let delivery = self.deliveries.get(key)?;
         if !self.view().may_answer_row(key, delivery, receipt) && !self.bug.is(Bug::StaleAckAccepted) {
             return None;
@@ -102,7 +102,7 @@ impl Queues {
             let text = "the message is a dead letter already; ACK it, or NACK it without DEAD";
             return self.refuse(ctx, requester, Reply::error(Code::Err, text), out);
         }
-        self.count_return(key.0, &op, out);
+        self.count_return(key.group, &op, out);
         self.count_run_time(ctx, key);
         let reason = op.reason.0.map(|text| Reason { text, time: ctx.time });
         let returned = if op.dead {
@@ -144,7 +144,7 @@ impl Queues {
     /// Counts the time of a delivery that NACK or QWAIT is about to end.
     pub(super) fn count_run_time(&mut self, ctx: &Ctx, key: DeliveryKey) {
         if let Some(start) = self.deliveries.get(key).and_then(Delivery::lease_start) {
-            let topic = self.topics.topic_name_of(key.0).clone();
+            let topic = self.topics.topic_name_of(key.group).clone();
             self.count(ctx, &topic, Counted::Returned { started: start.time });
         }
     }
@@ -167,7 +167,7 @@ impl Queues {
     ) -> Result<(DeliveryKey, MessageLease), Reply> {
         let group = self.topics.find_group(topic, group)?.ok_or(Reply::Int(0))?;
         self.note_answer(requester.conn, group, receipt);
-        let key = (group, receipt.id);
+        let key = DeliveryKey { group, id: receipt.id };
         let Some(Delivery { attempt, state: MessageState::Leased(lease), .. }) = self.deliveries.get(key)
         else {
             return Err(Reply::Int(0));

@@ -65,7 +65,7 @@ impl Queues {
                     self.topic_work.save_backfill(topic, backfill);
                     return false;
                 }
-                self.copy_row(ctx, topic, (backfill.group, id));
+                self.copy_row(ctx, topic, DeliveryKey { group: backfill.group, id });
                 backfill.next = id + 1;
             }
         })
@@ -74,14 +74,19 @@ impl Queues {
     /// Must be called before a group gives up a message that other groups may still need.
     pub(super) fn backfill_early(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
         if let Some(group) = self.view().group_awaiting(topic, id) {
-            self.copy_row(ctx, topic, (group, id));
+            self.copy_row(ctx, topic, DeliveryKey { group, id });
         }
     }
 
     /// The copy keeps the delay of a message that the other group has not received yet.
-    fn copy_row(&mut self, ctx: &Ctx, topic: TopicNumber, key @ (_, id): DeliveryKey) {
-        let source =
-            self.topics.groups_of(topic).iter().rev().find_map(|other| self.deliveries.get((*other, id)));
+    fn copy_row(&mut self, ctx: &Ctx, topic: TopicNumber, key: DeliveryKey) {
+        let id = key.id;
+        let source = self
+            .topics
+            .groups_of(topic)
+            .iter()
+            .rev()
+            .find_map(|other| self.deliveries.get(DeliveryKey { group: *other, id }));
         let Some(row) = source.filter(|_| self.view().needs_copy(topic, key)) else { return };
         let is_unreceived = row.attempt == 0 && row.lease().is_none();
         let state = if is_unreceived { row.state.clone() } else { MessageState::Ready.beginning(ctx) };

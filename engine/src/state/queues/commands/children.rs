@@ -14,7 +14,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::Queues;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
-use crate::state::queues::parts::steps::{Parent, StepEntry, StepEntryKind, StepEntryState, job_key};
+use crate::state::queues::parts::steps::{JobKey, Parent, StepEntry, StepEntryKind, StepEntryState, job_key};
 use crate::state::queues::types::DeliveryKey;
 use crate::state::work_budget::WorkBudget;
 
@@ -47,12 +47,12 @@ impl Queues {
         self.steps.add_child(job_key(key), label.clone(), &child_topic, id, ctx.time);
         self.note_progress(key);
         let parent =
-            Parent { first_id: self.messages.first_id(key.1).unwrap_or(key.1), entry: (number, label) };
+            Parent { first_id: self.messages.first_id(key.id).unwrap_or(key.id), entry: (number, label) };
         if let Some(group) = self.topics.find_group(&child_topic, None)? {
             let seniority = self.steps.job(job_key(key)).map(|job| job.seniority().of_child());
             let seniority = seniority.filter(|_| ctx.level.has(LevelChange::JobsWaitForRoom));
-            self.steps.open_child((id, group), self.counters.next_number(), parent, seniority);
-            self.note_begun((group, id));
+            self.steps.open_child(JobKey { id, group }, self.counters.next_number(), parent, seniority);
+            self.note_begun(DeliveryKey { group, id });
         }
         Ok(id)
     }
@@ -95,7 +95,7 @@ impl Queues {
             && let Some(job) = self.view().find_parent(&parent)
         {
             self.steps.reopen_child(job, parent.entry.1, ctx.time);
-            self.statistics.mark_changed(job.1);
+            self.statistics.mark_changed(job.group);
         }
         self.note_begun(key);
     }

@@ -49,17 +49,18 @@ impl Queues {
     ) {
         assert!(self.deliveries.contains(key), "a failed message has a row");
         self.settle(ctx, key, JobEnd::Dead { failures, reason });
-        self.dispatch.wake(key.0);
+        self.dispatch.wake(key.group);
     }
 
     /// Collects what a dead letter keeps of its job, before `end_job` removes the rest.
     pub(super) fn take_dead_letter(
         &mut self,
         ctx: &Ctx,
-        key @ (group, id): DeliveryKey,
+        key: DeliveryKey,
         failures: u32,
         reason: Option<&Reason>,
     ) -> DeadLetter {
+        let DeliveryKey { group, id } = key;
         let message = self.messages.get(id).expect("the caller has seen it");
         self.dispatch.count_moved(ctx, message.payload_bytes() as usize);
         let details = self.messages.moved_details(ctx, id, &message, reason.or(self.deliveries.reason(key)));
@@ -118,7 +119,7 @@ impl Queues {
             if !self.dispatch.may_move(ctx) || !budget.take(MOVE_COST) {
                 return self.topics.interrupt(group);
             }
-            self.dead_letter(ctx, (group, id), failures, None);
+            self.dead_letter(ctx, DeliveryKey { group, id }, failures, None);
         }
     }
 }

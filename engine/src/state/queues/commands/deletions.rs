@@ -22,7 +22,7 @@ use super::job_end::JobEnd;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, EndedSubscription, Outcome, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::topic_work::Stage;
-use crate::state::queues::types::{GroupNumber, TopicNumber};
+use crate::state::queues::types::{DeliveryKey, GroupNumber, TopicNumber};
 use crate::state::work_budget::WorkBudget;
 
 /// To examine this many publisher IDs after QDEL costs one unit of `WorkBudget`.
@@ -248,7 +248,7 @@ impl Queues {
                 if !budget.take(1) {
                     return false;
                 }
-                self.end_job(ctx, (group, id), JobEnd::Purged(out));
+                self.end_job(ctx, DeliveryKey { group, id }, JobEnd::Purged(out));
                 if self.messages.contains(id) {
                     self.delete_if_settled(ctx, topic, id);
                 }

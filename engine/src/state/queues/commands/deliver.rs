@@ -121,12 +121,12 @@ impl Queues {
             receiver: Receiver::Subscription,
             worker: row.worker.as_ref(),
         };
-        let (attempt, seq) = self.lease_message(ctx, (group, id), size, terms);
+        let (attempt, seq) = self.lease_message(ctx, DeliveryKey { group, id }, size, terms);
         if out.audience == Audience::All {
             let topic = self.topics.topic_name_of(group).clone();
             let message = self.leased_message(id);
             let push = if row.full.is_some() {
-                let fields = self.view().full_delivery(ctx, (group, id), &message);
+                let fields = self.view().full_delivery(ctx, DeliveryKey { group, id }, &message);
                 Push::FullMessage(FullDelivery {
                     topic,
                     group: self.topics.group(group).name.clone(),
@@ -176,9 +176,11 @@ impl Queues {
             if bytes > budget.bytes && !may_exceed {
                 break;
             }
-            let (attempt, _) = self.lease_message(ctx, (group, id), size, terms);
+            let (attempt, _) = self.lease_message(ctx, DeliveryKey { group, id }, size, terms);
             leased += 1;
-            budget.work = budget.work.map(|work| work.saturating_sub(self.view().lease_work((group, id))));
+            budget.work = budget
+                .work
+                .map(|work| work.saturating_sub(self.view().lease_work(DeliveryKey { group, id })));
             if needs_reply {
                 let mut message = self.leased_message(id);
                 // A stored reply gets a copy of the body. Without the copy, it would keep the
@@ -188,7 +190,7 @@ impl Queues {
                     message.compact_details();
                 }
                 messages.push(if fetch.is_full {
-                    self.view().full_delivery(ctx, (group, id), &message)
+                    self.view().full_delivery(ctx, DeliveryKey { group, id }, &message)
                 } else {
                     Reply::Array(
                         [Reply::int(id), Reply::int(attempt.into()), Reply::Bulk(message.body)].into(),
@@ -214,10 +216,11 @@ impl Queues {
         loop {
             let new = self.view().next_new(group);
             let id = self.view().next_job(group, new, accepts)?;
-            let delivery = if new == Some(id) { None } else { self.deliveries.get((group, id)) };
+            let delivery =
+                if new == Some(id) { None } else { self.deliveries.get(DeliveryKey { group, id }) };
             let failures = delivery.map_or(0, |delivery| delivery.failures);
-            let has_failed = failures > 0 && self.view().has_failed((group, id), failures);
-            if !has_failed && !self.view().is_expired((group, id), ctx.time) {
+            let has_failed = failures > 0 && self.view().has_failed(DeliveryKey { group, id }, failures);
+            if !has_failed && !self.view().is_expired(DeliveryKey { group, id }, ctx.time) {
                 return Some((id, self.messages.payload_bytes(id).expect("a ready message is stored")));
             }
             if !self.dispatch.try_skip(ctx) {
@@ -225,15 +228,15 @@ impl Queues {
                 return None;
             }
             if has_failed {
-                self.dead_letter(ctx, (group, id), failures, None);
+                self.dead_letter(ctx, DeliveryKey { group, id }, failures, None);
                 continue;
             }
             // The message still exists because another group keeps it, or because
             // `expire` has not come to it yet.
             if new == Some(id) {
-                self.topics.advance((group, id));
+                self.topics.advance(DeliveryKey { group, id });
             }
-            self.expire_in_group(ctx, (group, id), failures, None);
+            self.expire_in_group(ctx, DeliveryKey { group, id }, failures, None);
         }
     }
 
@@ -248,19 +251,19 @@ impl Queues {
         let LeaseTerms { conn, request, length, receiver, worker } = terms;
         let request = Added(request.filter(|_| ctx.level.has(LevelChange::FailedWaitsWithdrawn)));
         self.deliveries.accompany_suspect(conn);
-        self.throttles.count_delivery(key.0, ctx.time);
+        self.throttles.count_delivery(key.group, ctx.time);
         let mut row = self.deliveries.get(key).cloned().unwrap_or_else(|| {
             self.topics.advance(key);
             Delivery::new(size, Order::MAIN, MessageState::Ready)
         });
         let is_first = row.attempt == 0;
         if is_first {
-            self.throttles.pause_if_slowed(key.0, ctx.time);
+            self.throttles.pause_if_slowed(key.group, ctx.time);
         } else if !self.steps.has_waited(job_key(key), row.attempt) {
-            let topic = self.topics.topic_name_of(key.0).clone();
+            let topic = self.topics.topic_name_of(key.group).clone();
             self.count(ctx, &topic, Counted::Redelivered);
         }
-        self.statistics.mark_changed(key.0);
+        self.statistics.mark_changed(key.group);
         let (attempt, seq) = (self.topics.next_attempt(key, row.attempt), self.dispatch.next_seq(ctx, size));
         let start = ctx
             .level

@@ -72,7 +72,7 @@ impl Queues {
             if core::mem::replace(&mut failed_conn, conn) != conn {
                 failed_groups.clear();
             }
-            let is_oldest = failed_groups.insert(key.0);
+            let is_oldest = failed_groups.insert(key.group);
             let is_failure =
                 suspect.map_or(is_oldest, |suspect| suspect == key || self.view().is_blamed_too(ctx, key));
             let cause = match self.cause_of_node(ctx, conn) {

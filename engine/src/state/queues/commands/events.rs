@@ -49,7 +49,7 @@ impl Queues {
         outcome: EventOutcome,
         reason: Option<&Bytes>,
     ) {
-        let Some(history) = self.view().history_of_group(key.0) else { return };
+        let Some(history) = self.view().history_of_group(key.group) else { return };
         if self.history.is_full(history) {
             self.drop_oldest_event(history, DropCause::HistoryLimit);
             if self.bug.is(Bug::FullHistoryDropsTwo) {
@@ -63,7 +63,7 @@ impl Queues {
         event.put(&mut encoded);
         self.dispatch.count_moved(ctx, encoded.len());
         let id = self.counters.next_moved_id(ctx);
-        self.statistics.mark_changed(key.0);
+        self.statistics.mark_changed(key.group);
         self.history.add(history, id, &event);
         self.messages.add_event(id, history, encoded.into());
     }

@@ -80,8 +80,9 @@ impl Queues {
         let until = self.deliveries.lease_end(&lease);
         if !is_over(until, ctx.time) {
             if may_be_lost && !self.bug.is(Bug::LostPushStaysLeased) {
-                let (topic, group) = (self.topics.topic_name_of(key.0), &self.topics.group(key.0).name);
-                let job = JobDelivery { topic: topic.clone(), group: group.clone(), id: key.1, attempt };
+                let (topic, group) =
+                    (self.topics.topic_name_of(key.group), &self.topics.group(key.group).name);
+                let job = JobDelivery { topic: topic.clone(), group: group.clone(), id: key.id, attempt };
                 out.push(Outcome::InDoubt { to: lease.conn, seq: lease.seq, job });
             }
             // The lease may be longer because an earlier delivery was extended. But if that one is
@@ -94,13 +95,13 @@ impl Queues {
         if self.bug.is(Bug::NoRedelivery) {
             return self.settle(ctx, key, JobEnd::Lost);
         }
-        let subscription = (key.0, lease.conn);
+        let subscription = (key.group, lease.conn);
         if is_pushed
             && !may_be_lost
             && self.consumers.subscriptions().contains(subscription)
             && !self.bug.is(Bug::SilentClientServed)
         {
-            self.consumers.add_unanswered((subscription, (key.1, attempt)));
+            self.consumers.add_unanswered((subscription, (key.id, attempt)));
         }
         let cause = match self.cause_of_node(ctx, lease.conn) {
             Some(cause) if lease.receiver != Receiver::Detached => cause,
@@ -150,7 +151,7 @@ impl Queues {
         let row = self.deliveries.get(key).expect("the caller has seen it");
         let (failures, suspicion) =
             if ctx.level.has(LevelChange::Suspects) && !self.view().is_dead_letter(key) {
-                row.blame(is_failure, evidence, self.topics.max_deliver(key.0))
+                row.blame(is_failure, evidence, self.topics.max_deliver(key.group))
             } else {
                 (row.failures + u32::from(is_failure), Suspicion::None)
             };
@@ -175,7 +176,7 @@ impl Queues {
             Cause::Aborted => 0,
             Cause::Disconnected { .. } | Cause::ClusterFault if !is_failure => 0,
             Cause::Rejected(None) | Cause::Expired | Cause::Disconnected { .. } | Cause::ClusterFault => {
-                self.topics.configured_delay_ms(key.0, failures).unwrap_or(0)
+                self.topics.configured_delay_ms(key.group, failures).unwrap_or(0)
             }
         };
         let delay = delay.max(self.deliveries.delay_of_suspect(key, evidence));
@@ -197,7 +198,7 @@ impl Queues {
             delivery.state = state;
             delivery.suspicion = suspicion;
         });
-        self.dispatch.wake(key.0);
+        self.dispatch.wake(key.group);
         Returned::After(delay)
     }
 

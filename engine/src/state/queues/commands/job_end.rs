@@ -16,7 +16,7 @@ use quorate_protocol::peer::{JobDelivery, Push};
 use super::Queues;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
-use crate::state::queues::parts::steps::job_key;
+use crate::state::queues::parts::steps::{JobKey, job_key};
 use crate::state::queues::types::{DeliveryKey, MessageState, Reason, TopicNumber};
 
 /// The reason in the event of `JobEnd::Revived`. Digests depend on this text.
@@ -45,7 +45,8 @@ pub(super) enum JobEnd<'a> {
 impl Queues {
     /// Removes a job from a group that has not settled it. The caller must delete the message when
     /// no group needs it; `settle` does both.
-    pub(super) fn end_job(&mut self, ctx: &Ctx, key @ (group, id): DeliveryKey, end: JobEnd<'_>) {
+    pub(super) fn end_job(&mut self, ctx: &Ctx, key: DeliveryKey, end: JobEnd<'_>) {
+        let DeliveryKey { group, id } = key;
         if !self.history.is_unused() {
             self.add_event_of_end(ctx, key, &end);
         }
@@ -97,7 +98,8 @@ impl Queues {
 
     /// Ends a job in one group, and deletes its message unless another group needs it. The job must
     /// not be new in the group.
-    pub(super) fn settle(&mut self, ctx: &Ctx, key @ (group, id): DeliveryKey, end: JobEnd<'_>) {
+    pub(super) fn settle(&mut self, ctx: &Ctx, key: DeliveryKey, end: JobEnd<'_>) {
+        let DeliveryKey { group, id } = key;
         let topic = self.topics.topic_of(group);
         if !(self.bug.is(Bug::BackfillMissesSettled) && matches!(end, JobEnd::Done { .. })) {
             self.backfill_early(ctx, topic, id);
@@ -118,11 +120,13 @@ impl Queues {
     pub(crate) fn drop_missing_messages(&mut self, ctx: &Ctx) {
         self.messages.drop_missing();
         let deliveries = self.deliveries.iter().map(|(key, _)| key);
-        for key in deliveries.filter(|(_, id)| !self.messages.contains(*id)).collect::<Vec<_>>() {
+        for key in
+            deliveries.filter(|DeliveryKey { id, .. }| !self.messages.contains(*id)).collect::<Vec<_>>()
+        {
             self.end_job(ctx, key, JobEnd::Lost);
         }
         let jobs = self.steps.jobs().map(|(job, _)| job);
-        for job in jobs.filter(|(id, _)| !self.messages.contains(*id)).collect::<Vec<_>>() {
+        for job in jobs.filter(|JobKey { id, .. }| !self.messages.contains(*id)).collect::<Vec<_>>() {
             self.steps.end(job);
         }
         for first_id in self.publisher_ids.named_jobs().collect::<Vec<_>>() {
@@ -143,7 +147,8 @@ impl Queues {
     }
 
     /// Tells the consumer of a job that it need not finish it.
-    fn report_removal(&self, ctx: &Ctx, key @ (group, id): DeliveryKey, out: &mut Outcomes) {
+    fn report_removal(&self, ctx: &Ctx, key: DeliveryKey, out: &mut Outcomes) {
+        let DeliveryKey { group, id } = key;
         if ctx.level.has(LevelChange::RemovalsPushed)
             && !self.bug.is(Bug::RemovalUnreported)
             && let Some(delivery) = self.deliveries.get(key)
@@ -157,7 +162,12 @@ impl Queues {
     }
 
     pub(super) fn delete_if_settled(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
-        if !self.topics.groups_of(topic).iter().any(|group| self.view().is_unsettled((*group, id))) {
+        if !self
+            .topics
+            .groups_of(topic)
+            .iter()
+            .any(|group| self.view().is_unsettled(DeliveryKey { group: *group, id }))
+        {
             self.delete_message(ctx, topic, id);
         }
     }
@@ -209,8 +219,10 @@ impl Queues {
         if next > self.topics.get(topic).purged {
             for group in self.topics.groups_of(topic).to_vec() {
                 // A group that was added after the message was published does not get it.
-                if self.deliveries.contains((group, next)) {
-                    self.change_delivery((group, next), |row| row.state = state.clone().beginning(ctx));
+                if self.deliveries.contains(DeliveryKey { group, id: next }) {
+                    self.change_delivery(DeliveryKey { group, id: next }, |row| {
+                        row.state = state.clone().beginning(ctx)
+                    });
                     self.dispatch.wake(group);
                 }
             }

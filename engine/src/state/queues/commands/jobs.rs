@@ -12,7 +12,7 @@ use super::job_end::JobEnd;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::steps::job_key;
-use crate::state::queues::types::{MessageState, NEVER, TopicNumber};
+use crate::state::queues::types::{DeliveryKey, MessageState, NEVER, TopicNumber};
 use crate::state::queues::views::descendants::Descendants;
 use crate::state::queues::views::jobs::{JobAction, Located};
 
@@ -78,7 +78,7 @@ impl Queues {
     fn change_descendants(&mut self, ctx: &Ctx, found: Descendants, action: JobAction, out: &mut Outcomes) {
         for (parent, labels) in &found.forgotten {
             self.steps.forget_children(*parent, labels);
-            self.statistics.mark_changed(parent.1);
+            self.statistics.mark_changed(parent.group);
         }
         // Children go before their parents, so that their events still show them.
         for message in found.messages.into_iter().rev() {
@@ -92,8 +92,8 @@ impl Queues {
     /// Removes a job from all groups of a topic, in whichever state it is.
     pub(super) fn remove_job(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64, out: &mut Outcomes) {
         for group in self.topics.groups_of(topic).to_vec() {
-            if self.view().is_unsettled((group, id)) {
-                self.end_job(ctx, (group, id), JobEnd::Removed(out));
+            if self.view().is_unsettled(DeliveryKey { group, id }) {
+                self.end_job(ctx, DeliveryKey { group, id }, JobEnd::Removed(out));
             }
             self.dispatch.wake(group);
         }
@@ -101,8 +101,9 @@ impl Queues {
     }
 
     fn remove(&mut self, ctx: &Ctx, Located { topic, id }: Located, out: &mut Outcomes) {
-        let is_leased =
-            |group: &u64| self.deliveries.get((*group, id)).is_some_and(|row| row.lease().is_some());
+        let is_leased = |group: &u64| {
+            self.deliveries.get(DeliveryKey { group: *group, id }).is_some_and(|row| row.lease().is_some())
+        };
         if !(self.bug.is(Bug::RemovedJobCommits) && self.topics.groups_of(topic).iter().any(is_leased)) {
             self.remove_job(ctx, topic, id, out);
             self.take_next_message(Bug::RemoveTakesNextMessage, ctx, topic, id);
@@ -136,7 +137,7 @@ impl Queues {
             return self.return_dead_letter(ctx, topic, id);
         }
         let mut has_changed = false;
-        for key in groups.into_iter().map(|group| (group, id)) {
+        for key in groups.into_iter().map(|group| DeliveryKey { group, id }) {
             // A message that waits for an earlier one with its UNIQUE text must not run beside it.
             let state = self.deliveries.get(key).map(|row| &row.state);
             if matches!(state, Some(MessageState::Delayed(..NEVER) | MessageState::Scheduled(_)))

@@ -52,7 +52,7 @@ impl Queues {
                 continue;
             }
             if let Some(tenant) =
-                row.as_ref().and_then(|row| self.deliveries.insert((group, id), row.clone()))
+                row.as_ref().and_then(|row| self.deliveries.insert(DeliveryKey { group, id }, row.clone()))
             {
                 opened.push((group, tenant));
             }
@@ -80,9 +80,9 @@ impl Queues {
     /// Gives a stored message to a further group.
     pub(super) fn insert_delivery(&mut self, key: DeliveryKey, row: Delivery) {
         if let Some(tenant) = self.deliveries.insert(key, row) {
-            self.open_tenant(key.0, &tenant);
+            self.open_tenant(key.group, &tenant);
         }
-        self.statistics.mark_changed(key.0);
+        self.statistics.mark_changed(key.group);
     }
 
     /// Changes the state of a message that stays in its group.
@@ -92,23 +92,23 @@ impl Queues {
         let was_leased = delivery.lease().is_some();
         change(&mut delivery);
         if was_leased && delivery.lease().is_none() {
-            self.messages.review_ttl(key.1);
+            self.messages.review_ttl(key.id);
         }
         self.count_lease(key, &delivery);
         self.deliveries.replace(key, delivery);
-        self.statistics.mark_changed(key.0);
+        self.statistics.mark_changed(key.group);
     }
 
     /// Makes a delayed message ready.
     pub(super) fn end_delay(&mut self, ctx: &Ctx, key: DeliveryKey) {
         self.change_delivery(key, |delivery| delivery.state = MessageState::Ready.beginning(ctx));
-        self.messages.start_ttl(ctx, key.1);
-        self.dispatch.wake(key.0);
+        self.messages.start_ttl(ctx, key.id);
+        self.dispatch.wake(key.group);
     }
 
     /// Must be called for each row that is stored with a lease. The lease uses the credit of its
     /// subscription, and keeps the message from REDRIVE.
-    pub(super) fn count_lease(&mut self, (group, id): DeliveryKey, delivery: &Delivery) {
+    pub(super) fn count_lease(&mut self, DeliveryKey { group, id }: DeliveryKey, delivery: &Delivery) {
         let Some(lease) = delivery.lease() else { return };
         if lease.receiver == Receiver::Subscription {
             self.consumers.begin_push((group, lease.conn), delivery.size);
@@ -116,7 +116,7 @@ impl Queues {
         self.messages.count_leases(id, |leases| leases + 1);
     }
 
-    pub(super) fn uncount_lease(&mut self, (group, id): DeliveryKey, delivery: &Delivery) {
+    pub(super) fn uncount_lease(&mut self, DeliveryKey { group, id }: DeliveryKey, delivery: &Delivery) {
         let Some(lease) = delivery.lease() else { return };
         if lease.receiver == Receiver::Subscription {
             self.consumers.end_push((group, lease.conn), delivery.size);

@@ -18,7 +18,7 @@ use crate::state::queues::parts::deliveries::Delivery;
 use crate::state::queues::parts::messages::{JobDetails, Message, MessageOptions};
 use crate::state::queues::parts::statistics::Counted;
 use crate::state::queues::parts::uniques::Unique;
-use crate::state::queues::types::{MessageState, NEVER, TopicNumber};
+use crate::state::queues::types::{DeliveryKey, MessageState, NEVER, TopicNumber};
 use crate::state::queues::views::checks::plan::QueuePlan;
 use crate::state::read_context::map;
 
@@ -205,16 +205,20 @@ impl Queues {
     fn add_new_groups(&mut self, op: &Pub, id: u64) {
         let (Some(topic), Some(text)) = (self.topics.number(&op.topic), &op.unique) else { return };
         let next = self.uniques.get(topic, text).and_then(|row| row.next);
-        let is_in_all =
-            || self.topics.groups_of(topic).iter().all(|group| self.deliveries.contains((*group, id)));
+        let is_in_all = || {
+            self.topics
+                .groups_of(topic)
+                .iter()
+                .all(|group| self.deliveries.contains(DeliveryKey { group: *group, id }))
+        };
         if next != Some(id) || id <= self.topics.get(topic).purged || is_in_all() {
             return;
         }
         let message = self.messages.get(id).expect("a waiting message is stored");
         let row = Delivery::new(message.payload_bytes(), message.order(), MessageState::Delayed(NEVER));
         for group in self.topics.groups_of(topic).to_vec() {
-            if !self.deliveries.contains((group, id)) {
-                self.insert_delivery((group, id), row.clone());
+            if !self.deliveries.contains(DeliveryKey { group, id }) {
+                self.insert_delivery(DeliveryKey { group, id }, row.clone());
             }
         }
     }

@@ -19,7 +19,7 @@ use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::messages::{Message, MessageOptions};
 use crate::state::queues::parts::topic_work::{AnsweredRedrive, Redrive, Stage};
-use crate::state::queues::types::{MessageState, TopicNumber};
+use crate::state::queues::types::{DeliveryKey, MessageState, TopicNumber};
 use crate::state::work_budget::WorkBudget;
 
 impl Queues {
@@ -136,13 +136,13 @@ impl Queues {
         let returned = Message { topic: target, options: Some(Box::new(options)), body: message.body };
         let new_id = self.counters.next_moved_id(ctx);
         self.add_message(ctx, new_id, returned, (&MessageState::Ready, Recipients::One(group)));
-        self.revive_steps(ctx, id, (group, new_id));
+        self.revive_steps(ctx, id, DeliveryKey { group, id: new_id });
         if self.bug.is(Bug::RetriedJobDoubled) {
             return true;
         }
         for group in self.topics.groups_of(topic).to_vec() {
-            if self.view().is_unsettled((group, id)) {
-                self.end_job(ctx, (group, id), JobEnd::Revived);
+            if self.view().is_unsettled(DeliveryKey { group, id }) {
+                self.end_job(ctx, DeliveryKey { group, id }, JobEnd::Revived);
             }
         }
         self.delete_message(ctx, topic, id);

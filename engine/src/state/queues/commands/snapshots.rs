@@ -13,6 +13,7 @@ use crate::state::queues::parts::consumers::{FetchWaiter, SubscriptionKey};
 use crate::state::queues::parts::deliveries::{Delivery, SubqueueKey};
 use crate::state::queues::parts::history::{Event, HistoryRow};
 use crate::state::queues::parts::messages::{LoadedMessage, MappedChunk, Message};
+use crate::state::queues::parts::steps::JobKey;
 use crate::state::queues::parts::tenants::TenantRow;
 use crate::state::queues::parts::topics::Group;
 use crate::state::queues::types::{DeliveryKey, GroupNumber, NO_GROUP, NO_TOPIC, Topic, TopicNumber};
@@ -70,7 +71,7 @@ impl Part for Queues {
             }
             TableId::Deliveries => {
                 let (key, delivery) = take_row::<DeliveryKey, Delivery>(input)?;
-                self.check_group(key.0)?;
+                self.check_group(key.group)?;
                 self.count_lease(key, &delivery);
                 self.deliveries.insert(key, delivery);
             }
@@ -118,8 +119,8 @@ impl Queues {
             }
             TableId::DurableJobs => {
                 let ((id, group), row) = take_row(input)?;
-                self.steps.load_job((id, group), row);
-                self.note_begun((group, id));
+                self.steps.load_job(JobKey { id, group }, row);
+                self.note_begun(DeliveryKey { group, id });
             }
             TableId::Throttles => take_row(input).map(|(group, row)| self.throttles.set(group, row))?,
             _ => self.load_unindexed(table, input)?,
@@ -158,7 +159,11 @@ impl Queues {
             // The messages in files are loaded after their deliveries, so count the leases now.
             let is_leased = |group: &GroupNumber| {
                 self.deliveries.of(*group).leased() > 0
-                    && self.deliveries.get((*group, id)).and_then(Delivery::lease).is_some()
+                    && self
+                        .deliveries
+                        .get(DeliveryKey { group: *group, id })
+                        .and_then(Delivery::lease)
+                        .is_some()
             };
             let leases = self.topics.live_and_deleted_groups(topic).filter(is_leased).count();
             self.messages.count_leases(id, |_| leases);

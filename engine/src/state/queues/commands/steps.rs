@@ -53,11 +53,12 @@ impl Queues {
         if !self.in_transaction {
             self.steps.check_room(job, 1, bytes).map_err(|text| Reply::error(Code::TooBig, text))?;
         }
-        let (number, key) = (self.steps.open(job, || self.counters.next_number()), (job.1, job.0));
-        self.statistics.mark_changed(key.0);
+        let number = self.steps.open(job, || self.counters.next_number());
+        let key = job.delivery_key();
+        self.statistics.mark_changed(key.group);
         // The job no longer counts toward `JobHold::new_max`.
         if self.note_begun(key) && self.job_hold.get().is_some() {
-            self.dispatch.wake(key.0);
+            self.dispatch.wake(key.group);
         }
         Ok(number)
     }
@@ -72,7 +73,7 @@ impl Queues {
             self.change_delivery(key, Delivery::forget_failures);
         }
         self.deliveries.forget_reason(key);
-        self.messages.cancel_ttl(key.1);
+        self.messages.cancel_ttl(key.id);
     }
 
     /// Applies QWAIT. `clock` is the wall-clock time at which shard time was 0.
@@ -151,8 +152,8 @@ impl Queues {
         self.count_run_time(ctx, key);
         self.change_delivery(key, |row| row.state = state);
         self.deliveries.restart_leases(ctx, consumer, &[seq], None);
-        self.end_slowdown(key.0);
-        self.dispatch.wake(key.0);
+        self.end_slowdown(key.group);
+        self.dispatch.wake(key.group);
     }
 
     /// Gives a signal or a child its state and its value, and makes the job ready if it has waited
@@ -160,14 +161,20 @@ impl Queues {
     pub(super) fn close_entry(
         &mut self,
         ctx: &Ctx,
-        job @ (id, group): JobKey,
+        job: JobKey,
         label: Label,
         outcome: (StepEntryState, Option<&[u8]>),
     ) {
+        let JobKey { id, group } = job;
         self.statistics.mark_changed(group);
-        if self.steps.close_entry(job, label, outcome, ctx.time, self.deliveries.delayed_attempt((group, id)))
-        {
-            self.end_delay(ctx, (group, id));
+        if self.steps.close_entry(
+            job,
+            label,
+            outcome,
+            ctx.time,
+            self.deliveries.delayed_attempt(DeliveryKey { group, id }),
+        ) {
+            self.end_delay(ctx, DeliveryKey { group, id });
         }
     }
 

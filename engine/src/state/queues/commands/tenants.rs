@@ -76,7 +76,12 @@ impl Queues {
         }
     }
 
-    pub(super) fn count_tenant_delivery(&mut self, ctx: &Ctx, (group, _): DeliveryKey, tenant: &Tenant) {
+    pub(super) fn count_tenant_delivery(
+        &mut self,
+        ctx: &Ctx,
+        DeliveryKey { group, .. }: DeliveryKey,
+        tenant: &Tenant,
+    ) {
         let Group { topic, name, .. } = self.topics.group(group);
         if self.tenants.has_rate(self.topics.get(*topic), tenant) {
             self.change_tenant(*topic, tenant, ctx.time, TenantChange::Delivery(&name.clone()));

@@ -146,7 +146,7 @@ impl StateMachine for Queues {
                         .topics
                         .groups_of(topic)
                         .iter()
-                        .any(|group| self.view().is_unsettled((*group, *id)))
+                        .any(|group| self.view().is_unsettled(DeliveryKey { group: *group, id: *id }))
             };
             assert!(self.store().ids().iter().all(is_needed), "every stored message is needed");
         }

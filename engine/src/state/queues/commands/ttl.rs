@@ -61,11 +61,11 @@ impl Queues {
             if self.view().is_new(key) {
                 // A cursor cannot leave out one message. The group drops it when it comes to it, or
                 // when no group keeps it any more.
-                if self.view().next_new(key.0) != Some(id) {
+                if self.view().next_new(key.group) != Some(id) {
                     continue;
                 }
                 self.topics.advance(key);
-                self.topics.save_cursor(key.0);
+                self.topics.save_cursor(key.group);
             }
             stored += usize::from(has_history || self.view().on_expiry(key) == OnExpiry::Dead);
             self.expire_in_group(ctx, key, self.deliveries.failures(key), None);
@@ -79,10 +79,11 @@ impl Queues {
     pub(super) fn expire_in_group(
         &mut self,
         ctx: &Ctx,
-        key @ (group, id): DeliveryKey,
+        key: DeliveryKey,
         failures: u32,
         reason: Option<&Reason>,
     ) {
+        let DeliveryKey { group, id } = key;
         match self.view().on_expiry(key) {
             _ if self.bug.is(Bug::ReturnedExpiredJobDropped) => self.settle(ctx, key, JobEnd::Lost),
             OnExpiry::Drop => {

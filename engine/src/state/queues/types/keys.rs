@@ -1,5 +1,6 @@
 //! The numbers and keys by which the parts refer to the rows of each other.
 
+pub(crate) use quorate_protocol::id::DeliveryKey;
 use quorate_protocol::wire::Malformed;
 
 use super::label::Label;
@@ -10,8 +11,6 @@ pub(crate) type TopicNumber = u64;
 pub(crate) type GroupNumber = u64;
 /// The number of a history, from the same series. Its events have it in place of a topic.
 pub(crate) type HistoryNumber = u64;
-/// Identifies the state of a message in a group: the group's number and the message's ID.
-pub(crate) type DeliveryKey = (GroupNumber, u64);
 /// The option KEY.
 pub(crate) type MessageKey = Label;
 /// The option TENANT.

@@ -65,20 +65,23 @@ impl View<'_> {
             Accepts::Nothing => false,
         };
         let mut favored = hold.favored.iter().copied();
-        if let Some((_, id)) =
-            favored.find(|key| key.0 == group && self.may_deliver(*key) && is_accepted(*key))
+        if let Some(DeliveryKey { id, .. }) =
+            favored.find(|key| key.group == group && self.may_deliver(*key) && is_accepted(*key))
         {
             return Some(id);
         }
         match self.next_begun_job(group) {
-            Some(id) => (self.has_room_for_begun(hold, group) && is_accepted((group, id))).then_some(id),
+            Some(id) => {
+                (self.has_room_for_begun(hold, group) && is_accepted(DeliveryKey { group, id })).then_some(id)
+            }
             None if self.has_room_for_new(hold, group) => self.deliveries.of(group).next(new, accepts),
             None => None,
         }
     }
 
     /// Returns true if a job is ready, and neither its tenant nor its key holds it back.
-    fn may_deliver(&self, key @ (group, id): DeliveryKey) -> bool {
+    fn may_deliver(&self, key: DeliveryKey) -> bool {
+        let DeliveryKey { group, id } = key;
         self.deliveries.get(key).is_some_and(|row| {
             let rows = self.deliveries.of(group);
             let is_open =
@@ -89,7 +92,7 @@ impl View<'_> {
 
     fn next_begun_job(&self, group: GroupNumber) -> Option<u64> {
         let (_, id) = self.deliveries.of(group).ready_begun(1).min()?;
-        self.may_deliver((group, id)).then_some(id)
+        self.may_deliver(DeliveryKey { group, id }).then_some(id)
     }
 
     fn has_room_for_begun(&self, hold: &JobHold, group: GroupNumber) -> bool {
@@ -103,7 +106,8 @@ impl View<'_> {
     }
 
     /// Returns true if the hold keeps a ready job from the workers.
-    pub(crate) fn waits_for_room(&self, key @ (group, _): DeliveryKey) -> bool {
+    pub(crate) fn waits_for_room(&self, key: DeliveryKey) -> bool {
+        let group = key.group;
         let Some(hold) = self.job_hold.get().filter(|_| self.deliveries.of(group).begun() > 0) else {
             return false;
         };
@@ -148,9 +152,10 @@ impl View<'_> {
             let rows = self.deliveries.of(group);
             let has_workers = self.consumers.count(group) > 0 || rows.leased() > 0 || is_polled(group);
             let count = if has_workers && !self.throttles.is_paused(group) { 2 * FAVORED_MAX } else { 0 };
-            let ready = rows.ready_begun(count).filter(|(_, id)| self.may_deliver((group, *id)));
+            let ready =
+                rows.ready_begun(count).filter(|(_, id)| self.may_deliver(DeliveryKey { group, id: *id }));
             let active = rows.leased_begun().iter().copied().take(2 * FAVORED_MAX).chain(ready);
-            jobs.extend(active.filter_map(|(_, id)| self.begun_job((group, id), clock)));
+            jobs.extend(active.filter_map(|(_, id)| self.begun_job(DeliveryKey { group, id }, clock)));
         }
         *next = groups.next().unwrap_or(0);
         jobs

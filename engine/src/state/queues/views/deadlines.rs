@@ -118,13 +118,19 @@ impl View<'_> {
     /// its order. But if the oldest is more than `LATE_MS` late, its topic may have a million more.
     /// Then it is the newest due one of another topic, which must not wait for them.
     fn passing_message(&self, timers: &Timers, now: u64) -> Option<(u64, Due)> {
-        let oldest @ &(since, (group, _)) = timers.first().filter(|(time, _)| is_over(*time, now))?;
-        let before =
-            |time, group| timers.range(..(time, (group, 0))).next_back().map(|(time, key)| (*time, key.0));
+        let oldest @ &(since, DeliveryKey { group, .. }) =
+            timers.first().filter(|(time, _)| is_over(*time, now))?;
+        let before = |time, group| {
+            timers
+                .range(..(time, DeliveryKey { group, id: 0 }))
+                .next_back()
+                .map(|(time, key)| (*time, key.group))
+        };
         let runs = core::iter::successors(before(now, 0), |&(time, group)| before(time, group));
         let mut runs = runs.take(if now - since > LATE_MS { PASSED_RUNS_MAX } else { 0 });
         let other = runs.find(|(_, other)| self.topics.topic_of(*other) != self.topics.topic_of(group));
-        let first = other.and_then(|(time, group)| timers.range((time, (group, 0))..).next());
+        let first =
+            other.and_then(|(time, group)| timers.range((time, DeliveryKey { group, id: 0 })..).next());
         let &(time, key) = first.unwrap_or(oldest);
         Some((time, Due::LeaseOrDelay(key)))
     }

@@ -23,7 +23,7 @@ use crate::deliberate_bugs::Bug;
 use crate::state::queues::parts::steps::{
     DEAD, JobKey, StepEntry, StepEntryKind, StepEntryState, kind_and_name,
 };
-use crate::state::queues::types::Label;
+use crate::state::queues::types::{DeliveryKey, Label};
 
 #[derive(Default)]
 pub(crate) struct Descendants {
@@ -67,11 +67,11 @@ impl View<'_> {
     }
 
     /// Returns false for a job that runs now, and for a dead letter that cannot return.
-    fn will_run_again(&self, (id, group): JobKey) -> bool {
+    fn will_run_again(&self, JobKey { id, group }: JobKey) -> bool {
         if group == DEAD {
             return self.may_return(id);
         }
-        self.deliveries.get((group, id)).is_none_or(|row| row.lease().is_none())
+        self.deliveries.get(DeliveryKey { group, id }).is_none_or(|row| row.lease().is_none())
     }
 
     fn add_children(
@@ -139,7 +139,7 @@ impl View<'_> {
     }
 
     fn failed_child(&self, topic: &Bytes, id: u64) -> Option<Reached> {
-        let Some(job @ (id, _)) = self.find_job_key(topic, id) else { return Some(Reached::Gone) };
+        let Some(job @ JobKey { id, .. }) = self.find_job_key(topic, id) else { return Some(Reached::Gone) };
         let dead_letter = self.locate(topic, None, id).filter(|_| self.may_return(id))?;
         Some(Reached::Job(job, [dead_letter].into()))
     }

@@ -69,10 +69,11 @@ impl View<'_> {
         &self,
         ctx: &Ctx,
         clock: i64,
-        key @ (group, id): DeliveryKey,
+        key: DeliveryKey,
         outcome: EventOutcome,
         reason: Option<&Bytes>,
     ) -> Event {
+        let DeliveryKey { group, id } = key;
         let (row, first_id) = (self.deliveries.get(key), self.messages.first_id(id).unwrap_or(id));
         let is_end = outcome != EventOutcome::Failed;
         // Only the message knows the tenant and the key of a dead letter.
@@ -103,12 +104,8 @@ impl View<'_> {
         }
     }
 
-    fn ended_job(
-        &self,
-        key @ (group, id): DeliveryKey,
-        outcome: EventOutcome,
-        message: Option<Message>,
-    ) -> EndedJob {
+    fn ended_job(&self, key: DeliveryKey, outcome: EventOutcome, message: Option<Message>) -> EndedJob {
+        let DeliveryKey { group, id } = key;
         let message = message.map(|message| {
             let details = message.options.and_then(|options| options.details.0);
             (details.map(|details| details.headers).unwrap_or_default(), message.body)
@@ -131,8 +128,9 @@ impl View<'_> {
         }
     }
 
-    fn key_in_steps(&self, key @ (_, id): DeliveryKey) -> JobKey {
-        if self.messages.origin(id).is_some() { (id, DEAD) } else { job_key(key) }
+    fn key_in_steps(&self, key: DeliveryKey) -> JobKey {
+        let id = key.id;
+        if self.messages.origin(id).is_some() { JobKey { id, group: DEAD } } else { job_key(key) }
     }
 
     /// Encodes as many `KeptEntry`s as `room` permits: first steps, then signals, then children.
@@ -157,7 +155,8 @@ impl View<'_> {
     }
 
     /// An estimate of the bytes and of the step entries that the event of a job's end copies.
-    pub(crate) fn event_contents(&self, key @ (_, id): DeliveryKey) -> (usize, usize) {
+    pub(crate) fn event_contents(&self, key: DeliveryKey) -> (usize, usize) {
+        let id = key.id;
         let message = self.messages.payload_bytes(id).map(|bytes| bytes as usize);
         let row = self.steps.job(self.key_in_steps(key));
         let bytes = message.filter(|bytes| *bytes <= EVENT_MESSAGE_BYTES_MAX).unwrap_or(0)

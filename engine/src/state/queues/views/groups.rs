@@ -36,7 +36,7 @@ impl View<'_> {
         self.topics
             .groups_of(topic)
             .iter()
-            .map(move |group| (*group, id))
+            .map(move |group| DeliveryKey { group: *group, id })
             .filter(|key| self.is_unsettled(*key))
     }
 
@@ -60,14 +60,15 @@ impl View<'_> {
     #[inline(always)]
     pub(crate) fn group_awaiting(&self, topic: TopicNumber, id: u64) -> Option<GroupNumber> {
         let Backfill { group, next, last } = self.topic_work.backfill(topic)?;
-        ((next..=last).contains(&id) && self.needs_copy(topic, (group, id))).then_some(group)
+        ((next..=last).contains(&id) && self.needs_copy(topic, DeliveryKey { group, id })).then_some(group)
     }
 
     /// Returns true if a backfill must give a group a row for a message. The main subqueue needs no
     /// rows, and a message that REDRIVE has returned belongs to one group only. An expired one may
     /// have left the new group already.
     #[inline(always)]
-    pub(crate) fn needs_copy(&self, topic: TopicNumber, key @ (_, id): DeliveryKey) -> bool {
+    pub(crate) fn needs_copy(&self, topic: TopicNumber, key: DeliveryKey) -> bool {
+        let id = key.id;
         !self.messages.backlog(topic).main().contains(&id)
             && self.messages.options(id).is_none_or(|options| !options.is_redriven())
             && !self.deliveries.contains(key)

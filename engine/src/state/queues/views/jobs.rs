@@ -131,7 +131,7 @@ impl View<'_> {
 
     /// Returns true if a message has failed in another topic, or is in a topic whose name shows
     /// that it holds dead letters.
-    pub(crate) fn is_dead_letter(&self, (group, id): DeliveryKey) -> bool {
+    pub(crate) fn is_dead_letter(&self, DeliveryKey { group, id }: DeliveryKey) -> bool {
         let topic = self.topics.topic_of(group);
         holds_dead_letters(self.topics.name(topic)) || self.messages.origin(id).is_some()
     }
@@ -139,8 +139,8 @@ impl View<'_> {
     /// Returns true if a message with this number of failures becomes a dead letter. A dead letter
     /// stays where it is, and messages of a deleted group are about to be removed.
     pub(crate) fn has_failed(&self, key: DeliveryKey, failures: u32) -> bool {
-        !self.topics.group(key.0).is_deleted
-            && failures >= self.topics.max_deliver(key.0)
+        !self.topics.group(key.group).is_deleted
+            && failures >= self.topics.max_deliver(key.group)
             && !self.is_dead_letter(key)
     }
 
@@ -157,7 +157,7 @@ impl View<'_> {
     pub(crate) fn is_blamed_too(&self, ctx: &Ctx, key: DeliveryKey) -> bool {
         let has_run_often = |row: &Delivery| {
             row.suspicion.is_suspect()
-                && self.steps.recent_attempts(job_key(key), row.attempt) > self.topics.max_deliver(key.0)
+                && self.steps.recent_attempts(job_key(key), row.attempt) > self.topics.max_deliver(key.group)
         };
         ctx.level.has(LevelChange::SuspectsLinger)
             && self.deliveries.get(key).is_some_and(has_run_often)
@@ -166,7 +166,8 @@ impl View<'_> {
 
     /// The shard time at which the TTL of a message ends in a group, if it has started.
     #[inline]
-    pub(crate) fn ttl_end(&self, key @ (_, id): DeliveryKey) -> Option<u64> {
+    pub(crate) fn ttl_end(&self, key: DeliveryKey) -> Option<u64> {
+        let id = key.id;
         let end = self.messages.ttls().end(id)?;
         Some(if self.has_lost_ttl(key) { NEVER } else { end })
     }
@@ -177,7 +178,7 @@ impl View<'_> {
     }
 
     fn has_lost_ttl(&self, key: DeliveryKey) -> bool {
-        self.messages.ttls().by_group(key.1).is_some_and(|by_group| by_group.has_progress)
+        self.messages.ttls().by_group(key.id).is_some_and(|by_group| by_group.has_progress)
             && self.steps.job(job_key(key)).is_some()
     }
 
@@ -188,7 +189,8 @@ impl View<'_> {
     }
 
     /// What happens to a message in a group if it has a TTL, and that is over.
-    pub(crate) fn on_expiry(&self, key @ (group, id): DeliveryKey) -> OnExpiry {
+    pub(crate) fn on_expiry(&self, key: DeliveryKey) -> OnExpiry {
+        let DeliveryKey { group, id } = key;
         let can_move = || {
             self.messages.ttls().end(id).is_some()
                 && !self.topics.group(group).is_deleted
@@ -210,7 +212,7 @@ impl View<'_> {
     /// Finds the delivery for which QSTEP, QWAIT or PUB with PARENT acts. Only the newest one may,
     /// until it has waited. As for ACK, its lease may have ended.
     pub(crate) fn running_job(&self, topic: &Bytes, receipt: &Receipt) -> Result<DeliveryKey, Reply> {
-        let key = self.topics.find_group(topic, None)?.map(|group| (group, receipt.id));
+        let key = self.topics.find_group(topic, None)?.map(|group| DeliveryKey { group, id: receipt.id });
         let key = key.filter(|key| self.may_answer(*key, receipt)).ok_or(Reply::Int(0))?;
         if self.is_dead_letter(key) {
             return Err(Reply::error(Code::Err, "a dead letter has no steps; publish a job for this work"));
@@ -222,9 +224,9 @@ impl View<'_> {
     /// default group, or has died there.
     pub(crate) fn find_job_key(&self, topic: &Bytes, id: u64) -> Option<JobKey> {
         self.find_job(topic, id).find_map(|message| match self.messages.origin(message.id) {
-            Some((_, group)) => (group == DEFAULT_GROUP).then_some((message.id, DEAD)),
+            Some((_, group)) => (group == DEFAULT_GROUP).then_some(JobKey { id: message.id, group: DEAD }),
             None => {
-                let key = (self.topics.find_group(topic, None).ok()??, message.id);
+                let key = DeliveryKey { group: self.topics.find_group(topic, None).ok()??, id: message.id };
                 self.is_unsettled(key).then_some(job_key(key))
             }
         })
@@ -239,7 +241,7 @@ impl View<'_> {
         rights: &DeadLetterRights,
     ) -> Result<Option<JobKey>, Reply> {
         let job = self.find_job_key(topic, id);
-        if let Some((id, DEAD)) = job
+        if let Some(JobKey { id, group: DEAD }) = job
             && let Some(options) = self.messages.options(id)
             && !self.bug.is(Bug::DeadStepsUnprotected)
         {
@@ -252,7 +254,7 @@ impl View<'_> {
     /// failed, so the user needs the rights to that topic too.
     pub(crate) fn find_signalled_job(&self, op: &SetEntry) -> Result<Option<JobKey>, Reply> {
         let job = self.find_permitted_job(&op.topic, op.receipt.id, &op.rights)?;
-        if let Some((topic, _)) = job.and_then(|(id, _)| self.messages.origin(id))
+        if let Some((topic, _)) = job.and_then(|JobKey { id, .. }| self.messages.origin(id))
             && !op.rights.cover(topic)
         {
             let text = format!("the user has no permissions for the jobs of '{}'", topic.escape_ascii());
@@ -267,7 +269,7 @@ impl View<'_> {
     }
 
     /// The QWAIT in which a job is now.
-    pub(crate) fn current_wait(&self, job @ (id, group): JobKey) -> Option<JobWait> {
-        self.steps.current_wait(job, self.deliveries.delayed_attempt((group, id)))
+    pub(crate) fn current_wait(&self, job: JobKey) -> Option<JobWait> {
+        self.steps.current_wait(job, self.deliveries.delayed_attempt(job.delivery_key()))
     }
 }

@@ -21,7 +21,7 @@ use super::jobs::JobAction;
 use crate::shard_time::is_over;
 use crate::state::outcome::{Audience, Requester};
 use crate::state::queues::parts::deliveries::Upcoming;
-use crate::state::queues::parts::steps::job_key;
+use crate::state::queues::parts::steps::{JobKey, job_key};
 use crate::state::queues::parts::topic_work::Stage;
 use crate::state::queues::types::{DeliveryKey, GroupNumber, Tenant, TopicNumber, shard_time};
 use crate::state::work_budget::COMMAND_UNITS;
@@ -89,12 +89,12 @@ impl<'a> ReadForecast<'a> {
             if deliveries.get(key).is_some_and(|row| row.lease().is_some()) {
                 self.add_failure(key);
             } else {
-                self.group(key.0).readied.push(key.1);
+                self.group(key.group).readied.push(key.id);
             }
         }
         for id in messages.ttls().due(time).take(units.div_ceil(DUE_COST)) {
             let groups = messages.options(id).map_or(&[][..], |options| topics.groups_of(options.topic()));
-            if groups.iter().any(|group| self.is_read_at_expiry((*group, id))) {
+            if groups.iter().any(|group| self.is_read_at_expiry(DeliveryKey { group: *group, id })) {
                 self.ids.push(id);
             }
         }
@@ -172,7 +172,7 @@ impl<'a> ReadForecast<'a> {
             Op::Nack(op) => {
                 if let Some(group) = self.find_group(&op.topic, op.group.as_ref()) {
                     self.ids.extend(op.dead.then_some(op.receipt.id));
-                    self.add_failure((group, op.receipt.id));
+                    self.add_failure(DeliveryKey { group, id: op.receipt.id });
                 }
             }
             Op::AwaitEntries(op) => {
@@ -181,8 +181,8 @@ impl<'a> ReadForecast<'a> {
                 }
             }
             Op::Signal(op) => {
-                if let Ok(Some((id, group))) = self.view.find_signalled_job(op) {
-                    self.add_ready((group, id));
+                if let Ok(Some(JobKey { id, group })) = self.view.find_signalled_job(op) {
+                    self.add_ready(DeliveryKey { group, id });
                 }
             }
             Op::RemoveJobs(op) => self.add_named_jobs(op, JobAction::Remove),
@@ -219,14 +219,15 @@ impl<'a> ReadForecast<'a> {
         }
     }
 
-    fn add_ready(&mut self, key @ (group, id): DeliveryKey) {
+    fn add_ready(&mut self, key: DeliveryKey) {
+        let DeliveryKey { group, id } = key;
         if self.view.deliveries.contains(key) {
             self.group(group).readied.push(id);
         }
     }
 
     /// See `View::new_event`.
-    fn is_read_for_event(&self, (group, id): DeliveryKey) -> bool {
+    fn is_read_for_event(&self, DeliveryKey { group, id }: DeliveryKey) -> bool {
         self.view.history_of_group(group).is_some()
             && self
                 .view
@@ -242,19 +243,20 @@ impl<'a> ReadForecast<'a> {
     fn add_successes(&mut self, topic: &Bytes, group: Option<&Bytes>, receipts: &[Receipt]) {
         let Some(group) = self.find_group(topic, group) else { return };
         self.group(group).ended.extend(receipts.iter().map(|receipt| receipt.id));
-        for key in receipts.iter().map(|receipt| (group, receipt.id)) {
+        for key in receipts.iter().map(|receipt| DeliveryKey { group, id: receipt.id }) {
             if self.is_read_for_event(key) {
-                self.ids.push(key.1);
+                self.ids.push(key.id);
             }
             let parent = self.view.steps.job(job_key(key)).and_then(|job| job.parent.as_ref());
-            if let Some((id, group)) = parent.and_then(|parent| self.view.find_parent(parent)) {
-                self.add_ready((group, id));
+            if let Some(JobKey { id, group }) = parent.and_then(|parent| self.view.find_parent(parent)) {
+                self.add_ready(DeliveryKey { group, id });
             }
         }
     }
 
     /// See `Queues::return_message`.
-    fn add_failure(&mut self, key @ (group, id): DeliveryKey) {
+    fn add_failure(&mut self, key: DeliveryKey) {
+        let DeliveryKey { group, id } = key;
         let view = &self.view;
         let Some(row) = view.deliveries.get(key) else { return };
         if view.has_failed(key, row.failures + 1)
@@ -337,7 +339,8 @@ impl<'a> ReadForecast<'a> {
                 || (self.audience == Audience::All && view.consumers.subscriptions().count(group) > 0);
         }
         if needs_bodies {
-            let successors = changes.ended.iter().filter_map(|id| view.key_successor((group, *id)));
+            let successors =
+                changes.ended.iter().filter_map(|id| view.key_successor(DeliveryKey { group, id: *id }));
             let ids = changes.readied.iter().copied().chain(successors);
             let ids = ids.chain(view.next_of_tenants(group, &changes.ended));
             let begun = view.job_hold.get().map(|_| view.deliveries.of(group).ready_begun(count));
@@ -351,8 +354,10 @@ impl<'a> ReadForecast<'a> {
         let mut upcoming = view.upcoming(group).map(|(id, _)| id);
         let mut skipped = Vec::new();
         let unexpired = upcoming.by_ref().take(count + SERVED_MAX).filter(|id| {
-            let is_expired = has_expired && view.is_expired((group, *id), self.time);
-            skipped.extend((is_expired && self.is_read_at_expiry((group, *id))).then_some(*id));
+            let is_expired = has_expired && view.is_expired(DeliveryKey { group, id: *id }, self.time);
+            skipped.extend(
+                (is_expired && self.is_read_at_expiry(DeliveryKey { group, id: *id })).then_some(*id),
+            );
             !is_expired
         });
         let delivered: Vec<u64> = within_bytes(view, unexpired.take(count), FETCH_BYTES_MAX).collect();
@@ -385,7 +390,8 @@ impl<'a> View<'a> {
     }
 
     /// The next message with the same KEY.
-    fn key_successor(&self, key @ (group, id): DeliveryKey) -> Option<u64> {
+    fn key_successor(&self, key: DeliveryKey) -> Option<u64> {
+        let DeliveryKey { group, id } = key;
         let row = self.deliveries.get(key)?;
         self.deliveries.of(group).next_with_key(row.tenant.as_ref(), row.key.as_ref()?, id + 1)
     }
@@ -394,7 +400,10 @@ impl<'a> View<'a> {
     fn next_of_tenants(&self, group: GroupNumber, ended: &[u64]) -> Vec<u64> {
         let mut counts: BTreeMap<&Tenant, usize> = BTreeMap::new();
         if self.deliveries.of(group).has_tenants() {
-            for tenant in ended.iter().filter_map(|id| self.deliveries.get((group, *id))?.tenant.as_ref()) {
+            for tenant in ended
+                .iter()
+                .filter_map(|id| self.deliveries.get(DeliveryKey { group, id: *id })?.tenant.as_ref())
+            {
                 *counts.entry(tenant).or_default() += 1;
             }
         }

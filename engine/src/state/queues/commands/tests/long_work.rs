@@ -105,7 +105,7 @@ fn peek_does_not_read_the_deliveries_that_consumers_have() {
         apply(&mut queues, &mut ctx, 1, "FETCH jobs COUNT 100");
     }
     let last = queues.deliveries.iter().last().unwrap().0;
-    apply(&mut queues, &mut ctx, 1, &format!("NACK jobs {}", last.1));
+    apply(&mut queues, &mut ctx, 1, &format!("NACK jobs {}", last.id));
     queues.check();
     // If PEEK searched for the returned message among the rows, then it would not find it now.
     queues.table(TableId::Deliveries).unwrap().clear();

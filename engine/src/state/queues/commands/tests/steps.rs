@@ -4,7 +4,7 @@ use quorate_protocol::op::EntriesMark;
 
 use super::*;
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::state::queues::parts::steps::{DEAD, StepEntry, Steps};
+use crate::state::queues::parts::steps::{DEAD, JobKey, StepEntry, Steps};
 use crate::state::queues::types::{Label, NEVER};
 
 const COMMANDS: [&str; 22] = [
@@ -52,7 +52,7 @@ impl Queues {
     /// Returns the number of jobs that wait for children.
     fn check_steps(&self) -> usize {
         let (steps, mut counted, mut parents) = (&self.steps, 0, 0);
-        for ((id, group), job) in steps.jobs() {
+        for (JobKey { id, group }, job) in steps.jobs() {
             let entries = Vec::from_iter(steps.entries_of(job.number));
             let bytes: usize =
                 entries.iter().map(|((_, label), entry)| label.len() - 1 + entry.bytes()).sum();
@@ -62,14 +62,14 @@ impl Queues {
             let details =
                 Vec::from_iter(open.filter_map(|(key, entry)| Some((*key, entry.details.as_ref()?))));
             for (key, _) in details.iter().filter(|(_, details)| details.child.is_some()) {
-                let mut children = steps.jobs().filter(|((_, group), _)| *group != DEAD);
+                let mut children = steps.jobs().filter(|(JobKey { group, .. }, _)| *group != DEAD);
                 assert!(children.any(|(_, child)| child.parent.as_ref().is_some_and(|it| &it.entry == *key)));
             }
             let awaited = details.iter().filter(|(_, details)| details.wait == job.wait.number);
-            let wait = self.view().current_wait((id, group));
+            let wait = self.view().current_wait(JobKey { id, group });
             assert!(wait.is_none_or(|wait| usize::from(wait.open) == awaited.clone().count()));
             parents += usize::from(wait.is_some() && awaited.clone().any(|(_, it)| it.child.is_some()));
-            let state = self.deliveries.get((group, id)).map(|row| &row.state);
+            let state = self.deliveries.get(DeliveryKey { group, id }).map(|row| &row.state);
             assert!(wait.is_some() || state != Some(&MessageState::Delayed(NEVER)), "nothing wakes job {id}");
             assert!(self.messages.contains(id));
         }

@@ -22,7 +22,9 @@ impl Deliveries {
 
     /// The groups that have such jobs, beginning with `first`.
     pub(crate) fn groups_with_begun_jobs(&self, first: GroupNumber) -> impl Iterator<Item = GroupNumber> {
-        let group_from = |first| self.seniorities.range((first, 0)..).next().map(|((group, _), _)| *group);
+        let group_from = |first| {
+            self.seniorities.range(DeliveryKey { group: first, id: 0 }..).next().map(|(key, _)| key.group)
+        };
         core::iter::successors(group_from(first), move |group| group_from(group + 1))
     }
 
@@ -32,7 +34,7 @@ impl Deliveries {
             return false;
         };
         self.seniorities.insert(key, seniority);
-        self.group(key.0).count_begun(|count| count + 1);
+        self.group(key.group).count_begun(|count| count + 1);
         self.index_begun(key, &row, true);
         true
     }
@@ -40,7 +42,7 @@ impl Deliveries {
     /// Called after the row was removed from the indexes.
     pub(super) fn forget_begun(&mut self, key: DeliveryKey) {
         if self.seniorities.remove(&key).is_some() {
-            self.group(key.0).count_begun(|count| count - 1);
+            self.group(key.group).count_begun(|count| count - 1);
         }
     }
 
@@ -51,6 +53,6 @@ impl Deliveries {
         if row.lease().is_some() {
             self.leased_begun = if is_added { self.leased_begun + 1 } else { self.leased_begun - 1 };
         }
-        self.group(key.0).index_begun((seniority, key.1), row, is_added);
+        self.group(key.group).index_begun((seniority, key.id), row, is_added);
     }
 }

@@ -135,7 +135,8 @@ impl Deliveries {
 
     /// The rows of a group, beginning with the message `first`.
     pub(crate) fn rows_from(&self, group: GroupNumber, first: u64) -> impl Iterator<Item = (u64, &Delivery)> {
-        self.rows.range((group, first)..=(group, u64::MAX)).map(|((_, id), row)| (*id, &**row))
+        let keys = DeliveryKey { group, id: first }..=DeliveryKey { group, id: u64::MAX };
+        self.rows.range(keys).map(|(key, row)| (key.id, &**row))
     }
 
     pub(crate) fn first_id(&self, group: GroupNumber) -> Option<u64> {
@@ -186,7 +187,8 @@ impl Deliveries {
     }
 
     fn suspects_of(&self, conn: ConnId) -> impl Iterator<Item = (DeliveryKey, &Delivery)> {
-        let held = self.suspects.range((conn, (0, 0))..).take_while(move |(holder, _)| *holder == conn);
+        let held =
+            self.suspects.range((conn, DeliveryKey::MIN)..).take_while(move |(holder, _)| *holder == conn);
         held.filter_map(|(_, key)| Some((*key, self.get(*key)?)))
     }
 
@@ -209,7 +211,7 @@ impl Deliveries {
         group: GroupNumber,
         new: impl Iterator<Item = u64> + 'a,
     ) -> Upcoming<'a> {
-        self.of(group).upcoming(new, move |id| self.get((group, id)))
+        self.of(group).upcoming(new, move |id| self.get(DeliveryKey { group, id }))
     }
 
     pub(crate) fn upcoming_of_tenant(
@@ -218,7 +220,7 @@ impl Deliveries {
         tenant: &Tenant,
     ) -> impl Iterator<Item = (u64, u8)> {
         let share = self.of(group).share(tenant);
-        share.into_iter().flat_map(move |share| share.upcoming(move |id| self.get((group, id))))
+        share.into_iter().flat_map(move |share| share.upcoming(move |id| self.get(DeliveryKey { group, id })))
     }
 
     /// The leases that one FETCH has got. Of those that end with their connection, only the newest
@@ -227,8 +229,9 @@ impl Deliveries {
         let is_of_request = move |key: &DeliveryKey| {
             self.get(*key).and_then(Delivery::lease).is_some_and(|lease| *lease.request == Some(request))
         };
-        let detached =
-            self.detached.range((conn, request, (0, 0))..(conn, request.saturating_add(1), (0, 0)));
+        let detached = self
+            .detached
+            .range((conn, request, DeliveryKey::MIN)..(conn, request.saturating_add(1), DeliveryKey::MIN));
         let attached = self.leased_to(conn).rev().take(SEARCHED_LEASES_MAX).filter(is_of_request);
         detached.map(|(.., key)| *key).chain(attached)
     }
@@ -248,7 +251,7 @@ impl Deliveries {
         extended_until: Option<u64>,
     ) {
         let lease_after = |after| {
-            let later = (Excluded((after, (GroupNumber::MAX, u64::MAX))), Unbounded);
+            let later = (Excluded((after, DeliveryKey::MAX)), Unbounded);
             self.by_conn.get(&conn)?.range(later).next().map(|(seq, _)| *seq)
         };
         if !self.bug.is(Bug::LeasesNotRestarted) {
@@ -336,7 +339,7 @@ impl Deliveries {
     pub(crate) fn insert(&mut self, key: DeliveryKey, mut delivery: Delivery) -> Option<Tenant> {
         let mut new_tenant = None;
         if let Some(tenant) = &mut delivery.tenant {
-            match self.of(key.0).named_share(tenant) {
+            match self.of(key.group).named_share(tenant) {
                 Some((stored, _)) => tenant.clone_from(stored),
                 None => new_tenant = Some(tenant.clone()),
             }
@@ -353,14 +356,14 @@ impl Deliveries {
         let ready = self.rows.insert(key, leased.into());
         if let Some(ready) = &ready {
             self.index_begun(key, ready, false);
-            self.count_key(key.0, ready, usize::saturating_sub);
+            self.count_key(key.group, ready, usize::saturating_sub);
         }
-        let group = self.group(key.0);
+        let group = self.group(key.group);
         let (change, has_tenants) =
-            (group.serve(key.1, &order, ready.as_deref(), served_at), group.has_tenants());
-        self.store_last_served(key.0, &order, change);
+            (group.serve(key.id, &order, ready.as_deref(), served_at), group.has_tenants());
+        self.store_last_served(key.group, &order, change);
         if has_tenants && !self.bug.is(Bug::TenantTurnsIgnored) {
-            self.set_tenant_served(key.0, order.tenant.0, served_at);
+            self.set_tenant_served(key.group, order.tenant.0, served_at);
         }
     }
 
@@ -371,13 +374,13 @@ impl Deliveries {
         let change = self.unindex(key, &old);
         self.index(key, &delivery);
         if self.bug.is(Bug::ReturnedKeyGoesFirst) {
-            self.store_last_served(key.0, &delivery.order(), change);
+            self.store_last_served(key.group, &delivery.order(), change);
         } else if change == RowChange::Remove
             && let order = delivery.order()
-            && let Some(&served_at) = self.last_served.get(&subqueue_key(key.0, &order))
+            && let Some(&served_at) = self.last_served.get(&subqueue_key(key.group, &order))
         {
             let subqueue = order.subqueue();
-            self.group(key.0).change_queue(order.tenant.as_ref(), |queue| {
+            self.group(key.group).change_queue(order.tenant.as_ref(), |queue| {
                 queue.subqueues_mut().set_last_served(&subqueue, served_at)
             });
         }
@@ -388,9 +391,9 @@ impl Deliveries {
         self.reasons.remove(key);
         let change = self.unindex(key, &delivery);
         self.forget_begun(key);
-        self.store_last_served(key.0, &delivery.order(), change);
+        self.store_last_served(key.group, &delivery.order(), change);
         if let Some(tenant) = &delivery.tenant {
-            self.forget_tenant_if_empty(key.0, tenant);
+            self.forget_tenant_if_empty(key.group, tenant);
         }
         Some(*delivery)
     }
@@ -425,8 +428,8 @@ impl Deliveries {
     }
 
     fn index(&mut self, key: DeliveryKey, delivery: &Delivery) {
-        self.group(key.0).add(key.1, delivery);
-        self.count_key(key.0, delivery, usize::saturating_add);
+        self.group(key.group).add(key.id, delivery);
+        self.count_key(key.group, delivery, usize::saturating_add);
         self.index_begun(key, delivery, true);
         match &delivery.state {
             MessageState::Ready | MessageState::ReadySince(_) => {}
@@ -466,8 +469,8 @@ impl Deliveries {
             }
         }
         self.index_begun(key, delivery, false);
-        self.count_key(key.0, delivery, usize::saturating_sub);
-        self.group(key.0).remove(key.1, delivery)
+        self.count_key(key.group, delivery, usize::saturating_sub);
+        self.group(key.group).remove(key.id, delivery)
     }
 
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {

@@ -15,7 +15,7 @@ fn group_with(messages: &[(Option<&str>, Option<&str>)]) -> Deliveries {
     for (id, (tenant, key)) in (1..).zip(messages) {
         let tenant = Added(tenant.map(|name| Tenant::new(name.as_bytes())));
         let order = Order { tenant, key: key.map(|key| MessageKey::new(key.as_bytes())), ..Order::MAIN };
-        deliveries.insert((GROUP, id), Delivery::new(1, order, MessageState::Ready));
+        deliveries.insert(DeliveryKey { group: GROUP, id }, Delivery::new(1, order, MessageState::Ready));
     }
     deliveries
 }
@@ -35,9 +35,9 @@ fn lease_all(deliveries: &mut Deliveries) -> Vec<u64> {
             request: Added(None),
             receiver: Receiver::Fetch,
         };
-        let row = deliveries.get((GROUP, id)).unwrap().clone();
+        let row = deliveries.get(DeliveryKey { group: GROUP, id }).unwrap().clone();
         let leased = Delivery { attempt: 1, state: MessageState::Leased(lease.into()), ..row };
-        deliveries.lease((GROUP, id), leased, ServedAt { at: seq.entry, number: 1 });
+        deliveries.lease(DeliveryKey { group: GROUP, id }, leased, ServedAt { at: seq.entry, number: 1 });
     }
     ids
 }
@@ -46,7 +46,7 @@ fn lease_all(deliveries: &mut Deliveries) -> Vec<u64> {
 fn a_key_has_one_leased_message_at_a_time() {
     let mut deliveries = group_with(&[(None, Some("k")), (None, Some("k")), (None, Some("other"))]);
     assert_eq!(lease_all(&mut deliveries), [1, 3]);
-    deliveries.remove((GROUP, 1));
+    deliveries.remove(DeliveryKey { group: GROUP, id: 1 });
     assert_eq!(lease_all(&mut deliveries), [2]);
 }
 
@@ -65,8 +65,11 @@ fn a_removed_message_leaves_no_row_and_no_index() {
     let mut deliveries = group_with(&[(Some("a"), Some("k"))]);
     lease_all(&mut deliveries);
     let reason = Reason { text: "x".repeat(1000).into(), time: 0 };
-    assert_eq!([usize::MAX, 0].map(|max| deliveries.set_reason((GROUP, 1), &reason, max)), [false, true]);
-    deliveries.remove((GROUP, 1));
+    assert_eq!(
+        [usize::MAX, 0].map(|max| deliveries.set_reason(DeliveryKey { group: GROUP, id: 1 }, &reason, max)),
+        [false, true]
+    );
+    deliveries.remove(DeliveryKey { group: GROUP, id: 1 });
     assert!(deliveries == group_with(&[]));
 }
 
@@ -74,16 +77,18 @@ fn a_removed_message_leaves_no_row_and_no_index() {
 fn an_answer_restarts_only_the_later_leases() {
     let mut deliveries = group_with(&[(None, None); 3]);
     lease_all(&mut deliveries);
-    let (_, answered) = deliveries.remove((GROUP, 2)).unwrap().answered_by(conn(1));
+    let (_, answered) = deliveries.remove(DeliveryKey { group: GROUP, id: 2 }).unwrap().answered_by(conn(1));
     deliveries.restart_leases(&ctx_at(200, 60), conn(1), &[answered], None);
-    let ends = [1, 3].map(|id| deliveries.lease_end(deliveries.get((GROUP, id)).unwrap().lease().unwrap()));
+    let ends = [1, 3].map(|id| {
+        deliveries.lease_end(deliveries.get(DeliveryKey { group: GROUP, id }).unwrap().lease().unwrap())
+    });
     assert_eq!(ends, [100, 160]);
 }
 
 #[test]
 fn a_connection_gets_one_suspect_at_a_time() {
     let mut deliveries = group_with(&[(None, None); 3]);
-    for key in [(GROUP, 1), (GROUP, 2)] {
+    for key in [DeliveryKey { group: GROUP, id: 1 }, DeliveryKey { group: GROUP, id: 2 }] {
         let row = deliveries.get(key).unwrap().clone();
         deliveries.replace(key, Delivery { suspicion: Suspicion::Suspect, ..row });
     }

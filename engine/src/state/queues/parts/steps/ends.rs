@@ -41,7 +41,8 @@ impl Steps {
         }
     }
 
-    fn remove_job(&mut self, job @ (_, group): JobKey) {
+    fn remove_job(&mut self, job: JobKey) {
+        let group = job.group;
         let Some(row) = self.take(job) else { return };
         // The parent of a dead letter has learned of the failure when the child died.
         let parent = row.parent.filter(|_| group != DEAD && !self.bug.is(Bug::RemovedChildUnreported));
@@ -85,7 +86,7 @@ impl Steps {
     pub(crate) fn take(&mut self, job: JobKey) -> Option<DurableJob> {
         self.jobs
             .remove(&job)
-            .inspect(|row| self.counts.replace(job.1, StepCounts::of(row), StepCounts::default()))
+            .inspect(|row| self.counts.replace(job.group, StepCounts::of(row), StepCounts::default()))
     }
 
     /// Stores a job that has become the dead letter `id`. It keeps its entries and its parent.
@@ -94,16 +95,16 @@ impl Steps {
         row.spent_attempts = 0;
         row.wait.attempt = 0;
         row.wait.open = 0;
-        self.insert_job((id, DEAD), row);
+        self.insert_job(JobKey { id, group: DEAD }, row);
         if self.bug.is(Bug::DeadLetterLosesSteps) {
-            self.end((id, DEAD));
+            self.end(JobKey { id, group: DEAD });
         }
     }
 
     /// Called when the dead letter `id` has returned to its group as `job`. If it has died after a
     /// timeout, it may wait for this signal again. Returns its parent, for `reopen_child`.
     pub(crate) fn revive(&mut self, id: u64, job: JobKey, now: u64) -> Option<Box<Parent>> {
-        let mut row = self.take((id, DEAD))?;
+        let mut row = self.take(JobKey { id, group: DEAD })?;
         let (parent, last_timeout) = (row.parent.clone(), row.last_timeout.take());
         self.insert_job(job, row);
         if let Some(label) = last_timeout.filter(|label| self.entry(job, label).is_some()) {
@@ -136,7 +137,7 @@ impl Steps {
             let before = StepCounts::of(row);
             row.entries -= removed_before(u16::MAX);
             row.bytes = row.bytes.saturating_sub(u32::try_from(bytes).unwrap_or(u32::MAX));
-            self.counts.replace(parent.1, before, StepCounts::of(row));
+            self.counts.replace(parent.group, before, StepCounts::of(row));
         });
     }
 

@@ -79,7 +79,8 @@ impl Steps {
 
     /// The durable jobs of a message, in any group.
     fn jobs_of(&self, id: u64) -> impl Iterator<Item = (JobKey, &DurableJob)> {
-        self.jobs.range((id, 0)..=(id, u64::MAX)).map(|(key, row)| (*key, row))
+        let keys = JobKey { id, group: 0 }..=JobKey { id, group: GroupNumber::MAX };
+        self.jobs.range(keys).map(|(key, row)| (*key, row))
     }
 
     /// The number of entries of all jobs.
@@ -205,7 +206,7 @@ impl Steps {
     fn insert_job(&mut self, job: JobKey, row: DurableJob) {
         let new = StepCounts::of(&row);
         let old = self.jobs.insert(job, row).as_ref().map(StepCounts::of).unwrap_or_default();
-        self.counts.replace(job.1, old, new);
+        self.counts.replace(job.group, old, new);
     }
 
     /// Notes that the delivery `attempt` of a job has made progress, so earlier ones do not count.
@@ -238,7 +239,7 @@ impl Steps {
             };
             row.bytes = u32::try_from((row.bytes as usize + added).saturating_sub(freed)).unwrap_or(u32::MAX);
             entries.insert(key, entry);
-            self.counts.replace(job.1, before, StepCounts::of(row));
+            self.counts.replace(job.group, before, StepCounts::of(row));
         });
     }
 }

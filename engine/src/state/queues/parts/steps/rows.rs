@@ -9,15 +9,31 @@ use quorate_protocol::{wire_enum, wire_struct};
 use crate::shard_time::is_over;
 use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, MessageState, Seniority};
 
-/// The present ID of a job, and its group or `DEAD`.
-pub(crate) type JobKey = (u64, GroupNumber);
 /// The number of a `DurableJob`, and the name of an entry behind a byte for its `StepEntryKind`.
 pub(crate) type StepEntryKey = (u64, Label);
 /// The group in the `JobKey` of a dead letter. Its steps belong to no group of its present topic.
 pub(crate) const DEAD: GroupNumber = 0;
 
-pub(crate) fn job_key((group, id): DeliveryKey) -> JobKey {
-    (id, group)
+wire_struct! {
+    /// Identifies the owner of step entries. The keys of one message are adjacent.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+    pub struct JobKey {
+        /// The present ID of the job.
+        pub id: u64,
+        /// Its group, or `DEAD`.
+        pub group: GroupNumber,
+    }
+}
+
+impl JobKey {
+    /// No delivery has the key that this returns for a dead letter.
+    pub(crate) fn delivery_key(self) -> DeliveryKey {
+        DeliveryKey { group: self.group, id: self.id }
+    }
+}
+
+pub(crate) fn job_key(DeliveryKey { group, id }: DeliveryKey) -> JobKey {
+    JobKey { id, group }
 }
 
 /// Each kind of entries has its own names.

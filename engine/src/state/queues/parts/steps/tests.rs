@@ -8,8 +8,8 @@ use super::*;
 use crate::state::queues::types::{MessageState, NEVER};
 use crate::state::work_budget::WorkBudget;
 
-const PARENT: JobKey = (10, 1);
-const CHILD: JobKey = (11, 1);
+const PARENT: JobKey = JobKey { id: 10, group: 1 };
+const CHILD: JobKey = JobKey { id: 11, group: 1 };
 
 fn child_label(name: &str) -> Label {
     StepEntryKind::Child.label(name.as_bytes())
@@ -23,7 +23,7 @@ fn waiting_parent() -> Steps {
     for (name, id) in [("a", 11), ("b", 12)] {
         steps.add_child(PARENT, child_label(name), b"t", id, 0);
     }
-    steps.open_child(CHILD, 101, Parent { first_id: PARENT.0, entry: (number, child_label("a")) }, None);
+    steps.open_child(CHILD, 101, Parent { first_id: PARENT.id, entry: (number, child_label("a")) }, None);
     let awaited = Awaited::Children(["a".into(), "b".into()].into());
     let open = steps.awaited_entries(PARENT, &awaited).unwrap();
     assert_eq!(steps.begin_wait(PARENT, 1, WaitKind::Children, open), Some(MessageState::Delayed(NEVER)));
@@ -90,7 +90,7 @@ fn a_job_that_has_died_of_a_timeout_waits_again_after_its_return() {
     );
     let job = steps.take(PARENT).unwrap();
     steps.add_dead_letter(20, job);
-    steps.revive(20, (30, 1), 60);
-    assert!(steps.needs_deadline((30, 1), &label));
+    steps.revive(20, JobKey { id: 30, group: 1 }, 60);
+    assert!(steps.needs_deadline(JobKey { id: 30, group: 1 }, &label));
     assert_eq!(steps.entry_count(), 1);
 }

@@ -162,7 +162,7 @@ impl Topics {
 
     pub(crate) fn is_new<'a>(
         &self,
-        (group, id): DeliveryKey,
+        DeliveryKey { group, id }: DeliveryKey,
         main: impl FnOnce(TopicNumber) -> &'a DequeSet<u64>,
     ) -> bool {
         let position = &self.positions[&group];
@@ -179,7 +179,7 @@ impl Topics {
     }
 
     /// Moves a group behind the message that `next_new` has returned.
-    pub(crate) fn advance(&mut self, (group, id): DeliveryKey) {
+    pub(crate) fn advance(&mut self, DeliveryKey { group, id }: DeliveryKey) {
         let position = self.position(group);
         position.cursor = id;
         position.new -= 1;
@@ -214,7 +214,7 @@ impl Topics {
 
     /// Returns a number for a delivery that no earlier delivery of the message has had in a group
     /// of this name. `last` is the number of its last delivery in this group, or 0.
-    pub(crate) fn next_attempt(&mut self, (group, id): DeliveryKey, last: u32) -> u32 {
+    pub(crate) fn next_attempt(&mut self, DeliveryKey { group, id }: DeliveryKey, last: u32) -> u32 {
         let row = self.group(group);
         let used = if id <= row.used_attempts.last_message { row.used_attempts.highest } else { 0 };
         let attempt = last.max(used).saturating_add(1);

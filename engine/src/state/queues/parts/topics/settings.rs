@@ -35,7 +35,7 @@ impl Topics {
     }
 
     /// The delay for NACK BACKOFF, of a message that has had `earlier` failures before this one.
-    pub(crate) fn backoff_ms(&self, (group, id): DeliveryKey, earlier: u32) -> u64 {
+    pub(crate) fn backoff_ms(&self, DeliveryKey { group, id }: DeliveryKey, earlier: u32) -> u64 {
         self.configured_delay_ms(group, earlier.saturating_add(1)).unwrap_or_else(|| doubled_ms(earlier, id))
     }
 

@@ -4,6 +4,7 @@ use quorate_protocol::op::{DEFAULT_GROUP, Rate, TenantLimits};
 
 use super::*;
 use crate::deque_map::DequeSet;
+use crate::state::queues::types::DeliveryKey;
 
 /// The topic `t` with the number 1, and its default group with the number 2.
 fn one_topic(main: &DequeSet<u64>) -> Topics {
@@ -35,21 +36,21 @@ fn a_group_receives_the_main_subqueue_in_order() {
     main.insert(11);
     topics.count_new(1, 11, |new| new + 1);
     assert_eq!((topics.new_messages(2), topics.next_new(2, |_| &main)), (2, Some(10)));
-    topics.advance((2, 10));
+    topics.advance(DeliveryKey { group: 2, id: 10 });
     topics.save_cursor(2);
-    assert_eq!([10, 11].map(|id| topics.is_new((2, id), |_| &main)), [false, true]);
+    assert_eq!([10, 11].map(|id| topics.is_new(DeliveryKey { group: 2, id }, |_| &main)), [false, true]);
     assert_eq!((topics.new_messages(2), topics.group(2).cursor), (1, 10));
 }
 
 #[test]
 fn a_new_group_repeats_no_attempt_of_a_deleted_one() {
     let mut topics = one_topic(&DequeSet::default());
-    assert_eq!(topics.next_attempt((2, 10), 4), 5);
+    assert_eq!(topics.next_attempt(DeliveryKey { group: 2, id: 10 }, 4), 5);
     topics.keep_used_attempts(2, 10);
     topics.remove_group(2);
     let group = Group { topic: 1, used_attempts: topics.get(1).used_attempts, ..Group::default() };
     topics.insert_group(3, group, &DequeSet::default());
-    assert_eq!([10, 11].map(|id| topics.next_attempt((3, id), 0)), [6, 1]);
+    assert_eq!([10, 11].map(|id| topics.next_attempt(DeliveryKey { group: 3, id }, 0)), [6, 1]);
 }
 
 #[test]
@@ -65,6 +66,9 @@ fn a_default_that_is_off_leaves_no_setting() {
 fn the_backoff_doubles_with_a_jitter_up_to_five_minutes() {
     let topics = one_topic(&DequeSet::default());
     for (earlier, range) in [(0, 1000..1250), (3, 8000..10_000), (40, 300_000..300_001)] {
-        assert!((0..50).all(|id| range.contains(&topics.backoff_ms((2, id), earlier))), "{earlier}");
+        assert!(
+            (0..50).all(|id| range.contains(&topics.backoff_ms(DeliveryKey { group: 2, id }, earlier))),
+            "{earlier}"
+        );
     }
 }

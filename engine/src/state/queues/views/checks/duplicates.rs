@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_protocol::op::Pub;
 
 use crate::state::outcome::Ctx;
-use crate::state::queues::types::TopicNumber;
+use crate::state::queues::types::{DeliveryKey, TopicNumber};
 use crate::state::queues::views::View;
 
 impl View<'_> {
@@ -35,9 +35,14 @@ impl View<'_> {
     /// delivery, it is too late: even if the message was returned, the consumer may still finish
     /// its work and send ACK. Then no consumer would see the change that the next PUB announces.
     fn waits_everywhere(&self, topic: TopicNumber, id: u64) -> bool {
-        self.topics.groups_of(topic).iter().all(|group| match self.deliveries.get((*group, id)) {
-            Some(delivery) => delivery.attempt == 0,
-            None => self.is_new((*group, id)) || self.group_awaiting(topic, id) == Some(*group),
+        self.topics.groups_of(topic).iter().all(|group| {
+            match self.deliveries.get(DeliveryKey { group: *group, id }) {
+                Some(delivery) => delivery.attempt == 0,
+                None => {
+                    self.is_new(DeliveryKey { group: *group, id })
+                        || self.group_awaiting(topic, id) == Some(*group)
+                }
+            }
         })
     }
 }

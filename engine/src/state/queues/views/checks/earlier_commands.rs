@@ -33,7 +33,7 @@ impl View<'_> {
         for op in commands {
             let Some((topic, group, receipts)) = op.answered_deliveries() else { continue };
             let Ok(Some(group)) = self.topics.find_group(topic, group) else { continue };
-            for key in receipts.iter().map(|receipt| (group, receipt.id)) {
+            for key in receipts.iter().map(|receipt| DeliveryKey { group, id: receipt.id }) {
                 if let Op::Nack(nack) = op {
                     self.plan_return(key, nack, &mut jobs);
                 } else {
@@ -56,7 +56,7 @@ impl View<'_> {
             || self.has_failed(key, self.deliveries.failures(key) + u32::from(!op.keep))
             || (is_expired && self.on_expiry(key) == OnExpiry::Dead);
         if dies {
-            jobs.dying.insert((self.messages.first_id(key.1).unwrap_or(key.1), key));
+            jobs.dying.insert((self.messages.first_id(key.id).unwrap_or(key.id), key));
         }
         if dies || is_expired {
             jobs.ended.insert(key);
@@ -83,12 +83,12 @@ impl View<'_> {
     ) -> Result<(), String> {
         let is_leased = self.deliveries.get(key).is_some_and(|row| row.lease().is_some());
         // A FETCH, or a PUB with its UNIQUE text, would drop a job that has expired.
-        if jobs.removed.contains(&key.1) || (!is_leased && self.is_expired(key, jobs.time)) {
+        if jobs.removed.contains(&key.id) || (!is_leased && self.is_expired(key, jobs.time)) {
             return Err(ended_delivery(&op.receipt));
         }
         let is_ready =
-            !is_leased && (self.deliveries.delayed_attempt(key).is_none() || jobs.retried.contains(&key.1));
-        if is_ready && jobs.fetched.contains(&key.0) {
+            !is_leased && (self.deliveries.delayed_attempt(key).is_none() || jobs.retried.contains(&key.id));
+        if is_ready && jobs.fetched.contains(&key.group) {
             return Err(
                 "the lease of this delivery has ended, so the FETCH may take its job; send QSTEP first"
                     .into(),
@@ -99,7 +99,7 @@ impl View<'_> {
 
     /// Checks the rights of a QREMOVE or QRETRY to the dead letters that a NACK creates before it.
     pub(super) fn check_dying_jobs(&self, op: &JobIds, jobs: &JobPlan) -> Result<(), Reply> {
-        for (group, _) in op.ids.iter().flat_map(|id| jobs.dying(*id)) {
+        for DeliveryKey { group, .. } in op.ids.iter().flat_map(|id| jobs.dying(*id)) {
             if *self.topics.topic_name_of(group) == op.topic {
                 self.check_future_dead_letter(group, &op.rights)?;
             }
@@ -113,19 +113,19 @@ impl View<'_> {
 
     /// Like `find_signalled_job`, after the earlier commands. Returns the job's present key.
     pub(super) fn find_planned_job(&self, op: &SetEntry, jobs: &JobPlan) -> Result<Option<JobKey>, Reply> {
-        let is_named = |(group, _): &DeliveryKey| {
+        let is_named = |DeliveryKey { group, .. }: &DeliveryKey| {
             let topic = self.topics.topic_of(*group);
             self.topics.group(*group).name == DEFAULT_GROUP
                 && (*self.topics.name(topic) == op.topic || self.topics.dead_letter_topic(topic) == op.topic)
         };
         if let Some(key) = jobs.dying(op.receipt.id).find(is_named) {
-            self.check_future_dead_letter(key.0, &op.rights)?;
+            self.check_future_dead_letter(key.group, &op.rights)?;
             return Ok(Some(job_key(key)));
         }
-        let is_gone = |(id, group): JobKey| {
+        let is_gone = |JobKey { id, group }: JobKey| {
             let has_ended = match self.messages.options(id).filter(|_| group == DEAD) {
                 Some(dead) => self.unsettled(dead.topic(), id).all(|key| jobs.ended.contains(&key)),
-                None => jobs.ended.contains(&(group, id)),
+                None => jobs.ended.contains(&DeliveryKey { group, id }),
             };
             // After a QRETRY, a dead letter has a new ID, which the QREMOVE may have missed.
             has_ended || (jobs.removed.contains(&id) && !jobs.retried.contains(&id))
@@ -138,7 +138,7 @@ impl View<'_> {
 
     /// Returns true if an earlier QRETRY may open the wait for this signal again.
     pub(super) fn may_reopen(&self, job: JobKey, signal: &Label, jobs: &JobPlan) -> bool {
-        jobs.retried.contains(&job.0)
+        jobs.retried.contains(&job.id)
             && self.steps.job(job).is_some_and(|row| row.last_timeout.as_ref() == Some(signal))
     }
 }

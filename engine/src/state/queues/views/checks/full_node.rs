@@ -20,8 +20,9 @@ impl View<'_> {
         let job_of = |topic, receipt: &Receipt| self.find_job_key(topic, receipt.id);
         // Otherwise the jobs that wait in one topic would leave no room for those of another, which
         // may send their signals.
-        let has_few_begun =
-            |(_, group): JobKey| group != DEAD && self.deliveries.of(group).begun() < UNDER_WAY_MAX as usize;
+        let has_few_begun = |JobKey { group, .. }: JobKey| {
+            group != DEAD && self.deliveries.of(group).begun() < UNDER_WAY_MAX as usize
+        };
         let of_entry = |job: Option<JobKey>| match job.and_then(|job| self.steps.job(job)) {
             None if self.job_hold.get().is_some() && job.is_some_and(has_few_begun) => {
                 ReserveShare::DeliveredJob
@@ -64,7 +65,7 @@ impl View<'_> {
         let hold = self.job_hold.get().filter(|_| !self.bug.is(Bug::ReserveSharedByAllJobs));
         match hold
             .zip(job)
-            .and_then(|(hold, (id, group))| hold.favored.iter().position(|key| *key == (group, id)))
+            .and_then(|(hold, job)| hold.favored.iter().position(|key| *key == job.delivery_key()))
         {
             None => ReserveShare::None,
             Some(0) => ReserveShare::OldestJob,

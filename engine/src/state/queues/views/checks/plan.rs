@@ -63,7 +63,7 @@ pub(super) struct JobPlan {
 
 impl JobPlan {
     pub(super) fn dying(&self, first_id: u64) -> impl Iterator<Item = DeliveryKey> {
-        let from_id = self.dying.range((first_id, (0, 0))..);
+        let from_id = self.dying.range((first_id, DeliveryKey::MIN)..);
         from_id.take_while(move |(id, _)| *id == first_id).map(|(_, key)| *key)
     }
 }
@@ -102,7 +102,7 @@ impl QueuePlan {
 
     /// Notes that a command removes a delivery. Returns false if an earlier one does.
     pub(super) fn remove_delivery(&mut self, key: DeliveryKey, tenant: Option<&Tenant>) -> bool {
-        self.advanced_tenants.extend(tenant.map(|tenant| (key.0, tenant.clone())));
+        self.advanced_tenants.extend(tenant.map(|tenant| (key.group, tenant.clone())));
         self.removed.insert(key)
     }
 

@@ -42,9 +42,9 @@ impl View<'_> {
             _ => return false,
         };
         let Ok(Some(group)) = self.topics.find_group(topic, group.as_ref()) else { return true };
-        receipts.iter().any(|receipt| match self.deliveries.get((group, receipt.id)) {
+        receipts.iter().any(|receipt| match self.deliveries.get(DeliveryKey { group, id: receipt.id }) {
             Some(row) => receipt.attempt.is_some_and(|attempt| attempt < row.attempt),
-            None => !self.is_unsettled((group, receipt.id)),
+            None => !self.is_unsettled(DeliveryKey { group, id: receipt.id }),
         })
     }
 
@@ -185,9 +185,9 @@ impl View<'_> {
         if !plan.publishes || !plan.remove_delivery(key, self.tenant_of(key)) {
             return;
         }
-        let number = self.topics.topic_of(key.0);
-        if self.group_awaiting(number, key.1).is_none()
-            && self.unsettled(number, key.1).all(|key| plan.removed.contains(&key))
+        let number = self.topics.topic_of(key.group);
+        if self.group_awaiting(number, key.id).is_none()
+            && self.unsettled(number, key.id).all(|key| plan.removed.contains(&key))
         {
             plan.remove_message(topic);
         }
@@ -227,7 +227,7 @@ impl View<'_> {
         plan: &mut QueuePlan,
     ) -> Result<DeliveryKey, String> {
         let group = self.topics.find_group(topic, group).map_err(|reply| error_text(&reply))?;
-        let key = group.map(|group| (group, receipt.id));
+        let key = group.map(|group| DeliveryKey { group, id: receipt.id });
         let key = key.filter(|key| self.may_answer(*key, receipt)).ok_or_else(|| ended_delivery(receipt))?;
         if plan.stepped.contains(&key) {
             return Err(SETTLES_AND_STEPS.to_owned());

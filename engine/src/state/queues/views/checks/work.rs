@@ -76,7 +76,11 @@ impl View<'_> {
 
     /// The work of QREMOVE or QRETRY for a message that it has found.
     pub(crate) fn message_work(&self, message: Located, action: JobAction) -> usize {
-        let mut keys = self.topics.groups_of(message.topic).iter().map(|group| (*group, message.id));
+        let mut keys = self
+            .topics
+            .groups_of(message.topic)
+            .iter()
+            .map(|group| DeliveryKey { group: *group, id: message.id });
         let work =
             keys.clone().map(|key| ROW_WORK + self.key_work(key) + self.event_work(key)).sum::<usize>();
         if action == JobAction::Remove {
@@ -96,11 +100,11 @@ impl View<'_> {
             return 0;
         }
         let Ok(Some(group)) = self.topics.find_group(topic, group) else { return 0 };
-        receipts.iter().map(|receipt| self.event_work((group, receipt.id))).sum()
+        receipts.iter().map(|receipt| self.event_work(DeliveryKey { group, id: receipt.id })).sum()
     }
 
     fn event_work(&self, key: DeliveryKey) -> usize {
-        self.history_of_group(key.0).map_or(0, |_| {
+        self.history_of_group(key.group).map_or(0, |_| {
             let (bytes, entries) = self.event_contents(key);
             2 * ROW_WORK + NEW_BYTE_WORK * bytes + ENTRY_WORK * entries
         })
@@ -109,7 +113,9 @@ impl View<'_> {
     /// The work of moving the message, if a NACK makes it a dead letter.
     pub(crate) fn dead_letter_work(&self, op: &Nack) -> usize {
         let group = self.topics.find_group(&op.topic, op.group.as_ref()).ok().flatten();
-        group.map_or(0, |group| NEW_BYTE_WORK * self.moved_bytes((group, op.receipt.id), op.dead))
+        group.map_or(0, |group| {
+            NEW_BYTE_WORK * self.moved_bytes(DeliveryKey { group, id: op.receipt.id }, op.dead)
+        })
     }
 
     pub(crate) fn lease_work(&self, key: DeliveryKey) -> usize {
@@ -119,7 +125,7 @@ impl View<'_> {
     fn settlement_work(&self, topic: &Bytes, group: Option<&Bytes>, receipts: &[Receipt]) -> usize {
         let Ok(Some(group)) = self.topics.find_group(topic, group) else { return 0 };
         let each = ROW_WORK + self.group_count(topic) * GROUP_WORK;
-        let keys = receipts.iter().map(|receipt| (group, receipt.id));
+        let keys = receipts.iter().map(|receipt| DeliveryKey { group, id: receipt.id });
         keys.map(|key| {
             each + self.key_work(key) + self.event_work(key) + self.successor_work(key).unwrap_or(0)
         })
@@ -128,12 +134,13 @@ impl View<'_> {
 
     /// The work of making the next message with the same UNIQUE text ready in all groups. The
     /// groups that must settle this message first have equal shares of it.
-    fn successor_work(&self, (group, id): DeliveryKey) -> Option<usize> {
+    fn successor_work(&self, DeliveryKey { group, id }: DeliveryKey) -> Option<usize> {
         let options = self.messages.options(id)?;
         let next = self.uniques.get(options.topic(), options.unique()?)?.next?;
         let groups = self.topics.groups_of(options.topic());
         let unsettled = self.unsettled(options.topic(), id).count();
-        (2 * groups.len() * (ROW_WORK + self.key_work((group, next)))).checked_div(unsettled)
+        (2 * groups.len() * (ROW_WORK + self.key_work(DeliveryKey { group, id: next })))
+            .checked_div(unsettled)
     }
 
     fn key_work(&self, key: DeliveryKey) -> usize {
@@ -147,7 +154,7 @@ impl View<'_> {
         let moves =
             self.deliveries.get(key).is_some_and(|row| is_dead || self.has_failed(key, row.failures + 1));
         if moves || self.on_expiry(key) == OnExpiry::Dead {
-            self.messages.payload_bytes(key.1).unwrap_or(0) as usize
+            self.messages.payload_bytes(key.id).unwrap_or(0) as usize
         } else {
             0
         }

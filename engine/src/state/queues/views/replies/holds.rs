@@ -27,8 +27,12 @@ pub(crate) fn rate_reply(rate: Option<Rate>) -> Reply {
 impl View<'_> {
     /// The field `waits_for` of a message that its group has not settled. Of several causes, it
     /// names the one that usually lasts longest.
-    pub(crate) fn awaited(&self, (group, id): DeliveryKey, row: Option<&Delivery>) -> Option<&'static str> {
-        if let Some(entries) = self.awaited_entries((group, id)) {
+    pub(crate) fn awaited(
+        &self,
+        DeliveryKey { group, id }: DeliveryKey,
+        row: Option<&Delivery>,
+    ) -> Option<&'static str> {
+        if let Some(entries) = self.awaited_entries(DeliveryKey { group, id }) {
             return Some(entries);
         }
         match row.map(|row| &row.state) {
@@ -54,7 +58,7 @@ impl View<'_> {
             (is_at_max_leased(tenant.max_leased, share.map_or(0, Share::leased)), "tenant_maxleased"),
             (throttle.is_some_and(|throttle| throttle.recent.used_up_until(rules.rate).is_some()), "rate"),
             (is_at_max_leased(rules.max_leased, rows.leased()), "maxleased"),
-            (self.is_throttled(group) || self.waits_for_room((group, id)), "memory"),
+            (self.is_throttled(group) || self.waits_for_room(DeliveryKey { group, id }), "memory"),
             (is_passed_over, "suspect"),
             (true, "worker"),
         ])

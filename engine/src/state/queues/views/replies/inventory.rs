@@ -70,21 +70,22 @@ impl View<'_> {
             items.push(Item::Throttle { place: place.clone(), encoded: rules.to_wire() }.lasting());
         }
         for (id, delivery) in self.deliveries.rows_from(group, 0) {
-            items.extend(self.listed_message(&place, (group, id), Some(delivery)));
-            if let Some(reason) = self.deliveries.reason((group, id)) {
+            items.extend(self.listed_message(&place, DeliveryKey { group, id }, Some(delivery)));
+            if let Some(reason) = self.deliveries.reason(DeliveryKey { group, id }) {
                 items.push(Item::Reason { id, place: place.clone(), text: reason.text.clone() }.lasting());
             }
         }
         let new = self.messages.backlog(row.topic).main().range(self.topics.cursor(group) + 1..);
-        items.extend(new.filter_map(|id| self.listed_message(&place, (group, *id), None)));
+        items.extend(new.filter_map(|id| self.listed_message(&place, DeliveryKey { group, id: *id }, None)));
     }
 
     fn listed_message(
         &self,
         place: &Rc<GroupName>,
-        key @ (_, id): DeliveryKey,
+        key: DeliveryKey,
         delivery: Option<&Delivery>,
     ) -> Option<Listed> {
+        let id = key.id;
         let (message, lease) = (self.messages.get(id)?, delivery.and_then(Delivery::lease));
         let listed = ListedMessage {
             id,

@@ -10,7 +10,7 @@ use quorate_protocol::reply::Reply;
 use crate::state::outcome::Ctx;
 use crate::state::queues::parts::deliveries::Delivery;
 use crate::state::queues::parts::messages::Message;
-use crate::state::queues::parts::steps::{DEAD, job_key};
+use crate::state::queues::parts::steps::{DEAD, JobKey, job_key};
 use crate::state::queues::types::{DeliveryKey, MessageState, NEVER, Order, Reason};
 use crate::state::queues::views::View;
 use crate::state::queues::views::jobs::Located;
@@ -87,7 +87,8 @@ pub(super) fn header_map(pairs: &[(Bytes, Bytes)]) -> Reply {
 
 impl View<'_> {
     /// Describes a delivery for FETCH FULL and SUB FULL. Client sessions store this reply.
-    pub(crate) fn full_delivery(&self, ctx: &Ctx, key @ (_, id): DeliveryKey, message: &Message) -> Reply {
+    pub(crate) fn full_delivery(&self, ctx: &Ctx, key: DeliveryKey, message: &Message) -> Reply {
+        let id = key.id;
         let row = self.deliveries.get(key).expect("a leased message has a row");
         let order = message.first_order();
         let fields = [
@@ -151,7 +152,11 @@ impl View<'_> {
 
     /// The field `max_deliver`. It is nil for a dead letter, which has no limit.
     pub(super) fn shown_max_deliver(&self, key: DeliveryKey) -> Reply {
-        if self.is_dead_letter(key) { Reply::Nil } else { Reply::int(self.topics.max_deliver(key.0).into()) }
+        if self.is_dead_letter(key) {
+            Reply::Nil
+        } else {
+            Reply::int(self.topics.max_deliver(key.group).into())
+        }
     }
 
     /// Answers NACK FULL. Client sessions store this reply.
@@ -219,7 +224,7 @@ impl View<'_> {
             InGroup {
                 message,
                 key: Some(key),
-                name: &self.topics.group(key.0).name,
+                name: &self.topics.group(key.group).name,
                 state,
                 row,
                 failures,
@@ -271,11 +276,9 @@ impl View<'_> {
                 self.waits_for(&groups[first]),
             ])
             .chain(tenant_field(&order))
-            .chain(
-                groups
-                    .iter()
-                    .flat_map(|group| self.step_fields(group.key.map_or((group.message.id, DEAD), job_key))),
-            )
+            .chain(groups.iter().flat_map(|group| {
+                self.step_fields(group.key.map_or(JobKey { id: group.message.id, group: DEAD }, job_key))
+            }))
             .chain(self.name_field(first_id))
             .chain(worker_field(groups[first].row))))
     }

@@ -133,8 +133,8 @@ impl View<'_> {
     /// Returns `None` if the parent is gone.
     pub(crate) fn parent_name(&self, parent: &Parent) -> Option<ParentName> {
         let topic = match self.find_parent(parent)? {
-            (id, DEAD) => &self.messages.origin(id)?.0,
-            (_, group) => {
+            JobKey { id, group: DEAD } => &self.messages.origin(id)?.0,
+            JobKey { group, .. } => {
                 self.topics.name(self.topics.try_group(group).filter(|group| !group.is_deleted)?.topic)
             }
         };

@@ -15,7 +15,7 @@ use super::holds::rate_reply;
 use super::jobs::{reason_text, tenant_field, worker_field};
 use crate::state::list_page::page;
 use crate::state::queues::parts::messages::Message;
-use crate::state::queues::types::{GroupNumber, Topic, TopicNumber};
+use crate::state::queues::types::{DeliveryKey, GroupNumber, Topic, TopicNumber};
 use crate::state::queues::views::View;
 use crate::state::read_context::{Field, ReadContext, count, map};
 
@@ -113,7 +113,7 @@ impl View<'_> {
         let mut leased: Vec<(u64, GroupNumber)> = leased.collect();
         leased.sort();
         let describe = |(id, group)| {
-            let delivery = self.deliveries.get((group, id))?;
+            let delivery = self.deliveries.get(DeliveryKey { group, id })?;
             let lease = delivery.lease()?;
             let fields = [
                 ("id", Reply::int(id)),
@@ -123,7 +123,7 @@ impl View<'_> {
             ];
             let counts = [
                 ("failures", Reply::int(u64::from(delivery.failures))),
-                ("max_deliver", self.shown_max_deliver((group, id))),
+                ("max_deliver", self.shown_max_deliver(DeliveryKey { group, id })),
             ];
             Some(map(fields
                 .into_iter()
