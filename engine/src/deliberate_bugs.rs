@@ -578,6 +578,20 @@ bugs! {
     JobKeyEndsWithDeath,
     /// The key of a job stays for ever.
     JobKeyNeverEnds,
+    /// A name or ID of an earlier level is lost when its text is replaced by its hash.
+    MigrationLosesName,
+    /// QFORGET also frees the names that are younger than its option OLDER.
+    ForgetTakesYoungNames,
+    /// An event lacks the result that its ACK has asked it to keep.
+    EventLosesResult,
+    /// A message of an inbox stays unread after its job has received it.
+    MessageReceivedTwice,
+    /// A job receives the unread messages in the order of their IDs, not of their arrival.
+    InboxOutOfOrder,
+    /// A receive that times out uses up the message that came after its deadline.
+    TimeoutSkipsMessage,
+    /// A job goes on waiting for its inbox although a message has arrived.
+    MessageWakesNoJob,
     /// A node serves the key of a job from its cache after the key has expired.
     BoundKeyCachedForever,
     /// The keys of ended jobs stay while their room is needed.

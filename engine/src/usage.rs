@@ -71,7 +71,7 @@ impl Kind {
             Self::Jobs => "add workers, or remove jobs and dead letters from the largest topics",
             Self::Steps => "let jobs with steps end or remove some, and keep large values outside of steps",
             Self::Names => {
-                "lower QSET DEDUP for new jobs, and wait for the old names or QDEL their empty topics"
+                "lower QSET DEDUP for new jobs, and wait for the old names or free them with QFORGET"
             }
             Self::Events => "lower QSET HISTORY of the largest topics",
             Self::Locks => "release locks or shorten their TTLs",

@@ -200,7 +200,19 @@ pub const UNKNOWN_TO_OLD_NODES: &[(FeatureLevel, &[&str])] = &[
             "syntax error: unknown option 'WORKER'; usage: SUB",
         ],
     ),
-    (FeatureLevel(6), &["syntax error: unknown option 'JOB'; usage: SET"]),
+    (
+        FeatureLevel(6),
+        &[
+            "unknown command 'QFORGET'",
+            "'DEADCHILDREN' is not a message id",
+            "syntax error: unknown option 'ATLEAST'; usage: QSET",
+            "syntax error: unknown option 'HISTORY'; usage: ACK",
+            "syntax error: unknown option 'INBOX'; usage: QWAIT",
+            "syntax error: unknown option 'JOB'; usage: SET",
+            "syntax error: unknown option 'SINCE'; usage: QHISTORY",
+            "syntax error: unknown option 'UNTIL'; usage: QHISTORY",
+        ],
+    ),
 ];
 
 fn begins_with(text: &str, pattern: &str) -> bool {

@@ -212,6 +212,18 @@ pub enum LevelChange {
     HistoryDisksReported,
     /// Nodes with `--sentinel-master` send `LinkFrame::Sentinel`.
     SentinelReports,
+    /// The IDs of publishers and the names of ended jobs are stored as hashes. QFORGET exists.
+    NamesHashed,
+    /// ACK has the option HISTORY, and QHISTORY the options SINCE and UNTIL.
+    ResultsInHistory,
+    /// A shard remembers how its wall clock has changed, and dates jobs and their entries by that.
+    JobsDated,
+    /// QREMOVE has the option DEADCHILDREN, and QGET shows that a parent is gone.
+    DeadChildrenRemoved,
+    /// QSET has the option ATLEAST, and a topic remembers HISTORY OFF.
+    RetentionRaised,
+    /// QSIGNAL and QWAIT have the option INBOX.
+    Inboxes,
 }
 
 impl LevelChange {
@@ -300,7 +312,13 @@ impl LevelChange {
             | Self::FormerSessionsEnded
             | Self::MissedLogKept
             | Self::HistoryDisksReported
-            | Self::SentinelReports => FeatureLevel(6),
+            | Self::SentinelReports
+            | Self::NamesHashed
+            | Self::ResultsInHistory
+            | Self::JobsDated
+            | Self::DeadChildrenRemoved
+            | Self::RetentionRaised
+            | Self::Inboxes => FeatureLevel(6),
         }
     }
 }

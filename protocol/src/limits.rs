@@ -234,6 +234,10 @@ pub const ENTRY_VALUE_MAX: usize = 1 << 20;
 pub const ENTRIES_MAX: usize = 10_000;
 /// The maximum length of their names and values together.
 pub const ENTRIES_BYTES_MAX: usize = 8 << 20;
+/// The maximum number of unread messages in the inbox of a job. The job needs the other entries.
+pub const UNREAD_MAX: usize = ENTRIES_MAX / 4;
+/// The maximum length of their IDs and values together.
+pub const UNREAD_BYTES_MAX: usize = ENTRIES_BYTES_MAX / 4;
 /// The entry of a child counts at least this much for its value, so that a reason always fits.
 pub const CHILD_REASON_BYTES: usize = 256;
 /// The maximum length of the option WORKER of FETCH and SUB.
@@ -246,6 +250,8 @@ pub const EVENT_MESSAGE_BYTES_MAX: usize = 16 << 10;
 pub const EVENT_BYTES_MAX: usize = 64 << 10;
 /// An event has at most this many bytes of each of their values.
 pub const EVENT_VALUE_BYTES_MAX: usize = 1 << 10;
+/// An event keeps a result of at most this length.
+pub const EVENT_RESULT_BYTES_MAX: usize = 64 << 10;
 /// The upper bounds of the buckets in the field `run_times` of QSTATS. A last one takes the rest.
 pub const RUN_TIME_BOUNDS_MS: [u64; 11] =
     [100, 250, 500, 1000, 2500, 5000, 10_000, 30_000, 60_000, 300_000, 1_800_000];

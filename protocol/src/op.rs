@@ -41,7 +41,7 @@ pub(crate) use description::Takes;
 pub use description::{Change, Merge};
 pub use hash_slots::{DEAD_LETTERS, shard_of, shard_of_key, shard_of_topic, slot_of};
 pub use hashes::{HashChange, HashQuery, HashRead, HashScan, HashWrite, RandomFields};
-pub use history::{EventOutcome, FindName, HistoryLimits, ListEvents};
+pub use history::{EventOutcome, FindName, ForgetNames, HistoryLimits, ListEvents, TimeRange};
 pub use jobs::{
     AwaitJob, DeadLetterRights, GetJob, Headers, JobFilter, JobIds, JobState, JobsPage, OnExpiry, Pause,
     Rate, ThrottleChange, cut_text,

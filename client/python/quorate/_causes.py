@@ -122,5 +122,12 @@ UNKNOWN_TO_OLD_NODES = [
     (5, r"^syntax error: unknown option 'NAME'.*; usage: PUB"),
     (5, r"^syntax error: unknown option 'WORKER'; usage: FETCH"),
     (5, r"^syntax error: unknown option 'WORKER'; usage: SUB"),
+    (6, r"^unknown command 'QFORGET'"),
+    (6, r"^'DEADCHILDREN' is not a message id"),
+    (6, r"^syntax error: unknown option 'ATLEAST'; usage: QSET"),
+    (6, r"^syntax error: unknown option 'HISTORY'; usage: ACK"),
+    (6, r"^syntax error: unknown option 'INBOX'; usage: QWAIT"),
     (6, r"^syntax error: unknown option 'JOB'; usage: SET"),
+    (6, r"^syntax error: unknown option 'SINCE'; usage: QHISTORY"),
+    (6, r"^syntax error: unknown option 'UNTIL'; usage: QHISTORY"),
 ]

@@ -9,6 +9,7 @@ use quorate_protocol::limits::STORE_ROW;
 use super::applied_state::AppliedState;
 use super::message_files::MessageFiles;
 use crate::state::ordered_table::{ORDINARY_ROW_BYTES, ROW_MEMORY_BYTES};
+use crate::state::queues::HASHED_ID;
 
 /// The memory of a key beyond what `store-max-memory` counts.
 const KEY_MEMORY_BYTES: u64 = 16;
@@ -56,15 +57,18 @@ impl Footprint {
         if measured_at != self.measured_at {
             let (rows, excess_bytes) = state.row_totals();
             let (keys, key_bytes) = (state.keys.len() as u64, state.keys.bytes());
-            let other_rows = rows as u64 - keys;
+            let hashed_ids = state.queues.view().publisher_ids.hashes().len() as u64;
+            let other_rows = rows as u64 - keys - hashed_ids;
             let memory_bytes = key_bytes
                 + keys * KEY_MEMORY_BYTES
                 + other_rows * ROW_MEMORY_BYTES
                 + excess_bytes
                 + state.history_size().memory_bytes
                 + state.queues.len() as u64 * TOPIC_MEMORY_BYTES
-                + state.queues.view().items() * MESSAGE_MEMORY_BYTES;
+                + hashed_ids * HASHED_ID.memory_bytes
+                + (state.queues.view().items() - hashed_ids) * MESSAGE_MEMORY_BYTES;
             let snapshot_bytes = key_bytes - keys * (STORE_ROW - KEY_SNAPSHOT_BYTES)
+                + hashed_ids * HASHED_ID.disk_bytes
                 + other_rows * ORDINARY_ROW_BYTES
                 + excess_bytes
                 + message_bytes as u64;

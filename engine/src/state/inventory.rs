@@ -9,6 +9,8 @@ use bytes::Bytes;
 use quorate_protocol::id::{ClientId, ConnId, NodeId, SessionId};
 use quorate_protocol::op::{EventOutcome, Headers};
 
+use crate::state::id_hash::IdHash;
+
 /// The names of a topic and of one of its groups.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GroupName {
@@ -82,7 +84,7 @@ pub enum Item {
     },
     PublisherId {
         topic: Bytes,
-        id: Bytes,
+        id: IdHash,
         message: u64,
     },
     History {

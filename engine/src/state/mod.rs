@@ -14,6 +14,7 @@
 pub mod activity;
 pub mod command_batch;
 pub mod dedup;
+pub mod id_hash;
 pub mod inventory;
 pub(crate) mod job_keys;
 pub mod keys;
@@ -339,8 +340,10 @@ impl State {
 
     /// See `Locks::describe_wait`.
     pub(crate) fn describe_lock_wait(&self, time: u64, began: RangeInclusive<u64>) -> Option<String> {
-        self.locks
-            .describe_wait(&ReadContext { time, has_session: &|conn| self.sessions.is_live(conn) }, began)
+        self.locks.describe_wait(
+            &ReadContext { time, level: self.level, has_session: &|conn| self.sessions.is_live(conn) },
+            began,
+        )
     }
 
     fn end_session(&mut self, ctx: &Ctx, node: NodeId, session: SessionId, out: &mut Outcomes) {
@@ -366,6 +369,7 @@ impl State {
             self.sessions.next_deadline(),
             self.locks.next_deadline().filter(|_| !self.bug.is(Bug::LockDeadlinesOverlooked)),
             self.queues.view().next_deadline(self.keys.clock()),
+            self.queues.view().has_old_names(self.level).then_some(0),
             self.keys.next_deadline(),
             // While there is any deadline, the leader logs the time each second. Without that, the
             // next leader would continue from an old time, and messages would look younger.
@@ -379,6 +383,7 @@ impl State {
     pub(crate) fn has_awaited_deadline(&self, time: u64) -> bool {
         let deadlines = [self.sessions.next_deadline(), self.locks.next_deadline()];
         deadlines.into_iter().flatten().any(|deadline| deadline <= time)
+            || self.queues.view().has_old_names(self.level)
             || self.queues.view().has_awaited_deadline(time, self.keys.clock())
     }
 
@@ -574,6 +579,7 @@ impl State {
             Op::RetryJobs(op) => self.queues.change_jobs(ctx, requester, &op, JobAction::Retry, out),
             Op::Step(op) => self.queues.step(ctx, requester, &op, out),
             Op::Signal(op) => self.queues.signal(ctx, requester, &op, self.keys.clock(), out),
+            Op::AddToInbox(op) => self.queues.add_to_inbox(ctx, requester, &op, out),
             Op::AwaitEntries(op) => self.queues.await_entries(ctx, requester, &op, self.keys.clock(), out),
             Op::Spawn(op) => self.queues.spawn(ctx, requester, *op, out),
             Op::Pause(op) => self.queues.set_paused(ctx, requester, &op, true, out),
@@ -586,6 +592,7 @@ impl State {
             | Op::Redrive(_)
             | Op::Purge(_)
             | Op::QDel(_)
+            | Op::ForgetNames(_)
             | Op::QSet(_)
             | Op::SetTenant(_) => {
                 self.queues.apply_to_topic(ctx, requester, op, out);
@@ -699,7 +706,7 @@ impl State {
     }
 
     pub(crate) fn read_op(&self, time: u64, op: &Op) -> Reply {
-        let cx = &ReadContext { time, has_session: &|conn| self.sessions.is_live(conn) };
+        let cx = &ReadContext { time, level: self.level, has_session: &|conn| self.sessions.is_live(conn) };
         match op {
             Op::LockInfo(name) | Op::LockInfoAfter(WaitingRead { name, .. }) => self.locks.info(cx, name),
             Op::ListLocks(list) => self.locks.list(cx, list),

@@ -15,6 +15,7 @@ use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::marker::PhantomData;
 use quorate_protocol::wire::{Malformed, Wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -32,9 +33,35 @@ pub const ROW_MEMORY_BYTES: u64 = 256;
 const SKIPPED_ROWS_MAX: usize = 32_768;
 
 /// A value, and its row's part of the digest.
-pub struct Row<V> {
-    hash: u64,
+pub struct Row<V, H = u64> {
+    hash: H,
     pub(crate) value: V,
+}
+
+/// What a row keeps of its hash: `u64`, or `()` if rows are so short that to hash one again is
+/// better than 8 more bytes.
+pub trait StoredHash: Send + 'static {
+    fn new(hash: u64) -> Self;
+
+    fn get(&self) -> Option<u64>;
+}
+
+impl StoredHash for u64 {
+    fn new(hash: u64) -> Self {
+        hash
+    }
+
+    fn get(&self) -> Option<u64> {
+        Some(*self)
+    }
+}
+
+impl StoredHash for () {
+    fn new(_: u64) {}
+
+    fn get(&self) -> Option<u64> {
+        None
+    }
 }
 
 struct SnapshotScan<K, V, M> {
@@ -51,7 +78,7 @@ struct SnapshotScan<K, V, M> {
 
 /// A table whose rows are sorted by key. Its ID is part of the hash of every row, so two tables
 /// have different digests even if their rows are equal.
-pub struct Table<K, V, M = BTreeMap<K, Row<V>>> {
+pub struct Table<K, V, M = BTreeMap<K, Row<V>>, H = u64> {
     id: TableId,
     rows: M,
     digest: u64,
@@ -61,6 +88,7 @@ pub struct Table<K, V, M = BTreeMap<K, Row<V>>> {
     /// Rows that `remove_all` has removed, but whose memory is not freed yet.
     dropped: Vec<M>,
     scratch: Vec<u8>,
+    stored_hash: PhantomData<H>,
 }
 
 impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
@@ -127,7 +155,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire> Table<K, V> {
     }
 }
 
-impl<K: Ord + Clone + Wire, V: Clone + Wire, M: SortedMap<K, Row<V>>> Table<K, V, M> {
+impl<K: Ord + Clone + Wire, V: Clone + Wire, M: SortedMap<K, Row<V, H>>, H: StoredHash> Table<K, V, M, H> {
     #[must_use]
     pub fn new(id: TableId) -> Self {
         Self {
@@ -138,6 +166,7 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire, M: SortedMap<K, Row<V>>> Table<K, V
             scan: None,
             dropped: Vec::new(),
             scratch: Vec::new(),
+            stored_hash: PhantomData,
         }
     }
 
@@ -170,11 +199,11 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire, M: SortedMap<K, Row<V>>> Table<K, V
     }
 
     /// Adds a new row to the digest and to `excess_bytes`.
-    fn count_row(&mut self, key: &K, value: V) -> Row<V> {
+    fn count_row(&mut self, key: &K, value: V) -> Row<V, H> {
         let hash = hash_row(self.id, &mut self.scratch, key, &value);
         self.digest = self.digest.wrapping_add(hash);
         self.excess_bytes += excess(self.id, &self.scratch);
-        Row { hash, value }
+        Row { hash: H::new(hash), value }
     }
 
     /// Removes a row. Returns its value.
@@ -189,8 +218,9 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire, M: SortedMap<K, Row<V>>> Table<K, V
     }
 
     /// Called for a row that has left the table.
-    fn uncount_row(&mut self, key: K, row: Row<V>) -> (K, V) {
-        self.digest = self.digest.wrapping_sub(row.hash);
+    fn uncount_row(&mut self, key: K, row: Row<V, H>) -> (K, V) {
+        let hash = row.hash.get().unwrap_or_else(|| hash_row(self.id, &mut self.scratch, &key, &row.value));
+        self.digest = self.digest.wrapping_sub(hash);
         subtract_excess(&mut self.excess_bytes, self.id, &mut self.scratch, &key, &row.value);
         self.save_old_row(&key, || (key.clone(), Some(row.value.clone())));
         (key, row.value)
@@ -343,11 +373,11 @@ pub trait Rows {
     fn check_row(&mut self, input: &mut Bytes) -> Result<u64, Malformed>;
 }
 
-impl<K, V, M> Rows for Table<K, V, M>
+impl<K, V, M, H: StoredHash> Rows for Table<K, V, M, H>
 where
     K: Ord + Clone + Wire + Send + 'static,
     V: Clone + Wire + Send + 'static,
-    M: SortedMap<K, Row<V>, IntoIter: Send + 'static>,
+    M: SortedMap<K, Row<V, H>, IntoIter: Send + 'static>,
 {
     fn id(&self) -> TableId {
         self.id
@@ -462,7 +492,7 @@ pub(super) fn hash_row<K: Wire, V: Wire>(table: TableId, scratch: &mut Vec<u8>, 
 }
 
 #[cfg(test)]
-impl<K, V> PartialEq for Table<K, V> {
+impl<K, V, M, H> PartialEq for Table<K, V, M, H> {
     fn eq(&self, other: &Self) -> bool {
         self.digest == other.digest
     }

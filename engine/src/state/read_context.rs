@@ -3,6 +3,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::VALUES_MAX;
 use quorate_protocol::reply::{Code, Reply};
@@ -15,6 +16,7 @@ pub(crate) type Field = (&'static str, Reply);
 pub struct ReadContext<'a> {
     /// The present shard time.
     pub time: u64,
+    pub level: FeatureLevel,
     /// Returns true if the node of a connection still has the session that the connection used.
     pub has_session: &'a dyn Fn(&ConnId) -> bool,
 }
@@ -23,7 +25,7 @@ impl ReadContext<'_> {
     /// A context in which no session has ended.
     #[cfg(test)]
     pub(crate) fn at(time: u64) -> Self {
-        Self { time, has_session: &|_| true }
+        Self { time, level: FeatureLevel::NEWEST, has_session: &|_| true }
     }
 
     /// The milliseconds since a shard time; nil if it is unknown.

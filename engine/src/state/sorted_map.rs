@@ -4,6 +4,8 @@ use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 use core::ops::Bound;
 
+use crate::deque_map::DequeMap;
+
 #[expect(clippy::len_without_is_empty, reason = "only `Table` calls it")]
 pub trait SortedMap<K, V>: Default + IntoIterator<Item = (K, V)> {
     fn len(&self) -> usize;
@@ -40,6 +42,28 @@ impl<K: Ord + Clone, V> SortedMap<K, V> for BTreeMap<K, V> {
 
     fn remove_entry(&mut self, key: &K) -> Option<(K, V)> {
         self.remove_entry(key)
+    }
+
+    fn iter_after<'a>(&'a self, cursor: Option<&'a K>) -> impl Iterator<Item = (&'a K, &'a V)>
+    where
+        V: 'a,
+    {
+        self.range((cursor.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+    }
+}
+
+/// Only for keys that contain nothing but what is compared.
+impl<K: Ord + Copy + Send + 'static, V: Send + 'static> SortedMap<K, V> for DequeMap<K, V> {
+    fn len(&self) -> usize {
+        self.len()
+    }
+
+    fn replace(&mut self, key: K, value: V) -> Option<(K, V)> {
+        Some((key, self.insert(key, value)?))
+    }
+
+    fn remove_entry(&mut self, key: &K) -> Option<(K, V)> {
+        Some((*key, self.remove(key)?))
     }
 
     fn iter_after<'a>(&'a self, cursor: Option<&'a K>) -> impl Iterator<Item = (&'a K, &'a V)>

@@ -129,6 +129,9 @@ table_ids! {
     JobHold = 633 since JobsWaitForRoom,
     JobsWithKeys = 641 since JobKeys,
     EndedJobsWithKeys = 642 since JobKeys,
+    HashedIds = 644 since NamesHashed,
+    HashedIdSweeps = 645 since NamesHashed,
+    ClockChanges = 646 since JobsDated,
 
     Scripts = 701,
 }

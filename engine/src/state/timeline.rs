@@ -48,12 +48,25 @@ impl Timeline {
 
     /// Notes that a number is issued now. Earlier numbers are forgotten unless `keeps_earlier`.
     pub(crate) fn note(&mut self, ctx: &Ctx, number: u64, keeps_earlier: bool) {
-        let is_covered = self.0.range(..).next_back().is_some_and(|(_, last)| ctx.time < last.until_ms);
+        self.note_with_gaps(ctx, number, keeps_earlier, |_, _| false);
+    }
+
+    /// Like `note`, but no span covers two shard times between which the timeline `has_gap`.
+    pub(crate) fn note_with_gaps(
+        &mut self,
+        ctx: &Ctx,
+        number: u64,
+        keeps_earlier: bool,
+        has_gap: impl Fn(u64, u64) -> bool,
+    ) {
+        let last = self.0.range(..).next_back();
+        let is_covered =
+            last.is_some_and(|(_, last)| ctx.time < last.until_ms && !has_gap(last.from_ms, ctx.time));
         if is_covered || !ctx.level.has(LevelChange::Ages) {
             return;
         }
         if keeps_earlier {
-            self.join_old_spans(ctx.time);
+            self.join_old_spans(ctx.time, has_gap);
         } else {
             while let Some((&first, _)) = self.0.first() {
                 self.0.remove(&first);
@@ -62,12 +75,13 @@ impl Timeline {
         self.0.insert(number, Span { from_ms: ctx.time, until_ms: ctx.time.saturating_add(RESOLUTION_MS) });
     }
 
-    fn join_old_spans(&mut self, now_ms: u64) {
+    fn join_old_spans(&mut self, now_ms: u64, has_gap: impl Fn(u64, u64) -> bool) {
         let mut spans = self.0.iter();
         let Some(mut earlier) = spans.next() else { return };
         let mut joins = Vec::new();
-        for later @ (&number, &Span { until_ms, .. }) in spans {
+        for later @ (&number, &Span { from_ms, until_ms }) in spans {
             if until_ms.saturating_sub(earlier.1.from_ms) <= now_ms.saturating_sub(until_ms) / AGE_PER_LENGTH
+                && !has_gap(earlier.1.from_ms, from_ms)
             {
                 joins.push((*earlier.0, number, until_ms));
             } else {

@@ -18,7 +18,9 @@ const KEY_DEADLINE: Space = Space::new(16, 8);
 fn row_of(table: TableId) -> Option<(Kind, Space)> {
     use TableId as T;
     Some(match table {
-        T::PublisherIds | T::DurableJobs | T::StepEntries | T::Deliveries | T::Topics => return None,
+        T::PublisherIds | T::HashedIds | T::DurableJobs | T::StepEntries | T::Deliveries | T::Topics => {
+            return None;
+        }
         _ if table.database().is_some() => return None,
         T::LockHolds | T::LockWaits => (Kind::Locks, Space::new(340, 100)),
         T::Uniques => (Kind::Names, Space::new(200, 60)),

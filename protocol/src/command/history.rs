@@ -1,14 +1,23 @@
-//! Parses QFIND, QHISTORY and the option HISTORY of QSET.
+//! Parses QFIND, QFORGET, QHISTORY and the option HISTORY of QSET.
 
 use super::argument_reader::{Words, failure, job_id, with_advice};
 use super::jobs::{NUMBER_MAX, filter_option, takes_off};
 use super::parsed::{Parsed, op};
 use crate::limits::{EVENTS_MAX, FETCH_MAX, JOBS_COUNT};
-use crate::op::{DeadLetterRights, EventOutcome, FindName, HistoryLimits, JobFilter, ListEvents, Op};
+use crate::op::{
+    DeadLetterRights, EventOutcome, FindName, ForgetNames, HistoryLimits, JobFilter, ListEvents, Op,
+};
 use crate::reply::{Code, Failure};
+use crate::wire::Added;
 
 pub(super) fn find(words: &mut Words<'_>) -> Parsed {
     op(Op::FindName(FindName { topic: words.topic()?, name: words.name("job name")? }))
+}
+
+pub(super) fn forget(words: &mut Words<'_>) -> Parsed {
+    let topic = words.topic()?;
+    words.option(&["OLDER"], &mut 0)?;
+    op(Op::ForgetNames(ForgetNames { topic, age_ms: words.long_millis("OLDER", 0)? }))
 }
 
 /// Reads the arguments of QSET HISTORY. Returns `None` for OFF.
@@ -39,11 +48,18 @@ fn cursor(words: &mut Words<'_>) -> Result<u64, Failure> {
     }
 }
 
+fn unix_ms(words: &mut Words<'_>, option: &str) -> Result<u64, Failure> {
+    words
+        .number(option, 0, NUMBER_MAX)
+        .map_err(|error| with_advice(error, "the unit is milliseconds since 1970"))
+}
+
 pub(super) fn list(words: &mut Words<'_>) -> Parsed {
     let mut list = ListEvents {
         topic: words.topic()?,
         last: u64::MAX,
         count: JOBS_COUNT,
+        range: Added(None),
         job: None,
         name: None,
         outcome: None,
@@ -51,7 +67,9 @@ pub(super) fn list(words: &mut Words<'_>) -> Parsed {
         max_body: NUMBER_MAX,
         rights: DeadLetterRights(None),
     };
-    let known = &["CURSOR", "COUNT", "JOB", "NAME", "TENANT", "KEY", "OUTCOME", "CONTAINS", "MAXBODY"];
+    let known = &[
+        "CURSOR", "COUNT", "JOB", "NAME", "TENANT", "KEY", "OUTCOME", "CONTAINS", "MAXBODY", "SINCE", "UNTIL",
+    ];
     let mut seen = 0;
     while let Some(option) = words.option(known, &mut seen)? {
         match option {
@@ -59,6 +77,8 @@ pub(super) fn list(words: &mut Words<'_>) -> Parsed {
             "COUNT" => list.count = words.count("COUNT", FETCH_MAX)?,
             "JOB" => list.job = Some(job_id(&words.next()?)?),
             "NAME" => list.name = Some(words.name("job name")?),
+            "SINCE" => list.range.0.get_or_insert_default().since = unix_ms(words, option)?,
+            "UNTIL" => list.range.0.get_or_insert_default().until = unix_ms(words, option)?,
             "OUTCOME" => list.outcome = Some(outcome(words)?),
             "MAXBODY" => list.max_body = words.number("MAXBODY", 0, NUMBER_MAX)?,
             _ => filter_option(words, option, &mut list.filter)?,

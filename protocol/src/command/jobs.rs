@@ -99,21 +99,30 @@ fn ids(words: &mut Words<'_>, known: &'static [&'static str]) -> Result<JobIds, 
     let (ids, options) = words.rest.split_at(words.rest.len() - option_count);
     words.rest = ids;
     let ids = words.take_up_to(MANY_MAX, "id")?.iter().map(job_id).collect::<Result<_, _>>()?;
-    let mut jobs =
-        JobIds { topic, ids, forget: Added(None), children: false, rights: DeadLetterRights(None) };
+    let mut jobs = JobIds {
+        topic,
+        ids,
+        forget: Added(None),
+        children: false,
+        dead_children: false,
+        rights: DeadLetterRights(None),
+    };
     words.rest = options;
     let mut seen = 0;
     while let Some(option) = words.option(known, &mut seen)? {
         match option {
             "FORGET" => jobs.forget.0 = Some(()),
-            _ => jobs.children = true,
+            _ => {
+                jobs.children = true;
+                jobs.dead_children |= option == "DEADCHILDREN";
+            }
         }
     }
     Ok(jobs)
 }
 
 pub(super) fn remove(words: &mut Words<'_>) -> Parsed {
-    op(Op::RemoveJobs(ids(words, &["FORGET", "CHILDREN"])?))
+    op(Op::RemoveJobs(ids(words, &["FORGET", "CHILDREN", "DEADCHILDREN"])?))
 }
 
 pub(super) fn retry(words: &mut Words<'_>) -> Parsed {

@@ -116,13 +116,17 @@ pub(super) fn ack(words: &mut Words<'_>) -> Parsed {
     }
     let (mut ack, mut seen) = (Ack::new(topic, None, ids.iter().map(receipt).collect::<Result<_, _>>()?), 0);
     words.rest = options;
-    while let Some(option) = words.option(&["GROUP", "RESULT"], &mut seen)? {
+    while let Some(option) = words.option(&["GROUP", "RESULT", "HISTORY"], &mut seen)? {
         match option {
             "GROUP" => ack.group = group(words)?,
+            "HISTORY" => ack.keeps_result = true,
             _ => ack.result.0 = Some(words.value("result")?.into()),
         }
     }
-    if ack.result.is_some() && (ack.receipts.len() > 1 || ack.group.is_some()) {
+    if ack.keeps_result && (ack.result.is_none() || ack.receipts.len() > 1) {
+        return Err(words.syntax("HISTORY needs one message and its RESULT"));
+    }
+    if ack.result.is_some() && !ack.keeps_result && (ack.receipts.len() > 1 || ack.group.is_some()) {
         return Err(words.syntax("RESULT belongs to one message of the default group"));
     }
     op(Op::Ack(ack))
@@ -233,6 +237,7 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
         "TENANT",
         "RESET",
         "HISTORY",
+        "ATLEAST",
     ];
     let (mut tenant, mut resets, mut max_len, mut seen) = (None, false, None, 0);
     while let Some(option) = words.option(known, &mut seen)? {
@@ -245,6 +250,7 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
             "MAXLEN" => max_len = Some(Some(words.number("MAXLEN", 1, TOPIC_MESSAGES_MAX as u64)?)),
             "TENANT" => tenant = Some(tenants::name_or_all(words)?),
             "HISTORY" => set.history.0 = Some(history::limits(words)?),
+            "ATLEAST" => set.at_least.0 = Some(()),
             "RESET" => resets = true,
             "RATE" => set.throttle.0.get_or_insert_default().rate = Some(jobs::rate(words)?),
             "MAXLEASED" => {
@@ -260,6 +266,9 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
     }
     if resets {
         return Err(words.syntax("RESET needs TENANT"));
+    }
+    if set.at_least.is_some() && *set.history == Some(None) {
+        return Err(words.syntax("ATLEAST only raises times, so it excludes HISTORY OFF"));
     }
     set.max_len = max_len.map(|max| max.unwrap_or(TOPIC_MESSAGES_MAX as u64));
     op(Op::QSet(set.into()))

@@ -43,16 +43,23 @@ pub(super) fn step(words: &mut Words<'_>) -> Parsed {
 
 pub(super) fn signal(words: &mut Words<'_>) -> Parsed {
     let (topic, id) = (words.topic()?, job_id(&words.next()?)?);
-    op(Op::Signal(entry(words, topic, Receipt { id, attempt: None })?))
+    let entry = entry(words, topic, Receipt { id, attempt: None })?;
+    let is_for_inbox = words.option(&["INBOX"], &mut 0)?.is_some();
+    words.end()?;
+    op(if is_for_inbox { Op::AddToInbox(entry) } else { Op::Signal(entry) })
+}
+
+fn name_and_timeout(words: &mut Words<'_>) -> Result<(Bytes, Option<u64>), Failure> {
+    let name = name(words)?;
+    let has_timeout = words.option(&["TIMEOUT"], &mut 0)?.is_some();
+    Ok((name, has_timeout.then(|| words.long_millis("TIMEOUT", 0)).transpose()?))
 }
 
 pub(super) fn wait(words: &mut Words<'_>) -> Parsed {
     let (topic, receipt) = (words.topic()?, delivery(words)?);
-    let awaited = match words.option(&["SIGNAL", "SLEEP", "CHILDREN"], &mut 0)? {
-        Some("SIGNAL") => {
-            let (name, has_timeout) = (name(words)?, words.option(&["TIMEOUT"], &mut 0)?.is_some());
-            Awaited::Signal((name, has_timeout.then(|| words.long_millis("TIMEOUT", 0)).transpose()?))
-        }
+    let awaited = match words.option(&["SIGNAL", "SLEEP", "CHILDREN", "INBOX"], &mut 0)? {
+        Some("SIGNAL") => Awaited::Signal(name_and_timeout(words)?),
+        Some("INBOX") => Awaited::Inbox(name_and_timeout(words)?),
         Some("SLEEP") => Awaited::Sleep((name(words)?, words.long_millis("the time of SLEEP", 0)?)),
         _ => {
             words.limit_rest(MANY_MAX, "name")?;

@@ -232,8 +232,10 @@ const _: () = {
 
 /// All commands, sorted by name.
 pub static TABLE: &[Spec] = &[
-    row!(18 "ACK" -3 WRITE, ONE, Queues, Attempt, queues::ack, "ACK topic id [id ...] [GROUP g] | ACK topic id RESULT value",
-        "Acknowledges messages, so that they are not delivered again. RESULT (level 4) gives a value to the parent of a child.",
+    row!(18 "ACK" -3 WRITE, ONE, Queues, Attempt, queues::ack,
+        "ACK topic id [id ...] [GROUP g] | ACK topic id RESULT value | ACK topic id [GROUP g] RESULT value HISTORY",
+        "Acknowledges messages, so that they are not delivered again. RESULT (level 4) gives a value to the parent of a child. \
+        With HISTORY (level 6), the event of the job keeps this value too, if it has at most 64 KiB.",
         "the number of acknowledged messages; a stale id@attempt and a message that is gone do not count",
         "O(log n) per id"),
     row!(129 "ACL" -2 WRITE, NONE, Cluster, SoleWriter, users::acl,
@@ -544,20 +546,26 @@ pub static TABLE: &[Spec] = &[
     row!(165 "QFIND" 3 READ, ONE, Queues, Read, history::find, "QFIND topic name",
         "Finds the job that holds a NAME or ID of PUB. It needs feature level 5.",
         "the first id of the job, as long as a PUB with this name would be a duplicate; otherwise nil", "O(log n)"),
+    row!(169 "QFORGET" 4 WRITE, ONE, Queues, SoleWriter, history::forget, "QFORGET topic OLDER ms",
+        "Frees the names of the jobs that ended at least ms ago, and the IDs that no PUB has used for that long. A PUB with one \
+        of them is then a new job. The names of existing jobs stay. It needs feature level 6.",
+        "after the last step: the number of freed names and IDs", "O(names), in small steps"),
     row!(135 "QGET" -3 READ, ONE, Queues, Read, jobs::get, "QGET topic id [MAXBODY n] [WAIT ms [RESULT key]]",
         "Describes a job, also if it has become a dead letter. MAXBODY cuts the body to n bytes. It needs feature level 3. With WAIT \
         (level 4), the reply comes as soon as the job is dead or gone, or else after ms. RESULT names a key that a worker sets in \
         the transaction of its ACK. The wait then also ends when the first of several groups has done that.",
         "a map: id, first_id, state, failures, reason, reason_age, age, key, priority, headers, size, body, groups, waits_for, \
-        and tenant, steps, parent, name and worker if it has them; nil if the job is settled, removed or unknown. With RESULT: `[the value of the key, this reply]`", "O(groups * log n)"),
+        and tenant, steps, parent, name, worker, published_at, parent_gone and unread if it has them; \
+        nil if the job is settled, removed or unknown. With RESULT: `[the value of the key, this reply]`", "O(groups * log n)"),
     row!(166 "QHISTORY" -2 READ, ONE, Queues, Read, history::list,
         "QHISTORY topic [CURSOR cursor] [COUNT n] [JOB id] [NAME name] [TENANT name] [KEY key] \
-        [OUTCOME failed|done|dead|removed|expired] [CONTAINS text] [MAXBODY n]",
+        [OUTCOME failed|done|dead|removed|expired] [CONTAINS text] [MAXBODY n] [SINCE unix-ms] [UNTIL unix-ms]",
         "Lists the events in the history of a topic that match all options, the newest first, by default 100. QSET HISTORY turns \
-        the history on. MAXBODY cuts each body and value. It needs feature level 5.",
+        the history on. MAXBODY cuts each body and value. It needs feature level 5. SINCE and UNTIL (level 6) select the \
+        events from one time on, and before another.",
         "`[cursor, [map, ...]]`; a page may be empty before the cursor is 0. Each map has outcome, first_id, name, tenant, key, \
         group, attempt, worker, reason, published_at, started_at and ended_at; unless the outcome is failed, also headers, body, \
-        size, parent, steps, entries and dlq", "O(log n) per event with JOB or NAME; otherwise O(events), page by page"),
+        size, parent, steps, entries and dlq, and result, result_size, result_too_large and unread if it has them", "O(log n) per event with JOB or NAME; otherwise O(events), page by page"),
     row!(23 "QINFO" 2 READ, ONE, Queues, Read, queues::queue_info, "QINFO topic", "Describes a topic and its groups.",
         "a map of counts, ages and settings, or nil if the topic does not exist", "O(groups)"),
     row!(133 "QLEASES" -2 READ, ONE, Queues, Read, queues::queue_leases, "QLEASES topic [FROM id] [COUNT n]",
@@ -573,10 +581,11 @@ pub static TABLE: &[Spec] = &[
         "Stops the deliveries to all groups of a topic, or to one. PUB and running jobs go on. It needs feature level 3. \
         With TENANT (level 4), it stops only those of this tenant, in all groups.",
         "OK; -NOGROUP if the group does not exist", "O(groups)"),
-    row!(136 "QREMOVE" -3 WRITE, ONE, Queues, SoleWriter, jobs::remove, "QREMOVE topic id [id ...] [FORGET] [CHILDREN]",
+    row!(136 "QREMOVE" -3 WRITE, ONE, Queues, SoleWriter, jobs::remove, "QREMOVE topic id [id ...] [FORGET] [CHILDREN] [DEADCHILDREN]",
         "Removes jobs in any state from all groups, with their dead letters. A consumer that has one can no longer \
         acknowledge it. It needs feature level 3. With FORGET (level 4), the ID or NAME of their PUB can be used again at once. \
-        With CHILDREN (level 5), it also removes their open children, and theirs.",
+        With CHILDREN (level 5), it also removes their open children, and theirs. DEADCHILDREN (level 6) does the same for open \
+        and dead children.",
         "the number of removed jobs, with the children", "O(groups * log n) per job"),
     row!(139 "QRESUME" -2 WRITE, ONE, Queues, SoleWriter, jobs::resume, "QRESUME topic [GROUP g | TENANT name]",
         "Ends the pause of all groups of a topic, or of one. It needs feature level 3. Only TENANT (level 4) ends the pause of a \
@@ -588,7 +597,7 @@ pub static TABLE: &[Spec] = &[
         "the number of jobs that have become ready, with the children that will run again", "O(groups * log n) per job"),
     row!(22 "QSET" -2 WRITE, ONE, Queues, SoleWriter, queues::queue_set,
         "QSET topic [LEASE ms] [MAXDELIVER n] [BACKOFF ms ...] [DLQ topic] [DEDUP ms] [MAXLEN n] [KEYLIMIT n] \
-        [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [ONEXPIRY DROP|DEAD] [HISTORY n ms | HISTORY OFF] | \
+        [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [ONEXPIRY DROP|DEAD] [HISTORY n ms | HISTORY OFF] [ATLEAST] | \
         QSET topic TENANT name [RESET] [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [MAXLEN n | MAXLEN OFF]",
         "Changes the settings of a topic: the lease of a delivery (default 30 s), the number of failures that make a message a dead \
         letter (16), the delays before the next deliveries of a failed message (none), the topic for dead letters (topic.dlq), the \
@@ -598,11 +607,13 @@ pub static TABLE: &[Spec] = &[
         whose TTL is over is dropped (the default) or becomes a dead letter. With TENANT (level 4), it changes the limits of one \
         tenant, or for the name `*` the defaults, which apply to each. RESET first forgets the earlier values. \
         HISTORY (level 5) keeps the newest n failures and ends of jobs, with their bodies, each for at most ms. It is OFF by \
-        default, and OFF deletes them.",
+        default, and OFF deletes them. With ATLEAST (level 6), DEDUP and the time of HISTORY only rise, a history keeps its n, and \
+        none begins after HISTORY OFF.",
         "OK; -CROSSSLOT if the DLQ belongs to another shard", "O(log n)"),
-    row!(161 "QSIGNAL" 5 WRITE, ONE, Queues, No, steps::signal, "QSIGNAL topic id name value",
-        "Sends a signal to a job, also before the job waits for it. It needs feature level 4.",
-        "1; 0 if the signal has a value already, or its deadline has passed; nil if the job is gone", "O(log n)"),
+    row!(161 "QSIGNAL" -5 WRITE, ONE, Queues, No, steps::signal, "QSIGNAL topic id name value [INBOX]",
+        "Sends a signal to a job, also before the job waits for it. It needs feature level 4. With INBOX (level 6), it appends \
+        a message to the job's inbox instead, and the name is the ID of this message.",
+        "1; 0 if the signal has a value already, or its deadline has passed, or the job has had this message; nil if the job is gone", "O(log n)"),
     row!(132 "QSTATS" -1 READ, NONE, Queues, Read, queues::queue_stats, "QSTATS [CURSOR cursor] [MATCH pattern] [COUNT n]",
         "Describes the topics with the most messages, and counts what has happened to their messages. It needs feature level 2.",
         "an array of maps: topic, messages, age, published, acknowledged, redelivered, dead_letters, dead, is_dlq, groups; at most \
@@ -623,9 +634,10 @@ pub static TABLE: &[Spec] = &[
     row!(79 "QUIT" -1 FAST, NONE, Connection, Idempotent, connection::quit, "QUIT", "Closes the connection after all replies.", "OK", "O(1)"),
     row!(164 "QWAIT" -5 WRITE, ONE, Queues, Attempt, steps::wait,
         "QWAIT topic id@attempt SIGNAL name [TIMEOUT ms] | QWAIT topic id@attempt SLEEP name ms | \
-        QWAIT topic id@attempt CHILDREN name [name ...]",
+        QWAIT topic id@attempt CHILDREN name [name ...] | QWAIT topic id@attempt INBOX name [TIMEOUT ms]",
         "Returns entries of a job if none is open. Otherwise it ends the delivery without a failure, and the job is delivered again \
-        when they are closed. The first QWAIT with a name fixes its deadline. It needs feature level 4.",
+        when they are closed. The first QWAIT with a name fixes its deadline. It needs feature level 4. INBOX (level 6) takes the \
+        oldest unread message of the job, and stores it under this name.",
         "an array with the maps of QSTEPS; nil if the job now waits; 0 if the delivery is stale", "O(log n) per name"),
     row!(130 "READY" 1 FAST, NONE, Cluster, Read, connection::ready, "READY",
         "Checks that this node serves clients, like `/readyz`. It needs no login.", "OK, or -LOADING with the reason", "O(1)"),

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::description::{Change, Description, Merge, Names, Place, Takes, Wait, change, read, write};
 use super::hashes::{HashChange, HashQuery, HashRead, HashWrite};
-use super::history::{FindName, ListEvents};
+use super::history::{FindName, ForgetNames, ListEvents};
 use super::jobs::{AwaitJob, DeadLetterRights, GetJob, JobFilter, JobIds, JobsPage, Pause};
 use super::keys::{
     Append, BitCount, Copy, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
@@ -22,7 +22,7 @@ use super::queues::{
     Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Start, Sub,
 };
 use super::scripts::{Reserve, SaveScript};
-use super::steps::{AwaitEntries, ListEntries, ListNewEntries, SetEntry, Spawn};
+use super::steps::{AwaitEntries, Awaited, ListEntries, ListNewEntries, SetEntry, Spawn};
 use super::tenants::{ListTenants, SetTenant};
 use super::users::SetUser;
 use super::waiting_reads::WaitingRead;
@@ -351,7 +351,7 @@ commands! {
         FindName(op: FindName) = 118, "QFIND", LevelChange::JobNames.level(), Takes::Nothing =>
             read(Topic(&op.topic)).holds(op.name.len());
         /// Lists the events in the history of a topic.
-        ListEvents(op: Box<ListEvents>) = 119, "QHISTORY", LevelChange::History.level(), Takes::Rights(&mut op.rights) =>
+        ListEvents(op: Box<ListEvents>) = 119, "QHISTORY", events_level(op), Takes::Rights(&mut op.rights) =>
             read(Topic(&op.topic)).large_reply(true).holds(op.bytes());
         /// Reads the text of a script that the client's node does not know, by its SHA-1.
         ReadScript(sha: Bytes) = 67, "EVALSHA", FIRST, Takes::Nothing =>
@@ -398,15 +398,18 @@ commands! {
         Fetch(op: Fetch) = 17, "FETCH", consumer_level(op.full, op.worker.is_some()), Takes::Nothing =>
             write(Topic(&op.topic), Little, InOrder).in_multi().acquires().waits(ForTurn, op.block).large_reply(true);
         /// Acknowledges messages.
-        Ack(op: Ack) = 18, "ACK", option_level(op.result.is_some(), LevelChange::Steps), Takes::Nothing => ack(op);
+        Ack(op: Ack) = 18, "ACK", ack_level(op), Takes::Nothing => ack(op);
         /// Stores a step of a job.
         Step(op: Box<SetEntry>) = 114, "QSTEP", STEPS, Takes::Nothing =>
             entry(op, BeforeAnswer(&op.topic, &op.receipt));
         /// Sends a signal to a job.
         Signal(op: Box<SetEntry>) = 115, "QSIGNAL", steps_level(&op.rights), Takes::Rights(&mut op.rights) =>
             entry(op, InOrder).holds(op.rights.bytes());
+        /// QSIGNAL with INBOX.
+        AddToInbox(op: Box<SetEntry>) = 123, "QSIGNAL", LevelChange::Inboxes.level(), Takes::Rights(&mut op.rights) =>
+            entry(op, InOrder).holds(op.rights.bytes());
         /// Returns entries of a job, or lets the job wait for them.
-        AwaitEntries(op: Box<AwaitEntries>) = 116, "QWAIT", STEPS, Takes::Nothing =>
+        AwaitEntries(op: Box<AwaitEntries>) = 116, "QWAIT", wait_level(op), Takes::Nothing =>
             write(Topic(&op.topic), Adds, BeforeAnswer(&op.topic, &op.receipt))
                 .large_reply(true)
                 .holds(list_bytes(op.awaited.names()));
@@ -460,6 +463,9 @@ commands! {
         /// Deletes all messages of a topic.
         Purge(topic: Bytes) = 30, "PURGE", FIRST, Takes::Nothing =>
             write(Topic(topic), Frees, InOrder).whole_topic(true);
+        /// Frees the old names and IDs of a topic.
+        ForgetNames(op: ForgetNames) = 122, "QFORGET", LevelChange::NamesHashed.level(), Takes::Nothing =>
+            write(Topic(&op.topic), Frees, InOrder).whole_topic(true);
         /// Deletes a topic.
         QDel(topic: Bytes) = 31, "QDEL", FIRST, Takes::Nothing =>
             write(Topic(topic), Frees, InOrder).whole_topic(true);
@@ -613,6 +619,7 @@ fn settings_level(op: &QSet) -> FeatureLevel {
     option_level(op.throttle.is_some(), LevelChange::Throttles)
         .max(option_level(op.on_expiry.is_some(), LevelChange::ExpiryShown))
         .max(option_level(op.history.is_some(), LevelChange::History))
+        .max(option_level(op.at_least.is_some(), LevelChange::RetentionRaised))
         .max(time_level(op.dedup.max(window).max(backoff)))
 }
 
@@ -625,6 +632,20 @@ fn jobs_level(op: &JobIds) -> FeatureLevel {
         .level()
         .max(option_level(op.forget.is_some(), LevelChange::DuplicatesShown))
         .max(option_level(op.children, LevelChange::ChildrenIncluded))
+        .max(option_level(op.dead_children, LevelChange::DeadChildrenRemoved))
+}
+
+fn ack_level(op: &Ack) -> FeatureLevel {
+    option_level(op.result.is_some(), LevelChange::Steps)
+        .max(option_level(op.keeps_result, LevelChange::ResultsInHistory))
+}
+
+fn events_level(op: &ListEvents) -> FeatureLevel {
+    LevelChange::History.level().max(option_level(op.range.is_some(), LevelChange::ResultsInHistory))
+}
+
+fn wait_level(op: &AwaitEntries) -> FeatureLevel {
+    STEPS.max(option_level(matches!(op.awaited, Awaited::Inbox(_)), LevelChange::Inboxes))
 }
 
 fn length(bytes: Option<&Bytes>) -> usize {

@@ -5,6 +5,7 @@
 use bytes::Bytes;
 
 use super::jobs::{DeadLetterRights, JobFilter};
+use crate::wire::Added;
 use crate::{wire_enum, wire_struct};
 
 wire_struct! {
@@ -15,6 +16,34 @@ wire_struct! {
         pub topic: Bytes,
         /// The option NAME or ID of its PUB.
         pub name: Bytes,
+    }
+}
+
+wire_struct! {
+    /// `QFORGET topic OLDER ms`: frees the names of ended jobs, and IDs, before DEDUP does.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ForgetNames {
+        /// The topic.
+        pub topic: Bytes,
+        /// The least time since the end of the job, or since the last use of the ID.
+        pub age_ms: u64,
+    }
+}
+
+wire_struct! {
+    /// The options SINCE and UNTIL of QHISTORY, in milliseconds since 1970.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct TimeRange {
+        /// The first time in the range.
+        pub since: u64,
+        /// The first time after it.
+        pub until: u64,
+    }
+}
+
+impl Default for TimeRange {
+    fn default() -> Self {
+        Self { since: 0, until: u64::MAX }
     }
 }
 
@@ -73,6 +102,8 @@ wire_struct! {
         pub last: u64,
         /// The maximum number of events.
         pub count: u32,
+        /// SINCE and UNTIL.
+        pub range: Added<TimeRange>,
         /// JOB.
         pub job: Option<u64>,
         /// NAME.

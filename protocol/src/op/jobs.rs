@@ -116,6 +116,8 @@ pub struct JobIds {
     pub forget: Added<()>,
     /// `CHILDREN`: the command also reaches the children of the jobs, and theirs.
     pub children: bool,
+    /// `DEADCHILDREN` of QREMOVE, which also sets `children`: dead children are removed too.
+    pub dead_children: bool,
     /// Where the user may read and write.
     pub rights: DeadLetterRights,
 }
@@ -126,7 +128,7 @@ impl Wire for JobIds {
         self.ids.put(out);
         self.forget.put(out);
         // Without CHILDREN, this byte is the one with which an `Option` begins.
-        [self.rights.0.is_some(), self.children].put(out);
+        [self.rights.0.is_some(), self.children, self.dead_children].put(out);
         if let Some(patterns) = &self.rights.0 {
             patterns.put(out);
         }
@@ -134,9 +136,9 @@ impl Wire for JobIds {
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (topic, ids, forget) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
-        let [has_patterns, children] = <[bool; 2]>::take(input)?;
+        let [has_patterns, children, dead_children] = <[bool; 3]>::take(input)?;
         let rights = DeadLetterRights(has_patterns.then(|| Wire::take(input)).transpose()?);
-        Ok(Self { topic, ids, forget, children, rights })
+        Ok(Self { topic, ids, forget, children, dead_children, rights })
     }
 }
 

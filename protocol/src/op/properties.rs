@@ -155,7 +155,12 @@ impl Op {
         let advances = |op: &Self| {
             matches!(
                 op,
-                Self::Ack(_) | Self::Step(_) | Self::Signal(_) | Self::AwaitEntries(_) | Self::Spawn(_)
+                Self::Ack(_)
+                    | Self::Step(_)
+                    | Self::Signal(_)
+                    | Self::AddToInbox(_)
+                    | Self::AwaitEntries(_)
+                    | Self::Spawn(_)
             )
         };
         self.commands().iter().any(advances)
@@ -304,10 +309,10 @@ impl Op {
     }
 
     /// The time that a client adds to its timeout for this command. Unlike `wait_ms`, this includes
-    /// the moves of a REDRIVE.
+    /// the slices of a REDRIVE or QFORGET.
     #[must_use]
     pub fn reply_delay_ms(&self) -> u64 {
-        if let Self::Redrive(_) = self { REDRIVE_TIMEOUT } else { self.wait_ms() }
+        if let Self::Redrive(_) | Self::ForgetNames(_) = self { REDRIVE_TIMEOUT } else { self.wait_ms() }
     }
 
     /// The topic, if the command may move or delete any number of its messages, or depends on all

@@ -181,19 +181,39 @@ wire_struct! {
     }
 }
 
-wire_struct! {
-    /// `ACK topic id … [GROUP g | RESULT value]`: acknowledges messages, so that they are not
-    /// delivered again.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Ack {
-        /// The topic.
-        pub topic: Bytes,
-        /// `RESULT`: the value for the parent of the one message.
-        pub result: Added<Box<Bytes>>,
-        /// The consumer group; `None` for the default group.
-        pub group: Option<Bytes>,
-        /// The messages; 1 to `MANY_MAX`.
-        pub receipts: Vec<Receipt>,
+/// `ACK topic id … [GROUP g] [RESULT value [HISTORY]]`: acknowledges messages, so that they are not
+/// delivered again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ack {
+    /// The topic.
+    pub topic: Bytes,
+    /// `RESULT`: the value for the parent of the one message.
+    pub result: Added<Box<Bytes>>,
+    /// `HISTORY`: the event of the message keeps `result`.
+    pub keeps_result: bool,
+    /// The consumer group; `None` for the default group.
+    pub group: Option<Bytes>,
+    /// The messages; 1 to `MANY_MAX`.
+    pub receipts: Vec<Receipt>,
+}
+
+impl Wire for Ack {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.topic.put(out);
+        self.result.put(out);
+        // Without HISTORY, this byte is the one with which an `Option` begins.
+        [self.group.is_some(), self.keeps_result].put(out);
+        if let Some(group) = &self.group {
+            group.put(out);
+        }
+        self.receipts.put(out);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (topic, result) = Wire::take(input)?;
+        let [has_group, keeps_result] = <[bool; 2]>::take(input)?;
+        let group = has_group.then(|| Wire::take(input)).transpose()?;
+        Ok(Self { topic, result, keeps_result, group, receipts: Wire::take(input)? })
     }
 }
 
@@ -201,7 +221,7 @@ impl Ack {
     /// An ACK without a result.
     #[must_use]
     pub fn new(topic: impl Into<Bytes>, group: Option<Bytes>, receipts: Vec<Receipt>) -> Self {
-        Self { topic: topic.into(), result: Added(None), group, receipts }
+        Self { topic: topic.into(), result: Added(None), keeps_result: false, group, receipts }
     }
 }
 
@@ -341,6 +361,8 @@ wire_struct! {
     pub struct QSet {
         /// The topic.
         pub topic: Bytes,
+        /// ATLEAST: `dedup` and `history` only raise the times that the topic has.
+        pub at_least: Added<()>,
         /// The default time that a consumer has to acknowledge a message, in milliseconds.
         pub lease: Option<u64>,
         /// The number of failures after which a message becomes a dead letter.

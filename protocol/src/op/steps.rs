@@ -1,5 +1,5 @@
 //! The parsed form of the commands on durable steps. A job owns named *entries*: its steps, its
-//! signals and its children.
+//! signals, its children and its inbox.
 
 use core::fmt;
 
@@ -54,6 +54,8 @@ wire_enum! {
         Sleep(name_and_time: (Bytes, u64)) = 1,
         /// `CHILDREN name …`, without repetitions.
         Children(names: Vec<Bytes>) = 2,
+        /// `INBOX name [TIMEOUT ms]`: the oldest unread message.
+        Inbox(name_and_timeout: (Bytes, Option<u64>)) = 3,
     }
 }
 
@@ -62,7 +64,9 @@ impl Awaited {
     #[must_use]
     pub fn names(&self) -> &[Bytes] {
         match self {
-            Self::Signal((name, _)) | Self::Sleep((name, _)) => core::slice::from_ref(name),
+            Self::Signal((name, _)) | Self::Sleep((name, _)) | Self::Inbox((name, _)) => {
+                core::slice::from_ref(name)
+            }
             Self::Children(names) => names,
         }
     }

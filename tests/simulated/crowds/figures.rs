@@ -7,7 +7,7 @@ use crate::work::BLOCKS_PER_US;
 use crate::world::{Delay, World};
 
 /// The budget of a turn: a tenth of the time after which an election begins.
-const TURN_BLOCKS_MAX: u64 = 24_000 * BLOCKS_PER_US;
+pub(crate) const TURN_BLOCKS_MAX: u64 = 24_000 * BLOCKS_PER_US;
 /// A crowd may add this much to the longest delay of a bystander.
 pub(crate) const DELAY_MAX_US: u64 = 100_000;
 /// Ten times the crowd may cost this many times the work, because its trees are deeper.

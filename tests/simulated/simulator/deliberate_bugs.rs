@@ -290,9 +290,16 @@ impl Plan {
         }
     }
 
-    /// Like `provoke`, for the bugs of names, histories and commands on children.
+    /// Like `provoke`, for the bugs of names, histories, inboxes and commands on children.
     fn provoke_history_bug(&mut self, bug: Bug) {
         match bug {
+            Bug::MessageReceivedTwice
+            | Bug::InboxOutOfOrder
+            | Bug::TimeoutSkipsMessage
+            | Bug::MessageWakesNoJob
+            | Bug::MigrationLosesName
+            | Bug::ForgetTakesYoungNames
+            | Bug::EventLosesResult => (self.scenarios, self.clients) = (true, 0),
             Bug::NameEndsWithDeath | Bug::ExpiryAddsNoEvent => self.focus_on_deletions(bug),
             Bug::RetryRepeatsFinishedChild | Bug::GrandchildrenOverlooked => {
                 self.disable_faults();

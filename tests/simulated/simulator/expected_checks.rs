@@ -6,8 +6,8 @@ use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
-    cold_messages, failed_waits, frozen_leader, full_catch_up, handovers, job_keys, paced_snapshots,
-    returning_node, sentinels, slow_disks, small_replica, unreached_nodes,
+    cold_messages, dated_events, ended_names, failed_waits, frozen_leader, full_catch_up, handovers, inbox,
+    job_keys, paced_snapshots, returning_node, sentinels, slow_disks, small_replica, unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -202,6 +202,13 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::JobKeyEndsWithDeath | Bug::JobKeyNeverEnds | Bug::BoundKeyCachedForever => {
             Property(job_keys::LIFETIME)
         }
+        Bug::MessageReceivedTwice
+        | Bug::InboxOutOfOrder
+        | Bug::TimeoutSkipsMessage
+        | Bug::MessageWakesNoJob => Property(inbox::PROPERTY),
+        Bug::MigrationLosesName => Property(ended_names::UPGRADE),
+        Bug::ForgetTakesYoungNames => Property(ended_names::FORGET),
+        Bug::EventLosesResult => Property(dated_events::PROPERTY),
         Bug::ColdEntryApplied | Bug::ColdReadAnswered => Property(cold_messages::PROPERTY),
         Bug::UpkeepUnpaced
         | Bug::SnapshotsBeginTogether

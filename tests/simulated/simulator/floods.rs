@@ -58,6 +58,8 @@ fn flood(shard: &mut Shard<'_>, open: OpenSession) -> CheckResult {
     shard.flood_scripts()?;
     shard.flood_reasons()?;
     shard.remove_family()?;
+    shard.remove_dead_child()?;
+    shard.forget_names()?;
     shard.fail_named_job()?;
     shard.drop_events()?;
     shard.flood_replies()?;
@@ -120,6 +122,20 @@ impl Shard<'_> {
         self.ask(&format!("PUB family c PARENT family {id}@2 child"))?;
         self.ask(&format!("NACK family {id} DELAY 1000"))?;
         self.ask(&format!("QREMOVE family {id} CHILDREN")).map(drop)
+    }
+
+    fn remove_dead_child(&mut self) -> CheckResult {
+        let id = self.ask("PUB family m")?;
+        self.ask("FETCH family")?;
+        let child = self.ask(&format!("PUB family c PARENT family {id}@1 child"))?;
+        self.ask("FETCH family")?;
+        self.ask(&format!("NACK family {child} DEAD"))?;
+        self.ask(&format!("QREMOVE family {id} DEADCHILDREN")).map(drop)
+    }
+
+    fn forget_names(&mut self) -> CheckResult {
+        self.ask("PUB old m ID unused;PUB old m NAME live;PUB older m ID unused")?;
+        self.ask("QFORGET old OLDER 0").map(drop)
     }
 
     fn fail_named_job(&mut self) -> CheckResult {

@@ -14,6 +14,7 @@ use quorate_engine::state::State;
 use quorate_engine::state::dedup::Lookup;
 use quorate_engine::state::inventory::content_hash;
 use quorate_engine::state::outcome::{Ctx, Outcome, Outcomes, Push, Requester};
+use quorate_engine::state::table_id::TableId;
 use quorate_engine::state::work_budget::WorkBudget;
 use quorate_protocol::id::{ClientId, Index, LogPos, ShardId};
 use quorate_protocol::reply::Reply;
@@ -65,6 +66,10 @@ impl LogReplay {
     #[must_use]
     pub fn state(&self) -> &State {
         &self.state
+    }
+
+    pub fn row_count(&mut self, table: TableId) -> usize {
+        self.state.row_count(table)
     }
 
     /// Returns how often FETCH and SUB without FULL have delivered a body with this `content_hash`.

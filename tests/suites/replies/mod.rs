@@ -37,6 +37,7 @@ transcripts! {
     fencing_tokens
     hashes
     history
+    inbox
     job_ends
     job_keys
     keys
@@ -45,6 +46,7 @@ transcripts! {
     names
     queues
     restarts
+    retention
     scripts
     scripts_as_in_redis
     steps

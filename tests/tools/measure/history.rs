@@ -55,7 +55,7 @@ impl Node {
     }
 }
 
-fn cpu_ns(pid: u32) -> u64 {
+pub(crate) fn cpu_ns(pid: u32) -> u64 {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).expect("the node runs");
     let of_thread = |thread: fs::DirEntry| {
         fs::read_to_string(thread.path().join("schedstat")).ok()?.split(' ').next()?.parse::<u64>().ok()

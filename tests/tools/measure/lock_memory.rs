@@ -12,7 +12,7 @@ const WINDOW: usize = 500;
 const LOG_MIB: usize = 128;
 /// After a snapshot, the test waits for this time before it measures the memory, so that the node
 /// can return freed memory to the system.
-const SETTLE_TIME: Duration = Duration::from_secs(5);
+pub(crate) const SETTLE_TIME: Duration = Duration::from_secs(5);
 
 pub(crate) fn send_all(client: &mut Client, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.collect();

@@ -8,6 +8,7 @@
 
 mod commands_by_id;
 mod crowds;
+mod finished_jobs;
 mod follower_catch_up;
 mod history;
 mod instructions;
@@ -26,6 +27,8 @@ use clap::Parser;
 enum Args {
     /// Measure the delays of a bystander beside many waiters or due jobs
     Crowds(crowds::Flags),
+    /// Measure the memory, disk space, start and searches of a node with many finished jobs
+    FinishedJobs(finished_jobs::Flags),
     /// Count the instructions and allocations of each operation, with valgrind
     Instructions(instructions::Flags),
     /// Stop a node, write gigabytes to the others, and measure how the node catches up
@@ -63,6 +66,7 @@ enum Args {
 fn main() -> ExitCode {
     match Args::parse() {
         Args::Crowds(flags) => crowds::measure(&flags),
+        Args::FinishedJobs(flags) => finished_jobs::measure(&flags),
         Args::Instructions(flags) => instructions::measure(&flags),
         Args::Lag { gib } => follower_catch_up::measure(gib),
         Args::History { thousands } => history::measure(thousands),

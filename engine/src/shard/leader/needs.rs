@@ -70,7 +70,7 @@ fn other_bytes(cx: &Context<'_>, op: &Op, summary: &Summary) -> i64 {
             rows * cx.applied.state.queues.view().group_count(&op.topic) as u64
         }
         Op::Spawn(op) => 4 + 8 * cx.applied.state.queues.view().group_count(&op.child.topic) as u64,
-        Op::Step(_) | Op::Signal(_) | Op::AwaitEntries(_) => 2,
+        Op::Step(_) | Op::Signal(_) | Op::AddToInbox(_) | Op::AwaitEntries(_) => 2,
         _ => 1,
     };
     let bytes = |op, weight| weight as u64 + rows(op) * ROW_MEMORY_BYTES;

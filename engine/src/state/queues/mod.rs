@@ -29,3 +29,4 @@ pub(crate) use views::checks::plan::{FetchBudget, QueuePlan};
 pub(crate) use views::checks::references::References;
 pub(crate) use views::jobs::JobAction;
 pub(crate) use views::read_forecast::ReadForecast;
+pub(crate) use views::usage::HASHED_ID;

@@ -39,6 +39,8 @@ pub(super) struct FilledShard {
     pub(super) header: Header,
     pub(super) message_file: Bytes,
     pub(super) longest_value_bytes: usize,
+    /// The level of the next entries.
+    pub(super) level: FeatureLevel,
     conn: ConnId,
     client: Option<ClientSeq>,
     job: Option<(i64, i64)>,
@@ -47,6 +49,10 @@ pub(super) struct FilledShard {
 
 impl FilledShard {
     pub(super) fn new(fill: Fill, items: usize) -> Self {
+        Self::at_level(FeatureLevel::NEWEST, fill, items)
+    }
+
+    pub(super) fn at_level(level: FeatureLevel, fill: Fill, items: usize) -> Self {
         let meta = single_node();
         let mut shard = Self {
             replica: Replay::new(ShardId::FIRST, &meta, ActiveBug::default()),
@@ -54,11 +60,12 @@ impl FilledShard {
             message_file: Bytes::new(),
             conn: ConnId::new(NODE, SessionId(0), Boot(1), 1),
             longest_value_bytes: 0,
+            level,
             client: None,
             job: None,
             random: 1,
         };
-        let (Meta { identity, boot, .. }, level) = (meta, FeatureLevel::NEWEST);
+        let Meta { identity, boot, .. } = meta;
         let open = OpenSession { node: NODE, identity, boot, level, client_address: String::new() };
         let session = SessionId(number(&shard.apply(Work::OpenSession(open))).cast_unsigned());
         shard.conn.session = session;
@@ -108,7 +115,7 @@ impl FilledShard {
         self.client = None;
     }
 
-    fn command(&mut self, line: &str) {
+    pub(super) fn command(&mut self, line: &str) {
         let (id, attempt) = self.job.unwrap_or_default();
         let line = (line.replace('^', &format!("{id}@{attempt}")).replace('$', &id.to_string()))
             .replace('~', &(9_000_000 + self.below(9_000_000)).to_string())
@@ -153,7 +160,7 @@ impl FilledShard {
         let Header { shard, index, term, time, .. } = self.header;
         self.client = self.client.map(|client| ClientSeq { seq: client.seq + 1, ..client });
         let requester = Requester { conn: self.conn, request: index, client: self.client };
-        let mut data = Batch::begin(FeatureLevel::NEWEST, time, 0);
+        let mut data = Batch::begin(self.level, time, 0);
         Logged { requester, principal: Principal::Anonymous, work }.put(&mut data);
         Batch::finish(&mut data, 1);
         // Spare capacity would count for the running replica, and so excuse a load.

@@ -49,11 +49,12 @@ pub(super) const TENANTS: Fill = Fill {
 };
 pub(super) const EVENTS: Fill = Fill {
     first: "QSET t HISTORY 9000000 9000000 DEDUP 1",
-    item: "PUB t % NAME #; FETCH t; ACK t ^",
+    item: "PUB t % NAME #; FETCH t; ACK t ^ RESULT # HISTORY",
     last: "FILE",
 };
 pub(super) const SLEEPING_JOBS: Fill = items(
-    "PUB t m; FETCH t; QSTEP t ^ # %; QSTEP t ^ s v; SET #p v JOB t $; PUB c m PARENT t ^ c; QWAIT t ^ SIGNAL s TIMEOUT ~",
+    "PUB t m; FETCH t; QSTEP t ^ # %; QSTEP t ^ s v; QSIGNAL t $ # v INBOX; \
+     SET #p v JOB t $; PUB c m PARENT t ^ c; QWAIT t ^ SIGNAL s TIMEOUT ~",
 );
 pub(super) const WAITERS: Fill = items("CONNECT; FETCH t? BLOCK ~");
 pub(super) const SUBSCRIBERS: Fill =
@@ -93,7 +94,8 @@ pub(super) fn growth(table: TableId) -> Growth {
         T::Deliveries => By(&[DELAYED_JOBS]),
         T::LastServed => By(&[ORDERED_JOBS]),
         T::Reasons => By(&[FAILED_JOBS]),
-        T::PublisherIds => By(&[NAMES, ENDED_NAMES]),
+        T::PublisherIds => By(&[NAMES]),
+        T::HashedIds => By(&[ENDED_NAMES]),
         T::Uniques | T::Ttls => By(&[OPTIONS_IN_FILES]),
         T::LongerTtls => By(&[LONGER_TTLS]),
         T::Tenants | T::TenantsServed => By(&[TENANTS]),
@@ -112,9 +114,10 @@ pub(super) fn growth(table: TableId) -> Growth {
             Little
         }
         T::WallClock | T::QueueCounters | T::JobHold | T::TokenTimes | T::MessageTimes | T::Scripts => Little,
+        T::ClockChanges => Little,
         // Unfinished work.
         T::LockDisconnects | T::UnfinishedGrants | T::QueueDisconnects | T::AbortedConnections => Little,
         T::AnsweredRedrives | T::Sweeps | T::TopicCommands | T::PublisherIdSweeps | T::Backfills => Little,
-        T::TenantScans | T::SuspectHolds | T::EndedDurableJobs => Little,
+        T::TenantScans | T::SuspectHolds | T::EndedDurableJobs | T::HashedIdSweeps => Little,
     }
 }

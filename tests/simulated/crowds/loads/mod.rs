@@ -3,6 +3,7 @@
 
 mod filled_shard;
 mod fills;
+mod turns;
 
 use bytes::Bytes;
 use quorate_engine::backup_restore::{count_elapsed_time, restore_shard};

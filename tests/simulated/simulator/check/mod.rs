@@ -43,6 +43,7 @@ use bytes::Bytes;
 use quorate_engine::engine::ShardReport;
 use quorate_engine::journal::{Persist, Recovered};
 use quorate_engine::state::State;
+use quorate_engine::state::table_id::TableId;
 use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::live_messages::LiveDelivery;
 use quorate_protocol::op::shard_of_topic;
@@ -311,6 +312,11 @@ impl Checks {
     /// Returns the state of each shard after its last applied entry.
     pub fn states(&self) -> impl Iterator<Item = &State> {
         self.replays.values().map(LogReplay::state)
+    }
+
+    /// Returns the number of rows that a table has in all shards.
+    pub fn row_count(&mut self, table: TableId) -> usize {
+        self.replays.values_mut().map(|replay| replay.row_count(table)).sum()
     }
 
     /// Returns `LogReplay::deliveries` over all shards.

@@ -82,6 +82,12 @@ impl Cluster {
         }
     }
 
+    /// Returns a new text of 16 to 256 bytes. Short ones are more frequent.
+    pub(super) fn random_text(&mut self) -> String {
+        let padding_max = self.rng.pick(&[8, 30, 240]);
+        format!("{:016x}{}", self.rng.draw(), "x".repeat(self.rng.index(padding_max + 1)))
+    }
+
     pub(super) fn leader(&self, shard: ShardId) -> Option<usize> {
         let leads =
             |at: &usize| self.world.reports_of(*at).any(|it| it.shard == shard && it.role == Role::Leader);
@@ -165,6 +171,22 @@ impl Cluster {
     pub(super) fn restart(&mut self, at: usize, down_max_us: u64) {
         self.world.crash(at, self.rng.chance(500), false);
         self.world.schedule(self.world.time + self.rng.below(down_max_us), Event::Start { node: at });
+    }
+
+    /// Crashes all nodes for `down_us`, and waits until the cluster is calm again. Some nodes start
+    /// from a new snapshot.
+    pub(super) fn restart_all(&mut self, down_us: u64) -> CheckResult {
+        for at in 0..self.world.nodes.len() {
+            if self.rng.chance(500) {
+                self.write_snapshots(at)?;
+            }
+        }
+        for node in 0..self.world.nodes.len() {
+            self.world.crash(node, self.rng.chance(500), false);
+            self.world.schedule(self.world.time + down_us + self.rng.below(REPORT_US), Event::Start { node });
+        }
+        self.run_for(down_us + REPORT_US)?;
+        self.wait_for_preferred_leaders()
     }
 
     /// Restarts the leader of a topic's shard, and waits until the cluster is calm again. After
@@ -294,6 +316,28 @@ impl Cluster {
 
     pub(super) fn ask(&mut self, line: &str) -> Result<Reply, String> {
         self.ask_at(None, line)
+    }
+
+    pub(super) fn expect(&mut self, line: &str, expected: &Reply) -> CheckResult {
+        let reply = self.ask(line)?;
+        if reply == *expected { Ok(()) } else { Err(format!("{line:.80} gets {reply:?}, not {expected:?}")) }
+    }
+
+    /// Returns the events on all pages of a QHISTORY.
+    pub(super) fn events(&mut self, topic: &str, options: &str) -> Result<Vec<Reply>, String> {
+        let mut cursor = "0".to_owned();
+        let mut events = Vec::new();
+        loop {
+            let page = self.ask(&format!("QHISTORY {topic} CURSOR {cursor} {options}"))?;
+            let [Reply::Bulk(next), found] = elements(&page) else {
+                return Err(format!("QHISTORY gets {page:?}"));
+            };
+            events.extend_from_slice(elements(found));
+            cursor = String::from_utf8_lossy(next).into_owned();
+            if cursor == "0" {
+                return Ok(events);
+            }
+        }
     }
 
     /// Waits for a job, and returns its `id@attempt`. No end of a connection ends this delivery.

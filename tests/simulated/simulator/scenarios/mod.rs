@@ -3,8 +3,11 @@
 
 mod cluster;
 pub(crate) mod cold_messages;
+pub(crate) mod dated_events;
+mod dead_children;
 mod differing_settings;
 mod ended_jobs;
+pub(crate) mod ended_names;
 mod ended_suspect;
 pub(crate) mod failed_waits;
 mod failing_job;
@@ -14,9 +17,11 @@ pub(crate) mod full_catch_up;
 mod full_history;
 mod full_node;
 pub(crate) mod handovers;
+pub(crate) mod inbox;
 pub(crate) mod job_keys;
 mod late_founder;
 pub(crate) mod paced_snapshots;
+mod raised_retention;
 pub(crate) mod returning_node;
 pub(crate) mod sentinels;
 pub(crate) mod slow_disks;
@@ -36,7 +41,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 29] = [
+const PROPERTIES: [(&str, Scenario); 35] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -66,6 +71,12 @@ const PROPERTIES: [(&str, Scenario); 29] = [
     (paced_snapshots::PROPERTY, paced_snapshots::run),
     (sentinels::MASTER, sentinels::name_master),
     (sentinels::SUBSCRIBERS, sentinels::close_subscribers),
+    (inbox::PROPERTY, inbox::run),
+    (ended_names::UPGRADE, ended_names::migrate),
+    (ended_names::FORGET, ended_names::forget),
+    (dated_events::PROPERTY, dated_events::run),
+    (dead_children::PROPERTY, dead_children::run),
+    (raised_retention::PROPERTY, raised_retention::run),
 ];
 
 #[must_use]

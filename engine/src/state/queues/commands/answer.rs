@@ -39,8 +39,7 @@ impl Queues {
         let mut answered: BTreeMap<ConnId, Vec<DeliverySeq>> = BTreeMap::new();
         let mut started = StartTimes::new();
         for receipt in &op.receipts {
-            let Some((conn, seq)) =
-                self.acknowledge(ctx, requester.conn, group, receipt, op.result.as_deref(), &mut started)
+            let Some((conn, seq)) = self.acknowledge(ctx, requester.conn, group, receipt, &op, &mut started)
             else {
                 continue;
             };
@@ -69,7 +68,7 @@ impl Queues {
         conn: ConnId,
         group: GroupNumber,
         receipt: &Receipt,
-        result: Option<&Bytes>,
+        op: &Ack,
         started: &mut StartTimes,
     ) -> Option<(ConnId, DeliverySeq)> {
         self.note_answer(conn, group, receipt);
@@ -83,10 +82,10 @@ impl Queues {
             started.push(start.time);
         }
         if self.bug.is(Bug::AckCrossesGroups) {
-            self.give_result_to_parent(ctx, key, result);
+            self.give_result_to_parent(ctx, key, op.result.as_deref());
             self.remove_job(ctx, self.topics.topic_of(group), receipt.id, &mut Outcomes::new());
         } else if !self.bug.is(Bug::LostAck) {
-            self.settle(ctx, key, JobEnd::Done { result });
+            self.settle(ctx, key, JobEnd::Done(op));
         }
         Some(answered)
     }

@@ -41,6 +41,7 @@ impl Queues {
         self.resume_deliveries(ctx, &mut rest, out);
         self.continue_answered_redrives(ctx, &mut rest);
         self.remove_due_events(ctx, &mut rest, out);
+        self.hash_old_names(ctx, &mut rest);
         self.deliver(ctx, out);
         budget.join(rest);
         while let Some((time, key)) = self.deliveries.first_scheduled() {
@@ -102,8 +103,9 @@ impl Queues {
                 self.remove_topic_if_idle(ctx.level, topic);
             }
             Due::PublisherId => {
-                let (_, (topic, id)) = self.publisher_ids.first_deadline().expect("it is due").clone();
-                self.publisher_ids.remove(self.topics.get(topic), id).expect("every indexed key has a row");
+                let key = self.publisher_ids.first_due().expect("it is due");
+                let topic = key.topic();
+                self.publisher_ids.remove(self.topics.get(topic), key);
                 self.statistics.mark_changed(topic);
                 self.statistics.count_drop(DropCause::DedupWindow);
                 if self.bug.is(Bug::DedupWindowEndsForAll) {

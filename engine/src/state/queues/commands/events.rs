@@ -17,6 +17,7 @@ use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
+use crate::state::queues::parts::history::KeptResult;
 use crate::state::queues::types::{DeliveryKey, HistoryNumber};
 use crate::state::queues::views::events::unix_ms;
 use crate::state::work_budget::WorkBudget;
@@ -36,6 +37,9 @@ impl Queues {
     /// delivery may have shown that.
     pub(crate) fn set_clock(&mut self, ctx: &Ctx, clock: i64) {
         self.clock = clock;
+        if clock != 0 && ctx.level.has(LevelChange::JobsDated) {
+            self.clock_changes.note(ctx.time, clock);
+        }
         if ctx.level.has(LevelChange::Salt) && (clock != 0 || !self.is_empty()) {
             self.counters.init_salt(if clock == 0 { 0 } else { unix_ms(ctx.time, clock) });
         }
@@ -48,6 +52,7 @@ impl Queues {
         key: DeliveryKey,
         outcome: EventOutcome,
         reason: Option<&Bytes>,
+        result: Option<&Bytes>,
     ) {
         let Some(history) = self.view().history_of_group(key.group) else { return };
         if self.history.is_full(history) {
@@ -56,7 +61,10 @@ impl Queues {
                 self.drop_oldest_event(history, DropCause::HistoryLimit);
             }
         }
-        let event = self.view().new_event(ctx, self.clock, key, outcome, reason);
+        let mut event = self.view().new_event(ctx, self.clock, key, outcome, reason);
+        if let Some(job) = event.job.as_mut().filter(|_| !self.bug.is(Bug::EventLosesResult)) {
+            job.result.0 = result.map(KeptResult::of);
+        }
         let message = event.job.as_ref().and_then(|job| job.message.as_ref());
         let mut encoded =
             Vec::with_capacity(EVENT_OVERHEAD_BYTES + message.map_or(0, |(_, body)| body.len()));

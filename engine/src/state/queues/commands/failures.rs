@@ -169,7 +169,7 @@ impl Queues {
             return returned;
         }
         if is_failure {
-            self.add_event(ctx, key, EventOutcome::Failed, reason.as_ref().map(|reason| &reason.text));
+            self.add_event(ctx, key, EventOutcome::Failed, reason.as_ref().map(|reason| &reason.text), None);
         }
         let delay = match cause {
             Cause::Rejected(Some(delay)) | Cause::Kept(delay) => delay,

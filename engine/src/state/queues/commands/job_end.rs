@@ -10,7 +10,7 @@
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::op::EventOutcome;
+use quorate_protocol::op::{Ack, EventOutcome};
 use quorate_protocol::peer::{JobDelivery, Push};
 
 use super::Queues;
@@ -24,8 +24,8 @@ const REVIVED: &[u8] = b"the dead letter has returned to its topic";
 
 /// Why a job leaves a group.
 pub(super) enum JobEnd<'a> {
-    /// Its consumer has sent ACK, perhaps with a result for its parent.
-    Done { result: Option<&'a Bytes> },
+    /// Its consumer has sent ACK, perhaps with a result for its parent or its event.
+    Done(&'a Ack),
     /// It moves to the dead letters. `failures` and `reason` include the delivery that has just
     /// ended, if there is one.
     Dead { failures: u32, reason: Option<&'a Reason> },
@@ -52,7 +52,7 @@ impl Queues {
         }
         let mut dead_letter = None;
         match end {
-            JobEnd::Done { result } => self.give_result_to_parent(ctx, key, result),
+            JobEnd::Done(ack) => self.give_result_to_parent(ctx, key, ack.result.as_deref()),
             JobEnd::Dead { failures, reason } => {
                 dead_letter = Some(self.take_dead_letter(ctx, key, failures, reason));
             }
@@ -82,7 +82,7 @@ impl Queues {
     fn add_event_of_end(&mut self, ctx: &Ctx, key: DeliveryKey, end: &JobEnd<'_>) {
         let last = |reason: Option<&Reason>| Some(reason.or(self.deliveries.reason(key))?.text.clone());
         let (outcome, reason) = match *end {
-            JobEnd::Done { .. } => (EventOutcome::Done, None),
+            JobEnd::Done(_) => (EventOutcome::Done, None),
             JobEnd::Dead { reason, .. } => (EventOutcome::Dead, last(reason)),
             JobEnd::Expired { .. } if self.bug.is(Bug::ExpiryAddsNoEvent) => return,
             JobEnd::Expired { reason } => (EventOutcome::Expired, last(reason)),
@@ -90,9 +90,13 @@ impl Queues {
             JobEnd::Revived => (EventOutcome::Removed, Some(Bytes::from_static(REVIVED))),
             JobEnd::Purged(_) | JobEnd::Lost => return,
         };
-        self.add_event(ctx, key, outcome, reason.as_ref());
+        let result = match end {
+            JobEnd::Done(ack) if ack.keeps_result => ack.result.as_deref(),
+            _ => None,
+        };
+        self.add_event(ctx, key, outcome, reason.as_ref(), result);
         if outcome == EventOutcome::Done && self.bug.is(Bug::AckAddsTwoEvents) {
-            self.add_event(ctx, key, outcome, None);
+            self.add_event(ctx, key, outcome, None, result);
         }
     }
 
@@ -101,7 +105,7 @@ impl Queues {
     pub(super) fn settle(&mut self, ctx: &Ctx, key: DeliveryKey, end: JobEnd<'_>) {
         let DeliveryKey { group, id } = key;
         let topic = self.topics.topic_of(group);
-        if !(self.bug.is(Bug::BackfillMissesSettled) && matches!(end, JobEnd::Done { .. })) {
+        if !(self.bug.is(Bug::BackfillMissesSettled) && matches!(end, JobEnd::Done(_))) {
             self.backfill_early(ctx, topic, id);
         }
         self.end_job(ctx, key, end);
@@ -129,7 +133,7 @@ impl Queues {
         for job in jobs.filter(|JobKey { id, .. }| !self.messages.contains(*id)).collect::<Vec<_>>() {
             self.steps.end(job);
         }
-        for first_id in self.publisher_ids.named_jobs().collect::<Vec<_>>() {
+        for first_id in self.publisher_ids.texts().named_jobs().collect::<Vec<_>>() {
             self.end_name_if_gone(ctx, first_id);
         }
         for first_id in self.jobs_with_keys.stored().collect::<Vec<_>>() {
@@ -174,7 +178,7 @@ impl Queues {
 
     /// Deletes a message whose job has ended in all groups.
     pub(super) fn delete_message(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
-        let needs_first_id = self.publisher_ids.has_names() || self.jobs_with_keys.has_stored();
+        let needs_first_id = self.publisher_ids.texts().has_names() || self.jobs_with_keys.has_stored();
         let first_id = needs_first_id.then(|| self.messages.first_id(id).unwrap_or(id));
         let (was_main, unique) = self.messages.remove(topic, id);
         if let Some(first_id) = first_id {
@@ -194,11 +198,12 @@ impl Queues {
     /// Begins the window of a job's name when its last message is gone. A message that moves is
     /// stored in its new place before it is deleted in the old one, so the name outlasts the move.
     fn end_name_if_gone(&mut self, ctx: &Ctx, first_id: u64) {
-        if let Some(&(topic, _)) = self.publisher_ids.name_of(first_id)
+        if let Some(&(topic, _)) = self.publisher_ids.texts().name_of(first_id)
             && (!self.view().has_messages_of_job(first_id) || self.bug.is(Bug::NameEndsWithDeath))
             && !self.bug.is(Bug::NameNeverEnds)
         {
-            self.publisher_ids.end_name(self.topics.get(topic), first_id, ctx.time);
+            self.publisher_ids.end_name(ctx, self.topics.get(topic), first_id);
+            self.statistics.mark_changed(topic);
         }
     }
 

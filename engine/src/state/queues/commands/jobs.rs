@@ -48,12 +48,13 @@ impl Queues {
             let is_permitted = |message: &Located| op.rights.cover(self.topics.name(message.topic));
             let messages: Vec<Located> = self.view().find_job(&op.topic, id).filter(is_permitted).collect();
             let mut has_changed = false;
-            let forgotten: Vec<_> = self.view().forgotten_ids(op, id).cloned().collect();
-            for (topic, _) in &forgotten {
-                // `deliver` then removes the topic if it is empty.
-                if let Some(group) = self.topics.groups_of(*topic).first() {
-                    self.dispatch.wake(*group);
-                }
+            let forgotten = self
+                .view()
+                .forgotten_job(op, id)
+                .filter(|first| self.publisher_ids.of_message(first.topic, first.id).next().is_some());
+            // `deliver` then removes the topic if it is empty.
+            if let Some(group) = forgotten.and_then(|first| self.topics.groups_of(first.topic).first()) {
+                self.dispatch.wake(*group);
             }
             for message in messages {
                 has_changed |= match action {
@@ -65,8 +66,10 @@ impl Queues {
                 };
             }
             // The events of the removal have needed the name.
-            for (topic, id) in forgotten {
-                self.publisher_ids.remove(self.topics.get(topic), id);
+            if let Some(Located { topic, id }) = forgotten {
+                for key in self.publisher_ids.of_message(topic, id).collect::<Vec<_>>() {
+                    self.publisher_ids.remove(self.topics.get(topic), key);
+                }
                 self.statistics.mark_changed(topic);
             }
             jobs += u64::from(has_changed);

@@ -44,7 +44,7 @@ impl Queues {
         let state = if recipients == Recipients::Later { &MessageState::Delayed(NEVER) } else { state };
         let row = (!message.is_main())
             .then(|| Delivery::new(message.payload_bytes(), message.order(), state.clone().beginning(ctx)));
-        self.messages.add(ctx, id, message);
+        self.messages.add(ctx, id, message, |from, to| self.clock_changes.has_change(from, to));
         self.count_message(topic, id, row.is_none());
         let mut opened = Vec::new();
         for &group in self.topics.groups_of(topic) {

@@ -3,6 +3,7 @@
 //! | file | purpose |
 //! |---|---|
 //! | `publish.rs` | PUB |
+//! | `old_names.rs` | QFORGET, and the migration of names to hashes |
 //! | `consume.rs` | FETCH, SUB and UNSUB |
 //! | `deliver.rs` | leases ready messages to consumers |
 //! | `answer.rs` | ACK, NACK and EXTEND |
@@ -14,6 +15,7 @@
 //! | `events.rs` | adds events to histories, and removes the oldest ones |
 //! | `jobs.rs` | QREMOVE and QRETRY |
 //! | `steps.rs`, `children.rs` | QSTEP, QWAIT and QSIGNAL; PARENT and RESULT |
+//! | `inbox.rs` | the option INBOX of QSIGNAL and QWAIT |
 //! | `throttles.rs`, `tenants.rs` | QPAUSE and QRESUME; the limits of groups, and of tenants |
 //! | `job_hold.rs` | the hold on jobs while a node is short of room |
 //! | `topics.rs` | creates and removes topics and groups; QSET and GROUPADD |
@@ -43,10 +45,12 @@ mod deliver;
 mod disconnect;
 mod events;
 mod failures;
+mod inbox;
 mod job_end;
 mod job_hold;
 mod jobs;
 mod messages;
+mod old_names;
 mod publish;
 mod redrive;
 mod snapshots;
@@ -63,6 +67,7 @@ use crate::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
 use crate::state::activity::Activity;
 use crate::state::outcome::{Ctx, Outcomes};
+use crate::state::queues::parts::clock_changes::ClockChanges;
 use crate::state::queues::parts::consumers::Consumers;
 use crate::state::queues::parts::counters::Counters;
 use crate::state::queues::parts::deliveries::Deliveries;
@@ -100,6 +105,7 @@ tables! {
             tenants: Tenants,
             steps: Steps,
             history: History,
+            clock_changes: ClockChanges,
             job_hold: StoredJobHold,
             jobs_with_keys: JobsWithKeys,
             topic_work: TopicWork,
@@ -150,6 +156,7 @@ impl Queues {
             tenants: &self.tenants,
             steps: &self.steps,
             history: &self.history,
+            clock_changes: &self.clock_changes,
             job_hold: &self.job_hold,
             jobs_with_keys: &self.jobs_with_keys,
             topic_work: &self.topic_work,

@@ -22,13 +22,6 @@ use crate::state::queues::types::{DeliveryKey, MessageState, NEVER, TopicNumber}
 use crate::state::queues::views::checks::plan::QueuePlan;
 use crate::state::read_context::map;
 
-fn publish_reply(op: &Pub, id: u64, is_duplicate: bool) -> Reply {
-    match *op.full {
-        None => Reply::int(id),
-        Some(()) => map([("id", Reply::int(id)), ("duplicate", Reply::Int(is_duplicate.into()))]),
-    }
-}
-
 impl Queues {
     /// Applies PUB: stores a message, and delivers it if a consumer is ready. `clock` is the
     /// wall-clock time at which shard time was 0.
@@ -53,9 +46,18 @@ impl Queues {
             return push_reply(out, *requester, Reply::error(Code::QFull, full));
         }
         let id = self.counters.next_published_id(ctx);
-        push_reply(out, *requester, publish_reply(&op, id, false));
+        push_reply(out, *requester, self.publish_reply(&op, id, false));
         self.store_message(ctx, id, op, false);
         self.deliver(ctx, out);
+    }
+
+    fn publish_reply(&self, op: &Pub, id: u64, is_duplicate: bool) -> Reply {
+        if op.full.is_none() {
+            return Reply::int(id);
+        }
+        let fields = [("id", Reply::int(id)), ("duplicate", Reply::Int(is_duplicate.into()))];
+        let retention = self.topics.find(&op.topic).and_then(|topic| self.view().retention_field(topic));
+        map(fields.into_iter().chain(retention))
     }
 
     /// Stores the message of a PUB that has passed its checks. With `needs_rows`, it has
@@ -70,7 +72,7 @@ impl Queues {
             if op.is_name.is_some() && !self.topics.groups_of(topic).is_empty() {
                 self.publisher_ids.add_name(self.topics.get(topic), publisher_id, id);
             } else {
-                self.publisher_ids.add(self.topics.get(topic), publisher_id, id, ctx.time);
+                self.publisher_ids.add(ctx, self.topics.get(topic), publisher_id, id);
             }
         }
         if self.bug.is(Bug::LostMessage) {
@@ -125,10 +127,14 @@ impl Queues {
 
     /// If an earlier message stands for this PUB, returns the reply. No message is stored then.
     fn publish_duplicate(&mut self, ctx: &Ctx, op: &Pub, clock: i64) -> Option<Reply> {
-        let is_repeated = self.view().has_known_id(op);
-        let first = self.find_duplicate(ctx, op)?;
+        let repeated = self.repeat_id(ctx, op);
+        let is_repeated = repeated.is_some();
+        let first = repeated.or_else(|| {
+            let text = op.unique.as_ref()?;
+            self.view().waiting_duplicate(ctx, self.topics.number(&op.topic)?, text)
+        })?;
         self.add_new_groups(op, first);
-        if let Err(full) = self.store_id_of_duplicate(ctx, op, first) {
+        if !is_repeated && let Err(full) = self.store_id_of_duplicate(ctx, op, first) {
             return Some(Reply::error(Code::QFull, full));
         }
         // A client that repeats its PUB after a lost reply asks for nothing new.
@@ -136,7 +142,7 @@ impl Queues {
             self.messages.extend_ttl(ctx, first, op, clock);
         }
         self.statistics.count_drop(DropCause::Duplicate);
-        Some(publish_reply(op, first, !self.bug.is(Bug::DuplicateHidden)))
+        Some(self.publish_reply(op, first, !self.bug.is(Bug::DuplicateHidden)))
     }
 
     /// Removes the messages with the UNIQUE text of a PUB that are purged or expired, but still
@@ -159,26 +165,17 @@ impl Queues {
         }
     }
 
-    /// If the message is a duplicate, returns the ID of the earlier message. It is a duplicate if
-    /// both PUBs have the same value of the option ID, or if both messages have the same UNIQUE
-    /// text and the earlier one was not delivered yet.
-    fn find_duplicate(&mut self, ctx: &Ctx, op: &Pub) -> Option<u64> {
+    /// If an earlier PUB had the same ID or NAME, returns the ID of its message.
+    fn repeat_id(&mut self, ctx: &Ctx, op: &Pub) -> Option<u64> {
+        let id = op.id.as_ref().filter(|_| !self.bug.is(Bug::DedupeIgnored))?;
         let topic = self.topics.find(&op.topic)?;
-        if op.id.is_some() {
-            // `repeat` may remove a forgotten ID.
-            self.statistics.mark_changed(topic.number);
+        // `repeat` may remove a forgotten ID.
+        self.statistics.mark_changed(topic.number);
+        let first = self.publisher_ids.repeat(topic, id, op.is_name.is_none().then_some(ctx.time))?;
+        if op.is_name.is_some() && self.view().has_messages_of_job(first) {
+            self.publisher_ids.turn_into_name(topic, id);
         }
-        if let Some(id) = &op.id
-            && !self.bug.is(Bug::DedupeIgnored)
-            && let Some(first) =
-                self.publisher_ids.repeat(topic, id, op.is_name.is_none().then_some(ctx.time))
-        {
-            if op.is_name.is_some() && self.view().has_messages_of_job(first) {
-                self.publisher_ids.turn_into_name(topic, id);
-            }
-            return Some(first);
-        }
-        self.view().waiting_duplicate(ctx, topic.number, op.unique.as_ref()?)
+        Some(first)
     }
 
     /// Stores the option ID of a PUB whose UNIQUE text belongs to the waiting message `first`. If
@@ -188,13 +185,13 @@ impl Queues {
     /// If no further publisher ID can be stored.
     fn store_id_of_duplicate(&mut self, ctx: &Ctx, op: &Pub, first: u64) -> Result<(), String> {
         let topic = self.topics.find(&op.topic).expect("the topic has a message with this text");
-        let Some(id) = op.id.as_ref().filter(|id| self.publisher_ids.get(topic.number, id).is_none()) else {
+        let Some(id) = op.id.as_ref().filter(|id| self.publisher_ids.find(topic.number, id).is_none()) else {
             return Ok(());
         };
         if !self.in_transaction {
             self.view().check_publisher_id(ctx, op, &QueuePlan::default())?;
         }
-        self.publisher_ids.add(topic, id.clone(), first, ctx.time);
+        self.publisher_ids.add(ctx, topic, id.clone(), first);
         self.statistics.mark_changed(topic.number);
         Ok(())
     }

@@ -16,7 +16,9 @@ use crate::state::queues::parts::messages::{LoadedMessage, MappedChunk, Message}
 use crate::state::queues::parts::steps::JobKey;
 use crate::state::queues::parts::tenants::TenantRow;
 use crate::state::queues::parts::topics::Group;
-use crate::state::queues::types::{DeliveryKey, GroupNumber, NO_GROUP, NO_TOPIC, Topic, TopicNumber};
+use crate::state::queues::types::{
+    DeliveryKey, GroupNumber, HashedKey, NO_GROUP, NO_TOPIC, Topic, TopicNumber,
+};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables};
 
@@ -103,7 +105,12 @@ impl Queues {
             TableId::PublisherIds => {
                 let ((topic, id), row) = take_row(input)?;
                 self.check_topic(topic)?;
-                self.publisher_ids.insert(self.topics.get(topic), id, row);
+                self.publisher_ids.load_text(self.topics.get(topic), id, row);
+            }
+            TableId::HashedIds => {
+                let (key, row) = take_row::<HashedKey, _>(input)?;
+                self.check_topic(key.topic())?;
+                self.publisher_ids.load_hash(self.topics.get(key.topic()), key, row);
             }
             TableId::Uniques => {
                 let ((topic, text), row) = take_row(input)?;

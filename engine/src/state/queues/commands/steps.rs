@@ -17,7 +17,7 @@ use crate::state::queues::types::{DeliveryKey, Label};
 use crate::state::queues::views::replies::steps::describe_entry;
 
 /// The result of QSTEP or QSIGNAL.
-enum Stored {
+pub(super) enum Stored {
     Now,
     /// The name has a value already, or its wait has timed out.
     Already,
@@ -107,12 +107,17 @@ impl Queues {
         let (kind, signal) = match &op.awaited {
             Awaited::Signal((name, timeout)) => (WaitKind::Signal, Some((name, *timeout))),
             Awaited::Sleep((name, time)) => (WaitKind::Sleep, Some((name, Some(*time)))),
+            Awaited::Inbox((name, timeout)) => (WaitKind::Inbox, Some((name, *timeout))),
             Awaited::Children(_) => (WaitKind::Children, None),
         };
         if let Some((name, time_ms)) = signal {
-            let label = StepEntryKind::Signal.label(name);
+            let is_receive = kind == WaitKind::Inbox;
+            let label = if is_receive { StepEntryKind::Receive } else { StepEntryKind::Signal }.label(name);
             if self.steps.entry(job_key(key), &label).is_none() {
                 self.admit_entry(job_key(key), name.len())?;
+            }
+            if is_receive {
+                self.read_inbox(ctx, key, &label, clock);
             }
             if self.steps.needs_deadline(job_key(key), &label) {
                 self.note_progress(key);
@@ -187,8 +192,20 @@ impl Queues {
         clock: i64,
         out: &mut Outcomes,
     ) {
+        self.send_to_job(ctx, requester, op, out, |queues, job| queues.store_signal(ctx, job, op, clock));
+    }
+
+    /// Finds the job of a QSIGNAL, calls `store` for it, and replies.
+    pub(super) fn send_to_job(
+        &mut self,
+        ctx: &Ctx,
+        requester: &Requester,
+        op: &SetEntry,
+        out: &mut Outcomes,
+        store: impl FnOnce(&mut Self, JobKey) -> Result<Stored, Reply>,
+    ) {
         let reply = match self.view().find_signalled_job(op) {
-            Ok(Some(job)) => match self.store_signal(ctx, job, op, clock) {
+            Ok(Some(job)) => match store(self, job) {
                 Ok(Stored::Now) => Reply::Int(1),
                 Ok(Stored::Already) => Reply::Int(0),
                 Err(refusal) => refusal,

@@ -11,6 +11,7 @@ mod leftovers;
 mod lifetimes;
 mod limits;
 mod long_work;
+mod names;
 mod order;
 mod random_tenants;
 mod statistics;
@@ -60,6 +61,7 @@ impl StateMachine for Queues {
             Op::RetryJobs(op) => self.change_jobs(ctx, requester, &op, JobAction::Retry, out),
             Op::Step(op) => self.step(ctx, requester, &op, out),
             Op::Signal(op) => self.signal(ctx, requester, &op, CLOCK, out),
+            Op::AddToInbox(op) => self.add_to_inbox(ctx, requester, &op, out),
             Op::AwaitEntries(op) => self.await_entries(ctx, requester, &op, CLOCK, out),
             Op::Spawn(op) => self.spawn(ctx, requester, *op, out),
             Op::ListEntries(op) => {

@@ -1,8 +1,8 @@
 //! Commands on a whole topic (`Op::whole_topic`), whose work may need many log entries.
 //!
 //! PURGE and QDEL take effect at once, because they only mark messages as deleted. REDRIVE,
-//! GROUPADD FROM START, GROUPDEL and a lower MAXDELIVER must examine each message, and new default
-//! limits each tenant.
+//! GROUPADD FROM START, GROUPDEL and a lower MAXDELIVER must examine each message, QFORGET each
+//! name, and new default limits each tenant.
 //!
 //! Invariants:
 //! - A command replies after its last slice. So a command that follows the reply sees the complete
@@ -31,7 +31,7 @@ const BEGIN_COST: usize = 32;
 const SWEPT_PER_UNIT: usize = 16;
 
 impl Queues {
-    /// Applies REDRIVE, PURGE, QDEL, GROUPADD, GROUPDEL or QSET.
+    /// Applies REDRIVE, PURGE, QDEL, QFORGET, GROUPADD, GROUPDEL or QSET.
     pub fn apply_to_topic(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes) {
         let Some(topic) = op.whole_topic().cloned() else {
             let rest = self.begin(ctx, requester, op, out);
@@ -111,6 +111,7 @@ impl Queues {
                 return self.advance(ctx, command, budget, out);
             }
             Stage::Redriving(ref mut redrive) => self.advance_redrive(ctx, redrive, budget),
+            Stage::Forgetting(ref mut progress) => self.advance_forgetting(ctx, progress, budget),
             Stage::MovingFailed => {
                 let is_done = topic.is_none_or(|topic| {
                     for group in self.topics.groups_of(topic).to_vec() {
@@ -151,6 +152,7 @@ impl Queues {
             Op::QSet(op) => return self.qset(ctx, requester, *op, out),
             Op::SetTenant(op) => return self.set_tenant(ctx, requester, &op, out),
             Op::GroupAdd(op) => return self.add_consumer_group(ctx, requester, op, out),
+            Op::ForgetNames(op) => return self.forget_names(ctx, requester, &op, out),
             Op::Purge(topic) => self.purge(ctx, requester, &topic, out),
             Op::QDel(topic) => self.delete_topic(ctx, requester, &topic, out),
             _ => push_reply(out, *requester, Reply::error(Code::Err, "this is not a command on a topic")),

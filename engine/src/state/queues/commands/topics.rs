@@ -91,7 +91,7 @@ impl Queues {
         &mut self,
         ctx: &Ctx,
         requester: &Requester,
-        op: QSet,
+        mut op: QSet,
         out: &mut Outcomes,
     ) -> Option<Stage> {
         if let Err(full) = self.view().check_topic_limit(ctx, &op.topic) {
@@ -105,6 +105,12 @@ impl Queues {
                 rules.rate = change.rate.unwrap_or(rules.rate);
                 rules.max_leased = change.max_leased.unwrap_or(rules.max_leased);
             });
+        }
+        if op.at_least.is_some() {
+            self.keep_longer_retention(topic, &mut op);
+        }
+        if let Some(limits) = op.history.filter(|_| ctx.level.has(LevelChange::RetentionRaised)) {
+            self.topics.set_history_off(topic, limits.is_none());
         }
         match *op.history {
             Some(Some(mut limits)) => {
@@ -131,6 +137,22 @@ impl Queues {
         self.deliver(ctx, out);
         self.remove_topic_if_idle(ctx.level, topic);
         rest
+    }
+
+    /// Applies the option ATLEAST: changes a QSET so that it overrides no choice of an operator.
+    fn keep_longer_retention(&self, topic: TopicNumber, op: &mut QSet) {
+        let row = self.topics.get(topic);
+        op.dedup = op.dedup.map(|dedup_ms| dedup_ms.max(row.dedup_ms()));
+        if row.settings.is_history_off.is_some() {
+            op.history.0 = None;
+        }
+        if let Some(Some(limits)) = &mut op.history.0
+            && let Some(history) = self.history.of_topic(topic)
+        {
+            let present = self.history.row(history).limits;
+            limits.events = present.events;
+            limits.age_ms = limits.age_ms.max(present.age_ms);
+        }
     }
 
     /// The KEYLIMIT of a topic: the number of messages with the same key that consumers may process

@@ -7,6 +7,7 @@
 //! replica that loads the rows from a snapshot, which `commands/tests.rs` checks after each
 //! command.
 
+pub(super) mod clock_changes;
 pub(super) mod consumers;
 pub(super) mod counters;
 pub(super) mod deliveries;

@@ -19,7 +19,7 @@ use quorate_protocol::{wire_enum, wire_struct};
 
 use crate::state::ordered_table::{Rows, Table};
 use crate::state::outcome::Requester;
-use crate::state::queues::types::TopicNumber;
+use crate::state::queues::types::{HashedKey, TopicNumber};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 
@@ -50,6 +50,20 @@ wire_enum! {
         Backfilling = 4,
         /// QSET TENANT * waits for the end of its `TenantScan`.
         ScanningTenants = 5,
+        /// QFORGET examines names.
+        Forgetting(progress: Forgetting) = 6,
+    }
+}
+
+wire_struct! {
+    /// The progress of a QFORGET.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct Forgetting {
+        /// The first key that is not examined yet.
+        pub next: HashedKey,
+        /// A name stays if its job has ended after this shard time.
+        pub last_time: u64,
+        pub freed: u64,
     }
 }
 

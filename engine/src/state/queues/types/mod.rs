@@ -1,6 +1,7 @@
 //! The keys and values that several parts use. A row that only one part stores is defined in that
 //! part. The encodings of all rows are part of snapshots and digests, so they must not change.
 
+mod hashed_id;
 mod keys;
 mod label;
 mod limits;
@@ -9,6 +10,7 @@ mod rate_window;
 mod seniority;
 mod topic;
 
+pub(crate) use hashed_id::{HashedId, HashedKey, U48};
 pub(crate) use keys::{
     DeliveryKey, GroupNumber, HistoryNumber, MessageKey, NO_GROUP, NO_TOPIC, Tenant, TenantKey, TenantScope,
     TopicNumber,

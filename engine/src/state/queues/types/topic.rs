@@ -3,6 +3,7 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::limits::DEDUPE_WINDOW;
 use quorate_protocol::op::{OnExpiry, Rate, TenantLimits};
 use quorate_protocol::wire::Added;
 use quorate_protocol::wire_struct;
@@ -36,6 +37,10 @@ wire_struct! {
 }
 
 impl Topic {
+    pub(crate) fn dedup_ms(&self) -> u64 {
+        self.settings.dedup.unwrap_or(DEDUPE_WINDOW)
+    }
+
     pub(crate) fn tenant_scope(&self) -> TenantScope {
         self.later_tenant_scope.unwrap_or(self.number)
     }
@@ -75,9 +80,13 @@ wire_struct! {
         /// The delays before the next attempt, in milliseconds: the first one applies after the
         /// first failure, the second one after the second failure, and so on.
         pub backoff: Vec<u64>,
+        /// The last QSET HISTORY was OFF, so one with ATLEAST begins no history.
+        pub is_history_off: Added<()>,
         /// The name of the topic for dead letters. The default is the name of this topic followed
         /// by `op::DEAD_LETTERS`.
         pub dlq: Option<Bytes>,
+        /// The topic has had a QSET with ATLEAST, so replies have the field `retention`.
+        pub shows_retention: Added<()>,
         /// How long a publisher ID is stored, in milliseconds. During this time, a repeated PUB
         /// with the same ID stores no second message.
         pub dedup: Option<u64>,

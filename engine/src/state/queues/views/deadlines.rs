@@ -1,6 +1,7 @@
 //! The deadlines of all parts, and the order in which they end.
 
 use alloc::collections::BTreeSet;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::GROUPS_MAX;
 use quorate_protocol::op::OnExpiry;
 
@@ -71,6 +72,12 @@ impl View<'_> {
         due.into_iter().chain(scheduled).chain(event).min().map(over_at)
     }
 
+    /// Returns true while names or IDs of an earlier level wait for their hashes.
+    #[inline]
+    pub(crate) fn has_old_names(&self, level: FeatureLevel) -> bool {
+        level.has(LevelChange::NamesHashed) && self.publisher_ids.first_old_text().is_some()
+    }
+
     pub(crate) fn first_due(&self) -> Option<(u64, Due)> {
         self.first_of_each_kind().min()
     }
@@ -87,7 +94,7 @@ impl View<'_> {
                 .first_deadline()
                 .map(|(time, position)| (time, Due::FetchWaiter(position))),
             self.topics.first_deadline().map(|(time, topic)| (time, Due::Topic(topic))),
-            self.publisher_ids.first_deadline().map(|(time, _)| (*time, Due::PublisherId)),
+            self.publisher_ids.first_deadline().map(|time| (time, Due::PublisherId)),
         ];
         firsts.into_iter().flatten()
     }
@@ -149,6 +156,7 @@ impl View<'_> {
             self.first_of_each_kind().filter(|(_, due)| !matches!(due, Due::Ttl(_) | Due::PublisherId));
         let scheduled = self.deliveries.first_scheduled().map(|(time, _)| shard_time(time, clock));
         awaited.map(|(deadline, _)| deadline).chain(scheduled).any(|deadline| is_over(deadline, time))
+            || self.topic_work.command_count() > 0
             || self.is_expiry_awaited(time)
             // Nobody waits for events, but they are due only once a second, and may be millions.
             || self.history.first_deadline().is_some_and(|(deadline, _)| is_over(deadline, time))

@@ -1,7 +1,7 @@
 //! Finds what the option CHILDREN of QREMOVE and QRETRY reaches, before anything changes.
 //!
 //! - QREMOVE follows the open entries of children. So it reaches no dead letter, and nothing below
-//!   a child that has ended.
+//!   a child that has ended. With DEADCHILDREN, it also follows the failed entries.
 //! - QRETRY follows the failed entries, unless the parent has a step with the name of the child.
 //!   That step is the stored error: the parent has caught it, and may have undone other work.
 //!
@@ -91,6 +91,7 @@ impl View<'_> {
                 topic = child_topic.to_bytes();
             }
             let reached = match action {
+                JobAction::Remove if op.dead_children => self.whole_child(&topic, *id),
                 JobAction::Remove if entry.is_open() => self.open_child(&topic, *id),
                 JobAction::Retry if self.may_repeat(parent, label, entry) => self.failed_child(&topic, *id),
                 JobAction::Remove if self.bug.is(Bug::RemovalTakesDeadChildren) => {
@@ -129,6 +130,11 @@ impl View<'_> {
         let job = self.find_job_key(topic, id)?;
         let messages = self.find_job(topic, id).filter(|message| self.messages.origin(message.id).is_none());
         Some(Reached::Job(job, messages.collect()))
+    }
+
+    /// All messages of a child that is open or dead.
+    fn whole_child(&self, topic: &Bytes, id: u64) -> Option<Reached> {
+        Some(Reached::Job(self.find_job_key(topic, id)?, self.find_job(topic, id).collect()))
     }
 
     /// Returns true if a child has not done its work, and its parent has not stored that.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_protocol::limits::{EVENT_BYTES_MAX, EVENT_MESSAGE_BYTES_MAX, EVENT_VALUE_BYTES_MAX};
 use quorate_protocol::op::EventOutcome;
 use quorate_protocol::peer::HistorySize;
-use quorate_protocol::wire::Wire;
+use quorate_protocol::wire::{Added, Wire};
 use quorate_protocol::wire_struct;
 
 use super::View;
@@ -18,7 +18,7 @@ use crate::state::queues::parts::messages::Message;
 use crate::state::queues::parts::steps::{DEAD, DurableJob, JobKey, StepEntry, job_key};
 use crate::state::queues::types::{DeliveryKey, GroupNumber, HistoryNumber, Label, Order};
 
-/// The memory of an event whose row is in a message file, with all its indexes.
+/// A bound for the memory of an event in a message file. `Work::DropEvents` depends on it.
 const EVENT_MEMORY_BYTES: u64 = 110;
 /// The bytes of an event's row in a message file beside its encoded form.
 const EVENT_ROW_BYTES: u64 = 21;
@@ -86,6 +86,12 @@ impl View<'_> {
             _ => row.map_or(Order::MAIN, Delivery::order),
         };
         let start = row.and_then(Delivery::lease_start);
+        let ended_at = unix_ms(ctx.time, clock);
+        // A wall clock may have been set back. The times of an event are in order all the same.
+        let date = |time, latest| {
+            self.clock_changes.date(time).map_or(unix_ms(time, clock), |date| date.min(latest))
+        };
+        let started_at = start.map(|start| date(start.time, ended_at));
         Event {
             outcome,
             first_id,
@@ -97,9 +103,12 @@ impl View<'_> {
             attempt: row.map_or(0, |row| row.attempt),
             worker: start.and_then(|start| start.worker.clone()),
             reason: reason.cloned(),
-            published_at: self.messages.time_of(first_id).map(|time| unix_ms(time, clock)),
-            started_at: start.map(|start| unix_ms(start.time, clock)),
-            ended_at: unix_ms(ctx.time, clock),
+            published_at: self
+                .messages
+                .time_of(first_id)
+                .map(|time| date(time, started_at.unwrap_or(ended_at))),
+            started_at,
+            ended_at,
             job: is_end.then(|| self.ended_job(key, outcome, message)),
         }
     }
@@ -121,6 +130,8 @@ impl View<'_> {
         EndedJob {
             message,
             size: size.unwrap_or(0),
+            result: Added(None),
+            unread: Added(row.and_then(|row| Some(row.unread.0?.messages))),
             parent: row.and_then(|row| self.parent_name(row.parent.as_ref()?)),
             steps: row.map_or(0, |row| row.entries),
             entries: row.map(|row| self.kept_entries(row, room)).unwrap_or_default(),
@@ -133,7 +144,7 @@ impl View<'_> {
         if self.messages.origin(id).is_some() { JobKey { id, group: DEAD } } else { job_key(key) }
     }
 
-    /// Encodes as many `KeptEntry`s as `room` permits: first steps, then signals, then children.
+    /// Encodes as many `KeptEntry`s as `room` permits, in the order of `StepEntryKind`.
     fn kept_entries(&self, job: &DurableJob, mut room: usize) -> Bytes {
         let mut encoded = Vec::new();
         for ((_, label), entry) in self.steps.entries_of(job.number) {

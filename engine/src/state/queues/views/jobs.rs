@@ -19,7 +19,8 @@ use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::outcome::Ctx;
 use crate::state::queues::parts::deliveries::Delivery;
-use crate::state::queues::parts::steps::{DEAD, JobKey, JobWait, Parent, job_key};
+use crate::state::queues::parts::publisher_ids::IdKey;
+use crate::state::queues::parts::steps::{DEAD, JobKey, JobWait, Parent, WaitKind, job_key};
 use crate::state::queues::types::{DeliveryKey, NEVER, TopicNumber};
 
 /// After this many deliveries that were no failures, a fault of the cluster counts as one. A job
@@ -72,10 +73,10 @@ impl View<'_> {
     /// The option NAME of the job with this first ID, unless FORGET or QDEL has freed it.
     #[inline(always)]
     pub(crate) fn name_of_job(&self, first_id: u64) -> Option<&Bytes> {
-        if !self.publisher_ids.has_names() {
+        if !self.publisher_ids.texts().has_names() {
             return None;
         }
-        let (topic, name) = self.publisher_ids.name_of(first_id)?;
+        let (topic, name) = self.publisher_ids.texts().name_of(first_id)?;
         (first_id > self.topics.get(*topic).forgotten).then_some(name)
     }
 
@@ -101,32 +102,39 @@ impl View<'_> {
     pub(crate) fn check_jobs(&self, op: &JobIds) -> Result<Vec<Located>, Reply> {
         let found: Vec<Located> = op.ids.iter().flat_map(|id| self.find_job(&op.topic, *id)).collect();
         // The publisher IDs of a dead letter belong to its first topic.
-        let first_topics = op.ids.iter().filter_map(|id| Some(self.forgotten_ids(op, *id).next()?.0));
+        let first_topics = op.ids.iter().filter_map(|id| Some(self.forgotten_ids(op, *id).next()?.topic()));
         let mut topics = found.iter().map(|message| message.topic).chain(first_topics);
         topics.try_for_each(|topic| self.check_rights(&op.rights, topic))?;
         Ok(found)
     }
 
     /// The publisher IDs that a QREMOVE frees for one of its ids, also if that job is gone.
-    pub(crate) fn forgotten_ids(&self, op: &JobIds, id: u64) -> impl Iterator<Item = &(TopicNumber, Bytes)> {
+    pub(crate) fn forgotten_ids(&self, op: &JobIds, id: u64) -> impl Iterator<Item = IdKey> {
+        self.forgotten_job(op, id)
+            .into_iter()
+            .flat_map(|first| self.publisher_ids.of_message(first.topic, first.id))
+    }
+
+    /// The message for which these publisher IDs stand.
+    pub(crate) fn forgotten_job(&self, op: &JobIds, id: u64) -> Option<Located> {
         let forgets = (op.forget.is_some() && !self.bug.is(Bug::ForgetIgnored))
             || self.bug.is(Bug::RemoveAlwaysForgets);
-        let first_id = forgets.then(|| self.first_id_of_job(&op.topic, id)).flatten();
-        first_id.into_iter().flat_map(|id| self.publisher_ids.of_message(id))
+        forgets.then(|| self.first_message_of_job(&op.topic, id)).flatten()
     }
 
     pub(crate) fn first_id_of_stored_job(&self, name: &Bytes, id: u64) -> Option<u64> {
         self.find_job(name, id).next().map(|Located { id, .. }| self.messages.first_id(id).unwrap_or(id))
     }
 
-    /// The first ID of a job of the topic `name`. If the job is gone, `id` counts as its first ID
-    /// only if a publisher ID of this topic stands for it.
-    fn first_id_of_job(&self, name: &Bytes, id: u64) -> Option<u64> {
-        if let Some(first_id) = self.first_id_of_stored_job(name, id) {
-            return Some(first_id);
-        }
-        let (topic, _) = self.publisher_ids.of_message(id).next()?;
-        (self.topics.name(*topic) == name).then_some(id)
+    /// The topic and the ID with which a job of the topic `name` was published. If the job is gone,
+    /// these can only be `name` and `id`.
+    fn first_message_of_job(&self, name: &Bytes, id: u64) -> Option<Located> {
+        let Some(stored) = self.find_job(name, id).next() else {
+            return Some(Located { topic: self.topics.number(name)?, id });
+        };
+        let first_topic = self.messages.origin(stored.id).map_or(name, |(topic, _)| topic);
+        let id = self.messages.first_id(stored.id).unwrap_or(stored.id);
+        Some(Located { topic: self.topics.number(first_topic)?, id })
     }
 
     /// Returns true if a message has failed in another topic, or is in a topic whose name shows
@@ -266,6 +274,10 @@ impl View<'_> {
     /// Finds the parent of a child, unless it is gone.
     pub(crate) fn find_parent(&self, parent: &Parent) -> Option<JobKey> {
         self.steps.find_parent(parent, self.messages.ids_of_job(parent.first_id))
+    }
+
+    pub(crate) fn waits_for_inbox(&self, job: JobKey) -> bool {
+        self.current_wait(job).is_some_and(|wait| wait.kind == WaitKind::Inbox)
     }
 
     /// The QWAIT in which a job is now.

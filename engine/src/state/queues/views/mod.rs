@@ -24,9 +24,10 @@ pub(super) mod jobs;
 pub(super) mod read_forecast;
 pub(super) mod replies;
 mod topics;
-mod usage;
+pub(super) mod usage;
 
 use crate::deliberate_bugs::ActiveBug;
+use crate::state::queues::parts::clock_changes::ClockChanges;
 use crate::state::queues::parts::consumers::Consumers;
 use crate::state::queues::parts::counters::Counters;
 use crate::state::queues::parts::deliveries::Deliveries;
@@ -61,6 +62,7 @@ pub(crate) struct View<'a> {
     pub tenants: &'a Tenants,
     pub steps: &'a Steps,
     pub history: &'a History,
+    pub clock_changes: &'a ClockChanges,
     pub job_hold: &'a StoredJobHold,
     pub jobs_with_keys: &'a JobsWithKeys,
     pub topic_work: &'a TopicWork,

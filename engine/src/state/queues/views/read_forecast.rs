@@ -180,7 +180,7 @@ impl<'a> ReadForecast<'a> {
                     self.group(group).ended.push(op.receipt.id);
                 }
             }
-            Op::Signal(op) => {
+            Op::Signal(op) | Op::AddToInbox(op) => {
                 if let Ok(Some(JobKey { id, group })) = self.view.find_signalled_job(op) {
                     self.add_ready(DeliveryKey { group, id });
                 }

@@ -12,6 +12,14 @@ use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
 use crate::state::queues::types::{GroupNumber, Settings, Topic, TopicNumber};
 
+/// An otherwise unused topic remembers HISTORY OFF only in a shard with at most this many topics.
+/// Clients do not see such a topic, so they would never delete it.
+const TOPICS_MAX_FOR_HISTORY_OFF: usize = 1000;
+
+fn has_default_settings(topic: &Topic) -> bool {
+    topic.settings == Settings { is_history_off: topic.settings.is_history_off, ..Settings::default() }
+}
+
 impl View<'_> {
     /// The number of messages and publisher IDs in all topics.
     pub(crate) fn items(&self) -> u64 {
@@ -51,8 +59,7 @@ impl View<'_> {
             && self.history.of_topic(topic).is_none()
             && self.tenants.counts(self.topics.get(topic).tenant_scope()).configured == 0
             && self.topics.group(group).name == DEFAULT_GROUP
-            && (self.topics.get(topic).settings == Settings::default()
-                || self.bug.is(Bug::IdleTopicLosesSettings));
+            && (has_default_settings(self.topics.get(topic)) || self.bug.is(Bug::IdleTopicLosesSettings));
         is_unused.then_some(group)
     }
 
@@ -65,7 +72,9 @@ impl View<'_> {
         // Otherwise such topics could keep clients from creating new ones.
         let stays =
             self.topics.get(topic).stays_until > 0 && self.topics.len() <= self.limits.topics_at(level) / 2;
-        (!has_deferred_work && !stays).then_some(group)
+        let keeps_history_off = self.topics.get(topic).settings.is_history_off.is_some()
+            && self.topics.len() <= TOPICS_MAX_FOR_HISTORY_OFF;
+        (!has_deferred_work && !stays && !keeps_history_off).then_some(group)
     }
 
     /// Returns true if messages may move between two topics, as dead letters or by REDRIVE.

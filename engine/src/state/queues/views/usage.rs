@@ -22,9 +22,10 @@ const DECODED_OPTIONS_BYTES: u64 = 280;
 /// A byte of KEY is in the row of a delivery and in its subqueue, and in the message's file.
 const KEY_BYTE: Space = Space::new(2, 2);
 const NAME: Space = Space::new(275, 28);
+pub(crate) const HASHED_ID: Space = Space::new(73, 44);
 const DURABLE_JOB: Space = Space::new(160, 48);
 const STEP_ENTRY: Space = Space::new(170, 32);
-const EVENT: Space = Space::new(110, 21);
+const EVENT: Space = Space::new(90, 21);
 
 /// The numbers of items of one topic, or of all.
 #[derive(Default)]
@@ -38,6 +39,7 @@ struct Contents {
     unique_bytes: usize,
     names: usize,
     name_bytes: u64,
+    hashed_ids: usize,
     steps: StepCounts,
     events: usize,
     event_bytes: u64,
@@ -55,6 +57,7 @@ impl Contents {
             .add(Kind::Jobs, INDEXED_OPTIONS.times(self.indexed_options).with_data(self.unique_bytes as u64));
         usage.disk[Kind::Jobs] += self.message_bytes;
         usage.add(Kind::Names, NAME.times(self.names).with_data(self.name_bytes));
+        usage.add(Kind::Names, HASHED_ID.times(self.hashed_ids));
         usage.add(Kind::Steps, DURABLE_JOB.times(self.steps.jobs));
         usage.add(Kind::Steps, STEP_ENTRY.times(self.steps.entries).with_data(self.steps.bytes));
         usage.add(Kind::Events, EVENT.times(self.events));
@@ -115,8 +118,9 @@ impl View<'_> {
             key_bytes: self.deliveries.key_bytes(),
             indexed_options: self.messages.options_count(),
             unique_bytes: self.messages.all_unique_bytes(),
-            names: self.publisher_ids.len(),
-            name_bytes: self.publisher_ids.all_text_bytes(),
+            names: self.publisher_ids.texts().len(),
+            hashed_ids: self.publisher_ids.hashes().len(),
+            name_bytes: self.publisher_ids.texts().all_text_bytes(),
             steps: self.steps.all_counts(),
             events,
             event_bytes,
@@ -132,8 +136,9 @@ impl View<'_> {
             message_bytes: backlog.payload_bytes(),
             indexed_options: backlog.options_count(),
             unique_bytes: backlog.unique_bytes(),
-            names: self.publisher_ids.stored(topic),
-            name_bytes: self.publisher_ids.text_bytes(topic),
+            names: self.publisher_ids.texts().stored(topic),
+            hashed_ids: self.publisher_ids.hashes().stored(topic),
+            name_bytes: self.publisher_ids.texts().text_bytes(topic),
             ..Contents::default()
         };
         for &group in self.topics.groups_of(topic) {

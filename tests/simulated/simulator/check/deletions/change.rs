@@ -1,6 +1,6 @@
 //! What one step has changed, and the ways in which an item may go.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_engine::state::inventory::{Inventory, Item, Listed};
 use quorate_protocol::id::ConnId;
@@ -27,6 +27,7 @@ paths! {
     Ack, Remove, Forget, Purge, QDel, GroupDel, DeadLetter, Redrive, MessageTtl,
     NoGroup, DuplicateId, DuplicateUnique, DedupWindow, NewReason, ReasonLimit, NewSettings, IdleTopic,
     Progress, RemoveChildren, HistoryOff, HistoryLimit, HistoryAge, HistoryRoom,
+    RemoveDeadChildren, ForgetOld,
     Unlock, ForceUnlock, ModeChange, LockLease, LockDisconnect, NodeSessionEnd, Withdrawal,
     SessionClose, SessionTimeout, SessionLimit, ReplyConfirmed, ReplyLimit,
     ScriptFlush, ScriptLimit, UserDelete,
@@ -42,6 +43,8 @@ pub(super) struct Change<'a> {
     pub added: Vec<&'a Listed>,
     /// The connections whose end is in the log.
     pub closed: &'a BTreeSet<ConnId>,
+    /// The parent of each child so far, by their first IDs. A dead letter does not list its parent.
+    pub parents: &'a BTreeMap<u64, u64>,
     pub shards: u16,
 }
 

@@ -98,7 +98,9 @@ fn outcome_of(path: Path) -> Option<EventOutcome> {
     match path {
         Path::Ack => Some(EventOutcome::Done),
         Path::DeadLetter => Some(EventOutcome::Dead),
-        Path::Remove | Path::RemoveChildren | Path::Redrive => Some(EventOutcome::Removed),
+        Path::Remove | Path::RemoveChildren | Path::RemoveDeadChildren | Path::Redrive => {
+            Some(EventOutcome::Removed)
+        }
         Path::MessageTtl => Some(EventOutcome::Expired),
         _ => None,
     }

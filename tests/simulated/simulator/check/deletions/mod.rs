@@ -41,6 +41,7 @@ pub struct Deletions {
     /// The commands such as PURGE that have no reply yet. They continue when an entry begins.
     unfinished: BTreeMap<LogPos, Op>,
     closed: BTreeSet<ConnId>,
+    parents: BTreeMap<u64, u64>,
     names: Names,
     shards: u16,
 }
@@ -75,6 +76,7 @@ impl Deletions {
             gone,
             added,
             closed: &self.closed,
+            parents: &self.parents,
             shards: self.shards,
         };
         for (property, result) in [
@@ -86,6 +88,9 @@ impl Deletions {
                 (property, format!("{why:.600} at {:?}, by {:.600}", step.ctx, format!("{work:?}")))
             })?;
         }
+        let added = change.added.iter().filter_map(|(item, _)| queues::message_of(item));
+        let children = Vec::from_iter(added.filter_map(|job| Some((queues::first_id(job), job.parent?))));
+        self.parents.extend(children);
         self.names = names;
         if let Some(Work::Op(op)) = work
             && op.whole_topic().is_some()

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_engine::state::id_hash::IdHash;
 use quorate_engine::state::inventory::{Inventory, Item};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
@@ -15,7 +16,7 @@ use crate::replies::{field, number};
 
 /// The first IDs of the jobs that were stored with a name and still exist, by topic and name.
 #[derive(Default)]
-pub(super) struct Names(BTreeMap<(Bytes, Bytes), u64>);
+pub(super) struct Names(BTreeMap<(Bytes, IdHash), u64>);
 
 fn has_job(inventory: &Inventory, id: u64) -> bool {
     inventory.items().filter_map(message_of).any(|message| first_id(message) == id)
@@ -25,7 +26,7 @@ impl Names {
     pub(super) fn check(&mut self, change: &Change<'_>) -> CheckResult {
         for (item, lifetime) in &change.gone {
             if let Item::PublisherId { topic, id: name, message } = item
-                && self.0.remove(&(topic.clone(), name.clone())).is_some()
+                && self.0.remove(&(topic.clone(), *name)).is_some()
                 && explain_id(change, topic, *message, lifetime) == Some(Path::DedupWindow)
             {
                 return Err(format!("the name {name:?} ends while its job {message} exists"));
@@ -35,7 +36,7 @@ impl Names {
             let (Op::Pub(op), Some(reply)) = (op, reply) else { continue };
             let Some(name) = &op.id else { continue };
             let id = number(if let Reply::Map(_) = reply { field(reply, "id") } else { reply });
-            let key = (op.topic.clone(), name.clone());
+            let key = (op.topic.clone(), IdHash::of(name));
             if let Some(holder) = self.0.get(&key).filter(|holder| **holder != id) {
                 return Err(format!("the jobs {holder} and {id} both have the name {name:?}"));
             }

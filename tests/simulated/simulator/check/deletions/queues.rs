@@ -1,6 +1,7 @@
 //! The paths by which a message, or anything else in a topic, may go.
 
 use bytes::Bytes;
+use quorate_engine::state::id_hash::IdHash;
 use quorate_engine::state::inventory::{GroupName, Inventory, Item, Lifetime, ListedMessage, content_hash};
 use quorate_protocol::limits::{REASONS_BYTES_MAX, SHORT_REASON_BYTES};
 use quorate_protocol::op::{DEAD_LETTERS, DEFAULT_GROUP, JobIds, Nack, Op, Pub};
@@ -39,7 +40,8 @@ fn descends_from_named_job(change: &Change<'_>, op: &JobIds, child: u64) -> bool
             .filter_map(|(item, _)| message_of(item))
             .filter(move |message| first_id(message) == job)
     };
-    gone(child).find_map(|message| message.parent).is_some_and(|parent| {
+    let parent_if_dead = change.parents.get(&child).copied().filter(|_| op.dead_children);
+    gone(child).find_map(|message| message.parent.or(parent_if_dead)).is_some_and(|parent| {
         gone(parent).any(|message| names_job(op, message)) || descends_from_named_job(change, op, parent)
     })
 }
@@ -68,6 +70,9 @@ pub(super) fn explain_message(
         Op::RemoveJobs(op) if names_job(op, message) => Some(Path::Remove),
         Op::RemoveJobs(op) if op.children && message.origin.is_none() => {
             descends_from_named_job(change, op, first_id(message)).then_some(Path::RemoveChildren)
+        }
+        Op::RemoveJobs(op) if op.dead_children => {
+            descends_from_named_job(change, op, first_id(message)).then_some(Path::RemoveDeadChildren)
         }
         _ => empties_group(op, &message.place),
     });
@@ -167,6 +172,8 @@ pub(super) fn explain_id(
 ) -> Option<Path> {
     let by_command = change.by_command(|op| match op {
         Op::QDel(deleted) if deleted == topic => Some(Path::QDel),
+        // The name of an existing job has no deadline. `scenarios/ended_names.rs` checks the ages.
+        Op::ForgetNames(op) if op.topic == topic && lifetime.deadline.is_some() => Some(Path::ForgetOld),
         Op::RemoveJobs(op) if op.forget.is_some() => {
             let mut removed = change.gone.iter().filter_map(|(item, _)| message_of(item));
             let is_named = op.topic == topic && op.ids.contains(&message);
@@ -191,7 +198,8 @@ pub(super) fn check_publication(
         change.after.items().filter(|item| matches!(item, Item::Group(of) if of.topic == op.topic)).count();
     let is_this = |stored: &&ListedMessage| stored.id == message && stored.place.topic == op.topic;
     let added = change.added.iter().filter_map(|(item, _)| message_of(item)).filter(is_this);
-    let known_id = op.id.clone().map(|id| Item::PublisherId { topic: op.topic.clone(), id, message });
+    let known_id =
+        op.id.as_deref().map(IdHash::of).map(|id| Item::PublisherId { topic: op.topic.clone(), id, message });
     if known_id.is_some_and(|known| change.before.items().any(|item| *item == known)) {
         Ok(Some(Path::DuplicateId))
     } else if added.filter(|stored| stored.content == content).count() == groups {

@@ -2,6 +2,7 @@
 
 use quorate_harness::metrics::metric;
 use quorate_harness::millis;
+use quorate_harness::releases::levels;
 use quorate_harness::rng::Rng;
 
 use super::backlog::{self, MAILS, ORDERS, topic};
@@ -30,6 +31,7 @@ struct Aging {
     half_bytes: u64,
     backlog_bytes: u64,
     refusals: u32,
+    has_level_6: bool,
 }
 
 impl Aging {
@@ -46,7 +48,14 @@ impl Aging {
         let wanted = (0..plan.kinds.len()).filter(is_wanted);
         let at = wanted.min_by_key(|at| self.kind_bytes[*at] / plan.kinds[*at].1).unwrap_or(0);
         let Self { session, rng, .. } = self;
-        let writer = Writer { session, rng, shard, shards: plan.shards, batch: Batch::default() };
+        let writer = Writer {
+            session,
+            rng,
+            shard,
+            shards: plan.shards,
+            has_level_6: self.has_level_6,
+            batch: Batch::default(),
+        };
         let batch = writer.write(plan.kinds[at].0);
         self.kind_bytes[at] += batch.memory_bytes;
         if let Some(sample) = batch.sample {
@@ -81,6 +90,7 @@ pub(super) fn age(operator: &mut Operator<'_>) -> Result<(), String> {
         half_bytes,
         backlog_bytes: 0,
         refusals: 0,
+        has_level_6: has_level_6(operator),
     };
     let mut progress_at_ms = millis();
     loop {
@@ -113,6 +123,30 @@ pub(super) fn age(operator: &mut Operator<'_>) -> Result<(), String> {
     Ok(())
 }
 
+fn has_level_6(operator: &Operator<'_>) -> bool {
+    levels(&operator.soak.cluster, 1).iter().all(|level| *level >= 6)
+}
+
+/// Adds inboxes and results, which the release before an upgrade could not store.
+pub(super) fn add_new_state(operator: &mut Operator<'_>) -> Result<(), String> {
+    verify(operator)?;
+    let mut session = operator.session();
+    let mut rng = Rng::new(operator.plan.seed, 4);
+    for kind in [Kind::Events, Kind::SleepingJobs] {
+        let writer = Writer {
+            session: &mut session,
+            rng: &mut rng,
+            shard: 0,
+            shards: operator.plan.shards,
+            has_level_6: has_level_6(operator),
+            batch: Batch::default(),
+        };
+        operator.samples.extend(writer.write(kind).sample);
+    }
+    session.close();
+    take_inventory(operator)
+}
+
 /// Notes the number of keys, and of the messages and names of each topic.
 pub(super) fn take_inventory(operator: &mut Operator<'_>) -> Result<(), String> {
     operator.inventory = inventory(&mut operator.session(), operator.plan.shards)?;
@@ -143,7 +177,7 @@ pub(super) fn verify(operator: &mut Operator<'_>) -> Result<(), String> {
         let replies = session.send(&reads);
         replies.iter().find_map(error_of).map(str::to_owned).map_or(Ok(replies), Err)
     })?;
-    let wrong = operator.samples.iter().zip(replies).filter(|(sample, reply)| sample.reply != *reply).count();
+    let wrong = operator.samples.iter().zip(replies).filter(|(sample, reply)| !sample.matches(reply)).count();
     if wrong > 0 {
         operator.findings.add(Rule::Data, &format!("{wrong} of {} sampled values have changed", reads.len()));
     }

@@ -5,7 +5,7 @@ use quorate_harness::rng::Rng;
 
 use super::backlog::{ORDERS, filler, topic};
 use super::plan::Kind;
-use super::session::{Session, Words, error_of, words};
+use super::session::{Session, Words, error_of, field, words};
 
 pub(super) const NAMES: &str = "names";
 pub(super) const TENANTS: &str = "tenants";
@@ -16,11 +16,24 @@ pub(super) const FINISHED: &str = "finished";
 pub(super) const WEEK_MS: &str = "604800000";
 const BATCH_ITEMS: usize = 400;
 
-/// A read, and the reply that it must get from now on.
+/// A read, and the reply that it must get from now on. For a job or an event, it is one field.
 #[derive(Debug)]
 pub(super) struct Sample {
     pub(super) read: Words,
     pub(super) reply: Value,
+}
+
+impl Sample {
+    pub(super) fn matches(&self, reply: &Value) -> bool {
+        match (&self.read[0][..], reply.elements()) {
+            (b"QGET", _) => field(reply, "unread") == Some(&self.reply),
+            // The event may have given way to other data.
+            (b"QHISTORY", [_, events]) => {
+                events.elements().iter().all(|event| field(event, "result") == Some(&self.reply))
+            }
+            _ => *reply == self.reply,
+        }
+    }
 }
 
 /// What a batch has stored.
@@ -51,6 +64,8 @@ pub(super) struct Writer<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) shard: u16,
     pub(super) shards: u16,
+    /// True if names are hashed, jobs have inboxes, and events keep results.
+    pub(super) has_level_6: bool,
     pub(super) batch: Batch,
 }
 
@@ -136,7 +151,8 @@ impl Writer<'_> {
     fn names(&mut self) {
         let topic = self.topic(NAMES);
         let jobs = Vec::from_iter((0..BATCH_ITEMS).map(|_| words!["PUB", topic, "job", "NAME", self.name()]));
-        let first_id = self.send(&jobs, |_| 330);
+        let name_bytes = if self.has_level_6 { 75 } else { 330 };
+        let first_id = self.send(&jobs, |_| name_bytes);
         self.batch.sample = first_id.map(|reply| Sample { read: words!["QFIND", topic, jobs[0][4]], reply });
     }
 
@@ -170,13 +186,43 @@ impl Writer<'_> {
     fn sleeping_jobs(&mut self) {
         let topic = self.topic(SLEEPERS);
         let mut commands = Vec::new();
-        for delivery in self.begin_jobs(&topic) {
+        let deliveries = self.begin_jobs(&topic);
+        if self.has_level_6 {
+            self.inboxes(&topic, &deliveries[..deliveries.len() / 4]);
+        }
+        for delivery in deliveries {
             for _ in 0..self.rng.below(4) {
                 commands.push(words!["QSTEP", topic, delivery, self.name(), self.value(10)]);
             }
             commands.push(words!["QWAIT", topic, delivery, "SLEEP", "pause", WEEK_MS]);
         }
         self.send(&commands, |command| 300 + size(command));
+        if self.batch.refusal.is_some() {
+            self.batch.sample = None;
+        }
+    }
+
+    /// Each job gets two messages, and receives one.
+    fn inboxes(&mut self, topic: &str, deliveries: &[String]) {
+        let mut commands = Vec::new();
+        for delivery in deliveries {
+            for _ in 0..2 {
+                commands.push(words![
+                    "QSIGNAL",
+                    topic,
+                    id_of(delivery),
+                    self.name(),
+                    self.value(10),
+                    "INBOX"
+                ]);
+            }
+            commands.push(words!["QWAIT", topic, delivery, "INBOX", self.name(), "TIMEOUT", "0"]);
+        }
+        self.send(&commands, |command| 170 + size(command));
+        // A job whose later QWAIT SLEEP is refused comes again, and gets more messages.
+        let first = deliveries.first().filter(|delivery| delivery.ends_with("@1"));
+        self.batch.sample = first
+            .map(|delivery| Sample { read: words!["QGET", topic, id_of(delivery)], reply: Value::Int(1) });
     }
 
     fn dead_letters(&mut self) {
@@ -189,10 +235,23 @@ impl Writer<'_> {
 
     fn events(&mut self) {
         let topic = self.topic(FINISHED);
-        let acks =
-            Vec::from_iter(self.begin_jobs(&topic).iter().map(|delivery| words!["ACK", topic, delivery]));
-        self.send(&acks, |_| 110);
+        let deliveries = self.begin_jobs(&topic);
+        let mut acks = Vec::from_iter(deliveries.iter().map(|delivery| words!["ACK", topic, delivery]));
+        if !self.has_level_6 {
+            self.send(&acks, |_| 110);
+            return;
+        }
+        acks.iter_mut().for_each(|ack| ack.extend(words!["RESULT", self.value(8), "HISTORY"]));
+        self.batch.sample =
+            self.send(&acks, |_| 90).filter(|reply| *reply == Value::Int(1)).map(|_| Sample {
+                read: words!["QHISTORY", topic, "JOB", id_of(&deliveries[0]), "OUTCOME", "done"],
+                reply: Value::Bulk(acks[0][4].clone()),
+            });
     }
+}
+
+fn id_of(delivery: &str) -> &str {
+    delivery.split_once('@').map_or(delivery, |(id, _)| id)
 }
 
 fn size(command: &Words) -> usize {

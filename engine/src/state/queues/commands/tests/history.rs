@@ -2,7 +2,7 @@
 
 use quorate_protocol::acl::NamePattern;
 use quorate_protocol::limits::{ENTRY_VALUE_MAX, EVENT_MESSAGE_BYTES_MAX};
-use quorate_protocol::op::DeadLetterRights;
+use quorate_protocol::op::{DeadLetterRights, HistoryLimits, TimeRange};
 use quorate_protocol::peer::HistorySize;
 
 use super::files::move_to_files;
@@ -199,4 +199,49 @@ fn too_many_children_are_refused_as_a_whole() {
     assert_eq!(q.state.digest(), before);
     q.send_unchecked(1, "QSET c HISTORY OFF");
     assert_eq!(q.send(1, &removal), "121");
+}
+
+#[test]
+fn an_event_keeps_a_result_up_to_the_limit_and_reports_a_longer_one() {
+    let mut q = queues();
+    q.send(1, "QSET t HISTORY 1 60000");
+    for (bytes, field, value) in [(65_536, "result_size", "65536"), (65_537, "result_too_large", "1")] {
+        let id = running(&mut q, "t", "m");
+        q.send(1, &format!("ACK t {id} RESULT {} HISTORY", "x".repeat(bytes)));
+        assert_eq!(values(&q.send(1, "QHISTORY t"), field), [value]);
+    }
+}
+
+#[test]
+fn a_range_of_time_examines_only_its_events_although_the_wall_clock_jumps() {
+    let mut q = queues();
+    q.send(1, "QSET t HISTORY 1 60000");
+    add_events(&mut q, "t", 1);
+    let mut event = q.state.view().read_event(q.state.store().last_id()).unwrap();
+    let Ok(Command::Op(Op::ListEvents(mut op))) = parse(&["QHISTORY".into(), "t".into()]) else { panic!() };
+    let mut random = Random::new(1);
+    let (mut events, mut clock) = (Vec::new(), 0);
+    for id in 1..300 {
+        if random.below(10) == 0 {
+            clock = 50 * random.below(3);
+        }
+        event.time += random.below(3);
+        event.ended_at = event.time + clock;
+        events.push((id, event.clone()));
+    }
+    let mut loaded = events.clone();
+    loaded.sort_by_cached_key(|_| random.below(1000));
+    let mut history = History::default();
+    history.set_limits(1, HistoryLimits { events: 300, age_ms: 1 }, || 2);
+    loaded.iter().for_each(|(id, event)| history.add(2, *id, event));
+    while !events.is_empty() {
+        let since = random.below(400);
+        let until = (since + random.below(200)).saturating_sub(10);
+        op.range.0 = Some(TimeRange { since, until });
+        op.last = random.below(600);
+        let wanted =
+            events.iter().rev().filter(|(id, it)| *id <= op.last && (since..until).contains(&it.ended_at));
+        assert!(history.events(2).candidates(&op, 0).eq(wanted.map(|(id, _)| (*id, true))), "{op:?}");
+        assert_eq!(history.remove_oldest(2), Some(events.remove(0).0));
+    }
 }

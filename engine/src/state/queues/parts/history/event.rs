@@ -2,8 +2,10 @@
 
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::limits::EVENT_RESULT_BYTES_MAX;
 use quorate_protocol::op::{EventOutcome, Headers};
-use quorate_protocol::wire_struct;
+use quorate_protocol::wire::Added;
+use quorate_protocol::{wire_enum, wire_struct};
 
 use crate::state::queues::types::Label;
 
@@ -39,11 +41,15 @@ wire_struct! {
         pub message: Option<(Headers, Bytes)>,
         /// The length of the body; without `message`, together with the headers.
         pub size: u32,
+        /// From `ACK … RESULT value HISTORY`.
+        pub result: Added<KeptResult>,
         pub parent: Option<ParentName>,
         /// The number of all its step entries.
         pub steps: u16,
         /// The first of them, as `views/events.rs` encodes them.
         pub entries: Bytes,
+        /// The number of unread messages in its inbox, if there were any.
+        pub unread: Added<u16>,
         /// The topic to which it has moved as a dead letter.
         pub dlq: Option<Bytes>,
     }
@@ -56,5 +62,31 @@ wire_struct! {
         pub topic: Bytes,
         pub id: u64,
         pub name: Bytes,
+    }
+}
+
+wire_enum! {
+    /// What an event keeps of the result of its job. A part of a result would be of no use.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub enum KeptResult {
+        Whole(value: Bytes) = 0,
+        TooLarge = 1,
+    }
+}
+
+impl KeptResult {
+    pub(crate) fn of(value: &Bytes) -> Self {
+        if value.len() > EVENT_RESULT_BYTES_MAX { Self::TooLarge } else { Self::Whole(value.clone()) }
+    }
+
+    pub(crate) fn value(&self) -> Option<&Bytes> {
+        if let Self::Whole(value) = self { Some(value) } else { None }
+    }
+}
+
+impl Event {
+    /// The Unix time at which shard time was 0, as it was known at this event.
+    pub(crate) fn clock(&self) -> i64 {
+        self.ended_at.wrapping_sub(self.time).cast_signed()
     }
 }

@@ -28,7 +28,7 @@ use crate::state::ordered_table::{Table, discard};
 use crate::state::queues::types::{HistoryNumber, TopicNumber};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
-pub(crate) use event::{EndedJob, Event, ParentName};
+pub(crate) use event::{EndedJob, Event, KeptResult, ParentName};
 pub(crate) use index::EventIndex;
 
 /// Old events are removed at multiples of this time, so that each does not need its own log entry.

@@ -244,9 +244,17 @@ impl Messages {
         self.backlogs.purge(topic, last);
     }
 
+    /// A message must not share its time with one from before an outage, or it would get that date.
+    /// `has_outage` says whether one lies between two shard times.
     #[inline]
-    pub(crate) fn add(&mut self, ctx: &Ctx, id: u64, message: Message) {
-        self.times.note(ctx, id, self.len() > 0);
+    pub(crate) fn add(
+        &mut self,
+        ctx: &Ctx,
+        id: u64,
+        message: Message,
+        has_outage: impl Fn(u64, u64) -> bool,
+    ) {
+        self.times.note_with_gaps(ctx, id, self.len() > 0, has_outage);
         self.backlogs.add(id, &message);
         self.store.insert(id, message);
     }

@@ -11,7 +11,7 @@ fn with_messages(options: &[Option<MessageOptions>]) -> Messages {
     messages.add_topic(TOPIC, 0);
     for (id, options) in (1..).zip(options) {
         let message = Message { topic: TOPIC, options: options.clone().map(Box::new), body: "m".into() };
-        messages.add(&ctx_at(id, 1000), id, message);
+        messages.add(&ctx_at(id, 1000), id, message, |_, _| false);
     }
     messages
 }
@@ -51,7 +51,8 @@ fn a_ttl_starts_once_and_at_level_4_has_no_deadline_during_a_lease() {
 fn purged_messages_are_stored_but_do_not_count() {
     let mut messages = with_messages(&[None, None]);
     messages.purge(TOPIC, 2);
-    messages.add(&ctx_at(3, 1000), 3, Message { topic: TOPIC, options: None, body: "m".into() });
+    messages
+        .add(&ctx_at(3, 1000), 3, Message { topic: TOPIC, options: None, body: "m".into() }, |_, _| false);
     messages.remove(TOPIC, 1);
     assert_eq!((messages.backlog(TOPIC).len(), messages.backlog(TOPIC).stored()), (1, 2));
 }

@@ -1,12 +1,13 @@
 //! What jobs have stored beyond their messages: steps, signals, children and parents.
 //!
-//! A *durable job* is a job that has a parent, or at least one *step entry*: a step, a signal or a
-//! child. Only the default group has such jobs.
+//! A *durable job* is a job that has a parent, or at least one *step entry*: a step, a signal, a
+//! child, a message or a receive. Only the default group has such jobs.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `rows.rs` | the rows |
 //! | `waits.rs` | how a job waits for signals and children |
+//! | `inbox.rs` | the messages to a job |
 //! | `ends.rs` | how a job ends, becomes a dead letter, and returns |
 //! | `counts.rs` | the sizes by group |
 //! | `marks.rs` | which entries a worker does not know yet |
@@ -20,6 +21,7 @@
 
 mod counts;
 mod ends;
+mod inbox;
 mod marks;
 mod rows;
 mod waits;
@@ -121,8 +123,16 @@ impl Steps {
 
     /// The entries of the children of a job, in the order of their names.
     pub(crate) fn children_of(&self, number: u64) -> impl Iterator<Item = (&Label, &StepEntry)> {
-        let entries = self.entries.range((number, StepEntryKind::Child.label(b""))..);
-        entries.take_while(move |((other, _), _)| *other == number).map(|((_, label), entry)| (label, entry))
+        self.entries_of_kind(number, StepEntryKind::Child)
+    }
+
+    fn entries_of_kind(
+        &self,
+        number: u64,
+        kind: StepEntryKind,
+    ) -> impl Iterator<Item = (&Label, &StepEntry)> {
+        let keys = (number, Label::new(&[kind as u8]))..(number, Label::new(&[kind as u8 + 1]));
+        self.entries.range(keys).map(|((_, label), entry)| (label, entry))
     }
 
     pub(crate) fn entry(&self, job: JobKey, label: &Label) -> Option<&StepEntry> {

@@ -42,6 +42,10 @@ pub(crate) enum StepEntryKind {
     Step = 0,
     Signal = 1,
     Child = 2,
+    /// A message in the inbox. Its name is the ID that the sender has chosen.
+    Message = 3,
+    /// A wait for the next message, and then the value of that message.
+    Receive = 4,
 }
 
 impl StepEntryKind {
@@ -55,6 +59,8 @@ pub(crate) fn kind_and_name(label: &Label) -> (StepEntryKind, &[u8]) {
     match &**label {
         [1, name @ ..] => (StepEntryKind::Signal, name),
         [2, name @ ..] => (StepEntryKind::Child, name),
+        [3, name @ ..] => (StepEntryKind::Message, name),
+        [4, name @ ..] => (StepEntryKind::Receive, name),
         all => (StepEntryKind::Step, all.get(1..).unwrap_or_default()),
     }
 }
@@ -76,9 +82,21 @@ wire_struct! {
         /// For a child, from `LevelChange::JobsWaitForRoom` on.
         pub child_seniority: Added<Seniority>,
         pub parent: Option<Box<Parent>>,
+        /// `None` if its inbox has no unread message.
+        pub unread: Added<Unread>,
         /// The signal that has timed out, unless the job has made progress since. If the job dies
         /// of this timeout and is retried, it waits for the signal again.
         pub last_timeout: Option<Label>,
+    }
+}
+
+wire_struct! {
+    /// The open entries of the kind `Message`.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct Unread {
+        pub messages: u16,
+        /// The length of their IDs and values.
+        pub bytes: u32,
     }
 }
 
@@ -113,6 +131,7 @@ wire_enum! {
         Signal = 0,
         Sleep = 1,
         Children = 2,
+        Inbox = 3,
     }
 }
 
@@ -126,7 +145,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A step, a signal or a child.
+    /// An entry of any `StepEntryKind`.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct StepEntry {
         /// The number of earlier entries of its job.

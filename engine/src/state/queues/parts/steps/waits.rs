@@ -13,8 +13,11 @@ use crate::deliberate_bugs::Bug;
 use crate::state::queues::types::{Label, MessageState, NEVER};
 
 fn labels(awaited: &Awaited) -> impl Iterator<Item = Label> {
-    let kind =
-        if matches!(awaited, Awaited::Children(_)) { StepEntryKind::Child } else { StepEntryKind::Signal };
+    let kind = match awaited {
+        Awaited::Signal(_) | Awaited::Sleep(_) => StepEntryKind::Signal,
+        Awaited::Children(_) => StepEntryKind::Child,
+        Awaited::Inbox(_) => StepEntryKind::Receive,
+    };
     awaited.names().iter().map(move |name| kind.label(name))
 }
 
@@ -59,8 +62,8 @@ impl Steps {
         })
     }
 
-    /// Gives a signal or a sleep of a durable job its entry and its deadline, or closes it after
-    /// this deadline. `time_ms` is the timeout, or the length of the sleep.
+    /// Gives a signal, a sleep or a receive its entry and its deadline, or closes it after this
+    /// deadline. `time_ms` is the timeout, or the length of the sleep.
     pub(crate) fn open_signal(
         &mut self,
         job: JobKey,
@@ -84,7 +87,9 @@ impl Steps {
             let is_sleep = entry.details_mut().is_sleep;
             entry.state = if is_sleep { StepEntryState::Done } else { StepEntryState::Timeout };
             entry.time = now;
-            self.jobs.change(&job, |row| row.last_timeout = (!is_sleep).then(|| label.clone()));
+            // The timeout of a receive is an ordinary result, so no retry opens it again.
+            let may_reopen = !is_sleep && kind != WaitKind::Inbox;
+            self.jobs.change(&job, |row| row.last_timeout = may_reopen.then(|| label.clone()));
         }
         self.put(job, label, entry);
     }

@@ -57,6 +57,10 @@ impl Topics {
         self.change(number, |topic| topic.settings.apply(op));
     }
 
+    pub(crate) fn set_history_off(&mut self, number: TopicNumber, is_off: bool) {
+        self.change(number, |topic| topic.settings.is_history_off.0 = is_off.then_some(()));
+    }
+
     /// Changes the rules with which new groups of a topic begin.
     pub(crate) fn change_throttle_rules(
         &mut self,
@@ -94,6 +98,7 @@ impl Settings {
         self.max_len = changed(self.max_len.take(), op.max_len, TOPIC_MESSAGES_MAX as u64);
         self.key_limit = changed(self.key_limit.take(), op.key_limit, KEY_LIMIT);
         self.on_expiry.0 = changed(*self.on_expiry, *op.on_expiry, OnExpiry::Drop);
+        self.shows_retention.0 = self.shows_retention.or(*op.at_least);
         if let Some(backoff) = op.backoff {
             self.backoff = if backoff.iter().all(|delay| *delay == 0) { Vec::new() } else { backoff };
         }

@@ -21,8 +21,12 @@ use crate::state::queues::views::jobs::check_dead_letter_rights;
 impl View<'_> {
     /// Lets `plan` follow the jobs, if a check may need that, and notes each ACK and NACK.
     pub(crate) fn plan_answers(&self, ctx: &Ctx, commands: &[Op], plan: &mut QueuePlan) {
-        let depends_on_jobs =
-            |op: &Op| matches!(op, Op::Step(_) | Op::Signal(_) | Op::RemoveJobs(_) | Op::RetryJobs(_));
+        let depends_on_jobs = |op: &Op| {
+            matches!(
+                op,
+                Op::Step(_) | Op::Signal(_) | Op::AddToInbox(_) | Op::RemoveJobs(_) | Op::RetryJobs(_)
+            )
+        };
         if !commands.iter().any(depends_on_jobs)
             || !ctx.level.has(LevelChange::TransactionFollowsJobs)
             || self.bug.is(Bug::ChecksIgnoreEarlierCommands)

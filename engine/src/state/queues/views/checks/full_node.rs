@@ -49,16 +49,27 @@ impl View<'_> {
             Op::Signal(op) => {
                 let job = job_of(&op.topic, &op.receipt);
                 let entry = job.and_then(|job| self.steps.entry(job, &StepEntryKind::Signal.label(&op.name)));
-                match entry {
-                    None => self.favored_share(job),
-                    Some(_) if self.job_hold.get().is_some() && op.value.len() <= SHORT_SIGNAL_BYTES => {
-                        ReserveShare::OldestJob
-                    }
-                    Some(_) => self.favored_share(job).max(ReserveShare::Result),
-                }
+                self.share_of_signal(job, entry.is_some(), &op.value)
+            }
+            Op::AddToInbox(op) => {
+                let job = job_of(&op.topic, &op.receipt);
+                let label = StepEntryKind::Message.label(&op.name);
+                let is_expected = |job| self.waits_for_inbox(job) || self.steps.entry(job, &label).is_some();
+                self.share_of_signal(job, job.is_some_and(is_expected), &op.value)
             }
             _ => ReserveShare::None,
         })
+    }
+
+    /// A signal or a message `is_expected` if its job waits for it, or has it already.
+    fn share_of_signal(&self, job: Option<JobKey>, is_expected: bool, value: &Bytes) -> ReserveShare {
+        if !is_expected {
+            self.favored_share(job)
+        } else if self.job_hold.get().is_some() && value.len() <= SHORT_SIGNAL_BYTES {
+            ReserveShare::OldestJob
+        } else {
+            self.favored_share(job).max(ReserveShare::Result)
+        }
     }
 
     fn favored_share(&self, job: Option<JobKey>) -> ReserveShare {

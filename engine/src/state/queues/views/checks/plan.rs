@@ -5,6 +5,7 @@ use bytes::Bytes;
 use quorate_protocol::limits::FETCH_BYTES_MAX;
 use quorate_protocol::op::{Op, Pub};
 
+use crate::state::id_hash::IdHash;
 use crate::state::queues::parts::steps::JobKey;
 use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, Tenant};
 
@@ -23,11 +24,13 @@ pub(crate) struct QueuePlan {
     /// The steps and signals that get a value, and for each job the new entries and bytes.
     entries: BTreeSet<(JobKey, Label)>,
     entry_sums: BTreeMap<JobKey, (usize, usize)>,
+    /// For each job, the new messages in its inbox and their bytes.
+    unread_sums: BTreeMap<JobKey, (usize, usize)>,
     /// The deliveries that ACK removes, and those that NACK removes because the message becomes a
     /// dead letter.
     pub(super) removed: BTreeSet<DeliveryKey>,
     /// The publisher IDs that QREMOVE FORGET frees. A PUB with one of them may store a message.
-    pub(super) forgotten_ids: BTreeSet<Bytes>,
+    pub(super) forgotten_ids: BTreeSet<IdHash>,
     /// The number of messages that ACK and NACK remove from the shard.
     pub(super) removed_items: u64,
     /// The number of messages and publisher IDs that PUBs add to the shard, and of the dead letters
@@ -119,12 +122,21 @@ impl QueuePlan {
         Some(*sums)
     }
 
+    /// Returns the job's sums with one more message.
+    pub(super) fn add_unread(&mut self, job: JobKey, added_bytes: usize) -> (usize, usize) {
+        let (messages, bytes) = self.unread_sums.entry(job).or_default();
+        *messages += 1;
+        *bytes += added_bytes;
+        (*messages, *bytes)
+    }
+
     pub(super) fn entry_sums_mut(&mut self, job: JobKey) -> &mut (usize, usize) {
         self.entry_sums.entry(job).or_default()
     }
 
     pub(crate) fn frees_id_of(&self, op: &Pub) -> bool {
-        op.id.as_ref().is_some_and(|id| self.forgotten_ids.contains(id))
+        !self.forgotten_ids.is_empty()
+            && op.id.as_ref().is_some_and(|id| self.forgotten_ids.contains(&IdHash::of(id)))
     }
 
     pub(super) fn has_id_of(&self, op: &Pub) -> bool {

@@ -51,7 +51,7 @@ impl References {
                 (&self.topics, topic, NO_TOPIC)
             }
             TableId::Messages => (&self.topics, in_value()?, NO_TOPIC),
-            TableId::PublisherIds => (&self.topics, in_key()?, NO_TOPIC),
+            TableId::PublisherIds | TableId::HashedIds => (&self.topics, in_key()?, NO_TOPIC),
             TableId::LastServed | TableId::TenantsServed | TableId::Deliveries | TableId::Subscriptions => {
                 (&self.groups, in_key()?, NO_GROUP)
             }

@@ -11,7 +11,7 @@ use quorate_protocol::reply::Reply;
 use super::plan::QueuePlan;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Requester};
-use crate::state::queues::parts::steps::{StepEntryKind, job_key};
+use crate::state::queues::parts::steps::{JobKey, StepEntryKind, job_key};
 use crate::state::queues::types::{DeliveryKey, MessageState, Tenant};
 use crate::state::queues::views::View;
 use crate::state::queues::views::jobs::{JobAction, Located};
@@ -112,7 +112,7 @@ impl View<'_> {
                 }
                 if action == JobAction::Remove {
                     let forgotten = jobs.ids.iter().flat_map(|id| self.forgotten_ids(jobs, *id));
-                    plan.forgotten_ids.extend(forgotten.map(|(_, id)| id.clone()));
+                    plan.forgotten_ids.extend(forgotten.map(|key| key.hash()));
                     for message in messages {
                         self.plan_job_removal(message, plan);
                     }
@@ -120,6 +120,7 @@ impl View<'_> {
             }
             Op::Step(op) => self.check_step(op, plan)?,
             Op::Signal(op) => self.check_signal(op, plan)?,
+            Op::AddToInbox(op) => self.check_message(op, plan)?,
             _ => {}
         }
         Ok(())
@@ -151,12 +152,27 @@ impl View<'_> {
         }
     }
 
-    fn check_signal(&self, op: &SetEntry, plan: &mut QueuePlan) -> Result<(), String> {
+    fn recipient(&self, op: &SetEntry, plan: &QueuePlan) -> Result<Option<JobKey>, String> {
         let found = match &plan.jobs {
             Some(jobs) => self.find_planned_job(op, jobs),
             None => self.find_signalled_job(op),
         };
-        let Some(job) = found.map_err(|reply| error_text(&reply))? else { return Ok(()) };
+        found.map_err(|reply| error_text(&reply))
+    }
+
+    fn check_message(&self, op: &SetEntry, plan: &mut QueuePlan) -> Result<(), String> {
+        let label = StepEntryKind::Message.label(&op.name);
+        let job = self.recipient(op, plan)?.filter(|job| self.steps.entry(*job, &label).is_none());
+        let Some(job) = job else { return Ok(()) };
+        let added_bytes = op.name.len() + op.value.len();
+        let Some((entries, bytes)) = plan.add_entry(job, label, 1, added_bytes) else { return Ok(()) };
+        self.steps.check_room(job, entries, bytes)?;
+        let (messages, bytes) = plan.add_unread(job, added_bytes);
+        self.steps.check_inbox(job, messages, bytes)
+    }
+
+    fn check_signal(&self, op: &SetEntry, plan: &mut QueuePlan) -> Result<(), String> {
+        let Some(job) = self.recipient(op, plan)? else { return Ok(()) };
         let label = StepEntryKind::Signal.label(&op.name);
         let is_reopened = plan.jobs.as_ref().is_some_and(|jobs| self.may_reopen(job, &label, jobs));
         let added = match self.steps.entry(job, &label) {

@@ -44,7 +44,9 @@ impl View<'_> {
                 self.settlement_work(&op.topic, op.group.as_ref(), &op.receipts)
                     + op.result.as_ref().map_or(0, |result| 4 * ROW_WORK + NEW_BYTE_WORK * result.len())
             }
-            Op::Step(op) | Op::Signal(op) => 4 * ROW_WORK + NEW_BYTE_WORK * op.value.len(),
+            Op::Step(op) | Op::Signal(op) | Op::AddToInbox(op) => {
+                4 * ROW_WORK + NEW_BYTE_WORK * op.value.len()
+            }
             Op::Nack(op) => {
                 self.settlement_work(&op.topic, op.group.as_ref(), slice::from_ref(&op.receipt))
                     + self.dead_letter_work(op)

@@ -16,11 +16,12 @@ use quorate_protocol::wire::Wire;
 
 use super::job_search::{EXAMINED_MAX, MESSAGE_BYTES, READ_BYTES_MAX};
 use super::jobs::{header_map, number};
-use super::steps::{describe_cut_entry, describe_parent};
-use crate::state::queues::parts::history::{EndedJob, Event};
-use crate::state::queues::types::{HistoryNumber, Label, TopicNumber};
+use super::steps::{describe_cut_entry, describe_parent, with_date};
+use crate::state::queues::parts::clock_changes::ClockChanges;
+use crate::state::queues::parts::history::{EndedJob, Event, KeptResult};
+use crate::state::queues::types::{HistoryNumber, Label, Topic, TopicNumber};
 use crate::state::queues::views::View;
-use crate::state::queues::views::events::KeptEntry;
+use crate::state::queues::views::events::{KeptEntry, unix_ms};
 use crate::state::read_context::{Field, ReadContext, count, map};
 use crate::text_search::TextSearch;
 
@@ -31,8 +32,9 @@ const SCANNED_MAX: usize = 16 * EXAMINED_MAX;
 impl View<'_> {
     /// Answers QFIND.
     pub(crate) fn find_name(&self, op: &FindName) -> Reply {
-        let topic = self.topics.find(&op.topic).filter(|topic| self.publisher_ids.is_known(topic, &op.name));
-        number(topic.and_then(|topic| self.publisher_ids.get(topic.number, &op.name)).map(|row| row.message))
+        number(
+            self.topics.find(&op.topic).and_then(|topic| self.publisher_ids.known_message(topic, &op.name)),
+        )
     }
 
     /// The fields of QINFO for a topic that has a history.
@@ -45,6 +47,16 @@ impl View<'_> {
             ("events", count(events.len())),
             ("oldest_event_at", number(oldest.map(|event| event.ended_at))),
         ])
+    }
+
+    /// For how long names and events stay, if the topic has had a QSET with ATLEAST. By this field,
+    /// a library notices that QDEL, a restore or an operator has undone its settings.
+    #[inline]
+    pub(crate) fn retention_field(&self, topic: &Topic) -> Option<Field> {
+        topic.settings.shows_retention.0?;
+        let history = self.history.of_topic(topic.number);
+        let history_ms = history.map_or(0, |history| self.history.row(history).limits.age_ms);
+        Some(("retention", Reply::Array([topic.dedup_ms(), history_ms].map(Reply::int).into())))
     }
 
     /// Answers QHISTORY.
@@ -110,7 +122,7 @@ impl View<'_> {
             if has_labels(&event, op)
                 && text.as_ref().is_none_or(|text| has_text(&event, text, &mut read_bytes))
             {
-                let reply = describe_event(cx, event, op.max_body);
+                let reply = describe_event(cx, self.clock_changes, event, op.max_body);
                 bytes += reply.weight();
                 events.push(reply);
             }
@@ -139,10 +151,18 @@ fn has_labels(event: &Event, op: &ListEvents) -> bool {
 
 fn has_text(event: &Event, text: &TextSearch, read_bytes: &mut usize) -> bool {
     let body = event.job.as_ref().and_then(|job| job.message.as_ref()).map(|(_, body)| body);
-    event.reason.iter().chain(body).any(|stored| text.is_in(stored, read_bytes))
+    let result = event.job.as_ref().and_then(|job| job.result.as_ref()?.value());
+    event.reason.iter().chain(body).chain(result).any(|stored| text.is_in(stored, read_bytes))
 }
 
-fn describe_event(cx: &ReadContext<'_>, event: Event, max_body: u64) -> Reply {
+fn describe_event(cx: &ReadContext<'_>, clocks: &ClockChanges, event: Event, max_body: u64) -> Reply {
+    let clock = event.clock();
+    let date = |time: u64| {
+        clocks.nearest_to(time)?;
+        // An event from before all known changes knows its clock best.
+        let clock = clocks.known_at(event.time).and(clocks.nearest_to(time)).unwrap_or(clock);
+        Some(unix_ms(time, clock).max(event.published_at.unwrap_or(0)).min(event.ended_at))
+    };
     let text = |text: Option<Bytes>| text.map_or(Reply::Nil, Reply::Bulk);
     let label = |label: Option<Label>| text(label.as_ref().map(Label::to_bytes));
     let fields = [
@@ -159,13 +179,21 @@ fn describe_event(cx: &ReadContext<'_>, event: Event, max_body: u64) -> Reply {
         ("started_at", number(event.started_at)),
         ("ended_at", Reply::int(event.ended_at)),
     ];
-    map(fields.into_iter().chain(event.job.into_iter().flat_map(|job| ended_job_fields(cx, job, max_body))))
+    map(fields
+        .into_iter()
+        .chain(event.job.into_iter().flat_map(|job| ended_job_fields(cx, job, date, max_body))))
 }
 
-fn ended_job_fields(cx: &ReadContext<'_>, mut job: EndedJob, max_body: u64) -> [Field; 7] {
+fn ended_job_fields(
+    cx: &ReadContext<'_>,
+    mut job: EndedJob,
+    date: impl Fn(u64) -> Option<u64>,
+    max_body: u64,
+) -> Vec<Field> {
+    let max_bytes = usize::try_from(max_body).unwrap_or(usize::MAX);
     let (headers, body) = match job.message {
         Some((headers, mut body)) => {
-            body.truncate(usize::try_from(max_body).unwrap_or(usize::MAX));
+            body.truncate(max_bytes);
             (header_map(&headers.0), Reply::Bulk(body))
         }
         None => (Reply::Nil, Reply::Nil),
@@ -174,9 +202,11 @@ fn ended_job_fields(cx: &ReadContext<'_>, mut job: EndedJob, max_body: u64) -> [
     entries.sort_by_key(|kept| kept.entry.position);
     // A kept entry has no deadline, so it needs no wall clock.
     let describe = |kept: &KeptEntry| {
-        describe_cut_entry((&kept.entry, kept.size as usize), &kept.label, (cx.time, 0), None, max_body)
+        let reply =
+            describe_cut_entry((&kept.entry, kept.size as usize), &kept.label, (cx.time, 0), None, max_body);
+        with_date(reply, date(kept.entry.time))
     };
-    [
+    let mut fields = Vec::from([
         ("headers", headers),
         ("body", body),
         ("size", Reply::int(job.size.into())),
@@ -184,5 +214,15 @@ fn ended_job_fields(cx: &ReadContext<'_>, mut job: EndedJob, max_body: u64) -> [
         ("steps", Reply::int(job.steps.into())),
         ("entries", Reply::Array(entries.iter().map(describe).collect())),
         ("dlq", job.dlq.map_or(Reply::Nil, Reply::Bulk)),
-    ]
+    ]);
+    match job.result.0 {
+        Some(KeptResult::Whole(value)) => {
+            fields.push(("result", Reply::Bulk(value.slice(..value.len().min(max_bytes)))));
+            fields.push(("result_size", count(value.len())));
+        }
+        Some(KeptResult::TooLarge) => fields.push(("result_too_large", Reply::Int(1))),
+        None => {}
+    }
+    fields.extend(job.unread.map(|messages| ("unread", Reply::int(messages.into()))));
+    fields
 }

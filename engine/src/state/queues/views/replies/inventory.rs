@@ -34,11 +34,11 @@ impl View<'_> {
                 self.list_group(name, *group, items);
             }
         }
-        for ((topic, id), row) in self.publisher_ids.iter() {
-            if row.message > self.topics.get(*topic).forgotten {
-                let topic = self.topics.name(*topic).clone();
+        for (key, row) in self.publisher_ids.iter() {
+            if row.message > self.topics.get(key.topic()).forgotten {
+                let topic = self.topics.name(key.topic()).clone();
                 let deadline = (row.until < NEVER).then_some(row.until);
-                items.push(Item::PublisherId { topic, id: id.clone(), message: row.message }.until(deadline));
+                items.push(Item::PublisherId { topic, id: key.hash(), message: row.message }.until(deadline));
             }
         }
     }

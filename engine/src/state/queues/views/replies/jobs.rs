@@ -41,6 +41,10 @@ pub(crate) struct InGroup<'a> {
 }
 
 impl InGroup<'_> {
+    fn job_key(&self) -> JobKey {
+        self.key.map_or(JobKey { id: self.message.id, group: DEAD }, job_key)
+    }
+
     /// Adds what only the message itself knows.
     fn complete(&mut self, message: &Message) {
         self.failures = self.failures.or(message.origin().map(|origin| origin.failures));
@@ -113,8 +117,14 @@ impl View<'_> {
         let name = self.name_field(message.first_id().unwrap_or(id));
         let salt =
             ctx.level.has(LevelChange::Salt).then(|| ("salt", Reply::int(self.counters.salt().unwrap_or(0))));
-        let is_plain = tenant.is_none() && name.is_none() && self.steps.job(job_key(key)).is_none();
-        let further = |salt| tenant.into_iter().chain(self.step_fields(job_key(key))).chain(name).chain(salt);
+        let retention = self.retention_field(self.topics.get(self.topics.topic_of(key.group)));
+        let is_plain = tenant.is_none()
+            && retention.is_none()
+            && name.is_none()
+            && self.steps.job(job_key(key)).is_none();
+        let further = |salt| {
+            tenant.into_iter().chain(self.step_fields(job_key(key))).chain(name).chain(salt).chain(retention)
+        };
         if let Some(end) =
             self.ttl_end(key).filter(|end| *end < NEVER && ctx.level.has(LevelChange::ExpiryShown))
         {
@@ -258,12 +268,13 @@ impl View<'_> {
         }
         let order = message.first_order();
         let first_id = message.first_id().unwrap_or(id);
+        let published = self.messages.published_at(id, &message);
         let ids = [("id", Reply::int(id)), ("first_id", Reply::int(first_id))];
         Some(map(ids
             .into_iter()
             .chain(groups[first].summary(cx))
             .chain([
-                ("age", cx.since(self.messages.published_at(id, &message))),
+                ("age", cx.since(published)),
                 ("key", order.copy_of_key().map_or(Reply::Nil, Reply::Bulk)),
                 ("priority", Reply::int(order.priority.into())),
                 ("headers", headers(&message)),
@@ -276,11 +287,13 @@ impl View<'_> {
                 self.waits_for(&groups[first]),
             ])
             .chain(tenant_field(&order))
-            .chain(groups.iter().flat_map(|group| {
-                self.step_fields(group.key.map_or(JobKey { id: group.message.id, group: DEAD }, job_key))
-            }))
+            .chain(groups.iter().flat_map(|group| self.step_fields(group.job_key())))
             .chain(self.name_field(first_id))
-            .chain(worker_field(groups[first].row))))
+            .chain(worker_field(groups[first].row))
+            .chain(
+                published.and_then(|time| Some(("published_at", Reply::int(self.clock_changes.date(time)?)))),
+            )
+            .chain(groups.iter().flat_map(|group| self.warning_fields(cx.level, group.job_key())))))
     }
 
     /// Returns the length of a body, and the message with at most `max_body` bytes of it. A short

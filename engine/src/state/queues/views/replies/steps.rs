@@ -2,6 +2,7 @@
 
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::op::{ListEntries, ListNewEntries};
 use quorate_protocol::reply::Reply;
 
@@ -39,11 +40,15 @@ pub(super) fn describe_cut_entry(
     max_body: u64,
 ) -> Reply {
     let ((kind, name), details) = (kind_and_name(label), entry.details.as_deref());
+    // The Python library 0.5.0 takes an entry of an unknown kind for the signal with its `name`.
+    let is_of_inbox = matches!(kind, StepEntryKind::Message | StepEntryKind::Receive);
     let kind = match kind {
         StepEntryKind::Step => "step",
         StepEntryKind::Signal if details.is_some_and(|details| details.is_sleep) => "sleep",
         StepEntryKind::Signal => "signal",
         StepEntryKind::Child => "child",
+        StepEntryKind::Message => "message",
+        StepEntryKind::Receive => "receive",
     };
     let state = match entry.state {
         StepEntryState::Open => "open",
@@ -56,9 +61,9 @@ pub(super) fn describe_cut_entry(
     let shown =
         |value: &Label| copy(&value[..value.len().min(usize::try_from(max_body).unwrap_or(usize::MAX))]);
     let child = details.and_then(|details| details.child.as_ref());
-    map([
+    let fields = [
         ("kind", Reply::Bulk(Bytes::from_static(kind.as_bytes()))),
-        ("name", copy(name)),
+        ("name", copy(if is_of_inbox { b"" } else { name })),
         ("state", Reply::Bulk(Bytes::from_static(state.as_bytes()))),
         ("value", entry.value.as_ref().map_or(Reply::Nil, shown)),
         ("size", count(size)),
@@ -67,7 +72,16 @@ pub(super) fn describe_cut_entry(
         ("awaited", Reply::Int(is_awaited.into())),
         ("topic", child.map_or(Reply::Nil, |(topic, _)| copy(topic))),
         ("id", number(child.map(|(_, id)| *id))),
-    ])
+    ];
+    map(fields.into_iter().chain(is_of_inbox.then(|| ("label", copy(name)))))
+}
+
+/// Adds the field `at` to the description of an entry.
+pub(super) fn with_date(mut entry: Reply, unix_ms: Option<u64>) -> Reply {
+    if let Reply::Map(fields) = &mut entry {
+        fields.extend(unix_ms.map(|unix_ms| (Reply::text("at"), Reply::int(unix_ms))));
+    }
+    entry
 }
 
 pub(super) fn describe_parent(ParentName { topic, id, name }: ParentName) -> Reply {
@@ -78,7 +92,11 @@ impl View<'_> {
     /// Answers QSTEPS.
     pub(crate) fn list_entries(&self, cx: &ReadContext<'_>, clock: i64, op: &ListEntries) -> Reply {
         match self.find_permitted_job(&op.topic, op.id, &op.rights) {
-            Ok(Some(job)) => self.describe_entries(job, self.steps.all_entries(job), (cx.time, clock), op),
+            Ok(Some(job)) => {
+                self.describe_entries(job, self.steps.all_entries(job), (cx.time, clock), op, |time| {
+                    self.clock_changes.date(time)
+                })
+            }
             Ok(None) => Reply::Nil,
             Err(refusal) => refusal,
         }
@@ -95,7 +113,7 @@ impl View<'_> {
         map([
             ("mark", Reply::text(alloc::format!("{mark}"))),
             ("skipped", count(usize::from(mark.entries).saturating_sub(entries.len()))),
-            ("entries", self.describe_entries(job, entries, (cx.time, clock), &op.list)),
+            ("entries", self.describe_entries(job, entries, (cx.time, clock), &op.list, |_| None)),
         ])
     }
 
@@ -105,10 +123,13 @@ impl View<'_> {
         mut entries: Vec<(&Label, &StepEntry)>,
         times: (u64, i64),
         op: &ListEntries,
+        date: impl Fn(u64) -> Option<u64>,
     ) -> Reply {
         entries.sort_by_key(|(_, entry)| entry.position);
         let wait = self.current_wait(job);
-        let describe = |(label, entry)| describe_entry(entry, label, times, wait, op.max_body);
+        let describe = |(label, entry)| {
+            with_date(describe_entry(entry, label, times, wait, op.max_body), date(entry.time))
+        };
         Reply::Array(entries.into_iter().map(describe).collect())
     }
 
@@ -130,6 +151,16 @@ impl View<'_> {
         )
     }
 
+    /// The fields `parent_gone` and `unread` of QGET, if they apply.
+    pub(super) fn warning_fields(&self, level: FeatureLevel, job: JobKey) -> impl Iterator<Item = Field> {
+        let row = self.steps.job(job);
+        let parent =
+            row.and_then(|row| row.parent.as_ref()).filter(|_| level.has(LevelChange::DeadChildrenRemoved));
+        let is_orphan = parent.is_some_and(|parent| self.parent_name(parent).is_none());
+        let unread = row.and_then(|row| Some(("unread", Reply::int(row.unread.0?.messages.into()))));
+        is_orphan.then_some(("parent_gone", Reply::Int(1))).into_iter().chain(unread)
+    }
+
     /// Returns `None` if the parent is gone.
     pub(crate) fn parent_name(&self, parent: &Parent) -> Option<ParentName> {
         let topic = match self.find_parent(parent)? {
@@ -148,6 +179,7 @@ impl View<'_> {
             WaitKind::Signal => "signal",
             WaitKind::Sleep => "sleep",
             WaitKind::Children => "children",
+            WaitKind::Inbox => "inbox",
         })
     }
 }

@@ -61,7 +61,9 @@ impl View<'_> {
         map(fields
             .into_iter()
             .chain(self.tenant_fields(number))
-            .chain(self.history_fields(number).into_iter().flatten()))
+            .chain(self.history_fields(number).into_iter().flatten())
+            .chain(settings.is_history_off.map(|()| ("history_off", Reply::Int(1))))
+            .chain(self.retention_field(self.topics.get(number))))
     }
 
     /// Describes a group. `None` stands for the group of a topic that was removed as idle.

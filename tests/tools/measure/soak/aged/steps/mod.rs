@@ -5,12 +5,13 @@ mod history;
 mod jobs;
 mod nodes;
 
+use super::aging::add_new_state;
 use super::operator::Operator;
 use super::plan::Step;
 
 pub(super) fn perform(step: Step, operator: &mut Operator<'_>) -> Result<(), String> {
     match step {
-        Step::Upgrade => nodes::upgrade(operator),
+        Step::Upgrade => nodes::upgrade(operator).and_then(|()| add_new_state(operator)),
         Step::Search => jobs::search(operator),
         Step::Restart => nodes::restart(operator),
         Step::CatchUp => nodes::catch_up(operator),

@@ -1,11 +1,5 @@
-//! The values of the option ID of PUB. A PUB with a known ID is a duplicate, and renews the time
-//! for which this ID stays known (QSET DEDUP).
-//!
-//! A *name* (the option NAME) is an ID with the deadline `NEVER`. When its job has ended,
-//! `end_name` makes it an ordinary ID.
-//!
-//! QDEL *forgets* the IDs of a topic (`Topic::forgotten`). A sweep then removes their rows in
-//! slices. Before `LevelChange::QueueLimitsRaised`, they stay until their deadlines.
+//! The publisher IDs that are stored with their texts: the names of existing jobs, and all IDs from
+//! before `LevelChange::NamesHashed`.
 //!
 //! Invariants:
 //! - Each of `rows` is in `by_message`. It is in `names` if it is a name, and otherwise in
@@ -17,7 +11,6 @@
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::limits::DEDUPE_WINDOW;
 use quorate_protocol::wire_struct;
 
 use crate::compact_bytes::compact_bytes;
@@ -50,7 +43,7 @@ struct Counts {
 
 tables! {
     #[cfg_attr(test, derive(PartialEq))]
-    pub(crate) struct PublisherIds {
+    pub(crate) struct TextIds {
         replicated {
             rows: Table<(TopicNumber, Bytes), PublisherId> = Table::new(TableId::PublisherIds),
             /// For each topic with a sweep, the first ID that is not examined yet.
@@ -68,7 +61,7 @@ tables! {
     }
 }
 
-impl PublisherIds {
+impl TextIds {
     pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
@@ -114,11 +107,6 @@ impl PublisherIds {
         self.deadlines.first()
     }
 
-    /// Returns true if an earlier PUB had this ID, and QDEL has not forgotten it.
-    pub(crate) fn is_known(&self, topic: &Topic, id: &Bytes) -> bool {
-        self.get(topic.number, id).is_some_and(|row| row.message > topic.forgotten)
-    }
-
     /// Stores a new ID that stands for `message`, from the shard time `now` on.
     pub(crate) fn add(&mut self, topic: &Topic, id: Bytes, message: u64, now: u64) {
         self.insert(topic, id, PublisherId { message, until: end_of_window(topic, now) });
@@ -142,16 +130,6 @@ impl PublisherIds {
     /// Stores the name of a new job.
     pub(crate) fn add_name(&mut self, topic: &Topic, name: Bytes, message: u64) {
         self.insert(topic, name, PublisherId { message, until: NEVER });
-    }
-
-    /// Makes a known ID the name of its job, which must exist. Does nothing if the job has a name.
-    pub(crate) fn turn_into_name(&mut self, topic: &Topic, id: &Bytes) {
-        let Some(row) = self.get(topic.number, id) else { return };
-        if self.name_of(row.message).is_none()
-            && let Some(row) = self.remove(topic, id.clone())
-        {
-            self.add_name(topic, id.clone(), row.message);
-        }
     }
 
     /// Called when a job has ended at the shard time `now`. Begins the window of its name.
@@ -252,7 +230,7 @@ impl PublisherIds {
 }
 
 fn end_of_window(topic: &Topic, now: u64) -> u64 {
-    now.saturating_add(topic.settings.dedup.unwrap_or(DEDUPE_WINDOW))
+    now.saturating_add(topic.dedup_ms())
 }
 
 #[cfg(test)]
@@ -261,17 +239,17 @@ mod tests {
 
     #[test]
     fn a_repetition_renews_the_window() {
-        let (mut ids, topic, id) = (PublisherIds::default(), Topic::default(), Bytes::from("a"));
+        let (mut ids, topic, id) = (TextIds::default(), Topic::default(), Bytes::from("a"));
         assert_eq!(ids.repeat(&topic, &id, Some(0)), None);
         ids.add(&topic, id.clone(), 7, 0);
         assert_eq!(ids.repeat(&topic, &id, Some(50)), Some(7));
-        assert_eq!([1, 51].map(|late| ids.count_due(DEDUPE_WINDOW + late, 9)), [0, 1]);
+        assert_eq!([1, 51].map(|late| ids.count_due(topic.dedup_ms() + late, 9)), [0, 1]);
         assert_eq!(ids.of_message(7).count(), 1);
     }
 
     #[test]
     fn a_sweep_removes_only_the_forgotten_ids() {
-        let (mut ids, mut topic) = (PublisherIds::default(), Topic::default());
+        let (mut ids, mut topic) = (TextIds::default(), Topic::default());
         for (message, id) in [(1, "a"), (2, "b"), (3, "d")] {
             ids.add(&topic, id.into(), message, 0);
         }
@@ -279,7 +257,7 @@ mod tests {
         ids.forget_all(topic.number);
         ids.start_sweep(topic.number);
         ids.add(&topic, "c".into(), 4, 0);
-        assert_eq!(["a", "c"].map(|id| ids.is_known(&topic, &id.into())), [false, true]);
+        assert_eq!((ids.stored(topic.number), ids.known(topic.number)), (4, 1));
         ids.sweep(&topic, 2);
         assert_eq!((ids.stored(topic.number), ids.first_swept()), (2, Some(topic.number)));
         ids.sweep(&topic, 2);

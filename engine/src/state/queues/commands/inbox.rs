@@ -1,0 +1,66 @@
+//! The option INBOX of QSIGNAL and QWAIT.
+//!
+//! Invariant: no job waits in a receive beside an unread message. A new message wakes the job, and
+//! QWAIT examines the inbox before it lets the job wait.
+
+use quorate_protocol::op::SetEntry;
+use quorate_protocol::reply::{Code, Reply};
+
+use super::Queues;
+use super::steps::Stored;
+use crate::deliberate_bugs::Bug;
+use crate::state::outcome::{Ctx, Outcomes, Requester};
+use crate::state::queues::parts::steps::{JobKey, StepEntryKind, job_key};
+use crate::state::queues::types::{DeliveryKey, Label};
+
+impl Queues {
+    /// Applies QSIGNAL with INBOX.
+    pub(crate) fn add_to_inbox(
+        &mut self,
+        ctx: &Ctx,
+        requester: &Requester,
+        op: &SetEntry,
+        out: &mut Outcomes,
+    ) {
+        self.send_to_job(ctx, requester, op, out, |queues, job| queues.store_in_inbox(ctx, job, op));
+    }
+
+    fn store_in_inbox(&mut self, ctx: &Ctx, job: JobKey, op: &SetEntry) -> Result<Stored, Reply> {
+        let label = StepEntryKind::Message.label(&op.name);
+        if self.steps.entry(job, &label).is_some() {
+            return Ok(Stored::Already);
+        }
+        let bytes = op.name.len() + op.value.len();
+        if !self.in_transaction {
+            self.steps.check_inbox(job, 1, bytes).map_err(|text| Reply::error(Code::TooBig, text))?;
+        }
+        self.admit_entry(job, bytes)?;
+        self.steps.add_message(job, label, &op.value, ctx.time);
+        if self.view().waits_for_inbox(job) && !self.bug.is(Bug::MessageWakesNoJob) {
+            self.end_delay(ctx, job.delivery_key());
+        }
+        Ok(Stored::Now)
+    }
+
+    /// Gives the oldest unread message to the receive `label`, unless it came after the deadline of
+    /// this receive. `clock` is the wall-clock time at which shard time was 0.
+    pub(super) fn read_inbox(&mut self, ctx: &Ctx, key: DeliveryKey, label: &Label, clock: i64) {
+        let job = job_key(key);
+        let receive = self.steps.entry(job, label);
+        if receive.is_some_and(|entry| !entry.is_open()) {
+            return;
+        }
+        let Some((id, message)) = self.steps.oldest_unread(job) else { return };
+        let clock_then = self.clock_changes.nearest_to(message.time).unwrap_or(clock);
+        // After a clock was set back, the deadline may lie ahead. The job must not wait then.
+        let came_late = receive
+            .is_some_and(|entry| entry.is_late(message.time, clock_then) && entry.is_late(ctx.time, clock));
+        let id = id.clone();
+        if !came_late {
+            self.steps.receive(job, label.clone(), id, ctx.time);
+            self.note_progress(key);
+        } else if self.bug.is(Bug::TimeoutSkipsMessage) {
+            self.steps.mark_read(job, id, ctx.time);
+        }
+    }
+}
