@@ -3,15 +3,11 @@ package quorate
 import (
 	"cmp"
 	"context"
-	"os"
 	"strconv"
-	"strings"
-	"sync"
 
+	"github.com/quorate/quorate/client/go/internal/rules"
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
-
-const workerBytesMax = 128
 
 // source is where a consumer gets its messages.
 type source struct{ topic, group string }
@@ -33,25 +29,25 @@ func receiptOf(row any) string {
 	return string(strconv.AppendInt(text, wire.As[int64](attempt), 10))
 }
 
-// workerName is what leases and events show of this process.
-var workerName = sync.OnceValue(func() string {
-	host, _ := os.Hostname()
-	pid := ":" + decimal(os.Getpid())
-	return strings.ToValidUTF8(host[:min(len(host), workerBytesMax-len(pid))], "") + pid
-})
+// A consumer fetches messages, for a worker, a schedule or [Client.Do].
+type consumer struct {
+	source
+	client   *Client
+	requests *group // Runs what goes on in the background.
+}
 
-// fetch sends a FETCH. If the caller leaves, work in cleanups gives late messages back.
-func (c *Client) fetch(ctx context.Context, r *request, from source, cleanups *group) (any, error) {
-	if !cleanups.enter() {
+// fetch sends a FETCH. If the caller leaves, messages that come later are given back.
+func (c consumer) fetch(ctx context.Context, r *request) (any, error) {
+	if !c.requests.enter() {
 		return nil, ErrClosed
 	}
-	defer cleanups.leave()
-	reply, err := c.send(ctx, r)
+	defer c.requests.leave()
+	reply, err := c.client.send(ctx, r)
 	if r.abandoned != nil {
-		cleanups.start(func() {
+		c.requests.start(func() {
 			late, _ := r.lateReply()
 			for _, row := range wire.As[[]any](late) {
-				c.giveBack(from, row, cleanups)
+				c.giveBack(row)
 			}
 		})
 	}
@@ -59,6 +55,6 @@ func (c *Client) fetch(ctx context.Context, r *request, from source, cleanups *g
 }
 
 // giveBack returns a message to its topic, without a failure.
-func (c *Client) giveBack(to source, row any, cleanups *group) {
-	cleanups.start(func() { _ = c.nack(to, row, nack{keeps: true}) }) // Otherwise its lease ends.
+func (c consumer) giveBack(row any) {
+	c.requests.start(func() { _ = c.client.nack(c.source, row, rules.Nack{Keep: true}) }) // Otherwise its lease ends.
 }

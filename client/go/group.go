@@ -1,7 +1,9 @@
 package quorate
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"math/rand/v2"
 	"sync"
 	"time"
@@ -104,3 +106,31 @@ func (t *turn) take(ctx context.Context) error {
 }
 
 func (t *turn) give() { <-t.taken }
+
+var errGoexitInHook = errors.New("a hook has called runtime.Goexit")
+
+// together makes so many calls at the same time, and returns the first error. A panic of a hook goes on
+// in the caller's goroutine, where it fails the job and not the process.
+func together(count int, call func(at int) error) error {
+	if count == 1 {
+		return call(0)
+	}
+	var all group
+	errs, panics := make([]error, count), make([]error, count)
+	for at := range count {
+		all.start(func() {
+			defer func() {
+				if cause := recover(); cause != nil {
+					panics[at] = panicError(cause)
+				}
+			}()
+			errs[at] = errGoexitInHook
+			errs[at] = call(at)
+		})
+	}
+	<-all.finish()
+	if cause := cmp.Or(panics...); cause != nil {
+		panic(cause)
+	}
+	return cmp.Or(errs...)
+}

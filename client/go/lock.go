@@ -101,7 +101,7 @@ func (l *Lock) release(ctx context.Context) error {
 	}
 	c.locks.remove(l)
 	if l.job != nil && l.job.tx.length() > l.txLength {
-		l.job.worker.warnOfPlainLock()
+		l.job.worker.warnOnce("job.Tx was written under a lock that ends before the commit; use job.Lock")
 	}
 	words := []string{"UNLOCK", l.name, "OWNER", l.owner, "TOKEN", decimal(l.token)}
 	if loss == nil {

@@ -39,7 +39,7 @@ func (c *Client) Do(ctx context.Context, command string, args ...any) (any, erro
 	switch {
 	case words[0] == "FETCH" && len(words) > 1:
 		r.resend, r.lane = freely, jobLane
-		reply, err = c.fetch(ctx, r, source{words[1], options["GROUP"]}, &c.work)
+		reply, err = consumer{source{words[1], options["GROUP"]}, c, &c.work}.fetch(ctx, r)
 	case wire.WordsPerKey[words[0]] > 0:
 		reply, err = c.sendToShards(ctx, words)
 	default:

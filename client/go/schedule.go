@@ -132,7 +132,7 @@ func (r rule) next(after int64) (int64, error) {
 func (t *Topic[T]) tickers(schedules []Schedule) (all []*ticker, err error) {
 	for _, s := range schedules {
 		k := &ticker{client: t.client, topic: t.name, Schedule: s}
-		k.key, k.ticks = beside(t.name, "schedule", s.Name), source{topic: beside(t.name, "ticks", s.Name)}
+		k.key, k.ticks.topic = beside(t.name, "schedule", s.Name), beside(t.name, "ticks", s.Name)
 		if slices.ContainsFunc(all, func(other *ticker) bool { return other.Name == s.Name }) {
 			return nil, invalid("two schedules have the name %q", s.Name)
 		}

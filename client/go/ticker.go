@@ -29,7 +29,7 @@ type ticker struct {
 	client *Client
 	topic  string
 	key    string
-	ticks  source
+	ticks  consumer
 	own    rule
 	body   func(due time.Time) string
 
@@ -40,13 +40,14 @@ type ticker struct {
 	idleChecks   int
 }
 
-func (k *ticker) run(ctx context.Context, cleanups *group) error {
+func (k *ticker) run(ctx context.Context, requests *group) error {
+	k.ticks.client, k.ticks.requests = k.client, requests
 	for {
-		err := k.step(ctx, cleanups)
+		err := k.step(ctx)
 		if err == nil || err == ErrConflict {
 			continue
 		}
-		k.giveBackTick(cleanups)
+		k.giveBackTick()
 		k.idleChecks = 0
 		// A schedule that has begun must not end its worker, whose other jobs may be fine.
 		if ctx.Err() != nil || err == ErrClosed || !k.isInstalled && !isTransient(err) {
@@ -57,7 +58,7 @@ func (k *ticker) run(ctx context.Context, cleanups *group) error {
 	}
 }
 
-func (k *ticker) step(ctx context.Context, cleanups *group) error {
+func (k *ticker) step(ctx context.Context) error {
 	stored, version, err := k.client.readSchedule(ctx, k.key)
 	if err != nil {
 		return err
@@ -82,10 +83,10 @@ func (k *ticker) step(ctx context.Context, cleanups *group) error {
 		// A clock that was ahead has set this time. Two clocks must say so, or jobs could repeat.
 		return k.advance(ctx, tx, stored.Rule, latest)
 	case stored.Rule != k.own:
-		k.giveBackTick(cleanups)
+		k.giveBackTick()
 		return k.standBy(ctx, tx, stored, now)
 	case k.tick == nil:
-		return k.waitForTick(ctx, tx, stored.Next, now, cleanups)
+		return k.waitForTick(ctx, tx, stored.Next, now)
 	case wire.Text(wire.At(k.tick, 2)) != decimal(stored.Next):
 		_, err = k.client.send(ctx, read(k.ticks.command("ACK", receiptOf(k.tick))...))
 	default:
@@ -100,9 +101,9 @@ func (k *ticker) step(ctx context.Context, cleanups *group) error {
 	return err
 }
 
-func (k *ticker) giveBackTick(cleanups *group) {
+func (k *ticker) giveBackTick() {
 	if k.tick != nil {
-		k.client.giveBack(k.ticks, k.tick, cleanups)
+		k.ticks.giveBack(k.tick)
 		k.tick = nil
 	}
 }
@@ -138,7 +139,7 @@ func (k *ticker) install(ctx context.Context, tx *Tx, due, now, after int64) err
 	return k.advance(ctx, tx, k.own, after)
 }
 
-func (k *ticker) waitForTick(ctx context.Context, tx *Tx, due, now int64, cleanups *group) error {
+func (k *ticker) waitForTick(ctx context.Context, tx *Tx, due, now int64) error {
 	if !k.isInstalled || now >= due+missingAfterMs {
 		if err := k.commitWithTick(ctx, tx, due); err != nil && err != ErrConflict {
 			return err
@@ -151,7 +152,7 @@ func (k *ticker) waitForTick(ctx context.Context, tx *Tx, due, now int64, cleanu
 		block = min(due-now-lastLookMs, tickWaitMaxMs)
 	}
 	r := &request{words: k.ticks.command("FETCH", "BLOCK", decimal(block), "LEASE", "5000"), lane: leaseLane, waits: true}
-	rows, err := k.client.fetch(ctx, r, k.ticks, cleanups)
+	rows, err := k.ticks.fetch(ctx, r)
 	k.tick = wire.At(rows, 0)
 	return err
 }

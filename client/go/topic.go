@@ -3,7 +3,7 @@ package quorate
 import (
 	"cmp"
 	"context"
-	"iter"
+	"errors"
 	"maps"
 	"slices"
 	"time"
@@ -193,6 +193,15 @@ type TopicSettings struct {
 	HistoryFor time.Duration
 }
 
+// OnExpiry says what happens to a job at the end of [PublishOptions.TTL].
+type OnExpiry string
+
+// The values of [TopicSettings.OnExpiry].
+const (
+	OnExpiryDrop OnExpiry = "drop" // The job is deleted.
+	OnExpiryDead OnExpiry = "dead" // The job becomes a dead letter.
+)
+
 // Configure changes the settings of the topic.
 func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
 	throttle, err := throttleWords(s.Rate, s.RatePer, s.MaxLeased)
@@ -236,90 +245,6 @@ func (t *Topic[T]) change(ctx context.Context, words ...string) error {
 	return err
 }
 
-// JobState says where a job is.
-type JobState string
-
-// The states of a job. Only [Handle.State] returns the last two.
-const (
-	JobReady   JobState = "ready"
-	JobDelayed JobState = "delayed"
-	JobLeased  JobState = "leased"
-	JobDead    JobState = "dead"
-	JobDone    JobState = "done" // It has a result, or the history says so.
-	JobGone    JobState = "gone" // There is no job, and nothing says that it is done.
-)
-
-// JobInfo describes a job that the cluster has.
-type JobInfo struct {
-	ID       int64
-	State    JobState
-	Failures int
-	Reason   string // Of the last failure. The first line is a summary.
-	Age      time.Duration
-	Key      string
-	Priority int
-	Headers  map[string]string
-	Body     []byte // Not decoded, because a wrong body may be why the job is dead.
-	Tenant   string
-	WaitsFor string // Why a ready or delayed job does not run, such as "key". It needs feature level 4.
-	Name     string
-	Worker   string // The host and process that have a leased job, as host:pid. It needs feature level 5.
-}
-
-func jobInfo(reply any) JobInfo {
-	row := wire.As[wire.Map](reply)
-	return JobInfo{
-		ID:       row.Int("first_id"),
-		State:    JobState(row.Text("state")),
-		Failures: int(row.Int("failures")),
-		Reason:   row.Text("reason"),
-		Age:      fromMillis(row.Int("age")),
-		Key:      row.Text("key"),
-		Priority: int(row.Int("priority")),
-		Headers:  headersIn(row),
-		Body:     wire.As[[]byte](row.Get("body")),
-		Tenant:   row.Text("tenant"),
-		WaitsFor: row.Text("waits_for"),
-		Name:     row.Text("name"),
-		Worker:   row.Text("worker"),
-	}
-}
-
-// Job describes a job, also a dead letter. It returns [ErrNotFound] for one that is done or gone.
-func (t *Topic[T]) Job(ctx context.Context, id int64) (JobInfo, error) {
-	reply, err := t.client.send(ctx, read("QGET", t.name, decimal(id)))
-	if err != nil || reply == nil {
-		return JobInfo{}, cmp.Or(err, ErrNotFound)
-	}
-	return jobInfo(reply), nil
-}
-
-// Jobs yields the jobs in a state, or with "" all that are in the topic. An error is the last
-// element.
-func (t *Topic[T]) Jobs(ctx context.Context, state JobState) iter.Seq2[JobInfo, error] {
-	return t.Search(ctx, JobFilter{State: state})
-}
-
-// JobFilter selects jobs. An empty field selects all. The last three need feature level 4.
-type JobFilter struct {
-	State  JobState // Only JobDead finds the jobs in the topic for dead letters.
-	Group  string
-	Tenant string
-	Key    string
-	// Contains is a text in the body or the reason. The case of ASCII letters does not matter.
-	Contains string
-}
-
-// Search yields the jobs that match, the oldest first. An error is the last element.
-func (t *Topic[T]) Search(ctx context.Context, f JobFilter) iter.Seq2[JobInfo, error] {
-	return pages(ctx, t.client, jobInfo, func(cursor string) *request {
-		words := with(source{t.name, f.Group}.command("PEEK", "CURSOR", cursor), f.State != "", "STATE", string(f.State))
-		words = with(words, f.Tenant != "", "TENANT", f.Tenant)
-		words = with(words, f.Key != "", "KEY", f.Key)
-		return read(with(words, f.Contains != "", "CONTAINS", f.Contains)...)
-	})
-}
-
 // Remove removes up to 1,024 jobs in any state, and returns how many it found. A handler that has
 // one cannot commit. Their Name or ID stays in use for the Dedup time; [Topic.RemoveWith] can free it.
 func (t *Topic[T]) Remove(ctx context.Context, ids ...int64) (int, error) {
@@ -343,6 +268,69 @@ func (t *Topic[T]) RemoveWith(ctx context.Context, options *RemoveOptions, ids .
 		return t.removeWithChildren(ctx, options.ForgetID, ids)
 	}
 	return t.changeJobs(ctx, "QREMOVE", ids, with(nil, orZero(options).ForgetID, "FORGET")...)
+}
+
+// removeWithChildren returns how many of the ids it has found. Their children do not count.
+func (t *Topic[T]) removeWithChildren(ctx context.Context, forgetsID bool, ids []int64) (count int, err error) {
+	walk := func() (err error) {
+		count, err = t.removeOneByOne(ctx, forgetsID, ids)
+		return err
+	}
+	atOnce := func() (err error) {
+		if count, err = t.removeAtOnce(ctx, forgetsID, ids); errors.Is(err, ErrTooLarge) {
+			return walk()
+		}
+		return err
+	}
+	err = t.client.level5.choose(atOnce, walk)
+	return count, err
+}
+
+// removeAtOnce needs one command for each job, because a reply also counts the children.
+func (t *Topic[T]) removeAtOnce(ctx context.Context, forgetsID bool, ids []int64) (int, error) {
+	// Before FORGET, CHILDREN is the word that an older node refuses.
+	options := with([]string{"CHILDREN"}, forgetsID, "FORGET")
+	if len(ids) <= 1 {
+		count, err := t.changeJobs(ctx, "QREMOVE", ids, options...)
+		return min(count, 1), err
+	}
+	var tx Tx
+	// A parent has a lower id than its children, so it does not see them fail.
+	for _, id := range slices.Sorted(slices.Values(ids)) {
+		tx.add(append([]string{"QREMOVE", t.name, decimal(id)}, options...)...)
+	}
+	replies, err := t.client.Commit(ctx, &tx)
+	count := 0
+	for _, reply := range replies {
+		if wire.As[int64](reply) > 0 {
+			count++
+		}
+	}
+	return count, err
+}
+
+// removeOneByOne removes each job before its children, so that it does not see them fail. It misses
+// a child that is spawned meanwhile.
+func (t *Topic[T]) removeOneByOne(ctx context.Context, forgetsID bool, ids []int64) (int, error) {
+	var children []JobEntry
+	for _, id := range ids {
+		rows, err := call[[]any](ctx, t.client, read("QSTEPS", t.name, decimal(id), "MAXBODY", "0"))
+		if err != nil {
+			return 0, err
+		}
+		for _, row := range rows {
+			if found := jobEntry(row); found.Kind == "child" && found.State == "open" {
+				children = append(children, found)
+			}
+		}
+	}
+	count, err := t.RemoveWith(ctx, &RemoveOptions{ForgetID: forgetsID}, ids...)
+	for _, child := range children {
+		if err == nil {
+			_, err = NewTopic[[]byte](t.client, child.Topic).removeWithChildren(ctx, false, []int64{child.ID})
+		}
+	}
+	return count, err
 }
 
 // Retry makes up to 1,024 delayed jobs or dead letters ready, and returns how many it found.

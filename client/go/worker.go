@@ -5,11 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"sync"
-	"sync/atomic"
 	"time"
-
-	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
 // WorkOptions are the options of a worker.
@@ -21,8 +17,8 @@ type WorkOptions struct {
 	// Lease is how long a job stays with a worker that is frozen or cut off. The worker renews it.
 	// It must outlast the download of the jobs that are fetched together. The default is 30 s.
 	Lease time.Duration
-	// TimeLimit fails a longer job, ends its context and frees its place. By default there is none.
-	// Beyond 32 handlers that still run after their limit, each takes a place again.
+	// TimeLimit fails a longer job, ends its context and frees its slot. By default there is none.
+	// Beyond 32 handlers that still run after their limit, each takes a slot again.
 	TimeLimit time.Duration
 	// Grace is how long running jobs may go on when the worker stops. The default is 30 s, and a
 	// negative time means none. Set it below the time after which the process is killed.
@@ -80,7 +76,7 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 	if err != nil {
 		return err
 	}
-	w := &worker{client: t.client, source: source{t.name, o.Group}, WorkOptions: o, values: context.WithoutCancel(ctx)}
+	w := &workerContext{client: t.client, source: source{t.name, o.Group}, WorkOptions: o, values: context.WithoutCancel(ctx)}
 	w.handler = func(ctx context.Context, d *Delivery, body []byte) (string, error) {
 		job := &Job[T]{Delivery: d}
 		if err := decodeBody(t.client, body, &job.Body); err != nil {
@@ -89,7 +85,7 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 			}
 			return "", Reject(err)
 		}
-		wantsResult := d.storesResult()
+		wantsResult := d.lease.hasResult()
 		result, err := handler(ctx, job)
 		if err != nil || !wantsResult {
 			return "", err
@@ -99,162 +95,10 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 			return "", Reject(fmt.Errorf("cannot encode the result: %w", err))
 		}
 		// A larger one would commit the child, and still count as failed for its parent.
-		if len(stored) > 1<<20 && d.isChild() {
+		if len(stored) > 1<<20 && d.lease.isChild() {
 			return "", Reject(fmt.Errorf("the result has %d bytes, but that of a child may have only 1 MiB", len(stored)))
 		}
 		return stored, nil
 	}
-	return w.run(ctx, tickers)
-}
-
-type worker struct {
-	WorkOptions
-	source
-	client *Client
-	values context.Context
-	// handler returns the result to store, or "".
-	handler  func(context.Context, *Delivery, []byte) (string, error)
-	answers  group // All that talks to the cluster.
-	outcomes chan outcome
-	warning  sync.Once
-	room     roomWait
-
-	entryCache entryCache
-	// The cluster has accepted a command of steps.
-	hasLevel4 atomic.Bool
-	// The ids of the jobs that Delivery.wake has made ready. Their next waits are held back for longer.
-	woken sync.Map
-
-	stop     context.CancelFunc
-	stopping <-chan struct{}
-	failure  chan error // Has the first error that has stopped the worker.
-	ended    chan struct{}
-}
-
-// outcome tells the dispatcher that a job is over, or else that a handler has returned after its job.
-type outcome struct {
-	job       *Delivery
-	isOver    bool
-	needsAck  bool
-	isOverrun bool // The handler goes on, and may never end.
-}
-
-func (w *worker) run(ctx context.Context, tickers []*ticker) error {
-	c := w.client
-	ctx, w.stop = context.WithCancel(ctx)
-	defer w.stop()
-	w.stopping = ctx.Done()
-	w.outcomes, w.failure, w.ended = make(chan outcome, prefetchMax), make(chan error, 1), make(chan struct{})
-	overdue, answered := make(chan struct{}), make(chan struct{})
-	started := c.work.start(func() {
-		if w.UntilEmpty {
-			tickers = nil
-		} else {
-			w.room.lease = w.Lease
-		}
-		for _, ticker := range tickers {
-			w.answers.start(func() { w.end(ctx, ticker.run(ctx, &w.answers)) })
-		}
-		if err := w.waitForLevel(ctx); err != nil {
-			w.end(ctx, err)
-		} else if w.UntilEmpty {
-			w.answers.start(func() { w.end(ctx, w.waitUntilEmpty(ctx)) })
-		}
-		dispatch(ctx, w, sync.OnceFunc(func() { close(overdue) }))
-		close(w.ended)
-		<-w.answers.finish()
-		close(answered)
-	})
-	if !started {
-		return ErrClosed
-	}
-	// In an outage, the last answers go on in the background.
-	<-overdue
-	select {
-	case <-answered:
-	case <-time.After(closeWithin):
-	}
-	select {
-	case err := <-w.failure:
-		return err
-	default:
-		return nil
-	}
-}
-
-// end stops the worker. An error that only follows from the stop is dropped.
-func (w *worker) end(ctx context.Context, err error) {
-	if err != nil && ctx.Err() == nil {
-		select {
-		case w.failure <- err:
-		default:
-		}
-	}
-	w.stop()
-}
-
-func (w *worker) report(o outcome) {
-	select {
-	case w.outcomes <- o:
-	case <-w.ended:
-	}
-}
-
-// waitForLevel keeps a strict worker from running handlers whose commits the cluster would refuse.
-func (w *worker) waitForLevel(ctx context.Context) error {
-	c := w.client
-	if !c.options.Strict {
-		return nil
-	}
-	var warnedAt time.Time
-	for {
-		probe := read("EXEC", "0", "1", "STRICT")
-		_, err := c.send(ctx, probe)
-		if w.UntilEmpty || ctx.Err() != nil || !c.level4.isRefused(err) && !isTransient(err) {
-			return err
-		}
-		if time.Since(warnedAt) > time.Minute {
-			warnedAt = time.Now()
-			c.log().Warn("quorate: a strict worker takes no job yet", "topic", w.topic, "error", err)
-		}
-		c.wait(ctx, probe, nil, time.After(time.Second))
-	}
-}
-
-func (w *worker) waitUntilEmpty(ctx context.Context) error {
-	for {
-		info, err := call[wire.Map](ctx, w.client, read("QINFO", w.topic))
-		// For a group that does not exist, FETCH has the error.
-		name := w.groupName()
-		hasWork := name != "default"
-		for _, row := range wire.As[[]any](info.Get("groups")) {
-			if g := wire.As[wire.Map](row); g.Text("group") == name {
-				hasWork = g.Int("unacknowledged") > 0 || g.Int("paused") == 0 && g.Int("ready") > w.pausedJobs(ctx, info)
-			}
-		}
-		if err != nil || !hasWork || !sleep(ctx, 20*time.Millisecond) {
-			return err
-		}
-	}
-}
-
-// pausedJobs counts the ready jobs of paused tenants.
-func (w *worker) pausedJobs(ctx context.Context, info wire.Map) (count int64) {
-	if info.Int("paused_tenants") == 0 {
-		return 0
-	}
-	rows, _ := call[[]any](ctx, w.client, read(w.command("QTENANTS", "COUNT", "10000")...))
-	for _, row := range rows {
-		if tenant := wire.As[wire.Map](row); tenant.Text("held_by") == "pause" {
-			count += tenant.Int("ready")
-		}
-	}
-	return count
-}
-
-func (w *worker) warnOfPlainLock() {
-	w.warning.Do(func() {
-		const text = "quorate: job.Tx was written under a lock that ends before the commit; use job.Lock"
-		w.client.log().Warn(text, "topic", w.topic)
-	})
+	return (&workerRun{workerContext: w}).untilStopped(ctx, tickers)
 }

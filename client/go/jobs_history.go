@@ -3,6 +3,7 @@ package quorate
 // Finding jobs by their names, and what has happened to them.
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"iter"
@@ -108,11 +109,8 @@ func (t *Task[T, R]) Find(ctx context.Context, name string) (*Handle[R], error) 
 		event, err = t.client.newestEvent(ctx, t.name, "NAME", name)
 		id = event.FirstID
 	}
-	if err != nil {
-		return nil, err
-	}
-	if id == 0 {
-		return nil, ErrNotFound
+	if err != nil || id == 0 {
+		return nil, cmp.Or(err, ErrNotFound)
 	}
 	return t.Handle(id), nil
 }

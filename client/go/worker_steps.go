@@ -1,13 +1,16 @@
 package quorate
 
-// The calls of durable steps. steps_run.go has the state behind them.
+// The public calls of durable steps.
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
 	"time"
+
+	"github.com/quorate/quorate/client/go/internal/rules"
 )
 
 // Step calls a function, and stores its value like a result. Later deliveries only get the value.
@@ -25,14 +28,12 @@ import (
 // their errors that it does not know, such as [ErrSuspended]. If it goes on calling instead, the
 // worker answers without it at the 10th call, and ends its goroutine at the 10,000th.
 func Step[R any](ctx context.Context, job *Delivery, name string, work func(context.Context) (R, error)) (R, error) {
-	if work != nil {
-		if stored := job.replay(name); stored != nil {
-			return decodeResult[R](job.worker.client, bytes.Clone(stored))
-		}
+	if stored := job.replay(name, work != nil); stored != nil {
+		return decodeResult[R](job.worker.client, bytes.Clone(stored))
 	}
-	return valueOf[R](ctx, job, stepsCall{kind: stepCall, name: name}, func(s *steps) ([]byte, error) {
+	return valueOf[R](ctx, job, rules.Step, name, func(s *stepCalls) ([]byte, error) {
 		if work == nil {
-			return nil, s.reject("the function of the step %q is nil", name)
+			return nil, s.guard.reject("the function of the step %q is nil", name)
 		}
 		return s.step(ctx, name, func(ctx context.Context) (string, error) {
 			value, err := work(ctx)
@@ -41,7 +42,7 @@ func Step[R any](ctx context.Context, job *Delivery, name string, work func(cont
 			}
 			stored, err := encodeResult(job.worker.client, subject{asStep, name}, value)
 			if err != nil {
-				return "", s.reject("cannot encode the value of the step %q: %w", name, err)
+				return "", s.guard.reject("cannot encode the value of the step %q: %w", name, err)
 			}
 			return stored, nil
 		})
@@ -51,9 +52,8 @@ func Step[R any](ctx context.Context, job *Delivery, name string, work func(cont
 // Sleep returns [ErrSuspended] until the time has passed, or a signal with this name has come. The
 // job then runs again. The context limits only the call, and not the sleep.
 func (d *Delivery) Sleep(ctx context.Context, name string, duration time.Duration) error {
-	return d.callSteps(ctx, stepsCall{kind: waitCall, name: name}, func(s *steps) error {
-		_, err := s.signal(ctx, name, "SLEEP", name, millis(max(duration, 0)))
-		return err
+	return d.callSteps(ctx, rules.Wait, []string{name}, func(s *stepCalls) error {
+		return s.wait(ctx, rules.Wait, "SLEEP", name, millis(max(duration, 0)))
 	})
 }
 
@@ -61,18 +61,64 @@ func (d *Delivery) Sleep(ctx context.Context, name string, duration time.Duratio
 // counted from the first call, it returns [ErrWaitTimeout]. With 0, it waits for ever, and a
 // negative timeout is over at once. The context limits only the call, and not the wait.
 func WaitFor[R any](ctx context.Context, job *Delivery, name string, timeout time.Duration) (R, error) {
-	return valueOf[R](ctx, job, stepsCall{kind: waitCall, name: name}, func(s *steps) ([]byte, error) {
-		found, err := s.signal(ctx, name, with([]string{"SIGNAL", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))...)
-		if err != nil || found.state != "timeout" && string(found.value) != timedOut {
-			return found.value, err
+	return valueOf[R](ctx, job, rules.Wait, name, func(s *stepCalls) ([]byte, error) {
+		err := s.wait(ctx, rules.Wait, with([]string{"SIGNAL", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))...)
+		if found := s.store.entry("signal", name); err != nil || found.State != "timeout" && string(found.Value) != timedOut {
+			return found.Value, err
 		}
-		s.noteFailure(name, "the signal has not come in time")
+		s.store.noteFailure(name, "the signal has not come in time")
 		note := ""
-		if s.entry("step", name).value != nil {
+		if s.store.has(rules.Step, name) {
 			note = storedNote
 		}
 		return nil, Reject(fmt.Errorf("%w: %q%s", ErrWaitTimeout, name, note))
 	})
+}
+
+// Spawn publishes a child of a job, once. By default, it has the tenant of its parent. It can have
+// no Name, ID, Unique or Key. With several shards, both topics need one {tag}.
+//
+// If ctx ends while the request is on its way, the error also matches [ErrInDoubt]. Another Spawn with
+// this name is safe.
+func (t *Task[T, R]) Spawn(ctx context.Context, parent *Delivery, name string, body T, options *PublishOptions) (*Child[R], error) {
+	children, err := t.spawn(ctx, parent, []string{name}, []T{body}, orZero(options))
+	if err != nil {
+		return nil, err
+	}
+	return children[0], nil
+}
+
+// SpawnMany is like [Task.Spawn] for each body, but needs few commits. With the name "photo", the
+// children are "photo 0", "photo 1" and so on. So each delivery must pass the bodies in the same order.
+//
+// After an error, some children may be published, and the next delivery publishes the others. The hooks
+// of the children run at the same time.
+func (t *Task[T, R]) SpawnMany(ctx context.Context, parent *Delivery, name string, bodies []T, options *PublishOptions) (Children[R], error) {
+	names := make([]string, len(bodies))
+	for number := range names {
+		names[number] = name + " " + decimal(number)
+	}
+	return t.spawn(ctx, parent, names, bodies, orZero(options))
+}
+
+func (t *Task[T, R]) spawn(ctx context.Context, parent *Delivery, names []string, bodies []T, o PublishOptions) (children Children[R], err error) {
+	err = parent.callSteps(ctx, rules.Spawn, names, func(s *stepCalls) error {
+		o.ResultTTL, o.Tenant = cmp.Or(o.ResultTTL, resultTTL), cmp.Or(o.Tenant, parent.Tenant)
+		err := s.spawn(ctx, t.client, names, func(at int) (outgoing, error) {
+			if o.Name != "" {
+				return outgoing{}, s.guard.reject("the child %q has the option Name; leave it out, because Spawn publishes a child once", names[at])
+			}
+			return t.outgoing(bodies[at], o)
+		})
+		if err == nil {
+			children = make(Children[R], len(names))
+			for at, name := range names {
+				children[at] = &Child[R]{parent, name, s.store.entry("child", name).ID}
+			}
+		}
+		return err
+	})
+	return children, err
 }
 
 // Child is a job that [Task.Spawn] has published.
@@ -92,12 +138,7 @@ type Spawned interface {
 	appendNames(names []string) []string
 }
 
-func (c *Child[R]) appendNames(names []string) []string {
-	if c == nil {
-		return append(names, "")
-	}
-	return append(names, c.name)
-}
+func (c *Child[R]) appendNames(names []string) []string { return append(names, orZero(c).name) }
 
 func (c Children[R]) appendNames(names []string) []string {
 	for _, child := range c {
@@ -117,11 +158,10 @@ func (c *Child[R]) Result(ctx context.Context) (R, error) {
 	if c == nil {
 		return *new(R), errNoChild
 	}
-	call := stepsCall{kind: joinCall, children: []string{c.name}}
-	return valueOf[R](ctx, c.parent, call, func(s *steps) ([]byte, error) { return s.result(ctx, c.name) })
+	return valueOf[R](ctx, c.parent, rules.Join, c.name, func(s *stepCalls) ([]byte, error) { return s.result(ctx, c.name) })
 }
 
-// Join returns [ErrSuspended] until all these children have ended, well or not. The context limits
+// Join returns [ErrSuspended] until each child has succeeded or failed. The context limits
 // only the call, and not the wait.
 func (d *Delivery) Join(ctx context.Context, children ...Spawned) error {
 	var names []string
@@ -132,7 +172,7 @@ func (d *Delivery) Join(ctx context.Context, children ...Spawned) error {
 			names = child.appendNames(names)
 		}
 	}
-	return d.callSteps(ctx, stepsCall{kind: joinCall, children: names}, func(s *steps) error {
+	return d.callSteps(ctx, rules.Join, names, func(s *stepCalls) error {
 		if slices.Contains(names, "") {
 			return errNoChild
 		}
@@ -140,8 +180,8 @@ func (d *Delivery) Join(ctx context.Context, children ...Spawned) error {
 	})
 }
 
-func valueOf[R any](ctx context.Context, job *Delivery, call stepsCall, read func(*steps) ([]byte, error)) (value R, err error) {
-	err = job.callSteps(ctx, call, func(s *steps) error {
+func valueOf[R any](ctx context.Context, job *Delivery, kind rules.CallKind, name string, read func(*stepCalls) ([]byte, error)) (value R, err error) {
+	err = job.callSteps(ctx, kind, []string{name}, func(s *stepCalls) error {
 		stored, err := read(s)
 		if err == nil && stored != nil {
 			value, err = decodeResult[R](job.worker.client, bytes.Clone(stored))

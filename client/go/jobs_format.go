@@ -3,6 +3,7 @@ package quorate
 // Clients in other languages share these formats. docs/coding/writing-a-library.md describes them.
 
 import (
+	"crypto/sha1"
 	"fmt"
 	"math"
 	"strconv"
@@ -16,6 +17,9 @@ const (
 	resultTTL    = time.Hour
 	keyBytesMax  = 1024
 	timedOut     = "timeout:" // The value of a signal that ends its wait as a timeout.
+	failedPrefix = "error:"   // Begins the value of a step that has failed for good.
+
+	idempotencyNamespace = "\x6f\x1d\x3c\x52\x8a\x47\x4b\x9e\x9c\x15\x2e\x7a\x0d\x5b\x84\xf3"
 )
 
 // beside returns a name that has the shard of a topic, and the prefix of its user.
@@ -41,11 +45,11 @@ func checkResults(topic string) error {
 	return checkBeside(topic, beside(topic, "progress", decimal[int64](math.MaxInt64)))
 }
 
-func lifetimeIn(headers map[string]string) string {
+func lifetimeMsIn(headers map[string]string) int64 {
 	if ms, err := strconv.ParseUint(headers[resultHeader], 10, 64); err == nil && ms > 0 && ms < 1e15 {
-		return decimal(int64(ms))
+		return int64(ms)
 	}
-	return millis(resultTTL)
+	return resultTTL.Milliseconds()
 }
 
 func headersIn(row wire.Map) map[string]string {
@@ -58,4 +62,16 @@ func headersIn(row wire.Map) map[string]string {
 		headers[string(field.Name)] = wire.Text(field.Value)
 	}
 	return headers
+}
+
+// idempotencyKey returns a UUID of version 5, as docs/reference/commands/queues.md describes it.
+func idempotencyKey(parts ...string) string {
+	name := []byte(idempotencyNamespace)
+	for _, part := range parts {
+		name = fmt.Appendf(name, "%d:%s", len(part), part)
+	}
+	id := sha1.Sum(name)
+	id[6] = id[6]&0x0f | 0x50 // The version.
+	id[8] = id[8]&0x3f | 0x80 // The variant.
+	return fmt.Sprintf("%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:16])
 }

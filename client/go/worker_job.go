@@ -1,7 +1,6 @@
 package quorate
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -35,33 +34,25 @@ type Delivery struct {
 	Headers     map[string]string
 	DeadLetter  *DeadLetter // It is nil unless the job is one.
 
-	worker       *worker
-	receipt      string
-	isDeadLetter bool
-	row          any // Of FETCH.
-	lease        lease
+	worker       *workerContext
+	lease        jobLease
+	guard        callGuard
 	tx           Tx
-	stopWatching func() bool
-	begunAt      time.Time
-	wasWoken     bool // See worker.woken.
-	ending       ending
-	refusals     refusals
-	hasReturned  atomic.Bool
-	hasSucceeded atomic.Bool // The handler has returned nil, and no late call was reported yet.
+	locks        jobLocks
+	progress     progress
+	steps        atomic.Pointer[stepCalls] // Most jobs have none, so the first call creates them.
 	limit        countdown
-	progress     progressState
-	steps        atomic.Pointer[steps]
+	stopWatching func() bool // Ends the watch for the loss of the connection.
+	wasWoken     bool        // See Delivery.wake.
+	hasReturned  atomic.Bool
+	hasSucceeded atomic.Bool  // The handler has returned nil, and no late call was reported yet.
+	refusals     atomic.Int64 // The calls after the end of the delivery.
+	isRefusing   atomic.Bool  // A refused call is in its pause.
 
-	locking turn // Held during Lock.
-	mu      sync.Mutex
-	locks   []*Lock
-	// For OnOutcome.
-	listeners           []func(error)
-	hasOutcome          bool
-	outcome             error
-	hasLockOutsideSteps atomic.Bool
-	// The last error of Lock that came from a full or unavailable cluster.
-	lockRefusal atomic.Pointer[error]
+	mu         sync.Mutex // Guards the state of OnOutcome, and changes of Failures.
+	listeners  []func(error)
+	hasOutcome bool
+	outcome    error
 }
 
 // DeadLetter says where and why a job has died.
@@ -73,6 +64,8 @@ type DeadLetter struct {
 type jobKey struct{}
 
 func jobIn(ctx context.Context) *Delivery { return wire.As[*Delivery](ctx.Value(jobKey{})) }
+
+var errNoWorker = invalid("the job comes from no worker; in a test, use quoratetest and WorkOptions.UntilEmpty")
 
 // Tx returns the transaction that commits with the job if the handler returns nil. The handler may
 // run twice, but the transaction takes effect once. After a conflict with a watched key, or at a
@@ -128,85 +121,44 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 	}
 	d.limit.pause()
 	defer d.limit.resume()
-	if err := d.locking.take(ctx); err != nil {
-		return nil, err
-	}
-	defer d.locking.give()
-	q.TTL = cmp.Or(q.TTL, d.lease.ttl)
-	for _, held := range d.heldLocks() {
-		if q.Owner = held.owner; held.name != q.name {
-			continue
-		}
-		if held.mode != q.mode() {
-			return nil, invalid("the job holds the lock %q in another mode; use the same one in each call", q.name)
-		}
-		return held, nil
-	}
-	if err := d.checkShard(ctx, q.name); err != nil {
-		return nil, err
-	}
-	lock, err := d.waitForLock(ctx, q)
-	if isTransient(err) {
-		d.lockRefusal.Store(&err)
-	}
-	if err != nil {
-		return nil, err
-	}
-	lock.mode = q.mode()
-	d.mu.Lock()
-	d.locks = append(d.locks, lock)
-	d.mu.Unlock()
-	if d.ending.refusal() != nil {
-		lock.release(ctx)
-		return nil, errLockAfterEnd
-	}
-	if d.ending.runningCall() != stepCall {
-		d.hasLockOutsideSteps.Store(true)
-	}
-	d.tx.Fence(lock)
-	d.worker.client.work.start(func() {
-		if await(d.lease.ctx, lock.Context().Done()) && lock.loss() != nil {
-			d.lease.end(fmt.Errorf("%w: %w", ErrJobLost, lock.loss()))
-		}
-	})
-	return lock, nil
+	return d.locks.take(ctx, q, &d.tx, &d.guard)
 }
 
-// waitForLock ends with the delivery, also if ctx does not come from the handler's context.
-func (d *Delivery) waitForLock(ctx context.Context, q lockRequest) (*Lock, error) {
-	waiting, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	stop := context.AfterFunc(d.lease.ctx, func() { cancel(context.Cause(d.lease.ctx)) })
-	defer stop()
-	lock, err := d.worker.client.lock(waiting, q)
-	if ctx.Err() == nil && isCancellation(waiting, err) {
-		return nil, fmt.Errorf("%w: %w", errLockAfterEnd, err)
+// SetProgress stores a value as JSON, for [Handle.Progress]. It returns [ErrJobLost] if the job was
+// removed. An outage or a full cluster is only logged, so that it does not fail the job.
+//
+// The value lasts as long as the job, and then for its [PublishOptions.ResultTTL]. Below feature
+// level 6, that of a job without a result lasts only up to 1 hour beyond this delivery.
+func (d *Delivery) SetProgress(ctx context.Context, value any) error {
+	if d.worker == nil {
+		return errNoWorker
 	}
-	return lock, err
+	return d.progress.store(ctx, value)
 }
 
-var errLockAfterEnd = fmt.Errorf("%w: it is over, so it cannot take a lock", ErrJobLost)
-
-var errNoWorker = invalid("the job comes from no worker; in a test, use quoratetest and WorkOptions.UntilEmpty")
-
-func (d *Delivery) heldLocks() []*Lock {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.locks
-}
-
-func (d *Delivery) checkShard(ctx context.Context, name string) error {
-	topic := wire.TopicName(d.worker.topic)
-	if wire.Tag(name) == wire.Tag(topic) {
-		return nil
+// IdempotencyKey returns a UUID for a call to another system, such as a payment, so that a repetition
+// has no second effect there. It is the same in each attempt, in each language, and after a retry of
+// the dead letter or the restore of this job. It differs for each other job, group, label and cluster.
+//
+// A job that this one spawns or publishes can be a new job after a restore. So make its key here, and
+// pass that in its body.
+//
+// It needs feature level 5. Below it, the handler gets an error to return, and the job waits for the
+// upgrade without a failure.
+func (d *Delivery) IdempotencyKey(label string) (string, error) {
+	if d == nil || d.worker == nil {
+		return "", errNoWorker
 	}
-	shards, err := d.worker.client.shardCount(ctx)
-	if err == nil && wire.Shard(name, shards) != wire.Shard(topic, shards) {
-		return invalid("the lock %q is in another shard than its job; put {%s} into its name", name, wire.Tag(topic))
+	row := d.lease.row
+	if salt, ok := row.Get("salt").(int64); ok {
+		return idempotencyKey(decimal(salt), d.worker.topic, d.worker.groupName(), decimal(row.Int("first_id")), label), nil
 	}
-	return err
-}
-
-func (d *Delivery) renewal() []string {
-	return d.worker.command("EXTEND", d.receipt, "LEASE", millis(d.lease.ttl))
+	if err := d.admit(); err != nil {
+		return "", err
+	}
+	return "", d.guard.decide(withoutRoom(&ServerError{
+		Code:    "ERR",
+		Message: "an idempotency key needs feature level 5, so upgrade all nodes",
+		Cause:   CauseNeedsLevel,
+	}))
 }

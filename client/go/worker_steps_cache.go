@@ -20,71 +20,61 @@ const (
 	entryBytes = 256
 )
 
-// entry is a map of QSTEPS. Its value must be copied for a handler.
-type entry struct {
-	kind, name, state, topic string
-	value                    []byte
-	id                       int64
+func (e JobEntry) isClosed() bool { return e.State != "" && e.State != "open" }
+
+// entries are those of one job. Their values must be copied for a handler.
+type entries struct {
+	mu     sync.Mutex
+	byName map[[2]string]JobEntry // The kind comes first.
 }
 
-func entryOf(reply any) entry {
-	row := wire.As[wire.Map](reply)
-	return entry{
-		row.Text("kind"), row.Text("name"), row.Text("state"), row.Text("topic"),
-		wire.As[[]byte](row.Get("value")), row.Int("id"),
+func (e *entries) add(found JobEntry) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if found.Kind == "sleep" {
+		found.Kind = "signal"
 	}
+	e.byName[[2]string{found.Kind, found.Name}] = found
 }
 
-// entryMap has the entries of one job, by kind and name.
-type entryMap map[[2]string]entry
-
-func (m entryMap) add(found entry) {
-	if found.kind == "sleep" {
-		found.kind = "signal"
-	}
-	m[[2]string{found.kind, found.name}] = found
+func (e *entries) get(kind, name string) JobEntry {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return e.byName[[2]string{kind, name}]
 }
+
+func newEntries() *entries { return &entries{byName: map[[2]string]JobEntry{}} }
 
 // knownEntries are the closed entries of one job, which QSTEPS with KNOWN need not send again.
 type knownEntries struct {
 	jobID     int64
 	mark      string
 	sizeBytes int
-
-	mu      sync.Mutex // The handler of an earlier delivery may still read the entries.
-	entries entryMap
+	entries   *entries // The handler of an earlier delivery may still read them.
 }
 
 func newKnownEntries(jobID int64) *knownEntries {
-	return &knownEntries{jobID: jobID, mark: "0", entries: entryMap{}}
+	return &knownEntries{jobID: jobID, mark: "0", entries: newEntries()}
 }
 
-// after takes the reply to QSTEPS with k.mark. It returns what is known then, and the open entries.
-func (k *knownEntries) after(reply wire.Map) (known *knownEntries, open []entry) {
+// after takes the reply to QSTEPS with k.mark. It returns what is known then, and the rows of open entries.
+func (k *knownEntries) after(reply wire.Map) (known *knownEntries, open []any) {
 	if known = k; reply.Int("skipped") == 0 {
 		known = newKnownEntries(k.jobID)
 	}
-	known.mu.Lock()
-	defer known.mu.Unlock()
 	known.mark = reply.Text("mark")
 	for _, row := range wire.As[[]any](reply.Get("entries")) {
-		found := entryOf(row)
-		if found.state == "open" {
-			open = append(open, found)
+		found := jobEntry(row)
+		if found.State == "open" {
+			open = append(open, row)
 			continue
 		}
 		// A part of a reply would keep the whole reply in memory.
-		found.value = bytes.Clone(found.value)
+		found.Value = bytes.Clone(found.Value)
 		known.entries.add(found)
-		known.sizeBytes += entryBytes + len(found.name) + len(found.value) + len(found.topic)
+		known.sizeBytes += entryBytes + len(found.Name) + len(found.Value) + len(found.Topic)
 	}
 	return known, open
-}
-
-func (k *knownEntries) entry(kind, name string) entry {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	return k.entries[[2]string{kind, name}]
 }
 
 // entryCache has what a worker knows of its jobs that wait.

@@ -1,0 +1,86 @@
+package quorate
+
+import (
+	"context"
+	"math/rand/v2"
+	"time"
+
+	"github.com/quorate/quorate/client/go/internal/rules"
+	"github.com/quorate/quorate/client/go/internal/wire"
+)
+
+const (
+	delayMax       = 400 * 24 * time.Hour
+	level3DelayMax = 30 * 24 * time.Hour
+)
+
+// answers acknowledges jobs in batches. The jobs that end during one ACK form the next batch.
+type answers struct {
+	consumer
+	unsent []string // Receipts.
+	sent   int      // The number of jobs in the ACKs that are under way.
+	acked  chan int // Gets the number of jobs of each ACK that has ended.
+}
+
+func (a *answers) ack(receipt string) { a.unsent = append(a.unsent, receipt) }
+
+func (a *answers) sendAcks(isUrgent bool) {
+	count := min(len(a.unsent), rules.IDsMax)
+	if count == 0 || a.sent > 0 && !isUrgent {
+		return
+	}
+	r := cleanup(a.command("ACK", a.unsent[:count]...)...)
+	a.unsent, a.sent = append(a.unsent[:0], a.unsent[count:]...), a.sent+count
+	a.requests.start(func() {
+		defer func() { a.acked <- count }()
+		if settled, err := asCount(a.client.send(context.Background(), r)); err != nil {
+			a.client.log().Warn("quorate: jobs may run again", "topic", a.topic, "count", count, "error", err)
+		} else if settled < count && !r.mayHaveRun {
+			const text = "quorate: jobs were acknowledged too late: they were removed, or their leases had ended"
+			a.client.log().Warn(text, "topic", a.topic, "count", count-settled)
+		}
+	})
+}
+
+func nackWords(to source, row any, n rules.Nack) []string {
+	words := with(to.command("NACK", receiptOf(row)), n.HasDelay, "DELAY", millis(n.Delay))
+	words = with(with(words, n.Keep, "KEEP"), n.Dead, "DEAD")
+	return with(with(words, n.Reason != "", "REASON", n.Reason), n.Backoff, "BACKOFF")
+}
+
+// nack returns a fetched message to its topic, with the options that the cluster's level has.
+func (c *Client) nack(to source, row any, n rules.Nack) error {
+	ctx, full := context.Background(), wire.As[wire.Map](row)
+	warn := func(text string) { c.log().Warn("quorate: "+text, "topic", to.topic, "job", full.Int("first_id")) }
+	if n.Delay > delayMax {
+		warn("a job is delayed by only 400 days")
+		n.Delay = delayMax
+	}
+	atLevel4 := func() error {
+		reply, err := call[wire.Map](ctx, c, cleanup(append(nackWords(to, row, n), "FULL")...))
+		if reply.Int("dropped") == 1 {
+			warn("a job will be dropped, because its TTL ends before it can run again; " +
+				"to keep such jobs as dead letters, set TopicSettings.OnExpiry to OnExpiryDead")
+		}
+		return err
+	}
+	// Level 3 has no BACKOFF, and shorter delays.
+	atLevel3 := func() error {
+		if n.Backoff {
+			n.Backoff = false
+			info, _ := call[wire.Map](ctx, c, cleanup("QINFO", to.topic))
+			if len(wire.As[[]any](info.Get("backoff"))) == 0 {
+				n.HasDelay, n.Delay = true, rules.DoubledDelay(int(full.Int("failures")), rand.Float64())
+			}
+		} else if n.Delay > level3DelayMax {
+			warn("a job is delayed by only 30 days; a longer delay needs feature level 4")
+			n.Delay = level3DelayMax
+		}
+		_, err := c.send(ctx, cleanup(nackWords(to, row, n)...))
+		return err
+	}
+	if n.Backoff || n.Delay > level3DelayMax || full.Get("expires_in") != nil {
+		return c.level4.choose(atLevel4, atLevel3)
+	}
+	return atLevel3()
+}

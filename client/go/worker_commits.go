@@ -1,0 +1,153 @@
+package quorate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quorate/quorate/client/go/internal/rules"
+	"github.com/quorate/quorate/client/go/internal/wire"
+)
+
+// Above this size, the key with the result of a child is only a copy, which a full node drops. As
+// ordinary keys, the results of a backlog would fill the node.
+const childKeyBytesMax = 1 << 10
+
+// A committer sends the commits of jobs and the requests of steps, and repeats them if there is no room.
+type committer struct {
+	client    *Client
+	stopping  <-chan struct{}
+	mu        sync.Mutex
+	room      rules.RoomWait
+	hasLevel4 atomic.Bool // The cluster has accepted a command of steps.
+}
+
+// commit needs no session, because the ACK aborts a repetition. The lease is renewed meanwhile.
+func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress bool) error {
+	var setCopy []string
+	further := [][]string{l.command("ACK", l.receipt)}
+	if result != "" {
+		further[0] = with(further[0], l.isChild(), "RESULT", result)
+		if c.client.target.database != 0 || tx.length() > 0 { // The handler may have added a SELECT.
+			further = append(further, []string{"SELECT", "0"})
+		}
+		set := []string{"SET", l.key("result"), result, "NX", "PX", decimal(lifetimeMsIn(l.headers))}
+		if len(result) <= childKeyBytesMax || !l.isChild() {
+			further = append(further, set)
+		} else {
+			setCopy = l.boundToJob(set...)
+		}
+		if expiresProgress {
+			further = append(further, []string{"PEXPIRE", l.key("progress"), decimal(lifetimeMsIn(l.headers))})
+		}
+	}
+	r, err := tx.request(c.client, further...)
+	if err != nil {
+		return err
+	}
+	isStrict := c.client.options.Strict
+	exec := func(ctx context.Context, r *request) (any, error) { return c.withCopy(ctx, r, setCopy) }
+	replies, err := c.untilRoom(context.Background(), l, r, isStrict, l.ctx.Err, exec)
+	switch cause, command := causeOf(err); {
+	case err == ErrConflict:
+		return outcome(rules.Returned, err)
+	// A worker that reports no progress needs no right to that key.
+	case expiresProgress && codeOf(err) == "NOPERM":
+		return c.commit(l, tx, result, false)
+	// The handler's own commands may answer another message, so only a refusal of the ACK counts.
+	case cause == CauseDeliveryEnded && command > tx.commandCount():
+		if r.mayHaveRun {
+			return nil
+		}
+		return notCommitted(errDeliveryEnded)
+	case errors.Is(err, ErrTooLarge) && result != "":
+		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
+	case mayCommitLater(err, isStrict) && l.ctx.Err() != nil:
+		return notCommitted(context.Cause(l.ctx))
+	case mayCommitLater(err, isStrict):
+		return withoutRoom(err)
+	case isTransient(err), err == ErrClosed:
+		return &rules.Outcome{Kind: rules.Postponed, Err: err, Delay: time.Second, Warning: "a job may run again"}
+	}
+	for _, reply := range wire.As[[]any](replies) {
+		if failure, ok := reply.(error); ok {
+			l.log().Error("quorate: a job is committed, but one of its commands has failed; "+
+				"set Options.Strict, so that such a job fails and commits nothing", "error", failure)
+		}
+	}
+	return err
+}
+
+// withCopy adds the SET for the copy of a result, and commits without it if that may be what the cluster refuses.
+func (c *committer) withCopy(ctx context.Context, r *request, set []string) ([]any, error) {
+	if set != nil && c.client.level6.mayBeReached() {
+		attempt := *r
+		attempt.words = slices.Concat(r.words, []string{decimal(len(set))}, set)
+		replies, err := c.client.execForProgram(ctx, &attempt)
+		r.mayHaveRun = attempt.mayHaveRun
+		if !c.client.level6.isRefused(err) && !mayRefuseCopy(err) {
+			return replies, err
+		}
+	}
+	return c.client.execForProgram(ctx, r)
+}
+
+func mayRefuseCopy(err error) bool {
+	if hasCause(err, CauseDeliveryEnded) || hasCause(err, CauseTopicFull) || hasCause(err, CauseTenantFull) {
+		return false
+	}
+	if errors.Is(err, ErrUnavailable) || errors.Is(err, ErrInDoubt) {
+		return hasCause(err, CauseDiskFull)
+	}
+	return codeOf(err) != "" || errors.Is(err, ErrTooLarge)
+}
+
+// untilRoom repeats a request of a job while it finds no room, and while ended returns nil.
+func (c *committer) untilRoom(
+	ctx context.Context, l *jobLease, r *request, needsLevel4 bool, ended func() error,
+	send func(context.Context, *request) (any, error),
+) (any, error) {
+	r.lane, r.isCleanup, r.reportsFullDisk = jobLane, true, true
+	var refusedSince time.Time
+	for refusals := 0; ; refusals++ {
+		attempt := *r
+		reply, err := send(ctx, &attempt)
+		r.mayHaveRun, r.abandoned = attempt.mayHaveRun, attempt.abandoned
+		if refusals == 0 {
+			// Later attempts must not append to words that an old connection may still read.
+			refusedSince, r.words = time.Now(), slices.Clip(r.words)
+		} else if err == nil {
+			c.mu.Lock()
+			c.room.NoteSuccess()
+			c.mu.Unlock()
+		}
+		if err == nil || !mayCommitLater(err, needsLevel4) || !c.mayWait(err, refusedSince) {
+			return reply, err
+		}
+		select {
+		case <-time.After(backoff(refusals)):
+		case <-l.ctx.Done():
+		case <-ctx.Done():
+			return reply, fmt.Errorf("%w: %s", contextError(ctx), detail(err))
+		}
+		if ended() != nil {
+			return reply, err
+		}
+	}
+}
+
+func (c *committer) mayWait(refusal error, since time.Time) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	cause, _ := causeOf(refusal)
+	return !isClosed(c.stopping) && c.room.MayWait(string(cause), since, time.Now())
+}
+
+func mayCommitLater(err error, needsLevel4 bool) bool {
+	// After a failover, the next node may not know the new level yet.
+	return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) || needsLevel4 && hasCause(err, CauseNeedsLevel)
+}

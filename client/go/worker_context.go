@@ -1,0 +1,30 @@
+package quorate
+
+import (
+	"context"
+	"sync"
+)
+
+// workerContext is what the deliveries of a running worker share.
+type workerContext struct {
+	WorkOptions
+	source
+	client *Client
+	values context.Context // The parent of each handler's context. It does not end at a stop.
+	// handler returns the result to store, or "".
+	handler    func(context.Context, *Delivery, []byte) (string, error)
+	report     func(slotEvent)
+	stopping   <-chan struct{}
+	requests   group // The goroutines that talk to the cluster. A stop waits for them.
+	committer  committer
+	entryCache entryCache
+	woken      sync.Map // The ids of the jobs that Delivery.wake has made ready.
+	warned     sync.Map // The texts of warnOnce.
+}
+
+// warnOnce reports a mistake in the handler's code, which each job would repeat.
+func (w *workerContext) warnOnce(text string, args ...any) {
+	if _, isKnown := w.warned.LoadOrStore(text, nil); !isKnown {
+		w.client.log().With("topic", w.topic).Warn("quorate: "+text, args...)
+	}
+}

@@ -1,0 +1,230 @@
+package quorate
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quorate/quorate/client/go/internal/rules"
+	"github.com/quorate/quorate/client/go/internal/wire"
+)
+
+// Beyond this many handlers that go on after their jobs, each takes a slot, so that they cannot pile up.
+const overrunsMax = 32
+
+// A workerRun is one call of Work. The goroutine of dispatch owns its slots, supply and answers.
+type workerRun struct {
+	*workerContext
+	supply   supply
+	answers  answers
+	running  map[*Delivery]rules.Job
+	overruns map[*Delivery]struct{} // The handlers that go on after their jobs.
+	cancel   context.CancelFunc
+	failure  atomic.Pointer[error] // The first error that has stopped the worker.
+}
+
+// A slotEvent says that a job is over, or else that a handler has returned after its job.
+type slotEvent struct {
+	job       *Delivery
+	isOver    bool
+	needsAck  bool
+	isOverrun bool // The handler goes on, and may never end.
+}
+
+func (w *workerRun) untilStopped(ctx context.Context, tickers []*ticker) error {
+	ctx, w.cancel = context.WithCancel(ctx)
+	defer w.cancel()
+	w.stopping = ctx.Done()
+	w.running, w.overruns = map[*Delivery]rules.Job{}, map[*Delivery]struct{}{}
+	w.committer = committer{client: w.client, stopping: w.stopping}
+	from := consumer{w.source, w.client, &w.requests}
+	w.answers = answers{consumer: from, acked: make(chan int)}
+	w.supply = supply{consumer: from, lease: w.Lease, isDetached: w.Detached, stop: w.stop, countMax: rules.IDsMax}
+	w.supply.limits = make(chan *rules.Limits, 1)
+	w.supply.prefetch.Running = maps.Values(w.running)
+	drained := make(chan struct{})
+	answered := make(chan struct{})
+	started := w.client.work.start(func() {
+		if !w.UntilEmpty {
+			w.committer.room.Lease = w.Lease
+			for _, ticker := range tickers {
+				w.requests.start(func() { w.stop(ticker.run(ctx, &w.requests)) })
+			}
+		}
+		if err := w.waitForLevel(ctx); err != nil {
+			w.stop(err)
+		} else if w.UntilEmpty {
+			w.requests.start(func() { w.stop(w.waitUntilEmpty(ctx)) })
+		}
+		w.dispatch(ctx, sync.OnceFunc(func() { close(drained) }))
+		<-w.requests.finish()
+		close(answered)
+	})
+	if !started {
+		return ErrClosed
+	}
+	<-drained
+	select {
+	case <-answered:
+	case <-time.After(closeWithin): // In an outage, the last answers go on in the background.
+	}
+	return orZero(w.failure.Load())
+}
+
+// stop drops an error that comes after the stop, because that is only its consequence.
+func (w *workerRun) stop(err error) {
+	if err != nil && !isClosed(w.stopping) {
+		w.failure.CompareAndSwap(nil, &err)
+	}
+	w.cancel()
+}
+
+// dispatch returns when ctx has ended and all jobs are answered. It calls drained as soon as no
+// handler may go on.
+func (w *workerRun) dispatch(ctx context.Context, drained func()) {
+	events, ended := make(chan slotEvent, rules.PrefetchMax), make(chan struct{})
+	defer close(ended)
+	w.report = func(event slotEvent) {
+		select {
+		case events <- event:
+		case <-ended:
+		}
+	}
+	stop, closing := ctx.Done(), w.client.open.Done()
+	var grace, readyCheck <-chan time.Time
+	removals, leave := w.client.removals.listen(w.source)
+	defer leave()
+	for {
+		w.answers.sendAcks(w.supply.waitsForAcks())
+		if ctx.Err() == nil {
+			w.startJobs(ctx)
+		} else if w.supply.giveBackReady(); len(w.running) == 0 {
+			if drained(); w.supply.fetched == nil && w.answers.sent == 0 {
+				return
+			}
+		}
+		if readyCheck == nil && len(w.supply.ready) > 0 {
+			readyCheck = time.After(readyCheckEvery)
+		}
+		select {
+		case event := <-events:
+			for w.note(event); len(events) > 0; {
+				w.note(<-events)
+			}
+		case messages := <-w.supply.fetched:
+			w.supply.admit(messages)
+		case <-removals.arrived:
+			w.dropRemoved(removals.take())
+		case limits := <-w.supply.limits:
+			w.supply.prefetch.NoteLimits(limits, time.Now())
+		case count := <-w.answers.acked:
+			w.answers.sent -= count
+		case <-readyCheck:
+			readyCheck = nil
+		case <-stop:
+			stop, grace = nil, time.After(w.Grace)
+		case <-closing:
+			w.stop(ErrClosed)
+			closing, stop, grace = nil, nil, time.After(0)
+		case <-grace:
+			loss := fmt.Errorf("%w: its worker has stopped", ErrJobLost)
+			for d := range w.running {
+				d.giveUp(handlerEnd{err: outcome(rules.Returned, loss), loss: loss})
+			}
+			drained()
+		}
+	}
+}
+
+func (w *workerRun) startJobs(ctx context.Context) {
+	now := time.Now()
+	free := max(w.Concurrency-len(w.running)-max(len(w.overruns)-overrunsMax, 0), 0)
+	for ; w.supply.hasNext(free > 0, now); free-- {
+		m, begunAt := w.supply.take(), time.Now()
+		w.running[startDelivery(w.workerContext, m, begunAt)] = rules.Job{Tenant: m.tenant, BegunAt: begunAt}
+	}
+	w.supply.fill(ctx, free, &w.answers, now)
+}
+
+func (w *workerRun) dropRemoved(receipts []string) {
+	w.supply.dropRemoved(receipts)
+	for d := range w.running {
+		if slices.Contains(receipts, d.lease.receipt) {
+			d.lease.lose("it was removed")
+		}
+	}
+}
+
+func (w *workerRun) note(event slotEvent) {
+	d := event.job
+	if !event.isOver {
+		delete(w.overruns, d)
+		return
+	}
+	if event.isOverrun && !d.hasReturned.Load() {
+		if w.overruns[d] = struct{}{}; len(w.overruns) == overrunsMax+1 {
+			w.client.log().Warn("quorate: many handlers still run after the end of their context", "topic", w.topic)
+		}
+	}
+	if event.needsAck {
+		w.answers.ack(d.lease.receipt)
+	}
+	w.supply.prefetch.NoteEnd(w.running[d], time.Now())
+	delete(w.running, d)
+}
+
+// waitForLevel keeps a strict worker from running handlers whose commits the cluster would refuse.
+func (w *workerRun) waitForLevel(ctx context.Context) error {
+	c := w.client
+	if !c.options.Strict {
+		return nil
+	}
+	var warnedAt time.Time
+	for {
+		probe := read("EXEC", "0", "1", "STRICT")
+		_, err := c.send(ctx, probe)
+		if w.UntilEmpty || ctx.Err() != nil || !c.level4.isRefused(err) && !isTransient(err) {
+			return err
+		}
+		if time.Since(warnedAt) > time.Minute {
+			warnedAt = time.Now()
+			c.log().Warn("quorate: a strict worker takes no job yet", "topic", w.topic, "error", err)
+		}
+		c.wait(ctx, probe, nil, time.After(time.Second))
+	}
+}
+
+func (w *workerRun) waitUntilEmpty(ctx context.Context) error {
+	for {
+		info, err := call[wire.Map](ctx, w.client, read("QINFO", w.topic))
+		// For a group that does not exist, FETCH has the error.
+		name := w.groupName()
+		hasWork := name != "default"
+		for _, row := range wire.As[[]any](info.Get("groups")) {
+			if g := wire.As[wire.Map](row); g.Text("group") == name {
+				hasWork = g.Int("unacknowledged") > 0 || g.Int("paused") == 0 && g.Int("ready") > w.pausedJobs(ctx, info)
+			}
+		}
+		if err != nil || !hasWork || !sleep(ctx, 20*time.Millisecond) {
+			return err
+		}
+	}
+}
+
+// pausedJobs counts the ready jobs of paused tenants.
+func (w *workerRun) pausedJobs(ctx context.Context, info wire.Map) (count int64) {
+	if info.Int("paused_tenants") == 0 {
+		return 0
+	}
+	rows, _ := call[[]any](ctx, w.client, read(w.command("QTENANTS", "COUNT", "10000")...))
+	for _, row := range rows {
+		if tenant := wire.As[wire.Map](row); tenant.Text("held_by") == "pause" {
+			count += tenant.Int("ready")
+		}
+	}
+	return count
+}
