@@ -3,7 +3,7 @@
 // Invariant: a LOCK that may have arrived ends as a lease in the table, or is given back.
 
 import { randomUUID } from "node:crypto";
-import { count, duration, positiveMillis, text } from "./arguments.js";
+import { count, duration, fenceWords, positiveMillis, text } from "./arguments.js";
 import {
   ClosedError,
   DeadlockError,
@@ -198,6 +198,14 @@ export class LockTable {
   lossOf(lease: LockLease): string | undefined {
     if (lease.isOver(now())) this.#keeper.end(lease, NOT_RENEWED);
     return lease.loss;
+  }
+
+  /** Asks the cluster whether a lock is still held, and ends it if not. Without a reply, it stays. */
+  async verify(lease: LockLease): Promise<void> {
+    if (this.lossOf(lease) !== undefined) return;
+    const request = new Request(fenceWords(lease), "read");
+    const isHeld = await this.#transport.send(request, undefined, lease.signal).catch(() => true);
+    if (!isHeld) this.#keeper.end(lease, ENDED);
   }
 
   /** Throws `LockLostError` if the lock was lost before. */

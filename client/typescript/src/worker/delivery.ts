@@ -17,7 +17,7 @@ import type { Request } from "../protocol/request.js";
 import { Transaction } from "../transaction.js";
 import { type Commit, encodeResult } from "./commits.js";
 import type { WorkerContext } from "./context.js";
-import { classify, failed, lost, outcomeFor, Reject, Suspended } from "./errors.js";
+import { classify, decidingError, failed, lost, outcomeFor, Reject, Suspended } from "./errors.js";
 import { CallGuard, type GuardedDelivery, NOT_AWAITED } from "./guard.js";
 import { Job, type JobDelivery, type JobLock } from "./job.js";
 import type { Holder, JobLease } from "./lease.js";
@@ -83,6 +83,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       if (commit) this.#answer(await commit);
     } catch (thrown) {
       this.#close();
+      const verifying = this.#outcome ? undefined : this.locks?.verify(decidingError(thrown));
+      if (verifying) await verifying;
       this.#answer(this.#outcome ?? this.#outcomeOf(thrown));
     }
   }

@@ -119,7 +119,7 @@ function rejects(error: unknown): error is Error {
 }
 
 /** `Promise.any` throws a group. The job can still succeed unless all errors in it reject. */
-function decidingError(thrown: unknown): unknown {
+export function decidingError(thrown: unknown): unknown {
   const errors = leavesOf(thrown);
   return errors.every(rejects) ? errors[0] : errors.find((error) => !rejects(error));
 }

@@ -40,8 +40,16 @@ export class JobLocks {
     return this.#waited + (this.isWaiting ? time - this.#waitingSince : 0);
   }
 
+  /** Precedes `explains`, because the refusal of a fenced write can arrive before the news of the loss. */
+  verify(error: unknown): Promise<unknown> | undefined {
+    if (!(error instanceof FencedError) || this.#held.length === 0) return undefined;
+    return Promise.all(this.#held.map((lease) => this.#table.verify(lease)));
+  }
+
   /** Returns whether a handler's error comes from these locks, and so is no failure. */
   explains(error: unknown): boolean {
+    // A function of Node.js that has got the lock's signal wraps its reason.
+    if (error instanceof Error && error.name === "AbortError") error = error.cause;
     if (!(error instanceof FencedError || error instanceof LockLostError))
       return error instanceof DeadlockError;
     return this.#held.some((lease) => this.#table.lossOf(lease) !== undefined);

@@ -6,7 +6,7 @@ import { StepFailedError, UsageError, WaitTimeoutError } from "../../errors.js";
 import { nextTurn } from "../../io/time.js";
 import { shorten, TIMED_OUT } from "../../jobs/format.js";
 import type { Word } from "../../protocol/frames.js";
-import { classify, encodeOrReject, Reject } from "../errors.js";
+import { classify, decidingError, encodeOrReject, Reject } from "../errors.js";
 import { NOT_AWAITED } from "../guard.js";
 import type { Spawn, Steps } from "../job.js";
 import type { JobLease } from "../lease.js";
@@ -215,6 +215,8 @@ export class StepCalls implements Steps {
       });
     } catch (error) {
       if (!hasReturned) job.transaction.take();
+      const verifying = this.#delivery.locks?.verify(decidingError(error));
+      if (verifying) await verifying;
       throw this.#delivery.isOver ? error : this.#onStepError(name, error);
     } finally {
       this.#begunStep = undefined;
