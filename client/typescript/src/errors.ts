@@ -92,6 +92,33 @@ export class StepFailedError extends JobError {}
 /** A signal has not come in time. Unless the handler catches this, its job dies. */
 export class WaitTimeoutError extends QuorateError {}
 
+/** Restores the names of classes, and so of their errors. A bundler renames classes, but not these keys. */
+export function keepNames(classes: Record<string, object>): void {
+  for (const [name, Class] of Object.entries(classes)) Object.defineProperty(Class, "name", { value: name });
+}
+
+keepNames({
+  QuorateError,
+  UsageError,
+  ClosedError,
+  UnavailableError,
+  InDoubtError,
+  RefusedError,
+  AuthError,
+  TooLargeError,
+  FencedError,
+  DeadlockError,
+  ConflictError,
+  LockTimeoutError,
+  LockLostError,
+  JobLostError,
+  JobError,
+  JobFailedError,
+  JobGoneError,
+  StepFailedError,
+  WaitTimeoutError,
+});
+
 /** By code or cause. */
 const CLASSES = new Map<string | undefined, typeof RefusedError>([
   ["NOAUTH", AuthError],

@@ -2,7 +2,7 @@
 //
 // Invariant: nothing but the greeting is sent until the node has accepted login and database.
 
-import { AuthError, QuorateError, RefusedError, UnavailableError } from "../errors.js";
+import { AuthError, keepNames, QuorateError, RefusedError, UnavailableError } from "../errors.js";
 import { VERSION } from "../version.js";
 import { FrameError, FrameReader, FrameWriter, GOODBYE, REPLY } from "./frames.js";
 import type { Frame, RawReply, Word } from "./frames.js";
@@ -35,6 +35,7 @@ export function backoff(failures: number): number {
 
 /** The node is of a release that has only database 0. */
 class NoDatabasesError extends RefusedError {}
+keepNames({ NoDatabasesError });
 
 /** The sender of requests. */
 export interface User {

@@ -1,7 +1,7 @@
 // The errors with which a handler steers a retry, and the outcome that each error means.
 
 import { millis, timeLeft } from "../arguments.js";
-import { messageOf, StepFailedError, UsageError, WaitTimeoutError } from "../errors.js";
+import { keepNames, messageOf, StepFailedError, UsageError, WaitTimeoutError } from "../errors.js";
 import { describe } from "../jobs/format.js";
 import type { Word } from "../protocol/frames.js";
 import { InexactError, type Values } from "../values.js";
@@ -54,6 +54,8 @@ export class Suspended extends Error {
   /** The name of the class. */
   override name = "Suspended";
 }
+
+keepNames({ Retry, Postpone, Reject, Suspended });
 
 /** Without this warning, a job that blocks the event loop would silently become a dead letter. */
 export const TOO_LATE =
