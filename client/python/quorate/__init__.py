@@ -10,6 +10,9 @@
 as text, bytes or numbers, and are read as bytes. The package logs to the logger `quorate`.
 """
 
+import sys as _sys
+
+from . import _jobs, _worker
 from ._arguments import Duration, Fence, Name, Value
 from ._async_client import AsyncClient
 from ._blocking import Client, JobHandle, Lock, Worker, connect
@@ -33,11 +36,11 @@ from ._errors import (
     UsageError,
     WaitTimeoutError,
 )
-from ._history import JobEntry, JobEvent, JobParent
 from ._hooks import Hook, Publication
-from ._job_handles import AsyncJobHandle
-from ._job_info import JobGroupInfo, JobInfo
-from ._jobs import Child, DeadLetter, Job, Postpone, Reject, Retry, Suspended
+from ._jobs import DeadLetter
+from ._jobs.handle import AsyncJobHandle
+from ._jobs.history import JobEntry, JobEvent, JobParent
+from ._jobs.info import JobGroupInfo, JobInfo
 from ._locks import AsyncLock
 from ._messages import Message, Published
 from ._observers import Member, Versioned, VersionedHash
@@ -45,7 +48,8 @@ from ._schedules import Schedule
 from ._tenants import TenantInfo
 from ._transaction import Transaction
 from ._version import __version__
-from ._worker import AsyncWorker
+from ._worker.job import Child, Job, Postpone, Reject, Retry, Suspended
+from ._worker.worker import AsyncWorker
 
 __all__ = [
     "AsyncClient",
@@ -116,3 +120,9 @@ for _error in (
     Suspended,
 ):
     _error.__module__ = __name__
+
+# Pickles name the other types by the private modules that they had in 0.5.0.
+for _released, _present in {"_history": "history", "_job_handles": "handle", "_job_info": "info"}.items():
+    _sys.modules[f"{__name__}.{_released}"] = getattr(_jobs, _present)
+vars(_jobs).update(Child=Child, Job=Job)
+vars(_worker).update(AsyncWorker=AsyncWorker)

@@ -29,7 +29,6 @@ from ._arguments import (
     word,
 )
 from ._core import Core
-from ._delivery import WrongHandlerError
 from ._errors import (
     ConflictError,
     Error,
@@ -40,15 +39,14 @@ from ._errors import (
     has_cause,
     lacks_room,
 )
-from ._history import EventOutcome, JobEvent, job_event, newest_event, rows
 from ._hooks import Hook, publish_with_hooks
 from ._invalidation import MARKER_TTL, is_marker_unusable, marker_of
 from ._io.event_loop import LoopRuntime
 from ._io.runtime import Runtime
-from ._job_format import RESULT_HEADER, check_topic, job_id, lifetime_header
-from ._job_handles import AsyncJobHandle
-from ._job_info import JobInfo, StoredState, job_info
-from ._jobs import Job
+from ._jobs.format import RESULT_HEADER, check_topic, job_id, lifetime_header
+from ._jobs.handle import AsyncJobHandle
+from ._jobs.history import EventOutcome, JobEvent, job_event, newest_event, rows
+from ._jobs.info import JobInfo, StoredState, job_info
 from ._locks import AsyncLock
 from ._messages import ACK_IDS_MAX, Message, Published, Source, ack_words, extend_words, nack_words
 from ._observers import (
@@ -76,7 +74,9 @@ from ._transaction import (
     only_command,
     transaction_with,
 )
-from ._worker import AsyncWorker
+from ._worker.errors import WrongHandlerError
+from ._worker.job import Job
+from ._worker.worker import AsyncWorker
 
 _LAST_READ_TIMEOUT = 2.0
 

@@ -12,13 +12,13 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ._arguments import Duration, Name, Value
 from ._async_client import AsyncClient
-from ._delivery import WrongHandlerError
 from ._errors import UsageError
 from ._io.threads import ThreadRuntime, run
-from ._job_handles import AsyncJobHandle
-from ._jobs import Job
+from ._jobs.handle import AsyncJobHandle
 from ._locks import AsyncLock
-from ._worker import AsyncWorker
+from ._worker.errors import WrongHandlerError
+from ._worker.job import Job
+from ._worker.worker import AsyncWorker
 
 P = ParamSpec("P")
 T = TypeVar("T")

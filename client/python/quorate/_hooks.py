@@ -9,7 +9,7 @@ from typing import Any
 
 from ._arguments import Value, header_options, shown
 from ._errors import RefusedError, has_cause
-from ._jobs import Job
+from ._worker.job import Job
 
 _NO_HOOKS = contextlib.nullcontext()
 _WORDS_OF_OPTION = {b"HEADER": 3, b"FENCE": 3, b"FULL": 1, b"PARENT": 4}

@@ -60,8 +60,9 @@ class Lease:
 
     def reason_of_loss(self) -> str | None:
         """Looks at the clock itself, so it is right also just after a pause of the process."""
-        with self.keeper.transport.runtime.mutex:
-            if self.keeper.transport.is_closed:
+        transport = self.keeper.transport
+        with transport.runtime.mutex:
+            if transport.is_closed:
                 self.keeper.end(self, "the client is closed, or belongs to the parent process")
             elif clock() >= self.valid_until:
                 self.keeper.lose(self, "it could not be renewed in time")

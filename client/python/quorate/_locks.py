@@ -13,11 +13,11 @@ from ._arguments import Duration, Name, millis, option, positive_seconds, second
 from ._core import Core
 from ._errors import Error, LockLostError, LockTimeoutError, RefusedError, UsageError
 from ._io.runtime import Event
-from ._job_context import current_job
 from ._leases import Lease, LockLease
 from ._lock_requests import LockRequester, LockTerms, Role
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
+from ._worker.isolation import current_job
 
 
 class AsyncLock:

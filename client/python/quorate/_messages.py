@@ -8,8 +8,8 @@ from typing import Any
 
 from ._arguments import Duration, millis, option, time_option, word
 from ._io.transport import Transport
+from ._jobs.reasons import fitted
 from ._protocol.request import Request, Resend, waiting
-from ._reasons import fitted
 
 ACK_IDS_MAX = 1024
 _IDLE_BLOCK_MAX = 600.0

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any
 
-from ._arguments import shown
+from ._jobs.info import from_row
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -24,14 +24,5 @@ class TenantInfo:
 
 
 def tenant_info(row: dict[str, Any]) -> TenantInfo:
-    return TenantInfo(
-        tenant=row["tenant"],
-        ready=row["ready"],
-        delayed=row["delayed"],
-        leased=row["leased"],
-        age=row["age"] and row["age"] / 1000,
-        rate=row["rate"] and (row["rate"][0], row["rate"][1] / 1000),
-        max_leased=row["maxleased"],
-        max_length=row["maxlen"],
-        held_by=row["held_by"] and shown(row["held_by"]),
-    )
+    rate = row["rate"] and (row["rate"][0], row["rate"][1] / 1000)
+    return from_row(TenantInfo, row, rate=rate, max_leased=row["maxleased"], max_length=row["maxlen"])

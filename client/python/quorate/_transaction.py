@@ -21,7 +21,7 @@ from ._arguments import (
     word,
 )
 from ._errors import ConflictError, UsageError
-from ._job_format import encode_value, job_id, to_json
+from ._jobs.format import encode_value, job_id, to_json
 from ._messages import Message, ack_words
 from ._protocol.request import Request, Resend
 from ._protocol.routing import name_in

@@ -23,9 +23,9 @@ from ._async_client import AsyncClient
 from ._blocking import Client, inner_of
 from ._errors import UsageError
 from ._hooks import Hook, Publication
-from ._jobs import Job, Postpone, Suspended
-from ._reasons import message_of
+from ._jobs.reasons import message_of
 from ._version import __version__
+from ._worker.job import Job, Postpone, Suspended
 
 __all__ = ["instrument"]
 

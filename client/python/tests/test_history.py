@@ -11,7 +11,7 @@ from unittest import mock
 
 import quorate
 from nodes import PATIENCE, poll
-from quorate._job_format import idempotency_key
+from quorate._jobs.format import idempotency_key
 from quorate._messages import worker_name
 
 from .manual import ROOT

@@ -8,7 +8,7 @@ from unittest import mock
 import quorate
 from nodes import PATIENCE, Cluster, poll
 from proxy import RecordingProxy, RefusingProxy
-from quorate import _step_entries
+from quorate._worker.steps import cache
 
 from .support import NodeTest, server, shared_node
 
@@ -174,7 +174,7 @@ class KnownEntriesTest(NodeTest):
             return self.hits()[-1]
 
         # Two jobs fit.
-        limit = mock.patch.object(_step_entries, "_CACHE_BYTES_MAX", 60_000)
+        limit = mock.patch.object(cache, "_CACHE_BYTES_MAX", 60_000)
         limit.start()
         self.addCleanup(limit.stop)
         jobs, wakes = {name: self.q.submit(self.name, "") for name in "abc"}, dict.fromkeys("abc", 0)

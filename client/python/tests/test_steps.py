@@ -11,7 +11,7 @@ from unittest import mock
 
 import quorate
 from nodes import PATIENCE, poll
-from quorate._steps import Steps
+from quorate._worker.steps.calls import StepCalls
 
 from .support import NodeTest
 
@@ -36,7 +36,7 @@ class StepTest(NodeTest):
         self.assertEqual((handle.result(PATIENCE), self.q.get(self.name), runs), ([1], b"1", [1]))
 
     def test_a_call_does_not_store_a_failure_that_came_after_its_beginning(self) -> None:
-        is_running, may_fail, begin_work = threading.Event(), threading.Event(), Steps._begin_work
+        is_running, may_fail, begin_work = threading.Event(), threading.Event(), StepCalls._begin_work
 
         def ship() -> str:
             if is_running.is_set():
@@ -47,13 +47,16 @@ class StepTest(NodeTest):
 
         @self.q.worker(self.name)
         def worker(job: quorate.Job) -> object:
-            def begin_after_the_step(steps: Steps, kind: str) -> None:
+            def begin_after_the_step(steps: StepCalls, kind: str) -> None:
                 if kind == "spawn":
                     may_fail.set()
                     shipping.exception(PATIENCE)
                 begin_work(steps, kind)
 
-            with ThreadPoolExecutor() as pool, mock.patch.object(Steps, "_begin_work", begin_after_the_step):
+            with (
+                ThreadPoolExecutor() as pool,
+                mock.patch.object(StepCalls, "_begin_work", begin_after_the_step),
+            ):
                 shipping = pool.submit(job.step, "ship", ship)
                 is_running.wait(PATIENCE)
                 job.spawn("mail", f"{self.name}:mails", "")

@@ -6,7 +6,7 @@ from typing import Any
 
 from celery.exceptions import Reject
 
-from .._reasons import reason_of
+from .._jobs.reasons import reason_of
 
 
 def present_reason() -> str | None:

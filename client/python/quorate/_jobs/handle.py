@@ -1,0 +1,280 @@
+"""Follows and steers one job by its id. The blocking `JobHandle` wraps the same code."""
+
+import contextlib
+import functools
+import logging
+import math
+from typing import Any, Literal, NamedTuple
+
+from .._arguments import Duration, Name, job_flags, seconds, shown, word
+from .._core import Core
+from .._errors import (
+    AuthError,
+    Error,
+    JobFailedError,
+    JobGoneError,
+    RefusedError,
+    TooLargeError,
+    UnavailableError,
+)
+from .._observers import WAIT_MAX
+from .._protocol.ports import clock
+from .._protocol.request import waiting
+from .._protocol.routing import request_for
+from .format import TIMED_OUT, decode_value, encode_value, progress_key, result_key
+from .history import JobEvent, job_event, newest_event, rows
+from .info import JobInfo, StoredState, job_info
+
+# A timeout that is almost over still gives a read this time.
+_READ_WITHIN_MIN = 1.0
+_GONE = "it was removed, has expired or is unknown, or its result has expired or was never stored"
+_ENDS = {
+    "done": "it was done at {}",
+    "dead": "it became a dead letter at {}, which is no longer there",
+    "removed": "it was removed at {}",
+    "expired": "it expired at {}",
+}
+
+log = logging.getLogger("quorate")
+
+
+class _Sight(NamedTuple):
+    """The stored result, or else the reply to QGET."""
+
+    result: bytes | None
+    job: Any = None
+
+
+class _Pace:
+    """Below feature level 4, a caller asks again and again whether its job is dead or gone.
+
+    With more callers and with slow replies, each asks less often. Otherwise these questions would
+    crowd out the workers of the client. A result still arrives at once.
+    """
+
+    _STEP_MAX = 1.0
+    _CHECKS_PER_SECOND, _CHECKS_PER_SECOND_MIN = 200, 20
+    _WAIT_PER_LAG = 30
+
+    step = 0.1
+    lag = 0.0
+
+    def next_wait(self, callers: int) -> float:
+        relief = min(self.lag * self._WAIT_PER_LAG, callers / self._CHECKS_PER_SECOND_MIN)
+        wait = max(self.step, callers / self._CHECKS_PER_SECOND, relief)
+        self.step = min(2 * self.step, self._STEP_MAX)
+        return wait
+
+
+class AsyncJobHandle:
+    """A job as its caller sees it, from `submit`, `job` or `find_job` of an `AsyncClient`."""
+
+    def __init__(
+        self, core: Core, timeout: float, topic: bytes, id: int, duplicate: bool | None = None
+    ) -> None:
+        self._core = core
+        self._timeout = timeout
+        self._topic = topic
+        self._id = id
+        self._duplicate = duplicate
+
+    def __repr__(self) -> str:
+        return f"<{self._label()}>"
+
+    @property
+    def id(self) -> int:
+        """Names the job for life. With it, `job` of any client returns a handle."""
+        return self._id
+
+    @property
+    def topic(self) -> bytes:
+        """The topic to which the job was published."""
+        return self._topic
+
+    @property
+    def duplicate(self) -> bool | None:
+        """True if this is an earlier job with the same `name`, `id` or `unique`.
+
+        It is None if that is unknown: for a handle that is not from `submit`, and below level 4.
+        """
+        return self._duplicate
+
+    async def result(self, timeout: Duration | None = None) -> Any:
+        """Waits for the value that the handler has returned, also through retries and outages.
+
+        Raises `JobFailedError` for a dead letter, and `JobGoneError` if there is neither a job nor
+        a result. After `timeout`, it raises the built-in `TimeoutError`, and the job goes on.
+        """
+        until = clock() + (math.inf if timeout is None else seconds("timeout", timeout))
+        wait, poll = functools.partial(self._wait, until), functools.partial(self._poll, until, _Pace())
+        while True:
+            outage = None
+            try:
+                sight = await self._core.transport.level.choose(4, wait, poll)
+                if sight.result is not None:
+                    return decode_value(sight.result)
+                await self._raise_if_ended(sight.job, until)
+            except UnavailableError as error:
+                log.info("cannot read the result of %s: %s", self._label(), error)
+                outage = error
+            if clock() >= until:
+                raise TimeoutError(f"no result of {self._label()} has arrived in time") from outage
+
+    async def progress(self) -> Any:
+        """Returns the last value of `job.set_progress`, or None."""
+        stored = await self._send([b"GET", progress_key(self._topic, self._id)])
+        return None if stored is None else decode_value(stored)
+
+    async def state(self) -> StoredState | Literal["done", "gone"]:
+        """Returns ready, delayed, leased, dead, done or gone.
+
+        A job is done for as long as its result or the history of its topic shows that.
+        """
+        # In the other order, a job that commits between the reads would seem to be gone.
+        row = await self._send(self._get_without_body())
+        if await self._send([b"EXISTS", result_key(self._topic, self._id)]):
+            return "done"
+        if row:
+            return job_info(row).state
+        return "done" if await self._newest_event(math.inf, b"OUTCOME", b"done") else "gone"
+
+    async def info(self) -> JobInfo | None:
+        """Returns the job with its state, reason and body, or None if it is done or gone."""
+        row = await self._send([b"QGET", self._topic, word(self._id)])
+        return job_info(row) if row else None
+
+    async def history(self) -> list[JobEvent]:
+        """Returns the failures and the end of the job, the newest first. It needs feature level 5.
+
+        There are none without `history` of `configure_topic`.
+        """
+        events = rows(self._send, b"QHISTORY", self._topic, [b"JOB", word(self._id)])
+        return [job_event(row) async for row in events]
+
+    async def cancel(self, *, forget_id: bool = False, children: bool = False) -> bool:
+        """Removes the job, so that no handler can commit it. Returns False if it is not there.
+
+        With `forget_id`, its `name` or `id` can be used again at once. With `children`, the
+        children that have not ended are removed too, and theirs. Both need feature level 4. Below
+        level 5, or with more than about 40,000 of them, a child that is spawned meanwhile can stay.
+        """
+        if children:
+            at_once = functools.partial(self._remove, children=True, forget_id=forget_id)
+            one_by_one = functools.partial(self._remove_one_by_one, forget_id)
+            try:
+                count = await self._core.transport.level.choose(5, at_once, one_by_one)
+            except TooLargeError:
+                count = await one_by_one()
+        else:
+            count = await self._remove(forget_id=forget_id)
+        if count:
+            # The job is removed, also if its progress has to expire by itself.
+            with contextlib.suppress(Error):
+                await self._send([b"DEL", progress_key(self._topic, self._id)], clock())
+        return bool(count)
+
+    async def signal(self, name: Name, value: object = None) -> bool:
+        """Gives a value to the `wait_for` with this name, or ends such a `sleep`, also in advance.
+
+        Returns False if the name has a value already, or its time is over. Raises `JobGoneError` if
+        the job is done or gone. It needs feature level 4.
+        """
+        stored = encode_value(value)
+        self._core.values.check("signal", value)
+        return await self._signal(name, stored)
+
+    async def time_out(self, name: Name) -> bool:
+        """Like `signal`, but the `wait_for` raises `WaitTimeoutError`. So a test need not wait."""
+        return await self._signal(name, TIMED_OUT)
+
+    async def retry(self, *, children: bool = False) -> bool:
+        """Makes a delayed job or a dead letter ready now. Returns False if nothing will run again.
+
+        With `children`, its failed children run again too, and theirs, unless their parent has
+        caught the failure. No finished child is repeated. That needs feature level 5.
+        """
+        return bool(await self._send([b"QRETRY", self._topic, word(self._id), *job_flags(children=children)]))
+
+    async def _remove(self, *, children: bool = False, forget_id: bool) -> int:
+        flags = job_flags(children=children, forget_id=forget_id)
+        return int(await self._send([b"QREMOVE", self._topic, word(self._id), *flags]))
+
+    async def _remove_one_by_one(self, forget_id: bool) -> int:
+        entries = await self._send([b"QSTEPS", self._topic, word(self._id), b"MAXBODY", b"0"])
+        count = await self._remove(forget_id=forget_id)
+        for entry in entries or ():
+            if (entry["kind"], entry["state"]) == (b"child", b"open"):
+                child = AsyncJobHandle(self._core, self._timeout, entry["topic"], entry["id"])
+                await child.cancel(children=True)
+        return count
+
+    async def _signal(self, name: Name, stored: bytes) -> bool:
+        reply = await self._send([b"QSIGNAL", self._topic, word(self._id), word(name), stored])
+        if reply is None:
+            raise await self._gone("it is done, was removed, has expired or is unknown", math.inf)
+        return bool(reply)
+
+    async def _wait(self, until: float) -> _Sight:
+        words = [*self._get_without_body(), b"RESULT", result_key(self._topic, self._id)]
+        return _Sight(*await self._send_waiting(words, WAIT_MAX, until))
+
+    async def _poll(self, until: float, pace: _Pace) -> _Sight:
+        key, begun_at = result_key(self._topic, self._id), clock()
+        wait = pace.next_wait(self._core.transport.wait_count)
+        if (stored := (await self._send_waiting([b"GETV", key, b"AFTER", b"0"], wait, until))[0]) is not None:
+            return _Sight(stored)
+        row = await self._send(self._get_without_body(), until)
+        pace.lag = clock() - begun_at - wait
+        # The job may have committed between the two reads.
+        return _Sight(await self._send([b"GET", key], until) if _has_ended(row) else None, row)
+
+    async def _newest_event(self, until: float, *options: bytes) -> JobEvent | None:
+        """Returns None also if the cluster or the user's rights are from before histories."""
+        level, send = self._core.transport.level, functools.partial(self._send, until=until)
+        try:
+            if level.may_reach(5):
+                return await newest_event(send, self._topic, b"JOB", word(self._id), *options)
+        except RefusedError as error:
+            if not level.is_refused(5, error) and not isinstance(error, AuthError):
+                raise
+        return None
+
+    async def _gone(self, guess: str, until: float, if_done: str = "") -> JobGoneError:
+        """Says how the job has ended. Without a history, there is only `guess`."""
+        why = guess
+        with contextlib.suppress(Error):
+            # As in `state`, a job that one group has done is done, whatever another did later.
+            event = await self._newest_event(until, b"OUTCOME", b"done") or await self._newest_event(until)
+            if event and event.outcome in _ENDS:
+                why = _ENDS[event.outcome].format(f"{event.ended_at:%Y-%m-%d %H:%M:%S} UTC")
+                why += if_done if event.outcome == "done" else ""
+        return JobGoneError(f"{self._label()} is gone: {why}", why)
+
+    async def _raise_if_ended(self, row: Any, until: float) -> None:
+        if row is None:
+            raise await self._gone(_GONE, until, ", but its result has expired or was never stored")
+        if _has_ended(row):
+            reason = job_info(row).reason or "no reason is stored"
+            raise JobFailedError(f"{self._label()} has failed: {reason}", reason)
+
+    def _get_without_body(self) -> list[bytes]:
+        return [b"QGET", self._topic, word(self._id), b"MAXBODY", b"0"]
+
+    async def _send_waiting(self, words: list[bytes], wait_max: float, until: float) -> Any:
+        wait = min(wait_max, max(until - clock(), 0.001))
+        # With the client's timeout, a large result on a slow link would be requested for ever.
+        limit = max(until - wait - clock(), self._limit(until - wait))
+        return await self._core.transport.send(waiting(words, b"WAIT", wait).in_database_0(), limit)
+
+    async def _send(self, words: list[bytes], until: float = math.inf) -> Any:
+        return await self._core.transport.send(request_for(words).in_database_0(), self._limit(until))
+
+    def _limit(self, until: float) -> float:
+        return min(self._timeout, max(until - clock(), _READ_WITHIN_MIN))
+
+    def _label(self) -> str:
+        return f"job {self._id} of {shown(self._topic)!r}"
+
+
+def _has_ended(row: Any) -> bool:
+    return row is None or bool(row["state"] == b"dead")

@@ -1,0 +1,1 @@
+"""The worker. docs/internals/workers.md follows one delivery through its parts."""

@@ -1,0 +1,203 @@
+"""Commits the transaction and the result of a job, together with its ACK."""
+
+import logging
+import math
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from functools import partial
+from typing import Any
+
+from .._arguments import word
+from .._core import Core
+from .._errors import AuthError, ConflictError, Error, RefusedError, TooLargeError, has_cause, lacks_room
+from .._hooks import publish_with_hooks
+from .._jobs.format import encode_value, lifetime_ms, result_key
+from .._jobs.reasons import message_of
+from .._messages import ack_words
+from .._protocol.connection import backoff
+from .._protocol.ports import clock
+from .._protocol.request import Request, Resend
+from .._protocol.routing import topic_name
+from .._transaction import Transaction, exec_replies, exec_request, switch_to_database_0
+from .._values import InexactValueError, ValuePolicy
+from .errors import in_doubt, lost, outcome_for
+from .job import Reject
+from .lease import JobLease
+from .progress import expiry_after_commit
+from .rules.outcome import Outcome
+from .rules.room import RoomWait
+
+log = logging.getLogger("quorate")
+
+# The key for a longer result of a child is only a copy, which a full node drops. As ordinary keys,
+# those of a backlog would fill the node.
+_CHILD_KEY_BYTES_MAX = 1 << 10
+# A larger result would commit the child, and still count as failed for its parent.
+_CHILD_RESULT_BYTES_MAX = 1 << 20
+
+Check = Callable[[], None]
+
+
+class Committer:
+    def __init__(self, core: Core, timeout: float, room: RoomWait, is_stopping: Callable[[], bool]) -> None:
+        self._core = core
+        self._transport = core.transport
+        self._timeout = timeout
+        self._room = room
+        self._is_stopping = is_stopping
+
+    async def commit(
+        self,
+        lease: JobLease,
+        transaction: Transaction,
+        result: list[bytes] | None,
+        variables: Context | None,
+        *,
+        expires_progress: bool = True,
+    ) -> Outcome:
+        """Raises the errors that are failures of the job. A NACK after a commit changes nothing.
+
+        `result` is the command that stores the result, and `variables` are those of the hooks.
+        """
+        message, strict = lease.message, self._core.is_strict
+        storing = switch_to_database_0(transaction, self._transport.database) if result else []
+        copy = None
+        if result and len(result[2]) > _CHILD_KEY_BYTES_MAX and lease.has_detail("parent"):
+            copy = result + lease.job_option()
+        elif result:
+            storing = [*storing, result]
+        if expiry := result and expires_progress and expiry_after_commit(lease):
+            storing.append(expiry)
+        for_parent = [b"RESULT", result[2]] if result and lease.has_detail("parent") else []
+        commands = [*transaction._commands, *storing, ack_words([message]) + for_parent]
+        attempts: list[Request] = []
+
+        async def send(final: list[list[bytes]]) -> list[Any]:
+            def attempt(*further: list[bytes]) -> Awaitable[Any]:
+                # The ACK aborts a repetition, so this needs no session.
+                attempts.append(exec_request(transaction, Resend.REPEAT, [*final, *further], strict=strict))
+                return self._send(attempts[-1])
+
+            reply = await self._until_room(
+                lease, lambda: self._with_copy(attempt, copy) if copy else attempt()
+            )
+            return exec_replies(reply, strict=strict)[: len(final)]
+
+        try:
+            replies = await publish_with_hooks(self._core.hooks, commands, send, variables)
+        except ConflictError as error:
+            return outcome_for("returned", lease, error)
+        except RefusedError as error:
+            if _may_commit_later(error, strict):
+                return lost(lease, lease.loss) if lease.loss else outcome_for("no_room", lease, error)
+            if expiry and isinstance(error, AuthError):
+                # A user whose jobs have no progress need not have the right to its key.
+                return await self.commit(lease, transaction, result, variables, expires_progress=False)
+            if result and isinstance(error, TooLargeError):
+                raise Reject(f"the result and the job's transaction are too large: {error}") from None
+            # The transaction may also answer another message.
+            if not has_cause(error, "delivery_ended") or error.command != len(commands):
+                raise
+            if lease.message is not message:
+                return await self.commit(lease, transaction, result, variables)
+            return _after_ended_delivery(lease, attempts)
+        except Error as error:
+            if not attempts:
+                raise  # A hook has failed. Without a failure, the job would run for ever.
+            return in_doubt(lease, error)
+        for reply in replies:
+            if isinstance(reply, RefusedError):
+                advice = "connect with strict=True, so that such a job commits nothing and fails"
+                log.error("%s is committed, but one command failed: %s; %s", lease.label, reply, advice)
+        return Outcome("committed")
+
+    def write(self, lease: JobLease, new_request: Callable[[], Request], check_open: Check) -> Awaitable[Any]:
+        """Repeats a request of a step while it finds no room, or until `check_open` raises."""
+        return self._until_room(lease, lambda: self._send(new_request()), check_open)
+
+    async def write_all(self, lease: JobLease, commands: list[list[bytes]], check_open: Check) -> list[Any]:
+        """Sends commands together, so that they share commits. A refused one is repeated alone."""
+        if len(commands) == 1:
+            return [await self.write(lease, partial(repeatable, commands[0]), check_open)]
+        requests, replies = list(map(repeatable, commands)), []
+        for request in requests:
+            request.reports_full_disk = True
+        await self._transport.send_all(requests, self._timeout)
+        for request in requests:
+            if isinstance(request.error, RefusedError):
+                check_open()
+                replies.append(await self.write(lease, partial(repeatable, request.words), check_open))
+            else:
+                replies.append(request.result())
+        return replies
+
+    def _send(self, request: Request) -> Awaitable[Any]:
+        request.reports_full_disk = True
+        return self._transport.send(request, self._timeout)
+
+    async def _with_copy(self, attempt: Callable[..., Awaitable[Any]], copy: list[bytes]) -> Any:
+        """Commits without the copy of a result if that may be what the cluster refuses."""
+        if self._transport.level.may_reach(6):
+            try:
+                return await attempt(copy)
+            except RefusedError as error:
+                if has_cause(error, "delivery_ended", "topic_full", "tenant_full"):
+                    raise
+                self._transport.level.is_refused(6, error)
+        return await attempt()
+
+    async def _until_room(
+        self, lease: JobLease, send: Callable[[], Awaitable[Any]], check_open: Check | None = None
+    ) -> Any:
+        refused_since, refusals = math.inf, 0
+        while True:
+            try:
+                reply = await send()
+            except RefusedError as error:
+                refused_since, refusals = min(refused_since, clock()), refusals + 1
+                is_over = self._is_stopping() or lease.reason_of_loss()
+                if is_over or not _may_commit_later(error, check_open is not None or self._core.is_strict):
+                    raise
+                if not self._room.may_wait(error.cause, refused_since, clock()):
+                    raise
+                await self._transport.runtime.event().wait(clock() + backoff(refusals))
+                if check_open:
+                    check_open()
+            else:
+                if refusals:
+                    self._room.note_success()
+                return reply
+
+
+def result_command(lease: JobLease, value: object, values: ValuePolicy) -> list[bytes] | None:
+    """Returns the command that stores the value of a handler, if anybody has asked for that."""
+    if not lease.has_result():
+        return None
+    row = lease.row
+    try:
+        stored = encode_value(value)
+        values.check("result", value)
+    except InexactValueError as error:
+        raise Reject(str(error)) from None
+    except Exception as error:
+        raise Reject(f"the result is neither JSON nor bytes: {message_of(error)}") from None
+    if len(stored) > _CHILD_RESULT_BYTES_MAX and "parent" in row:
+        raise Reject(f"the result has {len(stored)} bytes, but that of a child may have only 1 MiB")
+    key = result_key(lease.message.topic, row["first_id"])
+    return [b"SET", key, stored, b"NX", b"PX", word(lifetime_ms(row["headers"]))]
+
+
+def repeatable(words: list[bytes]) -> Request:
+    """The name of an entry makes a repetition harmless, so this needs no session."""
+    return Request(words, Resend.REPEAT, topic_name(words[1]))
+
+
+def _may_commit_later(error: RefusedError, needs_level_4: bool) -> bool:
+    # After a failover, the next node may not know the new level yet.
+    return lacks_room(error) or (needs_level_4 and has_cause(error, "needs_level"))
+
+
+def _after_ended_delivery(lease: JobLease, attempts: list[Request]) -> Outcome:
+    if any(request.maybe_applied for request in attempts):
+        return Outcome("committed", log_text="is done already, or another worker has it")
+    return lost(lease, "it was removed, or its lease has ended")

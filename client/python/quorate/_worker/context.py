@@ -1,0 +1,34 @@
+"""What the deliveries of a running worker share."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from .._core import Core
+from .._io.transport import Transport
+from .commits import Committer
+from .lease import JobLease
+from .locks import ShardCheck
+from .settings import Handler
+from .steps.cache import EntryCache
+from .supply import Supply
+
+
+@dataclass(kw_only=True)
+class WorkerContext:
+    core: Core
+    transport: Transport
+    timeout: float
+    handler: Handler
+    supply: Supply
+    committer: Committer
+    shard_check: ShardCheck
+    wake: Callable[[], None]
+    """Makes the worker look at the time limits again."""
+    fail: Callable[[BaseException], None]
+    """Ends the worker with an error."""
+    give_up: Callable[[JobLease], None]
+    """Answers for a handler that still runs, and gives its slot to the next job."""
+    forget_handler: Callable[[JobLease], None]
+    """Stops counting a handler that was given up, because it will never run again."""
+    entry_cache: EntryCache = field(default_factory=EntryCache)
+    has_warned_of_lock: bool = False

@@ -1,0 +1,76 @@
+"""The lease of a running job, and what the cluster has said about its delivery."""
+
+from typing import Any
+
+from .._arguments import shown, word
+from .._errors import JobGoneError, UsageError
+from .._jobs.format import RESULT_HEADER
+from .._leases import Lease
+from .._messages import Message, extend_words, receipt
+from .._protocol.ports import clock
+from .rules.outcome import Nack
+
+
+class JobLease(Lease):
+    message: Message
+    """A later delivery replaces it if the job comes to this worker again while it still runs."""
+    row: Any = None
+    """The map of FETCH FULL, or None below feature level 3."""
+    tenant: bytes | None = None
+    begun_at: float
+    is_decided = may_be_waiting = False
+    """After a call's outcome or a QWAIT, the handler must not take over a later delivery."""
+    told_loss: str | None = None
+    """The loss that the handler has seen. It may have left work undone, so nothing may commit."""
+    announced_nack: Nack | None = None
+    """The log and the listeners are told of this answer, so a stop must not send another one."""
+    has_written_progress = False
+
+    @property
+    def label(self) -> str:
+        return f"job {self.message.id} of {shown(self.message.topic)!r}"
+
+    def tell_loss(self) -> bool:
+        """Returns whether the job is lost, for a handler that asks."""
+        self.told_loss = self.reason_of_loss()
+        return self.told_loss is not None
+
+    def loss_error(self, why: str) -> JobGoneError:
+        return JobGoneError(f"the worker no longer has {self.label}: {why}", why)
+
+    def detail(self, name: str) -> Any:
+        if self.row is None:
+            names = "failures, is_last_attempt, first_id, key, age and set_progress"
+            raise UsageError(f"{names} need feature level 3; upgrade the cluster")
+        return self.row[name]
+
+    def has_detail(self, name: str) -> bool:
+        return self.row is not None and name in self.row
+
+    def has_result(self) -> bool:
+        """Returns whether anybody has asked for the value of the handler."""
+        is_asked_for = self.row is not None and (RESULT_HEADER in self.row["headers"] or "parent" in self.row)
+        return is_asked_for and not self.is_dead_letter()
+
+    def is_dead_letter(self) -> bool:
+        return self.row is not None and self.row["max_deliver"] is None
+
+    def is_last_attempt(self) -> bool:
+        return bool(self.detail("failures") + 1 >= (self.row["max_deliver"] or 0) > 0)
+
+    def forget_failures(self) -> None:
+        """Follows the cluster, which resets the count of failures when a job stores a step."""
+        self.row["failures"] = 0
+
+    def delivery_words(self) -> list[bytes]:
+        return [self.message.topic, receipt(self.message)]
+
+    def job_option(self) -> list[bytes]:
+        """Returns the option with which SET binds a key to this job. It needs feature level 6."""
+        return [b"JOB", self.message.topic, word(self.message.id)]
+
+    def renewal_words(self) -> list[bytes]:
+        return extend_words(self.message, self.ttl)
+
+    def is_overdue(self) -> bool:
+        return clock() > self.renew_at + self.ttl / 2

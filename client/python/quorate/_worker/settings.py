@@ -1,0 +1,34 @@
+"""The options of a worker, after they are checked."""
+
+from collections.abc import Awaitable, Callable, Coroutine
+from dataclasses import dataclass
+from typing import Any
+
+from .._core import Core
+from .._locks import AsyncLock
+from .._messages import Source
+from .job import Job
+
+
+@dataclass(kw_only=True)
+class Handler:
+    """The function of the application, and how it is called."""
+
+    function: Callable[[Job], Awaitable[object]]
+    is_json: bool
+    time_limit: float
+    is_blocking: bool = False
+    present: Callable[[Coroutine[Any, Any, object]], object] = lambda call: call
+    """Gives a call to the function: as an awaitable, or as its result if the function blocks."""
+    present_lock: Callable[[Coroutine[Any, Any, AsyncLock]], object] = lambda call: call
+
+
+@dataclass(frozen=True, kw_only=True)
+class WorkerSettings:
+    core: Core
+    timeout: float
+    handler: Handler
+    source: Source
+    concurrency: int
+    lease: float
+    grace: float

@@ -1,0 +1,330 @@
+"""Fetches the jobs of a worker in batches, and knows each until it is answered.
+
+A worker fetches one job for each idle handler, and as many ahead as `Prefetch` allows. A job that
+then finds no handler goes back to the topic, so that it does not wait behind a slow one while other
+workers are idle.
+
+A strict worker fetches nothing until the cluster accepts STRICT, because no job could commit.
+
+All methods need the mutex, and none waits.
+"""
+
+import logging
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from .._arguments import shown
+from .._errors import Error, is_transient
+from .._io.runtime import Event
+from .._leases import LeaseKeeper
+from .._messages import ACK_IDS_MAX, Message, idle_block, worker_name
+from .._protocol.ports import clock
+from .._protocol.request import Request, Resend
+from .._transaction import strict_probe
+from .answers import Answers
+from .lease import JobLease
+from .rules.outcome import Nack
+from .rules.prefetch import PREFETCH_MAX, Prefetch, fetch_count, limits_in
+from .settings import WorkerSettings
+
+_PREFETCH_BYTES_MAX = 16 << 20
+_UNSTARTED_FOR = 1.0
+# Below level 3, a stop has to wait for the last FETCH.
+_BLOCK_WITHOUT_CANCEL = 2.0
+# A FETCH for jobs ahead ends soon, because later jobs may be slow, or their tenant may get a limit.
+_BLOCK_AHEAD_AMONG_TENANTS = 1.0
+_ERROR_PAUSE = 1.0
+_WARN_OF_LEVEL_AFTER = 60.0
+
+log = logging.getLogger("quorate")
+
+
+class Supply:
+    def __init__(
+        self, keeper: LeaseKeeper, settings: WorkerSettings, on_progress: Callable[[], None]
+    ) -> None:
+        """`on_progress` is called when `error` is set, and when `is_drained` may have changed."""
+        self.error: Error | None = None
+        """The reason why no further job can be fetched."""
+        self.is_stopping = False
+        self._keeper = keeper
+        self._transport = keeper.transport
+        self._source = settings.source
+        self._lease = settings.lease
+        self._unstarted_for = min(_UNSTARTED_FOR, settings.lease / 3)
+        self.concurrency = settings.concurrency
+        self._timeout = settings.timeout
+        self._on_progress = on_progress
+        self._alarm = self._transport.runtime.alarm(self._on_alarm)
+        self._ready: deque[tuple[Any, float, bool]] = deque()
+        """For each job: its row of FETCH, when it has arrived, and whether it was fetched ahead.
+
+        An object for each job would keep the garbage collector busy.
+        """
+        self._is_held = False
+        """Whether a handler is idle because the first ready job may not begin yet."""
+        self._ready_bytes = 0
+        self._running: dict[JobLease, None] = {}
+        """The oldest job comes first."""
+        self._idle: dict[Event, None] = {}
+        self._prefetch = Prefetch()
+        self._fetch: Request | None = None
+        self._fetch_at = 0.0
+        self._fetch_for_idle = 0
+        """How many jobs of the last FETCH are for idle handlers. The others are fetched ahead."""
+        self._fetch_level = 0
+        """The feature level that the options of the last FETCH need, or 0."""
+        self._worker_name = worker_name()
+        self._awaits_strict = settings.core.is_strict
+        self._warn_of_level_at = 0.0
+        self._answers = Answers(self._transport, self._source.topic, self._timeout, self._after_reply)
+
+    @property
+    def is_drained(self) -> bool:
+        return not (self._running or self._fetch or self._answers.unanswered)
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self._running or self._ready or self._answers.unanswered)
+
+    def start(self) -> None:
+        self._transport.on_disconnect.append(self._return_unstarted)
+        self._transport.on_push.append(self._on_push)
+        self._fill()
+
+    def take(self, event: Event) -> JobLease | None:
+        """Returns the next job. If there is none, the event is set when there may be one."""
+        now = clock()
+        if self._ready and now >= self._ready[0][1] + self._lease:
+            self._return_unstarted()
+        if not self._find_next(now):
+            self._idle[event] = None
+            self._fill()
+            return None
+        self._idle.pop(event, None)
+        row, received_at, _ = self._ready.popleft()
+        message = self._source.message(row)
+        self._ready_bytes -= len(message.body)
+        lease = JobLease(self._keeper, [], self._lease, received_at)
+        lease.message, lease.begun_at = message, now
+        if isinstance(row, dict):
+            lease.row, lease.tenant = row, row.get("tenant")
+        self._running[lease] = None
+        self._keeper.keep(lease)
+        # This test only saves time: with more ready jobs, `_fill` never fetches.
+        if not self._fetch and len(self._ready) < self.concurrency + PREFETCH_MAX // 2:
+            self._fill()
+        return lease
+
+    def has(self, lease: JobLease) -> bool:
+        return lease in self._running
+
+    def finish(self, lease: JobLease, nack: Nack | None = None, *, ack: bool = False) -> None:
+        """Ends a job with an ACK, with a NACK, or with nothing because it is committed."""
+        if lease not in self._running:
+            return
+        del self._running[lease]
+        self._keeper.end(lease, "the job has ended")
+        self._prefetch.note_end(lease.tenant, lease.begun_at, now := clock())
+        if nack:
+            self._answers.nack(lease.message, lease.row, nack)
+        elif ack:
+            # If the lease may be over, a FETCH before the ACK would deliver the job again.
+            self._answers.ack(lease.message, now > lease.renew_at)
+        self._wake_held()
+        self._note_progress()
+
+    def stop(self) -> None:
+        self.is_stopping = True
+        if self._fetch and self._awaits_strict:
+            self._transport.abandon(self._fetch)
+        elif self._fetch:
+            self._transport.end_wait(self._fetch)
+        self._return_unstarted()
+        while self._idle:
+            self._idle.popitem()[0].set()
+
+    def abort(self) -> None:
+        """Gives all jobs back, without a new failure. Their handlers can no longer commit."""
+        self.stop()
+        for lease in list(self._running):
+            self.finish(lease, lease.announced_nack or Nack(keep=True))
+        if self._fetch:
+            self._transport.abandon(self._fetch)
+        self._transport.runtime.drop_alarm(self._alarm)
+        if self._return_unstarted in self._transport.on_disconnect:
+            self._transport.on_disconnect.remove(self._return_unstarted)
+            self._transport.on_push.remove(self._on_push)
+
+    def _note_progress(self) -> None:
+        if self.is_stopping or self.error:
+            self._on_progress()
+
+    def _find_next(self, now: float) -> bool:
+        """Returns whether the first ready job may begin. Those held by a slow job go back first."""
+        while self._ready:
+            row, _, is_ahead = self._ready[0]
+            if not (is_ahead and self._prefetch.has_tenants):
+                return True
+            held_until = self._prefetch.held_until(_tenant_of(row), now, self._running)
+            if held_until is None:
+                return True
+            if now < held_until:
+                self._is_held = True
+                self._alarm.set(held_until)
+                return False
+            self._ready.popleft()
+            self._ready_bytes -= len(self._source.message(row).body)
+            self._give_back(row)
+        return False
+
+    def _wake_held(self) -> None:
+        if self._is_held:
+            self._is_held = False
+            for _ in range(min(len(self._idle), len(self._ready))):
+                self._idle.popitem()[0].set()
+
+    def _fill(self) -> None:
+        if self._fetch or self.is_stopping or self.error:
+            return
+        now = clock()
+        if now < self._fetch_at:
+            self._alarm.set(self._fetch_at)
+            return
+        if self._awaits_strict:
+            self._fetch = strict_probe()
+            self._transport.start(self._fetch, self._timeout, self._on_strict_probe)
+            return
+        if self._prefetch.should_ask_limits(now, self._running):
+            info = Request([b"QINFO", self._source.topic], Resend.READ)
+            self._transport.start(info, self._timeout, self._on_limits)
+        free = self.concurrency - len(self._running)
+        ahead = self._prefetch.count(now, self._running)
+        count = fetch_count(free, len(self._ready), ahead)
+        unanswered = len(self._answers.acks) + self._answers.unanswered
+        if not count or self._ready_bytes >= _PREFETCH_BYTES_MAX or unanswered >= ACK_IDS_MAX:
+            return
+        self._fetch_for_idle = max(free - len(self._ready), 0)
+        self._fetch_level = next(filter(self._transport.level.may_reach, (5, 3)), 0)
+        full, name = self._fetch_level >= 3, self._worker_name if self._fetch_level >= 5 else None
+        block = idle_block() if full else _BLOCK_WITHOUT_CANCEL
+        if ahead and self._prefetch.has_tenants:
+            block = _BLOCK_AHEAD_AMONG_TENANTS
+        self._fetch = self._source.fetch(self._transport, count, block, self._timeout, full=full, worker=name)
+        if self._prefetch.has_tenants:
+            # The ACKs go first, or jobs that have ended would still count against their tenants.
+            self._answers.send_acks()
+        self._transport.start(self._fetch, self._timeout, self._on_fetched)
+
+    def _on_limits(self, info: Request) -> None:
+        limits = limits_in(info.reply or {}, self._source.group or b"default")
+        self._prefetch.note_limits(None if info.error and is_transient(info.error) else limits, clock())
+
+    def _on_strict_probe(self, probe: Request) -> None:
+        self._fetch, now = None, clock()
+        if not probe.error:
+            self._awaits_strict = False
+        elif self._transport.level.is_refused(4, probe.error):
+            self._fetch_at = now + _ERROR_PAUSE
+            if now >= self._warn_of_level_at:
+                self._warn_of_level_at = now + _WARN_OF_LEVEL_AFTER
+                log.warning(
+                    "the strict worker of %r takes no job yet: %s", shown(self._source.topic), probe.error
+                )
+        elif not self.is_stopping:
+            self._on_fetch_error(probe.error)
+        self._after_reply()
+
+    def _on_fetched(self, request: Request) -> None:
+        self._fetch, now = None, clock()
+        # A FETCH without FULL lacks a level only because of its database, which is a real error.
+        lacks_level = self._fetch_level and self._transport.level.is_refused(self._fetch_level, request.error)
+        if request.error and not (lacks_level or self.is_stopping):
+            self._on_fetch_error(request.error)
+        rows = request.reply or []
+        if rows and not isinstance(rows[0], dict) and not self.is_stopping:
+            # After an upgrade, these jobs may have headers, such as the request for a result.
+            self._fetch = Request([b"QGET", self._source.topic, b"1", b"MAXBODY", b"0"], Resend.READ)
+            self._transport.start(self._fetch, self._timeout, lambda probe: self._on_level(probe, rows, now))
+        else:
+            self._admit(rows, now)
+
+    def _on_level(self, probe: Request, rows: list[Any], received_at: float) -> None:
+        """Gives jobs without details back, unless the same connection still finds level 1 or 2."""
+        self._fetch = None
+        if probe.maybe_applied or not self._transport.level.is_refused(3, probe.error):
+            self._transport.level.forget()
+            for row in rows:
+                self._give_back(row)
+            rows = []
+        self._admit(rows, received_at)
+
+    def _admit(self, rows: list[Any], received_at: float) -> None:
+        attempt, body = ("attempt", "body") if rows and isinstance(rows[0], dict) else (1, 2)
+        if any(map(_tenant_of, rows)):
+            self._prefetch.note_tenant()
+        for index, row in enumerate(rows):
+            if row[attempt] > 1 and self._adopt(self._source.message(row)):
+                continue
+            self._ready.append((row, received_at, index >= self._fetch_for_idle))
+            self._ready_bytes += len(row[body])
+            if self._idle:
+                self._idle.popitem()[0].set()
+        if self.is_stopping:
+            self._return_unstarted()
+        elif rows:
+            self._alarm.set(received_at + self._unstarted_for)
+        self._after_reply()
+
+    def _adopt(self, message: Message) -> bool:
+        """Gives a job to the handler that still runs it, and has blocked its lease's renewal."""
+        for lease in self._running:
+            is_next = (lease.message.id, lease.message.attempt + 1) == (message.id, message.attempt)
+            may_have_ended = lease.is_decided or lease.may_be_waiting or lease.loss
+            if is_next and not may_have_ended and lease.is_overdue():
+                lease.message = message
+                return True
+        return False
+
+    def _on_fetch_error(self, error: Error) -> None:
+        if is_transient(error):
+            log.warning("cannot fetch jobs of %r, and will try again: %s", shown(self._source.topic), error)
+            self._fetch_at = clock() + _ERROR_PAUSE
+        else:
+            self.error = error
+
+    def _on_alarm(self) -> None:
+        if self._ready and clock() >= self._ready[0][1] + self._unstarted_for:
+            self._return_unstarted()
+        if self._ready:
+            self._alarm.set(self._ready[0][1] + self._unstarted_for)
+        self._wake_held()
+        self._fill()
+
+    def _return_unstarted(self) -> None:
+        ready, self._ready, self._ready_bytes = self._ready, deque(), 0
+        for row, _, _ in ready:
+            self._give_back(row)
+
+    def _give_back(self, row: Any) -> None:
+        self._answers.nack(self._source.message(row), row, Nack(keep=True))
+
+    def _after_reply(self) -> None:
+        self._fill()
+        self._note_progress()
+
+    def _on_push(self, push: Any) -> None:
+        source = self._source
+        if not isinstance(push, list) or push[:3] != [b"removed", source.topic, source.group or b"default"]:
+            return
+        for lease in [lease for lease in self._running if lease.message.id == push[3]]:
+            self._keeper.lose(lease, "it was removed")
+        for entry in [entry for entry in self._ready if source.message(entry[0]).id == push[3]]:
+            self._ready.remove(entry)
+            self._ready_bytes -= len(source.message(entry[0]).body)
+            self._fill()
+
+
+def _tenant_of(row: Any) -> bytes | None:
+    return row.get("tenant") if isinstance(row, dict) else None
