@@ -410,3 +410,25 @@ class StopTest(EndingTest):
             worker.run()
         self.assertIn("is rejected", logs.output[0])
         self.assert_dead(handles, "no such customer")
+
+
+class LostLockTest(EndingTest):
+    def test_a_write_that_a_lost_lock_fences_is_no_failure(self) -> None:
+        def write(job):
+            lock = job.lock(self.name)
+            self.q.call("UNLOCK", self.name, "OWNER", lock.owner, "TOKEN", lock.token)
+            if b"own write" in job.body:
+                self.q.set(self.name, "late", fence=lock)
+            job.transaction.set(self.name, "late")
+
+        @self.q.worker(self.name)
+        def worker(job):
+            return job.step("write", lambda: write(job)) if b"step" in job.body else write(job)
+
+        for body in "own write", "own write in a step", "commit", "commit of a step":
+            handle = self.q.submit(self.name, body)
+            with self.assertLogs("quorate", "WARNING") as logs:
+                worker.run_until_empty()
+            self.assertIn("will run again", logs.output[-1])
+            self.assertEqual((handle.info().failures, self.q.get(self.name)), (0, None), body)
+            handle.cancel()
