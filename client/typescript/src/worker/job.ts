@@ -308,8 +308,9 @@ export class Job<Body = unknown> extends Message {
   ): Promise<Child<Result>[]>;
   /**
    * Like `spawn` for each body, but in few commits. With the name "photo", the children are "photo 0",
-   * "photo 1" and so on. So each delivery must pass the bodies in the same order. After an error, some
-   * children may be published, and the next delivery publishes the others.
+   * "photo 1" and so on. So each delivery must pass the bodies in the same order. If the children
+   * exceed a limit of the job, none is published. After another error, some may be published, and the
+   * next delivery publishes the others.
    */
   spawnMany<Result = unknown>(
     name: string,

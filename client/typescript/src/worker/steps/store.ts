@@ -32,6 +32,7 @@ import type { Progress } from "../progress.js";
 import type { Outcome } from "../rules/outcome.js";
 import type { CallKind } from "../rules/overlap.js";
 import { Entries, type Entry, type EntryRow, KnownEntries, type Stored } from "./cache.js";
+import { SpawnLimits } from "./limits.js";
 
 // Fewer entries are read so quickly that they need no place in the worker's cache.
 const CACHED_ENTRIES_MIN = 16;
@@ -87,6 +88,7 @@ export class StepStore {
   readonly #lease: JobLease;
   readonly #worker: StepWorker;
   readonly #delivery: StepDelivery;
+  readonly #limits = new SpawnLimits();
   /** The entries that this delivery has stored or read. They are newer than those of `#known`. */
   readonly #own = new Entries();
   /** The entries in the worker's cache. A later delivery may add to them. */
@@ -158,9 +160,11 @@ export class StepStore {
 
   /** Publishes the children that are not stored yet. */
   async spawn(spawns: Spawn[]): Promise<void> {
+    const missing = spawns.filter(({ name }) => !this.child(name));
+    const fault = this.#limits.reserve(missing, this.#own, this.#known);
+    if (fault) throw this.#delivery.fail(new Reject(`no child is published: ${fault}`));
     // Requests that are under way together share commits.
-    for (const batch of batchesOf(spawns.filter(({ name }) => !this.child(name))))
-      await Promise.all(batch.map((spawn) => this.#publish(spawn)));
+    for (const batch of batchesOf(missing)) await Promise.all(batch.map((spawn) => this.#publish(spawn)));
   }
 
   /** Throws `Suspended` unless the awaited entries are closed. */
@@ -210,6 +214,7 @@ export class StepStore {
       )
       .catch((error) => this.#throwRefusal(error));
     this.#noteProgress(reply);
+    this.#limits.release(name);
     this.#own.children.set(name, { state: "open", value: null, topic: undefined, id: reply as number });
   }
 
