@@ -8,6 +8,7 @@ from .._io.transport import Transport
 from .commits import Committer
 from .lease import JobLease
 from .locks import ShardCheck
+from .mistakes import Mistakes
 from .settings import Handler
 from .steps.cache import EntryCache
 from .supply import Supply
@@ -21,6 +22,7 @@ class WorkerContext:
     handler: Handler
     supply: Supply
     committer: Committer
+    mistakes: Mistakes
     shard_check: ShardCheck
     wake: Callable[[], None]
     """Makes the worker look at the time limits again."""
@@ -31,4 +33,3 @@ class WorkerContext:
     forget_handler: Callable[[JobLease], None]
     """Stops counting a handler that was given up, because it will never run again."""
     entry_cache: EntryCache = field(default_factory=EntryCache)
-    has_warned_of_lock: bool = False

@@ -6,6 +6,7 @@ and sends an ACK or NACK. Only `answer` and `give_up` call it, and the worker ca
 
 import asyncio
 import contextlib
+import functools
 import logging
 import math
 from contextvars import Context, copy_context
@@ -192,8 +193,9 @@ class Delivery:
 
     def _locks_and_unawaited(self) -> tuple[JobLocks, UnawaitedCalls]:
         worker = self._worker
+        on_test = functools.partial(worker.mistakes.warn_of_tested_call, self.lease)
         with self._runtime.mutex:
-            self._unawaited = self._unawaited or UnawaitedCalls(worker.handler.is_blocking)
+            self._unawaited = self._unawaited or UnawaitedCalls(worker.handler.is_blocking, on_test)
             self._locks = self._locks or JobLocks(
                 worker.core, worker.transport, worker.timeout, self.lease, worker.shard_check, self._countdown
             )
@@ -207,9 +209,7 @@ class Delivery:
         await self._progress.store(stored)
 
     def warn_of_early_release(self) -> None:
-        if not self._worker.has_warned_of_lock:
-            self._worker.has_warned_of_lock = True
-            log.warning("job.transaction was written under a lock that ends before the commit; use job.lock")
+        self._worker.mistakes.warn_of_early_release()
 
     # For the steps
 

@@ -26,6 +26,7 @@ from .errors import (
 from .isolation import in_context, traces_on
 from .lease import JobLease
 from .locks import ShardCheck
+from .mistakes import Mistakes
 from .rules.outcome import Outcome
 from .rules.room import RoomWait
 from .settings import WorkerSettings
@@ -66,6 +67,7 @@ class WorkerRun:
             self.runtime.background_users += 1
             self.runtime.attend()
             self._supply = supply = Supply(core.keeper, settings, self.event.set)
+        mistakes = Mistakes()
         room = RoomWait(0 if until_empty else settings.lease)
         self._context = WorkerContext(
             core=core,
@@ -74,6 +76,7 @@ class WorkerRun:
             handler=settings.handler,
             supply=supply,
             committer=Committer(core, timeout, room, lambda: supply.is_stopping),
+            mistakes=mistakes,
             shard_check=ShardCheck(self._transport, timeout),
             wake=self.event.set,
             fail=self._fail,

@@ -1,0 +1,31 @@
+"""Warns of likely mistakes in a handler. Correct programs can do the same, so none is an error."""
+
+import logging
+
+from .lease import JobLease
+
+_EARLY_RELEASE = "job.transaction was written under a lock that ends before the commit; use job.lock"
+_TESTED_CALL = (
+    "the handler of %s tests a call such as job.wait_for or job.step without await, so it tests the call "
+    "and not its value. Write: if await job.wait_for(...)"
+)
+
+log = logging.getLogger("quorate")
+
+
+class Mistakes:
+    """Each warning comes once in a run of a worker, because each job would repeat it."""
+
+    def __init__(self) -> None:
+        self._warned: dict[str, object] = {}
+
+    def warn_of_early_release(self) -> None:
+        self._warn(_EARLY_RELEASE)
+
+    def warn_of_tested_call(self, lease: JobLease) -> None:
+        self._warn(_TESTED_CALL, lease.label)
+
+    def _warn(self, text: str, *values: object) -> None:
+        # Of several threads, only one stores its mark.
+        if self._warned.setdefault(text, mark := object()) is mark:
+            log.warning(text, *values)

@@ -1,0 +1,52 @@
+"""The warnings about likely mistakes in a handler."""
+
+import asyncio
+import inspect
+
+from .test_endings import EndingTest
+
+
+class MistakeTest(EndingTest):
+    def only_warning(self, handler) -> str:
+        with self.assertLogs("quorate", "WARNING") as logs:
+            self.run_async(handler)
+        (warning,) = [record.getMessage() for record in logs.records if record.levelname == "WARNING"]
+        return warning
+
+
+class MissingAwaitTest(MistakeTest):
+    def test_a_test_of_a_call_warns_once(self) -> None:
+        tests = {
+            "wait": lambda job, child: job.wait_for("approval"),
+            "step": lambda job, child: job.step("check", lambda: False),
+            "lock": lambda job, child: job.lock(self.name),
+            "result": lambda job, child: child.result(),
+            "comparison": lambda job, child: job.wait_for("approval") != "no",
+        }
+
+        async def handler(job):
+            if tests[job.body.decode()](job, await job.spawn("child", f"{self.name}:children", "")):
+                await job.step("pay", lambda: None)
+
+        self.q.configure_topic(self.name, max_failures=1)
+        for name in tests:
+            with self.subTest(name):
+                handles = [self.q.submit(self.name, name) for _ in range(2)]
+                self.assertIn("without await", self.only_warning(handler))
+                self.assert_dead(handles, "await each call")
+
+    def test_a_call_works_wherever_a_coroutine_does(self) -> None:
+        async def handler(job):
+            a, b, c = calls = [job.step(name, name.upper) for name in "abc"]
+            self.assertTrue(inspect.iscoroutine(a) and asyncio.iscoroutine(a))
+            self.assertEqual(inspect.getcoroutinestate(a), inspect.CORO_CREATED)
+            self.assertEqual((calls.index(c), len(set(calls))), (2, 3))
+            job.wait_for("unused").close()
+            task = asyncio.create_task(a)
+            self.assertIn("step()", repr(task))
+            return [await task, await asyncio.wait_for(b, 60), *await asyncio.gather(c)]
+
+        (handle,) = self.submit()
+        with self.assertNoLogs("quorate", "WARNING"):
+            self.run_async(handler)
+        self.assertEqual(handle.result(), ["A", "B", "C"])
