@@ -50,3 +50,36 @@ class MissingAwaitTest(MistakeTest):
         with self.assertNoLogs("quorate", "WARNING"):
             self.run_async(handler)
         self.assertEqual(handle.result(), ["A", "B", "C"])
+
+
+class UnsentMessageTest(MistakeTest):
+    def test_a_wait_behind_an_unsent_message_warns_once(self) -> None:
+        async def wait(job):
+            job.transaction.publish("mails", "please approve")
+            await job.wait_for("approval")
+
+        async def sleep(job):
+            job.transaction.signal("mails", 1, "go")
+            await job.sleep("approval", 3600)
+
+        async def join(job):
+            job.transaction.call("pub", "mails", "please approve")
+            await job.join([await job.spawn("approval", f"{self.name}:children", "")])
+
+        for handler in wait, sleep, join:
+            self.submit(2)
+            self.assertRegex(self.only_warning(handler), "' waits for 'approval', but .* 'mails' .* job.step")
+
+    def test_a_message_in_a_step_and_other_writes_cause_no_warning(self) -> None:
+        async def handler(job):
+            def send():
+                job.transaction.publish(f"{self.name}:mails", "please approve")
+
+            job.transaction.set(self.name, "done")
+            await job.step("send", send)
+            await job.wait_for("approval")
+
+        self.submit()
+        with self.assertNoLogs("quorate", "WARNING"):
+            self.run_async(handler)
+        self.assertEqual(self.stored_messages(f"{self.name}:mails"), 1)

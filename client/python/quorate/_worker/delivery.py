@@ -226,6 +226,9 @@ class Delivery:
             if mistake := self._decision.overrule(outcome):
                 text = f"waits, although its handler has a mistake: {mistake.error}"
                 self._decision.outcome = outcome._replace(log_text=text)
+        if outcome.kind == "waiting":
+            waits_for = str(outcome.error).removeprefix("the job ")
+            self._worker.mistakes.check_unsent(self.lease, waits_for, self.transaction._commands)
         return outcome.error or Suspended()
 
     def check_open(self) -> None:

@@ -2,12 +2,18 @@
 
 import logging
 
+from .._arguments import shown
 from .lease import JobLease
 
 _EARLY_RELEASE = "job.transaction was written under a lock that ends before the commit; use job.lock"
 _TESTED_CALL = (
     "the handler of %s tests a call such as job.wait_for or job.step without await, so it tests the call "
     "and not its value. Write: if await job.wait_for(...)"
+)
+_UNSENT = (
+    "%s %s, but job.transaction has a message for %r that is sent only when the job ends. To send it before "
+    'the wait, add it inside a step: job.step("send", send), where send() calls '
+    "job.transaction.publish(...)"
 )
 
 log = logging.getLogger("quorate")
@@ -24,6 +30,13 @@ class Mistakes:
 
     def warn_of_tested_call(self, lease: JobLease) -> None:
         self._warn(_TESTED_CALL, lease.label)
+
+    def check_unsent(self, lease: JobLease, waits_for: str, commands: list[list[bytes]]) -> None:
+        """A job may wait for the answer to a message that is still in its transaction."""
+        for words in commands:
+            if len(words) > 1 and words[0].upper() in (b"PUB", b"QSIGNAL"):
+                self._warn(_UNSENT, lease.label, waits_for, shown(words[1]))
+                return
 
     def _warn(self, text: str, *values: object) -> None:
         # Of several threads, only one stores its mark.
