@@ -75,7 +75,7 @@ export class Transaction {
   /** @internal */
   publications: Publication[] = [];
   /** @internal */
-  onCommand: (() => void) | undefined;
+  onCommand: ((command: Word[] | undefined) => void) | undefined;
 
   /** The number of commands. */
   get length(): number {
@@ -220,6 +220,11 @@ export class Transaction {
   }
 
   /** @internal */
+  get commands(): readonly Word[][] {
+    return this.#commands;
+  }
+
+  /** @internal */
   get isEmpty(): boolean {
     return this.#commands.length === 0 && this.#watched.length === 0;
   }
@@ -309,7 +314,7 @@ export class Transaction {
   #add(command: Word[] | undefined): this {
     this.#checkOpen();
     if (command) this.#commands.push(command);
-    this.onCommand?.();
+    this.onCommand?.(command);
     return this;
   }
 

@@ -27,6 +27,7 @@ import { Decision } from "./rules/decision.js";
 import { isFailure, type Outcome } from "./rules/outcome.js";
 import { StepCalls } from "./steps/calls.js";
 import type { EndOf, StepDelivery } from "./steps/store.js";
+import { ownName } from "./warnings.js";
 
 export const JOB_SCOPE = "quorate.job";
 const LIMIT_CHECK_MIN_MS = 100;
@@ -120,7 +121,11 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     this.#transaction ??= new Transaction();
     this.#transaction.values = this.#worker.values;
     this.#transaction.keepsContexts = this.#worker.hooks.publish !== undefined;
-    this.#transaction.onCommand ??= () => this.#notePlainLocks();
+    this.#transaction.onCommand ??= (command) => {
+      this.#notePlainLocks();
+      const warning = command && ownName(this.#lease, command);
+      if (warning) this.#worker.warnOnce("own name", warning);
+    };
     if (this.#decision.isClosed) this.#transaction.seal();
     return this.#transaction;
   }

@@ -31,6 +31,7 @@ import type { JobLocks } from "../locks.js";
 import type { Progress } from "../progress.js";
 import type { Outcome } from "../rules/outcome.js";
 import type { CallKind } from "../rules/overlap.js";
+import { unsentMessage } from "../warnings.js";
 import { Entries, type Entry, type EntryRow, KnownEntries, type Stored } from "./cache.js";
 import { SpawnLimits } from "./limits.js";
 
@@ -45,7 +46,7 @@ const STORED_BEFORE = 2;
 // A stale delivery still gets a NACK, because its handler may have taken over the next one meanwhile.
 const STALE = "this delivery has ended";
 
-export type StepWorker = Core & Pick<WorkerContext, "stopSignal" | "entryCache" | "hasLevel4">;
+export type StepWorker = Core & Pick<WorkerContext, "stopSignal" | "entryCache" | "hasLevel4" | "warnOnce">;
 
 /** Says whether a reply has ended the delivery. */
 export type EndOf = (reply: RawReply) => Outcome | undefined;
@@ -53,6 +54,7 @@ export type EndOf = (reply: RawReply) => Outcome | undefined;
 /** What steps need from their `Delivery`, which describes each member. */
 export interface StepDelivery {
   readonly job: Job;
+  readonly transaction: Transaction;
   readonly locks: JobLocks | undefined;
   readonly progress: Progress | undefined;
   readonly isOver: boolean;
@@ -172,6 +174,8 @@ export class StepStore {
     const endOf: EndOf = (reply) => {
       if (reply === DELIVERY_ENDED) return outcomeFor("returned", this.#lease, new Suspended(STALE));
       if (reply !== null) return undefined;
+      const warning = unsentMessage(this.#lease, this.#delivery.transaction, awaited[1]!);
+      if (warning) this.#worker.warnOnce("unsent message", warning);
       return { kind: "waiting", error: new Suspended(`the job waits for ${JSON.stringify(awaited[1])}`) };
     };
     this.#note(await this.#send(["QWAIT", ...this.#deliveryWords(), ...awaited], endOf));
