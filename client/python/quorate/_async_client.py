@@ -1,5 +1,6 @@
 """The calls of a client. The blocking `Client` wraps the same code."""
 
+import contextlib
 import copy
 import inspect
 import math
@@ -39,7 +40,7 @@ from ._errors import (
     has_cause,
     lacks_room,
 )
-from ._hooks import Hook, publish_with_hooks
+from ._hooks import Hook, publish_with_hooks, published_id, published_name
 from ._invalidation import MARKER_TTL, is_marker_unusable, marker_of
 from ._io.event_loop import LoopRuntime
 from ._io.runtime import Runtime
@@ -501,8 +502,8 @@ class AsyncClient:
             ttl=ttl,
         )
         words = only_command(single) + fence_option(fence)
-        if hooks := self._core.hooks:
-            return int((await publish_with_hooks(hooks, [words], self._write_each))[0])
+        if self._core.hooks or name is not None or id is not None:
+            return int(published_id(await self._publish(words, self._write_each)))
         return int(await self._send(routing.request_for(words)))
 
     async def publish_full(
@@ -544,7 +545,7 @@ class AsyncClient:
         )
         is_full = name is not None or id is not None or unique is not None
         words = only_command(single) + fence_option(fence) + [b"FULL"] * is_full
-        (reply,) = await publish_with_hooks(self._core.hooks, [words], self._write_each)
+        reply = await self._publish(words, self._write_each)
         if is_full:
             return Published(id=reply["id"], duplicate=bool(reply["duplicate"]))
         return Published(id=reply, duplicate=False)
@@ -593,7 +594,7 @@ class AsyncClient:
         is_full = name is None and (id is not None or unique is not None)
         send = self._publish_full_if_known if is_full else self._write_each
         words = only_command(single) + fence_option(fence) + [b"FULL"] * (name is not None)
-        (reply,) = await publish_with_hooks(self._core.hooks, [words], send)
+        reply = await self._publish(words, send)
         duplicate = None if is_full else False
         if isinstance(reply, dict):
             reply, duplicate = reply["id"], bool(reply["duplicate"])
@@ -925,6 +926,26 @@ class AsyncClient:
 
     def _rows(self, command: bytes, topic: Name, options: list[bytes]) -> AsyncIterator[Any]:
         return rows(lambda words: self._send(Request(words, Resend.READ)), command, word(topic), options)
+
+    async def _publish(
+        self, words: list[bytes], send: Callable[[list[list[bytes]]], Awaitable[list[Any]]]
+    ) -> Any:
+        """A full node also refuses a duplicate. Its caller must still learn that the job exists."""
+
+        async def send_or_find(commands: list[list[bytes]]) -> list[Any]:
+            until = clock() + self._timeout
+            try:
+                return await send(commands)
+            except RefusedError as error:
+                if lacks_room(error) and (name := published_name(words)) is not None:
+                    with contextlib.suppress(Error):
+                        find = routing.request_for([b"QFIND", words[1], name])
+                        if (id := await self._core.transport.send(find, until - clock())) is not None:
+                            return [{"id": id, "duplicate": True}]
+                raise
+
+        (reply,) = await publish_with_hooks(self._core.hooks, [words], send_or_find)
+        return reply
 
     async def _publish_full_if_known(self, commands: list[list[bytes]]) -> list[Any]:
         """Sends one PUB with FULL or, below feature level 4, without it."""

@@ -104,7 +104,7 @@ async def publish_with_hooks(
                 raise
             replies = await send(required)
         for at, (_, message) in parsed.items():
-            message.id = replies[at]["id"] if isinstance(replies[at], dict) else replies[at]
+            message.id = published_id(replies[at])
     return replies
 
 
@@ -112,15 +112,31 @@ def _is_publication(words: list[bytes]) -> bool:
     return len(words) >= 3 and words[0].upper() == b"PUB"
 
 
+def published_name(words: list[bytes]) -> bytes | None:
+    """Returns the NAME or ID of a PUB. Both make a duplicate of a job that has the same text."""
+    options = _options(words) if _is_publication(words) else ()
+    return next((option[-1] for option in options if option[0].upper() in (b"NAME", b"ID")), None)
+
+
+def published_id(reply: Any) -> Any:
+    """Takes the reply to a PUB with or without FULL."""
+    return reply["id"] if isinstance(reply, dict) else reply
+
+
+def _options(words: list[bytes]) -> Iterator[list[bytes]]:
+    at = 3
+    while at < len(words):
+        option = words[at : at + _WORDS_OF_OPTION.get(words[at].upper(), 2)]
+        yield option
+        at += len(option)
+
+
 def _parse(words: list[bytes]) -> tuple[list[bytes], Publication]:
     """Takes the headers out of a PUB."""
-    rest, message, at = words[:3], Publication(topic=words[1], body=words[2], headers={}), 3
-    while at < len(words):
-        name = words[at].upper()
-        option = words[at : at + _WORDS_OF_OPTION.get(name, 2)]
-        if name == b"HEADER" and len(option) == 3:
+    rest, message = words[:3], Publication(topic=words[1], body=words[2], headers={})
+    for option in _options(words):
+        if option[0].upper() == b"HEADER" and len(option) == 3:
             message.headers[shown(option[1])] = option[2]
         else:
             rest += option
-        at += len(option)
     return rest, message

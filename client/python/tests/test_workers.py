@@ -9,6 +9,7 @@ from unittest import mock
 
 import quorate
 from nodes import PATIENCE, Cluster, poll
+from proxy import RefusingProxy
 from quorate._protocol import frames
 
 from .support import NodeTest, in_thread, next_line, server
@@ -92,6 +93,18 @@ class WorkersTest(NodeTest):
             self.start_worker(worker)
             self.wait_until_empty()
         self.assertEqual(q.get("result"), b"small")
+
+    def test_a_duplicate_is_found_on_a_full_node(self) -> None:
+        proxy = RefusingProxy(self.cluster.nodes[0].port, "repeated request", "OOM", "the node is full")
+        self.addCleanup(proxy.close)
+        q = self.connect(f"quorate://{proxy.address}")
+        first = {option: q.submit(self.name, "", **{option: option}).id for option in ("name", "id")}
+        for option, id in first.items():
+            same = {"topic": self.name, "body": "repeated request", option: option}
+            handle = q.submit(**same)
+            self.assertEqual((handle.id, handle.duplicate, q.publish(**same)), (id, True, id))
+            self.assertEqual(q.publish_full(**same), quorate.Published(id=id, duplicate=True))
+            self.assertRaisesRegex(quorate.RefusedError, "OOM", q.submit, **same | {option: "new"})
 
     def test_run_until_empty_does_not_wait_for_room(self) -> None:
         self.q.configure_topic(full := f"{self.name}:next", max_length=1)
