@@ -76,6 +76,7 @@ from ._transaction import (
     transaction_with,
 )
 from ._worker.errors import WrongHandlerError
+from ._worker.isolation import current_job
 from ._worker.job import Job
 from ._worker.worker import AsyncWorker
 
@@ -194,7 +195,10 @@ class AsyncClient:
             request = exec_request(transaction, Resend.SESSION, commands, strict=strict)
             return exec_replies(await self._send(request), strict=strict)
 
-        return await publish_with_hooks(self._core.hooks, transaction._commands, send)
+        replies = await publish_with_hooks(self._core.hooks, transaction._commands, send)
+        if job := current_job.get():
+            job.check_own_name(transaction._commands, replies)
+        return replies
 
     # Keys
 
@@ -945,6 +949,8 @@ class AsyncClient:
                 raise
 
         (reply,) = await publish_with_hooks(self._core.hooks, [words], send_or_find)
+        if job := current_job.get():
+            job.check_own_name([words], [reply])
         return reply
 
     async def _publish_full_if_known(self, commands: list[list[bytes]]) -> list[Any]:

@@ -2,6 +2,9 @@
 
 import asyncio
 import inspect
+import itertools
+
+import quorate
 
 from .test_endings import EndingTest
 
@@ -83,3 +86,53 @@ class UnsentMessageTest(MistakeTest):
         with self.assertNoLogs("quorate", "WARNING"):
             self.run_async(handler)
         self.assertEqual(self.stored_messages(f"{self.name}:mails"), 1)
+
+
+class OwnNameTest(MistakeTest):
+    def test_a_successor_with_the_name_of_its_job_warns_once(self) -> None:
+        def add(job, **same):
+            job.transaction.publish(**same)
+
+        ways = {
+            "transaction": add,
+            "step": lambda job, **same: job.step("next", lambda: add(job, **same)),
+            "publish": lambda job, **same: self.q.publish(**same),
+            "submit": lambda job, **same: self.q.submit(**same),
+            "commit": lambda job, **same: self.q.commit(quorate.Transaction().publish(**same)),
+        }
+
+        @self.q.worker(self.name)
+        def worker(job):
+            way, option, _ = job.body.decode().split()
+            ways[way](job, topic=self.name, body="", **{option: job.body})
+
+        for way, option in itertools.product(ways, ("name", "id")):
+            with self.subTest(way, option=option):
+                for text in f"{way} {option} 1", f"{way} {option} 2":
+                    self.q.publish(self.name, text, **{option: text})
+                with self.assertLogs("quorate", "WARNING") as logs:
+                    worker.run_until_empty()
+                (warning,) = logs.output
+                self.assertIn(f"its own name '{way} {option} 1'", warning)
+
+    def test_another_name_or_topic_causes_no_warning(self) -> None:
+        async def handler(job):
+            job.transaction.publish(f"{self.name}:audit", "", name=job.name)
+            if (round := int(job.body) + 1) < 3:
+                job.transaction.publish(self.name, round, name=f"poll:{round}")
+
+        self.q.publish(self.name, 0, name="poll:0")
+        with self.assertNoLogs("quorate", "WARNING"):
+            self.run_async(handler)
+        self.assertEqual(self.stored_messages(f"{self.name}:audit"), 3)
+
+    def test_a_dead_letter_that_is_published_again_with_its_name_warns(self) -> None:
+        @self.q.worker(f"{self.name}.dlq")
+        def worker(job):
+            job.transaction.publish(job.dead_letter.topic, job.body, name=job.name)
+
+        self.q.publish(self.name, "", name="order:7")
+        self.q.nack(*self.q.fetch(self.name), dead=True)
+        with self.assertLogs("quorate", "WARNING") as logs:
+            worker.run_until_empty()
+        self.assertIn("its own name 'order:7'", logs.output[0])

@@ -23,6 +23,7 @@ from .._values import InexactValueError, ValuePolicy
 from .errors import in_doubt, lost, outcome_for
 from .job import Reject
 from .lease import JobLease
+from .mistakes import Mistakes
 from .progress import expiry_after_commit
 from .rules.outcome import Outcome
 from .rules.room import RoomWait
@@ -39,11 +40,14 @@ Check = Callable[[], None]
 
 
 class Committer:
-    def __init__(self, core: Core, timeout: float, room: RoomWait, is_stopping: Callable[[], bool]) -> None:
+    def __init__(
+        self, core: Core, timeout: float, room: RoomWait, mistakes: Mistakes, is_stopping: Callable[[], bool]
+    ) -> None:
         self._core = core
         self._transport = core.transport
         self._timeout = timeout
         self._room = room
+        self._mistakes = mistakes
         self._is_stopping = is_stopping
 
     async def commit(
@@ -105,6 +109,7 @@ class Committer:
             if not attempts:
                 raise  # A hook has failed. Without a failure, the job would run for ever.
             return in_doubt(lease, error)
+        self._mistakes.check_own_name(lease, transaction._commands, replies)
         for reply in replies:
             if isinstance(reply, RefusedError):
                 advice = "connect with strict=True, so that such a job commits nothing and fails"

@@ -1,8 +1,10 @@
 """Warns of likely mistakes in a handler. Correct programs can do the same, so none is an error."""
 
 import logging
+from typing import Any
 
 from .._arguments import shown
+from .._hooks import published_id, published_name
 from .lease import JobLease
 
 _EARLY_RELEASE = "job.transaction was written under a lock that ends before the commit; use job.lock"
@@ -14,6 +16,10 @@ _UNSENT = (
     "%s %s, but job.transaction has a message for %r that is sent only when the job ends. To send it before "
     'the wait, add it inside a step: job.step("send", send), where send() calls '
     "job.transaction.publish(...)"
+)
+_OWN_NAME = (
+    "%s publishes a job with its own name %r, which is a duplicate, so nothing is stored. Give each "
+    "successor a name of its own, for example with the number of its round"
 )
 
 log = logging.getLogger("quorate")
@@ -37,6 +43,17 @@ class Mistakes:
             if len(words) > 1 and words[0].upper() in (b"PUB", b"QSIGNAL"):
                 self._warn(_UNSENT, lease.label, waits_for, shown(words[1]))
                 return
+
+    def check_own_name(self, lease: JobLease, commands: list[list[bytes]], replies: list[Any]) -> None:
+        """A chain of jobs ends silently if the successor is a duplicate of the running job."""
+        row = lease.row or {}
+        first_id = row.get("first_id", lease.message.id)
+        # A dead letter holds its name in the topic in which it has died.
+        topic = row.get("topic") or lease.message.topic
+        for words, reply in zip(commands, replies, strict=False):
+            name = published_name(words) if words[1:2] == [topic] else None
+            if name is not None and published_id(reply) == first_id:
+                self._warn(_OWN_NAME, lease.label, shown(name))
 
     def _warn(self, text: str, *values: object) -> None:
         # Of several threads, only one stores its mark.

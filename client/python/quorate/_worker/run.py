@@ -75,7 +75,7 @@ class WorkerRun:
             timeout=timeout,
             handler=settings.handler,
             supply=supply,
-            committer=Committer(core, timeout, room, lambda: supply.is_stopping),
+            committer=Committer(core, timeout, room, mistakes, lambda: supply.is_stopping),
             mistakes=mistakes,
             shard_check=ShardCheck(self._transport, timeout),
             wake=self.event.set,

@@ -33,7 +33,7 @@ from ..settings import Handler
 from ..supply import Supply
 from ..unawaited import NOT_AWAITED, UnawaitedCalls
 from .cache import Entry
-from .store import Decider, StepStore
+from .store import StepStore, StoreHost
 
 T = TypeVar("T")
 
@@ -59,7 +59,7 @@ _REFUSALS_UNTIL_PARKED = 10_000
 log = logging.getLogger("quorate")
 
 
-class StepHost(Decider, Protocol):
+class StepHost(StoreHost, Protocol):
     """What steps need from their delivery."""
 
     def is_in_handler_task(self) -> bool: ...

@@ -39,8 +39,8 @@ _CACHED_ENTRIES_MIN = 16
 _BATCH_SPAWNS_MAX, _BATCH_BYTES_MAX = 256, 1 << 20
 
 
-class Decider(Protocol):
-    """The methods of `Delivery` through which steps end it."""
+class StoreHost(Protocol):
+    """What the store needs from its delivery."""
 
     def decide(self, outcome: Outcome) -> BaseException: ...
 
@@ -48,10 +48,12 @@ class Decider(Protocol):
 
     def check_open(self) -> None: ...
 
+    def check_own_name(self, commands: list[list[bytes]], replies: list[Any]) -> None: ...
+
 
 class StepStore(Entries):
     def __init__(
-        self, lease: JobLease, delivery: Decider, committer: Committer, cache: EntryCache, runtime: Runtime
+        self, lease: JobLease, delivery: StoreHost, committer: Committer, cache: EntryCache, runtime: Runtime
     ) -> None:
         super().__init__()
         self.is_loaded = cache.has_level_4 and not lease.has_detail("steps")
@@ -103,7 +105,8 @@ class StepStore(Entries):
             return exec_replies(reply, strict=True)
 
         try:
-            reply = (await publish_with_hooks(hooks, commands, send))[-1]
+            *replies, reply = await publish_with_hooks(hooks, commands, send)
+            self._delivery.check_own_name(commands, replies)
         except Error as error:
             is_own = isinstance(error, RefusedError) and error.command == len(commands)
             if is_own and has_cause(error, "step_stored", "delivery_ended"):
