@@ -247,6 +247,39 @@ class SpawnManyTest(NodeTest):
             (handle.result(PATIENCE), self.stored_messages(f"{self.name}:children")), ([3, 1], 3)
         )
 
+    def test_too_many_children_or_a_large_body_publish_nothing(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job: quorate.Job) -> None:
+            job.spawn("earlier delivery", f"{self.name}:others", "")
+            job.sleep("nap", 0.001)
+            job.step("step", lambda: None)
+            job.spawn("this delivery", f"{self.name}:others", "")
+            job.spawn_many("n", f"{self.name}:children", bodies[job.body.decode()])
+
+        bodies = {"would have 10001;": range(9997), "'n 1' has 8388609 bytes": ["", bytes((8 << 20) + 1)]}
+        self.start_worker(worker)
+        for reason in bodies:
+            self.assertRaisesRegex(
+                quorate.JobFailedError, reason, self.q.submit(self.name, reason).result, PATIENCE
+            )
+        self.assertEqual(self.stored_messages(f"{self.name}:children"), 0)
+
+    def test_the_bytes_of_children_count_as_in_the_cluster(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job: quorate.Job) -> None:
+            value_bytes = (1 << 20) - len("a") - len("bytes:")
+            for name in "abcdefg":
+                job.step(name, lambda: bytes(value_bytes))
+            job.step("h", lambda: bytes(value_bytes - 2 * (len("n 0") + 256) + int(job.body)))
+            job.spawn_many("n", f"{self.name}:children", ["", ""])
+            job.spawn("beyond the limit", f"{self.name}:children", "")
+
+        for excess, reason, children in (1, "would have 8388609;", 0), (0, "children; keep large", 2):
+            handle = self.q.submit(self.name, excess)
+            worker.run_until_empty()
+            self.assertRaisesRegex(quorate.JobFailedError, reason, handle.result, PATIENCE)
+            self.assertEqual(self.stored_messages(f"{self.name}:children"), children)
+
     def test_bad_arguments_publish_nothing(self) -> None:
         @self.q.worker(self.name)
         def worker(job: quorate.Job) -> None:

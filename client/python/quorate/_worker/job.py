@@ -260,7 +260,7 @@ class Job(Message):
 
         With the name "photo", they are "photo 0", "photo 1" and so on. So each delivery must pass
         the bodies in the same order. After an error, some children may be published, and the next
-        delivery publishes the others.
+        delivery publishes the others. If the children exceed a limit of the job, none is published.
         """
         if isinstance(bodies, str | bytes | bytearray | memoryview | Mapping | set | frozenset):
             kind = type(bodies).__name__

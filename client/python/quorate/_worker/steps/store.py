@@ -30,6 +30,7 @@ from ..job import Reject, Suspended
 from ..lease import JobLease
 from ..rules.outcome import Outcome
 from .cache import Entries, EntryCache, KnownEntries
+from .limits import exceeded_limit
 
 # Replies to QSTEP. The first is also one to QWAIT and to PUB with PARENT.
 _DELIVERY_ENDED, _STORED_BEFORE = 0, 2
@@ -63,6 +64,8 @@ class StepStore(Entries):
         self._committer = committer
         self._cache = cache
         self._runtime = runtime
+        self._spawned: set[bytes] = set()
+        """The children that this delivery has published, or is publishing."""
 
     async def load(self) -> None:
         row = self._lease.row or {}
@@ -120,7 +123,13 @@ class StepStore(Entries):
     async def spawn(self, publications: dict[bytes, list[bytes]], hooks: Sequence[Hook]) -> list[int]:
         """Takes the PUB of each child by its name, and sends those that are not stored."""
         ids = {name: self.children[name].id for name in publications if name in self.children}
-        for batch in _batches({name: words for name, words in publications.items() if name not in ids}):
+        new = {name: words for name, words in publications.items() if name not in ids}
+        self._spawned.update(new)
+        # The cluster's own check is enough for one child, and keeps a loop of spawns linear.
+        if len(new) > 1 and (limit := exceeded_limit(self, self._spawned, new)):
+            rejection = Reject(f"no child is published: {limit}")
+            raise self._delivery.decide(outcome_for("rejected", self._lease, rejection))
+        for batch in _batches(new):
             self._delivery.check_open()
             ids.update(zip(batch, await self._spawn_batch(batch, hooks), strict=True))
         return [ids[name] for name in publications]
