@@ -144,3 +144,28 @@ func TestElectionsAndMembers(t *testing.T) {
 	is(t, a.Leave(ctx), nil)
 	equal(t, members()[0].Address, "b")
 }
+
+func TestAFencedWriteAfterTheLossOfAJobsLockIsNoFailureAtLevel4(t *testing.T) {
+	q := client(t)
+	for _, place := range []string{"handler", "step"} {
+		task := quorate.NewTask[int, any](q, place)
+		is(t, task.Configure(ctx, quorate.TopicSettings{MaxFailures: 1}), nil)
+		handle := must(task.Submit(ctx, 0, nil))
+		is(t, task.Work(ctx, func(running context.Context, job *quorate.Job[int]) (any, error) {
+			write := func(context.Context) (any, error) {
+				is(t, task.Pause(ctx), nil)
+				lock := must(job.Lock(ctx, place))
+				must(q.Do(ctx, "UNLOCK", place, "OWNER", lock.Owner()))
+				err := q.Set(ctx, "stock", nil, &quorate.SetOptions{Fence: lock})
+				is(t, err, quorate.ErrFenced)
+				return nil, errors.Join(errors.New("cannot reserve"), err)
+			}
+			if place == "step" {
+				return quorate.Step(running, job.Delivery, "write", write)
+			}
+			return write(running)
+		}, untilEmpty), nil)
+		info := must(handle.Info(ctx))
+		equal(t, []any{info.Failures, info.State == quorate.JobDead}, []any{0, false})
+	}
+}
