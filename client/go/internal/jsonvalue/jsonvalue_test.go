@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"reflect"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -71,6 +72,45 @@ func TestUsualValuesComeBackEqual(t *testing.T) {
 			if loss := lossOf(t, value, isExact); loss != nil {
 				t.Errorf("%T: %v", value, loss)
 			}
+		}
+	}
+}
+
+// message has the layout that protoc-gen-go generates.
+type message struct {
+	state           MessageState
+	Inner           []*message `json:"inner,omitempty"`
+	extensionFields map[int32]string
+	unknownFields   []byte
+	sizeCache       int32
+}
+
+type MessageState struct{ info *int }
+
+func (*message) ProtoMessage() {}
+
+func TestOnlyTheContentOfAUsedValueCounts(t *testing.T) {
+	decoded := &message{state: MessageState{new(int)}, unknownFields: []byte{8, 1}, sizeCache: 2}
+	var guarded struct {
+		sync.RWMutex
+		once sync.Once
+	}
+	guarded.once.Do(guarded.RLock)
+	for _, value := range []any{decoded, &message{Inner: []*message{decoded}}, map[string]*message{"a": decoded}, &guarded} {
+		if loss := lossOf(t, value, true); loss != nil {
+			t.Errorf("%T: %v", value, loss)
+		}
+	}
+	type order struct {
+		state string
+		message
+	}
+	for field, value := range map[string]any{
+		"extensionFields": &message{extensionFields: map[int32]string{100: "a"}},
+		"state":           order{state: "paid"},
+	} {
+		if loss := lossOf(t, value, true); loss == nil || !strings.Contains(loss.Error(), "the field "+field) {
+			t.Errorf("got %v for the field %s", loss, field)
 		}
 	}
 }

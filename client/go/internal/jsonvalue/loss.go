@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"math/big"
 	"reflect"
+	"slices"
 	"strconv"
+	"sync"
 	"unicode/utf8"
 )
 
@@ -34,7 +36,7 @@ func (l *Loss) Error() string {
 // Equal is what reflect.DeepEqual says, with these exceptions, in which no information is lost:
 //   - A type with a method Equal or Cmp, such as time.Time, decides for itself.
 //   - An empty slice or map equals nil, and json.RawMessage may lose its spaces.
-//   - A field with the tag `json:"-"` does not count.
+//   - A field with the tag `json:"-"` does not count, nor does one that isBookkeeping.
 //   - In an `any`, numbers, strings, slices and maps may change their type, but not their content.
 func FindLoss(value reflect.Value, text []byte, isExact bool) (loss *Loss) {
 	if !value.IsValid() || isPlain(value, false) {
@@ -163,7 +165,7 @@ func (c comparison) compareMaps(sent, back reflect.Value) *Loss {
 func (c comparison) compareFields(sent, back reflect.Value) *Loss {
 	for i := range sent.NumField() {
 		field := sent.Type().Field(i)
-		if field.Tag.Get("json") == "-" {
+		if field.Tag.Get("json") == "-" || isBookkeeping(sent.Type(), field) {
 			continue
 		}
 		loss := c.compare(sent.Field(i), back.Field(i))
@@ -180,6 +182,22 @@ func (c comparison) compareFields(sent, back reflect.Value) *Loss {
 		return &Loss{Fault: fmt.Sprintf(fault, field.Name, sent.Type())}
 	}
 	return nil
+}
+
+var (
+	protobufType = reflect.TypeFor[interface{ ProtoMessage() }]()
+	syncTypes    = []reflect.Type{reflect.TypeFor[sync.Mutex](), reflect.TypeFor[sync.RWMutex](), reflect.TypeFor[sync.Once]()}
+)
+
+// isBookkeeping reports whether a field only tells how its value was made or used. That includes the
+// unknown fields of protobuf, or jobs would fail as soon as another service adds a field to its reply.
+func isBookkeeping(owner reflect.Type, field reflect.StructField) bool {
+	isOfProtobuf := field.Name == "state" || field.Name == "sizeCache" || field.Name == "unknownFields"
+	// A type that only embeds a message has its methods too, but begins with another field.
+	if isOfProtobuf && owner.Field(0).Type.Name() == "MessageState" {
+		return reflect.PointerTo(owner).Implements(protobufType)
+	}
+	return slices.Contains(syncTypes, field.Type)
 }
 
 func lossUnless(isEqual bool, sent, back reflect.Value) *Loss {
