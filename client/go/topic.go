@@ -57,8 +57,10 @@ type PublishOptions struct {
 
 // Publish stores a job durably, and returns the id that names it for life.
 func (t *Topic[T]) Publish(ctx context.Context, body T, options *PublishOptions) (id int64, err error) {
-	err = t.publish(ctx, body, orZero(options), func(ctx context.Context, words []string) (err error) {
-		id, err = call[int64](ctx, t.client, write(words...))
+	o := orZero(options)
+	err = t.publish(ctx, body, o, func(ctx context.Context, words []string) error {
+		p, err := t.send(ctx, words, o)
+		id = p.ID
 		return err
 	})
 	return id, err
@@ -84,7 +86,18 @@ func (t *Topic[T]) PublishFull(ctx context.Context, body T, options *PublishOpti
 }
 
 func (t *Topic[T]) sendFull(ctx context.Context, words []string, o PublishOptions) (Publication, error) {
-	reply, err := t.client.send(ctx, write(with(words, o.Name != "" || o.ID != "" || o.Unique != "", "FULL")...))
+	return t.send(ctx, with(words, o.Name != "" || o.ID != "" || o.Unique != "", "FULL"), o)
+}
+
+func (t *Topic[T]) send(ctx context.Context, words []string, o PublishOptions) (Publication, error) {
+	reply, err := t.client.send(ctx, write(words...))
+	// A full node refuses duplicates too. Its error would make the caller believe that the job will not run.
+	isNodeFull := hasCause(err, CauseMemoryFull) || hasCause(err, CauseShardFull) || hasCause(err, CauseDiskFull)
+	if name := cmp.Or(o.Name, o.ID); isNodeFull && name != "" && !errors.Is(err, ErrInDoubt) {
+		if id, _ := call[int64](ctx, t.client, read("QFIND", t.name, name)); id != 0 {
+			return Publication{ID: id, Duplicate: true}, nil
+		}
+	}
 	if full, ok := reply.(wire.Map); ok {
 		return Publication{full.Int("id"), full.Int("duplicate") == 1}, err
 	}
