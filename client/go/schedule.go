@@ -166,7 +166,7 @@ func scheduledBody[T any](c *Client, s Schedule) (func(due time.Time) string, er
 		return nil, invalid("the body of the schedule %q is a %T, and must be a %T", s.Name, s.Body, body)
 	}
 	stored, err := encodeBody(c, subject{use: asBody}, body)
-	if len(stored) > 8<<20 {
+	if len(stored) > bodyBytesMax {
 		err = fmt.Errorf("%w: the body of the schedule %q may have 8 MiB", ErrTooLarge, s.Name)
 	}
 	return func(time.Time) string { return stored }, err

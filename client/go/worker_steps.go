@@ -91,8 +91,8 @@ func (t *Task[T, R]) Spawn(ctx context.Context, parent *Delivery, name string, b
 // SpawnMany is like [Task.Spawn] for each body, but needs few commits. With the name "photo", the
 // children are "photo 0", "photo 1" and so on. So each delivery must pass the bodies in the same order.
 //
-// After an error, some children may be published, and the next delivery publishes the others. The hooks
-// of the children run at the same time.
+// If a name or a body is wrong, or the children exceed a limit of their parent, none is published. After
+// another error, some may be, and the next delivery publishes the others. Their hooks run at the same time.
 func (t *Task[T, R]) SpawnMany(ctx context.Context, parent *Delivery, name string, bodies []T, options *PublishOptions) (Children[R], error) {
 	names := make([]string, len(bodies))
 	for number := range names {

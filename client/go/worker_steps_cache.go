@@ -22,10 +22,19 @@ const (
 
 func (e JobEntry) isClosed() bool { return e.State != "" && e.State != "open" }
 
+// countedBytes is what the cluster counts for an entry toward the limit of its job.
+func (e JobEntry) countedBytes() int {
+	if e.Kind == "child" {
+		return len(e.Name) + max(len(e.Value), childBytesMin)
+	}
+	return len(e.Name) + len(e.Value)
+}
+
 // entries are those of one job. Their values must be copied for a handler.
 type entries struct {
-	mu     sync.Mutex
-	byName map[[2]string]JobEntry // The kind comes first.
+	mu        sync.Mutex
+	byName    map[[2]string]JobEntry // The kind comes first.
+	sizeBytes int                    // As the cluster counts them.
 }
 
 func (e *entries) add(found JobEntry) {
@@ -34,7 +43,23 @@ func (e *entries) add(found JobEntry) {
 	if found.Kind == "sleep" {
 		found.Kind = "signal"
 	}
-	e.byName[[2]string{found.Kind, found.Name}] = found
+	key := [2]string{found.Kind, found.Name}
+	e.sizeBytes += found.countedBytes() - e.byName[key].countedBytes()
+	e.byName[key] = found
+}
+
+func (e *entries) remove(kind, name string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	key := [2]string{kind, name}
+	e.sizeBytes -= e.byName[key].countedBytes()
+	delete(e.byName, key)
+}
+
+func (e *entries) usage() (count, sizeBytes int) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return len(e.byName), e.sizeBytes
 }
 
 func (e *entries) get(kind, name string) JobEntry {

@@ -286,6 +286,10 @@ func (s *stepCalls) spawn(ctx context.Context, c *Client, names []string, encode
 			spawns = append(spawns, pendingSpawn{message, name})
 		}
 	}
+	defer s.store.unreserve(spawns)
+	if err := s.store.reserve(spawns); err != nil {
+		return err
+	}
 	for len(spawns) > 0 {
 		count := 0
 		for size := 0; count < min(len(spawns), batchSpawnsMax) && size < batchBytesMax; count++ {

@@ -17,6 +17,14 @@ import (
 // Fewer entries are read so quickly that they need no place in the worker's cache.
 const cachedEntriesMin = 16
 
+// The limits of the cluster.
+const (
+	entriesMax      = 10_000
+	entriesBytesMax = 8 << 20
+	childBytesMin   = 256 // The entry of a child has room for a reason.
+	bodyBytesMax    = 8 << 20
+)
+
 // A stepStore reads and writes the entries of one job, and ends the delivery if a request fails.
 type stepStore struct {
 	lease     *jobLease
@@ -37,8 +45,9 @@ type stepStore struct {
 type failure struct{ name, reason string }
 
 func (s *stepStore) entry(kind, name string) JobEntry {
+	known := s.known.Load() // It comes first, because readEntries drops it after it has added to entries.
 	found := s.entries.get(kind, name)
-	if known := s.known.Load(); found.Kind == "" && known != nil {
+	if found.Kind == "" && known != nil {
 		return known.get(kind, name)
 	}
 	return found
@@ -122,6 +131,9 @@ func (s *stepStore) readEntries(ctx context.Context, usesCache bool) error {
 		s.known.Store(known.entries)
 	}
 	s.noteRows(reply)
+	if !usesCache {
+		s.known.Store(nil) // The reply has all entries, so reserve would count these twice.
+	}
 	return nil
 }
 
@@ -208,6 +220,48 @@ func (s *stepStore) noteStep(ctx context.Context, name, stored string, isNew boo
 		return s.committedAfterAll()
 	}
 	return nil
+}
+
+// reserve rejects the job unless all children fit. The cluster would refuse only the last ones, and the
+// others would run for a dead parent. Until unreserve, each child counts as an entry without an id.
+func (s *stepStore) reserve(children []pendingSpawn) error {
+	if len(children) == 1 {
+		s.entries.add(JobEntry{Kind: "child", Name: children[0].name})
+		return nil // The cluster's own check is enough.
+	}
+	refuse := func(format string, args ...any) error {
+		text := "no child is published: " + fmt.Sprintf(format, args...)
+		return s.guard.decide(Reject(&ServerError{Code: "TOOBIG", Message: text, Cause: CauseTooLarge}))
+	}
+	for _, child := range children {
+		if size := len(child.words[2]); size > bodyBytesMax {
+			return refuse("the body of %q has %d bytes, but may have only 8 MiB", child.name, size)
+		}
+		s.entries.add(JobEntry{Kind: "child", Name: child.name})
+	}
+	count, size := s.entries.usage()
+	if known := s.known.Load(); known != nil {
+		knownCount, knownSize := known.usage()
+		count += knownCount
+		size += knownSize
+	}
+	if count > entriesMax {
+		return refuse("a job can have at most %d steps, signals and children, and this one would have %d; "+
+			"give a part of the work to children", entriesMax, count)
+	}
+	if size > entriesBytesMax {
+		return refuse("a job can have at most %d bytes in its steps, signals and children, and this one would have %d; "+
+			"keep large values elsewhere", entriesBytesMax, size)
+	}
+	return nil
+}
+
+func (s *stepStore) unreserve(children []pendingSpawn) {
+	for _, child := range children {
+		if !s.has(rules.Spawn, child.name) {
+			s.entries.remove("child", child.name)
+		}
+	}
 }
 
 func (s *stepStore) spawn(ctx context.Context, c *Client, child pendingSpawn) error {
