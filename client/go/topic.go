@@ -98,10 +98,14 @@ func (t *Topic[T]) send(ctx context.Context, words []string, o PublishOptions) (
 			return Publication{ID: id, Duplicate: true}, nil
 		}
 	}
+	p := Publication{ID: wire.As[int64](reply)}
 	if full, ok := reply.(wire.Map); ok {
-		return Publication{full.Int("id"), full.Int("duplicate") == 1}, err
+		p = Publication{full.Int("id"), full.Int("duplicate") == 1}
 	}
-	return Publication{ID: wire.As[int64](reply)}, err
+	if job := jobIn(ctx); job != nil && job.worker.client == t.client { // Another client may have another cluster.
+		job.warnIfItself(t.name, p.ID)
+	}
+	return p, err
 }
 
 // PublishTx adds a job to a transaction. Its reply is the id. The context is for the hooks. An

@@ -135,6 +135,30 @@ func (tx *Tx) commandCount() int {
 	return len(tx.commands)
 }
 
+// firstRecipient returns the topic of the first job or signal that the transaction sends, or "".
+func (tx *Tx) firstRecipient() string {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	for _, command := range tx.commands {
+		if words := command.words; len(words) > 1 && (words[0] == "PUB" || words[0] == "QSIGNAL") {
+			return words[1]
+		}
+	}
+	return ""
+}
+
+// checkPublished takes the replies to the transaction of a job.
+func (tx *Tx) checkPublished(replies any) {
+	tx.mu.Lock()
+	commands := tx.commands
+	tx.mu.Unlock()
+	for at, command := range commands {
+		if words := command.words; len(words) > 1 && words[0] == "PUB" {
+			tx.job.warnIfItself(words[1], wire.As[int64](wire.At(replies, at)))
+		}
+	}
+}
+
 // request returns an EXEC without a session, with further commands at its end.
 func (tx *Tx) request(c *Client, further ...[]string) (*request, error) {
 	tx.mu.Lock()

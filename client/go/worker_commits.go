@@ -73,6 +73,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 	case isTransient(err), err == ErrClosed:
 		return &rules.Outcome{Kind: rules.Postponed, Err: err, Delay: time.Second, Warning: "a job may run again"}
 	}
+	tx.checkPublished(replies)
 	for _, reply := range wire.As[[]any](replies) {
 		if failure, ok := reply.(error); ok {
 			l.log().Error("quorate: a job is committed, but one of its commands has failed; "+

@@ -142,6 +142,9 @@ func (d *Delivery) answer(end handlerEnd) {
 	if d.report(err); err != nil {
 		o = d.outcomeOf(err)
 	}
+	if o.Kind == rules.Waiting {
+		d.warnOfUnsentMessage(o.Err)
+	}
 	d.finish(o)
 	if o.Kind == rules.Waiting && !isSuspended && loss == nil && !isGivenUp {
 		d.wake(cmp.Or(decision.First, end.err, unfinished))
@@ -244,12 +247,4 @@ func (d *Delivery) admit() error {
 	}
 	runtime.Gosched()
 	return err
-}
-
-// warnIfLate reports the first use of a job after its commit, which would be lost silently.
-func (d *Delivery) warnIfLate(what string) {
-	if d.hasSucceeded.CompareAndSwap(true, false) {
-		d.lease.log().Warn("quorate: " + what + " came after the handler had returned, and has no effect; " +
-			"wait for each goroutine that uses the job")
-	}
 }

@@ -200,6 +200,7 @@ func (s *stepStore) commit(ctx context.Context, tx *Tx, name, stored string) err
 		return err
 	}
 	reply, err := s.write(ctx, late, r)
+	tx.checkPublished(reply)
 	switch cause, command := causeOf(err); {
 	case err == nil && reply == nil:
 		return s.guard.decide(outcome(rules.Returned, ErrConflict))

@@ -1,0 +1,34 @@
+package quorate
+
+// Warnings of likely mistakes in a handler. A correct program can do the same, so none is an error.
+
+import "cmp"
+
+// warnIfLate reports the first use of a job after its commit, which would be lost silently.
+func (d *Delivery) warnIfLate(what string) {
+	if d.hasSucceeded.CompareAndSwap(true, false) {
+		d.lease.log().Warn("quorate: " + what + " came after the handler had returned, and has no effect; " +
+			"wait for each goroutine that uses the job")
+	}
+}
+
+// warnOfUnsentMessage reports a job that may wait for the answer to a request that it has not sent.
+func (d *Delivery) warnOfUnsentMessage(wait error) {
+	if topic := d.tx.firstRecipient(); topic != "" {
+		const text = "a job waits, but job.Tx has a message that is sent only when the job ends. " +
+			"To send it before the wait, add it inside a step: " +
+			`quorate.Step(ctx, job.Delivery, "send", func(ctx context.Context) (any, error) { ` +
+			"return nil, topic.PublishTx(ctx, job.Tx(), body, nil) })"
+		d.worker.warnOnce(text, "job", d.ID, "wait", detail(wait), "message_for", topic)
+	}
+}
+
+// warnIfItself takes the reply to a PUB of the handler, and reports a chain of jobs that ends here.
+func (d *Delivery) warnIfItself(topic string, id int64) {
+	// A dead letter holds its name in the topic where it has died.
+	if id == d.ID && topic == cmp.Or(orZero(d.DeadLetter).Topic, d.Topic) {
+		const text = "a job publishes a job with its own name, which is a duplicate, so nothing is stored. " +
+			"Give each successor a name of its own, for example with the number of its round"
+		d.worker.warnOnce(text, "job", d.ID, "name", d.Name)
+	}
+}
