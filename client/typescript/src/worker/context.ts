@@ -4,6 +4,7 @@ import type { AsyncResource } from "node:async_hooks";
 import type { Core } from "../core.js";
 import type { Committer } from "./commits.js";
 import type { Job } from "./job.js";
+import type { Mistakes } from "./mistakes.js";
 import type { ShardCheck } from "./shard-check.js";
 import type { EntryCache } from "./steps/cache.js";
 import type { Supply, SupplySettings } from "./supply.js";
@@ -24,8 +25,7 @@ export interface WorkerContext extends Core, Settings {
   readonly committer: Committer;
   readonly shardCheck: ShardCheck;
   readonly entryCache: EntryCache;
-  /** Logs only the first warning about each subject. */
-  warnOnce(subject: string, message: string): void;
+  readonly mistakes: Mistakes;
   /** Whether a command of steps has succeeded. */
   hasLevel4: boolean;
 }

@@ -27,7 +27,6 @@ import { Decision } from "./rules/decision.js";
 import { isFailure, type Outcome } from "./rules/outcome.js";
 import { StepCalls } from "./steps/calls.js";
 import type { EndOf, StepDelivery } from "./steps/store.js";
-import { ownName } from "./warnings.js";
 
 export const JOB_SCOPE = "quorate.job";
 const LIMIT_CHECK_MIN_MS = 100;
@@ -84,9 +83,9 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       if (commit) this.#answer(await commit);
     } catch (thrown) {
       this.#close();
-      const verifying = this.#outcome ? undefined : this.locks?.verify(decidingError(thrown));
+      const verifying = this.#outcome() ? undefined : this.locks?.verify(decidingError(thrown));
       if (verifying) await verifying;
-      this.#answer(this.#outcome ?? this.#outcomeOf(thrown));
+      this.#answer(this.#outcome() ?? this.#outcomeOf(thrown));
     }
   }
 
@@ -97,14 +96,14 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   takeNextDelivery(): boolean {
-    if (this.#steps?.mayHaveWaited || this.#outcome) return false;
+    if (this.#steps?.mayHaveWaited || this.#outcome()) return false;
     Object.assign(this.job, { attempt: ++this.#lease.attempt });
     return true;
   }
 
   returnAtStop(): void {
     this.#giveUp(STOPPED, outcomeFor("returned", this.#lease, this.#lease.error(STOPPED)));
-    this.#finish(this.#outcome!);
+    this.#finish(this.#outcome()!);
   }
 
   // For the job
@@ -123,8 +122,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     this.#transaction.keepsContexts = this.#worker.hooks.publish !== undefined;
     this.#transaction.onCommand ??= (command) => {
       this.#notePlainLocks();
-      const warning = command && ownName(this.#lease, command);
-      if (warning) this.#worker.warnOnce("own name", warning);
+      if (command) this.#worker.mistakes.checkOwnName(this.#lease, command);
     };
     if (this.#decision.isClosed) this.#transaction.seal();
     return this.#transaction;
@@ -160,7 +158,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   checkOpen(): void {
     if (!this.isOver) return;
     const mayStillRun = !this.#decision.isClosed || this.#isGivenUp;
-    if (this.#outcome && mayStillRun) throw this.#outcome.error;
+    const outcome = this.#outcome();
+    if (outcome && mayStillRun) throw outcome.error;
     if (this.#lease.loss !== undefined) throw this.#lease.error(this.#lease.loss);
     throw new UsageError("the handler of this job has ended; is an await missing in it?");
   }
@@ -168,7 +167,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   /** Only the first outcome counts. Returns the error that the call must throw. */
   decide(outcome: Outcome): unknown {
     const { error } = this.#decision.decide(outcome);
-    return this.#outcome?.error ?? error;
+    return this.#outcome()?.error ?? error;
   }
 
   /** Decides as if the handler had thrown this error. */
@@ -195,7 +194,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       return reply;
     } finally {
       this.#requests--;
-      if (this.#outcome) this.#answer(this.#outcome);
+      const decided = this.#outcome();
+      if (decided) this.#answer(decided);
     }
   }
 
@@ -212,7 +212,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   onLateError(error: unknown): void {
-    if (this.#hasWarnedOfLateCall || this.#outcome?.warning) return;
+    if (this.#hasWarnedOfLateCall || this.#outcome()?.warning) return;
     this.#hasWarnedOfLateCall = true;
     const message = `a call of ${this.#lease.label} has failed after its handler had returned`;
     this.#worker.transport.warn(`${message}; await each call`, error);
@@ -238,7 +238,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       try {
         return await handler(job);
       } catch (error) {
-        if (!(error instanceof Suspended && this.#outcome)) throw error;
+        if (!(error instanceof Suspended && this.#outcome())) throw error;
         this.#isSuspended = true;
         return undefined;
       }
@@ -287,7 +287,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   // The end
 
-  get #outcome(): Outcome | undefined {
+  /** This is a method, because V8 does not optimize private getters. */
+  #outcome(): Outcome | undefined {
     return this.#decision.standing ?? this.#outcomeAtEnd;
   }
 
@@ -307,7 +308,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     const lease = this.#lease;
     // No timer interrupts a handler that blocks the event loop, so the clock decides.
     if (this.#limitAlarm && this.#timeLeft() <= 0) return this.#onTimeLimit();
-    if (this.#outcome) return this.#answer(this.#outcome);
+    const decided = this.#outcome();
+    if (decided) return this.#answer(decided);
     this.#checkReturn(value);
     const result = lease.hasResult ? encodeResult(lease, value, this.#worker.values) : undefined;
     const time = now();
@@ -327,13 +329,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       throw new UsageError("the handler has returned a generator, which nothing would run; iterate over it");
     }
     const released = this.#plainLocks && [...this.#plainLocks].find(({ loss }) => loss === RELEASED);
-    if (!released) return;
-    const name = JSON.stringify(released.name);
-    this.#worker.warnOnce(
-      "plain lock",
-      `${this.#lease.label} wrote to job.transaction while the lock ${name} was held, but commits after its ` +
-        `release; to protect the transaction, use job.lock(${name})`,
-    );
+    if (released) this.#worker.mistakes.warnOfEarlyRelease(this.#lease, released.name);
   }
 
   async #commit(isOverdue: boolean, commit?: Commit): Promise<Outcome> {
@@ -360,7 +356,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   /** Ends the delivery although its handler may still run. An earlier outcome stands. */
   #giveUp(why: string, outcome: Outcome): void {
     this.#isGivenUp ||= !this.#decision.isClosed;
-    if (!this.#outcome) this.#outcomeAtEnd = outcome;
+    if (!this.#outcome()) this.#outcomeAtEnd = outcome;
     this.#close();
     this.#worker.keeper.end(this.#lease, why);
     this.#answer(outcome);
@@ -368,7 +364,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   /** An earlier outcome stands. `time` saves a look at the clock, which matters for empty jobs. */
   #answer(outcome: Outcome, time?: number): void {
-    const first = this.#outcome ?? (this.#outcomeAtEnd = outcome);
+    const first = this.#outcome() ?? (this.#outcomeAtEnd = outcome);
     if (this.#decision.isClosed && this.#requests === 0) this.#finish(first, time);
   }
 

@@ -64,6 +64,11 @@ export class JobLease extends Lease {
     return lifetimeOf(this.row.headers?.[RESULT_HEADER]);
   }
 
+  /** The cluster counts failures from 0 again when a job stores a step or a child. */
+  forgetFailures(): void {
+    this.row.failures = 0;
+  }
+
   key(kind: "result" | "progress"): string {
     return keyOf(this.topic, kind, this.row.first_id ?? this.id);
   }

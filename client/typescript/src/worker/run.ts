@@ -11,6 +11,7 @@ import type { Ticker } from "../schedules.js";
 import { Committer } from "./commits.js";
 import type { Settings, WorkerContext } from "./context.js";
 import { Delivery, JOB_SCOPE } from "./delivery.js";
+import { Mistakes } from "./mistakes.js";
 import { RoomWait } from "./rules/room.js";
 import { ShardCheck } from "./shard-check.js";
 import { EntryCache } from "./steps/cache.js";
@@ -92,7 +93,6 @@ export class WorkerRun {
       onError: (error) => this.#fail(error),
       onProgress: () => this.#bell.ring(),
     });
-    const warned = new Set<string>();
     const context: WorkerContext = {
       ...this.#core,
       ...this.#settings,
@@ -102,10 +102,7 @@ export class WorkerRun {
       committer: new Committer(this.#core, room, this.stopSignal),
       shardCheck: new ShardCheck(transport, this.#settings.source.topic),
       entryCache: new EntryCache(),
-      warnOnce(subject, message) {
-        if (!warned.has(subject)) transport.warn(message);
-        warned.add(subject);
-      },
+      mistakes: new Mistakes(transport),
       hasLevel4: false,
     };
     return supply;

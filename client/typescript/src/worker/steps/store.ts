@@ -31,7 +31,6 @@ import type { JobLocks } from "../locks.js";
 import type { Progress } from "../progress.js";
 import type { Outcome } from "../rules/outcome.js";
 import type { CallKind } from "../rules/overlap.js";
-import { unsentMessage } from "../warnings.js";
 import { Entries, type Entry, type EntryRow, KnownEntries, type Stored } from "./cache.js";
 import { SpawnLimits } from "./limits.js";
 
@@ -46,7 +45,7 @@ const STORED_BEFORE = 2;
 // A stale delivery still gets a NACK, because its handler may have taken over the next one meanwhile.
 const STALE = "this delivery has ended";
 
-export type StepWorker = Core & Pick<WorkerContext, "stopSignal" | "entryCache" | "hasLevel4" | "warnOnce">;
+export type StepWorker = Core & Pick<WorkerContext, "stopSignal" | "entryCache" | "hasLevel4" | "mistakes">;
 
 /** Says whether a reply has ended the delivery. */
 export type EndOf = (reply: RawReply) => Outcome | undefined;
@@ -174,8 +173,7 @@ export class StepStore {
     const endOf: EndOf = (reply) => {
       if (reply === DELIVERY_ENDED) return outcomeFor("returned", this.#lease, new Suspended(STALE));
       if (reply !== null) return undefined;
-      const warning = unsentMessage(this.#lease, this.#delivery.transaction, awaited[1]!);
-      if (warning) this.#worker.warnOnce("unsent message", warning);
+      this.#worker.mistakes.checkUnsent(this.#lease, this.#delivery.transaction, awaited[1]!);
       return { kind: "waiting", error: new Suspended(`the job waits for ${JSON.stringify(awaited[1])}`) };
     };
     this.#note(await this.#send(["QWAIT", ...this.#deliveryWords(), ...awaited], endOf));
@@ -230,7 +228,7 @@ export class StepStore {
 
   #noteProgress(reply: RawReply): void {
     if (reply === DELIVERY_ENDED) throw this.#delivery.suspend(STALE);
-    this.#lease.row.failures = 0;
+    this.#lease.forgetFailures();
   }
 
   #send(words: Word[], endOf?: EndOf): Promise<RawReply> {

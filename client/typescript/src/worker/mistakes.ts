@@ -1,0 +1,59 @@
+// Warns of likely mistakes in a handler. Correct programs can do the same, so none is an error.
+
+import type { Transport } from "../io/transport.js";
+import type { Word } from "../protocol/frames.js";
+import type { Transaction } from "../transaction.js";
+import type { JobLease } from "./lease.js";
+
+function is(word: Word | undefined, ...names: string[]): boolean {
+  return names.includes(String(word).toUpperCase());
+}
+
+/** Logs each kind of mistake once for each run of a worker. */
+export class Mistakes {
+  readonly #transport: Transport;
+  readonly #warned = new Set<string>();
+
+  constructor(transport: Transport) {
+    this.#transport = transport;
+  }
+
+  warnOfEarlyRelease({ label }: JobLease, lock: string): void {
+    const name = JSON.stringify(lock);
+    this.#warnOnce(
+      "early release",
+      `${label} wrote to job.transaction while the lock ${name} was held, but commits after its ` +
+        `release; to protect the transaction, use job.lock(${name})`,
+    );
+  }
+
+  /** Warns if a job begins to wait, although the message that would end the wait is not sent. */
+  checkUnsent(lease: JobLease, transaction: Transaction, awaited: Word): void {
+    const message = transaction.commands.find(([name]) => is(name, "PUB", "QSIGNAL"));
+    if (!message) return;
+    this.#warnOnce(
+      "unsent",
+      `${lease.label} waits for ${JSON.stringify(awaited)}, but job.transaction has a message for ` +
+        `${JSON.stringify(String(message[1]))} that is sent only when the job ends. To send it before the wait, ` +
+        'add it inside a step: await job.step("send", () => { job.transaction.publish(...); })',
+    );
+  }
+
+  /** Warns if a command publishes a duplicate of this job. NAME and ID share their texts. */
+  checkOwnName({ label, topic, row }: JobLease, command: Word[]): void {
+    // A dead letter holds its name in its first topic.
+    if (!row.name || !is(command[0], "PUB") || String(command[1]) !== String(row.topic ?? topic)) return;
+    const [option, name = ""] = command.slice(3);
+    if (!is(option, "NAME", "ID") || !row.name.equals(Buffer.from(name))) return;
+    this.#warnOnce(
+      "own name",
+      `${label} publishes a job with its own name ${JSON.stringify(String(name))}, which is a duplicate, so ` +
+        "nothing is stored. Give each successor a name of its own, for example with the number of its round",
+    );
+  }
+
+  #warnOnce(kind: string, message: string): void {
+    if (!this.#warned.has(kind)) this.#transport.warn(message);
+    this.#warned.add(kind);
+  }
+}
