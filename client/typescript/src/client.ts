@@ -934,10 +934,22 @@ export class Client {
     return publication(topic, this.#core.values.body(body, options.json), options);
   }
 
-  #publish(message: Publication, options: CallOptions, full: Full = "never"): Promise<PublishReply> {
-    return this.#aroundPublish([message], options, (rewrite) =>
-      this.#sendMessage(rewrite?.(message.words) ?? message.words, full, options),
-    ).then(published);
+  #publish(message: Publication, options: PublishOptions, full: Full = "never"): Promise<PublishReply> {
+    const name = options.name ?? options.id;
+    const find = name === undefined ? undefined : ["QFIND", message.words[1]!, word(name)];
+    return this.#aroundPublish([message], options, async (rewrite) => {
+      const send = find && this.#senderToDatabase0(options);
+      try {
+        return published(await this.#sendMessage(rewrite?.(message.words) ?? message.words, full, options));
+      } catch (error) {
+        if (!send || !lacksRoom(error)) throw error;
+        // A full node refuses a duplicate too, although the job exists and will run.
+        const id = await send(find).catch(() => null);
+        options.signal?.throwIfAborted();
+        if (id === null) throw error;
+        return { id: id as number, duplicate: true };
+      }
+    });
   }
 
   /** A slow hook must not hold up a caller who has cancelled. */
