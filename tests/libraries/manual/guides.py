@@ -112,6 +112,14 @@ class SendJobs(Helpers):
         self.assertEqual(self.bodies("invoices"), ["3 cups"])
         self.assert_names_last("invoices")
 
+    @runs("jobs#publish-the-next-job-of-a-chain")
+    def test_a_chain_runs_once(self, example):
+        worker = self.start(example)
+        self.named(worker, "imports", "list:7:3")
+        self.until_done(worker, "imports")
+        self.assertTrue(self.submit("imports", {"list": 7, "page": 1}, name="list:7:1").duplicate)
+        self.assert_names_last("imports")
+
     @runs("jobs#keep-the-order-of-related-jobs")
     def test_the_order_of_a_key(self, example):
         self.finish(example)
