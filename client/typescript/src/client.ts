@@ -147,6 +147,8 @@ const checkHistory = optionsCheck<HistoryOptions>(
   "tenant",
   "key",
   "outcome",
+  "since",
+  "until",
   "contains",
   "maxBody",
   ...CALL,

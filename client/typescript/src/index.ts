@@ -49,6 +49,7 @@ export type {
   FetchOptions,
   GroupOptions,
   HistoryOptions,
+  JobHistoryOptions,
   JobId,
   JobInfoOptions,
   JobLockOptions,

@@ -189,7 +189,9 @@ export function childrenFlag({ children }: RetryOptions | RemoveOptions): string
 
 /** CHILDREN comes first, so that an old node names it in its refusal. */
 export function removalFlags(options: RemoveOptions): string[] {
-  return [...childrenFlag(options), ...(flag("forgetId", options.forgetId) ? ["FORGET"] : [])];
+  const children = childrenFlag(options);
+  const family = flag("deadChildren", options.deadChildren) ? ["DEADCHILDREN"] : children;
+  return [...family, ...(flag("forgetId", options.forgetId) ? ["FORGET"] : [])];
 }
 
 export function receipt({ id, attempt }: Delivery): string {

@@ -222,9 +222,14 @@ export interface RemoveOptions extends CallOptions {
   forgetId?: boolean | undefined;
   /** Also removes the children that have not ended, and theirs. It needs feature level 5. */
   children?: boolean | undefined;
+  /**
+   * Like `children`, and also removes dead children, and theirs. Otherwise a later retry of such a
+   * dead letter would run it without its parent. It needs feature level 6.
+   */
+  deadChildren?: boolean | undefined;
 }
 
-/** The options of `JobHandle.info` and `JobHandle.history`. */
+/** The options of `JobHandle.info`. */
 export interface JobInfoOptions extends CallOptions {
   /** Returns at most so many bytes of a body. */
   maxBody?: number | undefined;
@@ -254,8 +259,16 @@ export interface JobsOptions extends JobInfoOptions, GroupOptions {
   contains?: Value | undefined;
 }
 
+/** The options of `JobHandle.history`. A range of time needs feature level 6. */
+export interface JobHistoryOptions extends JobInfoOptions {
+  /** Only events at or after this time. */
+  since?: Date | undefined;
+  /** Only events before this time. */
+  until?: Date | undefined;
+}
+
 /** The options of `history`. An event must match all that are given. */
-export interface HistoryOptions extends JobInfoOptions {
+export interface HistoryOptions extends JobHistoryOptions {
   /** Only events of the job with this first id. */
   job?: JobId | undefined;
   /** Only events of jobs with this name. */
@@ -266,7 +279,7 @@ export interface HistoryOptions extends JobInfoOptions {
   key?: Value | undefined;
   /** Only events with this outcome. */
   outcome?: JobOutcome | undefined;
-  /** Only events with this text in their body or reason. This reads each event. */
+  /** Only events with this text in their body, reason or result. This reads each event. */
   contains?: Value | undefined;
 }
 
@@ -372,6 +385,11 @@ export interface WorkerOptions extends ConsumerOptions {
   timeLimit?: number | undefined;
   /** Parses each body into `job.data`, and rejects the job if that fails. Schedules write JSON. */
   json?: boolean | undefined;
+  /**
+   * Also puts each result of up to 64 KiB into the topic's history, where a handle finds it after
+   * `resultTtl`. Below feature level 6, the worker warns, and takes no job until the upgrade.
+   */
+  resultsInHistory?: boolean | undefined;
 }
 
 /** The options of a schedule. It needs either `every` or `cron`. */

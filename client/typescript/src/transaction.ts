@@ -47,7 +47,7 @@ export type Rewrite = (command: Word[]) => Word[];
 export const SET_OPTIONS = ["ttl", "keepTtl", "ifAbsent", "ifVersion", "ifValue"] as const;
 
 const checkSet = optionsCheck<SetOptions>(...SET_OPTIONS);
-const checkRemove = optionsCheck<RemoveOptions>("forgetId", "children");
+const checkRemove = optionsCheck<RemoveOptions>("forgetId", "children", "deadChildren");
 const checkRetry = optionsCheck<RetryOptions>("children");
 const checkMessage = optionsCheck<MessageOptions>(...MESSAGE_OPTIONS);
 
@@ -175,7 +175,7 @@ export class Transaction {
   removeJobs(
     topic: string,
     ids: JobId | Iterable<JobId>,
-    options: Pick<RemoveOptions, "forgetId" | "children"> = {},
+    options: Pick<RemoveOptions, "forgetId" | "children" | "deadChildren"> = {},
   ): this {
     checkRemove(options);
     return this.#addForJobs("QREMOVE", topic, idWords(ids), removalFlags(options));

@@ -121,6 +121,7 @@ nodeTest("the history says what has happened to a job", async ({ q, name }) => {
     value: Buffer.from("json:17"),
     size: 7,
     age: done.entries[0].age,
+    ...("at" in done.entries[0] && { at: done.entries[0].at }),
     dueIn: null,
     awaited: false,
     topic: null,

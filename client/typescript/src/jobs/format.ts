@@ -13,6 +13,8 @@ export const RESULT_HEADER = "quorate-result";
 export const TIMED_OUT = "timeout:";
 export const LIFETIME_MS = 3_600_000;
 export const LIFETIME_MAX_MS = 1e15 - 1;
+/** An event keeps a result up to this length, in its stored format. */
+export const EVENT_RESULT_BYTES_MAX = 65_536;
 /** A request for progress waits only this long, so that an outage does not stop its caller. */
 export const PROGRESS_TIMEOUT_MS = 3000;
 

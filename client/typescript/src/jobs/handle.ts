@@ -18,6 +18,8 @@ import { WAIT_MAX_MS } from "../observers.js";
 import type {
   CallOptions,
   CancelOptions,
+  HistoryOptions,
+  JobHistoryOptions,
   JobId,
   JobInfoOptions,
   JobState,
@@ -28,7 +30,7 @@ import type { RawReply, Word } from "../protocol/frames.js";
 import { Request } from "../protocol/request.js";
 import { requestFor } from "../protocol/routing.js";
 import type { EntryRow } from "../worker/steps/cache.js";
-import { keyOf, labelOf, PROGRESS_TIMEOUT_MS, TIMED_OUT } from "./format.js";
+import { EVENT_RESULT_BYTES_MAX, keyOf, labelOf, PROGRESS_TIMEOUT_MS, TIMED_OUT } from "./format.js";
 import { historyFilter, jobEvent, type JobEvent, newestEvent } from "./history.js";
 import { jobInfo, type JobInfo } from "./info.js";
 
@@ -42,8 +44,9 @@ const GAP_PER_LAG = 30;
 const EXPLAIN_WITHIN_MS = 3000;
 const GONE = "it was removed, has expired or never existed, or its result has expired or was not stored";
 
-export const checkRemove = optionsCheck<RemoveOptions>("forgetId", "children", ...CALL);
+export const checkRemove = optionsCheck<RemoveOptions>("forgetId", "children", "deadChildren", ...CALL);
 export const checkRetry = optionsCheck<RetryOptions>("children", ...CALL);
+const checkHistory = optionsCheck<JobHistoryOptions>("maxBody", "since", "until", ...CALL);
 const checkInfo = optionsCheck<JobInfoOptions>("maxBody", ...CALL);
 
 /** The stored result, and the reply to QGET. */
@@ -58,8 +61,12 @@ function gapBetweenChecks(callers: number, lag: number): number {
   return Math.max(at(CHECKS_PER_SECOND), Math.min(lag * GAP_PER_LAG, at(CHECKS_PER_SECOND_MIN)));
 }
 
-function endOf({ outcome, endedAt }: JobEvent): string | undefined {
+function endOf({ outcome, endedAt, resultTooLarge }: JobEvent): string | undefined {
   const at = endedAt.toISOString();
+  if (resultTooLarge) {
+    const limit = `the history keeps at most ${EVENT_RESULT_BYTES_MAX} bytes`;
+    return `it was done at ${at}; its result has no key any more, and was too large: ${limit}`;
+  }
   return {
     done: `it was done at ${at}; a result is stored only after submit, and only for its resultTtl`,
     dead: `it died at ${at}, and its dead letter is gone`,
@@ -121,7 +128,8 @@ export class JobHandle<Result = unknown, Progress = unknown> {
           this.#poll(key, pace, until, signal),
         );
         if (stored) return this.#core.values.decode(key, stored) as Result;
-        if (job === null) throw await this.#goneError(GONE, until, signal);
+        if (job === null)
+          return this.#core.values.decode(key, await this.#resultInHistory(until, signal)) as Result;
         this.#throwIfDead(job);
       } catch (error) {
         if (!(error instanceof UnavailableError) || signal?.aborted) throw error;
@@ -151,7 +159,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     const info = await this.info({ ...options, maxBody: 0 });
     const isDone = await this.#send(["EXISTS", keyOf(this.topic, "result", this.id)], options);
     if (isDone) return "done";
-    return info?.state ?? ((await this.#isDoneInHistory(options)) ? "done" : "gone");
+    return info?.state ?? ((await this.#doneEvent(0, options)) ? "done" : "gone");
   }
 
   /** Returns the job with its failures and their last reason, or null if it is done or gone. */
@@ -167,14 +175,9 @@ export class JobHandle<Result = unknown, Progress = unknown> {
    * Returns the job's failures and ends, the newest first. There are none until `configureTopic`
    * gets the option `history`. It needs feature level 5.
    */
-  async history(options: JobInfoOptions = {}): Promise<JobEvent[]> {
-    checkInfo(options);
-    const filter = historyFilter({ job: this.id, maxBody: options.maxBody });
-    const events: JobEvent[] = [];
-    const command = ["QHISTORY", this.topic, "CURSOR"];
-    for await (const event of itemsOf((words) => this.#send(words, options), command, filter))
-      events.push(jobEvent(event));
-    return events;
+  async history(options: JobHistoryOptions = {}): Promise<JobEvent[]> {
+    checkHistory(options);
+    return await this.#events(options, options);
   }
 
   /**
@@ -183,14 +186,15 @@ export class JobHandle<Result = unknown, Progress = unknown> {
    */
   async cancel(options: CancelOptions = {}): Promise<boolean> {
     checkRemove(options);
-    if (!flag("children", options.children)) return await this.#remove(options);
+    const withDead = flag("deadChildren", options.deadChildren);
+    if (!flag("children", options.children) && !withDead) return await this.#remove(options);
     const oneByOne = (): Promise<boolean> => this.#removeOneByOne(options);
     const atOnce = (): Promise<boolean> =>
       this.#remove(options).catch((error) => {
         if (!(error instanceof TooLargeError)) throw error;
         return oneByOne();
       });
-    return await this.#core.transport.level.choose(5, atOnce, oneByOne);
+    return await (withDead ? atOnce() : this.#core.transport.level.choose(5, atOnce, oneByOne));
   }
 
   /**
@@ -215,15 +219,32 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     );
   }
 
-  async #isDoneInHistory(options: CallOptions): Promise<boolean> {
+  /** An outage must throw `UnavailableError` here, or a result that exists would be reported as gone. */
+  async #resultInHistory(until: number, signal?: AbortSignal): Promise<Buffer> {
+    const done = await this.#doneEvent(EVENT_RESULT_BYTES_MAX, { timeout: restOf(until), signal });
+    if (done?.result) return done.result;
+    throw await this.#goneError(GONE, until, signal);
+  }
+
+  /** With several groups, the first result counts, as it does in the key. */
+  async #doneEvent(maxBody: number, options: CallOptions): Promise<JobEvent | undefined> {
     try {
-      const send = (words: Word[]): Promise<RawReply> => this.#send(words, options);
-      return (await newestEvent(send, this.topic, { job: this.id, outcome: "done" })) !== undefined;
+      const events = await this.#events({ outcome: "done", maxBody }, options);
+      return events.findLast(({ result }) => result) ?? events[0];
     } catch (error) {
       // A user may have the rights to single commands, and none to QHISTORY.
       if (!hasCause(error, "needs_level") && !(error instanceof AuthError)) throw error;
-      return false;
+      return undefined;
     }
+  }
+
+  async #events(wanted: HistoryOptions, options: CallOptions): Promise<JobEvent[]> {
+    const filter = historyFilter({ ...wanted, job: this.id });
+    const events: JobEvent[] = [];
+    const command = ["QHISTORY", this.topic, "CURSOR"];
+    for await (const event of itemsOf((words) => this.#send(words, options), command, filter))
+      events.push(jobEvent(event));
+    return events;
   }
 
   async #remove(options: CancelOptions): Promise<boolean> {
@@ -237,13 +258,14 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   }
 
   async #removeOneByOne(options: CancelOptions): Promise<boolean> {
-    const { timeout, signal } = options;
+    const { timeout, signal, deadChildren } = options;
+    const states = deadChildren ? ["open", "failed"] : ["open"];
     const entries = await this.#send(["QSTEPS", this.topic, String(this.id), "MAXBODY", "0"], options);
-    const isRemoved = await this.#remove({ ...options, children: false });
+    const isRemoved = await this.#remove({ ...options, children: false, deadChildren: false });
     for (const { kind, state, topic, id } of (entries ?? []) as unknown as EntryRow[]) {
-      if (String(kind) !== "child" || String(state) !== "open") continue;
+      if (String(kind) !== "child" || !states.includes(String(state))) continue;
       const child = new JobHandle(this.#core, String(topic), id!);
-      await child.cancel({ children: true, timeout, signal });
+      await child.cancel({ children: true, deadChildren, timeout, signal });
     }
     return isRemoved;
   }

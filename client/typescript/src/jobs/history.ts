@@ -1,5 +1,6 @@
 // The history of a topic: QHISTORY, and its events.
 
+import { types } from "node:util";
 import { addOption, jobId } from "../arguments.js";
 import { itemsOf, type Sender } from "../cursor.js";
 import { nameWord, textsOf } from "../messages.js";
@@ -50,20 +51,30 @@ export interface JobEvent {
   entries: JobEntry[];
   /** The topic that got the dead letter. */
   dlq: string | null;
+  /** The stored result, such as `json:17`, cut by `maxBody`. It needs a task, or `resultsInHistory`. */
+  result?: Buffer;
+  /** The length of the whole result, in bytes. */
+  resultSize?: number;
+  /** True if the result was not kept, because it had more than 64 KiB. It is missing otherwise. */
+  resultTooLarge?: boolean;
+  /** The number of messages in its inbox that it has not read, if there were any. */
+  unread?: number;
 }
 
 /** A step, signal, sleep or child, as it was when its job ended. */
 export interface JobEntry {
   /** Which call has made it. */
-  kind: "step" | "signal" | "sleep" | "child";
-  /** Its name in its job. */
+  kind: "step" | "signal" | "sleep" | "child" | "message" | "receive";
+  /** Its name in its job. For a message, that is its `id`. */
   name: string;
-  /** Only a child can have `"failed"`, and only a signal `"timeout"`. */
+  /** Only a child can have `"failed"`, and only a signal or a receive `"timeout"`. */
   state: "open" | "done" | "failed" | "timeout";
   /** The stored value, such as `json:17` or `error:why`, cut to 1 KiB. Or the reason of a child. */
   value: Buffer | null;
   /** The length of the whole value, in bytes. */
   size: number | null;
+  /** When it got this state. It needs feature level 6. */
+  at?: Date | null;
   /** For how many milliseconds it had been in this state. */
   age: number | null;
   /** The milliseconds that were left of a timeout or a sleep. */
@@ -77,16 +88,16 @@ export interface JobEntry {
 }
 
 interface EventRow {
-  published_at: number | null;
-  started_at: number | null;
-  ended_at: number;
   headers?: Record<string, Buffer> | null;
   parent?: object | null;
-  entries?: { value: Buffer | null; awaited: number | null }[];
+  entries?: { name: Buffer; label?: Buffer }[];
 }
 
-function dateOf(time: number | null): Date | null {
-  return time === null ? null : new Date(time);
+function addDate(words: Word[], what: string, date: Date | undefined): void {
+  if (date === undefined) return;
+  if (!types.isDate(date) || Number.isNaN(date.getTime()))
+    throw new TypeError(`${what} must be a valid Date`);
+  words.push(what.toUpperCase(), String(Math.max(date.getTime(), 0)));
 }
 
 export function jobEvent(reply: RawReply): JobEvent {
@@ -94,16 +105,11 @@ export function jobEvent(reply: RawReply): JobEvent {
   return {
     ...{ body: null, size: null, steps: null, dlq: null },
     ...camelCased(row),
-    publishedAt: dateOf(row.published_at),
-    startedAt: dateOf(row.started_at),
-    endedAt: new Date(row.ended_at),
     headers: row.headers ? textsOf(row.headers) : null,
     parent: row.parent ? camelCased(row.parent) : null,
-    entries: (row.entries ?? []).map((entry) => ({
-      ...camelCased(entry),
-      value: entry.value,
-      awaited: Boolean(entry.awaited),
-    })),
+    entries: (row.entries ?? []).map(({ label, ...entry }) =>
+      camelCased({ awaited: 0, ...entry, name: label ?? entry.name }),
+    ),
   } as JobEvent;
 }
 
@@ -115,17 +121,19 @@ export function historyFilter(options: HistoryOptions): Word[] {
   addOption(words, "KEY", options.key);
   addOption(words, "OUTCOME", options.outcome);
   addOption(words, "CONTAINS", options.contains);
+  addDate(words, "since", options.since);
+  addDate(words, "until", options.until);
   addOption(words, "MAXBODY", options.maxBody);
   return words;
 }
 
-/** Returns the newest event that matches, without its body. */
+/** Returns the newest event that matches, by default without its body. */
 export async function newestEvent(
   send: Sender,
   topic: string,
   options: HistoryOptions,
 ): Promise<JobEvent | undefined> {
-  const filter = [...historyFilter({ ...options, maxBody: 0 }), "COUNT", "1"];
+  const filter = [...historyFilter({ maxBody: 0, ...options }), "COUNT", "1"];
   for await (const event of itemsOf(send, ["QHISTORY", topic, "CURSOR"], filter)) return jobEvent(event);
   return undefined;
 }

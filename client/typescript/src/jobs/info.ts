@@ -63,13 +63,30 @@ export interface JobInfo extends Pick<
   body: Buffer;
   /** The groups that have not finished it. */
   groups: JobGroupInfo[];
+  /** When it was published, if that is known. It needs feature level 6. */
+  publishedAt?: Date | null;
+  /** True for a child whose parent no longer exists. It is missing otherwise. */
+  parentGone?: boolean;
+  /** The number of unread messages in its inbox, if it has any. */
+  unread?: number;
 }
 
+const DATES = new Set(["at", "published_at", "started_at", "ended_at"]);
+const FLAGS = new Set(["awaited", "parent_gone", "result_too_large"]);
+const BYTES = new Set(["body", "result", "value"]);
+
+function converted(name: string, value: unknown): unknown {
+  if (FLAGS.has(name)) return Boolean(value);
+  if (DATES.has(name) && value !== null) return new Date(value as number);
+  return Buffer.isBuffer(value) && !BYTES.has(name) ? value.toString() : value;
+}
+
+/** Returns the fields of a reply with the names and types that callers get. */
 export function camelCased(map: object): object {
   return Object.fromEntries(
     Object.entries(map).map(([name, value]) => [
       name.replace(/_(.)/g, (_, letter: string) => letter.toUpperCase()),
-      Buffer.isBuffer(value) && name !== "body" ? value.toString() : value,
+      converted(name, value),
     ]),
   );
 }

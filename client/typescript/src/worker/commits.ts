@@ -18,41 +18,31 @@ import { backoff } from "../protocol/connection.js";
 import type { RawReply, Word } from "../protocol/frames.js";
 import type { Request } from "../protocol/request.js";
 import { execReplies, type Transaction } from "../transaction.js";
-import type { Values } from "../values.js";
-import { deferred, encodeOrReject, lost, outcomeFor, Reject } from "./errors.js";
+import { deferred, lost, outcomeFor, Reject } from "./errors.js";
 import type { JobLease } from "./lease.js";
 import type { JobLocks } from "./locks.js";
 import { progressExpiry } from "./progress.js";
+import type { StoredResult } from "./results.js";
 import type { Outcome } from "./rules/outcome.js";
 import type { RoomWait } from "./rules/room.js";
-
-// The key for a longer result of a child is only a copy, which a full node drops. As ordinary keys,
-// those of a backlog would fill the node.
-const CHILD_KEY_BYTES_MAX = 1 << 10;
 
 /** What commits together with the ACK of a job. */
 export interface Commit {
   readonly transaction: Transaction;
   readonly locks: JobLocks | undefined;
-  readonly result: Word | undefined;
+  readonly result: StoredResult | undefined;
   readonly hasProgress: boolean;
-}
-
-export function encodeResult(lease: JobLease, value: unknown, values: Values): Word {
-  const result = encodeOrReject(values, value);
-  // A larger result would commit the child, and still count as failed for its parent.
-  const bytes = lease.row.parent ? Buffer.byteLength(result) : 0;
-  if (bytes <= 1 << 20) return result;
-  throw new Reject(`the result has ${bytes} bytes, but that of a child may have only 1 MiB`);
 }
 
 export class Committer {
   readonly #core: Core;
+  readonly #needsLevel: boolean;
   readonly #room: RoomWait;
   readonly #stop: AbortSignal;
 
   /** After `stop`, nothing waits for room. */
-  constructor(core: Core, room: RoomWait, stop: AbortSignal) {
+  constructor(core: Core, room: RoomWait, stop: AbortSignal, resultsInHistory: boolean) {
+    this.#needsLevel = core.isStrict || resultsInHistory;
     this.#core = core;
     this.#room = room;
     this.#stop = stop;
@@ -62,15 +52,12 @@ export class Committer {
   async commit(lease: JobLease, { transaction, locks, result, hasProgress }: Commit): Promise<Outcome> {
     const { transport, hooks, isStrict } = this.#core;
     const ofLocks = locks?.commands() ?? [];
-    const forParent = result && lease.row.parent ? ["RESULT", result] : [];
-    const last = [[...ackWords(lease), ...forParent], ...ofLocks];
+    const last = [[...ackWords(lease), ...(result?.ackOptions ?? [])], ...ofLocks];
     let copy: Word[] | undefined;
-    if (result) {
-      // With several groups, NX lets the first result stay.
-      const set = ["SET", lease.key("result"), result, "PX", String(lease.resultTtl), "NX"];
+    if (result?.set) {
       last.push(...transaction.switchToDatabase0(transport.database));
-      if (lease.row.parent && Buffer.byteLength(result) > CHILD_KEY_BYTES_MAX) copy = lease.boundToJob(set);
-      else last.push(set);
+      if (result.isCopy) copy = lease.boundToJob(result.set);
+      else last.push(result.set);
     }
     const attempts: Request[] = [];
     try {
@@ -82,7 +69,7 @@ export class Committer {
         };
         const sendWith = (commands: Word[][]): Promise<RawReply> =>
           this.#untilRoom(lease, () => (copy ? this.#withCopy(attempt, commands, copy) : attempt(commands)));
-        const expiry = result ? progressExpiry(lease, hasProgress) : [];
+        const expiry = result?.set ? progressExpiry(lease, hasProgress) : [];
         const reply = await sendWith([...last, ...expiry]).catch((error) => {
           // A worker that writes no progress needs no right to its key.
           if (expiry.length === 0 || !(error instanceof AuthError)) throw error;
@@ -174,6 +161,6 @@ export class Committer {
 
   #mayCommitLater(error: unknown, isStep = false): boolean {
     // After a failover, the next node may not know the new level yet.
-    return lacksRoom(error) || ((isStep || this.#core.isStrict) && hasCause(error, "needs_level"));
+    return lacksRoom(error) || ((isStep || this.#needsLevel) && hasCause(error, "needs_level"));
   }
 }

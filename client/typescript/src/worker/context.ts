@@ -13,6 +13,7 @@ import type { Supply, SupplySettings } from "./supply.js";
 export interface Settings extends SupplySettings {
   readonly handler: (job: Job) => unknown;
   readonly isJson: boolean;
+  readonly resultsInHistory: boolean;
   readonly timeLimit: number;
   readonly grace: number;
 }

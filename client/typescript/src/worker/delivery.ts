@@ -15,14 +15,24 @@ import type { JobLockOptions } from "../options.js";
 import type { RawReply } from "../protocol/frames.js";
 import type { Request } from "../protocol/request.js";
 import { Transaction } from "../transaction.js";
-import { type Commit, encodeResult } from "./commits.js";
+import type { Commit } from "./commits.js";
 import type { WorkerContext } from "./context.js";
-import { classify, decidingError, failed, lost, outcomeFor, Reject, Suspended } from "./errors.js";
+import {
+  classify,
+  decidingError,
+  encodeOrReject,
+  failed,
+  lost,
+  outcomeFor,
+  Reject,
+  Suspended,
+} from "./errors.js";
 import { CallGuard, type GuardedDelivery, NOT_AWAITED } from "./guard.js";
 import { Job, type JobDelivery, type JobLock } from "./job.js";
 import type { Holder, JobLease } from "./lease.js";
 import { JobLocks } from "./locks.js";
 import { Progress } from "./progress.js";
+import { storedResult, type StoredResult } from "./results.js";
 import { Decision } from "./rules/decision.js";
 import { isFailure, type Outcome } from "./rules/outcome.js";
 import { StepCalls } from "./steps/calls.js";
@@ -311,7 +321,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     const decided = this.#outcome();
     if (decided) return this.#answer(decided);
     this.#checkReturn(value);
-    const result = lease.hasResult ? encodeResult(lease, value, this.#worker.values) : undefined;
+    const result = this.#resultOf(value);
     const time = now();
     const isOverdue = lease.isOverdue(time);
     if (result || locks || (this.#transaction && !this.#transaction.isEmpty)) {
@@ -320,6 +330,15 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     }
     if (isOverdue || lease.loss !== undefined || progress?.writing) return this.#commit(isOverdue);
     this.#answer(DONE, time);
+  }
+
+  #resultOf(value: unknown): StoredResult | undefined {
+    const { values, resultsInHistory, mistakes } = this.#worker;
+    const lease = this.#lease;
+    if (!lease.hasResult && (!resultsInHistory || lease.isDeadLetter)) return undefined;
+    const result = storedResult(lease, encodeOrReject(values, value), resultsInHistory);
+    if (result.isTooLargeForEvent) mistakes.warnOfLargeResult(lease);
+    return result;
   }
 
   #checkReturn(value: unknown): void {

@@ -1,6 +1,7 @@
 // Warns of likely mistakes in a handler. Correct programs can do the same, so none is an error.
 
 import type { Transport } from "../io/transport.js";
+import { EVENT_RESULT_BYTES_MAX } from "../jobs/format.js";
 import type { Word } from "../protocol/frames.js";
 import type { Transaction } from "../transaction.js";
 import type { JobLease } from "./lease.js";
@@ -25,6 +26,11 @@ export class Mistakes {
       `${label} wrote to job.transaction while the lock ${name} was held, but commits after its ` +
         `release; to protect the transaction, use job.lock(${name})`,
     );
+  }
+
+  warnOfLargeResult({ label }: JobLease): void {
+    const limit = `an event keeps at most ${EVENT_RESULT_BYTES_MAX} bytes; store large data elsewhere`;
+    this.#warnOnce("large result", `the result of ${label} is too large for the history: ${limit}`);
   }
 
   /** Warns if a job begins to wait, although the message that would end the wait is not sent. */

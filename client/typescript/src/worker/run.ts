@@ -6,6 +6,7 @@ import { ClosedError, isTransient, messageOf } from "../errors.js";
 import { after, Bell, now, onAbort, pause } from "../io/time.js";
 import { SETTLE_WITHIN_MS } from "../io/transport.js";
 import { isDrained } from "../messages.js";
+import type { Word } from "../protocol/frames.js";
 import { Request } from "../protocol/request.js";
 import type { Ticker } from "../schedules.js";
 import { Committer } from "./commits.js";
@@ -63,7 +64,7 @@ export class WorkerRun {
   async stopWhenEmpty(signal: AbortSignal): Promise<void> {
     const { topic, group } = this.#settings.source;
     try {
-      if (this.#core.isStrict) await this.#probeStrict();
+      await this.#probeLevel();
       while (!signal.aborted && !(await isDrained(this.#core.transport, topic, group, this.stopSignal)))
         await pause(EMPTY_CHECK_MS, this.stopSignal);
       void this.stop();
@@ -74,7 +75,7 @@ export class WorkerRun {
 
   async #work(supply: Supply, tickers: Ticker[]): Promise<void> {
     const ticking = tickers.map((ticker) => ticker.run().catch((error) => this.#fail(error)));
-    if (this.#core.isStrict) await this.#waitForLevel();
+    if (this.#core.isStrict || this.#settings.resultsInHistory) await this.#waitForLevel();
     supply.start();
     await this.#bell.until(
       () => this.stopSignal.aborted && supply.isDrained,
@@ -99,7 +100,7 @@ export class WorkerRun {
       scope: new AsyncResource(JOB_SCOPE),
       stopSignal: this.stopSignal,
       supply,
-      committer: new Committer(this.#core, room, this.stopSignal),
+      committer: new Committer(this.#core, room, this.stopSignal, this.#settings.resultsInHistory),
       shardCheck: new ShardCheck(transport, this.#settings.source.topic),
       entryCache: new EntryCache(),
       mistakes: new Mistakes(transport),
@@ -113,25 +114,30 @@ export class WorkerRun {
     void this.stop();
   }
 
-  /** Sends a read that the cluster refuses unless it has strict transactions. */
-  async #probeStrict(): Promise<void> {
-    const probe = new Request(["EXEC", "0", "1", "STRICT"], "read");
-    await this.#core.transport.send(probe, undefined, this.stopSignal);
+  /** Sends a read that the cluster refuses if it would refuse the commits of this worker. */
+  async #probeLevel(): Promise<void> {
+    const { source, resultsInHistory } = this.#settings;
+    const read = (...words: Word[]): Promise<unknown> =>
+      this.#core.transport.send(new Request(words, "read"), undefined, this.stopSignal);
+    if (resultsInHistory) await read("QHISTORY", source.topic, "UNTIL", "1");
+    else if (this.#core.isStrict) await read("EXEC", "0", "1", "STRICT");
   }
 
-  /** Waits until the cluster accepts STRICT, or the worker stops. No job could commit before. */
+  /** Waits until the cluster has the level, or the worker stops. No job could commit before. */
   async #waitForLevel(): Promise<void> {
     const { transport } = this.#core;
-    const topic = JSON.stringify(this.#settings.source.topic);
+    const { source, resultsInHistory } = this.#settings;
+    const worker = `${resultsInHistory ? "" : "strict "}worker of ${JSON.stringify(source.topic)}`;
     for (let warnAt = 0; !this.stopSignal.aborted; await pause(REFUSED_PAUSE_MS, this.stopSignal)) {
       try {
-        return await this.#probeStrict();
+        return await this.#probeLevel();
       } catch (error) {
         if (this.stopSignal.aborted) return;
-        if (!transport.level.isRefused(4, error) && !isTransient(error)) return this.#fail(error);
+        if (!transport.level.isRefused(resultsInHistory ? 6 : 4, error) && !isTransient(error))
+          return this.#fail(error);
         if (now() < warnAt) continue;
         warnAt = now() + LEVEL_WARNING_PAUSE_MS;
-        transport.warn(`the strict worker of ${topic} takes no job yet: ${messageOf(error)}`);
+        transport.warn(`the ${worker} takes no job yet: ${messageOf(error)}`);
       }
     }
   }

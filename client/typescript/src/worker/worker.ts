@@ -1,6 +1,6 @@
 // The public worker: its options, its schedules, its start and its stop.
 
-import { checkFunction, count, duration, optionsCheck, positiveMillis, text } from "../arguments.js";
+import { checkFunction, count, duration, flag, optionsCheck, positiveMillis, text } from "../arguments.js";
 import type { Core } from "../core.js";
 import { UsageError } from "../errors.js";
 import { Source } from "../messages.js";
@@ -18,6 +18,7 @@ const checkWorker = optionsCheck<WorkerOptions>(
   "lease",
   "detached",
   "json",
+  "resultsInHistory",
 );
 const checkSchedule = optionsCheck<ScheduleOptions<unknown>>("every", "cron", "timezone", "body", "overlap");
 const checkRun = optionsCheck<{ signal?: unknown }>("signal");
@@ -44,6 +45,7 @@ export class Worker<Body = Value> {
       handler,
       lease,
       isJson: Boolean(options.json),
+      resultsInHistory: flag("resultsInHistory", options.resultsInHistory),
       grace: duration("grace", options.grace ?? 30_000),
       timeLimit: timeLimit === Infinity ? timeLimit : positiveMillis("timeLimit", timeLimit),
       source: new Source(topic, { ...options, lease }),
