@@ -305,7 +305,7 @@ class SpawnManyTest(NodeTest):
         handle = self.q.submit(self.name, "")
         worker.run_until_empty()
         self.assertRaisesRegex(quorate.JobFailedError, "a job can have at most", handle.result, PATIENCE)
-        self.assertIn(self.stored_messages(f"{self.name}:children"), range(1, 20))
+        self.assertEqual(self.stored_messages(f"{self.name}:children"), 0)
 
     def test_children_need_the_shard_of_their_parent(self) -> None:
         cluster = shared_node(is_secure=True)

@@ -1,6 +1,7 @@
 """Finds the calls of locks and steps that an async handler has made without `await`."""
 
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator
 from types import CoroutineType
 from typing import Any, TypeVar
@@ -24,7 +25,9 @@ class JobCall(Coroutine[Any, Any, T]):
         self._on_test = on_test
 
     def __bool__(self) -> bool:
-        self._on_test()
+        # In newer versions of Python, the repr of a task tests its coroutine.
+        if sys._getframe(1).f_globals.get("__package__") != "asyncio":
+            self._on_test()
         return True
 
     def __eq__(self, other: object) -> bool:
