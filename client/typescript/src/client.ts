@@ -104,6 +104,9 @@ import { isSelect, requestFor, split, topicName } from "./protocol/routing.js";
 import { DATABASES, parseUrl, type Url } from "./protocol/url.js";
 import { data, dataOrNull, decoded, fieldsOf, type Reply } from "./replies.js";
 import { listSchedules, removeSchedule, type Schedule } from "./schedules.js";
+import { TaskClient } from "./tasks/client.js";
+import { TopicSetups } from "./tasks/setup.js";
+import type { Task } from "./tasks/task.js";
 import { tenantInfo, type TenantInfo, tenantWords } from "./tenants.js";
 import {
   entryWords,
@@ -208,6 +211,7 @@ export class Client {
   readonly #core: Core;
   readonly #memberships: Memberships;
   readonly #fills: Fills;
+  readonly #tasks = new WeakMap<Task, unknown>();
   #closing: Promise<void> | undefined;
 
   /** Creates a client that connects at its first call. The function `connect` describes `url`. */
@@ -229,7 +233,17 @@ export class Client {
     const keeper = new LeaseKeeper(transport);
     const locks = new LockTable(transport, keeper);
     const values = new Values(isExact, (message) => transport.warn(message));
-    this.#core = { transport, keeper, locks, values, hooks: new Hooks(), isStrict, workers: new Set() };
+    const setups = new TopicSetups(transport);
+    this.#core = {
+      transport,
+      keeper,
+      locks,
+      values,
+      setups,
+      hooks: new Hooks(),
+      isStrict,
+      workers: new Set(),
+    };
     this.#memberships = new Memberships(transport, locks);
     this.#fills = new Fills(transport);
   }
@@ -617,6 +631,18 @@ export class Client {
 
   // Queues
 
+  /** Returns the calls for a task from `defineTask`. It sends nothing. */
+  task<Body, Result, Message>(task: Task<Body, Result, Message>): TaskClient<Body, Result, Message> {
+    if (!this.#tasks.has(task)) {
+      const client = new TaskClient(this.#core, task, {
+        publish: (message, options) => this.#publish(message, options, "always"),
+        findJob: (name, options) => this.findJob(task.topic, name, options),
+      });
+      this.#tasks.set(task, client);
+    }
+    return this.#tasks.get(task) as TaskClient<Body, Result, Message>;
+  }
+
   /** Adds code around each later publication and each later job of this client. */
   addHook(hook: Hook): void {
     this.#core.hooks.add(hook);
@@ -925,7 +951,12 @@ export class Client {
 
   async #commit(transaction: Transaction, isStrict: boolean, options: CallOptions): Promise<RawReply[]> {
     if (transaction.isEmpty) return [];
-    transaction.checkValues(this.#core.values);
+    const { values, setups } = this.#core;
+    transaction.checkValues(values);
+    if (transaction.tasks.length > 0) {
+      isStrict = true;
+      options = await setups.within(setups.refresh(transaction.tasks), options);
+    }
     return await this.#aroundPublish(transaction.publications, options, async (rewrite) => {
       const request = transaction.request("session", undefined, rewrite, isStrict);
       return execReplies(await this.#send(request, options), isStrict);

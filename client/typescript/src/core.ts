@@ -4,6 +4,7 @@ import type { Hooks } from "./hooks.js";
 import type { Transport } from "./io/transport.js";
 import type { LeaseKeeper } from "./leases.js";
 import type { LockTable } from "./lock-table.js";
+import type { TopicSetups } from "./tasks/setup.js";
 import type { Values } from "./values.js";
 
 export interface Core {
@@ -12,6 +13,7 @@ export interface Core {
   readonly locks: LockTable;
   readonly values: Values;
   readonly hooks: Hooks;
+  readonly setups: TopicSetups;
   readonly isStrict: boolean;
   /** The runs that the client stops when it closes. */
   readonly workers: Set<{ stop(): Promise<void> }>;

@@ -78,6 +78,18 @@ export type {
 } from "./options.js";
 export type { Reply } from "./replies.js";
 export type { Schedule } from "./schedules.js";
+export type { TaskClient, TaskWorkerOptions } from "./tasks/client.js";
+export type { TaskHandle } from "./tasks/handle.js";
+export type { TaskJob } from "./tasks/job.js";
+export {
+  defineTask,
+  type SendOptions,
+  type Task,
+  type TaskOptions,
+  type TaskSpawnOptions,
+  type TaskSubmitOptions,
+} from "./tasks/task.js";
+export type { Input, Output, Schema } from "./tasks/types.js";
 export type { TenantInfo } from "./tenants.js";
 export { Transaction } from "./transaction.js";
 export { VERSION } from "./version.js";

@@ -99,6 +99,8 @@ export interface Row {
   name?: Buffer;
   /** Each job has it from feature level 5 on. */
   salt?: number;
+  /** In the topic of a task: the times of its DEDUP and of its history, or 0. */
+  retention?: number[];
   /** Only a dead letter has these three. */
   topic?: Buffer | null;
   group?: Buffer;
@@ -175,12 +177,12 @@ export function mayBeDuplicate({ name, id, unique }: PublishOptions): boolean {
 }
 
 /** Only the reply to PUB FULL tells of a duplicate. */
-export type PublishReply = { id: number; duplicate: boolean | null };
+export type PublishReply = { id: number; duplicate: boolean | null; retention?: number[] };
 
 export function published(reply: RawReply): PublishReply {
   if (typeof reply !== "object") return { id: reply as number, duplicate: null };
-  const { id, duplicate } = reply as { id: number; duplicate: number };
-  return { id, duplicate: duplicate === 1 };
+  const { id, duplicate, retention } = reply as { id: number; duplicate: number; retention?: number[] };
+  return { id, duplicate: duplicate === 1, retention };
 }
 
 export function childrenFlag({ children }: RetryOptions | RemoveOptions): string[] {

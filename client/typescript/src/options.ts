@@ -192,9 +192,9 @@ export interface SubmitOptions extends PublishOptions {
 /** The options of `Job.spawn` and `Job.spawnMany`. By default, a child has the tenant of its parent. */
 export type SpawnOptions = Omit<MessageOptions, "name" | "id" | "unique" | "key">;
 
-/** The options of `Job.waitFor`. */
+/** The options of `Job.waitFor` and `TaskJob.receive`. */
 export interface WaitOptions {
-  /** So many milliseconds after the first call, the wait throws `WaitTimeoutError`. */
+  /** So many milliseconds after the first call, `waitFor` throws `WaitTimeoutError`; `receive` is null. */
   timeout?: number | undefined;
 }
 
@@ -400,7 +400,7 @@ export interface ScheduleOptions<Body = Value> {
   cron?: string | undefined;
   /** The time zone of `cron`, such as `"Europe/Berlin"`. The default is UTC. */
   timezone?: string | undefined;
-  /** The body of each job. The default is its planned time in the format of ISO 8601. */
+  /** The body of each job. The default is its planned time in the format of ISO 8601. A task needs one. */
   body?: Body | undefined;
   /** With false, one job of the schedule runs at a time, and at most one waits. Default: true. */
   overlap?: boolean | undefined;

@@ -12,9 +12,9 @@ import { isDeepStrictEqual } from "node:util";
 import type { Core } from "./core.js";
 import { itemsOf, type Sender } from "./cursor.js";
 import { isTransient, messageOf, UsageError } from "./errors.js";
-import { pause } from "./io/time.js";
+import { pause, unlessAborted } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
-import { baseOf } from "./jobs/format.js";
+import { baseOf, RESULT_HEADER } from "./jobs/format.js";
 import { ackWords, giveBack, type Message, Source } from "./messages.js";
 import { keyState } from "./observers.js";
 import type { ScheduleOptions } from "./options.js";
@@ -22,7 +22,9 @@ import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { tagOf, topicName } from "./protocol/routing.js";
 import { makeRule, nextTime, portable, type Rule } from "./rules.js";
+import type { TopicSetup } from "./tasks/setup.js";
 import { Transaction } from "./transaction.js";
+import type { Settings } from "./worker/context.js";
 
 const TICK_LEASE_MS = 5000;
 // The alert for a stalled queue begins at 30 s.
@@ -93,6 +95,8 @@ export class Ticker {
   readonly #name: string;
   readonly #rule: Rule;
   readonly #body: Word | undefined;
+  readonly #headers: Record<string, number> | undefined;
+  readonly #setup: TopicSetup | undefined;
   readonly #isJson: boolean;
   readonly #unique: string | undefined;
   readonly #key: string;
@@ -106,7 +110,7 @@ export class Ticker {
   constructor(
     { transport, values }: Core,
     signal: AbortSignal,
-    { source: { topic }, isJson }: { source: Source; isJson: boolean },
+    { source: { topic }, isJson, task, setup }: Pick<Settings, "source" | "isJson" | "task" | "setup">,
     name: string,
     options: ScheduleOptions<unknown>,
   ) {
@@ -115,7 +119,11 @@ export class Ticker {
     this.#topic = topic;
     this.#name = name;
     this.#rule = makeRule(options);
-    this.#body = options.body === undefined ? undefined : values.body(options.body, isJson);
+    if (task && options.body === undefined) throw new UsageError("the schedule of a task needs a body");
+    const body = task ? task.toStored("body", options.body) : options.body;
+    this.#body = body === undefined ? undefined : values.body(body, isJson);
+    this.#headers = task && { [RESULT_HEADER]: task.keep };
+    this.#setup = setup;
     this.#isJson = isJson;
     if (Buffer.byteLength(this.#body ?? "") > BODY_MAX_BYTES) {
       throw new UsageError("the body of a schedule may have at most 8 MiB; store the data elsewhere");
@@ -195,7 +203,8 @@ export class Ticker {
     }
     const planned = new Date(due).toISOString().replace("Z", "+00:00");
     const body = this.#body ?? (this.#isJson ? JSON.stringify(planned) : planned);
-    transaction.ack(tick).publish(this.#topic, body, { unique: this.#unique });
+    if (this.#setup) await unlessAborted(async () => this.#setup?.refresh(), this.#signal);
+    transaction.ack(tick).publish(this.#topic, body, { unique: this.#unique, headers: this.#headers });
     return (await this.#advance(transaction, state.rule, Math.max(time, due))) ? undefined : tick;
   }
 

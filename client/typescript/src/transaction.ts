@@ -39,6 +39,17 @@ import type { RawReply, Word } from "./protocol/frames.js";
 import { Request, type Resend } from "./protocol/request.js";
 import { isSelect, nameIn } from "./protocol/routing.js";
 import { isFromLoop, refuseSurplusName } from "./surplus-names.js";
+import {
+  checkTask,
+  encodeMessage,
+  inboxWords,
+  type SendOptions,
+  type Task,
+  TASK_SUBMIT_OPTIONS,
+  taskPublication,
+  type TaskSubmitOptions,
+} from "./tasks/task.js";
+import type { Input } from "./tasks/types.js";
 import { encodeBody, type Encoded, encodeValue, type Use, type Values } from "./values.js";
 
 /** Gives the words to send in the place of a command. */
@@ -49,6 +60,8 @@ export const SET_OPTIONS = ["ttl", "keepTtl", "ifAbsent", "ifVersion", "ifValue"
 const checkSet = optionsCheck<SetOptions>(...SET_OPTIONS);
 const checkRemove = optionsCheck<RemoveOptions>("forgetId", "children", "deadChildren");
 const checkRetry = optionsCheck<RetryOptions>("children");
+const checkSubmit = optionsCheck<TaskSubmitOptions>(...TASK_SUBMIT_OPTIONS);
+const checkSend = optionsCheck<SendOptions>("id");
 const checkMessage = optionsCheck<MessageOptions>(...MESSAGE_OPTIONS);
 
 /**
@@ -74,6 +87,11 @@ export class Transaction {
   keepsContexts = false;
   /** @internal */
   publications: Publication[] = [];
+  /**
+   * The commit first sets their topics up, and is strict if there is one.
+   * @internal
+   */
+  tasks: Task[] = [];
   /** @internal */
   onCommand: ((command: Word[] | undefined) => void) | undefined;
 
@@ -166,8 +184,28 @@ export class Transaction {
     checkMessage(options);
     const { words, headers } = publication(topic, "", options);
     this.#addWithValue(words, 2, "body", (isExact) => encodeBody(body, options.json, isExact));
-    const context = this.keepsContexts ? new AsyncResource("quorate.publish") : undefined;
-    this.publications.push({ words, headers, context });
+    return this.#notePublication({ words, headers });
+  }
+
+  /** Submits a job of a task. The reply is its id. With a task, the commit is always strict. */
+  submit<Body>(task: Task<Body>, body: Input<Body>, options: TaskSubmitOptions = {}): this {
+    checkTask(task);
+    checkSubmit(options);
+    const message = taskPublication(task, body, options);
+    this.#add(message.words).tasks.push(task);
+    return this.#notePublication(message);
+  }
+
+  /** Appends a message to the inbox of a job. The reply is 1, 0 for a repeated id, or null if it is gone. */
+  send<Message>(
+    task: Task<unknown, unknown, Message>,
+    job: JobId,
+    message: Input<Message>,
+    options: SendOptions = {},
+  ): this {
+    checkTask(task);
+    checkSend(options);
+    this.#add(inboxWords(task.topic, job, encodeMessage(task, message), options.id)).tasks.push(task);
     return this;
   }
 
@@ -256,6 +294,8 @@ export class Transaction {
     this.#watched = earlier.#watched.concat(this.#watched);
     this.#commands = earlier.#commands.concat(this.#commands);
     this.publications = earlier.publications.concat(this.publications);
+    this.tasks = earlier.tasks.concat(this.tasks);
+    earlier.tasks = [];
     earlier.#watched = [];
     earlier.#commands = [];
     earlier.publications = [];
@@ -287,6 +327,12 @@ export class Transaction {
     // STRICT comes last, so that the commands keep their numbers in an error.
     if (isStrict) words.push("1", "STRICT");
     return new Request(words, resend, name);
+  }
+
+  #notePublication({ words, headers }: Publication): this {
+    const context = this.keepsContexts ? new AsyncResource("quorate.publish") : undefined;
+    this.publications.push({ words, headers, context });
+    return this;
   }
 
   #addForJobs(command: string, topic: string, ids: string[], flags: string[]): this {

@@ -19,6 +19,7 @@ const SUBJECTS = {
   body: "the body",
   step: "the value of the step",
   signal: "the value of the signal",
+  message: "the message",
   result: "the result",
   progress: "the progress",
 };

@@ -2,10 +2,11 @@
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
+import { defineTask } from "quorate";
 import { poll, startCluster } from "./nodes.mjs";
 import { nodeTest, server } from "./support.mjs";
 
-nodeTest("a full node still reports a duplicate", async ({ name, open }) => {
+nodeTest("a full node still reports a duplicate, and starts a worker", async ({ name, open }) => {
   const q = await open((await startCluster(server(), { settings: ["--max-memory=128m"] })).url);
   const jobs = new Map();
   for (const options of [{ name: "order:7" }, { id: 8 }])
@@ -24,4 +25,9 @@ nodeTest("a full node still reports a duplicate", async ({ name, open }) => {
     assert.equal(await q.publish(name, body, options), id);
     assert.deepEqual(await q.publishFull(name, body, options), { id, duplicate: true });
   }
+  // The node may refuse to create this topic.
+  await q
+    .task(defineTask(`${name}-new`, { keep: 1000 }))
+    .worker(() => {})
+    .runUntilEmpty();
 });

@@ -9,6 +9,8 @@ import { RefusedError, UsageError } from "../errors.js";
 import { tagOf, topicName } from "../protocol/routing.js";
 
 export const RESULT_HEADER = "quorate-result";
+/** Replaces the salt and the id in the idempotency keys of a child, which change when it is spawned again. */
+export const IDENTITY_HEADER = "quorate-identity";
 /** The value of a signal that ends its wait as a timeout. */
 export const TIMED_OUT = "timeout:";
 export const LIFETIME_MS = 3_600_000;

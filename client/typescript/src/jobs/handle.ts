@@ -273,6 +273,11 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   async #signal(name: string, stored: Word, options: CallOptions): Promise<boolean> {
     checkCall(options);
     const words = ["QSIGNAL", this.topic, String(this.id), text("name", name), stored];
+    return await this.sendSignal(words, options);
+  }
+
+  /** @internal */
+  protected async sendSignal(words: Word[], options: CallOptions): Promise<boolean> {
     const reply = await this.#send(words, options);
     if (reply !== null) return Boolean(reply);
     const guess = "it is done, was removed, has expired or is unknown";

@@ -18,7 +18,7 @@ import { backoff } from "../protocol/connection.js";
 import type { RawReply, Word } from "../protocol/frames.js";
 import type { Request } from "../protocol/request.js";
 import { execReplies, type Transaction } from "../transaction.js";
-import { deferred, lost, outcomeFor, Reject } from "./errors.js";
+import { crossShardRejection, deferred, lost, outcomeFor, Reject } from "./errors.js";
 import type { JobLease } from "./lease.js";
 import type { JobLocks } from "./locks.js";
 import { progressExpiry } from "./progress.js";
@@ -50,7 +50,14 @@ export class Committer {
 
   /** Throws the errors that are failures of the job. A NACK after a commit changes nothing. */
   async commit(lease: JobLease, { transaction, locks, result, hasProgress }: Commit): Promise<Outcome> {
-    const { transport, hooks, isStrict } = this.#core;
+    const { transport, hooks, setups } = this.#core;
+    const isStrict = this.#core.isStrict || transaction.tasks.length > 0;
+    try {
+      if (transaction.tasks.length > 0) await setups.refresh(transaction.tasks);
+    } catch (error) {
+      if (hasCause(error, "needs_level")) return deferred("no_room", lease, error);
+      return this.#afterRefusal(lease, error, 0, false);
+    }
     const ofLocks = locks?.commands() ?? [];
     const last = [[...ackWords(lease), ...(result?.ackOptions ?? [])], ...ofLocks];
     let copy: Word[] | undefined;
@@ -151,7 +158,7 @@ export class Committer {
       const warning = [`${lease.label} may run again: ${messageOf(error)}`] as const;
       return { ...outcomeFor("returned", lease, error), warning };
     }
-    if ((error.command ?? 0) <= length) throw error;
+    if ((error.command ?? 0) <= length) throw crossShardRejection(lease, error) ?? error;
     if (error instanceof FencedError) return deferred("lock_lost", lease, error);
     if (!hasCause(error, "delivery_ended")) throw error;
     // An earlier attempt may have committed the job. Otherwise the worker has lost it.

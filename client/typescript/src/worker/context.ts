@@ -2,15 +2,26 @@
 
 import type { AsyncResource } from "node:async_hooks";
 import type { Core } from "../core.js";
+import type { TopicSetup } from "../tasks/setup.js";
+import type { Task } from "../tasks/task.js";
+import type { Values } from "../values.js";
 import type { Committer } from "./commits.js";
-import type { Job } from "./job.js";
+import type { Job, JobDelivery } from "./job.js";
+import type { JobLease } from "./lease.js";
 import type { Mistakes } from "./mistakes.js";
 import type { ShardCheck } from "./shard-check.js";
 import type { EntryCache } from "./steps/cache.js";
 import type { Supply, SupplySettings } from "./supply.js";
 
+/** What only the worker of a task has. */
+export interface TaskSettings {
+  readonly task?: Task;
+  readonly setup?: TopicSetup;
+  readonly newJob?: (lease: JobLease, delivery: JobDelivery, values: Values) => Job;
+}
+
 /** The checked arguments of `Client.worker`. */
-export interface Settings extends SupplySettings {
+export interface Settings extends SupplySettings, TaskSettings {
   readonly handler: (job: Job) => unknown;
   readonly isJson: boolean;
   readonly resultsInHistory: boolean;

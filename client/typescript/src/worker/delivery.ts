@@ -20,6 +20,7 @@ import type { WorkerContext } from "./context.js";
 import {
   classify,
   decidingError,
+  deferred,
   encodeOrReject,
   failed,
   lost,
@@ -76,12 +77,19 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   constructor(lease: JobLease, worker: WorkerContext) {
     this.#lease = lease;
     this.#worker = worker;
-    this.job = new Job(lease, this, worker.values);
+    this.job = worker.newJob?.(lease, this, worker.values) ?? new Job(lease, this, worker.values);
+    lease.keep = worker.task?.keep;
     lease.holder = this;
   }
 
   async runHandler(): Promise<void> {
     try {
+      // Without its settings, the topic would forget the name of this job too early.
+      const setUp = this.#worker.setup?.compare(this.#lease.row.retention);
+      if (setUp) {
+        await setUp.catch((error) => this.decide(deferred("no_room", this.#lease, error)));
+        this.checkOpen();
+      }
       const rejection = this.#worker.isJson ? this.#parseBody() : undefined;
       if (rejection) await this.#showToHooks(rejection);
       if (this.#worker.timeLimit !== Infinity) this.#watchTimeLimit();
@@ -145,7 +153,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   setProgress(value: unknown): Promise<void> {
     this.progress ??= new Progress(this.#lease, this.#worker, this.#decision);
-    return this.progress.store(value).catch(async (error) => {
+    const isReplaying = Boolean(this.#worker.task) && !this.#decision.isClosed && this.steps.isReplaying();
+    return this.progress.store(value, isReplaying).catch(async (error) => {
       // Without a turn, a loop that catches this error would stop the event loop for ever.
       await (this.#lease.loss === undefined ? nextTurn() : this.guard.refuse());
       throw error;
@@ -153,9 +162,13 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   takeLock(name: string, options: JobLockOptions): Promise<JobLock> {
-    const { locks, shardCheck } = this.#worker;
+    const { locks, shardCheck, task } = this.#worker;
     this.checkOpen();
-    this.locks ??= new JobLocks(locks, (claim) => shardCheck.check(claim, this.#lease.renewal()));
+    this.locks ??= new JobLocks(locks, (claim) =>
+      shardCheck.check(claim, this.#lease.renewal()).catch((error) => {
+        throw task ? this.fail(new Reject(messageOf(error))) : error;
+      }),
+    );
     return this.locks.take(name, options, this.#lease.ttl);
   }
 
@@ -230,11 +243,15 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   // The handler
 
-  #parseBody(): Reject | undefined {
+  #parseBody(): Error | undefined {
+    const { values, task } = this.#worker;
     try {
-      this.data = this.#worker.values.parse(this.job.body);
+      const data = values.parse(this.job.body);
+      this.data = task ? (task.fromStored("body", data) ?? null) : data;
       return undefined;
     } catch (error) {
+      // During a deploy, another worker of a task may be able to read this body.
+      if (task) return new TypeError(`this worker cannot read the body: ${messageOf(error)}`);
       return new Reject(`the body is not JSON: ${messageOf(error)}`);
     }
   }
@@ -256,7 +273,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   /** Hooks also see a job whose body is wrong, so that it has a trace. They cannot change its outcome. */
-  async #showToHooks(rejection: Reject): Promise<never> {
+  async #showToHooks(rejection: Error): Promise<never> {
     const { scope, hooks } = this.#worker;
     try {
       await scope.runInAsyncScope(() => hooks.handle?.(this.job, () => Promise.reject(rejection)));
@@ -322,6 +339,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     if (decided) return this.#answer(decided);
     this.#checkReturn(value);
     const result = this.#resultOf(value);
+    if (progress?.held) progress.flush().catch(() => undefined);
     const time = now();
     const isOverdue = lease.isOverdue(time);
     if (result || locks || (this.#transaction && !this.#transaction.isEmpty)) {
@@ -333,11 +351,16 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   #resultOf(value: unknown): StoredResult | undefined {
-    const { values, resultsInHistory, mistakes } = this.#worker;
+    const { values, resultsInHistory, mistakes, task } = this.#worker;
     const lease = this.#lease;
     if (!lease.hasResult && (!resultsInHistory || lease.isDeadLetter)) return undefined;
+    try {
+      if (task) value = task.toStored("result", value);
+    } catch (error) {
+      throw new Reject(messageOf(error));
+    }
     const result = storedResult(lease, encodeOrReject(values, value), resultsInHistory);
-    if (result.isTooLargeForEvent) mistakes.warnOfLargeResult(lease);
+    if (result.isTooLargeForEvent && !task) mistakes.warnOfLargeResult(lease);
     return result;
   }
 

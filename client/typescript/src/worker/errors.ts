@@ -1,9 +1,10 @@
 // The errors with which a handler steers a retry, and the outcome that each error means.
 
 import { millis, timeLeft } from "../arguments.js";
-import { keepNames, messageOf, StepFailedError, UsageError, WaitTimeoutError } from "../errors.js";
+import { hasCode, keepNames, messageOf, StepFailedError, UsageError, WaitTimeoutError } from "../errors.js";
 import { describe } from "../jobs/format.js";
 import type { Word } from "../protocol/frames.js";
+import { tagOf, topicName } from "../protocol/routing.js";
 import { InexactError, type Values } from "../values.js";
 import { type JobLease, REMOVED } from "./lease.js";
 import type { JobLocks } from "./locks.js";
@@ -114,6 +115,13 @@ export function encodeOrReject(values: Values, value: unknown, step?: string): W
     const subject = step ? `the value of the step ${JSON.stringify(step)}` : "the result";
     throw new Reject(`${subject} is neither JSON nor bytes: ${messageOf(error)}`);
   }
+}
+
+/** A commit across shards can never succeed, so the job of a task does not try again. */
+export function crossShardRejection({ keep, topic }: JobLease, error: unknown): Reject | undefined {
+  if (keep === undefined || !hasCode(error, "CROSSSLOT")) return undefined;
+  const tag = tagOf(topicName(topic)).toString();
+  return new Reject(`each name in job.transaction needs the tag {${tag}} of its task: ${messageOf(error)}`);
 }
 
 function rejects(error: unknown): error is Error {

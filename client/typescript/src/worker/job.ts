@@ -12,11 +12,12 @@ import {
 } from "../arguments.js";
 import { refusalWith, UsageError } from "../errors.js";
 import { idempotencyKey } from "../idempotency-key.js";
-import { LIFETIME_MS } from "../jobs/format.js";
+import { IDENTITY_HEADER, LIFETIME_MS } from "../jobs/format.js";
 import { Message, publication, type Publication, textsOf, withResult } from "../messages.js";
 import type { Fence, JobLockOptions, SpawnOptions, Value, WaitOptions } from "../options.js";
 import type { Word } from "../protocol/frames.js";
 import { isFromLoop, refuseSurplusName } from "../surplus-names.js";
+import type { Task } from "../tasks/task.js";
 import type { Transaction } from "../transaction.js";
 import type { Values } from "../values.js";
 import { deferred } from "./errors.js";
@@ -50,7 +51,8 @@ export interface Steps {
   replay(name: string): unknown;
   step(name: string, work: () => unknown): Promise<unknown>;
   wait(name: string, awaited: Word[]): Promise<unknown>;
-  spawn(spawns: Spawn[]): Promise<number[]>;
+  receive(name: string, awaited: Word[]): Promise<unknown>;
+  spawn(spawns: Spawn[], task?: Task): Promise<number[]>;
   join(names: string[]): Promise<void>;
   result(name: string): Promise<unknown>;
 }
@@ -62,6 +64,7 @@ export interface JobDelivery {
   readonly steps: Steps;
   readonly guard: CallGuard;
   decide(outcome: Outcome): unknown;
+  fail(error: unknown): unknown;
   onOutcome(listener: (error: unknown) => unknown): void;
   setProgress(value: unknown): Promise<void>;
   takeLock(name: string, options: JobLockOptions): Promise<JobLock>;
@@ -83,6 +86,22 @@ export interface DeadLetter {
   readonly group: string;
   /** That of its last failure. The first line is the summary. */
   readonly reason: string | null;
+}
+
+export function waitWords(call: "waitFor" | "receive", name: string, options: WaitOptions): Word[] {
+  checkPlainOptions(options);
+  const { timeout, ...others } = options;
+  if (Object.keys(others).length > 0) throw new UsageError(`the only option of ${call} is { timeout }`);
+  const awaited = [call === "receive" ? "INBOX" : "SIGNAL", text("name", name)];
+  addTime(awaited, "TIMEOUT", "timeout", timeout === Infinity ? undefined : timeLeft(timeout));
+  return awaited;
+}
+
+/** Gives each body the name of its child. */
+export function numbered(name: string, bodies: Iterable<unknown>): [string, unknown][] {
+  text("name", name);
+  checkIterable("bodies", bodies);
+  return Array.from(bodies, (body, number) => [`${name} ${number}`, body]);
 }
 
 function known<T>(name: string, value: T | undefined): T {
@@ -116,7 +135,10 @@ export class Job<Body = unknown> extends Message {
 
   /** The headers of the message, decoded as UTF-8. */
   get headers(): Readonly<Record<string, string>> {
-    return textsOf(this.#lease.row.headers);
+    const headers = textsOf(this.#lease.row.headers);
+    // A job that is published with these headers must not get the idempotency keys of this one.
+    delete headers[IDENTITY_HEADER];
+    return headers;
   }
 
   /**
@@ -139,7 +161,7 @@ export class Job<Body = unknown> extends Message {
    * attempt, after a retry of the dead letter and in a backup. Each job, group and label has its own.
    *
    * A job that this one spawns or publishes can be a new job after a restore. So make its key here,
-   * and pass that in its body.
+   * and pass that in its body. The children of a task's job do not need that.
    *
    * Below feature level 5 it throws, and the job waits for the upgrade without a failure.
    */
@@ -150,6 +172,8 @@ export class Job<Body = unknown> extends Message {
       throw new TypeError("job.idempotencyKey takes at most 1 argument; put all parts into one label");
     text("the label", label);
     const { row } = this.#lease;
+    const identity = row.headers?.[IDENTITY_HEADER];
+    if (identity) return idempotencyKey([String(identity), this.topic, this.group ?? "default", label]);
     if (row.salt === undefined) {
       const why = "job.idempotencyKey needs feature level 5, so upgrade the cluster";
       throw this.#delivery.decide(deferred("no_room", this.#lease, refusalWith("ERR", why, "needs_level")));
@@ -250,7 +274,7 @@ export class Job<Body = unknown> extends Message {
   step<T>(name: string, work: () => T | PromiseLike<T>): Promise<T> {
     const replayed = typeof work === "function" && this.#delivery.guard.replay(this.#delivery.steps, name);
     if (replayed) return replayed as Promise<T>;
-    return this.#callSteps(async (steps) => {
+    return this.callSteps(async (steps) => {
       checkFunction("a step", work);
       return (await steps.step(text("name", name), work)) as T;
     });
@@ -261,20 +285,15 @@ export class Job<Body = unknown> extends Message {
    * negative time means now, as it does for `waitFor`, `spawn`, `Retry` and `Postpone`.
    */
   sleep(name: string, duration: number): Promise<void> {
-    return this.#callSteps(async (steps) => {
+    return this.callSteps(async (steps) => {
       await steps.wait(text("name", name), ["SLEEP", name, String(millis("duration", timeLeft(duration)))]);
     });
   }
 
   /** Returns the value of a signal. If none has come, it leaves the handler until one does. */
   waitFor<T = unknown>(name: string, options: WaitOptions = {}): Promise<T> {
-    return this.#callSteps(async (steps) => {
-      checkPlainOptions(options);
-      const { timeout, ...others } = options;
-      if (Object.keys(others).length > 0) throw new UsageError("the only option of waitFor is { timeout }");
-      const awaited = ["SIGNAL", text("name", name)];
-      addTime(awaited, "TIMEOUT", "timeout", timeout === Infinity ? undefined : timeLeft(timeout));
-      return (await steps.wait(name, awaited)) as T;
+    return this.callSteps(async (steps) => {
+      return (await steps.wait(name, waitWords("waitFor", name, options))) as T;
     });
   }
 
@@ -293,7 +312,7 @@ export class Job<Body = unknown> extends Message {
     options?: SpawnOptions,
   ): Promise<Child<Result>>;
   spawn(name: string, topic: string, body: unknown, options: SpawnOptions = {}): Promise<Child> {
-    return this.#callSteps(async (steps) => {
+    return this.callSteps(async (steps) => {
       const [child] = await this.#spawn(steps, topic, [[text("name", name), body]], options);
       return child!;
     });
@@ -324,11 +343,8 @@ export class Job<Body = unknown> extends Message {
     bodies: Iterable<unknown>,
     options: SpawnOptions = {},
   ): Promise<Child[]> {
-    return this.#callSteps(async (steps) => {
-      text("name", name);
-      checkIterable("bodies", bodies);
-      const named = Array.from(bodies, (body, number): [string, unknown] => [`${name} ${number}`, body]);
-      return await this.#spawn(steps, topic, named, options);
+    return this.callSteps(async (steps) => {
+      return await this.#spawn(steps, topic, numbered(name, bodies), options);
     });
   }
 
@@ -340,7 +356,7 @@ export class Job<Body = unknown> extends Message {
       surplus,
       "job.join takes at most 1 argument; use job.join([...some, ...others])",
     );
-    return this.#callSteps(async (steps) => {
+    return this.callSteps(async (steps) => {
       const what = "the name of a child (await job.spawn first)";
       await steps.join([...children].map((child) => text(what, child?.name)));
     });
@@ -369,10 +385,11 @@ export class Job<Body = unknown> extends Message {
   }
 
   #child(name: string, topic: string, id: number): Child {
-    return { name, topic, id, result: () => this.#callSteps((steps) => steps.result(name)) };
+    return { name, topic, id, result: () => this.callSteps((steps) => steps.result(name)) };
   }
 
-  #callSteps<T>(call: (steps: Steps) => Promise<T>): Promise<T> {
+  /** @internal */
+  protected callSteps<T>(call: (steps: Steps) => Promise<T>): Promise<T> {
     return this.#delivery.guard.call(() => call(this.#delivery.steps));
   }
 

@@ -4,8 +4,9 @@
 // is refused anyway.
 
 import { JobLostError } from "../errors.js";
+import { idempotencyKey } from "../idempotency-key.js";
 import { now } from "../io/time.js";
-import { keyOf, labelOf, lifetimeOf, RESULT_HEADER } from "../jobs/format.js";
+import { IDENTITY_HEADER, keyOf, labelOf, LIFETIME_MS, lifetimeOf, RESULT_HEADER } from "../jobs/format.js";
 import { ENDED, Lease } from "../leases.js";
 import { extendWords, type Row, type Source } from "../messages.js";
 import type { Word } from "../protocol/frames.js";
@@ -32,6 +33,8 @@ export class JobLease extends Lease {
   /** No handler was idle for this job when the worker asked for it. */
   isAhead = false;
   begunAt = 0;
+  /** The `keep` of its task, if the worker has one. */
+  keep: number | undefined;
   holder: Holder | undefined;
 
   constructor(source: Source, row: Row, ttl: number, receivedAt: number) {
@@ -57,10 +60,23 @@ export class JobLease extends Lease {
 
   /** A dead letter keeps the header, but what its handler returns is not the result of the job. */
   get hasResult(): boolean {
-    return (this.row.headers?.[RESULT_HEADER] ?? this.row.parent) !== undefined && !this.isDeadLetter;
+    return (
+      (this.keep ?? this.row.headers?.[RESULT_HEADER] ?? this.row.parent) !== undefined && !this.isDeadLetter
+    );
   }
 
+  /** The identities of the job's children are derived from this. It needs feature level 5. */
+  get identity(): string {
+    const { headers, salt, first_id } = this.row;
+    return (
+      headers?.[IDENTITY_HEADER]?.toString() ??
+      idempotencyKey([salt!, this.topic, this.group ?? "default", first_id!])
+    );
+  }
+
+  /** The lifetime of the job's keys after its end. */
   get resultTtl(): number {
+    if (this.keep !== undefined) return Math.min(this.keep, LIFETIME_MS);
     return lifetimeOf(this.row.headers?.[RESULT_HEADER]);
   }
 

@@ -37,6 +37,8 @@ export class Progress {
   readonly #decision: Decision;
   readonly #timeout: number;
   readonly #alarm = new TimerAlarm(() => void this.keep());
+  /** The last report that was made while the handler replayed its stored calls. */
+  held: Word | undefined;
   #latest: Word[] = [];
   #needsRenewal = false;
   #isStopped: boolean;
@@ -49,10 +51,18 @@ export class Progress {
     this.#isStopped = decision.isClosed;
   }
 
-  async store(value: unknown): Promise<void> {
+  /** A replay repeats old reports. Written at once, they would make the progress go backwards. */
+  async store(value: unknown, isReplaying: boolean): Promise<void> {
+    if (this.#lease.loss !== undefined) throw this.#lease.signal.reason;
+    this.held = this.#encode(value);
+    if (!isReplaying) await this.flush();
+  }
+
+  async flush(): Promise<void> {
     const lease = this.#lease;
-    if (lease.loss !== undefined) throw lease.signal.reason;
-    this.#latest = ["SET", lease.key("progress"), this.#encode(value), "PX", String(lease.resultTtl)];
+    if (this.held === undefined) return;
+    this.#latest = ["SET", lease.key("progress"), this.held, "PX", String(lease.resultTtl)];
+    this.held = undefined;
     // An overdue job may still commit. Its renewal decides whether it is lost.
     const wasOverdue = lease.isOverdue(now());
     const written = this.#write();

@@ -32,9 +32,10 @@ export function storedResult(lease: JobLease, value: Word, isForEvent: boolean):
     isTooLargeForEvent && !isChild ? Buffer.from(value).subarray(0, EVENT_RESULT_BYTES_MAX + 1) : value;
   const ackOptions = isChild || isForEvent ? ["RESULT", sent] : [];
   if (isForEvent) ackOptions.push("HISTORY");
+  // The result of a task must last for `keep`, in its event or else in its key.
+  const eventLifetime = isForEvent && !isTooLargeForEvent ? (lease.row.retention?.[1] ?? 0) : 0;
+  const ttl = lease.keep !== undefined && eventLifetime < lease.keep ? lease.keep : lease.resultTtl;
   // With several groups, NX lets the first result stay.
-  const set = lease.hasResult
-    ? ["SET", lease.key("result"), value, "PX", String(lease.resultTtl), "NX"]
-    : undefined;
+  const set = lease.hasResult ? ["SET", lease.key("result"), value, "PX", String(ttl), "NX"] : undefined;
   return { ackOptions, set, isCopy: isChild && bytes > CHILD_KEY_BYTES_MAX, isTooLargeForEvent };
 }

@@ -2,13 +2,14 @@
 
 import { AsyncResource } from "node:async_hooks";
 import type { Core } from "../core.js";
-import { ClosedError, isTransient, messageOf } from "../errors.js";
-import { after, Bell, now, onAbort, pause } from "../io/time.js";
+import { ClosedError, isTransient, lacksRoom, messageOf } from "../errors.js";
+import { after, Bell, now, onAbort, pause, unlessAborted } from "../io/time.js";
 import { SETTLE_WITHIN_MS } from "../io/transport.js";
 import { isDrained } from "../messages.js";
 import type { Word } from "../protocol/frames.js";
 import { Request } from "../protocol/request.js";
 import type { Ticker } from "../schedules.js";
+import type { TopicSetup } from "../tasks/setup.js";
 import { Committer } from "./commits.js";
 import type { Settings, WorkerContext } from "./context.js";
 import { Delivery, JOB_SCOPE } from "./delivery.js";
@@ -114,27 +115,37 @@ export class WorkerRun {
     void this.stop();
   }
 
-  /** Sends a read that the cluster refuses if it would refuse the commits of this worker. */
+  /** Sends a request that the cluster refuses if it would refuse the commits of this worker. */
   async #probeLevel(): Promise<void> {
-    const { source, resultsInHistory } = this.#settings;
+    const { source, resultsInHistory, setup } = this.#settings;
     const read = (...words: Word[]): Promise<unknown> =>
       this.#core.transport.send(new Request(words, "read"), undefined, this.stopSignal);
-    if (resultsInHistory) await read("QHISTORY", source.topic, "UNTIL", "1");
+    if (setup) await this.#setUpTopic(setup);
+    else if (resultsInHistory) await read("QHISTORY", source.topic, "UNTIL", "1");
     else if (this.#core.isStrict) await read("EXEC", "0", "1", "STRICT");
+  }
+
+  /** On a full node the worker starts anyway, because its jobs free room. Each delivery tries again. */
+  async #setUpTopic(setup: TopicSetup): Promise<void> {
+    try {
+      await unlessAborted(async () => setup.ensure(), this.stopSignal);
+    } catch (error) {
+      if (!lacksRoom(error)) throw error;
+    }
   }
 
   /** Waits until the cluster has the level, or the worker stops. No job could commit before. */
   async #waitForLevel(): Promise<void> {
     const { transport } = this.#core;
-    const { source, resultsInHistory } = this.#settings;
-    const worker = `${resultsInHistory ? "" : "strict "}worker of ${JSON.stringify(source.topic)}`;
+    const { source, resultsInHistory, task } = this.#settings;
+    const level = resultsInHistory || task ? 6 : 4;
+    const worker = `${level === 6 ? "" : "strict "}worker of ${JSON.stringify(source.topic)}`;
     for (let warnAt = 0; !this.stopSignal.aborted; await pause(REFUSED_PAUSE_MS, this.stopSignal)) {
       try {
         return await this.#probeLevel();
       } catch (error) {
         if (this.stopSignal.aborted) return;
-        if (!transport.level.isRefused(resultsInHistory ? 6 : 4, error) && !isTransient(error))
-          return this.#fail(error);
+        if (!transport.level.isRefused(level, error) && !isTransient(error)) return this.#fail(error);
         if (now() < warnAt) continue;
         warnAt = now() + LEVEL_WARNING_PAUSE_MS;
         transport.warn(`the ${worker} takes no job yet: ${messageOf(error)}`);

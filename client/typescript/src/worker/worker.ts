@@ -6,7 +6,7 @@ import { UsageError } from "../errors.js";
 import { Source } from "../messages.js";
 import type { ScheduleOptions, Value, WorkerOptions } from "../options.js";
 import { Ticker } from "../schedules.js";
-import type { Settings } from "./context.js";
+import type { Settings, TaskSettings } from "./context.js";
 import type { Job } from "./job.js";
 import { WorkerRun } from "./run.js";
 
@@ -35,7 +35,7 @@ export class Worker<Body = Value> {
   readonly #run: WorkerRun;
 
   /** @internal */
-  constructor(core: Core, topic: string, handler: Handler, options: WorkerOptions) {
+  constructor(core: Core, topic: string, handler: Handler, options: WorkerOptions, ofTask?: TaskSettings) {
     checkFunction("the handler", handler);
     checkWorker(options);
     const lease = positiveMillis("lease", options.lease ?? 30_000);
@@ -50,6 +50,7 @@ export class Worker<Body = Value> {
       timeLimit: timeLimit === Infinity ? timeLimit : positiveMillis("timeLimit", timeLimit),
       source: new Source(topic, { ...options, lease }),
       concurrency: count("concurrency", options.concurrency ?? 1),
+      ...ofTask,
     };
     this.#run = new WorkerRun(core, this.#settings);
   }

@@ -36,6 +36,10 @@ export class Overlap {
     return true;
   }
 
+  isClaimed(name: string): boolean {
+    return this.#names.has(name);
+  }
+
   /** Returns advice if the call may not begin. It then needs no `end`. */
   begin(kind: CallKind): Advice | undefined {
     if (this.running === undefined || (this.running === "spawn" && kind === "spawn")) {

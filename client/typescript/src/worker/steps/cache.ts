@@ -13,6 +13,8 @@ const OTHER_ENTRY_BYTES = 256;
 export interface EntryRow {
   kind: Buffer;
   name: Buffer;
+  /** Replaces the name for a message or a receive. */
+  label?: Buffer;
   state: Buffer;
   value: Buffer | null;
   topic: Buffer | null;
@@ -29,7 +31,7 @@ interface NewEntries {
 /** A value in its stored format. It is text if it is UTF-8. No handler may get such a `Buffer`. */
 export type Stored = string | Buffer;
 
-/** A signal, a sleep or a child. */
+/** Any entry but a step. */
 export interface Entry {
   readonly state: string;
   readonly value: Stored | null;
@@ -48,14 +50,25 @@ export class Entries {
   /** A sleep is stored as a signal. */
   readonly signals = new Map<string, Entry>();
   readonly children = new Map<string, Entry>();
+  // Most jobs have no inbox, so these are created at their first use.
+  receives: Map<string, Entry> | undefined;
+  messages: Map<string, Entry> | undefined;
 
-  add({ kind, name, state, value, topic, id }: EntryRow): void {
+  add({ kind, name, label, state, value, topic, id }: EntryRow): void {
     if (String(kind) === "step") {
       this.steps.set(String(name), copyOf(value!));
       return;
     }
-    const entry = { state: String(state), value: value && copyOf(value), topic: topic?.toString(), id };
-    (String(kind) === "child" ? this.children : this.signals).set(String(name), entry);
+    // The value of a message moves to its receive, and must not count twice toward the job's limit.
+    const kept = value && String(kind) !== "message" ? copyOf(value) : null;
+    const entry = { state: String(state), value: kept, topic: topic?.toString(), id };
+    this.#mapOf(String(kind)).set(String(label ?? name), entry);
+  }
+
+  #mapOf(kind: string): Map<string, Entry> {
+    if (kind === "receive") return (this.receives ??= new Map<string, Entry>());
+    if (kind === "message") return (this.messages ??= new Map<string, Entry>());
+    return kind === "child" ? this.children : this.signals;
   }
 }
 
@@ -76,7 +89,7 @@ export class KnownEntries extends Entries {
       }
       known.add(row);
       known.sizeBytes += String(row.kind) === "step" ? STEP_BYTES : OTHER_ENTRY_BYTES;
-      known.sizeBytes += row.name.length + (row.value?.length ?? 0) + (row.topic?.length ?? 0);
+      known.sizeBytes += (row.label ?? row.name).length + (row.value?.length ?? 0) + (row.topic?.length ?? 0);
     }
     return known;
   }

@@ -6,6 +6,7 @@ import { StepFailedError, UsageError, WaitTimeoutError } from "../../errors.js";
 import { nextTurn } from "../../io/time.js";
 import { shorten, TIMED_OUT } from "../../jobs/format.js";
 import type { Word } from "../../protocol/frames.js";
+import type { Task } from "../../tasks/task.js";
 import { classify, decidingError, encodeOrReject, Reject } from "../errors.js";
 import { NOT_AWAITED } from "../guard.js";
 import type { Spawn, Steps } from "../job.js";
@@ -53,6 +54,10 @@ export class StepCalls implements Steps {
   #storingFailures: Promise<void> | undefined;
   /** The name of the running step, from the start of its function. */
   #begunStep: string | undefined;
+  #hasNewWork = false;
+  /** For `isReplaying`: the stored calls that may not have been made yet, and the joined children. */
+  #unreplayed: string[] | undefined;
+  #joined: Set<string> | undefined;
 
   constructor(lease: JobLease, worker: StepWorker, delivery: StepDelivery) {
     this.#lease = lease;
@@ -66,6 +71,19 @@ export class StepCalls implements Steps {
     const advice = this.#unjudged.includes("wait") ? "deadline" : this.#overlap.atReturn();
     if (advice) throw new Reject(ADVICE[advice]);
     if (this.#overlap.running || this.#unjudged.length > 0) throw new UsageError(NOT_AWAITED);
+  }
+
+  /** Returns whether the handler still has calls before it that earlier deliveries have stored. */
+  isReplaying(): boolean {
+    if (this.#hasNewWork || !this.#lease.row.steps) return false;
+    if (!this.#store.isLoaded) return true;
+    const names = (this.#unreplayed ??= this.#store.names());
+    for (; names.length > 0; names.pop()) {
+      const name = names.at(-1)!;
+      const isEndedChild = this.#store.has("spawn", name) && this.#store.has("join", name);
+      if (!(isEndedChild ? this.#joined?.has(name) : this.#overlap.isClaimed(name))) return true;
+    }
+    return false;
   }
 
   /** A step that loses a race with a timer runs on, so the handler gets no `StepFailedError` for its undo. */
@@ -101,20 +119,27 @@ export class StepCalls implements Steps {
     await this.#call("wait", [name], () => this.#wait(awaited));
     const { state, value } = this.#store.signal(name)!;
     if (awaited[0] === "SLEEP") return undefined;
-    if (state !== "timeout" && value !== TIMED_OUT)
-      return value === null ? null : this.#worker.values.decodeCopy(name, value);
+    if (state !== "timeout" && value !== TIMED_OUT) return value === null ? null : this.#decode(name, value);
     this.#thrown.set(name, "the signal has not come in time");
     const note = this.#store.has("step", name) ? IS_STORED : "";
     throw new WaitTimeoutError(`the signal ${JSON.stringify(name)} has not come in time${note}`);
   }
 
-  async spawn(spawns: Spawn[]): Promise<number[]> {
+  /** Returns null after the timeout. */
+  async receive(name: string, awaited: Word[]): Promise<unknown> {
+    await this.#call("receive", [name], () => this.#wait(awaited));
+    const { value } = this.#store.received(name)!;
+    return value === null || value === TIMED_OUT ? null : this.#decode(name, value);
+  }
+
+  async spawn(spawns: Spawn[], task?: Task): Promise<number[]> {
     const names = spawns.map(({ name }) => name);
-    await this.#call("spawn", names, () => this.#store.spawn(spawns));
+    await this.#call("spawn", names, () => this.#store.spawn(spawns, task));
     return names.map((name) => this.#store.child(name)!.id!);
   }
 
   join(names: string[]): Promise<void> {
+    if (this.#worker.task) for (const name of names) (this.#joined ??= new Set()).add(name);
     return this.#call("join", names, async () => {
       const open = names.filter((name) => !this.#store.has("join", name));
       while (open.length > 0) await this.#wait(["CHILDREN", ...open.splice(0, JOINED_MAX)]);
@@ -129,14 +154,15 @@ export class StepCalls implements Steps {
         this.#thrown.set(name, String(entry.value));
         throw failure(name, String(entry.value));
       }
-      if (entry.value !== null) return this.#worker.values.decodeCopy(name, entry.value);
+      if (entry.value !== null) return this.#decode(name, entry.value);
       await this.#store.readResultKey(name, entry);
     }
     return this.#valueOfStep(name);
   }
 
   /** Checks a call, and does its `work` unless it is a read. A join uses the names of earlier spawns. */
-  async #call(kind: CallKind, names: string[], work: () => Promise<void>): Promise<void> {
+  async #call(call: CallKind | "receive", names: string[], work: () => Promise<void>): Promise<void> {
+    const kind = call === "receive" ? "wait" : call;
     this.#admit(kind === "join" ? [] : names);
     if (!this.#store.isLoaded) {
       this.#unjudged.push(kind);
@@ -145,7 +171,8 @@ export class StepCalls implements Steps {
       this.#unjudged.shift();
       this.#delivery.checkOpen();
     }
-    if (names.every((name) => this.#store.has(kind, name))) return;
+    if (names.every((name) => this.#store.has(call, name))) return;
+    this.#hasNewWork = true;
     const advice = this.#overlap.begin(kind);
     // A wait can be nested in a step only after the step's function has begun. Before, the two race.
     const isRace = kind === "wait" && this.#begunStep === undefined;
@@ -154,6 +181,7 @@ export class StepCalls implements Steps {
       if (this.#thrown.size > 0) this.#storingFailures = this.#storeFailures(this.#storingFailures);
       // Even without failures, this await lets the other calls of a `Promise.all` show their overlap.
       await this.#storingFailures;
+      if (this.#delivery.progress?.held) await this.#delivery.progress.flush();
       this.#checkMayGoOn();
       await work();
     } finally {
@@ -246,12 +274,20 @@ export class StepCalls implements Steps {
     }
   }
 
+  #decode(name: string, stored: Stored): unknown {
+    try {
+      return this.#worker.values.decodeCopy(name, stored);
+    } catch (error) {
+      throw this.#worker.task ? this.#delivery.fail(error) : error;
+    }
+  }
+
   #valueOfStep(name: string): unknown {
     const stored = this.#store.step(name);
     if (stored === undefined)
       throw this.#delivery.fail(new UsageError("a step hook has returned without awaiting next"));
     if (isStoredFailure(stored)) throw failure(name, String(stored).slice(FAILED.length), IS_STORED);
-    return this.#worker.values.decodeCopy(name, stored);
+    return this.#decode(name, stored);
   }
 
   async #wait(awaited: Word[]): Promise<void> {

@@ -32,7 +32,7 @@ export class SpawnLimits {
   #entriesFault(own: Entries, known: Entries | undefined): string | undefined {
     let count = this.#pending;
     let bytes = this.#pendingBytes;
-    for (const kind of ["steps", "signals", "children"] as const) {
+    for (const kind of ["steps", "signals", "children", "receives", "messages"] as const) {
       const add = (entry: Stored | Entry, name: string): void => {
         const valueBytes = Buffer.byteLength(
           kind === "steps" ? (entry as Stored) : ((entry as Entry).value ?? ""),
@@ -40,8 +40,8 @@ export class SpawnLimits {
         count++;
         bytes += Buffer.byteLength(name) + Math.max(valueBytes, kind === "children" ? CHILD_BYTES_MIN : 0);
       };
-      own[kind].forEach(add);
-      for (const [name, entry] of known?.[kind] ?? []) if (!own[kind].has(name)) add(entry, name);
+      own[kind]?.forEach(add);
+      for (const [name, entry] of known?.[kind] ?? []) if (!own[kind]?.has(name)) add(entry, name);
     }
     const what = "steps, signals and children, and this one would have";
     if (count > ENTRIES_MAX)

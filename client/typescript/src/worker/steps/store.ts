@@ -22,9 +22,10 @@ import { keyOf } from "../../jobs/format.js";
 import { receipt } from "../../messages.js";
 import type { RawReply, Word } from "../../protocol/frames.js";
 import { Request } from "../../protocol/request.js";
+import type { Task } from "../../tasks/task.js";
 import { execReplies, Transaction } from "../../transaction.js";
 import type { WorkerContext } from "../context.js";
-import { deferred, outcomeFor, Reject, Suspended } from "../errors.js";
+import { crossShardRejection, deferred, outcomeFor, Reject, Suspended } from "../errors.js";
 import type { Job, Spawn } from "../job.js";
 import type { JobLease } from "../lease.js";
 import type { JobLocks } from "../locks.js";
@@ -45,7 +46,8 @@ const STORED_BEFORE = 2;
 // A stale delivery still gets a NACK, because its handler may have taken over the next one meanwhile.
 const STALE = "this delivery has ended";
 
-export type StepWorker = Core & Pick<WorkerContext, "stopSignal" | "entryCache" | "hasLevel4" | "mistakes">;
+export type StepWorker = Core &
+  Pick<WorkerContext, "stopSignal" | "entryCache" | "hasLevel4" | "mistakes" | "task">;
 
 /** Says whether a reply has ended the delivery. */
 export type EndOf = (reply: RawReply) => Outcome | undefined;
@@ -110,16 +112,32 @@ export class StepStore {
     return this.#own.signals.get(name) ?? this.#known?.signals.get(name);
   }
 
+  received(name: string): Entry | undefined {
+    return this.#own.receives?.get(name) ?? this.#known?.receives?.get(name);
+  }
+
+  /** Returns the names of all stored calls. */
+  names(): string[] {
+    const maps = [this.#own, this.#known].flatMap((it) => [
+      it?.steps,
+      it?.signals,
+      it?.receives,
+      it?.children,
+    ]);
+    return maps.flatMap((map) => [...(map?.keys() ?? [])]);
+  }
+
   child(name: string): Entry | undefined {
     return this.#own.children.get(name) ?? this.#known?.children.get(name);
   }
 
   /** Returns whether a call finds its value stored. The value of a child can also be stored as a step. */
-  has(kind: CallKind, name: string): boolean {
+  has(kind: CallKind | "receive", name: string): boolean {
     if (kind === "step") return this.step(name) !== undefined;
     if (kind === "spawn") return this.child(name) !== undefined;
     if (kind === "join" && this.has("step", name)) return true;
-    const entry = kind === "wait" ? this.signal(name) : this.child(name);
+    const entry =
+      kind === "wait" ? this.signal(name) : kind === "join" ? this.child(name) : this.received(name);
     return entry !== undefined && entry.state !== "open";
   }
 
@@ -138,6 +156,7 @@ export class StepStore {
   async commit(name: string, stored: Word, transaction = new Transaction()): Promise<void> {
     const { locks } = this.#delivery;
     const ofLocks = locks?.commands() ?? [];
+    if (transaction.tasks.length > 0) await this.#setUp(transaction.tasks);
     let reply = 1;
     try {
       await this.#worker.hooks.around(transaction.publications, async (rewrite) => {
@@ -147,6 +166,8 @@ export class StepStore {
       });
       locks?.onCommit(ofLocks.length);
     } catch (error) {
+      const rejection = crossShardRejection(this.#lease, error);
+      if (rejection) throw this.#delivery.fail(rejection);
       const isOwn = error instanceof RefusedError && (error.command ?? 0) > transaction.length;
       if (isOwn && error instanceof FencedError)
         throw this.#delivery.decide(deferred("lock_lost", this.#lease, error));
@@ -160,10 +181,11 @@ export class StepStore {
   }
 
   /** Publishes the children that are not stored yet. */
-  async spawn(spawns: Spawn[]): Promise<void> {
+  async spawn(spawns: Spawn[], task?: Task): Promise<void> {
     const missing = spawns.filter(({ name }) => !this.child(name));
     const fault = this.#limits.reserve(missing, this.#own, this.#known);
     if (fault) throw this.#delivery.fail(new Reject(`no child is published: ${fault}`));
+    if (task) await this.#setUp([task]);
     // Requests that are under way together share commits.
     for (const batch of batchesOf(missing)) await Promise.all(batch.map((spawn) => this.#publish(spawn)));
   }
@@ -186,6 +208,10 @@ export class StepStore {
     if (stored) return this.store(name, stored as Buffer);
     const why = "its worker has stored no result, or that has expired";
     throw new JobGoneError(`the child ${JSON.stringify(name)} is done, but ${why}`, why);
+  }
+
+  #setUp(tasks: Task[]): Promise<void> {
+    return this.#worker.setups.refresh(tasks).catch((error) => this.#throwRefusal(error));
   }
 
   async #loadWithCache(): Promise<void> {

@@ -1,0 +1,149 @@
+// What the handler of a task gets: a `Job` whose values have types, and that has an inbox.
+
+import { checkFunction, optionsCheck, text, timeLeft } from "../arguments.js";
+import { messageOf } from "../errors.js";
+import { idempotencyKey } from "../idempotency-key.js";
+import type { WaitOptions } from "../options.js";
+import type { Values } from "../values.js";
+import { Reject } from "../worker/errors.js";
+import { type Child, Job, type JobDelivery, numbered, type Steps, waitWords } from "../worker/job.js";
+import type { JobLease } from "../worker/lease.js";
+import { checkTask, type Task, TASK_SPAWN_OPTIONS, taskPublication, type TaskSpawnOptions } from "./task.js";
+import { checkSchema, fromStored, type Input, type Output, type Schema, toStored } from "./types.js";
+
+const checkStep = optionsCheck<{ returns?: Schema }>("returns");
+const checkSpawn = optionsCheck<TaskSpawnOptions>(...TASK_SPAWN_OPTIONS);
+
+/**
+ * A job of a task. A stored value that its schema refuses fails the delivery, even if the handler catches
+ * that error. `setProgress` is held back while the handler replays its stored calls.
+ */
+export interface TaskJob<Body = unknown, Message = unknown> extends Omit<
+  Job<Body>,
+  "body" | "text" | "group" | "deadLetter" | "step" | "spawn" | "spawnMany"
+> {
+  /** Like `Job.step`. The function returns the input of the schema, and each delivery gets its output. */
+  step<S extends Schema>(
+    name: string,
+    work: () => Input<S> | PromiseLike<Input<S>>,
+    options: Record<"returns", S>,
+  ): Promise<Output<S>>;
+  /** Like `Job.step`. A value that JSON would change, such as a `Date`, needs the option `returns`. */
+  step<T>(name: string, work: () => T | PromiseLike<T>): Promise<T>;
+  /**
+   * Returns the oldest unread message of the job's inbox, or leaves the handler until one comes. After
+   * `timeout`, it returns null. Each later delivery gets the same under this name.
+   */
+  receive(name: string, options?: WaitOptions): Promise<Message | null>;
+  /** Publishes a child, once. Its idempotency keys stay the same if it is spawned again after a restore. */
+  spawn<B, R>(
+    name: string,
+    task: Task<B, R>,
+    body: Input<B>,
+    options?: TaskSpawnOptions,
+  ): Promise<Child<Output<R>>>;
+  /** Like `Job.spawnMany`, for the jobs of a task. */
+  spawnMany<B, R>(
+    name: string,
+    task: Task<B, R>,
+    bodies: Iterable<Input<B>>,
+    options?: TaskSpawnOptions,
+  ): Promise<Child<Output<R>>[]>;
+}
+
+/** Implements `TaskJob`. The types of its spawns do not fit those of `Job`, so the class is not public. */
+export class TypedJob extends Job {
+  readonly #lease: JobLease;
+  readonly #delivery: JobDelivery;
+  readonly #task: Task;
+
+  constructor(lease: JobLease, delivery: JobDelivery, values: Values, task: Task) {
+    super(lease, delivery, values);
+    this.#lease = lease;
+    this.#delivery = delivery;
+    this.#task = task;
+  }
+
+  override step<T>(name: string, work: () => T | PromiseLike<T>, options?: { returns?: Schema }): Promise<T> {
+    if (options === undefined) return super.step(name, work);
+    return this.callSteps(async (steps) => {
+      checkStep(options);
+      checkFunction("a step", work);
+      const schema = checkSchema("returns", options.returns);
+      const what = `the value of the step ${JSON.stringify(text("name", name))}`;
+      const stored = await steps.step(name, async () => {
+        const value = await work();
+        try {
+          return toStored(schema, value, what);
+        } catch (error) {
+          throw this.#delivery.fail(new Reject(messageOf(error)));
+        }
+      });
+      return this.#read(() => fromStored(schema, stored, what)) as T;
+    });
+  }
+
+  receive(name: string, options: WaitOptions = {}): Promise<unknown> {
+    return this.callSteps(async (steps) => {
+      const stored = await steps.receive(name, waitWords("receive", name, options));
+      return stored === null ? null : this.#read(() => this.#task.fromStored("message", stored));
+    });
+  }
+
+  override spawn<R>(name: string, task: unknown, body: unknown, options: object = {}): Promise<Child<R>> {
+    return this.callSteps(
+      async (steps) => (await this.#spawn<R>(steps, task, [[text("name", name), body]], options))[0]!,
+    );
+  }
+
+  override spawnMany<R>(
+    name: string,
+    task: unknown,
+    bodies: Iterable<unknown>,
+    options: object = {},
+  ): Promise<Child<R>[]> {
+    return this.callSteps(
+      async (steps) => await this.#spawn<R>(steps, task, numbered(name, bodies), options),
+    );
+  }
+
+  async #spawn<R>(
+    steps: Steps,
+    task: unknown,
+    bodies: [string, unknown][],
+    options: TaskSpawnOptions,
+  ): Promise<Child<R>[]> {
+    checkTask(task);
+    checkSpawn(options);
+    const tenant = options.tenant ?? this.tenant ?? undefined;
+    const shared = { ...options, tenant, delay: timeLeft(options.delay), ttl: timeLeft(options.ttl) };
+    const { identity } = this.#lease;
+    const spawns = bodies.map(([name, body]) => ({
+      name,
+      ...taskPublication(task, body, shared, idempotencyKey(["child", identity, name])),
+    }));
+    const ids = await steps.spawn(spawns, task);
+    return spawns.map(({ name }, at) => ({
+      name,
+      topic: task.topic,
+      id: ids[at]!,
+      result: () => this.#result<R>(name, task),
+    }));
+  }
+
+  #result<R>(name: string, task: Task): Promise<R> {
+    return this.callSteps(async (steps) => {
+      const stored = await steps.result(name);
+      return this.#read(() => task.fromStored("result", stored)) as R;
+    });
+  }
+
+  /** During a deploy, another worker may be able to read the value. So no `catch` may begin an undo. */
+  #read(parse: () => unknown): unknown {
+    try {
+      return parse();
+    } catch (error) {
+      throw this.#delivery.fail(error);
+    }
+  }
+}

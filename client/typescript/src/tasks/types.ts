@@ -1,0 +1,73 @@
+// Checks the values of tasks with their schemas. What is stored is a schema's input, as JSON.
+
+import { fromJson, mayHaveLargeNumber, toJson } from "../json.js";
+
+const ISSUES_SHOWN_MAX = 3;
+
+interface Issue {
+  readonly message: string;
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined;
+}
+
+interface Verdict {
+  readonly value?: unknown;
+  readonly issues?: readonly Issue[] | undefined;
+}
+
+/** A Standard Schema, such as those of Zod and Valibot. It must validate synchronously. */
+export interface Schema<In = unknown, Out = In> {
+  /** The properties that the standard defines. */
+  readonly "~standard": {
+    /** Returns the output, or the issues. */
+    readonly validate: (value: unknown) => object;
+    /** Only for the compiler. */
+    readonly types?: Readonly<Record<"input", In> & Record<"output", Out>> | undefined;
+  };
+}
+
+// The last `infer` keeps the compiler from widening T to fit a wrong argument. `NoInfer` needs TypeScript 5.4.
+/** What a program passes: the input of a schema, or a plain type itself. */
+export type Input<T> = (T extends Schema<infer In, unknown> ? In : T) extends infer Given ? Given : never;
+
+/** What a program gets: the output of a schema, or a plain type itself. */
+export type Output<T> = T extends Schema<unknown, infer Out> ? Out : T;
+
+export function checkSchema(what: string, schema: Schema | undefined): Schema | undefined {
+  if (schema === undefined || typeof schema?.["~standard"]?.validate === "function") return schema;
+  throw new TypeError(`${what} must be a Standard Schema, such as one of Zod or Valibot`);
+}
+
+/** Returns the value to store. Throws a `TypeError` if a reader would refuse it. */
+export function toStored(schema: Schema | undefined, value: unknown, what: string): unknown {
+  if (ArrayBuffer.isView(value))
+    throw new TypeError(`${what} must be JSON, not bytes; encode them as Base64`);
+  if (!schema) return value;
+  const json = toJson(value, true);
+  const stored: unknown = mayHaveLargeNumber(json) ? fromJson(Buffer.from(json), true) : JSON.parse(json);
+  fromStored(schema, stored, what);
+  return stored;
+}
+
+/** Returns the output of the schema. Throws a `TypeError` with the paths of the wrong fields. */
+export function fromStored(schema: Schema | undefined, stored: unknown, what: string): unknown {
+  if (!schema) return stored;
+  const { value, issues } = validate(schema, stored, what);
+  if (!issues) return value;
+  // JSON has turned `undefined` into null.
+  const absent = stored === null && validate(schema, undefined, what);
+  if (absent && !absent.issues) return absent.value;
+  const faults = issues.slice(0, ISSUES_SHOWN_MAX).map(describeIssue);
+  throw new TypeError(`${what}, as JSON, does not match its schema: ${faults.join("; ")}`);
+}
+
+function validate(schema: Schema, value: unknown, what: string): Verdict {
+  const verdict = schema["~standard"].validate(value);
+  if (!("then" in verdict)) return verdict;
+  Promise.resolve(verdict).catch(() => undefined);
+  throw new TypeError(`the schema of ${what} is asynchronous, or has thrown; move such checks into a step`);
+}
+
+function describeIssue({ message, path = [] }: Issue): string {
+  const keys = path.map((part) => String(typeof part === "object" ? part.key : part));
+  return keys.length > 0 ? `${keys.join(".")}: ${message}` : message;
+}

@@ -1,0 +1,126 @@
+// A task gives its topic the settings that its `keep` needs, on every way to a job.
+
+import assert from "node:assert/strict";
+import { defineTask, Transaction } from "quorate";
+import { poll, startCluster } from "./nodes.mjs";
+import { level5Url, nodeTest, server } from "./support.mjs";
+
+const keep = 86_400_000;
+const SET_UP = { dedup: keep, history: [67_108_864, keep], on_expiry: "dead" };
+
+async function settingsOf(q, topic) {
+  const { dedup, history, on_expiry } = await q.call("QINFO", [topic]);
+  return { dedup, history, on_expiry };
+}
+
+async function inJob(q, { topic }, handler) {
+  const parents = q.task(defineTask(`${topic}-parent`, { keep }));
+  await parents.submit(null);
+  await parents.worker(async (job) => void (await handler(job))).runUntilEmpty();
+}
+
+const WAYS = {
+  submit: (q, task) => q.task(task).submit(1),
+  async delivery(q, task) {
+    await q.publish(task.topic, 1);
+    await q
+      .task(task)
+      .worker(() => {})
+      .runUntilEmpty();
+  },
+  transaction: (q, task) => q.commit(new Transaction().submit(task, 1)),
+  spawn: (q, task) => inJob(q, task, (job) => job.spawn("child", task, 1)),
+  commit: (q, task) => inJob(q, task, (job) => job.transaction.submit(task, 1)),
+  step: (q, task) => inJob(q, task, (job) => job.step("s", () => void job.transaction.submit(task, 1))),
+};
+
+nodeTest("each way to a job sets the topic up, also after QDEL", async ({ q, name }) => {
+  const check = async ([way, create]) => {
+    const task = defineTask(`${name}-${way}`, { keep });
+    await create(q, task);
+    assert.deepEqual(await settingsOf(q, task.topic), SET_UP, way);
+    await q.call("QDEL", [task.topic]);
+    // Only these two ways have a reply that shows the change at once.
+    await poll(way, async () => {
+      await create(q, task);
+      return way === "submit" || way === "delivery" || (await settingsOf(q, task.topic)).dedup === keep;
+    });
+    assert.deepEqual(await settingsOf(q, task.topic), SET_UP, way);
+  };
+  await Promise.all(Object.entries(WAYS).map(check));
+});
+
+nodeTest("a schedule gives jobs of its task", async ({ q, name }) => {
+  const tasks = q.task(defineTask(name, { keep }));
+  void tasks
+    .worker((job) => job.data.day)
+    .schedule("often", { every: 100, body: { day: 7 } })
+    .run();
+  const event = await poll("a job", async () => (await q.history(name).next()).value);
+  assert.deepEqual(
+    [await tasks.job(event.firstId).result(), event.headers],
+    [7, { "quorate-result": String(keep) }],
+  );
+});
+
+nodeTest("callers share one set-up, and keep their own limits", async ({ name, open, proxy }) => {
+  const watched = await proxy();
+  const q = await open(watched.url);
+  await Promise.all([1, 2, 3].map((body) => q.task(defineTask(name, { keep })).submit(body)));
+  assert.equal(watched.sent.match(/ATLEAST/g).length, 1);
+  watched.mode = "silent";
+  const other = q.task(defineTask(`${name}-other`, { keep }));
+  await assert.rejects(other.submit(1, { timeout: 20 }), /not set up within 20 ms/);
+  await assert.rejects(other.submit(1, { signal: AbortSignal.timeout(20) }), { name: "TimeoutError" });
+  watched.mode = "pass";
+  watched.cut();
+});
+
+nodeTest("an operator's settings stay, with one warning", async ({ q, name, warnings }) => {
+  for (const [title, history, options, expected, warning] of [
+    ["count", [10, 1000], {}, [10, keep], /keeps only 10 events/],
+    ["off", false, {}, null, /switched it off/],
+    ["private", [10, 1000], { history: false }, [10, 1000], /keeps bodies/],
+  ]) {
+    const task = defineTask(`${name}-${title}`, { keep, ...options });
+    await q.configureTopic(task.topic, { history, dedup: 2 * keep });
+    await WAYS.submit(q, task);
+    await WAYS.delivery(q, task);
+    const settings = await settingsOf(q, task.topic);
+    assert.deepEqual([settings.dedup, settings.history ?? null, warnings.length], [2 * keep, expected, 1]);
+    assert.match(warnings.pop()[0], warning);
+  }
+});
+
+nodeTest("a user without QSET gets the command to run", async ({ open }) => {
+  const { url, caFile } = await startCluster(server(), { isSecure: true });
+  const ops = await open(url, { caFile });
+  const password = "a-long-password-for-this-test";
+  await ops.call("ACL", ["SETUSER", "shop", "on", `>${password}`, "~{shop}*", "+@read", "+@write", "-qset"]);
+  const q = await open(url.replace(/ops:[^@]+/, `shop:${password}`), { caFile });
+  const tasks = q.task(defineTask("{shop}orders", { keep }));
+  const advice = {
+    name: "AuthError",
+    message: /run: QSET "{shop}orders" DEDUP 86400000 HISTORY .* ATLEAST$/,
+  };
+  await assert.rejects(tasks.submit(1), advice);
+  await assert.rejects(tasks.worker(() => {}).run(), advice);
+  await ops.configureTopic("{shop}orders", { dedup: keep, history: SET_UP.history, onExpiry: "dead" });
+  const handle = await tasks.submit(1);
+  await tasks.worker((job) => job.data + 1).runUntilEmpty();
+  assert.equal(await handle.result(), 2);
+});
+
+nodeTest("tasks name feature level 6", async ({ name, open, warnings }) => {
+  const q = await open(await level5Url());
+  const task = defineTask(name, { keep });
+  const send = () => q.task(task).job(1).send(1);
+  for (const call of [WAYS.submit, WAYS.transaction, WAYS.delivery, send])
+    await assert.rejects(call(q, task), { cause: "needs_level", message: /level 6/ });
+  warnings.length = 0;
+  void q
+    .task(task)
+    .worker(() => {})
+    .run();
+  assert.match((await poll("the warning", () => warnings[0]))[0], /takes no job yet.* level 6/);
+});
