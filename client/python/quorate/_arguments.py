@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Mapping
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import AnyStr, Literal, Protocol, TypeAlias
 
 from ._errors import UsageError
@@ -93,6 +93,17 @@ def time_option(name: bytes, what: str, duration: Duration | None) -> list[bytes
     return [] if duration is None else [name, millis(what, duration)]
 
 
+def date_option(name: bytes, date: datetime | None) -> list[bytes]:
+    if date is None:
+        return []
+    what = name.decode().lower()
+    if not isinstance(date, datetime):
+        raise TypeError(f"{what} must be a datetime, not {type(date).__name__}")
+    if date.utcoffset() is None:
+        raise UsageError(f"{what} needs a time zone, for example datetime.now(timezone.utc)")
+    return [name, word(max(math.ceil(round(date.timestamp() * 1000, 3)), 0))]
+
+
 def set_words(
     key: Name,
     value: Value,
@@ -127,9 +138,10 @@ def rate_option(rate: tuple[int, Duration] | Literal[False] | None) -> list[byte
     return count_and_time_option(b"RATE", "jobs", rate)
 
 
-def job_flags(*, children: bool, forget_id: bool = False) -> list[bytes]:
+def job_flags(*, children: bool, forget_id: bool = False, dead_children: bool = False) -> list[bytes]:
     """An old node names the first flag that it lacks, so the newest comes first."""
-    return [b"CHILDREN"] * children + [b"FORGET"] * forget_id
+    family = [b"DEADCHILDREN"] if dead_children else [b"CHILDREN"] * children
+    return family + [b"FORGET"] * forget_id
 
 
 def header_options(headers: Mapping[str, Value]) -> list[bytes]:

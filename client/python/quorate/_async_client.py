@@ -16,6 +16,7 @@ from ._arguments import (
     Name,
     Value,
     count_and_time_option,
+    date_option,
     fence_option,
     job_flags,
     limit_option,
@@ -627,14 +628,17 @@ class AsyncClient:
         key: Value | None = None,
         outcome: EventOutcome | None = None,
         contains: Value | None = None,
+        since: datetime | None = None,
+        until: datetime | None = None,
     ) -> AsyncIterator[JobEvent]:
         """Yields the failures and ends of a topic's jobs that match all options, the newest first.
 
         A topic has none without `history` of `configure_topic`. `contains` is that of `jobs`. It
-        needs feature level 5.
+        needs feature level 5. The range `since <= ended_at < until` needs level 6.
         """
         options = option(b"NAME", name) + option(b"TENANT", tenant) + option(b"KEY", key)
         options += option(b"OUTCOME", outcome) + option(b"CONTAINS", contains)
+        options += date_option(b"SINCE", since) + date_option(b"UNTIL", until)
         async for row in self._rows(b"QHISTORY", topic, options):
             yield job_event(row)
 
@@ -666,14 +670,20 @@ class AsyncClient:
             yield tenant_info(row)
 
     async def remove_jobs(
-        self, topic: Name, *ids: int | str, forget_id: bool = False, children: bool = False
+        self,
+        topic: Name,
+        *ids: int | str,
+        forget_id: bool = False,
+        children: bool = False,
+        dead_children: bool = False,
     ) -> int:
         """Removes jobs in any state, and returns their number. It needs feature level 3.
 
         With `forget_id`, the `name` or `id` of each can be used again at once. That needs level 4.
         With `children` (level 5), it also removes and counts their children that have not ended.
+        `dead_children` (level 6) does that too, and includes those that are dead letters.
         """
-        flags = job_flags(children=children, forget_id=forget_id)
+        flags = job_flags(children=children, forget_id=forget_id, dead_children=dead_children)
         return await self._change_jobs(b"QREMOVE", topic, ids, *flags)
 
     async def retry_jobs(self, topic: Name, *ids: int | str, children: bool = False) -> int:
@@ -790,6 +800,7 @@ class AsyncClient:
         detached: bool = False,
         time_limit: Duration | None = None,
         json: bool = False,
+        results_in_history: bool = False,
     ) -> Callable[[Callable[[Job], Awaitable[object]]], AsyncWorker]:
         """Returns a decorator that makes a worker of a handler. Start the worker with `run`.
 
@@ -799,7 +810,9 @@ class AsyncClient:
         becomes a dead letter. See also `Postpone`, `Retry` and `Reject`.
 
         With `json`, `job.data` is the parsed body, and a job with another body is rejected. For a
-        job from `submit`, the value that the handler returns is the result.
+        job from `submit`, the value that the handler returns is the result. With
+        `results_in_history`, the topic's history keeps this value for each job, up to 64 KiB. Below
+        feature level 6, such jobs cannot commit, and run again without a failure.
 
         After `time_limit`, a job has failed: `job.lost` is true, and an async handler is cancelled.
 
@@ -837,6 +850,7 @@ class AsyncClient:
                 detached=detached,
                 time_limit=time_limit,
                 json=json,
+                results_in_history=results_in_history,
             )
 
         if callable(topic):

@@ -144,10 +144,15 @@ class Transaction:
         return self.call("PUB", topic, stored, *options)
 
     def remove_jobs(
-        self, topic: Name, *ids: int | str, forget_id: bool = False, children: bool = False
+        self,
+        topic: Name,
+        *ids: int | str,
+        forget_id: bool = False,
+        children: bool = False,
+        dead_children: bool = False,
     ) -> "Transaction":
         """Removes jobs, as the client's `remove_jobs` does. Without ids, it adds no command."""
-        flags = job_flags(children=children, forget_id=forget_id)
+        flags = job_flags(children=children, forget_id=forget_id, dead_children=dead_children)
         return self.call("QREMOVE", topic, *map(job_id, ids), *flags) if ids else self
 
     def retry_jobs(self, topic: Name, *ids: int | str, children: bool = False) -> "Transaction":

@@ -15,6 +15,7 @@ from .._errors import TooLargeError, UsageError
 from .._protocol.routing import prefix_beside, tag_of, topic_name
 
 RESULT_HEADER = "quorate-result"
+EVENT_RESULT_BYTES_MAX = 64 << 10
 TIMED_OUT = b"timeout:"
 """The value of a signal that ends its wait as a timeout."""
 _DEFAULT_LIFETIME_MS = 3_600_000

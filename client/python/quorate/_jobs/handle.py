@@ -4,9 +4,10 @@ import contextlib
 import functools
 import logging
 import math
+from datetime import datetime
 from typing import Any, Literal, NamedTuple
 
-from .._arguments import Duration, Name, job_flags, seconds, shown, word
+from .._arguments import Duration, Name, date_option, job_flags, seconds, shown, word
 from .._core import Core
 from .._errors import (
     AuthError,
@@ -21,7 +22,7 @@ from .._observers import WAIT_MAX
 from .._protocol.ports import clock
 from .._protocol.request import waiting
 from .._protocol.routing import request_for
-from .format import TIMED_OUT, decode_value, encode_value, progress_key, result_key
+from .format import EVENT_RESULT_BYTES_MAX, TIMED_OUT, decode_value, encode_value, progress_key, result_key
 from .history import JobEvent, job_event, newest_event, rows
 from .info import JobInfo, StoredState, job_info
 
@@ -105,20 +106,7 @@ class AsyncJobHandle:
         Raises `JobFailedError` for a dead letter, and `JobGoneError` if there is neither a job nor
         a result. After `timeout`, it raises the built-in `TimeoutError`, and the job goes on.
         """
-        until = clock() + (math.inf if timeout is None else seconds("timeout", timeout))
-        wait, poll = functools.partial(self._wait, until), functools.partial(self._poll, until, _Pace())
-        while True:
-            outage = None
-            try:
-                sight = await self._core.transport.level.choose(4, wait, poll)
-                if sight.result is not None:
-                    return decode_value(sight.result)
-                await self._raise_if_ended(sight.job, until)
-            except UnavailableError as error:
-                log.info("cannot read the result of %s: %s", self._label(), error)
-                outage = error
-            if clock() >= until:
-                raise TimeoutError(f"no result of {self._label()} has arrived in time") from outage
+        return decode_value(await self._stored_result(timeout))
 
     async def progress(self) -> Any:
         """Returns the last value of `job.set_progress`, or None."""
@@ -143,22 +131,35 @@ class AsyncJobHandle:
         row = await self._send([b"QGET", self._topic, word(self._id)])
         return job_info(row) if row else None
 
-    async def history(self) -> list[JobEvent]:
+    async def history(
+        self, *, since: datetime | None = None, until: datetime | None = None
+    ) -> list[JobEvent]:
         """Returns the failures and the end of the job, the newest first. It needs feature level 5.
 
-        There are none without `history` of `configure_topic`.
+        There are none without `history` of `configure_topic`. `since` and `until` need level 6.
         """
-        events = rows(self._send, b"QHISTORY", self._topic, [b"JOB", word(self._id)])
+        options = [b"JOB", word(self._id), *date_option(b"SINCE", since), *date_option(b"UNTIL", until)]
+        events = rows(self._send, b"QHISTORY", self._topic, options)
         return [job_event(row) async for row in events]
 
-    async def cancel(self, *, forget_id: bool = False, children: bool = False) -> bool:
+    async def cancel(
+        self, *, forget_id: bool = False, children: bool = False, dead_children: bool = False
+    ) -> bool:
         """Removes the job, so that no handler can commit it. Returns False if it is not there.
 
         With `forget_id`, its `name` or `id` can be used again at once. With `children`, the
         children that have not ended are removed too, and theirs. Both need feature level 4. Below
         level 5, or with more than about 40,000 of them, a child that is spawned meanwhile can stay.
+
+        `dead_children` is like `children`, and also removes those that are dead letters. Otherwise
+        a later retry would run them for a job that was cancelled. It needs feature level 6.
         """
-        if children:
+        if dead_children:
+            try:
+                count = await self._remove(dead_children=True, forget_id=forget_id)
+            except TooLargeError:
+                count = await self._remove_one_by_one(forget_id, dead_children=True)
+        elif children:
             at_once = functools.partial(self._remove, children=True, forget_id=forget_id)
             one_by_one = functools.partial(self._remove_one_by_one, forget_id)
             try:
@@ -195,17 +196,18 @@ class AsyncJobHandle:
         """
         return bool(await self._send([b"QRETRY", self._topic, word(self._id), *job_flags(children=children)]))
 
-    async def _remove(self, *, children: bool = False, forget_id: bool) -> int:
-        flags = job_flags(children=children, forget_id=forget_id)
+    async def _remove(self, *, children: bool = False, dead_children: bool = False, forget_id: bool) -> int:
+        flags = job_flags(children=children, forget_id=forget_id, dead_children=dead_children)
         return int(await self._send([b"QREMOVE", self._topic, word(self._id), *flags]))
 
-    async def _remove_one_by_one(self, forget_id: bool) -> int:
+    async def _remove_one_by_one(self, forget_id: bool, *, dead_children: bool = False) -> int:
         entries = await self._send([b"QSTEPS", self._topic, word(self._id), b"MAXBODY", b"0"])
         count = await self._remove(forget_id=forget_id)
+        states = (b"open", b"failed") if dead_children else (b"open",)
         for entry in entries or ():
-            if (entry["kind"], entry["state"]) == (b"child", b"open"):
+            if entry["kind"] == b"child" and entry["state"] in states:
                 child = AsyncJobHandle(self._core, self._timeout, entry["topic"], entry["id"])
-                await child.cancel(children=True)
+                await child.cancel(children=True, dead_children=dead_children)
         return count
 
     async def _signal(self, name: Name, stored: bytes) -> bool:
@@ -213,6 +215,28 @@ class AsyncJobHandle:
         if reply is None:
             raise await self._gone("it is done, was removed, has expired or is unknown", math.inf)
         return bool(reply)
+
+    async def _stored_result(self, timeout: Duration | None) -> bytes:
+        until = clock() + (math.inf if timeout is None else seconds("timeout", timeout))
+        wait, poll = functools.partial(self._wait, until), functools.partial(self._poll, until, _Pace())
+        while True:
+            outage = None
+            try:
+                sight = await self._core.transport.level.choose(4, wait, poll)
+                if sight.result is not None:
+                    return sight.result
+                if sight.job is None and (stored := await self._result_in_history(until)):
+                    return stored
+                await self._raise_if_ended(sight.job, until)
+            except UnavailableError as error:
+                log.info("cannot read the result of %s: %s", self._label(), error)
+                outage = error
+            if clock() >= until:
+                raise TimeoutError(f"no result of {self._label()} has arrived in time") from outage
+
+    async def _result_in_history(self, until: float) -> bytes | None:
+        event = await self._newest_event(until, b"OUTCOME", b"done", bytes_max=EVENT_RESULT_BYTES_MAX)
+        return event.result if event else None
 
     async def _wait(self, until: float) -> _Sight:
         words = [*self._get_without_body(), b"RESULT", result_key(self._topic, self._id)]
@@ -228,12 +252,14 @@ class AsyncJobHandle:
         # The job may have committed between the two reads.
         return _Sight(await self._send([b"GET", key], until) if _has_ended(row) else None, row)
 
-    async def _newest_event(self, until: float, *options: bytes) -> JobEvent | None:
+    async def _newest_event(self, until: float, *options: bytes, bytes_max: int = 0) -> JobEvent | None:
         """Returns None also if the cluster or the user's rights are from before histories."""
         level, send = self._core.transport.level, functools.partial(self._send, until=until)
         try:
             if level.may_reach(5):
-                return await newest_event(send, self._topic, b"JOB", word(self._id), *options)
+                return await newest_event(
+                    send, self._topic, b"JOB", word(self._id), *options, bytes_max=bytes_max
+                )
         except RefusedError as error:
             if not level.is_refused(5, error) and not isinstance(error, AuthError):
                 raise
@@ -248,6 +274,8 @@ class AsyncJobHandle:
             if event and event.outcome in _ENDS:
                 why = _ENDS[event.outcome].format(f"{event.ended_at:%Y-%m-%d %H:%M:%S} UTC")
                 why += if_done if event.outcome == "done" else ""
+                if if_done and event.result_too_large:
+                    why += f"; it was too large for the history, which keeps {EVENT_RESULT_BYTES_MAX} bytes"
         return JobGoneError(f"{self._label()} is gone: {why}", why)
 
     async def _raise_if_ended(self, row: Any, until: float) -> None:

@@ -24,10 +24,10 @@ class JobParent:
 
 @dataclass(frozen=True, kw_only=True)
 class JobEntry:
-    """A step, signal, sleep or child of a job, as it was when the job left its group."""
+    """A step, wait, child or message of a job, as it was when the job left its group."""
 
     __module__ = "quorate._history"  # For pickles.
-    kind: Literal["step", "signal", "sleep", "child"]
+    kind: Literal["step", "signal", "sleep", "child", "message", "receive"]
     name: bytes
     state: Literal["open", "done", "failed", "timeout"]
     value: bytes | None
@@ -39,6 +39,8 @@ class JobEntry:
     topic: bytes | None
     """With `id`, it names a child."""
     id: int | None
+    at: datetime | None = None
+    """When the entry got this state. It needs feature level 6."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -73,6 +75,12 @@ class JobEvent:
     entries: list[JobEntry]
     dlq: bytes | None
     """The topic to which a dead letter has moved."""
+    result: bytes | None = None
+    """The stored form of the result, for a task or a worker with `results_in_history`."""
+    result_too_large: bool = False
+    """The result had more than 64 KiB, so the event does not have it."""
+    unread: int = 0
+    """The number of messages in the job's inbox that it has not received."""
 
 
 async def rows(send: Send, command: bytes, topic: bytes, options: list[bytes]) -> AsyncIterator[Any]:
@@ -86,9 +94,9 @@ async def rows(send: Send, command: bytes, topic: bytes, options: list[bytes]) -
             return
 
 
-async def newest_event(send: Send, topic: bytes, *options: bytes) -> JobEvent | None:
-    """Returns the newest event that matches, without its body and values."""
-    cursor, only_one = b"0", [b"COUNT", b"1", b"MAXBODY", b"0"]
+async def newest_event(send: Send, topic: bytes, *options: bytes, bytes_max: int = 0) -> JobEvent | None:
+    """Returns the newest event that matches, with its body and values cut to `bytes_max`."""
+    cursor, only_one = b"0", [b"COUNT", b"1", b"MAXBODY", b"%d" % bytes_max]
     while True:
         cursor, page = await send([b"QHISTORY", topic, b"CURSOR", cursor, *options, *only_one])
         if page or cursor == b"0":
@@ -97,6 +105,5 @@ async def newest_event(send: Send, topic: bytes, *options: bytes) -> JobEvent | 
 
 def job_event(row: dict[str, Any]) -> JobEvent:
     parent = row.get("parent") and from_row(JobParent, row["parent"])
-    entries = [from_row(JobEntry, entry) for entry in row.get("entries") or ()]
-    headers, steps = row.get("headers") or {}, row.get("steps") or 0
-    return from_row(JobEvent, row, parent=parent, entries=entries, headers=headers, steps=steps)
+    entries = [from_row(JobEntry, it, name=it.get("label") or it["name"]) for it in row.get("entries") or ()]
+    return from_row(JobEvent, row, parent=parent, entries=entries, headers=row.get("headers") or {})

@@ -65,6 +65,12 @@ class JobInfo:
     name: bytes | None = None
     worker: str | None = None
     """The host and the process that have the job now. It needs feature level 5."""
+    published_at: datetime | None = None
+    """This field and the next two need feature level 6."""
+    parent_gone: bool = False
+    """True for a child whose parent no longer exists, for example because it was cancelled."""
+    unread: int = 0
+    """The number of messages in its inbox that it has not received."""
 
 
 def job_info(row: dict[str, Any]) -> JobInfo:
@@ -77,9 +83,13 @@ def from_row(kind: type[T], row: dict[str, Any], **given: object) -> T:
 
 
 def _converted(name: str, value: Any) -> Any:
+    if name in ("parent_gone", "result_too_large"):
+        return bool(value)
+    if name in ("unread", "steps"):
+        return value or 0
     if value is None:
         return None
-    if name.endswith("_at"):
+    if name == "at" or name.endswith("_at"):
         return _EPOCH + timedelta(milliseconds=value)
     if name in ("age", "reason_age", "due_in", "ttl"):
         return value / 1000

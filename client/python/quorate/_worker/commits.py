@@ -11,20 +11,19 @@ from .._arguments import word
 from .._core import Core
 from .._errors import AuthError, ConflictError, Error, RefusedError, TooLargeError, has_cause, lacks_room
 from .._hooks import publish_with_hooks
-from .._jobs.format import encode_value, lifetime_ms, result_key
-from .._jobs.reasons import message_of
+from .._jobs.format import EVENT_RESULT_BYTES_MAX, result_key
 from .._messages import ack_words
 from .._protocol.connection import backoff
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from .._protocol.routing import topic_name
 from .._transaction import Transaction, exec_replies, exec_request, switch_to_database_0
-from .._values import InexactValueError, ValuePolicy
 from .errors import in_doubt, lost, outcome_for
 from .job import Reject
 from .lease import JobLease
 from .mistakes import Mistakes
 from .progress import expiry_after_commit
+from .results import Result
 from .rules.outcome import Outcome
 from .rules.room import RoomWait
 
@@ -33,8 +32,6 @@ log = logging.getLogger("quorate")
 # The key for a longer result of a child is only a copy, which a full node drops. As ordinary keys,
 # those of a backlog would fill the node.
 _CHILD_KEY_BYTES_MAX = 1 << 10
-# A larger result would commit the child, and still count as failed for its parent.
-_CHILD_RESULT_BYTES_MAX = 1 << 20
 
 Check = Callable[[], None]
 
@@ -54,26 +51,31 @@ class Committer:
         self,
         lease: JobLease,
         transaction: Transaction,
-        result: list[bytes] | None,
+        result: Result | None,
         variables: Context | None,
         *,
         expires_progress: bool = True,
     ) -> Outcome:
         """Raises the errors that are failures of the job. A NACK after a commit changes nothing.
 
-        `result` is the command that stores the result, and `variables` are those of the hooks.
+        `variables` are those of the hooks.
         """
         message, strict = lease.message, self._core.is_strict
-        storing = switch_to_database_0(transaction, self._transport.database) if result else []
-        copy = None
-        if result and len(result[2]) > _CHILD_KEY_BYTES_MAX and lease.has_detail("parent"):
-            copy = result + lease.job_option()
-        elif result:
-            storing = [*storing, result]
-        if expiry := result and expires_progress and expiry_after_commit(lease):
-            storing.append(expiry)
-        for_parent = [b"RESULT", result[2]] if result and lease.has_detail("parent") else []
-        commands = [*transaction._commands, *storing, ack_words([message]) + for_parent]
+        commands, copy, expiry = list(transaction._commands), None, None
+        if result and (lifetime := result.key_lifetime_ms):
+            commands += switch_to_database_0(transaction, self._transport.database)
+            key = result_key(message.topic, lease.row["first_id"])
+            storing = [b"SET", key, result.stored, b"NX", b"PX", word(lifetime)]
+            if result.is_for_parent and len(result.stored) > _CHILD_KEY_BYTES_MAX:
+                copy = storing + lease.job_option()
+            else:
+                commands.append(storing)
+            if expires_progress and (expiry := expiry_after_commit(lease, lifetime)):
+                commands.append(expiry)
+        commands.append(ack_words([message]) + (result.ack_options() if result else []))
+        is_for_history = result is not None and result.is_for_history
+        if result and is_for_history and len(result.stored) > EVENT_RESULT_BYTES_MAX:
+            self._mistakes.warn_of_large_result(lease, len(result.stored))
         attempts: list[Request] = []
 
         async def send(final: list[list[bytes]]) -> list[Any]:
@@ -92,7 +94,7 @@ class Committer:
         except ConflictError as error:
             return outcome_for("returned", lease, error)
         except RefusedError as error:
-            if _may_commit_later(error, strict):
+            if _may_commit_later(error, strict or is_for_history):
                 return lost(lease, lease.loss) if lease.loss else outcome_for("no_room", lease, error)
             if expiry and isinstance(error, AuthError):
                 # A user whose jobs have no progress need not have the right to its key.
@@ -174,32 +176,14 @@ class Committer:
                 return reply
 
 
-def result_command(lease: JobLease, value: object, values: ValuePolicy) -> list[bytes] | None:
-    """Returns the command that stores the value of a handler, if anybody has asked for that."""
-    if not lease.has_result():
-        return None
-    row = lease.row
-    try:
-        stored = encode_value(value)
-        values.check("result", value)
-    except InexactValueError as error:
-        raise Reject(str(error)) from None
-    except Exception as error:
-        raise Reject(f"the result is neither JSON nor bytes: {message_of(error)}") from None
-    if len(stored) > _CHILD_RESULT_BYTES_MAX and "parent" in row:
-        raise Reject(f"the result has {len(stored)} bytes, but that of a child may have only 1 MiB")
-    key = result_key(lease.message.topic, row["first_id"])
-    return [b"SET", key, stored, b"NX", b"PX", word(lifetime_ms(row["headers"]))]
-
-
 def repeatable(words: list[bytes]) -> Request:
     """The name of an entry makes a repetition harmless, so this needs no session."""
     return Request(words, Resend.REPEAT, topic_name(words[1]))
 
 
-def _may_commit_later(error: RefusedError, needs_level_4: bool) -> bool:
+def _may_commit_later(error: RefusedError, needs_new_level: bool) -> bool:
     # After a failover, the next node may not know the new level yet.
-    return lacks_room(error) or (needs_level_4 and has_cause(error, "needs_level"))
+    return lacks_room(error) or (needs_new_level and has_cause(error, "needs_level"))
 
 
 def _after_ended_delivery(lease: JobLease, attempts: list[Request]) -> Outcome:

@@ -20,7 +20,6 @@ from .._jobs.format import from_json, idempotency_key, to_json
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from .._transaction import HANDLER_HAS_ENDED, is_empty, transaction_with
-from .commits import result_command
 from .context import WorkerContext
 from .countdown import Countdown
 from .errors import (
@@ -37,6 +36,7 @@ from .job import NOT_PARSED, Job, Listener, LockOptions, Reject, Suspended, new_
 from .lease import JobLease
 from .locks import JobLocks
 from .progress import Progress
+from .results import Result, result_of
 from .rules.decision import Decision
 from .rules.outcome import Nack, Outcome
 from .steps.calls import StepCalls
@@ -64,8 +64,7 @@ class Delivery:
     _unawaited: UnawaitedCalls | None = None
     _hook_context: Context | None = None
     """The variables that hooks have set for the handler."""
-    _result: list[bytes] | None = None
-    """The command that stores the result."""
+    _result: Result | None = None
     _error: BaseException | None = None
     """What the handler has raised."""
     _listeners: list[Listener] | None = None
@@ -108,7 +107,9 @@ class Delivery:
                 with around_handle(hooks, job):
                     self._hook_context = copy_context()
                     await self._call_with_values(job)
-            elif handler.is_json or (row and (row["headers"] or "parent" in row)):
+            elif (
+                handler.is_json or handler.results_in_history or (row and (row["headers"] or "parent" in row))
+            ):
                 await self._call_with_values(job)
             else:
                 await handler.function(job)
@@ -294,7 +295,7 @@ class Delivery:
             if not self._decision.outcome:
                 raise
         if not self._decision.outcome:
-            self._result = result_command(self.lease, value, self._worker.core.values)
+            self._result = result_of(self.lease, value, self._worker.handler, self._worker.core.values)
 
     def _check_return(self) -> None:
         if self._countdown and clock() > self._countdown.deadline:

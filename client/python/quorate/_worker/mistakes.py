@@ -21,6 +21,7 @@ _OWN_NAME = (
     "%s publishes a job with its own name %r, which is a duplicate, so nothing is stored. Give each "
     "successor a name of its own, for example with the number of its round"
 )
+_LARGE_RESULT = "the result of %s has %d bytes, so the history does not keep it; its limit is 64 KiB"
 
 log = logging.getLogger("quorate")
 
@@ -36,6 +37,9 @@ class Mistakes:
 
     def warn_of_tested_call(self, lease: JobLease) -> None:
         self._warn(_TESTED_CALL, lease.label)
+
+    def warn_of_large_result(self, lease: JobLease, size_bytes: int) -> None:
+        self._warn(_LARGE_RESULT, lease.label, size_bytes)
 
     def check_unsent(self, lease: JobLease, waits_for: str, commands: list[list[bytes]]) -> None:
         """A job may wait for the answer to a message that is still in its transaction."""

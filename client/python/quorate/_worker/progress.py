@@ -143,9 +143,9 @@ class Progress:
         return request
 
 
-def expiry_after_commit(lease: JobLease) -> list[bytes] | None:
+def expiry_after_commit(lease: JobLease, result_lifetime_ms: int) -> list[bytes] | None:
     """Returns the command that lets progress end with the result, if the job can have any."""
     message, first_id = lease.message, lease.row["first_id"]
     if not lease.has_written_progress and message.attempt == 1 and message.id == first_id:
         return None
-    return [b"PEXPIRE", progress_key(message.topic, first_id), word(lifetime_ms(lease.row["headers"]))]
+    return [b"PEXPIRE", progress_key(message.topic, first_id), word(result_lifetime_ms)]

@@ -17,6 +17,7 @@ class Handler:
     function: Callable[[Job], Awaitable[object]]
     is_json: bool
     time_limit: float
+    results_in_history: bool
     is_blocking: bool = False
     present: Callable[[Coroutine[Any, Any, object]], object] = lambda call: call
     """Gives a call to the function: as an awaitable, or as its result if the function blocks."""

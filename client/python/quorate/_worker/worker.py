@@ -38,6 +38,7 @@ class AsyncWorker:
         detached: bool,
         time_limit: Duration | None = None,
         json: bool = False,
+        results_in_history: bool = False,
     ) -> None:
         if isinstance(concurrency, bool) or not isinstance(concurrency, int) or concurrency < 1:
             raise UsageError(f"concurrency must be 1 or more, not {concurrency!r}")
@@ -46,7 +47,9 @@ class AsyncWorker:
         self._settings = WorkerSettings(
             core=core,
             timeout=timeout,
-            handler=Handler(function=handler, is_json=json, time_limit=limit),
+            handler=Handler(
+                function=handler, is_json=json, time_limit=limit, results_in_history=results_in_history
+            ),
             source=Source(word(topic), None if group is None else word(group), lease, detached),
             concurrency=concurrency,
             lease=lease,

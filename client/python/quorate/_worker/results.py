@@ -1,0 +1,46 @@
+"""Where the value of a handler goes: into a key, to the parent, and into the history."""
+
+from typing import NamedTuple
+
+from .._jobs.format import EVENT_RESULT_BYTES_MAX, encode_value, lifetime_ms
+from .._jobs.reasons import message_of
+from .._values import InexactValueError, ValuePolicy
+from .job import Reject
+from .lease import JobLease
+from .settings import Handler
+
+# A larger result would commit the child, and still count as failed for its parent.
+_CHILD_RESULT_BYTES_MAX = 1 << 20
+
+
+class Result(NamedTuple):
+    stored: bytes
+    key_lifetime_ms: int | None
+    """None if nobody has asked for a key."""
+    is_for_parent: bool
+    is_for_history: bool
+
+    def ack_options(self) -> list[bytes]:
+        if self.is_for_parent:
+            return [b"RESULT", self.stored] + [b"HISTORY"] * self.is_for_history
+        # One byte above the limit lets the event say that the result was too large.
+        return [b"RESULT", self.stored[: EVENT_RESULT_BYTES_MAX + 1], b"HISTORY"] * self.is_for_history
+
+
+def result_of(lease: JobLease, value: object, handler: Handler, values: ValuePolicy) -> Result | None:
+    """Returns None if nobody has asked for the value of the handler."""
+    has_key = lease.has_result()
+    if not (has_key or handler.results_in_history):
+        return None
+    try:
+        stored = encode_value(value)
+        values.check("result", value)
+    except InexactValueError as error:
+        raise Reject(str(error)) from None
+    except Exception as error:
+        raise Reject(f"the result is neither JSON nor bytes: {message_of(error)}") from None
+    is_for_parent = has_key and "parent" in lease.row
+    if is_for_parent and len(stored) > _CHILD_RESULT_BYTES_MAX:
+        raise Reject(f"the result has {len(stored)} bytes, but that of a child may have only 1 MiB")
+    lifetime = lifetime_ms(lease.row["headers"]) if has_key else None
+    return Result(stored, lifetime, is_for_parent, handler.results_in_history)
