@@ -87,6 +87,9 @@ func (h *Handle[R]) Result(ctx context.Context) (R, error) {
 			func() error { return h.wait(ctx, &seen) },
 			func() error { return h.poll(ctx, &pace, &seen) },
 		)
+		if err == nil && seen.result == nil && seen.job.State == "" {
+			seen.result, err = h.resultInHistory(ctx)
+		}
 		switch {
 		case err != nil && h.client.outlast(ctx, err, "read a result", h.topic):
 		case err != nil:
@@ -95,9 +98,6 @@ func (h *Handle[R]) Result(ctx context.Context) (R, error) {
 			return decodeResult[R](h.client, seen.result)
 		case seen.job.State == JobDead:
 			return *new(R), fmt.Errorf("%w: %s", ErrJobFailed, cmp.Or(seen.job.Reason, "no reason is stored"))
-		case seen.job.State == "":
-			const noResult = "its result has expired or was never stored"
-			return *new(R), h.gone(ctx, "was removed, has expired or is unknown, or "+noResult, ", but "+noResult)
 		}
 	}
 }

@@ -51,6 +51,12 @@ type JobEvent struct {
 	Steps   int        // The number of the job's steps, waits and children.
 	Entries []JobEntry // As many of these as fit into 64 KiB.
 	DLQ     string     // The topic to which a dead letter has moved.
+	Unread  int        // The messages in the job's inbox that it has not received.
+
+	// Result is what the handler has returned, in the stored form, such as `json:42`. It needs a task of
+	// [DefineTask], or [WorkOptions.ResultsInHistory]. Above 64 KiB, it is nil, and ResultTooLarge is set.
+	Result         []byte
+	ResultTooLarge bool
 }
 
 // JobParent is the job that has spawned a child.
@@ -62,13 +68,14 @@ type JobParent struct {
 
 // JobEntry is a step, a wait or a child, as it was at the end of its job.
 type JobEntry struct {
-	Kind  string // "step", "signal", "sleep" or "child".
+	Kind  string // "step", "signal", "sleep", "child", "message" or "receive".
 	Name  string
-	State string // "open", "done", "failed" or "timeout".
-	Value []byte // The first KiB of what was stored, such as `json:42` or `error:no truck`.
-	Size  int    // Of the whole value.
-	Topic string // Of a child.
-	ID    int64  // Of a child.
+	State string    // "open", "done", "failed" or "timeout".
+	Value []byte    // The first KiB of what was stored, such as `json:42` or `error:no truck`.
+	Size  int       // Of the whole value.
+	Topic string    // Of a child.
+	ID    int64     // Of a child.
+	At    time.Time // When it got its state. It needs feature level 6.
 }
 
 // HistoryFilter selects events. A zero field selects all.
@@ -76,8 +83,10 @@ type HistoryFilter struct {
 	Job               int64 // An id that Publish has returned.
 	Name, Tenant, Key string
 	Outcome           Outcome
-	// Contains is a text in the body or the reason. The case of ASCII letters does not matter.
+	// Contains is a text in the body, the reason or the result. The case of ASCII letters does not matter.
 	Contains string
+	// An event matches if its EndedAt is at or after Since, and before Until. They need feature level 6.
+	Since, Until time.Time
 }
 
 // History yields the events that match, the newest first. An error is the last element. A topic has
@@ -89,8 +98,13 @@ func (t *Topic[T]) History(ctx context.Context, f HistoryFilter) iter.Seq2[JobEv
 	options = with(options, f.Key != "", "KEY", f.Key)
 	options = with(options, f.Outcome != "", "OUTCOME", string(f.Outcome))
 	options = with(options, f.Contains != "", "CONTAINS", f.Contains)
+	options = with(options, !f.Since.IsZero(), "SINCE", unixMsFrom(f.Since))
+	options = with(options, !f.Until.IsZero(), "UNTIL", unixMsFrom(f.Until))
 	return t.client.events(ctx, t.name, options...)
 }
+
+// unixMsFrom returns the first whole millisecond that is not before a time.
+func unixMsFrom(at time.Time) string { return decimal(max(at.Add(time.Millisecond-1).UnixMilli(), 0)) }
 
 // History is like [Topic.History], for the events of this job.
 func (h *Handle[R]) History(ctx context.Context) iter.Seq2[JobEvent, error] {
@@ -118,6 +132,26 @@ func (t *Task[T, R]) Find(ctx context.Context, name string) (*Handle[R], error) 
 // Find is like [Task.Find], for a topic whose type of result is not known.
 func (t *Topic[T]) Find(ctx context.Context, name string) (*Handle[any], error) {
 	return NewTask[T, any](t.client, t.name).Find(ctx, name)
+}
+
+// resultInHistory is for a job that has ended, and whose result has no key.
+func (h *Handle[R]) resultInHistory(ctx context.Context) (result []byte, err error) {
+	const noResult = "its result has expired or was never stored"
+	why := noResult
+	for event, err := range h.client.events(ctx, h.topic, "JOB", decimal(h.id), "OUTCOME", string(OutcomeDone)) {
+		switch {
+		case isTransient(err), err != nil && codeOf(err) == "": // The result may exist.
+			return nil, err
+		case event.Result != nil: // Of several groups, the first one counts, and its event comes last.
+			result = event.Result
+		case event.ResultTooLarge:
+			why = "its result has expired, and was too large for the history, which keeps up to 65536 bytes"
+		}
+	}
+	if result == nil {
+		err = h.gone(ctx, "was removed, has expired or is unknown, or "+noResult, ", but "+why)
+	}
+	return result, err
 }
 
 // gone says how the job has ended. Without a history that it can read, there is only the guess.
@@ -189,6 +223,10 @@ func jobEvent(reply any) JobEvent {
 		Size:        int(row.Int("size")),
 		Steps:       int(row.Int("steps")),
 		DLQ:         row.Text("dlq"),
+		Unread:      int(row.Int("unread")),
+
+		Result:         wire.As[[]byte](row.Get("result")),
+		ResultTooLarge: row.Int("result_too_large") == 1,
 	}
 	if parent, ok := row.Get("parent").(wire.Map); ok {
 		event.Parent = &JobParent{Topic: parent.Text("topic"), ID: parent.Int("id"), Name: parent.Text("name")}
@@ -203,12 +241,13 @@ func jobEntry(reply any) JobEntry {
 	row := wire.As[wire.Map](reply)
 	return JobEntry{
 		Kind:  row.Text("kind"),
-		Name:  row.Text("name"),
+		Name:  cmp.Or(row.Text("name"), row.Text("label")),
 		State: row.Text("state"),
 		Value: wire.As[[]byte](row.Get("value")),
 		Size:  int(row.Int("size")),
 		Topic: row.Text("topic"),
 		ID:    row.Int("id"),
+		At:    timeIn(row, "at"),
 	}
 }
 

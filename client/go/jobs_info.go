@@ -37,6 +37,11 @@ type JobInfo struct {
 	WaitsFor string // Why a ready or delayed job does not run, such as "key". It needs feature level 4.
 	Name     string
 	Worker   string // The host and process that have a leased job, as host:pid. It needs feature level 5.
+
+	// These need feature level 6.
+	PublishedAt time.Time
+	ParentGone  bool // The job is a child whose parent has ended or was removed.
+	Unread      int  // The messages in its inbox.
 }
 
 func jobInfo(reply any) JobInfo {
@@ -55,6 +60,10 @@ func jobInfo(reply any) JobInfo {
 		WaitsFor: row.Text("waits_for"),
 		Name:     row.Text("name"),
 		Worker:   row.Text("worker"),
+
+		PublishedAt: timeIn(row, "published_at"),
+		ParentGone:  row.Int("parent_gone") == 1,
+		Unread:      int(row.Int("unread")),
 	}
 }
 

@@ -277,36 +277,47 @@ type RemoveOptions struct {
 	// It needs feature level 4. Below level 5, or beyond about 40,000 jobs, it takes several requests,
 	// and misses a child that is spawned meanwhile.
 	Children bool
+	// DeadChildren is like Children, and also removes the children that are dead letters, and theirs.
+	// Otherwise a retry of dead letters would still run them. It needs feature level 6.
+	DeadChildren bool
 }
 
 // RemoveWith is like [Topic.Remove], with options.
 func (t *Topic[T]) RemoveWith(ctx context.Context, options *RemoveOptions, ids ...int64) (int, error) {
-	if orZero(options).Children {
-		return t.removeWithChildren(ctx, options.ForgetID, ids)
+	if o := orZero(options); o.Children || o.DeadChildren {
+		return t.removeWithChildren(ctx, o, ids)
 	}
 	return t.changeJobs(ctx, "QREMOVE", ids, with(nil, orZero(options).ForgetID, "FORGET")...)
 }
 
 // removeWithChildren returns how many of the ids it has found. Their children do not count.
-func (t *Topic[T]) removeWithChildren(ctx context.Context, forgetsID bool, ids []int64) (count int, err error) {
+func (t *Topic[T]) removeWithChildren(ctx context.Context, o RemoveOptions, ids []int64) (count int, err error) {
 	walk := func() (err error) {
-		count, err = t.removeOneByOne(ctx, forgetsID, ids)
+		count, err = t.removeOneByOne(ctx, o, ids)
 		return err
 	}
 	atOnce := func() (err error) {
-		if count, err = t.removeAtOnce(ctx, forgetsID, ids); errors.Is(err, ErrTooLarge) {
+		if count, err = t.removeAtOnce(ctx, o, ids); errors.Is(err, ErrTooLarge) {
 			return walk()
 		}
 		return err
 	}
-	err = t.client.level5.choose(atOnce, walk)
+	if o.DeadChildren {
+		err = atOnce()
+	} else {
+		err = t.client.level5.choose(atOnce, walk)
+	}
 	return count, err
 }
 
 // removeAtOnce needs one command for each job, because a reply also counts the children.
-func (t *Topic[T]) removeAtOnce(ctx context.Context, forgetsID bool, ids []int64) (int, error) {
+func (t *Topic[T]) removeAtOnce(ctx context.Context, o RemoveOptions, ids []int64) (int, error) {
 	// Before FORGET, CHILDREN is the word that an older node refuses.
-	options := with([]string{"CHILDREN"}, forgetsID, "FORGET")
+	options := []string{"CHILDREN"}
+	if o.DeadChildren {
+		options[0] = "DEADCHILDREN"
+	}
+	options = with(options, o.ForgetID, "FORGET")
 	if len(ids) <= 1 {
 		count, err := t.changeJobs(ctx, "QREMOVE", ids, options...)
 		return min(count, 1), err
@@ -328,7 +339,7 @@ func (t *Topic[T]) removeAtOnce(ctx context.Context, forgetsID bool, ids []int64
 
 // removeOneByOne removes each job before its children, so that it does not see them fail. It misses
 // a child that is spawned meanwhile.
-func (t *Topic[T]) removeOneByOne(ctx context.Context, forgetsID bool, ids []int64) (int, error) {
+func (t *Topic[T]) removeOneByOne(ctx context.Context, o RemoveOptions, ids []int64) (int, error) {
 	var children []JobEntry
 	for _, id := range ids {
 		rows, err := call[[]any](ctx, t.client, read("QSTEPS", t.name, decimal(id), "MAXBODY", "0"))
@@ -336,15 +347,15 @@ func (t *Topic[T]) removeOneByOne(ctx context.Context, forgetsID bool, ids []int
 			return 0, err
 		}
 		for _, row := range rows {
-			if found := jobEntry(row); found.Kind == "child" && found.State == "open" {
+			if found := jobEntry(row); found.Kind == "child" && (found.State == "open" || o.DeadChildren && found.State == "failed") {
 				children = append(children, found)
 			}
 		}
 	}
-	count, err := t.RemoveWith(ctx, &RemoveOptions{ForgetID: forgetsID}, ids...)
+	count, err := t.RemoveWith(ctx, &RemoveOptions{ForgetID: o.ForgetID}, ids...)
 	for _, child := range children {
 		if err == nil {
-			_, err = NewTopic[[]byte](t.client, child.Topic).removeWithChildren(ctx, false, []int64{child.ID})
+			_, err = NewTopic[[]byte](t.client, child.Topic).removeWithChildren(ctx, RemoveOptions{DeadChildren: o.DeadChildren}, []int64{child.ID})
 		}
 	}
 	return count, err

@@ -29,6 +29,10 @@ type WorkOptions struct {
 	// RetryWrongShape makes it a failure if a body is JSON, but no T. The job is then retried, so that
 	// a newer worker can take it during a deploy. By default, it becomes a dead letter at once.
 	RetryWrongShape bool
+	// ResultsInHistory also puts the result of each job into its event, if the topic has a history. There it
+	// takes no memory, and [Handle.Result] finds it after its ResultTTL. An event holds up to 64 KiB. Below
+	// feature level 6, no job commits, and each runs again later without a failure.
+	ResultsInHistory bool
 	// Schedules publish jobs to the topic.
 	Schedules []Schedule
 	// UntilEmpty is for tests: the worker stops when its group has no ready or leased job. It runs
@@ -85,7 +89,7 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 			}
 			return "", Reject(err)
 		}
-		wantsResult := d.lease.hasResult()
+		wantsResult := d.lease.hasResult() || o.ResultsInHistory && !d.lease.isDeadLetter()
 		result, err := handler(ctx, job)
 		if err != nil || !wantsResult {
 			return "", err
@@ -97,6 +101,9 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 		// A larger one would commit the child, and still count as failed for its parent.
 		if len(stored) > 1<<20 && d.lease.isChild() {
 			return "", Reject(fmt.Errorf("the result has %d bytes, but that of a child may have only 1 MiB", len(stored)))
+		}
+		if len(stored) > eventResultBytesMax && o.ResultsInHistory {
+			w.warnOnce("a result is too large for the history, which keeps up to 65536 bytes", "job", d.ID, "bytes", len(stored))
 		}
 		return stored, nil
 	}

@@ -19,19 +19,19 @@ const childKeyBytesMax = 1 << 10
 
 // A committer sends the commits of jobs and the requests of steps, and repeats them if there is no room.
 type committer struct {
-	client    *Client
-	stopping  <-chan struct{}
-	mu        sync.Mutex
-	room      rules.RoomWait
-	hasLevel4 atomic.Bool // The cluster has accepted a command of steps.
+	client           *Client
+	stopping         <-chan struct{}
+	resultsInHistory bool
+	mu               sync.Mutex
+	room             rules.RoomWait
+	hasLevel4        atomic.Bool // The cluster has accepted a command of steps.
 }
 
 // commit needs no session, because the ACK aborts a repetition. The lease is renewed meanwhile.
 func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress bool) error {
 	var setCopy []string
-	further := [][]string{l.command("ACK", l.receipt)}
-	if result != "" {
-		further[0] = with(further[0], l.isChild(), "RESULT", result)
+	further := [][]string{c.ackWith(l, result)}
+	if result != "" && (!c.resultsInHistory || l.hasResult()) {
 		if c.client.target.database != 0 || tx.length() > 0 { // The handler may have added a SELECT.
 			further = append(further, []string{"SELECT", "0"})
 		}
@@ -49,9 +49,9 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 	if err != nil {
 		return err
 	}
-	isStrict := c.client.options.Strict
+	needsLevel := c.client.options.Strict || c.resultsInHistory
 	exec := func(ctx context.Context, r *request) (any, error) { return c.withCopy(ctx, r, setCopy) }
-	replies, err := c.untilRoom(context.Background(), l, r, isStrict, l.ctx.Err, exec)
+	replies, err := c.untilRoom(context.Background(), l, r, needsLevel, l.ctx.Err, exec)
 	switch cause, command := causeOf(err); {
 	case err == ErrConflict:
 		return outcome(rules.Returned, err)
@@ -66,9 +66,9 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		return notCommitted(errDeliveryEnded)
 	case errors.Is(err, ErrTooLarge) && result != "":
 		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
-	case mayCommitLater(err, isStrict) && l.ctx.Err() != nil:
+	case mayCommitLater(err, needsLevel) && l.ctx.Err() != nil:
 		return notCommitted(context.Cause(l.ctx))
-	case mayCommitLater(err, isStrict):
+	case mayCommitLater(err, needsLevel):
 		return withoutRoom(err)
 	case isTransient(err), err == ErrClosed:
 		return &rules.Outcome{Kind: rules.Postponed, Err: err, Delay: time.Second, Warning: "a job may run again"}
@@ -81,6 +81,17 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		}
 	}
 	return err
+}
+
+func (c *committer) ackWith(l *jobLease, result string) []string {
+	ack := l.command("ACK", l.receipt)
+	if result == "" || !l.isChild() && !c.resultsInHistory {
+		return ack
+	}
+	if !l.isChild() { // One byte too many is enough for the event to say that the result was too large.
+		result = result[:min(len(result), eventResultBytesMax+1)]
+	}
+	return with(append(ack, "RESULT", result), c.resultsInHistory, "HISTORY")
 }
 
 // withCopy adds the SET for the copy of a result, and commits without it if that may be what the cluster refuses.
@@ -109,7 +120,7 @@ func mayRefuseCopy(err error) bool {
 
 // untilRoom repeats a request of a job while it finds no room, and while ended returns nil.
 func (c *committer) untilRoom(
-	ctx context.Context, l *jobLease, r *request, needsLevel4 bool, ended func() error,
+	ctx context.Context, l *jobLease, r *request, needsLevel bool, ended func() error,
 	send func(context.Context, *request) (any, error),
 ) (any, error) {
 	r.lane, r.isCleanup, r.reportsFullDisk = jobLane, true, true
@@ -126,7 +137,7 @@ func (c *committer) untilRoom(
 			c.room.NoteSuccess()
 			c.mu.Unlock()
 		}
-		if err == nil || !mayCommitLater(err, needsLevel4) || !c.mayWait(err, refusedSince) {
+		if err == nil || !mayCommitLater(err, needsLevel) || !c.mayWait(err, refusedSince) {
 			return reply, err
 		}
 		select {
@@ -148,7 +159,7 @@ func (c *committer) mayWait(refusal error, since time.Time) bool {
 	return !isClosed(c.stopping) && c.room.MayWait(string(cause), since, time.Now())
 }
 
-func mayCommitLater(err error, needsLevel4 bool) bool {
+func mayCommitLater(err error, needsLevel bool) bool {
 	// After a failover, the next node may not know the new level yet.
-	return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) || needsLevel4 && hasCause(err, CauseNeedsLevel)
+	return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) || needsLevel && hasCause(err, CauseNeedsLevel)
 }

@@ -40,7 +40,7 @@ func (w *workerRun) untilStopped(ctx context.Context, tickers []*ticker) error {
 	defer w.cancel()
 	w.stopping = ctx.Done()
 	w.running, w.overruns = map[*Delivery]rules.Job{}, map[*Delivery]struct{}{}
-	w.committer = committer{client: w.client, stopping: w.stopping}
+	w.committer = committer{client: w.client, stopping: w.stopping, resultsInHistory: w.ResultsInHistory}
 	from := consumer{w.source, w.client, &w.requests}
 	w.answers = answers{consumer: from, acked: make(chan int)}
 	w.supply = supply{consumer: from, lease: w.Lease, isDetached: w.Detached, stop: w.stop, countMax: rules.IDsMax}

@@ -20,21 +20,26 @@ const (
 	entryBytes = 256
 )
 
-func (e JobEntry) isClosed() bool { return e.State != "" && e.State != "open" }
+func (e *JobEntry) isClosed() bool { return e.State != "" && e.State != "open" }
 
 // countedBytes is what the cluster counts for an entry toward the limit of its job.
-func (e JobEntry) countedBytes() int {
-	if e.Kind == "child" {
+func (e *JobEntry) countedBytes() int {
+	switch e.Kind {
+	case "child":
 		return len(e.Name) + max(len(e.Value), childBytesMin)
+	case "message": // Its value may have moved to a receive meanwhile.
+		return len(e.Name)
 	}
 	return len(e.Name) + len(e.Value)
 }
 
-// entries are those of one job. Their values must be copied for a handler.
+var noEntry = new(JobEntry)
+
+// entries are those of one job. They are replaced and never changed, and their values must be copied for a handler.
 type entries struct {
 	mu        sync.Mutex
-	byName    map[[2]string]JobEntry // The kind comes first.
-	sizeBytes int                    // As the cluster counts them.
+	byName    map[[2]string]*JobEntry // The kind comes first.
+	sizeBytes int                     // As the cluster counts them.
 }
 
 func (e *entries) add(found JobEntry) {
@@ -44,15 +49,15 @@ func (e *entries) add(found JobEntry) {
 		found.Kind = "signal"
 	}
 	key := [2]string{found.Kind, found.Name}
-	e.sizeBytes += found.countedBytes() - e.byName[key].countedBytes()
-	e.byName[key] = found
+	e.sizeBytes += found.countedBytes() - cmp.Or(e.byName[key], noEntry).countedBytes()
+	e.byName[key] = &found
 }
 
 func (e *entries) remove(kind, name string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	key := [2]string{kind, name}
-	e.sizeBytes -= e.byName[key].countedBytes()
+	e.sizeBytes -= cmp.Or(e.byName[key], noEntry).countedBytes()
 	delete(e.byName, key)
 }
 
@@ -62,13 +67,13 @@ func (e *entries) usage() (count, sizeBytes int) {
 	return len(e.byName), e.sizeBytes
 }
 
-func (e *entries) get(kind, name string) JobEntry {
+func (e *entries) get(kind, name string) *JobEntry {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.byName[[2]string{kind, name}]
+	return cmp.Or(e.byName[[2]string{kind, name}], noEntry)
 }
 
-func newEntries() *entries { return &entries{byName: map[[2]string]JobEntry{}} }
+func newEntries() *entries { return &entries{byName: map[[2]string]*JobEntry{}} }
 
 // knownEntries are the closed entries of one job, which QSTEPS with KNOWN need not send again.
 type knownEntries struct {

@@ -44,10 +44,10 @@ type stepStore struct {
 
 type failure struct{ name, reason string }
 
-func (s *stepStore) entry(kind, name string) JobEntry {
+func (s *stepStore) entry(kind, name string) *JobEntry {
 	known := s.known.Load() // It comes first, because readEntries drops it after it has added to entries.
 	found := s.entries.get(kind, name)
-	if found.Kind == "" && known != nil {
+	if found == noEntry && known != nil {
 		return known.get(kind, name)
 	}
 	return found
@@ -281,7 +281,7 @@ func (s *stepStore) spawn(ctx context.Context, c *Client, child pendingSpawn) er
 
 // readResultKey serves a child whose worker is from before feature level 4, and has only set a key. That
 // key expires, so its value is stored as a step.
-func (s *stepStore) readResultKey(ctx context.Context, child JobEntry) error {
+func (s *stepStore) readResultKey(ctx context.Context, child *JobEntry) error {
 	reply, err := s.write(ctx, nil, read("GET", beside(child.Topic, "result", decimal(child.ID))).shared())
 	if err != nil {
 		return err
