@@ -15,7 +15,7 @@ import sys as _sys
 from . import _jobs, _worker
 from ._arguments import Duration, Fence, Name, Value
 from ._async_client import AsyncClient
-from ._blocking import Client, JobHandle, Lock, Worker, connect
+from ._blocking import Client, JobHandle, Lock, TaskClient, TaskHandle, TaskWorker, Worker, connect
 from ._errors import (
     AuthError,
     ClosedError,
@@ -45,6 +45,11 @@ from ._locks import AsyncLock
 from ._messages import Message, Published
 from ._observers import Member, Versioned, VersionedHash
 from ._schedules import Schedule
+from ._tasks.client import AsyncTaskClient
+from ._tasks.handle import AsyncTaskHandle
+from ._tasks.job import AsyncTaskJob, TaskChild, TaskJob
+from ._tasks.task import Task
+from ._tasks.worker import AsyncTaskWorker
 from ._tenants import TenantInfo
 from ._transaction import Transaction
 from ._version import __version__
@@ -55,6 +60,10 @@ __all__ = [
     "AsyncClient",
     "AsyncJobHandle",
     "AsyncLock",
+    "AsyncTaskClient",
+    "AsyncTaskHandle",
+    "AsyncTaskJob",
+    "AsyncTaskWorker",
     "AsyncWorker",
     "AuthError",
     "Child",
@@ -94,6 +103,12 @@ __all__ = [
     "Schedule",
     "StepFailedError",
     "Suspended",
+    "Task",
+    "TaskChild",
+    "TaskClient",
+    "TaskHandle",
+    "TaskJob",
+    "TaskWorker",
     "TenantInfo",
     "TooLargeError",
     "Transaction",

@@ -66,6 +66,8 @@ from ._protocol import routing
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._schedules import Plan, Schedule, list_schedules
+from ._tasks.client import AsyncTaskClient
+from ._tasks.task import Body, Inbox, Result, Task
 from ._tenants import TenantInfo, tenant_info
 from ._transaction import (
     Transaction,
@@ -186,7 +188,9 @@ class AsyncClient:
         Without `strict`, the others take effect, and the reply to this one is a `RefusedError`.
         """
         check_values(transaction, self._core.values)
-        return await self._commit(transaction, strict=self._core.is_strict)
+        if transaction._tasks:
+            await self._core.setups.ensure(transaction._tasks, self._timeout)
+        return await self._commit(transaction, strict=self._core.is_strict or bool(transaction._tasks))
 
     async def _commit(self, transaction: Transaction, *, strict: bool) -> list[Any]:
         if is_empty(transaction):
@@ -454,6 +458,10 @@ class AsyncClient:
         return changes(self._send, [b"LOCKINFO", word(name)], members_state, seconds("wait", wait))
 
     # Queues
+
+    def task(self, task: Task[Body, Result, Inbox]) -> AsyncTaskClient[Body, Result, Inbox]:
+        """Returns the calls of a task: `submit`, `job`, `find_job` and `worker`."""
+        return AsyncTaskClient(self, task)
 
     async def publish(
         self,

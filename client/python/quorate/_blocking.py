@@ -8,7 +8,7 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
 from types import AsyncGeneratorType, CoroutineType, GeneratorType, TracebackType
-from typing import Any, Concatenate, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
 from ._arguments import Duration, Name, Value
 from ._async_client import AsyncClient
@@ -16,9 +16,17 @@ from ._errors import UsageError
 from ._io.threads import ThreadRuntime, run
 from ._jobs.handle import AsyncJobHandle
 from ._locks import AsyncLock
+from ._tasks.client import GRACE, AsyncTaskClient
+from ._tasks.handle import AsyncTaskHandle
+from ._tasks.job import TaskJob
+from ._tasks.task import Body, Inbox, JobOptions, OptionalInbox, Result, Task
+from ._tasks.worker import AsyncTaskWorker
 from ._worker.errors import WrongHandlerError
 from ._worker.job import Job
 from ._worker.worker import AsyncWorker
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -250,6 +258,103 @@ def _for_blocking_handlers(
     return decorate_blocking
 
 
+class TaskHandle(OptionalInbox, JobHandle, Generic[Result, Inbox]):
+    """A job as its caller sees it, from `submit`, `job` or `find_job` of a `TaskClient`."""
+
+    _inner: AsyncTaskHandle[Result, Inbox]
+
+    def result(self, timeout: Duration | None = None) -> Result:
+        """Waits for the result, like any handle. Raises `UsageError` if it has another type."""
+        return run(self._inner.result(timeout))
+
+    def send(self, message: Inbox, *, id: str | None = None) -> bool:
+        """Appends a message to the job's inbox. See `AsyncTaskHandle.send`."""
+        return run(self._inner.send(message, id=id))
+
+    time_out_receive = _blocking(AsyncTaskHandle.time_out_receive)
+    signal = _blocking(AsyncTaskHandle.signal)
+    cancel = _blocking(AsyncTaskHandle.cancel)  # type: ignore[arg-type]
+    retry = _blocking(AsyncTaskHandle.retry)
+
+
+class TaskWorker(Generic[Body, Result]):
+    """Runs a handler for each job of a task. A call of this object calls the handler itself."""
+
+    def __init__(self, inner: AsyncTaskWorker[Body, Result]) -> None:
+        self._inner = inner
+
+    def __call__(self, job: Any) -> Result:
+        """Calls the handler, for example with a stand-in for its job."""
+        return self._inner(job)
+
+    def schedule(
+        self,
+        name: str,
+        body: Body,
+        *,
+        every: Duration | None = None,
+        cron: str | None = None,
+        timezone: str = "UTC",
+        overlap: bool = True,
+    ) -> None:
+        """Submits a job at regular times, once in the whole cluster. See `Worker.schedule`."""
+        self._inner.schedule(name, body, every=every, cron=cron, timezone=timezone, overlap=overlap)
+
+    run = _blocking(AsyncTaskWorker.run)
+    run_until_empty = _blocking(AsyncTaskWorker.run_until_empty)
+    running = _adapted(AsyncTaskWorker.running, _entered)
+    stop = _adapted(AsyncTaskWorker.stop, _same)
+
+
+class TaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
+    """Submits, finds and runs the jobs of one task. `Client.task` creates it."""
+
+    def __init__(self, client: "Client", inner: AsyncTaskClient[Body, Result, Inbox]) -> None:
+        self._client = client
+        self._inner = inner
+
+    def submit(self, body: Body, **options: "Unpack[JobOptions]") -> TaskHandle[Result, Inbox]:
+        """Submits a job, and returns its handle. See `AsyncTaskClient.submit` for the options."""
+        return TaskHandle(run(self._inner.submit(body, **options)))
+
+    def job(self, id: int | str) -> TaskHandle[Result, Inbox]:
+        """Returns the handle for the id of a job. It sends nothing."""
+        return TaskHandle(self._inner.job(id))
+
+    def find_job(self, name: str) -> TaskHandle[Result, Inbox] | None:
+        """Returns the handle of the newest job with this name, or None."""
+        found = run(self._inner.find_job(name))
+        return None if found is None else TaskHandle(found)
+
+    def worker(
+        self,
+        *,
+        concurrency: int = 1,
+        lease: Duration = 30,
+        grace: Duration = GRACE,
+        detached: bool = False,
+        time_limit: Duration | None = None,
+    ) -> Callable[[Callable[[TaskJob[Body, Inbox]], Result]], TaskWorker[Body, Result]]:
+        """Returns a decorator that makes a worker. See `AsyncTaskClient.worker`."""
+        task = self._inner._task
+        plain = self._client.worker(
+            task.topic,
+            concurrency=concurrency,
+            lease=lease,
+            grace=grace,
+            detached=detached,
+            time_limit=time_limit,
+        )
+
+        def decorate(handler: Callable[[TaskJob[Body, Inbox]], Result]) -> TaskWorker[Body, Result]:
+            if inspect.iscoroutinefunction(handler):
+                raise UsageError("an async function needs the worker of an AsyncClient")
+            worker = plain(lambda job: handler(TaskJob(task, job)))
+            return TaskWorker(AsyncTaskWorker(task, handler, worker._inner))
+
+        return decorate
+
+
 class _ThreadedClient(AsyncClient):
     _runtime = ThreadRuntime
 
@@ -306,6 +411,10 @@ class Client:
             return compute()
 
         return run(self._inner.get_or_compute(key, computed, ttl=ttl, wait=wait))
+
+    def task(self, task: Task[Body, Result, Inbox]) -> TaskClient[Body, Result, Inbox]:
+        """Returns the calls of a task: `submit`, `job`, `find_job` and `worker`."""
+        return TaskClient(self, self._inner.task(task))
 
     connect = _blocking(AsyncClient.connect)
     close = _blocking(AsyncClient.close)

@@ -18,6 +18,7 @@ from ._io.transport import Transport
 from ._leases import LeaseKeeper
 from ._protocol.ports import clock
 from ._protocol.url import DATABASES, parse_url
+from ._tasks.setup import TopicSetups
 from ._values import ValuePolicy
 
 _DEFAULT_URL = "quorate://127.0.0.1"
@@ -82,6 +83,11 @@ class Core:
                     self._begin_again()
         return self._keeper
 
+    @property
+    def setups(self) -> TopicSetups:
+        _ = self.keeper  # After a fork or in a new event loop, this begins anew.
+        return self._setups
+
     @contextmanager
     def redirected(self, url: str) -> Iterator[None]:
         before = self._url, self._dialer
@@ -112,6 +118,7 @@ class Core:
         transport = Transport(self._url, self._new_runtime(self._dialer))
         self._finalizer = weakref.finalize(self, transport.runtime.call_soon, transport.close)
         self._finalizer.atexit = False
+        self._setups = TopicSetups(transport)
         self._keeper = LeaseKeeper(transport)
 
     def after_fork(self) -> None:

@@ -196,6 +196,7 @@ class Plan:
     body: bytes | None
     overlap: bool = True
     is_json: bool = False
+    headers: dict[str, int] | None = None
 
     def __post_init__(self) -> None:
         if {tag_of(self.key), tag_of(topic_name(self.ticks))} != {tag_of(topic_name(self.topic))}:
@@ -298,7 +299,9 @@ class Ticker:
         if self._schedule.is_json:
             due = json.dumps(due)
         unique = None if self._schedule.overlap else b"schedule:" + self._schedule.name
-        transaction.ack(tick).publish(self._schedule.topic, due if body is None else body, unique=unique)
+        transaction.ack(tick).publish(
+            self._schedule.topic, due if body is None else body, unique=unique, headers=self._schedule.headers
+        )
         return None if await self._advance(transaction, rule, max(now_ms, due_ms)) else tick
 
     async def _stand_by(self, transaction: Transaction, rule: Rule, due_ms: int, now_ms: int) -> None:

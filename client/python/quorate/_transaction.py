@@ -4,7 +4,7 @@ import contextlib
 import math
 from collections.abc import Iterator, Mapping
 from datetime import datetime
-from typing import Any, AnyStr
+from typing import TYPE_CHECKING, Any, AnyStr
 
 from ._arguments import (
     Duration,
@@ -25,7 +25,11 @@ from ._jobs.format import encode_value, job_id, to_json
 from ._messages import Message, ack_words
 from ._protocol.request import Request, Resend
 from ._protocol.routing import name_in
+from ._tasks.task import Body, Inbox, JobOptions, Retention, Task, check_task
 from ._values import Change, Use, ValuePolicy, find_change
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 HANDLER_HAS_ENDED = "the handler of this job has ended; let it wait for its tasks and threads"
 
@@ -40,6 +44,8 @@ class Transaction:
     """
 
     _is_sealed = False
+    _tasks: frozenset[Retention] = frozenset()
+    """Their topics must be set up before the commit, which is then strict."""
     _values: ValuePolicy | None = None
     _changes: tuple[tuple[Use, Change], ...] = ()
     """Without `_values`: what JSON changes in its values, for the client that commits it."""
@@ -143,6 +149,32 @@ class Transaction:
             self._check_value("body", body)
         return self.call("PUB", topic, stored, *options)
 
+    def submit(
+        self, task: Task[Body, Any, Any], body: Body, **options: "Unpack[JobOptions]"
+    ) -> "Transaction":
+        """Submits a job of a task, and makes the transaction strict. The reply is the job's id."""
+        check_task(task)
+        self.publish(
+            task.topic,
+            task._body.encode("the body", body),
+            **task._options(options, JobOptions.__optional_keys__),
+        )
+        self._tasks |= {task._retention}
+        return self
+
+    def send(
+        self, task: Task[Any, Any, Inbox], job_id: int | str, message: Inbox, *, id: str | None = None
+    ) -> "Transaction":
+        """Appends a message to the inbox of a job, and makes the transaction strict.
+
+        The reply is 1, 0 if the job has had a message with this `id`, or None if the job is gone.
+        """
+        check_task(task)
+        self._check_open()
+        self._commands.append(task._send_words(job_id, task._stored_message(message), id))
+        self._tasks |= {task._retention}
+        return self
+
     def remove_jobs(
         self,
         topic: Name,
@@ -181,10 +213,12 @@ class Transaction:
     def _set_aside(self) -> Iterator[None]:
         """The transaction is empty during the block, and afterwards as it was before."""
         before, (self._watched, self._commands) = (self._watched, self._commands), ([], [])
+        tasks, self._tasks = self._tasks, frozenset()
         try:
             yield
         finally:
             self._watched, self._commands = before
+            self._tasks = tasks
 
     def _check_value(self, use: Use, value: object) -> None:
         if self._values:

@@ -100,3 +100,6 @@ class ValuePolicy:
         if self._warned.setdefault((use, change.kind), mark := object()) is mark:
             text = "%s will not come back equal: %s; with exact_values=True, such a value is refused"
             log.warning(text, subject, advice)
+
+
+EXACT = ValuePolicy(refuses=True)

@@ -8,6 +8,10 @@ import griffe
 INTERNAL = {
     f"{name}.__init__"
     for name in ("AsyncJobHandle", "JobHandle", "AsyncLock", "AsyncWorker", "Lock", "Worker")
+} | {
+    f"{prefix}Task{name}.__init__"
+    for prefix in ("", "Async")
+    for name in ("Client", "Handle", "Job", "Worker")
 }
 
 

@@ -15,6 +15,7 @@ from .._errors import TooLargeError, UsageError
 from .._protocol.routing import prefix_beside, tag_of, topic_name
 
 RESULT_HEADER = "quorate-result"
+IDENTITY_HEADER = "quorate-identity"
 EVENT_RESULT_BYTES_MAX = 64 << 10
 TIMED_OUT = b"timeout:"
 """The value of a signal that ends its wait as a timeout."""
@@ -89,10 +90,16 @@ def progress_key(topic: bytes, first_id: int) -> bytes:
 
 
 def idempotency_key(salt: int, topic: bytes, group: bytes, first_id: int, label: bytes) -> str:
+    return uuid_of(word(salt), topic, group, word(first_id), label)
+
+
+def child_identity(parent_identity: bytes, name: bytes) -> bytes:
+    return uuid_of(b"child", parent_identity, name).encode()
+
+
+def uuid_of(*parts: bytes) -> str:
     """Returns a UUID of version 5. Before Python 3.12, `uuid5` takes no bytes."""
-    name = b"".join(
-        b"%d:%s" % (len(part), part) for part in (word(salt), topic, group, word(first_id), label)
-    )
+    name = b"".join(b"%d:%s" % (len(part), part) for part in parts)
     digest = hashlib.sha1(_KEY_NAMESPACE + name, usedforsecurity=False).digest()
     return str(uuid.UUID(bytes=digest[:16], version=5))
 

@@ -211,7 +211,10 @@ class AsyncJobHandle:
         return count
 
     async def _signal(self, name: Name, stored: bytes) -> bool:
-        reply = await self._send([b"QSIGNAL", self._topic, word(self._id), word(name), stored])
+        return await self._send_signal([b"QSIGNAL", self._topic, word(self._id), word(name), stored])
+
+    async def _send_signal(self, words: list[bytes]) -> bool:
+        reply = await self._send(words)
         if reply is None:
             raise await self._gone("it is done, was removed, has expired or is unknown", math.inf)
         return bool(reply)

@@ -2,12 +2,12 @@
 
 import logging
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextvars import Context
 from functools import partial
 from typing import Any
 
-from .._arguments import word
+from .._arguments import shown, word
 from .._core import Core
 from .._errors import AuthError, ConflictError, Error, RefusedError, TooLargeError, has_cause, lacks_room
 from .._hooks import publish_with_hooks
@@ -16,7 +16,8 @@ from .._messages import ack_words
 from .._protocol.connection import backoff
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
-from .._protocol.routing import topic_name
+from .._protocol.routing import tag_of, topic_name
+from .._tasks.task import Retention
 from .._transaction import Transaction, exec_replies, exec_request, switch_to_database_0
 from .errors import in_doubt, lost, outcome_for
 from .job import Reject
@@ -38,7 +39,14 @@ Check = Callable[[], None]
 
 class Committer:
     def __init__(
-        self, core: Core, timeout: float, room: RoomWait, mistakes: Mistakes, is_stopping: Callable[[], bool]
+        self,
+        core: Core,
+        timeout: float,
+        room: RoomWait,
+        mistakes: Mistakes,
+        is_stopping: Callable[[], bool],
+        *,
+        is_task: bool,
     ) -> None:
         self._core = core
         self._transport = core.transport
@@ -46,6 +54,7 @@ class Committer:
         self._room = room
         self._mistakes = mistakes
         self._is_stopping = is_stopping
+        self._is_task = is_task
 
     async def commit(
         self,
@@ -60,7 +69,7 @@ class Committer:
 
         `variables` are those of the hooks.
         """
-        message, strict = lease.message, self._core.is_strict
+        message, strict = lease.message, self._core.is_strict or self._is_task or bool(transaction._tasks)
         commands, copy, expiry = list(transaction._commands), None, None
         if result and (lifetime := result.key_lifetime_ms):
             commands += switch_to_database_0(transaction, self._transport.database)
@@ -90,12 +99,21 @@ class Committer:
             return exec_replies(reply, strict=strict)[: len(final)]
 
         try:
+            if transaction._tasks:
+                await self.set_up(transaction._tasks)
+        except Error as error:
+            if isinstance(error, AuthError):
+                raise
+            return outcome_for("no_room", lease, error)
+        try:
             replies = await publish_with_hooks(self._core.hooks, commands, send, variables)
         except ConflictError as error:
             return outcome_for("returned", lease, error)
         except RefusedError as error:
             if _may_commit_later(error, strict or is_for_history):
                 return lost(lease, lease.loss) if lease.loss else outcome_for("no_room", lease, error)
+            if rejection := self.rejection_for_shards(lease, error):
+                return rejection
             if expiry and isinstance(error, AuthError):
                 # A user whose jobs have no progress need not have the right to its key.
                 return await self.commit(lease, transaction, result, variables, expires_progress=False)
@@ -117,6 +135,17 @@ class Committer:
                 advice = "connect with strict=True, so that such a job commits nothing and fails"
                 log.error("%s is committed, but one command failed: %s; %s", lease.label, reply, advice)
         return Outcome("committed")
+
+    async def set_up(self, tasks: Iterable[Retention]) -> None:
+        await self._core.setups.ensure(tasks, self._timeout)
+
+    def rejection_for_shards(self, lease: JobLease, error: Error) -> Outcome | None:
+        """No retry helps a commit across shards. A plain worker still retries it, as released."""
+        if not (self._is_task and isinstance(error, RefusedError) and error.code == "CROSSSLOT"):
+            return None
+        tag = shown(tag_of(topic_name(lease.message.topic)))
+        advice = f"each key and topic that this job commits to needs the tag {{{tag}}}"
+        return outcome_for("rejected", lease, Reject(f"{advice}: {error}"))
 
     def write(self, lease: JobLease, new_request: Callable[[], Request], check_open: Check) -> Awaitable[Any]:
         """Repeats a request of a step while it finds no room, or until `check_open` raises."""

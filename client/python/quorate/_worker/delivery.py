@@ -16,14 +16,16 @@ from .._arguments import Name, word
 from .._errors import Error, UsageError, lacking_level
 from .._hooks import around_handle
 from .._io.runtime import is_cancellation
-from .._jobs.format import from_json, idempotency_key, to_json
+from .._jobs.format import IDENTITY_HEADER, from_json, idempotency_key, to_json, uuid_of
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from .._transaction import HANDLER_HAS_ENDED, is_empty, transaction_with
+from .._values import EXACT
 from .context import WorkerContext
 from .countdown import Countdown
 from .errors import (
     STOPPED,
+    OtherShardError,
     WrongHandlerError,
     kind_of,
     leaves,
@@ -74,7 +76,7 @@ class Delivery:
     def __init__(self, lease: JobLease, worker: WorkerContext, task_id: int) -> None:
         """`task_id` names the task or thread that will run the handler."""
         self.lease = lease
-        self.transaction = transaction_with(worker.core.values)
+        self.transaction = transaction_with(EXACT if worker.handler.task else worker.core.values)
         self._worker = worker
         self._runtime = worker.transport.runtime
         self._task_id = task_id
@@ -108,7 +110,10 @@ class Delivery:
                     self._hook_context = copy_context()
                     await self._call_with_values(job)
             elif (
-                handler.is_json or handler.results_in_history or (row and (row["headers"] or "parent" in row))
+                handler.is_json
+                or handler.task
+                or handler.results_in_history
+                or (row and (row["headers"] or "parent" in row))
             ):
                 await self._call_with_values(job)
             else:
@@ -168,12 +173,23 @@ class Delivery:
     def set_progress(self, value: object) -> object:
         return self._worker.handler.present(self._store_progress(value))
 
+    def report_progress(self, job: Job, stored: bytes) -> object:
+        """Like `set_progress`, for a task."""
+        write = functools.partial(self._write_progress, stored)
+        may_replay = self.lease.has_detail("steps")
+        return self._worker.handler.present(self.steps_of(job).report(write) if may_replay else write())
+
+    def fail_worker(self, error: BaseException) -> None:
+        self._worker.fail(error)
+
     def idempotency_key(self, label: bytes) -> str:
         lease, message = self.lease, self.lease.message
         if not lease.has_detail("salt"):
             # Any other key would change with the upgrade, and the effect would be repeated.
             raise self.decide(outcome_for("no_room", lease, lacking_level("idempotency_key", 5)))
         group = message.group or b"default"
+        if identity := lease.row["headers"].get(IDENTITY_HEADER):
+            return uuid_of(identity, message.topic, group, label)
         return idempotency_key(lease.row["salt"], message.topic, group, lease.row["first_id"], label)
 
     def take_lock(self, name: Name, options: LockOptions) -> object:
@@ -194,7 +210,7 @@ class Delivery:
 
     def _locks_and_unawaited(self) -> tuple[JobLocks, UnawaitedCalls]:
         worker = self._worker
-        on_test = functools.partial(worker.mistakes.warn_of_tested_call, self.lease)
+        on_test = functools.partial(worker.mistakes.note_tested_call, self.lease, bool(worker.handler.task))
         with self._runtime.mutex:
             self._unawaited = self._unawaited or UnawaitedCalls(worker.handler.is_blocking, on_test)
             self._locks = self._locks or JobLocks(
@@ -203,8 +219,12 @@ class Delivery:
             return self._locks, self._unawaited
 
     async def _store_progress(self, value: object) -> None:
-        worker, stored = self._worker, b"json:" + to_json(value)
-        worker.core.values.check("progress", value)
+        stored = b"json:" + to_json(value)
+        self._worker.core.values.check("progress", value)
+        await self._write_progress(stored)
+
+    async def _write_progress(self, stored: bytes) -> None:
+        worker = self._worker
         with self._runtime.mutex:
             self._progress = self._progress or Progress(self.lease, worker.transport, worker.timeout)
         await self._progress.store(stored)
@@ -266,6 +286,9 @@ class Delivery:
             return outcome_for("returned", lease, first)
         if lease.told_loss:
             return lost(lease, lease.told_loss)
+        if isinstance(first, OtherShardError):
+            # As the failure of a step, this mistake would make the handler undo its work.
+            self.decide(outcome_for("rejected", lease, first))
         # A handler also gets CancelledError if it awaits a task that was cancelled.
         if isinstance(first, asyncio.CancelledError) and self._worker.supply.is_stopping:
             return outcome_for("returned", lease, first)
@@ -295,6 +318,8 @@ class Delivery:
             if not self._decision.outcome:
                 raise
         if not self._decision.outcome:
+            if self._steps:
+                await self._steps.write_held_report()
             self._result = result_of(self.lease, value, self._worker.handler, self._worker.core.values)
 
     def _check_return(self) -> None:
@@ -347,6 +372,8 @@ class Delivery:
                 traceback = outcome.error if outcome.logs_traceback else None
                 level = _LOG_LEVELS.get(outcome.kind, logging.WARNING)
                 log.log(level, "%s %s", self.lease.label, outcome.log_text, exc_info=traceback)
+            if outcome.error and outcome.kind == "failed" and (task := self._worker.handler.task):
+                task.on_failure(outcome.error)
             if self._listeners:
                 _call_listeners(self._listeners, outcome)
         finally:

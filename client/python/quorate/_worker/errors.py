@@ -21,6 +21,10 @@ class WrongHandlerError(UsageError):
     """The handler is of the wrong kind. All jobs would become dead letters, so the worker ends."""
 
 
+class OtherShardError(Reject):
+    """The handler of a task has asked for a lock that can never fence its commit."""
+
+
 def leaves(error: BaseException) -> Iterator[BaseException]:
     """Yields the error, or the errors within a group."""
     if isinstance(error, _GROUP):

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 from .._arguments import Duration, Name, Value, millis, shown, time_left, time_option, word
 from .._errors import UsageError
 from .._jobs import DeadLetter
-from .._jobs.format import RESULT_HEADER, check_topic, lifetime_ms, to_json
+from .._jobs.format import IDENTITY_HEADER, RESULT_HEADER, check_topic, lifetime_ms, to_json
 from .._messages import Message
 from .._transaction import Transaction, only_command
 from .lease import JobLease
@@ -114,7 +114,11 @@ class Job(Message):
     @property
     def headers(self) -> dict[str, bytes]:
         """The headers from the publisher and its hooks."""
-        return self._lease.row["headers"] if self._lease.row else {}
+        headers: dict[str, bytes] = self._lease.row["headers"] if self._lease.row else {}
+        if IDENTITY_HEADER in headers:
+            # A handler that passes its headers on would give its idempotency keys to another job.
+            return {name: value for name, value in headers.items() if name != IDENTITY_HEADER}
+        return headers
 
     @property
     def dead_letter(self) -> DeadLetter | None:
@@ -209,9 +213,7 @@ class Job(Message):
 
         After `timeout`, counted from the first call, it raises `WaitTimeoutError`.
         """
-        left = None if timeout is None or timeout == math.inf else time_left(timeout)
-        limit = time_option(b"TIMEOUT", "timeout", left)
-        awaited = [b"SIGNAL", word(name), *limit]
+        awaited = [b"SIGNAL", word(name), *timeout_option(timeout)]
         steps = self._calls.steps_of(self)
         return steps.present(steps.wait(awaited[1], awaited))
 
@@ -262,11 +264,7 @@ class Job(Message):
         the bodies in the same order. After an error, some children may be published, and the next
         delivery publishes the others. If the children exceed a limit of the job, none is published.
         """
-        if isinstance(bodies, str | bytes | bytearray | memoryview | Mapping | set | frozenset):
-            kind = type(bodies).__name__
-            raise TypeError(f"bodies must be a list or another iterable with a fixed order, not a {kind}")
-        prefix = word(name)
-        named = {b"%s %d" % (prefix, number): body for number, body in enumerate(bodies)}
+        named = numbered(name, bodies)
         publications = self._publications(topic, named, json, headers, tenant, priority, delay, at, ttl)
         steps = self._calls.steps_of(self)
         return steps.present(self._spawn_all(steps, publications))
@@ -286,12 +284,12 @@ class Job(Message):
         topic: Name,
         bodies: dict[bytes, Any],
         json: bool,
-        headers: Mapping[str, Value] | None,
-        tenant: Value | None,
-        priority: int | None,
-        delay: Duration | None,
-        at: datetime | None,
-        ttl: Duration | None,
+        headers: Mapping[str, Value] | None = None,
+        tenant: Value | None = None,
+        priority: int | None = None,
+        delay: Duration | None = None,
+        at: datetime | None = None,
+        ttl: Duration | None = None,
     ) -> dict[bytes, list[bytes]]:
         """Returns the PUB of each child by its name."""
         empty = Transaction().publish(
@@ -319,6 +317,20 @@ class Job(Message):
             Child(name, words[1], id, self)
             for (name, words), id in zip(publications.items(), ids, strict=True)
         ]
+
+
+def timeout_option(timeout: Duration | None) -> list[bytes]:
+    left = None if timeout is None or timeout == math.inf else time_left(timeout)
+    return time_option(b"TIMEOUT", "timeout", left)
+
+
+def numbered(name: Name, bodies: Iterable[Any]) -> dict[bytes, Any]:
+    """Names the children of `spawn_many`."""
+    if isinstance(bodies, str | bytes | bytearray | memoryview | Mapping | set | frozenset):
+        kind = type(bodies).__name__
+        raise TypeError(f"bodies must be a list or another iterable with a fixed order, not a {kind}")
+    prefix = word(name)
+    return {b"%s %d" % (prefix, number): body for number, body in enumerate(bodies)}
 
 
 def new_job(lease: JobLease, transaction: Transaction, calls: JobCalls) -> Job:

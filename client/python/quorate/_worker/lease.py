@@ -4,7 +4,7 @@ from typing import Any
 
 from .._arguments import shown, word
 from .._errors import JobGoneError, UsageError
-from .._jobs.format import RESULT_HEADER
+from .._jobs.format import IDENTITY_HEADER, RESULT_HEADER, uuid_of
 from .._leases import Lease
 from .._messages import Message, extend_words, receipt
 from .._protocol.ports import clock
@@ -17,6 +17,7 @@ class JobLease(Lease):
     row: Any = None
     """The map of FETCH FULL, or None below feature level 3."""
     tenant: bytes | None = None
+    received_at: float
     begun_at: float
     is_decided = may_be_waiting = False
     """After a call's outcome or a QWAIT, the handler must not take over a later delivery."""
@@ -51,6 +52,12 @@ class JobLease(Lease):
         """Returns whether anybody has asked for the value of the handler."""
         is_asked_for = self.row is not None and (RESULT_HEADER in self.row["headers"] or "parent" in self.row)
         return is_asked_for and not self.is_dead_letter()
+
+    def identity(self) -> bytes:
+        """Returns the text from which the identities of the job's children follow."""
+        row, message = self.row, self.message
+        own = word(row["salt"]), message.topic, message.group or b"default", word(row["first_id"])
+        return row["headers"].get(IDENTITY_HEADER) or uuid_of(*own).encode()
 
     def is_dead_letter(self) -> bool:
         return self.row is not None and self.row["max_deliver"] is None

@@ -24,6 +24,7 @@ from .._protocol.request import Request, Resend
 from .._protocol.routing import shard_of, tag_of, topic_name
 from .._transaction import Transaction
 from .countdown import Countdown
+from .errors import OtherShardError
 from .job import LockOptions
 from .lease import JobLease
 
@@ -31,7 +32,8 @@ from .lease import JobLease
 class ShardCheck:
     """Refuses a lock that could not fence the commit of a job. The jobs of a worker share it."""
 
-    def __init__(self, transport: Transport, timeout: float) -> None:
+    def __init__(self, transport: Transport, timeout: float, *, is_task: bool) -> None:
+        self._error_type = OtherShardError if is_task else UsageError
         self._transport = transport
         self._timeout = timeout
         self._shards: int | None = None
@@ -49,7 +51,7 @@ class ShardCheck:
                 self._close_session(reply)
         if self._shards and shard_of(name, self._shards) != shard_of(topic, self._shards):
             fault = f"the lock {shown(name)!r} is in another shard than the topic {shown(topic)!r}"
-            raise UsageError(f"{fault}; begin its name with {{{shown(tag_of(topic))}}}")
+            raise self._error_type(f"{fault}; begin its name with {{{shown(tag_of(topic))}}}")
 
     def _close_session(self, opened: list[int]) -> None:
         self._transport.clean_up(Request([b"SESSION", b"CLOSE", word(opened[0])], Resend.READ), self._timeout)

@@ -1,9 +1,10 @@
-"""Warns of likely mistakes in a handler. Correct programs can do the same, so none is an error."""
+"""Warns of likely mistakes in a handler. Released programs may do the same on purpose."""
 
 import logging
 from typing import Any
 
 from .._arguments import shown
+from .._errors import UsageError
 from .._hooks import published_id, published_name
 from .lease import JobLease
 
@@ -35,7 +36,9 @@ class Mistakes:
     def warn_of_early_release(self) -> None:
         self._warn(_EARLY_RELEASE)
 
-    def warn_of_tested_call(self, lease: JobLease) -> None:
+    def note_tested_call(self, lease: JobLease, is_task: bool) -> None:
+        if is_task:
+            raise UsageError(_TESTED_CALL % lease.label)
         self._warn(_TESTED_CALL, lease.label)
 
     def warn_of_large_result(self, lease: JobLease, size_bytes: int) -> None:

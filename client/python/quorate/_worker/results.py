@@ -11,6 +11,8 @@ from .settings import Handler
 
 # A larger result would commit the child, and still count as failed for its parent.
 _CHILD_RESULT_BYTES_MAX = 1 << 20
+# A key takes memory, and an event only disk space.
+_KEY_BESIDE_EVENT_MS = 3_600_000
 
 
 class Result(NamedTuple):
@@ -29,18 +31,27 @@ class Result(NamedTuple):
 
 def result_of(lease: JobLease, value: object, handler: Handler, values: ValuePolicy) -> Result | None:
     """Returns None if nobody has asked for the value of the handler."""
-    has_key = lease.has_result()
+    task = handler.task
+    has_key = task is not None or lease.has_result()
     if not (has_key or handler.results_in_history):
         return None
     try:
-        stored = encode_value(value)
-        values.check("result", value)
+        stored = task.encode_result(value) if task else encode_value(value)
+        if not task:
+            values.check("result", value)
     except InexactValueError as error:
         raise Reject(str(error)) from None
     except Exception as error:
         raise Reject(f"the result is neither JSON nor bytes: {message_of(error)}") from None
-    is_for_parent = has_key and "parent" in lease.row
+    is_for_parent = lease.has_detail("parent") and not lease.is_dead_letter()
     if is_for_parent and len(stored) > _CHILD_RESULT_BYTES_MAX:
         raise Reject(f"the result has {len(stored)} bytes, but that of a child may have only 1 MiB")
-    lifetime = lifetime_ms(lease.row["headers"]) if has_key else None
+    lifetime = None
+    if task:
+        _, history_ms = lease.row.get("retention") or (0, 0)
+        has_history = handler.results_in_history and history_ms >= task.keep_ms
+        is_in_event = has_history and len(stored) <= EVENT_RESULT_BYTES_MAX
+        lifetime = min(task.keep_ms, _KEY_BESIDE_EVENT_MS) if is_in_event else task.keep_ms
+    elif has_key:
+        lifetime = lifetime_ms(lease.row["headers"])
     return Result(stored, lifetime, is_for_parent, handler.results_in_history)

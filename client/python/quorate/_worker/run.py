@@ -67,6 +67,7 @@ class WorkerRun:
             self.runtime.background_users += 1
             self.runtime.attend()
             self._supply = supply = Supply(core.keeper, settings, self.event.set)
+        is_task = settings.handler.task is not None
         mistakes = Mistakes()
         room = RoomWait(0 if until_empty else settings.lease)
         self._context = WorkerContext(
@@ -75,9 +76,9 @@ class WorkerRun:
             timeout=timeout,
             handler=settings.handler,
             supply=supply,
-            committer=Committer(core, timeout, room, mistakes, lambda: supply.is_stopping),
+            committer=Committer(core, timeout, room, mistakes, lambda: supply.is_stopping, is_task=is_task),
             mistakes=mistakes,
-            shard_check=ShardCheck(self._transport, timeout),
+            shard_check=ShardCheck(self._transport, timeout, is_task=is_task),
             wake=self.event.set,
             fail=self._fail,
             give_up=self._give_up_looping_handler,
@@ -99,6 +100,8 @@ class WorkerRun:
             self._start_tickers()
             if self._until_empty:
                 self._spawn(self._stop_when_empty, "quorate-until-empty", self)
+            elif task := self._settings.handler.task:
+                self._spawn(task.on_start, "quorate-set-up", self)
             await self._supervise()
             await self._drain()
         finally:

@@ -2,12 +2,21 @@
 
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from .._core import Core
 from .._locks import AsyncLock
 from .._messages import Source
 from .job import Job
+
+
+class TaskSettings(NamedTuple):
+    """What the worker of a task has beyond a plain one."""
+
+    keep_ms: int
+    encode_result: Callable[[object], bytes]
+    on_start: Callable[[], Coroutine[Any, Any, None]]
+    on_failure: Callable[[BaseException], None]
 
 
 @dataclass(kw_only=True)
@@ -18,6 +27,7 @@ class Handler:
     is_json: bool
     time_limit: float
     results_in_history: bool
+    task: TaskSettings | None = None
     is_blocking: bool = False
     present: Callable[[Coroutine[Any, Any, object]], object] = lambda call: call
     """Gives a call to the function: as an awaitable, or as its result if the function blocks."""

@@ -107,7 +107,7 @@ class Supply:
         message = self._source.message(row)
         self._ready_bytes -= len(message.body)
         lease = JobLease(self._keeper, [], self._lease, received_at)
-        lease.message, lease.begun_at = message, now
+        lease.message, lease.received_at, lease.begun_at = message, received_at, now
         if isinstance(row, dict):
             lease.row, lease.tenant = row, row.get("tenant")
         self._running[lease] = None

@@ -38,6 +38,9 @@ class Overlap:
         self._names.add(name)
         return True
 
+    def is_claimed(self, name: bytes) -> bool:
+        return name in self._names
+
     def unclaim(self, names: Sequence[bytes]) -> None:
         self._names.difference_update(names)
 

@@ -13,7 +13,7 @@ _STEP_BYTES, _OTHER_ENTRY_BYTES = 128, 320
 
 
 class Entry(NamedTuple):
-    """A signal, a sleep or a child."""
+    """Any entry but a step."""
 
     state: bytes
     value: Any
@@ -29,20 +29,25 @@ class Entries:
         self.signals: dict[bytes, Entry] = {}
         """Sleeps are among them."""
         self.children: dict[bytes, Entry] = {}
+        self.receives: dict[bytes, Entry] = {}
+        self.messages: dict[bytes, Entry] = {}
 
     def add_rows(self, rows: list[Any]) -> None:
         """Takes maps of QSTEPS."""
+        by_kind = {b"child": self.children, b"receive": self.receives, b"message": self.messages}
         for row in rows:
             if row["kind"] == b"step":
                 self.steps[row["name"]] = row["value"]
             else:
-                entries = self.children if row["kind"] == b"child" else self.signals
-                entries[row["name"]] = Entry(row["state"], row["value"], row["topic"], row["id"])
+                entries = by_kind.get(row["kind"], self.signals)
+                entries[_name(row)] = Entry(row["state"], row["value"], row["topic"], row["id"])
 
     def add_all(self, other: "Entries") -> None:
         self.steps.update(other.steps)
         self.signals.update(other.signals)
         self.children.update(other.children)
+        self.receives.update(other.receives)
+        self.messages.update(other.messages)
 
 
 class KnownEntries(Entries):
@@ -59,7 +64,7 @@ class KnownEntries(Entries):
         known.add_rows(closed)
         for row in closed:
             known.size_bytes += _STEP_BYTES if row["kind"] == b"step" else _OTHER_ENTRY_BYTES
-            known.size_bytes += len(row["name"]) + len(row["value"] or b"") + len(row["topic"] or b"")
+            known.size_bytes += len(_name(row)) + len(row["value"] or b"") + len(row["topic"] or b"")
         return known
 
 
@@ -86,3 +91,7 @@ class EntryCache:
             self._size_bytes += known.size_bytes
         while self._size_bytes > _CACHE_BYTES_MAX:
             self.take(next(iter(self._jobs)))
+
+
+def _name(row: dict[str, bytes]) -> bytes:
+    return row.get("label") or row["name"]

@@ -20,6 +20,7 @@ from ..._io.runtime import Event, Runtime, is_cancellation
 from ..._jobs.format import TIMED_OUT, decode_value, encode_value
 from ..._jobs.reasons import fitted, message_of
 from ..._protocol.ports import clock
+from ..._tasks.task import Retention
 from ..._transaction import is_empty
 from ..._values import InexactValueError
 from ..errors import outcome_for, suspended
@@ -36,6 +37,8 @@ from .cache import Entry
 from .store import StepStore, StoreHost
 
 T = TypeVar("T")
+Encode = Callable[[object], bytes] | None
+Decode = Callable[[bytes], Any]
 
 _JOINED_MAX = 1024
 _FAILED = b"error:"
@@ -94,17 +97,27 @@ class StepCalls:
         """The reasons of the errors that calls have raised. A later call shows they were caught."""
         self._waiting_for_turn: list[Event] | None = None
         self._refusals = 0
+        self._joined: set[bytes] = set()
+        self._to_replay: list[bytes] | None = None
+        """The names of stored entries that the handler may still pass. New work empties it."""
+        self._held_report: Callable[[], Awaitable[None]] | None = None
         self.present = self._handler.present if self._handler.is_blocking else self._unawaited.note
 
     # The calls of the handler
 
-    async def step(self, name: bytes, function: Callable[[], object]) -> Any:
+    async def step(
+        self,
+        name: bytes,
+        function: Callable[[], object],
+        encode: Encode = None,
+        decode: Decode = decode_value,
+    ) -> Any:
         stored = self._store.steps.get(name)
         if stored is None or not self._may_replay(name):
-            await self._call_step(name, function)
+            await self._call_step(name, function, encode)
         elif not stored.startswith(_FAILED):
-            return decode_value(stored)
-        return await self._value_of_step(name)
+            return decode(stored)
+        return await self._value_of_step(name, decode)
 
     async def wait(self, name: bytes, awaited: list[bytes]) -> Any:
         signals = self._store.signals
@@ -121,20 +134,33 @@ class StepCalls:
             raise WaitTimeoutError(f"the signal {shown(name)!r} has not come in time{note}")
         return None if entry.value is None else decode_value(entry.value)
 
-    async def spawn(self, publications: dict[bytes, list[bytes]]) -> list[int]:
+    async def receive(self, name: bytes, options: list[bytes], decode: Decode) -> Any:
+        receives, awaited = self._store.receives, [b"INBOX", name, *options]
+        if not (_is_closed(receives.get(name)) and self._may_replay(name)):
+            await self._call(
+                "wait", [name], lambda: _is_closed(receives.get(name)), lambda: self._wait(awaited)
+            )
+        entry = receives[name]
+        return None if entry.state == b"timeout" or entry.value == TIMED_OUT else decode(entry.value)
+
+    async def spawn(
+        self, publications: dict[bytes, list[bytes]], tasks: Sequence[Retention] = ()
+    ) -> list[int]:
         store, names = self._store, list(publications)
         ids = await self._call(
             "spawn",
             names,
             lambda: all(name in store.children for name in names),
-            lambda: store.spawn(publications, self._core.hooks),
+            lambda: store.spawn(publications, tasks, self._core.hooks),
         )
         return ids or [store.children[name].id for name in names]
 
     async def join(self, names: Sequence[bytes]) -> None:
+        self._joined.update(names)
         await self._call("join", (), lambda: all(map(self._has_ended, names)), lambda: self._join(names))
 
-    async def result(self, name: bytes) -> Any:
+    async def result(self, name: bytes, decode: Decode = decode_value) -> Any:
+        self._joined.add(name)
         if not (self._has_ended(name) and self._may_replay(None)):
             await self.join([name])
         if name not in self._store.steps:
@@ -143,9 +169,37 @@ class StepCalls:
                 await self._note_failure(name, shown(child.value))
                 raise _failure(name, shown(child.value))
             if child.value is not None:
-                return decode_value(child.value)
+                return decode(child.value)
             await self._copy_result_key(name)
-        return await self._value_of_step(name)
+        return await self._value_of_step(name, decode)
+
+    # The progress of a task
+
+    async def report(self, write: Callable[[], Awaitable[None]]) -> None:
+        """Holds a report back during a replay, in which progress would begin again at its start."""
+        if not self._store.is_loaded:
+            await self._in_turn(self._load)
+        self._held_report = write
+        with self._runtime.mutex:
+            is_replaying = self._is_replaying()
+        # A loop that only reports must not stop other tasks.
+        await (self._runtime.pause() if is_replaying else self.write_held_report())
+
+    async def write_held_report(self) -> None:
+        write, self._held_report = self._held_report, None
+        if write:
+            await write()
+
+    def _is_replaying(self) -> bool:
+        store, names = self._store, self._to_replay
+        if names is None:
+            names = self._to_replay = [*store.steps, *store.signals, *store.receives, *store.children]
+        while names:
+            is_unread = _is_closed(store.children.get(names[-1])) and names[-1] not in self._joined
+            if is_unread or not self._overlap.is_claimed(names[-1]):
+                return True
+            names.pop()
+        return False
 
     # The end of the handler
 
@@ -192,6 +246,10 @@ class StepCalls:
             has_begun = True
             if caught or self._store.unanswered_wait:
                 await self._in_turn(lambda: self._catch_up(caught))
+            self._to_replay = []
+            if self._held_report:
+                await self.write_held_report()
+                self._host.check_open()
             return await work()
         except BaseException as error:
             if is_cancellation(error):
@@ -292,14 +350,14 @@ class StepCalls:
 
     # Steps
 
-    async def _call_step(self, name: bytes, function: Callable[[], object]) -> None:
+    async def _call_step(self, name: bytes, function: Callable[[], object], encode: Encode) -> None:
         steps = self._store.steps
-        await self._call("step", [name], lambda: name in steps, lambda: self._run(name, function))
+        await self._call("step", [name], lambda: name in steps, lambda: self._run(name, function, encode))
 
-    async def _run(self, name: bytes, function: Callable[[], object]) -> None:
+    async def _run(self, name: bytes, function: Callable[[], object], encode: Encode) -> None:
         try:
             try:
-                await self._run_and_store(name, function)
+                await self._run_and_store(name, function, encode)
             except Exception as error:
                 self._fail(name, await self._host.outcome_of(error))
                 raise
@@ -310,7 +368,7 @@ class StepCalls:
         finally:
             self._locks.release()
 
-    async def _run_and_store(self, name: bytes, function: Callable[[], object]) -> None:
+    async def _run_and_store(self, name: bytes, function: Callable[[], object], encode: Encode) -> None:
         transaction, hooks = self._job.transaction, self._core.hooks
         with transaction._set_aside(), around_step(hooks, self._job, name):
             outer_calls = self._unawaited.set_aside()
@@ -322,14 +380,16 @@ class StepCalls:
             finally:
                 self._unawaited.restore(outer_calls)
             self._host.check_open()
-            stored = self._encode(name, value)
+            stored = self._encode(name, value, encode)
             if is_empty(transaction):
                 await self._store.store(name, stored)
             else:
                 await self._store.commit(name, stored, transaction, hooks)
 
-    def _encode(self, name: bytes, value: object) -> bytes:
+    def _encode(self, name: bytes, value: object, encode: Encode) -> bytes:
         try:
+            if encode:
+                return encode(value)
             stored = encode_value(value)
             self._core.values.check("step", value, name)
         except InexactValueError as error:
@@ -372,12 +432,12 @@ class StepCalls:
                 await self._runtime.pause()
         self._fail(name, outcome)
 
-    async def _value_of_step(self, name: bytes) -> Any:
+    async def _value_of_step(self, name: bytes, decode: Decode) -> Any:
         stored = self._store.steps[name]
         if stored.startswith(_FAILED):
             await self._runtime.pause()  # A loop that reads a failure again must not stop other tasks.
             raise _failure(name, shown(stored[len(_FAILED) :]), _IS_STORED)
-        return decode_value(stored)
+        return decode(stored)
 
     # Waits and children
 

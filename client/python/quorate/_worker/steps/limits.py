@@ -20,15 +20,17 @@ def exceeded_limit(stored: Entries, spawned: set[bytes], new: dict[bytes, list[b
             return f"the body of {shown(name)!r} has {len(body)} bytes, but may have only 8 MiB"
     # Another thread may add entries meanwhile.
     steps, signals, children = stored.steps.copy(), stored.signals.copy(), stored.children.copy()
+    receives, messages = stored.receives.copy(), stored.messages.copy()
     unlisted = spawned.difference(children)
-    names = [*steps, *signals, *children, *unlisted]
+    names = [*steps, *signals, *children, *receives, *messages, *unlisted]
     if len(names) > _ENTRIES_MAX:
         return (
             f"a job can have at most {_ENTRIES_MAX} steps, signals and children, "
             f"and this one would have {len(names)}; give a part of the work to children"
         )
     size = sum(map(len, names)) + sum(map(len, steps.values())) + len(unlisted) * _CHILD_BYTES_MIN
-    size += sum(len(signal.value or b"") for signal in signals.values())
+    # The values of messages are left out: a receive may have taken them since they were listed.
+    size += sum(len(wait.value or b"") for wait in (*signals.values(), *receives.values()))
     size += sum(max(len(child.value or b""), _CHILD_BYTES_MIN) for child in children.values())
     if size > _ENTRIES_BYTES_MAX:
         return (

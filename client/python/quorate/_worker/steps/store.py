@@ -23,6 +23,7 @@ from ..._hooks import Hook, publish_with_hooks
 from ..._io.runtime import Runtime
 from ..._jobs.format import result_key
 from ..._protocol.request import Request, Resend
+from ..._tasks.task import Retention
 from ..._transaction import Transaction, exec_replies, exec_request
 from ..commits import Committer, repeatable
 from ..errors import in_doubt, outcome_for, suspended
@@ -108,6 +109,9 @@ class StepStore(Entries):
             return exec_replies(reply, strict=True)
 
         try:
+            if transaction._tasks:
+                await self._committer.set_up(transaction._tasks)
+                self._delivery.check_open()
             *replies, reply = await publish_with_hooks(hooks, commands, send)
             self._delivery.check_own_name(commands, replies)
         except Error as error:
@@ -120,7 +124,9 @@ class StepStore(Entries):
                 raise
         await self._note_step(name, stored, reply)
 
-    async def spawn(self, publications: dict[bytes, list[bytes]], hooks: Sequence[Hook]) -> list[int]:
+    async def spawn(
+        self, publications: dict[bytes, list[bytes]], tasks: Sequence[Retention], hooks: Sequence[Hook]
+    ) -> list[int]:
         """Takes the PUB of each child by its name, and sends those that are not stored."""
         ids = {name: self.children[name].id for name in publications if name in self.children}
         new = {name: words for name, words in publications.items() if name not in ids}
@@ -129,6 +135,11 @@ class StepStore(Entries):
         if len(new) > 1 and (limit := exceeded_limit(self, self._spawned, new)):
             rejection = Reject(f"no child is published: {limit}")
             raise self._delivery.decide(outcome_for("rejected", self._lease, rejection))
+        try:
+            if tasks:
+                await self._committer.set_up(tasks)
+        except Error as error:
+            raise self._end_after(error) from None
         for batch in _batches(new):
             self._delivery.check_open()
             ids.update(zip(batch, await self._spawn_batch(batch, hooks), strict=True))
@@ -223,7 +234,7 @@ class StepStore(Entries):
             return outcome_for("no_room", self._lease, error)
         if has_cause(error, "too_large"):
             return outcome_for("rejected", self._lease, Reject(str(error)))
-        return None
+        return self._committer.rejection_for_shards(self._lease, error)
 
 
 def _batches(publications: dict[bytes, list[bytes]]) -> Iterator[dict[bytes, list[bytes]]]:

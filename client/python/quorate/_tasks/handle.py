@@ -1,0 +1,69 @@
+"""Follows and steers one job of a task. The blocking `TaskHandle` wraps the same code."""
+
+from typing import Any, Generic
+
+from .._arguments import Duration, Name
+from .._core import Core
+from .._errors import RefusedError, lacking_level
+from .._jobs.format import TIMED_OUT
+from .._jobs.handle import AsyncJobHandle
+from .task import Inbox, OptionalInbox, Result, Task
+from .types import PLAIN
+
+
+class AsyncTaskHandle(OptionalInbox, AsyncJobHandle, Generic[Result, Inbox]):
+    """A job as its caller sees it, from `submit`, `job` or `find_job` of an `AsyncTaskClient`."""
+
+    def __init__(
+        self,
+        core: Core,
+        timeout: float,
+        task: Task[Any, Result, Inbox],
+        id: int,
+        duplicate: bool | None = None,
+    ) -> None:
+        super().__init__(core, timeout, task._retention.topic, id, duplicate)
+        self._task = task
+
+    async def result(self, timeout: Duration | None = None) -> Result:
+        """Waits for the result, like any handle. Raises `UsageError` if it has another type."""
+        stored = await self._stored_result(timeout)
+        result: Result = self._task._result.from_stored(f"the result of {self._label()}", stored)
+        return result
+
+    async def send(self, message: Inbox, *, id: str | None = None) -> bool:
+        """Appends a message to the job's inbox, for `job.receive`.
+
+        Returns False if the job has had a message with this `id`. Raises `JobGoneError` if the job
+        is done or gone, and `TooLargeError` if 2,500 messages or 2 MiB are unread.
+        """
+        return await self._to_inbox(self._task._stored_message(message), id)
+
+    async def time_out_receive(self) -> None:
+        """Like `send`, but the `receive` that gets it returns None. So a test need not wait."""
+        self._task._inbox()
+        await self._to_inbox(TIMED_OUT, None)
+
+    async def signal(self, name: Name, value: object = None) -> bool:
+        """Ends the `sleep` with this name, or gives plain JSON to such a `wait_for`."""
+        return await self._signal(name, PLAIN.to_stored("the value of the signal", value))
+
+    async def cancel(self, *, forget_id: bool = False) -> bool:  # type: ignore[override]
+        """Removes the job with its open and dead children, and theirs. No handler undoes anything.
+
+        Returns False if it is not there. With `forget_id`, its name can be used again at once.
+        """
+        return await super().cancel(forget_id=forget_id, dead_children=True)
+
+    async def retry(self, *, children: bool = True) -> bool:
+        """Makes a delayed job or a dead letter ready now, by default with its failed children."""
+        return await super().retry(children=children)
+
+    async def _to_inbox(self, stored: bytes, id: str | None) -> bool:
+        try:
+            return await self._send_signal(self._task._send_words(self._id, stored, id))
+        except RefusedError as error:
+            # A node of release 0.5 takes no option behind the value.
+            if "wrong number of arguments" in str(error):
+                raise lacking_level("send", 6) from error
+            raise

@@ -1,0 +1,136 @@
+"""The declaration of a task. It does no I/O."""
+
+import os
+from collections.abc import Mapping
+from datetime import datetime
+from types import GenericAlias
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypedDict, TypeVar
+
+from .._arguments import Duration, Value, millis, positive_seconds, word
+from .._errors import UsageError
+from .._jobs.format import RESULT_HEADER, check_topic, job_id
+from .types import Codec, codec_of
+
+Body = TypeVar("Body")
+Result = TypeVar("Result")
+if TYPE_CHECKING:
+    import typing_extensions
+    from typing_extensions import TypeForm as TypeForm
+
+    Inbox = typing_extensions.TypeVar("Inbox", default=Any)
+else:
+    TypeForm = type
+    Inbox = TypeVar("Inbox")
+
+# With `| None` in its annotation, mypy would not infer a union as the type of `message`.
+_NO_INBOX: Any = None
+_KEEP_MS_MAX = 400 * 86_400_000
+
+
+class OptionalInbox:
+    """Allows `TaskJob[Order]` beside `TaskJob[Order, Change]`, as `Generic` does from 3.13 on."""
+
+    if not TYPE_CHECKING:
+        __class_getitem__ = classmethod(GenericAlias)
+
+
+class ChildOptions(TypedDict, total=False):
+    headers: Mapping[str, Value] | None
+    tenant: str | None
+    priority: int | None
+    delay: Duration | None
+    at: datetime | None
+    ttl: Duration | None
+
+
+class JobOptions(ChildOptions, total=False):
+    name: str | None
+    key: str | None
+
+
+class Retention(NamedTuple):
+    """What a task needs from its topic."""
+
+    topic: bytes
+    keep_ms: int
+    has_history: bool
+
+
+class Task(OptionalInbox, Generic[Body, Result, Inbox]):
+    """A kind of job, declared once for its senders and its workers. It needs feature level 6.
+
+        orders = quorate.Task("{shop}orders", Order, Receipt, keep=timedelta(days=7))
+        handle = q.task(orders).submit(order, name="order:7")
+
+    `body`, `result` and `message` are types that Pydantic can convert, such as dataclasses; install
+    `quorate[pydantic]`. `Any` means plain JSON. Only a task with `message` has an inbox.
+
+    For the time `keep` after the end of a job, its name refuses duplicates. Its history and its
+    result stay as long, unless the cluster lacks room. Without `history`, no bodies are kept.
+    """
+
+    def __init__(
+        self,
+        topic: str,
+        body: TypeForm[Body],
+        result: TypeForm[Result],
+        *,
+        keep: Duration,
+        message: TypeForm[Inbox] = _NO_INBOX,
+        history: bool = True,
+    ) -> None:
+        check_topic(text_word("topic", topic))
+        keep_ms = int(millis("keep", positive_seconds("keep", keep)))
+        if keep_ms > _KEEP_MS_MAX:
+            raise UsageError(f"keep must be 400 days or less, not {keep}")
+        if not isinstance(history, bool):
+            raise TypeError(f"history must be True or False, not {history!r}")
+        self._retention = Retention(word(topic), keep_ms, history)
+        self._body = codec_of(body)
+        self._result = codec_of(result)
+        self._message = None if message is None else codec_of(message)
+
+    def __repr__(self) -> str:
+        return f"<task {self.topic!r}>"
+
+    @property
+    def topic(self) -> str:
+        """The topic of its jobs, for calls such as `history` and `configure_topic`."""
+        return self._retention.topic.decode()
+
+    def _inbox(self) -> Codec:
+        if self._message is None:
+            raise UsageError(f"the task {self.topic!r} has no inbox; declare a type with message=")
+        return self._message
+
+    def _options(self, given: Mapping[str, Any], allowed: frozenset[str]) -> dict[str, Any]:
+        """Returns the options for `publish`."""
+        for name, value in given.items():
+            if name not in allowed:
+                raise TypeError(f"this call has no option {name!r}, only {', '.join(sorted(allowed))}")
+            if value is not None and name in ("name", "key", "tenant"):
+                text_word(name, value)
+        return {**given, "headers": {**(given.get("headers") or {}), RESULT_HEADER: self._retention.keep_ms}}
+
+    def _stored_message(self, message: object) -> bytes:
+        stored = self._inbox().to_stored("the message", message)
+        if stored == b"json:null":
+            raise TypeError("a message cannot be None, because receive returns that at its timeout")
+        return stored
+
+    def _send_words(self, job: int | str, stored: bytes, id: str | None) -> list[bytes]:
+        id_word = text_word("id", os.urandom(16).hex() if id is None else id)
+        return [b"QSIGNAL", self._retention.topic, word(job_id(job)), id_word, stored, b"INBOX"]
+
+
+def check_task(task: object) -> None:
+    if not isinstance(task, Task):
+        raise TypeError(f"expected a quorate.Task, not {type(task).__name__}")
+
+
+def text_word(what: str, text: str) -> bytes:
+    if not isinstance(text, str):
+        raise TypeError(f"{what} must be a str, not {type(text).__name__}")
+    if not text:
+        raise UsageError(f"{what} must not be empty")
+    return word(text)
