@@ -194,6 +194,13 @@ func isPassing(code string) bool {
 // isTransient reports whether the same call may succeed later without the help of a person.
 func isTransient(err error) bool { return errors.Is(err, ErrUnavailable) || errors.Is(err, ErrFull) }
 
+func lacksRoom(err error) bool { return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) }
+
+func lackingLevel(feature string, level int) error {
+	text := fmt.Sprintf("%s needs feature level %d, so upgrade all nodes", feature, level)
+	return &ServerError{Code: "ERR", Message: text, Cause: CauseNeedsLevel}
+}
+
 func invalid(format string, args ...any) error {
 	return fmt.Errorf("%w: %w", ErrInvalid, fmt.Errorf(format, args...))
 }

@@ -13,11 +13,12 @@ import (
 )
 
 const (
-	resultHeader = "quorate-result"
-	resultTTL    = time.Hour
-	keyBytesMax  = 1024
-	timedOut     = "timeout:" // The value of a signal that ends its wait as a timeout.
-	failedPrefix = "error:"   // Begins the value of a step that has failed for good.
+	resultHeader   = "quorate-result"
+	identityHeader = "quorate-identity"
+	resultTTL      = time.Hour
+	keyBytesMax    = 1024
+	timedOut       = "timeout:" // The value of a signal that ends its wait as a timeout.
+	failedPrefix   = "error:"   // Begins the value of a step that has failed for good.
 
 	eventResultBytesMax  = 64 << 10
 	idempotencyNamespace = "\x6f\x1d\x3c\x52\x8a\x47\x4b\x9e\x9c\x15\x2e\x7a\x0d\x5b\x84\xf3"

@@ -21,15 +21,14 @@ const (
 // Task is a [Topic] whose jobs have results of the type R. Results are encoded like bodies.
 type Task[T, R any] struct{ Topic[T] }
 
-// NewTask returns the task of a topic.
+// NewTask returns the task of a topic, with the defaults of a plain topic. [DefineTask] has safer ones.
 func NewTask[T, R any](client *Client, topic string) *Task[T, R] {
-	return &Task[T, R]{Topic[T]{client, topic}}
+	return &Task[T, R]{*NewTopic[T](client, topic)}
 }
 
 // Submit publishes a job whose result is stored.
 func (t *Task[T, R]) Submit(ctx context.Context, body T, options *PublishOptions) (*Handle[R], error) {
-	o := orZero(options)
-	o.ResultTTL = cmp.Or(o.ResultTTL, resultTTL)
+	o := t.withResult(orZero(options))
 	h := t.Handle(0)
 	err := t.publish(ctx, body, o, func(ctx context.Context, words []string) error {
 		withFull := func() error {
@@ -53,13 +52,14 @@ func (t *Task[T, R]) Submit(ctx context.Context, body T, options *PublishOptions
 
 // Handle returns the handle of a job that any process has submitted.
 func (t *Task[T, R]) Handle(id int64) *Handle[R] {
-	return &Handle[R]{client: t.client, topic: t.name, id: id}
+	return &Handle[R]{client: t.client, topic: t.name, task: t.task, id: id}
 }
 
 // Handle follows and steers one job.
 type Handle[R any] struct {
 	client *Client
 	topic  string
+	task   *topicSetup
 	id     int64
 
 	isDuplicate, isDuplicateKnown bool
@@ -95,7 +95,7 @@ func (h *Handle[R]) Result(ctx context.Context) (R, error) {
 		case err != nil:
 			return *new(R), err
 		case seen.result != nil:
-			return decodeResult[R](h.client, seen.result)
+			return decodeResult[R](h.codec(), seen.result)
 		case seen.job.State == JobDead:
 			return *new(R), fmt.Errorf("%w: %s", ErrJobFailed, cmp.Or(seen.job.Reason, "no reason is stored"))
 		}
@@ -141,9 +141,11 @@ func (h *Handle[R]) poll(ctx context.Context, pace *pollPace, seen *sight) error
 func (h *Handle[R]) Info(ctx context.Context) (JobInfo, error) { return h.ofTopic().Job(ctx, h.id) }
 
 // Cancel removes the job and its progress, so that no handler can commit it. It returns false if the
-// job is done or gone. The options may be nil.
+// job is done or gone. The options may be nil. A task of [DefineTask] always has DeadChildren.
 func (h *Handle[R]) Cancel(ctx context.Context, options *RemoveOptions) (bool, error) {
-	count, err := h.ofTopic().RemoveWith(ctx, options, h.id)
+	o := orZero(options)
+	o.DeadChildren = o.DeadChildren || h.task != nil
+	count, err := h.ofTopic().RemoveWith(ctx, &o, h.id)
 	if count > 0 {
 		// The job is removed whatever happens to this key, for which the user may lack the right.
 		limited, cancel := context.WithTimeout(ctx, progressWithin)
@@ -153,14 +155,19 @@ func (h *Handle[R]) Cancel(ctx context.Context, options *RemoveOptions) (bool, e
 	return count > 0, err
 }
 
-// Retry makes a delayed job or a dead letter ready now. It returns false for any other job.
-func (h *Handle[R]) Retry(ctx context.Context) (bool, error) { return h.RetryWith(ctx, nil) }
+// Retry makes a delayed job or a dead letter ready now. It returns false for any other job. A task
+// of [DefineTask] also revives the failed children.
+func (h *Handle[R]) Retry(ctx context.Context) (bool, error) {
+	return h.RetryWith(ctx, &RetryOptions{Children: h.task != nil})
+}
 
 // RetryWith is like [Handle.Retry], with options. It also returns true if only children run again.
 func (h *Handle[R]) RetryWith(ctx context.Context, options *RetryOptions) (bool, error) {
 	count, err := h.ofTopic().RetryWith(ctx, options, h.id)
 	return count > 0, err
 }
+
+func (h *Handle[R]) codec() codec { return codec{h.client, h.task != nil} }
 
 func (h *Handle[R]) ofTopic() *Topic[[]byte] { return NewTopic[[]byte](h.client, h.topic) }
 
@@ -171,7 +178,7 @@ func (h *Handle[R]) Progress(ctx context.Context, into any) error {
 	if err != nil {
 		return err
 	}
-	if err := jsonvalue.Decode(bytes.TrimPrefix(stored, []byte("json:")), into, h.client.options.ExactValues); err != nil {
+	if err := jsonvalue.Decode(bytes.TrimPrefix(stored, []byte("json:")), into, h.codec().isExact()); err != nil {
 		return invalid("%w", err)
 	}
 	return nil

@@ -131,7 +131,7 @@ func (t *Task[T, R]) Find(ctx context.Context, name string) (*Handle[R], error) 
 
 // Find is like [Task.Find], for a topic whose type of result is not known.
 func (t *Topic[T]) Find(ctx context.Context, name string) (*Handle[any], error) {
-	return NewTask[T, any](t.client, t.name).Find(ctx, name)
+	return (&Task[T, any]{*t}).Find(ctx, name)
 }
 
 // resultInHistory is for a job that has ended, and whose result has no key.

@@ -27,7 +27,8 @@ type Schedule struct {
 	// TimeZone is that of Cron, such as "Europe/Berlin". The default is UTC.
 	TimeZone string
 	// Body must have the type of the topic's bodies. The default is the planned time if that type
-	// can hold it (time.Time, string, []byte), and otherwise the zero value.
+	// can hold it (time.Time, string, []byte), and otherwise the zero value. A task of
+	// [DefineTask] has no default.
 	Body any
 	// NoOverlap lets one job run at a time, and at most one wait.
 	NoOverlap bool
@@ -131,7 +132,7 @@ func (r rule) next(after int64) (int64, error) {
 
 func (t *Topic[T]) tickers(schedules []Schedule) (all []*ticker, err error) {
 	for _, s := range schedules {
-		k := &ticker{client: t.client, topic: t.name, Schedule: s}
+		k := &ticker{client: t.client, topic: t.name, task: t.task, Schedule: s}
 		k.key, k.ticks.topic = beside(t.name, "schedule", s.Name), beside(t.name, "ticks", s.Name)
 		if slices.ContainsFunc(all, func(other *ticker) bool { return other.Name == s.Name }) {
 			return nil, invalid("two schedules have the name %q", s.Name)
@@ -139,7 +140,7 @@ func (t *Topic[T]) tickers(schedules []Schedule) (all []*ticker, err error) {
 		if k.own, err = s.rule(); err != nil {
 			return nil, err
 		}
-		if k.body, err = scheduledBody[T](t.client, s); err != nil {
+		if k.body, err = scheduledBody[T](t.codec(), s); err != nil {
 			return nil, err
 		}
 		if err := checkBeside(t.name, k.ticks.topic+".dlq"); err != nil {
@@ -150,10 +151,13 @@ func (t *Topic[T]) tickers(schedules []Schedule) (all []*ticker, err error) {
 	return all, nil
 }
 
-func scheduledBody[T any](c *Client, s Schedule) (func(due time.Time) string, error) {
+func scheduledBody[T any](c codec, s Schedule) (func(due time.Time) string, error) {
+	if c.isTask && s.Body == nil {
+		return nil, invalid("the schedule %q of a task needs a Body", s.Name)
+	}
 	planned := func(due time.Time) string {
 		text := due.UTC().Format("2006-01-02T15:04:05.000-07:00")
-		if isRaw[T]() {
+		if isRaw[T](c) {
 			return text
 		}
 		return `"` + text + `"`

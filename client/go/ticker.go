@@ -28,6 +28,7 @@ type ticker struct {
 	Schedule
 	client *Client
 	topic  string
+	task   *topicSetup
 	key    string
 	ticks  consumer
 	own    rule
@@ -92,6 +93,12 @@ func (k *ticker) step(ctx context.Context) error {
 	default:
 		tx.add(k.ticks.command("ACK", receiptOf(k.tick))...)
 		job := []string{"PUB", k.topic, k.body(time.UnixMilli(stored.Next))}
+		if k.task != nil {
+			if err := k.task.refresh(ctx); err != nil {
+				return err
+			}
+			job = append(job, "HEADER", resultHeader, millis(k.task.keep))
+		}
 		tx.add(with(job, k.NoOverlap, "UNIQUE", "schedule:"+k.Name)...)
 		err = k.advance(ctx, tx, stored.Rule, max(now, stored.Next))
 	}

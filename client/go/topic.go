@@ -17,10 +17,15 @@ import (
 type Topic[T any] struct {
 	client *Client
 	name   string
+	task   *topicSetup // It is nil unless the topic comes from DefineTask.
 }
 
+func (t *Topic[T]) codec() codec { return codec{t.client, t.task != nil} }
+
 // NewTopic returns a topic. It sends nothing, because topics need not be created.
-func NewTopic[T any](client *Client, name string) *Topic[T] { return &Topic[T]{client, name} }
+func NewTopic[T any](client *Client, name string) *Topic[T] {
+	return &Topic[T]{client: client, name: name}
+}
 
 // PublishOptions are the options of a job.
 type PublishOptions struct {
@@ -86,11 +91,17 @@ func (t *Topic[T]) PublishFull(ctx context.Context, body T, options *PublishOpti
 }
 
 func (t *Topic[T]) sendFull(ctx context.Context, words []string, o PublishOptions) (Publication, error) {
-	return t.send(ctx, with(words, o.Name != "" || o.ID != "" || o.Unique != "", "FULL"), o)
+	mayBeDuplicate := o.Name != "" || o.ID != "" || o.Unique != ""
+	return t.send(ctx, with(words, mayBeDuplicate && t.task == nil, "FULL"), o) // A task always adds FULL.
 }
 
-func (t *Topic[T]) send(ctx context.Context, words []string, o PublishOptions) (Publication, error) {
-	reply, err := t.client.send(ctx, write(words...))
+func (t *Topic[T]) send(ctx context.Context, words []string, o PublishOptions) (_ Publication, err error) {
+	var reply any
+	if t.task != nil {
+		reply, err = t.task.publish(ctx, words)
+	} else {
+		reply, err = t.client.send(ctx, write(words...))
+	}
 	// A full node refuses duplicates too. Its error would make the caller believe that the job will not run.
 	isNodeFull := hasCause(err, CauseMemoryFull) || hasCause(err, CauseShardFull) || hasCause(err, CauseDiskFull)
 	if name := cmp.Or(o.Name, o.ID); isNodeFull && name != "" && !errors.Is(err, ErrInDoubt) {
@@ -114,9 +125,9 @@ func (t *Topic[T]) PublishTx(ctx context.Context, tx *Tx, body T, options *Publi
 	if tx == nil {
 		return errNilTx
 	}
-	err := t.publish(ctx, body, orZero(options), func(_ context.Context, words []string) error {
-		tx.add(words...)
-		return nil
+	err := t.publish(ctx, body, orZero(options), func(ctx context.Context, words []string) error {
+		tx.addCommand(txCommand{words: words, isOfTask: t.task != nil})
+		return t.task.refreshFor(ctx, tx.job)
 	})
 	tx.fail(err)
 	return err
@@ -136,11 +147,16 @@ type outgoing struct {
 	headers map[string]string
 }
 
-func (t *Topic[T]) outgoing(body T, o PublishOptions) (outgoing, error) {
+func (t *Topic[T]) outgoing(body T, o PublishOptions) (_ outgoing, err error) {
+	if t.task != nil {
+		if o, err = t.task.publishOptions(o); err != nil {
+			return outgoing{}, err
+		}
+	}
 	if o.Name != "" && (o.ID != "" || o.Unique != "") {
 		return outgoing{}, invalid("Name excludes ID and Unique; the name alone prevents duplicates")
 	}
-	stored, err := encodeBody(t.client, subject{use: asBody}, body)
+	stored, err := encodeBody(t.codec(), subject{use: asBody}, body)
 	if err != nil {
 		return outgoing{}, err
 	}

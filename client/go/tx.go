@@ -24,8 +24,9 @@ type Tx struct {
 }
 
 type txCommand struct {
-	words  []string
-	signal *signalValue // If it is set, it follows the words.
+	words    []string
+	signal   *signalValue // If it is set, it follows the words.
+	isOfTask bool
 }
 
 var errNilTx = invalid("the transaction is nil; pass new(quorate.Tx)")
@@ -135,6 +136,13 @@ func (tx *Tx) commandCount() int {
 	return len(tx.commands)
 }
 
+func (tx *Tx) isStrict(c *Client) bool {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	isOfTask := func(command txCommand) bool { return command.isOfTask }
+	return c.options.Strict || tx.job != nil && tx.job.lease.task != nil || slices.ContainsFunc(tx.commands, isOfTask)
+}
+
 // firstRecipient returns the topic of the first job or signal that the transaction sends, or "".
 func (tx *Tx) firstRecipient() string {
 	tx.mu.Lock()
@@ -174,7 +182,7 @@ func (tx *Tx) request(c *Client, further ...[]string) (*request, error) {
 	for _, command := range tx.commands {
 		words := command.words
 		if command.signal != nil {
-			stored, err := command.signal.storedBy(c)
+			stored, err := command.signal.storedBy(codec{c, tx.job != nil && tx.job.lease.task != nil})
 			if err != nil {
 				return r, err
 			}
@@ -207,13 +215,13 @@ func (c *Client) Commit(ctx context.Context, tx *Tx) ([]any, error) {
 	if r.resend = inSession; r.name == "" {
 		r.resend = never
 	}
-	return c.execForProgram(ctx, r)
+	return c.execForProgram(ctx, r, tx.isStrict(c))
 }
 
-// execForProgram applies Options.Strict. STRICT comes last, so that errors have the numbers of the
+// execForProgram puts STRICT last, so that errors have the numbers of the
 // program's commands.
-func (c *Client) execForProgram(ctx context.Context, r *request) ([]any, error) {
-	if !c.options.Strict {
+func (c *Client) execForProgram(ctx context.Context, r *request, isStrict bool) ([]any, error) {
+	if !isStrict {
 		return c.exec(ctx, r)
 	}
 	r.words = append(r.words, "1", "STRICT")

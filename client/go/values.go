@@ -18,6 +18,7 @@ const (
 	asResult   use = "the result"
 	asProgress use = "the progress"
 	asSignal   use = "the value of the signal"
+	asMessage  use = "the message"
 	asStep     use = "the value of the step"
 )
 
@@ -34,17 +35,25 @@ func (s subject) String() string {
 	return fmt.Sprintf("%s %q", s.use, s.name)
 }
 
+// A codec encodes and decodes values. Those of a task are always exact, and always JSON.
+type codec struct {
+	client *Client
+	isTask bool
+}
+
+func (c codec) isExact() bool { return c.isTask || c.client.options.ExactValues }
+
 // judge refuses a value that would not come back equal, or warns once of each such fault.
-func (c *Client) judge(what subject, loss *jsonvalue.Loss) error {
+func (c codec) judge(what subject, loss *jsonvalue.Loss) error {
 	if loss == nil {
 		return nil
 	}
-	if c.options.ExactValues {
+	if c.isExact() {
 		return invalid("%v would not come back equal: %v", what, loss)
 	}
-	if _, isKnown := c.warnedOfValues.LoadOrStore([2]string{string(what.use), loss.Fault}, nil); !isKnown {
+	if _, isKnown := c.client.warnedOfValues.LoadOrStore([2]string{string(what.use), loss.Fault}, nil); !isKnown {
 		const text = "quorate: %v will not come back equal: %v. With Options.ExactValues, such a value is refused"
-		c.log().Warn(fmt.Sprintf(text, what, loss))
+		c.client.log().Warn(fmt.Sprintf(text, what, loss))
 	}
 	return nil
 }
@@ -59,43 +68,43 @@ func toJSON(value any, isExact bool) (string, *jsonvalue.Loss, error) {
 	return string(text), jsonvalue.FindLoss(reflect.Indirect(reflect.ValueOf(value)), text, isExact), nil
 }
 
-func (c *Client) encodeJSON(what subject, value any) (string, error) {
-	text, loss, err := toJSON(value, c.options.ExactValues)
+func (c codec) encodeJSON(what subject, value any) (string, error) {
+	text, loss, err := toJSON(value, c.isExact())
 	if err != nil {
 		return "", err
 	}
 	return text, c.judge(what, loss)
 }
 
-func isRaw[T any]() bool {
+func isRaw[T any](c codec) bool {
 	_, ok := any((*T)(nil)).(*[]byte)
-	return ok
+	return ok && !c.isTask
 }
 
-func encodeBody[T any](c *Client, what subject, body T) (string, error) {
-	if raw, ok := any(&body).(*[]byte); ok {
+func encodeBody[T any](c codec, what subject, body T) (string, error) {
+	if raw, ok := any(&body).(*[]byte); ok && !c.isTask {
 		return string(*raw), nil
 	}
 	return c.encodeJSON(what, &body)
 }
 
-func decodeBody[T any](c *Client, stored []byte, body *T) error {
-	if raw, ok := any(body).(*[]byte); ok {
+func decodeBody[T any](c codec, stored []byte, body *T) error {
+	if raw, ok := any(body).(*[]byte); ok && !c.isTask {
 		*raw = stored
 		return nil
 	}
-	return jsonvalue.Decode(stored, body, c.options.ExactValues)
+	return jsonvalue.Decode(stored, body, c.isExact())
 }
 
-func encodeResult[R any](c *Client, what subject, result R) (string, error) {
+func encodeResult[R any](c codec, what subject, result R) (string, error) {
 	text, err := encodeBody(c, what, result)
-	if isRaw[R]() {
+	if isRaw[R](c) {
 		return "bytes:" + text, err
 	}
 	return "json:" + text, err
 }
 
-func decodeResult[R any](c *Client, stored []byte) (result R, err error) {
+func decodeResult[R any](c codec, stored []byte) (result R, err error) {
 	kind, rest, _ := bytes.Cut(stored, []byte(":"))
 	if raw, ok := any(rest).(R); ok && string(kind) == "bytes" {
 		return raw, nil
@@ -130,8 +139,8 @@ func encodeSignal(name string, value any) (s signalValue, err error) {
 	return s, err
 }
 
-func (s signalValue) storedBy(c *Client) (string, error) {
-	if c.options.ExactValues {
+func (s signalValue) storedBy(c codec) (string, error) {
+	if c.isExact() {
 		return s.exactly, c.judge(subject{asSignal, s.name}, s.exactLoss)
 	}
 	return s.stored, c.judge(subject{asSignal, s.name}, s.loss)

@@ -60,13 +60,19 @@ func (t *Topic[T]) Work(ctx context.Context, handler func(context.Context, *Job[
 		return invalid("the handler is nil")
 	}
 	withResult := func(ctx context.Context, job *Job[T]) (any, error) { return nil, handler(ctx, job) }
-	return NewTask[T, any](t.client, t.name).Work(ctx, withResult, options)
+	return (&Task[T, any]{*t}).Work(ctx, withResult, options)
 }
 
 // Work is like [Topic.Work]. The result of a submitted job commits with it. One that cannot be
 // encoded, or has more than about 8 MiB, makes the job a dead letter at once.
 func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Job[T]) (R, error), options *WorkOptions) error {
 	o := orZero(options)
+	if t.task != nil {
+		var err error
+		if o, err = t.task.workOptions(o); err != nil {
+			return err
+		}
+	}
 	o.Concurrency, o.Lease, o.Grace = cmp.Or(o.Concurrency, 1), cmp.Or(o.Lease, 30*time.Second), cmp.Or(o.Grace, 30*time.Second)
 	switch {
 	case handler == nil:
@@ -80,21 +86,30 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 	if err != nil {
 		return err
 	}
-	w := &workerContext{client: t.client, source: source{t.name, o.Group}, WorkOptions: o, values: context.WithoutCancel(ctx)}
+	w := &workerContext{client: t.client, task: t.task, source: source{t.name, o.Group}, WorkOptions: o, values: context.WithoutCancel(ctx)}
 	w.handler = func(ctx context.Context, d *Delivery, body []byte) (string, error) {
+		if t.task != nil { // Without its settings, the topic would forget the name of this job too early.
+			if err := t.task.compare(ctx, d.lease.row); err != nil {
+				return "", withoutRoom(err)
+			}
+		}
 		job := &Job[T]{Delivery: d}
-		if err := decodeBody(t.client, body, &job.Body); err != nil {
-			if err = fmt.Errorf("the body is not JSON of a %T: %w", job.Body, err); o.RetryWrongShape && json.Valid(body) {
+		if err := decodeBody(t.codec(), body, &job.Body); err != nil {
+			err = fmt.Errorf("the body is not JSON of a %T: %w", job.Body, err)
+			if t.task != nil || o.RetryWrongShape && json.Valid(body) {
 				return "", err
 			}
 			return "", Reject(err)
 		}
 		wantsResult := d.lease.hasResult() || o.ResultsInHistory && !d.lease.isDeadLetter()
 		result, err := handler(ctx, job)
+		if d.replay != nil && d.guard.checkOpen() == nil {
+			d.replay.end(ctx, &d.progress)
+		}
 		if err != nil || !wantsResult {
 			return "", err
 		}
-		stored, err := encodeResult(t.client, subject{use: asResult}, result)
+		stored, err := encodeResult(t.codec(), subject{use: asResult}, result)
 		if err != nil {
 			return "", Reject(fmt.Errorf("cannot encode the result: %w", err))
 		}
@@ -102,7 +117,7 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 		if len(stored) > 1<<20 && d.lease.isChild() {
 			return "", Reject(fmt.Errorf("the result has %d bytes, but that of a child may have only 1 MiB", len(stored)))
 		}
-		if len(stored) > eventResultBytesMax && o.ResultsInHistory {
+		if len(stored) > eventResultBytesMax && o.ResultsInHistory && t.task == nil {
 			w.warnOnce("a result is too large for the history, which keeps up to 65536 bytes", "job", d.ID, "bytes", len(stored))
 		}
 		return stored, nil

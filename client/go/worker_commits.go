@@ -35,24 +35,27 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		if c.client.target.database != 0 || tx.length() > 0 { // The handler may have added a SELECT.
 			further = append(further, []string{"SELECT", "0"})
 		}
-		set := []string{"SET", l.key("result"), result, "NX", "PX", decimal(lifetimeMsIn(l.headers))}
+		set := []string{"SET", l.key("result"), result, "NX", "PX", decimal(l.keyLifetimeMs(len(result)))}
 		if len(result) <= childKeyBytesMax || !l.isChild() {
 			further = append(further, set)
 		} else {
 			setCopy = l.boundToJob(set...)
 		}
 		if expiresProgress {
-			further = append(further, []string{"PEXPIRE", l.key("progress"), decimal(lifetimeMsIn(l.headers))})
+			further = append(further, []string{"PEXPIRE", l.key("progress"), decimal(l.keyLifetimeMs(0))})
 		}
 	}
 	r, err := tx.request(c.client, further...)
 	if err != nil {
 		return err
 	}
-	needsLevel := c.client.options.Strict || c.resultsInHistory
-	exec := func(ctx context.Context, r *request) (any, error) { return c.withCopy(ctx, r, setCopy) }
+	isStrict := tx.isStrict(c.client)
+	needsLevel := isStrict || c.resultsInHistory
+	exec := func(ctx context.Context, r *request) (any, error) { return c.withCopy(ctx, r, setCopy, isStrict) }
 	replies, err := c.untilRoom(context.Background(), l, r, needsLevel, l.ctx.Err, exec)
 	switch cause, command := causeOf(err); {
+	case l.acrossShards(err) != nil:
+		return l.acrossShards(err)
 	case err == ErrConflict:
 		return outcome(rules.Returned, err)
 	// A worker that reports no progress needs no right to that key.
@@ -95,17 +98,17 @@ func (c *committer) ackWith(l *jobLease, result string) []string {
 }
 
 // withCopy adds the SET for the copy of a result, and commits without it if that may be what the cluster refuses.
-func (c *committer) withCopy(ctx context.Context, r *request, set []string) ([]any, error) {
+func (c *committer) withCopy(ctx context.Context, r *request, set []string, isStrict bool) ([]any, error) {
 	if set != nil && c.client.level6.mayBeReached() {
 		attempt := *r
 		attempt.words = slices.Concat(r.words, []string{decimal(len(set))}, set)
-		replies, err := c.client.execForProgram(ctx, &attempt)
+		replies, err := c.client.execForProgram(ctx, &attempt, isStrict)
 		r.mayHaveRun = attempt.mayHaveRun
 		if !c.client.level6.isRefused(err) && !mayRefuseCopy(err) {
 			return replies, err
 		}
 	}
-	return c.client.execForProgram(ctx, r)
+	return c.client.execForProgram(ctx, r, isStrict)
 }
 
 func mayRefuseCopy(err error) bool {
@@ -161,5 +164,5 @@ func (c *committer) mayWait(refusal error, since time.Time) bool {
 
 func mayCommitLater(err error, needsLevel bool) bool {
 	// After a failover, the next node may not know the new level yet.
-	return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) || needsLevel && hasCause(err, CauseNeedsLevel)
+	return lacksRoom(err) || needsLevel && hasCause(err, CauseNeedsLevel)
 }

@@ -10,6 +10,7 @@ type workerContext struct {
 	WorkOptions
 	source
 	client *Client
+	task   *topicSetup     // It is nil for a plain topic.
 	values context.Context // The parent of each handler's context. It does not end at a stop.
 	// handler returns the result to store, or "".
 	handler    func(context.Context, *Delivery, []byte) (string, error)

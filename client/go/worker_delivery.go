@@ -36,8 +36,14 @@ func startDelivery(w *workerContext, m message, now time.Time) *Delivery {
 		Headers:  headersIn(m.row),
 		worker:   w,
 	}
-	d.lease = jobLease{source: w.source, row: m.row, headers: d.Headers, receipt: receiptOf(m.row)}
+	d.lease = jobLease{source: w.source, row: m.row, headers: d.Headers, receipt: receiptOf(m.row), task: w.task}
 	l := &d.lease
+	// A handler that passes its headers on must not give two jobs the same idempotency keys.
+	l.identity = d.Headers[identityHeader]
+	delete(d.Headers, identityHeader)
+	if w.task != nil && m.row.Int("steps") > 0 && !l.isDeadLetter() {
+		d.replay = &replay{joined: map[string]bool{}}
+	}
 	d.tx.job, d.guard.lease, d.locks.lease, d.progress.lease = d, l, l, l
 	_, d.wasWoken = w.woken.LoadAndDelete(d.ID)
 	if !l.isDeadLetter() {

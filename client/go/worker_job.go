@@ -40,6 +40,7 @@ type Delivery struct {
 	tx           Tx
 	locks        jobLocks
 	progress     progress
+	replay       *replay                   // It is nil unless the job of a task has entries.
 	steps        atomic.Pointer[stepCalls] // Most jobs have none, so the first call creates them.
 	limit        countdown
 	stopWatching func() bool // Ends the watch for the loss of the connection.
@@ -129,11 +130,23 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 //
 // The value lasts as long as the job, and then for its [PublishOptions.ResultTTL]. Below feature
 // level 6, that of a job without a result lasts only up to 1 hour beyond this delivery.
+//
+// While the handler of a task repeats stored calls, only its last report is written.
 func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 	if d.worker == nil {
 		return errNoWorker
 	}
-	return d.progress.store(ctx, value)
+	text, err := d.lease.codec().encodeJSON(subject{use: asProgress}, value)
+	if err != nil {
+		return err
+	}
+	if d.replay != nil && d.guard.checkOpen() == nil {
+		store := d.stepCalls().store
+		if err := store.load(ctx); err != nil || d.replay.holdBack(text, store, &d.guard) {
+			return err
+		}
+	}
+	return d.progress.store(ctx, text)
 }
 
 // IdempotencyKey returns a UUID for a call to another system, such as a payment, so that a repetition
@@ -141,7 +154,7 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 // the dead letter or the restore of this job. It differs for each other job, group, label and cluster.
 //
 // A job that this one spawns or publishes can be a new job after a restore. So make its key here, and
-// pass that in its body.
+// pass that in its body. The child of a task of [DefineTask] does not need that.
 //
 // It needs feature level 5. Below it, the handler gets an error to return, and the job waits for the
 // upgrade without a failure.
@@ -149,16 +162,11 @@ func (d *Delivery) IdempotencyKey(label string) (string, error) {
 	if d == nil || d.worker == nil {
 		return "", errNoWorker
 	}
-	row := d.lease.row
-	if salt, ok := row.Get("salt").(int64); ok {
-		return idempotencyKey(decimal(salt), d.worker.topic, d.worker.groupName(), decimal(row.Int("first_id")), label), nil
+	if parts := d.lease.identityParts(); parts != nil {
+		return idempotencyKey(append(parts, label)...), nil
 	}
 	if err := d.admit(); err != nil {
 		return "", err
 	}
-	return "", d.guard.decide(withoutRoom(&ServerError{
-		Code:    "ERR",
-		Message: "an idempotency key needs feature level 5, so upgrade all nodes",
-		Cause:   CauseNeedsLevel,
-	}))
+	return "", d.guard.decide(withoutRoom(lackingLevel("an idempotency key", 5)))
 }

@@ -1,6 +1,7 @@
 package quorate
 
 import (
+	"cmp"
 	"fmt"
 	"log/slog"
 
@@ -13,9 +14,47 @@ var errDeliveryEnded = fmt.Errorf("%w: it was removed, or its lease has ended", 
 type jobLease struct {
 	lease
 	source
-	row     wire.Map
-	headers map[string]string
-	receipt string
+	row      wire.Map
+	headers  map[string]string
+	receipt  string
+	task     *topicSetup // It is nil for a plain topic.
+	identity string      // The header that a task gives to its child, or "".
+}
+
+func (l *jobLease) codec() codec { return codec{l.client, l.task != nil} }
+
+// identityParts name the job among those of all clusters. They are nil below feature level 5.
+func (l *jobLease) identityParts() []string {
+	if l.identity != "" {
+		return []string{l.identity, l.topic, l.groupName()}
+	}
+	if salt, ok := l.row.Get("salt").(int64); ok {
+		return []string{decimal(salt), l.topic, l.groupName(), decimal(l.row.Int("first_id"))}
+	}
+	return nil
+}
+
+func (l *jobLease) identityOfChild(name string) string {
+	return idempotencyKey("child", cmp.Or(l.identity, idempotencyKey(l.identityParts()...)), name)
+}
+
+// keyLifetimeMs is that of a result or of the progress. A task keeps it short if an event has the result.
+func (l *jobLease) keyLifetimeMs(resultBytes int) int64 {
+	switch {
+	case l.task == nil:
+		return lifetimeMsIn(l.headers)
+	case l.task.hasHistory && resultBytes <= eventResultBytesMax && retentionIn(l.row).history > 0:
+		return min(l.task.keep, resultTTL).Milliseconds()
+	}
+	return l.task.keep.Milliseconds()
+}
+
+// acrossShards returns nil unless the commit of a task has names of several shards. No retry could help it.
+func (l *jobLease) acrossShards(err error) error {
+	if err == nil || l.task == nil || codeOf(err) != "CROSSSLOT" {
+		return nil
+	}
+	return Reject(fmt.Errorf("%w; put {%s} into each name of the job's transaction", err, wire.Tag(l.topic)))
 }
 
 func (l *jobLease) isDeadLetter() bool { return l.row.Get("max_deliver") == nil }
@@ -29,7 +68,7 @@ func (l *jobLease) isChild() bool { return l.row.Get("parent") != nil }
 
 func (l *jobLease) hasResult() bool {
 	_, hasHeader := l.headers[resultHeader]
-	return (hasHeader || l.isChild()) && !l.isDeadLetter()
+	return (hasHeader || l.task != nil || l.isChild()) && !l.isDeadLetter()
 }
 
 // presentID differs from the first id after the job was a dead letter.

@@ -40,7 +40,9 @@ func (j *jobLocks) take(ctx context.Context, q lockRequest, tx *Tx, guard *callG
 		}
 		return held, nil
 	}
-	if err := j.checkShard(ctx, q.name); err != nil {
+	if err := j.checkShard(ctx, q.name); j.lease.task != nil && errors.Is(err, ErrInvalid) {
+		return nil, guard.decide(Reject(err))
+	} else if err != nil {
 		return nil, err
 	}
 	lock, err := j.waitForLock(ctx, q)

@@ -24,12 +24,9 @@ type progress struct {
 	timer     atomic.Pointer[time.Timer] // It calls keep, and is nil unless the key has its short lifetime.
 }
 
-func (p *progress) store(ctx context.Context, value any) error {
-	text, err := p.lease.client.encodeJSON(subject{use: asProgress}, value)
-	if err != nil {
-		return err
-	}
-	switch err = p.write(ctx, "json:"+text); {
+func (p *progress) store(ctx context.Context, text string) error {
+	err := p.write(ctx, "json:"+text)
+	switch {
 	case hasCause(err, CauseDeliveryEnded):
 		p.lease.end(errDeliveryEnded)
 		return errDeliveryEnded
@@ -46,7 +43,7 @@ func (p *progress) write(ctx context.Context, stored string) error {
 	defer cancel()
 	if c.level6.mayBeReached() {
 		p.isWritten.Store(true)
-		set := p.lease.boundToJob("SET", p.lease.key("progress"), stored, "PX", decimal(lifetimeMsIn(p.lease.headers)))
+		set := p.lease.boundToJob("SET", p.lease.key("progress"), stored, "PX", decimal(p.lease.keyLifetimeMs(0)))
 		err := c.execOwn(ctx, p.whileLeased(set...))
 		if err == nil {
 			p.stopTimer()
@@ -77,12 +74,12 @@ func (p *progress) whileLeased(words ...string) *request {
 
 // shortLifetime outlasts the lease of a worker that dies.
 func (p *progress) shortLifetime() time.Duration {
-	return max(fromMillis(lifetimeMsIn(p.lease.headers)), 2*p.lease.ttl)
+	return max(fromMillis(p.lease.keyLifetimeMs(0)), 2*p.lease.ttl)
 }
 
 func (p *progress) planKeep() {
 	p.isWritten.Store(true)
-	timer := time.AfterFunc(max(fromMillis(lifetimeMsIn(p.lease.headers))/3, time.Second), func() {
+	timer := time.AfterFunc(max(fromMillis(p.lease.keyLifetimeMs(0))/3, time.Second), func() {
 		if p.lease.ctx.Err() == nil {
 			p.lease.client.work.start(func() { p.keep(p.lease.ctx) })
 		}

@@ -178,16 +178,23 @@ func (w *workerRun) note(event slotEvent) {
 }
 
 // waitForLevel keeps a strict worker from running handlers whose commits the cluster would refuse.
+// For a task, it sets the topic up.
 func (w *workerRun) waitForLevel(ctx context.Context) error {
 	c := w.client
-	if !c.options.Strict {
+	if !c.options.Strict && w.task == nil {
 		return nil
 	}
 	var warnedAt time.Time
 	for {
 		probe := read("EXEC", "0", "1", "STRICT")
-		_, err := c.send(ctx, probe)
-		if w.UntilEmpty || ctx.Err() != nil || !c.level4.isRefused(err) && !isTransient(err) {
+		var err error
+		level := &c.level4
+		if w.task == nil {
+			_, err = c.send(ctx, probe)
+		} else if level, err = &c.level6, w.task.refresh(ctx); lacksRoom(err) {
+			return nil // Only workers can drain a full node. Each delivery tries the set-up again.
+		}
+		if w.UntilEmpty || ctx.Err() != nil || !level.isRefused(err) && !isTransient(err) {
 			return err
 		}
 		if time.Since(warnedAt) > time.Minute {

@@ -28,10 +28,10 @@ import (
 // their errors that it does not know, such as [ErrSuspended]. If it goes on calling instead, the
 // worker answers without it at the 10th call, and ends its goroutine at the 10,000th.
 func Step[R any](ctx context.Context, job *Delivery, name string, work func(context.Context) (R, error)) (R, error) {
-	if stored := job.replay(name, work != nil); stored != nil {
-		return decodeResult[R](job.worker.client, bytes.Clone(stored))
+	if stored := job.replayStep(name, work != nil); stored != nil {
+		return decodeEntry[R](job, name, stored, false)
 	}
-	return valueOf[R](ctx, job, rules.Step, name, func(s *stepCalls) ([]byte, error) {
+	return valueOf[R](ctx, job, rules.Step, name, false, func(s *stepCalls) ([]byte, error) {
 		if work == nil {
 			return nil, s.guard.reject("the function of the step %q is nil", name)
 		}
@@ -40,7 +40,7 @@ func Step[R any](ctx context.Context, job *Delivery, name string, work func(cont
 			if err != nil {
 				return "", err
 			}
-			stored, err := encodeResult(job.worker.client, subject{asStep, name}, value)
+			stored, err := encodeResult(job.lease.codec(), subject{asStep, name}, value)
 			if err != nil {
 				return "", s.guard.reject("cannot encode the value of the step %q: %w", name, err)
 			}
@@ -61,7 +61,7 @@ func (d *Delivery) Sleep(ctx context.Context, name string, duration time.Duratio
 // counted from the first call, it returns [ErrWaitTimeout]. With 0, it waits for ever, and a
 // negative timeout is over at once. The context limits only the call, and not the wait.
 func WaitFor[R any](ctx context.Context, job *Delivery, name string, timeout time.Duration) (R, error) {
-	return valueOf[R](ctx, job, rules.Wait, name, func(s *stepCalls) ([]byte, error) {
+	return valueOf[R](ctx, job, rules.Wait, name, false, func(s *stepCalls) ([]byte, error) {
 		err := s.wait(ctx, rules.Wait, with([]string{"SIGNAL", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))...)
 		if found := s.store.entry("signal", name); err != nil || found.State != "timeout" && string(found.Value) != timedOut {
 			return found.Value, err
@@ -103,17 +103,26 @@ func (t *Task[T, R]) SpawnMany(ctx context.Context, parent *Delivery, name strin
 
 func (t *Task[T, R]) spawn(ctx context.Context, parent *Delivery, names []string, bodies []T, o PublishOptions) (children Children[R], err error) {
 	err = parent.callSteps(ctx, rules.Spawn, names, func(s *stepCalls) error {
-		o.ResultTTL, o.Tenant = cmp.Or(o.ResultTTL, resultTTL), cmp.Or(o.Tenant, parent.Tenant)
-		err := s.spawn(ctx, t.client, names, func(at int) (outgoing, error) {
+		o = t.withResult(o)
+		o.Tenant = cmp.Or(o.Tenant, parent.Tenant)
+		err := s.spawn(ctx, t.client, t.task, names, func(at int) (outgoing, error) {
 			if o.Name != "" {
 				return outgoing{}, s.guard.reject("the child %q has the option Name; leave it out, because Spawn publishes a child once", names[at])
 			}
-			return t.outgoing(bodies[at], o)
+			message, err := t.outgoing(bodies[at], o)
+			if err != nil || t.task == nil && parent.lease.task == nil {
+				return message, err
+			}
+			if parent.lease.identityParts() == nil { // Without its salt, the parent would name the children of all jobs alike.
+				return message, s.guard.decide(withoutRoom(lackingLevel("a task", 6)))
+			}
+			message.headers[identityHeader] = parent.lease.identityOfChild(names[at])
+			return message, nil
 		})
 		if err == nil {
 			children = make(Children[R], len(names))
 			for at, name := range names {
-				children[at] = &Child[R]{parent, name, s.store.entry("child", name).ID}
+				children[at] = &Child[R]{parent, name, s.store.entry("child", name).ID, t.task != nil}
 			}
 		}
 		return err
@@ -123,9 +132,10 @@ func (t *Task[T, R]) spawn(ctx context.Context, parent *Delivery, names []string
 
 // Child is a job that [Task.Spawn] has published.
 type Child[R any] struct {
-	parent *Delivery
-	name   string
-	id     int64
+	parent   *Delivery
+	name     string
+	id       int64
+	isOfTask bool
 }
 
 // Children are the jobs that [Task.SpawnMany] has published, in the order of their bodies.
@@ -158,7 +168,9 @@ func (c *Child[R]) Result(ctx context.Context) (R, error) {
 	if c == nil {
 		return *new(R), errNoChild
 	}
-	return valueOf[R](ctx, c.parent, rules.Join, c.name, func(s *stepCalls) ([]byte, error) { return s.result(ctx, c.name) })
+	return valueOf[R](ctx, c.parent, rules.Join, c.name, c.isOfTask, func(s *stepCalls) ([]byte, error) {
+		return s.result(ctx, c.name)
+	})
 }
 
 // Join returns [ErrSuspended] until each child has succeeded or failed. The context limits
@@ -180,11 +192,25 @@ func (d *Delivery) Join(ctx context.Context, children ...Spawned) error {
 	})
 }
 
-func valueOf[R any](ctx context.Context, job *Delivery, kind rules.CallKind, name string, read func(*stepCalls) ([]byte, error)) (value R, err error) {
+// decodeEntry ends the delivery of a task if a value does not fit its type. If the handler could catch that
+// error, it would undo work that a newer worker can go on with.
+func decodeEntry[R any](job *Delivery, name string, stored []byte, isOfTask bool) (R, error) {
+	c := codec{job.lease.client, isOfTask || job.lease.task != nil}
+	value, err := decodeResult[R](c, bytes.Clone(stored))
+	if err != nil && c.isTask {
+		err = job.guard.decide(outcome(rules.Failed, fmt.Errorf("cannot read the value of %q: %w", name, err)))
+	}
+	return value, err
+}
+
+// valueOf makes a call. With isOfTask, its value is that of a task even if the job is none.
+func valueOf[R any](
+	ctx context.Context, job *Delivery, kind rules.CallKind, name string, isOfTask bool, read func(*stepCalls) ([]byte, error),
+) (value R, err error) {
 	err = job.callSteps(ctx, kind, []string{name}, func(s *stepCalls) error {
 		stored, err := read(s)
 		if err == nil && stored != nil {
-			value, err = decodeResult[R](job.worker.client, bytes.Clone(stored))
+			value, err = decodeEntry[R](job, name, stored, isOfTask)
 		}
 		return err
 	})
@@ -199,7 +225,7 @@ func (h *Handle[R]) Signal(ctx context.Context, name string, value any) (bool, e
 	if err != nil {
 		return false, err
 	}
-	stored, err := encoded.storedBy(h.client)
+	stored, err := encoded.storedBy(h.codec())
 	if err != nil {
 		return false, err
 	}
@@ -211,8 +237,8 @@ func (h *Handle[R]) TimeOut(ctx context.Context, name string) (bool, error) {
 	return h.signal(ctx, name, timedOut)
 }
 
-func (h *Handle[R]) signal(ctx context.Context, name, stored string) (bool, error) {
-	reply, err := h.client.send(ctx, write("QSIGNAL", h.topic, decimal(h.id), name, stored))
+func (h *Handle[R]) signal(ctx context.Context, args ...string) (bool, error) {
+	reply, err := h.client.send(ctx, write(append([]string{"QSIGNAL", h.topic, decimal(h.id)}, args...)...))
 	if err == nil && reply == nil {
 		err = h.gone(ctx, "is done, was removed, has expired or is unknown", "")
 	}
@@ -224,6 +250,6 @@ func (tx *Tx) Signal(topic string, id int64, name string, value any) {
 	if encoded, err := encodeSignal(name, value); err != nil {
 		tx.fail(err)
 	} else {
-		tx.addCommand(txCommand{[]string{"QSIGNAL", topic, decimal(id), name}, &encoded})
+		tx.addCommand(txCommand{words: []string{"QSIGNAL", topic, decimal(id), name}, signal: &encoded})
 	}
 }

@@ -9,6 +9,8 @@ import (
 	"bytes"
 	"cmp"
 	"container/list"
+	"maps"
+	"slices"
 	"sync"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -59,6 +61,12 @@ func (e *entries) remove(kind, name string) {
 	key := [2]string{kind, name}
 	e.sizeBytes -= cmp.Or(e.byName[key], noEntry).countedBytes()
 	delete(e.byName, key)
+}
+
+func (e *entries) all() []*JobEntry {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return slices.Collect(maps.Values(e.byName))
 }
 
 func (e *entries) usage() (count, sizeBytes int) {

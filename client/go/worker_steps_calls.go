@@ -48,8 +48,8 @@ type stepCalls struct {
 	stopping <-chan struct{}
 }
 
-// replay is the quick path for a stored step, which each delivery repeats. After nil, callSteps decides.
-func (d *Delivery) replay(name string, hasWork bool) []byte {
+// replayStep is the quick path for a stored step, which each delivery repeats. After nil, callSteps decides.
+func (d *Delivery) replayStep(name string, hasWork bool) []byte {
 	if d == nil || !hasWork || d.steps.Load() == nil || d.locks.isOutsideSteps.Load() || d.lease.ctx.Err() != nil {
 		return nil
 	}
@@ -76,6 +76,10 @@ func (d *Delivery) callSteps(ctx context.Context, kind rules.CallKind, names []s
 	case d.locks.isOutsideSteps.Load():
 		return d.guard.reject("the job holds a lock outside of its steps; call job.Lock inside the step that needs it")
 	}
+	return d.stepCalls().call(ctx, kind, names, run)
+}
+
+func (d *Delivery) stepCalls() *stepCalls {
 	if w := d.worker; d.steps.Load() == nil {
 		store := &stepStore{
 			lease: &d.lease, guard: &d.guard, committer: &w.committer, cache: &w.entryCache,
@@ -84,7 +88,7 @@ func (d *Delivery) callSteps(ctx context.Context, kind rules.CallKind, names []s
 		d.guard.withOverlap(func(o *rules.Overlap) { o.ExpectedNames = d.lease.row.Int("steps") })
 		d.steps.CompareAndSwap(nil, &stepCalls{d, &d.guard, store, w.client.options.Hooks, w.stopping})
 	}
-	return d.steps.Load().call(ctx, kind, names, run)
+	return d.steps.Load()
 }
 
 func (s *stepCalls) call(ctx context.Context, kind rules.CallKind, names []string, run func(*stepCalls) error) (err error) {
@@ -97,6 +101,8 @@ func (s *stepCalls) call(ctx context.Context, kind rules.CallKind, names []strin
 				s.guard.withOverlap(func(o *rules.Overlap) { o.Unclaim(names) })
 			}
 		}()
+	} else if s.job.replay != nil {
+		s.job.replay.noteJoin(names)
 	}
 	switch err := s.store.load(ctx); {
 	case err != nil && kind == rules.Step:
@@ -108,10 +114,14 @@ func (s *stepCalls) call(ctx context.Context, kind rules.CallKind, names []strin
 	case isClosed(s.stopping):
 		return s.guard.decide(suspension(rules.Returned, "the worker stops"))
 	}
+	if kind == receiveCall {
+		kind = rules.Wait
+	}
 	if err := s.guard.beginCall(kind); err != nil {
 		return err
 	}
 	defer s.guard.withOverlap((*rules.Overlap).End)
+	s.job.replay.end(ctx, &s.job.progress)
 	return run(s)
 }
 
@@ -205,7 +215,7 @@ func (s *stepCalls) wait(ctx context.Context, kind rules.CallKind, awaited ...st
 	// Calls that were begun together with the wait get time to begin. After QWAIT, it would be too late
 	// to reject the job for their overlap.
 	switch {
-	case kind == rules.Wait && s.store.has(kind, awaited[1]):
+	case kind != rules.Join && s.store.has(kind, awaited[1]):
 		return nil
 	case s.job.wasWoken:
 		sleep(ctx, holdOfWokenWait)
@@ -269,7 +279,9 @@ type pendingSpawn struct {
 }
 
 // spawn publishes the children that are not stored yet. They pass the hooks of c.
-func (s *stepCalls) spawn(ctx context.Context, c *Client, names []string, encode func(at int) (outgoing, error)) error {
+func (s *stepCalls) spawn(
+	ctx context.Context, c *Client, task *topicSetup, names []string, encode func(at int) (outgoing, error),
+) error {
 	if s.store.hasAll(rules.Spawn, names) {
 		return nil
 	}
@@ -285,6 +297,9 @@ func (s *stepCalls) spawn(ctx context.Context, c *Client, names []string, encode
 			}
 			spawns = append(spawns, pendingSpawn{message, name})
 		}
+	}
+	if err := task.refreshFor(ctx, s.job); err != nil {
+		return err
 	}
 	defer s.store.unreserve(spawns)
 	if err := s.store.reserve(spawns); err != nil {

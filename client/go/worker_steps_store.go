@@ -53,6 +53,10 @@ func (s *stepStore) entry(kind, name string) *JobEntry {
 	return found
 }
 
+func (s *stepStore) all() []*JobEntry {
+	return append(cmp.Or(s.known.Load(), newEntries()).all(), s.entries.all()...)
+}
+
 // has reports whether the value of a call is stored, so that the call only reads.
 func (s *stepStore) has(kind rules.CallKind, name string) bool {
 	switch kind {
@@ -60,6 +64,8 @@ func (s *stepStore) has(kind rules.CallKind, name string) bool {
 		return s.entry("step", name).Value != nil
 	case rules.Spawn:
 		return s.entry("child", name).ID != 0
+	case receiveCall:
+		return s.entry("receive", name).isClosed()
 	case rules.Wait:
 		return s.entry("signal", name).isClosed()
 	}
@@ -202,6 +208,8 @@ func (s *stepStore) commit(ctx context.Context, tx *Tx, name, stored string) err
 	reply, err := s.write(ctx, late, r)
 	tx.checkPublished(reply)
 	switch cause, command := causeOf(err); {
+	case s.lease.acrossShards(err) != nil:
+		return s.guard.decide(s.lease.acrossShards(err))
 	case err == nil && reply == nil:
 		return s.guard.decide(outcome(rules.Returned, ErrConflict))
 	case err == nil, command > tx.commandCount() && cause == CauseStepStored:
@@ -331,7 +339,7 @@ func (s *stepStore) send(ctx context.Context, late lateHandler, words ...string)
 	case err == nil, isCancellation(ctx, err):
 		return reply, err
 	case codeOf(err) == "CROSSSLOT":
-		return nil, s.guard.reject("a child needs the {tag} of its parent's topic: %w", err)
+		return nil, s.guard.reject("a child needs the {tag} of its parent's topic: %w; put {%s} into its topic", err, wire.Tag(s.lease.topic))
 	case hasCause(err, CauseBadSyntax):
 		return nil, s.guard.reject("%w", err)
 	}

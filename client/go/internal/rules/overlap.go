@@ -54,6 +54,9 @@ func (o *Overlap) ClaimStored(name string) bool {
 	return isFree
 }
 
+// IsClaimed reports whether a call has used the name.
+func (o *Overlap) IsClaimed(name string) bool { return o.names[name] }
+
 // Unclaim frees the names of a cancelled call, so that the handler can repeat it.
 func (o *Overlap) Unclaim(names []string) {
 	for _, name := range names {

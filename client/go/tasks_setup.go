@@ -1,0 +1,173 @@
+package quorate
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quorate/quorate/client/go/internal/wire"
+)
+
+const (
+	eventsMax = 64 << 20
+	// A check counts this long for requests whose replies do not show the retention of the topic.
+	setupTrustedFor = time.Second
+)
+
+// retention is that field of QINFO, of a delivery and of the reply to PUB. It is zero until a set-up.
+type retention struct{ dedup, history time.Duration }
+
+func retentionIn(reply wire.Map) retention {
+	times := reply.Get("retention")
+	return retention{millisAt(times, 0), millisAt(times, 1)}
+}
+
+func millisAt(reply any, index int) time.Duration {
+	return fromMillis(wire.As[int64](wire.At(reply, index)))
+}
+
+// A topicSetup gives the topic of a task its settings, and again when QDEL or a restore has removed them.
+type topicSetup struct {
+	declaration
+	client   *Client
+	checking turn
+	last     atomic.Pointer[setupCheck] // It is nil unless the last check has succeeded.
+	warning  sync.Once
+}
+
+type setupCheck struct {
+	begunAt   time.Time
+	retention retention
+	isBlind   bool // The user may not read QINFO.
+}
+
+// ensure precedes a request whose reply goes to compare.
+func (s *topicSetup) ensure(ctx context.Context) error { return s.checkSince(ctx, time.Time{}) }
+
+// refresh precedes a request whose reply has no retention. For a plain topic, s is nil.
+func (s *topicSetup) refresh(ctx context.Context) error {
+	if s == nil {
+		return nil
+	}
+	return s.checkSince(ctx, time.Now().Add(-setupTrustedFor))
+}
+
+// compare sets the topic up again if a reply shows that it has changed.
+func (s *topicSetup) compare(ctx context.Context, reply wire.Map) error {
+	seen := retentionIn(reply)
+	switch last := s.last.Load(); {
+	case last == nil:
+	case seen.dedup >= s.keep && (!s.hasHistory || seen.history >= s.keep || seen == last.retention):
+		return nil
+	case last.isBlind && seen.dedup >= s.keep, !last.isBlind && seen == last.retention:
+		// An operator has prepared the topic in another way, so no reply would show a change.
+		return s.refresh(ctx)
+	}
+	return s.checkSince(ctx, time.Now())
+}
+
+// checkSince returns after a check that has begun at this time or later. Callers share it.
+func (s *topicSetup) checkSince(ctx context.Context, since time.Time) error {
+	isChecked := func() bool {
+		last := s.last.Load()
+		return last != nil && !last.begunAt.Before(since)
+	}
+	if isChecked() {
+		return nil
+	}
+	// In an outage, each caller would otherwise wait for the retries of all callers before it.
+	waiting := ctx
+	if _, hasDeadline := ctx.Deadline(); !hasDeadline {
+		var cancel context.CancelFunc
+		waiting, cancel = context.WithTimeout(ctx, s.client.options.RetryFor)
+		defer cancel()
+	}
+	if s.checking.take(waiting) != nil {
+		return cmp.Or(contextError(ctx), fmt.Errorf("%w: the topic %q was not set up in time", ErrUnavailable, s.topic))
+	}
+	defer s.checking.give()
+	if isChecked() {
+		return nil
+	}
+	check, err := s.setUp(ctx)
+	s.last.Store(check)
+	return err
+}
+
+func (s *topicSetup) setUp(ctx context.Context) (*setupCheck, error) {
+	begunAt := time.Now()
+	options := with([]string{"DEDUP", millis(s.keep)}, s.hasHistory, "HISTORY", decimal(eventsMax), millis(s.keep))
+	options = append(options, "ONEXPIRY", "DEAD", "ATLEAST")
+	// A repetition is harmless. As a write, it could make a caller doubt a job that was not even sent.
+	r := read(append([]string{"QSET", s.topic}, options...)...)
+	r.reportsFullDisk = true
+	_, refusal := s.client.send(ctx, r)
+	switch {
+	case hasCause(refusal, CauseNeedsLevel):
+		return nil, lackingLevel("a task", 6)
+	case codeOf(refusal) == "NOPERM":
+		const advice = "%w; to set up the task's topic, let an admin run: quorate QSET '%s' %s"
+		refusal = fmt.Errorf(advice, refusal, strings.ReplaceAll(s.topic, "'", `'\''`), strings.Join(options, " "))
+	case refusal != nil && !lacksRoom(refusal):
+		return nil, refusal
+	}
+	info, err := call[wire.Map](ctx, s.client, read("QINFO", s.topic))
+	switch {
+	case err != nil && codeOf(err) != "NOPERM":
+		return nil, err
+	case refusal != nil && !s.suffices(info):
+		return nil, refusal
+	case info != nil:
+		s.warnOfHistory(info.Get("history"))
+	}
+	return &setupCheck{begunAt: begunAt, retention: retentionIn(info), isBlind: info == nil}, nil
+}
+
+func (s *topicSetup) suffices(info wire.Map) bool {
+	lacksHistory := s.hasHistory && info.Int("history_off") == 0 && millisAt(info.Get("history"), 1) < s.keep
+	return fromMillis(info.Int("dedup")) >= s.keep && info.Text("on_expiry") == "dead" && !lacksHistory
+}
+
+func (s *topicSetup) warnOfHistory(history any) {
+	var text string
+	switch events := wire.As[int64](wire.At(history, 0)); {
+	case events > 0 && !s.hasHistory:
+		text = "has NoHistory, but its topic has a history, which keeps the bodies of its jobs"
+	case events == 0 && s.hasHistory:
+		text = "keeps no history, because an operator has switched it off; results stay in memory instead"
+	case events > 0 && events < eventsMax:
+		text = fmt.Sprintf("may lose results before Keep is over: its history holds only %d events", events)
+	default:
+		return
+	}
+	s.warning.Do(func() { s.client.log().Warn("quorate: a task "+text, "topic", s.topic) })
+}
+
+// publish sends a PUB of the task.
+func (s *topicSetup) publish(ctx context.Context, words []string) (any, error) {
+	if err := s.ensure(ctx); err != nil {
+		return nil, err
+	}
+	reply, err := call[wire.Map](ctx, s.client, write(append(words, "FULL")...))
+	if err != nil {
+		return nil, err
+	}
+	// The job is stored, so the caller gets no error. Its worker sets the topic up before the job can end.
+	if err := s.compare(ctx, reply); err != nil {
+		s.client.log().Warn("quorate: cannot set up the topic of a task", "topic", s.topic, "error", err)
+	}
+	return reply, nil
+}
+
+// refreshFor is refresh within a handler, or else job is nil. A refusal that passes is no failure of the job.
+func (s *topicSetup) refreshFor(ctx context.Context, job *Delivery) error {
+	err := s.refresh(ctx)
+	if job != nil && ctx.Err() == nil && (isTransient(err) || mayCommitLater(err, true)) {
+		return job.guard.decide(withoutRoom(err))
+	}
+	return err
+}
