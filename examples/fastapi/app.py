@@ -2,36 +2,49 @@
 
 import logging
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from datetime import timedelta
 from typing import Annotated
 
-from fastapi import Body, FastAPI, Header, HTTPException, Path, Request
+from fastapi import FastAPI, Header, HTTPException, Path, Request
 from fastapi.responses import JSONResponse
 
 import quorate
 from quorate.opentelemetry import instrument
 
-q = quorate.AsyncClient(strict=True, exact_values=True)
+
+@dataclass
+class Order:
+    text: str
+
+
+@dataclass
+class Report:
+    words: int
+
+
+q = quorate.AsyncClient()
 instrument(q)
+# A caller may repeat its request, and read its result, until a day after the job has ended.
+reports = q.task(quorate.Task("reports", Order, Report, keep=timedelta(days=1)))
 
 
-# The grace ends before Kubernetes would kill the process, so a long job returns without a failure.
-@q.worker("reports", json=True, concurrency=8, grace=20)
-async def worker(job: quorate.Job) -> dict[str, int]:
-    words = job.data["text"].split()
+@reports.worker(concurrency=8)
+async def worker(job: quorate.AsyncTaskJob[Order]) -> Report:
+    words = job.data.text.split()
     if not words:
         raise quorate.Reject("the text is empty")
     await job.set_progress({"step": "counting"})
-    return {"words": len(words)}
+    return Report(len(words))
 
 
-worker.schedule("hourly", every=3600, body={"text": "the hourly report"})
+worker.schedule("hourly", Order("the hourly report"), every=3600)
 
 
 @asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    # A caller may repeat its request until an hour after the job. A result stays as long.
-    await q.configure_topic("reports", rate=(10, 1), dedup=3600)
+    await q.configure_topic("reports", rate=(10, 1))
     async with q, worker.running():
         yield
 
@@ -42,10 +55,8 @@ IdempotencyKey = Annotated[str | None, Header(min_length=1, max_length=255)]
 
 
 @app.post("/reports")
-async def create(
-    text: Annotated[str, Body(embed=True)], wait: bool = False, idempotency_key: IdempotencyKey = None
-) -> object:
-    job = await q.submit("reports", {"text": text}, json=True, name=idempotency_key)
+async def create(order: Order, wait: bool = False, idempotency_key: IdempotencyKey = None) -> object:
+    job = await reports.submit(order, name=idempotency_key)
     try:
         return await job.result(timeout=30) if wait else {"id": job.id}
     except quorate.JobError as error:
@@ -56,19 +67,17 @@ async def create(
 
 @app.get("/reports/{id}")
 async def show(id: ReportId) -> object:
-    job = q.job("reports", id)
+    job = reports.job(id)
     state = await job.state()
     if state == "done":
-        # With a history, a job is still done after its result has expired.
-        with suppress(quorate.JobGoneError):
-            return {"state": state, "progress": await job.progress(), "result": await job.result()}
+        return {"state": state, "progress": await job.progress(), "result": await job.result()}
     info = await job.info()
     return {"state": state, "progress": await job.progress(), "reason": info and summary(info.reason)}
 
 
 @app.delete("/reports/{id}")
 async def cancel(id: ReportId) -> object:
-    return {"cancelled": await q.job("reports", id).cancel()}
+    return {"cancelled": await reports.job(id).cancel()}
 
 
 @app.exception_handler(quorate.TooLargeError)

@@ -12,7 +12,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 import quorate
-from app import app, q, worker
+from app import app, q, reports, worker
 
 pytest_plugins = ["quorate.testing"]
 
@@ -56,7 +56,7 @@ def test_a_text_may_have_8_mib(web):
 
 @pytest.mark.parametrize("error", [quorate.UnavailableError, quorate.InDoubtError])
 def test_an_outage_is_reported_without_the_addresses_of_nodes(web, monkeypatch, error):
-    monkeypatch.setattr(q, "submit", AsyncMock(side_effect=error("db1:7411")))
+    monkeypatch.setattr(reports, "submit", AsyncMock(side_effect=error("db1:7411")))
     response = web.post("/reports", json={"text": "one"})
     assert (response.status_code, response.json()) == (503, {"detail": "the cluster does not answer"})
 

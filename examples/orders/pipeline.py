@@ -1,5 +1,9 @@
 """An order pipeline with durable steps. Start a worker with `python pipeline.py`."""
 
+from datetime import timedelta
+
+from typing_extensions import TypedDict
+
 import bank
 import quorate
 
@@ -7,24 +11,27 @@ import quorate
 ORDERS, PRICES, MAILS = "{shop}orders", "{shop}prices", "{shop}mails"
 APPROVAL_SECONDS = 24 * 3600
 # The longest time after which a sender repeats an order. A later repetition would be charged again.
-RETRY_SECONDS = 7 * 24 * 3600
-# The newest million failures and ends of orders, for 30 days. It keeps their bodies and steps.
-HISTORY = (1_000_000, 30 * 24 * 3600)
+KEEP = timedelta(days=30)
 CENTS = {"tea": 450, "cup": 1200, "pot": 3900}
 
-q = quorate.Client(strict=True, exact_values=True)
+
+class Order(TypedDict):
+    number: int
+    items: list[str]
 
 
-def place(number: int, items: list[str]) -> quorate.JobHandle:
-    """The `name` drops a repeated request while the order exists, and for `dedup` after that."""
-    # No order may end before these settings. By default, a name lasts only 2 minutes longer.
-    q.configure_topic(ORDERS, dedup=RETRY_SECONDS, history=HISTORY)
-    order = {"number": number, "items": items}
-    return q.submit(ORDERS, order, json=True, name=f"order:{number}", result_ttl=RETRY_SECONDS)
+order_task = quorate.Task(ORDERS, Order, str, keep=KEEP)
+price_task = quorate.Task(PRICES, str, int, keep=timedelta(hours=1))
+mail_task = quorate.Task(MAILS, str, None, keep=KEEP)
+q = quorate.Client()
 
 
-def find(number: int) -> quorate.JobHandle | None:
-    return q.find_job(ORDERS, f"order:{number}")
+def place(number: int, items: list[str]) -> quorate.TaskHandle[str]:
+    return q.task(order_task).submit(Order(number=number, items=items), name=f"order:{number}")
+
+
+def find(number: int) -> quorate.TaskHandle[str] | None:
+    return q.task(order_task).find_job(f"order:{number}")
 
 
 def decide(number: int, is_approved: bool) -> bool:
@@ -36,54 +43,45 @@ def decide(number: int, is_approved: bool) -> bool:
         return False
 
 
-@q.worker(ORDERS, json=True, concurrency=16)
-def orders(job: quorate.Job) -> object:
+@q.task(order_task).worker(concurrency=16)
+def orders(job: quorate.TaskJob[Order]) -> str:
     payment = job.step("charge", lambda: charge(job))
     try:
-        items = job.spawn_many("item", PRICES, job.data["items"], json=True)
+        items = job.spawn_many("item", price_task, job.data["items"])
         job.join(items)
         total = sum(item.result() for item in items)
         if job.wait_for("approval", timeout=APPROVAL_SECONDS):
-            return job.step("ship", lambda: ship(job, total))
+            job.step("ship", lambda: book(job, "shipped_cents", total))
+            job.spawn("mail", mail_task, f"Order {job.data['number']} is on its way.")
+            return "shipped"
     except (quorate.StepFailedError, quorate.WaitTimeoutError):
         pass
-    return job.step("refund", lambda: refund(job, payment))
+    job.step("refund", lambda: refund(job, payment))
+    job.spawn("refund mail", mail_task, f"We have refunded {payment}.")
+    return "refunded"
 
 
-@q.worker(PRICES, json=True, concurrency=16)
-def prices(job: quorate.Job) -> int:
+@q.task(price_task).worker(concurrency=16)
+def prices(job: quorate.TaskJob[str]) -> int:
     if job.data not in CENTS:
         raise quorate.Reject(f"we do not sell {job.data}")
     return CENTS[job.data]
 
 
-def book(job: quorate.Job, total: str, amount: int = 1) -> None:
+def book(job: quorate.TaskJob[Order], total: str, amount: int = 1) -> None:
     """Adds to one of the shop's totals, exactly once."""
     job.transaction.increment_field("{shop}totals", total, amount)
 
 
-def mail(job: quorate.Job, label: str, text: str) -> None:
-    """After a restore, the mail can be a new job. So its worker needs a key from the order."""
-    job.transaction.publish(MAILS, text, headers={"idempotency-key": job.idempotency_key(f"mail {label}")})
-
-
-def charge(job: quorate.Job) -> str:
+def charge(job: quorate.TaskJob[Order]) -> str:
     book(job, "charges")
     # A step can call the bank twice. The key is the same then.
     return bank.charge(job.data["number"], job.idempotency_key("charge"))
 
 
-def ship(job: quorate.Job, total: int) -> str:
-    book(job, "shipped_cents", total)
-    mail(job, "shipped", f"Order {job.data['number']} is on its way.")
-    return "shipped"
-
-
-def refund(job: quorate.Job, payment: str) -> str:
+def refund(job: quorate.TaskJob[Order], payment: str) -> None:
     book(job, "refunds")
     bank.refund(payment, job.idempotency_key("refund"))
-    mail(job, "refunded", f"We have refunded {payment}.")
-    return "refunded"
 
 
 if __name__ == "__main__":

@@ -32,7 +32,7 @@ def test_an_order_waits_for_its_approval(web, approved, end):
     codes = [web.post("/orders/7/approval", json={"approved": approved}).status_code for _ in range(2)]
     orders.run_until_empty()
     assert (codes, job.result()) == ([200, 409], end)
-    assert [list(mail.headers) for mail in q.jobs(MAILS)] == [["idempotency-key"]]
+    assert ["quorate-identity" in mail.headers for mail in q.jobs(MAILS)] == [True]
     assert q.get_hash("{shop}totals") == {"charges": b"1"} | (
         {"shipped_cents": b"1650"} if approved else {"refunds": b"1"}
     )

@@ -17,6 +17,7 @@ import subprocess
 import threading
 import types
 import urllib.request
+from datetime import timedelta
 from unittest import mock
 
 from fastapi.testclient import TestClient
@@ -98,7 +99,7 @@ class PaymentsTest(ShardedTest):
         return re.sub(r'quorate://[^"]+', self.url, re.search(r"(?s)```python\n(.*?)```", section)[1])
 
     def run_source(self, source, **names):
-        names = {"q": self.q, "quorate": quorate, "print": lambda *_: None} | names
+        names = {"q": self.q, "quorate": quorate, "timedelta": timedelta, "print": lambda *_: None} | names
         exec(source, names)
         self.addCleanup(names["q"].close)
         return names
@@ -159,15 +160,16 @@ class PaymentsTest(ShardedTest):
 
         return at_once(lambda job: poll(f"{job} is done", lambda: result(job))[0], jobs)
 
-    def run_in_each_shard(self, page, heading, **functions):
-        """Copies the handler of a guide to a topic in each shard, and runs one job on each."""
-        source = self.example(page, heading)
-        topic, handler = re.search(r'(?s)@q\.worker\("(.*?)"(.*?\n)(?=\n\n|\Z)', source).groups()
-        topics = [tag + topic.removeprefix("{images}") for tag in TAGS]
-        sources = [f"@q.worker({it!r}{handler}".replace("{images}", it[:3]) for it in topics]
-        jobs = self.jobs_with_equal_ids(topics, {"total": 12})
+    def run_in_each_shard(self, page, heading, body="", **functions):
+        """Copies the task of a guide to a topic in each shard, and runs one job on each."""
+        source = re.sub(r"(?m)^(q\.task|worker\.run)\(.*", "", self.example(page, heading))
+        copies = [re.sub(r'Task\("(\{\w+\})?', f'Task("{tag}', source) for tag in TAGS]
+        jobs = self.jobs_with_equal_ids([re.search(r'Task\("(.*?)"', copy)[1] for copy in copies], body)
         at_once(lambda job: job.signal("cooling off"), jobs)
-        self.start_workers(*[self.run_source(source, **functions)["worker"] for source in sources])
+        for copy in copies:
+            names = self.run_source(copy)
+            names.update(functions)
+            self.start_worker(names["worker"])
         self.finish(jobs)
 
     def forget_ids_at_once(self, topic):
@@ -179,7 +181,9 @@ class PaymentsTest(ShardedTest):
 
     def test_safety_of_the_keys_in_the_guide_to_steps(self):
         charge, ship = self.bank.does("charge"), self.bank.does("ship")
-        self.run_in_each_shard("steps.md", "Store a step", charge=charge, ship=ship)
+        self.run_in_each_shard(
+            "steps.md", "Store a step", {"total": 12}, charge=charge, ship=ship, Payment=str
+        )
         self.assertEqual(self.bank.counts(), {"charge": 4, "ship": 4})
 
     def test_safety_of_the_keys_of_an_undo(self):
@@ -227,7 +231,7 @@ class PaymentsTest(ShardedTest):
     def test_safety_of_the_repeated_requests_in_the_guides(self):
         for page, heading, topic in (
             ("steps.md", "Store a step", "orders"),
-            ("steps.md", "Wait for a signal", "expenses"),
+            ("steps.md", "Receive messages", "expenses"),
             ("exactly-once.md", "If a command fails", "{bank}deposits"),
             ("jobs.md", "Give a job a name", "invoices"),
             ("jobs.md", "Cancel a job and submit it again", "reminders"),

@@ -31,8 +31,8 @@ class ManualTest(PageTest):
             self.assertEqual((program.wait(PATIENCE), self.q.get("{shop}revenue")), (0, revenue))
         self.assertEqual(self.q.call("LOCKS"), [])
 
-    def test_workers(self):
-        self.open("docs/coding/workers.md")
+    def test_plain_topics(self):
+        self.open("docs/coding/topics.md")
         self.converse("Without a library")
 
     def test_databases(self):
