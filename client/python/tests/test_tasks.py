@@ -63,6 +63,7 @@ class SetupTest(TaskTest):
     def test_callers_share_one_set_up_and_repeat_it_after_qdel(self) -> None:
         jobs = self.through(proxy := RecordingProxy(self.cluster.nodes[0].port))
         at_once(jobs.submit, range(8))
+        self.connect(f"quorate://{proxy.address}").task(self.task).submit(1)
         self.assertEqual(sum("ATLEAST" in words for words in proxy.requests), 1)
         self.q.call("QDEL", self.name)
         jobs.submit(1)
@@ -246,7 +247,7 @@ class SafetyTest(TaskTest):
             "name must be a str": lambda: self.jobs.submit(1, name=7),
             "no valid str": lambda: self.jobs.job(1).send(7),
             "cannot be None": lambda: self.q.task(self.declare(message=Any)).job(1).send(None),
-            "no inbox": lambda: self.q.task(self.declare(message=None)).job(1).send("a"),
+            "dead letters": lambda: self.declare(".dlq"),
             "AsyncClient": lambda: self.jobs.worker()(asyncio.sleep),
         }.items():
             self.assertRaisesRegex((TypeError, quorate.UsageError), text, call)

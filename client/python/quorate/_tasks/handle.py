@@ -41,7 +41,6 @@ class AsyncTaskHandle(OptionalInbox, AsyncJobHandle, Generic[Result, Inbox]):
 
     async def time_out_receive(self) -> None:
         """Like `send`, but the `receive` that gets it returns None. So a test need not wait."""
-        self._task._inbox()
         await self._to_inbox(TIMED_OUT, None)
 
     async def signal(self, name: Name, value: object = None) -> bool:

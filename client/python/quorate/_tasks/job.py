@@ -166,7 +166,7 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         return steps.present(steps.step(word(name), function, encode, decode))
 
     def _receive(self, name: str, timeout: Duration | None) -> object:
-        decode = functools.partial(self._read, self._task._inbox(), f"the message for {name!r}")
+        decode = functools.partial(self._read, self._task._message, f"the message for {name!r}")
         steps = self._delivery.steps_of(self._job)
         return steps.present(steps.receive(word(name), timeout_option(timeout), decode))
 

@@ -70,6 +70,16 @@ class TopicSetup:
 
     async def _check(self, until: float) -> None:
         begun_at, self._checked_at = clock(), -math.inf
+        # A read comes first, because a handler that spawns causes a check each second.
+        info = await self._info(until)
+        if not (info and "retention" in info and self._suffices(info)):
+            info = await self._set(until)
+        if info:
+            self._warn_of_history(info)
+        self._seen, self._checked_at = info.get("retention") if info else [], begun_at
+
+    async def _set(self, until: float) -> Any:
+        """Returns the reply to QINFO after the change."""
         topic, keep = self._needed.topic, word(self._needed.keep_ms)
         history = [b"HISTORY", word(_EVENTS_MAX), keep] if self._needed.has_history else []
         words = [b"QSET", topic, b"DEDUP", keep, *history, b"ONEXPIRY", b"DEAD", b"ATLEAST"]
@@ -90,9 +100,7 @@ class TopicSetup:
                 raise refusal
             command = shlex.join(["quorate", *map(shown, words)])
             raise AuthError(f"{refusal}; to set up the task's topic, let an admin run: {command}", "NOPERM")
-        if info:
-            self._warn_of_history(info)
-        self._seen, self._checked_at = info.get("retention") if info else [], begun_at
+        return info
 
     async def _info(self, until: float) -> Any:
         """Returns None also for a sender that may only write."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypedDict, TypeVar
 from .._arguments import Duration, Value, millis, positive_seconds, word
 from .._errors import UsageError
 from .._jobs.format import RESULT_HEADER, check_topic, job_id
-from .types import Codec, codec_of
+from .types import codec_of
 
 Body = TypeVar("Body")
 Result = TypeVar("Result")
@@ -22,8 +22,7 @@ else:
     TypeForm = type
     Inbox = TypeVar("Inbox")
 
-# With `| None` in its annotation, mypy would not infer a union as the type of `message`.
-_NO_INBOX: Any = None
+_PLAIN_JSON: Any = Any
 _KEEP_MS_MAX = 400 * 86_400_000
 
 
@@ -63,7 +62,7 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
         handle = q.task(orders).submit(order, name="order:7")
 
     `body`, `result` and `message` are types that Pydantic can convert, such as dataclasses; install
-    `quorate[pydantic]`. `Any` means plain JSON. Only a task with `message` has an inbox.
+    `quorate[pydantic]`. `Any` means plain JSON. `message` is for the inbox of a job.
 
     For the time `keep` after the end of a job, its name refuses duplicates. Its history and its
     result stay as long, unless the cluster lacks room. Without `history`, no bodies are kept.
@@ -76,10 +75,12 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
         result: TypeForm[Result],
         *,
         keep: Duration,
-        message: TypeForm[Inbox] = _NO_INBOX,
+        message: TypeForm[Inbox] = _PLAIN_JSON,
         history: bool = True,
     ) -> None:
         check_topic(text_word("topic", topic))
+        if topic.endswith(".dlq"):
+            raise UsageError("a topic of dead letters cannot have a task; use a plain worker for it")
         keep_ms = int(millis("keep", positive_seconds("keep", keep)))
         if keep_ms > _KEEP_MS_MAX:
             raise UsageError(f"keep must be 400 days or less, not {keep}")
@@ -88,7 +89,7 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
         self._retention = Retention(word(topic), keep_ms, history)
         self._body = codec_of(body)
         self._result = codec_of(result)
-        self._message = None if message is None else codec_of(message)
+        self._message = codec_of(message)
 
     def __repr__(self) -> str:
         return f"<task {self.topic!r}>"
@@ -97,11 +98,6 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
     def topic(self) -> str:
         """The topic of its jobs, for calls such as `history` and `configure_topic`."""
         return self._retention.topic.decode()
-
-    def _inbox(self) -> Codec:
-        if self._message is None:
-            raise UsageError(f"the task {self.topic!r} has no inbox; declare a type with message=")
-        return self._message
 
     def _options(self, given: Mapping[str, Any], allowed: frozenset[str]) -> dict[str, Any]:
         """Returns the options for `publish`."""
@@ -113,7 +109,7 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
         return {**given, "headers": {**(given.get("headers") or {}), RESULT_HEADER: self._retention.keep_ms}}
 
     def _stored_message(self, message: object) -> bytes:
-        stored = self._inbox().to_stored("the message", message)
+        stored = self._message.to_stored("the message", message)
         if stored == b"json:null":
             raise TypeError("a message cannot be None, because receive returns that at its timeout")
         return stored

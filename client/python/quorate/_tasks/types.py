@@ -12,6 +12,7 @@ from .._errors import UsageError
 from .._jobs.format import from_json, to_json
 from .._values import InexactValueError, find_change
 
+# These types behave the same with and without Pydantic, and save the time of its import.
 _WITHOUT_PYDANTIC = NoneType, bool, int, float, str, list, dict
 _FAULTS_SHOWN_MAX = 5
 
@@ -27,7 +28,7 @@ class Codec:
         """Raises a `TypeError` unless the value would come back equal."""
         try:
             return self._encode(value)
-        except (TypeError, ValueError, RecursionError) as error:
+        except (TypeError, ValueError, OverflowError, RecursionError) as error:
             if self._kind is object:
                 advice = "declare its type, for a step with returns="
                 raise InexactValueError(f"{what} is not plain JSON: {error}; {advice}") from None
@@ -55,7 +56,9 @@ class Codec:
         return self._checked(from_json(text))
 
     def _checked(self, value: object) -> object:
-        if self._kind not in (object, type(value)) and (self._kind, type(value)) != (float, int):
+        if self._kind is float and type(value) is int and float(value) == value:
+            return float(value)
+        if self._kind not in (object, type(value)):
             raise TypeError(f"it is a {type(value).__name__}")
         return value
 
@@ -118,11 +121,11 @@ def _new_codec(kind: Any) -> Codec:
     if kind is Any or kind is object:
         return PLAIN
     kind = NoneType if kind is None else kind
+    if kind in _WITHOUT_PYDANTIC:
+        return Codec(kind)
     try:
         from pydantic import TypeAdapter  # noqa: F401
     except ImportError:
-        if kind in _WITHOUT_PYDANTIC:
-            return Codec(kind)
         raise UsageError(f"the type {kind} needs Pydantic 2; install quorate[pydantic]") from None
     if isinstance(kind, str):
         raise TypeError(f"pass the type itself, not its name {kind!r}")
