@@ -14,6 +14,10 @@ BUGS = {
     ),
     "skip_steps": (Program((_STEP,)), "other writes commit"),
     "lose_values": (Program((_STEP,)), "a call returns a wrong value"),
+    "forget_messages": (
+        Program((Wait("early_inbox1"), _SLEEP, Wait("early_inbox2")), is_task=True),
+        "the job is stuck",
+    ),
     "drop_timeouts": (Program((Wait("timed1"),)), "the job is stuck"),
     "keep_locks": (Program((Lock(),)), "the next job does not end"),
     "hide_errors": (

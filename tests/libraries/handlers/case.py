@@ -10,13 +10,15 @@ from typing import Any, Literal, NamedTuple
 from model import TIME_LIMIT
 from named_jobs import idempotency_key, salt_beside
 from nodes import Cluster, fields
-from program import Children, Program, Wait, result_of, walk
+from program import Children, Program, Wait, result_of, uses_inbox, walk
 from worker_process import Event
 
 TIME_LIMIT_MS = 200
 
 _TOPIC = re.compile(r"\{case-\d+\}")
 _LOCK_BUSY_MS = 150
+# A task warns of a lower count.
+_EVENTS_MAX = 67_108_864
 _DAY_MS = 86_400_000
 # Not the default of one hour, so that a lifetime shows from which of them it comes.
 _RESULT_TTL_MS = 5 * 3_600_000
@@ -50,6 +52,7 @@ class Plan(NamedTuple):
     topic: str
     concurrency: int = 1
     time_limit_ms: int = 0
+    is_task: bool = False
 
 
 class StoredEvent(NamedTuple):
@@ -92,7 +95,7 @@ class Case:
 
     def plans(self) -> list[Plan]:
         time_limit_ms = TIME_LIMIT_MS * self.program.has_time_limit
-        return [Plan(self.handler, self.topic, self.program.concurrency, time_limit_ms)]
+        return [Plan(self.handler, self.topic, self.program.concurrency, time_limit_ms, self.program.is_task)]
 
     def named(self, event: str) -> list[Event]:
         return [each for each in self.events if each.event == event]
@@ -123,7 +126,7 @@ class Case:
         return not self.program.has_time_limit and bool(hanging & self.open_deliveries)
 
     def begin(self, cluster: Cluster, clock: str) -> None:
-        settings = "MAXDELIVER", self.program.max_failures, "BACKOFF", 1, "HISTORY", 1000, _DAY_MS
+        settings = "MAXDELIVER", self.program.max_failures, "BACKOFF", 1, "HISTORY", _EVENTS_MAX, _DAY_MS
         cluster.call("QSET", self.topic, *settings)
         cluster.call("SET", "text", "no number")
         if self.program.is_lock_busy:
@@ -199,7 +202,7 @@ class Case:
         topic = f"{self.topic}:children"
         rows = cluster.call("FETCH", topic, "COUNT", 100, "LEASE", _DAY_MS, "DETACHED", "FULL")
         for child in map(fields, rows or ()):
-            name, delivery = child["body"], f"{child['id']}@{child['attempt']}"
+            name, delivery = child["body"].strip('"'), f"{child['id']}@{child['attempt']}"
             self.children[child["first_id"]] = name
             if self._is_bad(name):
                 cluster.call("NACK", topic, delivery, "DEAD", "REASON", name)
@@ -207,11 +210,13 @@ class Case:
                 cluster.call("ACK", topic, delivery, "RESULT", f'json:"{result_of(name)}"')
 
     def _submit(self, cluster: Cluster, body: str, *options: str) -> int:
+        if self.program.is_task:  # Its job has a result also without the header.
+            return int(cluster.call("PUB", self.topic, f'"{body}"', *options))
         header = ("HEADER", "quorate-result", _RESULT_TTL_MS) if self.program.wants_result else ()
         return int(cluster.call("PUB", self.topic, body, *options, *header))
 
     def _signal(self, cluster: Cluster, name: str) -> None:
-        cluster.call("QSIGNAL", self.topic, self.id, name, _value_of(name))
+        cluster.call("QSIGNAL", self.topic, self.id, name, _value_of(name), *["INBOX"] * uses_inbox(name))
 
     def _read(self, cluster: Cluster, id: int) -> JobState:
         result, reply = cluster.call("QGET", self.topic, id, "WAIT", 1, "RESULT", f"{self.topic}:result:{id}")
@@ -220,6 +225,7 @@ class Case:
         job, entries = fields(reply), list[dict[str, Any]]()
         if "steps" in job and job["state"] in ("delayed", "dead"):
             entries = [fields(entry) for entry in cluster.call("QSTEPS", self.topic, id) or ()]
+        entries = [it | {"name": it.get("label", it["name"])} for it in entries]
         awaited = [it for it in entries if it["awaited"] and it["state"] == "open"]
         is_endless = job["state"] == "delayed" and awaited and all(map(_never_comes, awaited))
         return JobState(

@@ -44,6 +44,10 @@ class Library:
         return next(map(str, absent), None)
 
 
+def has_tasks(checkout: Path) -> bool:
+    return (checkout / "client" / "typescript" / "src" / "tasks").is_dir()
+
+
 def libraries_of(checkout: Path) -> dict[str, Library]:
     clients = checkout / "client"
     typescript = clients / "typescript" / "dist" / "index.js"
@@ -71,7 +75,8 @@ def libraries_of(checkout: Path) -> dict[str, Library]:
         version = json.loads((clients / "typescript" / "package.json").read_text())["version"]
         # The flags save time. They concern only the handlers, and not the library.
         flags = ["-buildvcs=false", "-gcflags=-N -l", "-ldflags=-s -w"]
-        subprocess.run([*go, "build", *flags, f"-tags=v{version}", "."], check=True)
+        tags = f"v{version}" if has_tasks(checkout) else f"v{version},without_tasks"
+        subprocess.run([*go, "build", *flags, f"-tags={tags}", "."], check=True)
         return [str(directory / "handlers")]
 
     npm = "run npm ci && npm run build in client/typescript"

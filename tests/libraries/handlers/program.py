@@ -35,6 +35,8 @@ class Step:
 
 @dataclass(frozen=True)
 class Sleep:
+    """With `inbox` in its name, it is a `receive` that times out."""
+
     name: str
 
 
@@ -43,6 +45,7 @@ class Wait:
     """The signal `early…` comes before the job runs, and `late…` when the job waits for it.
 
     The signals `timed…` and `never…` do not come. Only the wait for the first has a timeout.
+    With `inbox` in its name, it is a `receive`, and a message comes in the place of the signal.
     """
 
     name: str
@@ -213,6 +216,12 @@ class Program:
     """A job without a result and a transaction takes a shorter way through its worker."""
     is_interrupted: bool = False
     """The process gets SIGTERM when the handler has begun, and a new one takes over."""
+    is_task: bool = False
+    """The worker is that of a task, and the children are jobs of another task."""
+
+
+def uses_inbox(name: str) -> bool:
+    return "inbox" in name
 
 
 def result_of(child: str) -> str:

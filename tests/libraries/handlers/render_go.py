@@ -29,14 +29,15 @@ _CHECK = "; err != nil { return err }"
 
 
 def render(name: str, program: p.Program) -> str:
-    renderer = _Renderer()
+    renderer = _Renderer(program.is_task)
     with renderer.out.nested(f"func {name}(ctx context.Context, job *quorate.Delivery) error {{", "}"):
         renderer.body(program.body)
     return renderer.out.text()
 
 
 class _Renderer:
-    def __init__(self) -> None:
+    def __init__(self, is_task: bool) -> None:
+        self.spawns = "taskSpawns" if is_task else "spawns"
         self.out = Source("\t")
 
     def block(self, block: p.Block) -> None:
@@ -72,6 +73,10 @@ class _Renderer:
                 self.checked(f"step(ctx, job, {self.name(name)}, nothing)")
             case p.Step(name, body):
                 self.with_functions(f"step(ctx, job, {self.name(name)}, ", body)
+            case p.Sleep(name) if p.uses_inbox(name):
+                self.checked(f"receive(ctx, job, {self.name(name)}, {_SLEEP})")
+            case p.Wait(name) if p.uses_inbox(name):
+                self.checked(f"receive(ctx, job, {self.name(name)}, 0)")
             case p.Sleep(name):
                 self.checked(f"job.Sleep(ctx, {self.name(name)}, {_SLEEP})")
             case p.Wait(name):
@@ -135,7 +140,9 @@ class _Renderer:
         variable = self.out.variable("children")
         names = ", ".join(map(self.name, children.names))
         self.out.line(f"{variable} := newFamily(job, {names})")
-        self.checked(f"{'allOf' if children.spawns_overlap else 'eachOf'}(ctx, {variable}.spawns()...)")
+        self.checked(
+            f"{'allOf' if children.spawns_overlap else 'eachOf'}(ctx, {variable}.{self.spawns}()...)"
+        )
         if children.joins:
             self.checked(f"job.Join(ctx, {variable}.spawned()...)")
         if children.reads != "none":

@@ -22,18 +22,20 @@ _RAISED = {
 
 
 def render_blocking(name: str, program: p.Program) -> str:
-    return _Blocking().handler(name, program)
+    return _Blocking(program.is_task).handler(name, program)
 
 
 def render_asyncio(name: str, program: p.Program) -> str:
-    return _Asyncio().handler(name, program)
+    return _Asyncio(program.is_task).handler(name, program)
 
 
 class _Python(ABC):
     DEF: str
     AWAIT: str
 
-    def __init__(self) -> None:
+    def __init__(self, is_task: bool) -> None:
+        self.child_topic = 'task_of(job.topic + ":children")' if is_task else 'job.topic + b":children"'
+        self.out_topic = 'job.topic + ":out"' if is_task else 'job.topic + b":out"'
         self.out = Source("    ")
 
     def handler(self, name: str, program: p.Program) -> str:
@@ -66,6 +68,10 @@ class _Python(ABC):
         match statement:
             case p.Step(name, body):
                 return f"job.step({self.name(name)}, {self.function(body, name)})"
+            case p.Sleep(name) if p.uses_inbox(name):
+                return f"job.receive({self.name(name)}, timeout={_SLEEP})"
+            case p.Wait(name) if p.uses_inbox(name):
+                return f"job.receive({self.name(name)})"
             case p.Sleep(name):
                 return f"job.sleep({self.name(name)}, {_SLEEP})"
             case p.Wait(name):
@@ -88,6 +94,8 @@ class _Python(ABC):
         match statement:
             case p.Step(name) | p.Wait(name):
                 out.line(f'expect(job, {self.AWAIT}{self.call(statement)}, "{name}")')
+            case p.Sleep(name) if p.uses_inbox(name):
+                out.line(f"expect(job, {self.AWAIT}{self.call(statement)}, None)")
             case p.Children():
                 self.children(statement)
             case p.Conflict(name):
@@ -95,7 +103,7 @@ class _Python(ABC):
             case p.BadCommand():
                 out.line('job.transaction.increment("text")')
             case p.Write(name, is_message=True):
-                out.line(f'job.transaction.publish(job.topic + b":out", {self.name(name)})')
+                out.line(f"job.transaction.publish({self.out_topic}, {self.name(name)})")
             case p.Write(name):
                 out.line(f"job.transaction.increment_field(job.topic, {self.name(name)})")
             case p.Raise(name, kind, is_once):
@@ -132,8 +140,7 @@ class _Python(ABC):
     def children(self, children: p.Children) -> None:
         variable = self.out.variable("children")
         spawns = [
-            f'job.spawn({self.name(name)}, job.topic + b":children", {self.name(name)})'
-            for name in children.names
+            f"job.spawn({self.name(name)}, {self.child_topic}, {self.name(name)})" for name in children.names
         ]
         self.out.line(f"{variable} = {self.values(spawns, children.spawns_overlap)}")
         if children.joins:

@@ -25,14 +25,15 @@ _THROWN = {
 
 
 def render(name: str, program: p.Program) -> str:
-    renderer = _Renderer()
+    renderer = _Renderer(program.is_task)
     with renderer.out.nested(f"export async function {name}(job) {{", "}"):
         renderer.block(program.body)
     return renderer.out.text()
 
 
 class _Renderer:
-    def __init__(self) -> None:
+    def __init__(self, is_task: bool) -> None:
+        self.child_topic = "taskOf(`${job.topic}:children`)" if is_task else "`${job.topic}:children`"
         self.out = Source("  ")
 
     def block(self, block: p.Block) -> None:
@@ -58,6 +59,10 @@ class _Renderer:
         match statement:
             case p.Step(name, body):
                 return f"job.step({self.name(name)}, {self.function(body, name)})"
+            case p.Sleep(name) if p.uses_inbox(name):
+                return f"job.receive({self.name(name)}, {{ timeout: {SLEEP_MS} }})"
+            case p.Wait(name) if p.uses_inbox(name):
+                return f"job.receive({self.name(name)})"
             case p.Sleep(name):
                 return f"job.sleep({self.name(name)}, {SLEEP_MS})"
             case p.Wait(name):
@@ -84,6 +89,8 @@ class _Renderer:
         match statement:
             case p.Step(name) | p.Wait(name):
                 out.line(f'expect(job, await {self.call(statement)}, "{name}");')
+            case p.Sleep(name) if p.uses_inbox(name):
+                out.line(f"expect(job, await {self.call(statement)}, null);")
             case p.Children():
                 self.children(statement)
             case p.Conflict(name):
@@ -145,8 +152,7 @@ class _Renderer:
     def children(self, children: p.Children) -> None:
         variable = self.out.variable("children")
         spawns = [
-            f"job.spawn({self.name(name)}, `${{job.topic}}:children`, {self.name(name)})"
-            for name in children.names
+            f"job.spawn({self.name(name)}, {self.child_topic}, {self.name(name)})" for name in children.names
         ]
         self.out.line(f"const {variable} = {_values(spawns, children.spawns_overlap)};")
         if children.joins:

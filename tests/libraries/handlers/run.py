@@ -23,12 +23,14 @@ from checks import faults_of, prediction_for
 from dialects import DIALECTS
 from generate import generate
 from known import known_programs
-from libraries import Library, libraries_of
+from libraries import Library, has_tasks, libraries_of
 from nodes import Cluster
 from program import Program
 from shrink import shrink, size_of
+from tasks import KNOWN_TASKS, as_task
 
 _GATE_SEEDS = range(1, 81)
+_SEEDS_PER_TASK = 5
 _EVENTS_SHOWN_MAX = 25
 
 
@@ -61,6 +63,7 @@ def describe(library: Library, case: Case) -> str:
         f"max_failures {program.max_failures}, concurrency {program.concurrency}": True,
         f"a time limit of {TIME_LIMIT_MS} ms": program.has_time_limit,
         "a lock that is busy at first": program.is_lock_busy,
+        "the worker of a task": program.is_task,
         "no result": not program.wants_result,
     }
     lines = [f"With {', '.join(text for text, applies in settings.items() if applies)}:", ""]
@@ -117,6 +120,15 @@ def check_bugs(cluster: Cluster, library: Library) -> bool:
     return is_ok
 
 
+def programs_for(library: Library, seeds: list[int] | None) -> dict[str, Program]:
+    programs = {} if seeds else known_programs(library.dialect) | KNOWN_TASKS
+    for seed in seeds or _GATE_SEEDS:
+        programs[f"seed_{seed}"] = program = generate(seed, library.dialect)
+        if seed % _SEEDS_PER_TASK == 0:
+            programs[f"task_{seed}"] = as_task(program, seed)
+    return programs
+
+
 def parse_seeds(text: str) -> list[int]:
     ranges = [re.fullmatch(r"(\d+)(?:\.\.(\d+))?", part) for part in text.split(",")]
     bounds = [(int(found[1]), int(found[2] or found[1])) for found in ranges if found]
@@ -157,8 +169,9 @@ def main() -> int:
         with closing(Cluster(options.server, size=options.nodes)) as cluster:
             return 0 if check_bugs(cluster, libraries["asyncio"]) else 1
     for library in map(libraries.__getitem__, options.client or libraries):
-        programs = {} if options.seeds else known_programs(library.dialect)
-        programs |= {f"seed_{seed}": generate(seed, library.dialect) for seed in options.seeds or _GATE_SEEDS}
+        programs = programs_for(library, options.seeds)
+        if not has_tasks(options.checkout):
+            programs = {name: program for name, program in programs.items() if not program.is_task}
         if options.print:
             print("\n".join(library.render(name, program) for name, program in programs.items()))
         elif missing := library.missing():

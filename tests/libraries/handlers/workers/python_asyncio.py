@@ -8,9 +8,9 @@ from typing import Any
 
 import quorate
 from python_common import (
-    GRACE,
     STALL,
     in_thread,
+    is_next,
     load,
     note_answer,
     note_child,
@@ -19,6 +19,7 @@ from python_common import (
     note_finding,
     report,
     result_of,
+    worker_of,
 )
 
 
@@ -63,7 +64,7 @@ def cancel_after_delivery(job: quorate.Job, task: "asyncio.Task[object]") -> Non
 
 
 async def handle(handler: Callable[[quorate.Job], Awaitable[object]], job: quorate.Job) -> str:
-    if job.body == b"next":
+    if is_next(job):
         await job.lock(job.topic)
     else:
         note_delivery(job)
@@ -114,9 +115,7 @@ async def main() -> None:
     plans = load({"asyncio": asyncio} | {helper.__name__: helper for helper in helpers})
     async with quorate.AsyncClient(strict=True) as q:
         workers = [
-            q.worker(topic, grace=GRACE, **options)(
-                child if handler is child else functools.partial(handle, handler)
-            )
+            worker_of(q, topic, **options)(child if handler is child else functools.partial(handle, handler))
             for handler, topic, options in plans
         ]
         workers.append(q.worker(sys.argv[2])(functools.partial(tick_or_steer, q)))

@@ -10,9 +10,9 @@ from typing import Any
 
 import quorate
 from python_common import (
-    GRACE,
     STALL,
     in_thread,
+    is_next,
     load,
     note_answer,
     note_child,
@@ -21,6 +21,7 @@ from python_common import (
     note_finding,
     report,
     result_of,
+    worker_of,
 )
 
 Work = Callable[[], object]
@@ -58,7 +59,7 @@ def hang(job: quorate.Job) -> None:
 
 
 def handle(handler: Callable[[quorate.Job], object], job: quorate.Job) -> str:
-    if job.body == b"next":
+    if is_next(job):
         job.lock(job.topic)
     else:
         note_delivery(job)
@@ -109,9 +110,7 @@ def main() -> None:
     plans = load({"time": time} | {helper.__name__: helper for helper in helpers})
     with quorate.connect(strict=True) as q:
         workers = [
-            q.worker(topic, grace=GRACE, **options)(
-                child if handler is child else functools.partial(handle, handler)
-            )
+            worker_of(q, topic, **options)(child if handler is child else functools.partial(handle, handler))
             for handler, topic, options in plans
         ]
         runs = [in_thread(worker.run) for worker in workers]

@@ -37,6 +37,10 @@ def lose_values() -> None:
     _wrap(Job, "step", step)
 
 
+def forget_messages() -> None:
+    _wrap(quorate.AsyncTaskJob, "receive", lambda real, job, name: real(job, f"{name}.{job.attempt}"))
+
+
 def drop_timeouts() -> None:
     _wrap(Job, "wait_for", lambda real, job, name, timeout: real(job, name))
 

@@ -23,8 +23,28 @@ _raised: set[tuple[bytes, str]] = set()
 _ended: set[tuple[bytes, int]] = set()
 
 
+def _text(name: str | bytes) -> str:
+    """The functions here also get the job of a task, whose names are text."""
+    return name if isinstance(name, str) else name.decode()
+
+
+def is_next(job: quorate.Job) -> bool:
+    return bool(job.body == b"next" if isinstance(job, quorate.Job) else job.data == "next")
+
+
+def task_of(topic: str) -> "quorate.Task[str, str, str]":
+    return quorate.Task(topic, str, str, message=str, keep=3600)
+
+
+def worker_of(q: Any, topic: str, is_task: bool, **options: object) -> Any:
+    """Returns the decorator for a handler."""
+    if is_task:
+        return q.task(task_of(topic)).worker(grace=GRACE, **options)
+    return q.worker(topic, grace=GRACE, **options)
+
+
 def report(event: str, job: quorate.Job | None = None, text: str = "", **details: object) -> None:
-    place = {"topic": job.topic.decode(), "attempt": job.attempt} if job else {}
+    place = {"topic": _text(job.topic), "attempt": job.attempt} if job else {}
     # One short system call, so that the lines of threads do not mix.
     os.write(1, json.dumps({"event": event, "text": text[:500], **place, **details}).encode() + b"\n")
 
@@ -41,13 +61,17 @@ def load(helpers: dict[str, Any]) -> list[tuple[Any, str, dict[str, Any]]]:
         getattr(python_bugs, bug)()
     logging.getLogger("quorate").addHandler(_LogReporter())
     names = {**helpers, "quorate": quorate, "expect": expect, "first_time": first_time, "rounds": rounds}
-    names["result_of"] = result_of
+    names |= {"result_of": result_of, "task_of": task_of}
     exec(compile(Path(sys.argv[1]).read_text(), sys.argv[1], "exec"), names)
     return [
         (
             names[it["handler"]],
             it["topic"],
-            {"concurrency": it["concurrency"], "time_limit": it["time_limit_ms"] / 1000 or None},
+            {
+                "concurrency": it["concurrency"],
+                "time_limit": it["time_limit_ms"] / 1000 or None,
+                "is_task": it["is_task"],
+            },
         )
         for it in json.loads(sys.argv[3])
     ]
@@ -73,7 +97,7 @@ def note_delivery(job: quorate.Job) -> None:
         report("outcome", job, "" if error is None else repr(error))
 
     has_names = quorate.__version__ != "0.4.0"
-    identity = f"{(job.name or b'').decode()} {job.idempotency_key('began')}" if has_names else ""
+    identity = f"{_text(job.name or b'')} {job.idempotency_key('began')}" if has_names else ""
     report("began", job, identity, failures=job.failures)
     job.on_outcome(note_outcome)
 

@@ -24,11 +24,14 @@ function resultOf(child) {
   return name.padEnd([1017, 10, 2000, 1018, 70_000][Number(name.at(-1)) % 5], "_");
 }
 
+const taskOf = (topic) => quorate.defineTask(topic, { keep: 3_600_000 });
+
 // The generated handlers call these.
 Object.assign(globalThis, {
   quorate,
   sleep,
   resultOf,
+  taskOf,
 
   async timeout(ms) {
     await sleep(ms, undefined, { ref: false });
@@ -72,8 +75,8 @@ Object.assign(globalThis, {
   },
 });
 
-async function handle(handler, job) {
-  if (String(job.body) === "next") {
+async function handle(handler, job, body) {
+  if (body === "next") {
     await job.lock(job.topic);
     return "done";
   }
@@ -123,13 +126,12 @@ async function tickOrSteer(job) {
 
 const handlers = await import(pathToFileURL(programs));
 const q = await quorate.connect(undefined, { strict: true, onWarning: (text) => report("log", null, text) });
-const workers = JSON.parse(plans).map(({ handler, topic, concurrency, time_limit_ms }) =>
-  q.worker(topic, handler === "child" ? child : (job) => handle(handlers[handler], job), {
-    concurrency,
-    timeLimit: time_limit_ms || Infinity,
-    grace: GRACE_MS,
-  }),
-);
+const workers = JSON.parse(plans).map(({ handler, topic, concurrency, time_limit_ms, is_task }) => {
+  const options = { concurrency, timeLimit: time_limit_ms || Infinity, grace: GRACE_MS };
+  const run = (job) => handle(handlers[handler], job, is_task ? job.data : job.text());
+  if (is_task) return q.task(taskOf(topic)).worker(run, options);
+  return q.worker(topic, handler === "child" ? child : run, options);
+});
 const stop = new AbortController();
 setMaxListeners(0, stop.signal);
 process.once("SIGTERM", () => stop.abort());

@@ -64,11 +64,16 @@ func newFamily(parent *quorate.Delivery, names ...string) *family {
 	return &family{parent, names, make([]*quorate.Child[string], len(names))}
 }
 
-func (f *family) spawns() (calls []work) {
-	task := quorate.NewTask[[]byte, string](client, f.parent.Topic+":children")
+func (f *family) spawns() []work {
+	return spawnsOf(f, quorate.NewTask[[]byte, string](client, f.parent.Topic+":children"))
+}
+
+func (f *family) taskSpawns() []work { return spawnsOf(f, taskOf(f.parent.Topic+":children")) }
+
+func spawnsOf[T string | []byte](f *family, task *quorate.Task[T, string]) (calls []work) {
 	for at, name := range f.names {
 		calls = append(calls, func(ctx context.Context) (err error) {
-			f.children[at], err = task.Spawn(ctx, f.parent, name, []byte(name), nil)
+			f.children[at], err = task.Spawn(ctx, f.parent, name, T(name), nil)
 			return err
 		})
 	}

@@ -34,6 +34,7 @@ type plan struct {
 	Topic       string `json:"topic"`
 	Concurrency int    `json:"concurrency"`
 	TimeLimitMS int    `json:"time_limit_ms"`
+	IsTask      bool   `json:"is_task"`
 }
 
 type event struct {
@@ -71,20 +72,28 @@ func (p plan) handle(ctx context.Context, job *quorate.Job[[]byte]) (string, err
 	if p.Handler == "child" {
 		return child(ctx, job)
 	}
-	if string(job.Body) == "next" {
+	return p.run(ctx, job.Delivery, string(job.Body))
+}
+
+func (p plan) handleTask(ctx context.Context, job *quorate.Job[string]) (string, error) {
+	return p.run(ctx, job.Delivery, job.Body)
+}
+
+func (p plan) run(ctx context.Context, job *quorate.Delivery, body string) (string, error) {
+	if body == "next" {
 		_, err := job.Lock(ctx, job.Topic)
 		return "done", err
 	}
-	event{"began", identity(job.Delivery), job.Topic, job.Attempt, job.Failures}.report()
+	event{"began", identity(job), job.Topic, job.Attempt, job.Failures}.report()
 	job.OnOutcome(func(err error) {
-		ended.Store(job.Delivery, true)
+		ended.Store(job, true)
 		if err == nil {
-			report("outcome", job.Delivery, "")
+			report("outcome", job, "")
 		} else {
-			report("outcome", job.Delivery, err.Error())
+			report("outcome", job, err.Error())
 		}
 	})
-	return "done", handlers[p.Handler](ctx, job.Delivery)
+	return "done", handlers[p.Handler](ctx, job)
 }
 
 func tickOrSteer(ctx context.Context, job *quorate.Job[[]byte]) error {
@@ -119,6 +128,10 @@ func main() {
 		workers.Add(1)
 		go func() {
 			defer workers.Done()
+			if p.IsTask {
+				check(taskOf(p.Topic).Work(ctx, p.handleTask, options))
+				return
+			}
 			check(quorate.NewTask[[]byte, string](client, p.Topic).Work(ctx, p.handle, options))
 		}()
 	}
