@@ -1,0 +1,124 @@
+package recipes
+
+// These tests use a real node, and wait for no timer.
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"testing"
+	"time"
+
+	quorate "github.com/quorate/quorate/client/go"
+	"github.com/quorate/quorate/client/go/quoratetest"
+)
+
+var (
+	ctx        = context.Background()
+	untilEmpty = &quorate.WorkOptions{UntilEmpty: true}
+)
+
+// fake records its calls, and refuses one of them.
+type fake struct {
+	calls   []string
+	byKey   map[string]string
+	refuses string
+}
+
+func newFake(refuses string) *fake { return &fake{byKey: map[string]string{}, refuses: refuses} }
+
+func (f *fake) note(key, call string) error {
+	f.calls, f.byKey[key] = append(f.calls, call), call
+	if call == f.refuses {
+		return quorate.Reject(errors.New("sold out"))
+	}
+	return nil
+}
+
+func (f *fake) Book(_ context.Context, part string, day time.Time, key string) (string, error) {
+	return fmt.Sprint(part, " in ", day.Month()), f.note(key, part)
+}
+
+func (f *fake) Cancel(_ context.Context, key string) error {
+	return f.note(key, "cancel "+f.byKey[key])
+}
+
+func (f *fake) Charge(_ context.Context, _ string, cents int, key string) (string, error) {
+	return fmt.Sprint(cents), f.note(key, fmt.Sprint("charge ", cents))
+}
+
+func (f *fake) Refund(_ context.Context, payment, key string) error {
+	return f.note(key, "refund "+payment)
+}
+
+func (f *fake) Write(_ context.Context, subject, feedback string) (string, error) {
+	return subject + feedback, nil
+}
+
+func (f *fake) AskForReview(_ context.Context, draft string, _ int, key string) error {
+	return f.note(key, "ask "+draft)
+}
+
+func (f *fake) Publish(_ context.Context, draft, key string) error {
+	return f.note(key, "publish "+draft)
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func equal[T any](t *testing.T, got, want T) {
+	t.Helper()
+	if !reflect.DeepEqual(got, want) {
+		t.Fatalf("got %v, want %v", got, want)
+	}
+}
+
+func TestATripIsBookedOrCompensatedInReverseOrder(t *testing.T) {
+	trips := Trips.On(quoratetest.Client(t))
+	book := func(services *fake) []string {
+		trip := must(trips.Submit(ctx, Trip{time.Date(2027, 5, 1, 0, 0, 0, 0, time.UTC)}, nil))
+		equal(t, trips.Work(ctx, App{services}.BookTrip, untilEmpty), nil)
+		return must(trip.Result(ctx))
+	}
+	equal(t, book(newFake("")), []string{"car in May", "hotel in May", "flight in May"})
+	services := newFake("hotel")
+	equal(t, book(services), nil)
+	equal(t, services.calls, []string{"car", "hotel", "cancel hotel", "cancel car"})
+}
+
+func TestANewPriceCountsFromTheNextMonthAndACancellationRefunds(t *testing.T) {
+	subscriptions, services := Subscriptions.On(quoratetest.Client(t)), newFake("")
+	handle := must(subscriptions.Submit(ctx, Subscription{"ada", 990, 12}, nil))
+	must(handle.Send(ctx, Change{Cents: 1250}, nil))
+	equal(t, handle.TimeOutReceive(ctx), nil)
+	equal(t, subscriptions.Work(ctx, App{services}.Bill, untilEmpty), nil)
+	must(handle.Send(ctx, Change{Cancel: true}, nil))
+	equal(t, subscriptions.Work(ctx, App{services}.Bill, untilEmpty), nil)
+	equal(t, services.calls, []string{"charge 990", "charge 1250", "refund 1250"})
+	equal(t, must(handle.Result(ctx)), "cancelled")
+
+	handle = must(subscriptions.Submit(ctx, Subscription{"bob", 500, 1}, nil))
+	equal(t, handle.TimeOutReceive(ctx), nil)
+	equal(t, subscriptions.Work(ctx, App{services}.Bill, untilEmpty), nil)
+	equal(t, must(handle.Result(ctx)), "ended")
+}
+
+func TestOnlyAnApprovedDraftIsPublished(t *testing.T) {
+	q, services := quoratetest.Client(t), newFake("")
+	articles := Articles.On(q)
+	ignored := must(articles.Submit(ctx, "milk", nil))
+	equal(t, ignored.TimeOutReceive(ctx), nil)
+	article := must(articles.Submit(ctx, "tea", &quorate.PublishOptions{Name: "article:7"}))
+	equal(t, must(SendReview(ctx, q, "article:7", 1, Review{Feedback: ", green"})), true)
+	equal(t, must(SendReview(ctx, q, "article:7", 1, Review{Approved: true})), false)
+	equal(t, articles.Work(ctx, App{services}.WriteArticle, untilEmpty), nil)
+	must(SendReview(ctx, q, "article:7", 2, Review{Approved: true}))
+	equal(t, articles.Work(ctx, App{services}.WriteArticle, untilEmpty), nil)
+	equal(t, services.calls, []string{"ask milk", "ask tea", "ask tea, green", "publish tea, green"})
+	equal(t, []string{must(ignored.Result(ctx)), must(article.Result(ctx))}, []string{"", "tea, green"})
+}

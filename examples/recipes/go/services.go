@@ -1,0 +1,39 @@
+// Package recipes has three durable workflows. A program starts the worker of one like this:
+//
+//	err := recipes.Trips.On(q).Work(ctx, recipes.App{Services: services}.BookTrip, nil)
+package recipes
+
+import (
+	"context"
+	"time"
+
+	quorate "github.com/quorate/quorate/client/go"
+)
+
+const day = 24 * time.Hour
+
+// Services stands for other systems. A call does nothing if its idempotency key was seen before.
+type Services interface {
+	Book(ctx context.Context, part string, day time.Time, key string) (booking string, err error)
+	// Cancel cancels the booking with this key, and refuses it if it arrives later.
+	Cancel(ctx context.Context, key string) error
+	Charge(ctx context.Context, customer string, cents int, key string) (payment string, err error)
+	Refund(ctx context.Context, payment, key string) error
+	Write(ctx context.Context, subject, feedback string) (draft string, err error)
+	AskForReview(ctx context.Context, draft string, round int, key string) error
+	Publish(ctx context.Context, draft, key string) error
+}
+
+// App has the handlers.
+type App struct{ Services }
+
+// once runs a call to another system as a step, with the idempotency key for the step's name.
+func once[R any](ctx context.Context, job *quorate.Delivery, name string, call func(key string) (R, error)) (R, error) {
+	return quorate.Step(ctx, job, name, func(context.Context) (value R, err error) {
+		key, err := job.IdempotencyKey(name)
+		if err != nil {
+			return value, err
+		}
+		return call(key)
+	})
+}
