@@ -1,0 +1,9 @@
+"""Runs one shop with tasks in Python, TypeScript and Go. See README.md."""
+
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[3]
+
+# For `nodes`.
+sys.path.append(str(ROOT / "tests" / "libraries" / "scenarios"))
