@@ -254,8 +254,10 @@ class Backend(KeyValueStoreBackend):
         keys = {task_id: self.get_key_for_task(task_id) for task_id in task_ids}
         seen = {task_id: _Seen(key, self._state_logs.cursor_of(key)) for task_id, key in keys.items()}
         pending = dict(seen)
-        awaited, version, rounds = "", None, 0
-        try:
+
+        # Directly inside `try`, a signal could make these loops skip `finally`; see `_io/mutex.py`.
+        def results() -> Iterator[tuple[str, Meta]]:
+            awaited, version, rounds = "", None, 0
             while pending:
                 if awaited not in pending:
                     # If results come in their order, a wait for the first would end at each one.
@@ -293,6 +295,9 @@ class Backend(KeyValueStoreBackend):
                     on_interval()
                 if rounds == max_iterations:
                     return
+
+        try:
+            yield from results()
         finally:
             # The next wait, such as one after a timeout, continues here.
             for task in seen.values():
