@@ -35,6 +35,12 @@ class ManualTest(PageTest):
         self.open("docs/coding/topics.md")
         self.converse("Without a library")
 
+    def test_the_recipes_are_quoted_from_their_tested_programs(self):
+        page = (ROOT / "docs/coding/recipes.md").read_text()
+        quotes = re.findall(r"(?s)```python\n(.*?)```", page)
+        for name, quote in zip(("saga", "subscription", "approval"), quotes, strict=True):
+            self.assertIn(quote, (ROOT / f"examples/recipes/python/{name}.py").read_text())
+
     def test_databases(self):
         self.open("docs/coding/databases.md")
         self.converse("Set it up")

@@ -6,6 +6,7 @@ import logging
 import re
 import threading
 
+import quorate
 from nodes import PATIENCE, poll
 
 from . import languages
@@ -48,6 +49,11 @@ class Bank:
 class Helpers:
     def submit(self, topic, body="", **options):
         return self.q.submit(topic, body, json=True, **options)
+
+    def with_inbox(self, job):
+        return self.q.task(quorate.Task(job.topic.decode(), object, object, message=object, keep=1)).job(
+            job.id
+        )
 
     def until_done(self, program, *topics):
         program.until("all jobs are done", lambda: all(self.info(topic)["messages"] == 0 for topic in topics))
@@ -102,8 +108,9 @@ class SendJobs(Helpers):
         bad = self.q.submit("reports", "no JSON")
         worker = self.start(work)
         self.finish(submit)
-        self.assertEqual(self.result(worker, self.submit("reports", {"text": " a  b c"})), 3)
-        self.assertEqual(bad.state(), "dead")
+        self.assertEqual(self.result(worker, self.submit("reports", " a  b c")), 3)
+        worker.until("the wrong body has failed", lambda: bad.info().failures)
+        self.assertNotEqual(bad.state(), "dead")
 
     @runs("jobs#give-a-job-a-name")
     def test_a_name_refuses_a_repetition(self, example):
@@ -128,15 +135,13 @@ class SendJobs(Helpers):
         self.assertEqual(self.bodies("orders"), [])
         self.assert_names_last("orders")
 
-    @runs("jobs#delays-priorities-and-duplicates", "jobs#keep-jobs-that-expire")
-    def test_delays_priorities_and_expiry(self, options, keep):
+    @runs("jobs#delays-and-priorities")
+    def test_delays_priorities_and_expiry(self, options):
         self.finish(options)
-        self.q.publish("mails", "another digest", json=True, unique="digest")
-        self.assertEqual(self.take("mails"), ["password", "code", "digest"])
+        self.assertEqual(self.take("mails"), ["password", "code"])
         (reminder,) = self.q.jobs("mails")
         self.assertAlmostEqual(reminder.groups[0].due_in, 3600, delta=PATIENCE)
 
-        self.finish(keep)
         self.q.publish("mails", "late", json=True, ttl=0.001)
         self.assertEqual(poll("the dead letter", lambda: self.bodies("mails.dlq")), ["late"])
 
@@ -183,14 +188,6 @@ class RunJobs(Helpers):
         worker.until("the job is postponed", lambda: busy.state() == "delayed")
         self.assertEqual(busy.info().failures, 0)
 
-    @runs("workers#dead-letters")
-    def test_a_worker_of_dead_letters(self, example):
-        seen = []
-        self.q.publish("invoices", "no JSON")
-        self.kill_first_job("invoices", "too small")
-        self.until_done(self.start(example, notify=lambda *origin: seen.append(origin)), "invoices.dlq")
-        self.assertEqual(seen, [("invoices", "too small")])
-
     @runs("workers#locks")
     def test_safety_of_deposits_in_a_failover(self, example):
         kill = self.aim_at_leader("bank")
@@ -227,17 +224,6 @@ class RunJobs(Helpers):
         self.submit("chores", "a test")
         worker.until_printed("it is time for a test")
 
-    @runs("workers#several-groups-of-consumers")
-    def test_a_second_group(self, example):
-        for body in "pay 7", "pay 8":
-            worker = self.start(example)
-            worker.until("the group", lambda: len(self.info("orders").get("groups", ())) == 2)
-            self.submit("orders", body)
-            worker.until_printed(f"auditing {body}")
-            self.assertEqual(self.take("orders"), [body])
-            self.until_done(worker, "orders")
-            worker.kill()
-
     @runs("workers#traces-and-hooks")
     def test_a_hook(self, example):
         self.start(example)
@@ -255,6 +241,36 @@ class RunJobs(Helpers):
         worker.stop()
         self.assertIn(unknown.state(), ("delayed", "ready"))
         self.assertEqual(self.q.get_hash("{shop}counts"), {"acme": b"1"})
+
+
+class PlainTopics(Helpers):
+    @runs("topics#publish-and-handle-bytes")
+    def test_bytes(self, example):
+        worker = self.start(example)
+        worker.until_printed("a reading")
+        self.until_done(worker, "readings")
+        self.assertTrue(self.submit("readings", name="sensor:7:1").duplicate)
+        self.assertEqual(self.info("readings")["on_expiry"], b"dead")
+        self.assert_names_last("readings")
+
+    @runs("topics#several-groups-of-consumers")
+    def test_a_second_group(self, example):
+        for body in "pay 7", "pay 8":
+            worker = self.start(example)
+            worker.until("the group", lambda: len(self.info("orders").get("groups", ())) == 2)
+            self.submit("orders", body)
+            worker.until_printed(f"auditing {body}")
+            self.assertEqual(self.take("orders"), [body])
+            self.until_done(worker, "orders")
+            worker.kill()
+
+    @runs("topics#dead-letters")
+    def test_a_worker_of_dead_letters(self, example):
+        seen = []
+        self.q.publish("invoices", "no JSON")
+        self.kill_first_job("invoices", "too small")
+        self.until_done(self.start(example, notify=lambda *origin: seen.append(origin)), "invoices.dlq")
+        self.assertEqual(seen, [("invoices", "too small")])
 
 
 class ExactlyOnce(Helpers):
@@ -290,7 +306,7 @@ class ExactlyOnce(Helpers):
         self.assertEqual(list(bank.actions.values()), [("42.png",), ("43.png",)])
         self.assertEqual(self.bodies("{images}emails"), ["done"] * 2)
         self.assertEqual(
-            len({email.headers["idempotency-key"] for email in self.q.jobs("{images}emails")}), 2
+            len({email.headers["quorate-identity"] for email in self.q.jobs("{images}emails")}), 2
         )
 
     @runs("exactly-once#if-a-command-fails")
@@ -349,19 +365,19 @@ class Steps(Helpers):
         self.assertEqual([self.result(worker, self.submit("{shop}orders", 3)) for _ in "12"], [True, False])
         self.assertEqual((self.q.get("{shop}stock"), self.bodies("{shop}mails")), (b"2", ["reserved"]))
 
-    @runs("steps#wait-for-a-signal", "steps#send-a-signal")
-    def test_a_signal(self, wait, send):
-        self.assertEqual(self.finish(send, as_shown=False), ["too late"])
+    @runs("steps#receive-messages", "steps#send-a-message")
+    def test_a_message(self, wait, send):
+        self.assertEqual(self.finish(send, as_shown=False), ["no such expense"])
         worker = self.start(wait)
         expense = self.named(worker, "expenses", "expense:7")
-        worker.until("the wait", lambda: expense.info().waits_for == "signal")
+        worker.until("the wait", lambda: expense.info().waits_for == "inbox")
         self.finish(send)
         self.assertEqual(self.result(worker, expense), "approved by accounting")
         self.assertEqual(self.finish(send, as_shown=False), ["too late"])
         worker.kill()
 
         other = self.submit("expenses")
-        other.time_out("approval")
+        self.with_inbox(other).time_out_receive()
         self.assertEqual(self.result(self.start(wait), other), "nobody has answered")
         self.assertEqual(self.bodies("expenses"), [])
         self.assert_names_last("expenses")
@@ -402,9 +418,9 @@ class Steps(Helpers):
             return [info.waits_for for info in self.q.jobs("migrations")]
 
         worker = self.start(example)
-        worker.until("two jobs have begun", lambda: waits() == ["signal", "signal", "key"])
-        self.q.find_job("migrations", "users").signal("finished")
-        worker.until("the third job has begun", lambda: waits() == ["signal", "signal"])
+        worker.until("two jobs have begun", lambda: waits() == ["inbox", "inbox", "key"])
+        self.with_inbox(self.q.find_job("migrations", "users")).send("finished")
+        worker.until("the third job has begun", lambda: waits() == ["inbox", "inbox"])
         self.assert_names_last("migrations")
 
     @runs("steps#undo-after-a-failure")
@@ -566,7 +582,7 @@ class Elections(Helpers):
         observer.until_printed("the colour is white", times=2)
 
 
-class Guides(Clients, SendJobs, RunJobs, ExactlyOnce, Steps, Tenants, Locks, Keys, Elections):
+class Guides(Clients, SendJobs, RunJobs, PlainTopics, ExactlyOnce, Steps, Tenants, Locks, Keys, Elections):
     pass
 
 

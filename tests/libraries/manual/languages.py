@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from . import ROOT
-from .examples import EXAMPLES
+from .examples import EXAMPLES, Example
 
 Commands = dict[str, list[str]]
 """The command that runs each example."""
@@ -40,7 +40,6 @@ OUTSIDE = {
 """The functions that stand for the reader's own code."""
 
 _CALLS = Path(__file__).with_name("outside")
-_FRAMES = EXAMPLES["clients#connect"].sources
 _GO_LIBRARY = "github.com/quorate/quorate/client/go"
 _GO_STANDARD = "cmp context errors fmt log os os/signal slices strconv strings sync syscall testing time"
 
@@ -48,6 +47,14 @@ _GO_STANDARD = "cmp context errors fmt log os os/signal slices strconv strings s
 def _with_nodes_from(variable: str, source: str) -> str:
     """Replaces the addresses in the URL. It drops `prefer`, because the tests choose the node."""
     return re.sub(r'"quorate://127[^"?]*(\?prefer=leader)?', lambda _: f'{variable} + "', source)
+
+
+def _frame(example: Example, language: str) -> str:
+    """Returns the first whole program of the example's page, or else that of clients.md."""
+    page = example.name.partition("#")[0]
+    sources = (each.sources[language] for name, each in EXAMPLES.items() if name.startswith(f"{page}#"))
+    whole = (source for source in sources if "quorate://" in source)
+    return next(whole, EXAMPLES["clients#connect"].sources[language])
 
 
 def _until(last_line: str, frame: str) -> str:
@@ -82,7 +89,7 @@ def build_python(directory: Path) -> Commands:
     for example in EXAMPLES.values():
         source = example.sources["Python"]
         if not re.search("(?m)^import quorate$", source):
-            source = _until("q = ", _FRAMES["Python"]) + source
+            source = _until("q = ", _frame(example, "Python")) + source
         for _, name, _ in _missing_functions(source, is_camel_case=False):
             source = f"import call\n{name} = lambda *a, **k: call.call({name!r}, *a, **k)\n{source}"
         for test in re.findall(r"def (test_\w+)\(quorate_node\)", source):
@@ -98,12 +105,13 @@ def build_typescript(directory: Path) -> Commands:
     shutil.copy(_CALLS / "call.mts", directory)
     (directory / "node_modules").mkdir()
     (directory / "node_modules" / "quorate").symlink_to(library)
-    (directory / "node_modules" / "@types").symlink_to(library / "node_modules" / "@types")
+    for package in "@types", "zod":
+        (directory / "node_modules" / package).symlink_to(library / "node_modules" / package)
     commands = {}
     for example in EXAMPLES.values():
         source = example.sources["TypeScript"]
         if "await connect(" not in source:
-            source = _until("const q = ", _FRAMES["TypeScript"]) + source
+            source = _until("const q = ", _frame(example, "TypeScript")) + source
         for local, name, _ in _missing_functions(source, is_camel_case=True):
             source = f'const {local} = (...args: unknown[]) => call("{name}", ...args);\n{source}'
         path = directory / f"{_file_name(example.name)}.mts"
@@ -140,7 +148,6 @@ def build_go(directory: Path) -> Commands:
     """Each example becomes a package of one program, because linking takes most of the time."""
     (directory / "outside").mkdir()
     shutil.copy(_CALLS / "call.go", directory / "outside")
-    main = _FRAMES["Go"][_FRAMES["Go"].index("func main()") :]
     packages = {name: _file_name(name) for name in EXAMPLES}
     for name, package in packages.items():
         source = EXAMPLES[name].sources["Go"]
@@ -149,7 +156,8 @@ def build_go(directory: Path) -> Commands:
             tests = f'[]testing.InternalTest{{{{Name: "test", F: {test[1]}}}}}'
             added += f"func main() {{ testing.Main(nil, {tests}, nil, nil) }}\n"
         elif "func main()" not in source:
-            added += main
+            frame = _frame(EXAMPLES[name], "Go")
+            added += frame[frame.index("func main()") :]
         whole = source if source.startswith("package main") else _go_file(source)
         (directory / package).mkdir()
         for file, text in ("example.go", whole), ("added.go", _go_file(added)):

@@ -145,7 +145,7 @@ class Stage(unittest.TestCase):
 
     def _has_newest_level(self) -> bool:
         try:
-            return all(self.cluster.call("QFIND", tag, "probe") is None for tag in _TAG_OF_EACH_SHARD)
+            return all(self.cluster.call("QFORGET", tag, "OLDER", 0) == 0 for tag in _TAG_OF_EACH_SHARD)
         except ReplyError:
             return False
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Follows docs/start/tutorial.md as a reader does, with the `quorate-server` and `quorate` in PATH.
 
-The tutorial's ports must be free, and pip must find the build backend of the Python library.
+The tutorial's ports must be free, and pip must find Pydantic and the library's build backend.
 Each terminal is a real shell. Every block of the page must be one of these:
 
 - `python`: a file, with the name that the text before it gives after the word "as".
