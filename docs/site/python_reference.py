@@ -41,8 +41,17 @@ def correct_blocking_methods() -> None:
                     method.docstring = "@private"
 
 
+def show_members_of_task_jobs() -> None:
+    """pdoc would leave out what these classes inherit, because their base is not public."""
+    for name in "TaskJob", "AsyncTaskJob":
+        kind = pdoc.doc.Module.from_name("quorate").members[name]
+        assert isinstance(kind, pdoc.doc.Class)
+        kind.own_members = [member for member in kind.members.values() if member.name != "__init__"]
+
+
 # The errors name `quorate` as their module, so pdoc would warn about each of their fields.
 warnings.filterwarnings("ignore", "Cannot determine where")
 correct_blocking_methods()
+show_members_of_task_jobs()
 pdoc.render.configure(docformat="markdown", show_source=False)
 pdoc.pdoc("quorate", "quorate.testing", "quorate.opentelemetry", output_directory=Path(sys.argv[1]))
