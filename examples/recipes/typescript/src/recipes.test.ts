@@ -1,0 +1,75 @@
+// Tests the recipes with a real node, and waits for no timer. Build client/typescript, and then run
+// `npm ci && npm test`.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Reject } from "quorate";
+import { startNode } from "quorate/testing";
+import { services } from "./services.js";
+
+process.env.QUORATE_URL = (await startNode()).url;
+const { trips, bookTrip } = await import("./saga.js");
+const { subscriptions, bill } = await import("./subscription.js");
+const { articles, review, writeArticle } = await import("./approval.js");
+
+const day = new Date("2027-05-01");
+
+void test("a trip is booked", async () => {
+  const trip = await trips.submit({ day });
+  await bookTrip.runUntilEmpty();
+  assert.deepEqual(await trip.result(), ["car on 2027-05-01", "hotel on 2027-05-01", "flight on 2027-05-01"]);
+});
+
+void test("a failed trip is compensated in reverse order", async (t) => {
+  const book = t.mock.method(services, "book").mock;
+  const cancel = t.mock.method(services, "cancel").mock;
+  book.mockImplementationOnce(() => {
+    throw new Reject("no room is free");
+  }, 1);
+  const trip = await trips.submit({ day });
+  await bookTrip.runUntilEmpty();
+  const [car, hotel] = book.calls.map((call) => call.arguments[2]);
+  const cancelled = cancel.calls.map((call) => call.arguments[0]);
+  assert.deepEqual([await trip.result(), cancelled], [null, [hotel, car]]);
+});
+
+void test("a new price counts from the next month, and a cancellation refunds", async (t) => {
+  const charge = t.mock.method(services, "charge").mock;
+  const refund = t.mock.method(services, "refund").mock;
+  const handle = await subscriptions.submit({ customer: "ada", cents: 990, months: 12 });
+  await handle.send({ cents: 1250 });
+  await handle.timeOutReceive();
+  await bill.runUntilEmpty();
+  await handle.send("cancel");
+  await bill.runUntilEmpty();
+  const charged = charge.calls.map((call) => call.arguments[1]);
+  const refunded = refund.calls.map((call) => call.arguments[0]);
+  assert.deepEqual(charged, [990, 1250]);
+  assert.deepEqual([await handle.result(), refunded], ["cancelled", [charge.calls[1].result]]);
+});
+
+void test("a subscription ends after its months", async () => {
+  const handle = await subscriptions.submit({ customer: "ada", cents: 500, months: 1 });
+  await handle.timeOutReceive();
+  await bill.runUntilEmpty();
+  assert.equal(await handle.result(), "ended");
+});
+
+void test("a draft is revised until it is approved", async () => {
+  const article = await articles.submit("tea", { name: "article:7" });
+  assert(await review("article:7", 1, { approved: false, feedback: "Shorter." }));
+  assert(!(await review("article:7", 1, { approved: true })));
+  await writeArticle.runUntilEmpty();
+  assert.equal((await article.info())?.waitsFor, "inbox");
+  assert(await review("article:7", 2, { approved: true }));
+  await writeArticle.runUntilEmpty();
+  assert.equal(await article.result(), "A text about tea. Shorter.");
+});
+
+void test("a draft without a review is not published", async (t) => {
+  const publish = t.mock.method(services, "publish").mock;
+  const article = await articles.submit("tea");
+  await article.timeOutReceive();
+  await writeArticle.runUntilEmpty();
+  assert.deepEqual([await article.result(), publish.callCount()], [null, 0]);
+});
