@@ -120,5 +120,12 @@ export const UNKNOWN_TO_OLD_NODES: [number, RegExp][] = [
   [5, /^syntax error: unknown option 'NAME'.*; usage: PUB/],
   [5, /^syntax error: unknown option 'WORKER'; usage: FETCH/],
   [5, /^syntax error: unknown option 'WORKER'; usage: SUB/],
+  [6, /^unknown command 'QFORGET'/],
+  [6, /^'DEADCHILDREN' is not a message id/],
+  [6, /^syntax error: unknown option 'ATLEAST'; usage: QSET/],
+  [6, /^syntax error: unknown option 'HISTORY'; usage: ACK/],
+  [6, /^syntax error: unknown option 'INBOX'; usage: QWAIT/],
   [6, /^syntax error: unknown option 'JOB'; usage: SET/],
+  [6, /^syntax error: unknown option 'SINCE'; usage: QHISTORY/],
+  [6, /^syntax error: unknown option 'UNTIL'; usage: QHISTORY/],
 ];

@@ -2,7 +2,7 @@
 // as it is, so build first. It needs no network.
 
 import assert from "node:assert/strict";
-import { writeFileSync } from "node:fs";
+import { copyFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { connect } from "quorate";
 import { environment, freePort, run, start, temporaryDirectory, untilReady } from "./nodes.mjs";
@@ -13,7 +13,7 @@ const write = (name, content) => writeFileSync(`${cwd}/${name}`, content);
 
 const byImport = examples("js")[0];
 const body = byImport.slice(byImport.indexOf("\n"));
-const byRequire = `const { connect } = require("quorate");\n(async () => {${body}})();\n`;
+const byRequire = `const { connect, defineTask } = require("quorate");\n(async () => {${body}})();\n`;
 
 const { stdout } = await run("npm", ["pack", "--ignore-scripts", `--pack-destination=${cwd}`], {
   cwd: PACKAGE,
@@ -52,8 +52,9 @@ test("import and require give the same classes, and cron names its package", asy
 test("the example of a test runs, without OpenTelemetry", async () => {
   write(
     "app.js",
-    `exports.q = new (require("quorate").Client)();
-    exports.worker = exports.q.worker("jobs", (job) => console.log(job.text()));`,
+    `const { Client, defineTask } = require("quorate");
+    exports.images = new Client().task(defineTask("jobs", { keep: 1000 }));
+    exports.worker = exports.images.worker((job) => console.log(job.data));`,
   );
   write("app.test.mjs", examples("js")[1]);
   const { stdout } = await run(process.execPath, ["app.test.mjs"], {
@@ -66,7 +67,8 @@ test("the example of a test runs, without OpenTelemetry", async () => {
 test("both kinds of module have strict types", async () => {
   const blocks = examples("ts").map((block, index) => `export async function example${index}() {\n${block}}`);
   const consumer = `
-    import { type Client, connect, type SetOptions, Transaction, WaitTimeoutError, type Worker } from "quorate";
+    import { type Client, connect, defineTask, type SetOptions, Transaction, type Worker } from "quorate";
+    import { z } from "zod";
     import { startNode } from "quorate/testing";
     declare function instrument(client: Client): Client;
     declare const q: Client, worker: Worker, parts: number[], signal: AbortSignal;
@@ -87,6 +89,8 @@ test("both kinds of module have strict types", async () => {
     q.set("key", {});`;
   write("consumer.mts", consumer);
   write("consumer.cts", consumer);
+  copyFileSync(`${PACKAGE}/tests/task-types.mts`, `${cwd}/task-types.mts`);
+  symlinkSync(`${PACKAGE}/node_modules/zod`, `${cwd}/node_modules/zod`);
   const flags = [
     "--noEmit",
     "--strict",
@@ -97,5 +101,9 @@ test("both kinds of module have strict types", async () => {
     "es2022",
   ];
   flags.push("--target", "es2022", "--typeRoots", `${PACKAGE}/node_modules/@types`, "--skipDefaultLibCheck");
-  await run(`${PACKAGE}/node_modules/.bin/tsc`, [...flags, "consumer.mts", "consumer.cts"], { cwd });
+  await run(
+    `${PACKAGE}/node_modules/.bin/tsc`,
+    [...flags, "consumer.mts", "consumer.cts", "task-types.mts"],
+    { cwd },
+  );
 });

@@ -2,13 +2,15 @@
 
 import assert from "node:assert/strict";
 import typescript from "typescript";
-import { connect, Transaction, WaitTimeoutError } from "quorate";
+import { connect, defineTask, Transaction } from "quorate";
 import { instrument } from "quorate/opentelemetry";
+import { z } from "zod";
 import { environment, poll, start, startCluster } from "./nodes.mjs";
 import { examples, nodeTest, PACKAGE, server } from "./support.mjs";
 
 /** Node.js 20 has no `await using`, so the compiler replaces it, as it does for users. */
-function runExample(source, names) {
+function runExample(source, given) {
+  const names = { defineTask, z, ...given };
   const wrapped = `async function example({ ${Object.keys(names)} }) {\n${source}\n}`;
   const compiled = typescript.transpile(wrapped, { target: "es2022" });
   return new Function(`${compiled}; return example;`)()(names);
@@ -18,9 +20,9 @@ const [
   connecting,
   hashes,
   locks,
+  named,
   workers,
   results,
-  named,
   steps,
   steering,
   hooks,
@@ -38,7 +40,7 @@ nodeTest("the first example", async ({ open }) => {
     cwd: PACKAGE,
     env: environment,
   });
-  assert.equal((await q.fetch("{images}emails", { wait: 60_000 }))[0].text(), "done");
+  assert.equal((await q.fetch("{images}emails", { wait: 60_000 }))[0].text(), '"done"');
   child.kill("SIGINT");
   assert.deepEqual([await child.ended, await q.get("invoice:7")], [[0, null], "paid"]);
 });
@@ -70,12 +72,15 @@ nodeTest("the example of a lock", async ({ q }) => {
 
 nodeTest("the example of a worker", async ({ q, stored, warnings }) => {
   const controller = new AbortController();
-  await q.publishMany("deposits", Array(100).fill(2));
+  await q.publishMany("{bank}deposits", Array(100).fill(2));
   const ended = runExample(workers, { q, signal: controller.signal });
-  await poll("all jobs are done", async () => (await stored("deposits")) === 0);
+  await poll("all jobs are done", async () => (await stored("{bank}deposits")) === 0);
   controller.abort();
   await ended;
-  assert.deepEqual([await q.get("balance"), await q.leader("balance"), warnings], ["200", null, []]);
+  assert.deepEqual(
+    [await q.get("{bank}balance"), await q.leader("{bank}balance"), warnings],
+    ["200", null, []],
+  );
 });
 
 nodeTest("the examples of steering, hooks and results", async ({ q }) => {
@@ -89,7 +94,7 @@ nodeTest("the examples of steering, hooks and results", async ({ q }) => {
   assert.deepEqual(lines, ["shop", { words: 2 }]);
 });
 
-nodeTest("the example of names and history", async ({ q }) => {
+nodeTest("the example of a task", async ({ q }) => {
   const [lines, payments] = [[], []];
   const names = { q, pay: (order) => payments.push(order), console: { log: (...line) => lines.push(line) } };
   await runExample(named, names);
@@ -100,10 +105,10 @@ nodeTest("the example of names and history", async ({ q }) => {
 
 nodeTest("the example of steps", async ({ q, warnings }) => {
   const controller = new AbortController();
-  const ended = runExample(steps, { q, WaitTimeoutError, signal: controller.signal });
-  const handle = await q.submit("expenses", "");
-  await poll("the wait", async () => (await handle.info()).waitsFor === "signal");
-  await handle.timeOut("approval");
+  const ended = runExample(steps, { q, signal: controller.signal });
+  const handle = await q.task(defineTask("expenses", { keep: 1000 })).submit(null);
+  await poll("the wait", async () => (await handle.info()).waitsFor === "inbox");
+  await handle.timeOutReceive();
   const { askedAt, answer } = await handle.result();
   assert.deepEqual([typeof askedAt, answer, warnings], ["number", "nobody has answered", []]);
   controller.abort();

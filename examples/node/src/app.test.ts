@@ -8,7 +8,7 @@ import { InDoubtError, UnavailableError } from "quorate";
 import { startNode } from "quorate/testing";
 
 process.env.QUORATE_URL = (await startNode()).url;
-const { app, q, worker } = await import("./app.js");
+const { app, q, reports, worker } = await import("./app.js");
 after(() => app.close());
 
 const exporter = new InMemorySpanExporter();
@@ -38,8 +38,7 @@ void test("an empty text is rejected", async () => {
   assert.deepEqual(await get(path), { state: "dead", progress: null, reason: "the text is empty" });
 });
 
-void test("a repeated request gets the first job, which stays done without its result", async () => {
-  await q.configureTopic("reports", { history: [100, 3_600_000] });
+void test("a repeated request gets the first job, whose result outlasts its key", async () => {
   const post = async (): Promise<number> => {
     const request = app.inject().post("/reports").headers({ "idempotency-key": "once" });
     return (await request.body({ text: "one" })).json<{ id: number }>().id;
@@ -51,7 +50,7 @@ void test("a repeated request gets the first job, which stays done without its r
   assert.deepEqual(await get(`/reports/${id}`), {
     state: "done",
     progress: { step: "counting" },
-    result: null,
+    result: { words: 1 },
   });
 });
 
@@ -63,9 +62,9 @@ void test("a report can be cancelled", async () => {
 });
 
 void test("a caller whose wait ends learns where to ask", async (t) => {
-  const job = await q.submit("reports", { text: "late" }, { json: true });
+  const job = await reports.submit({ text: "late" });
   const impatient = { id: job.id, result: () => job.result({ timeout: 50 }) };
-  t.mock.method(q, "submit", () => Promise.resolve(impatient));
+  t.mock.method(reports, "submit", () => Promise.resolve(impatient));
   const response = await app.inject().post("/reports?wait=true").body({ text: "late" });
   assert.equal(response.statusCode, 504);
   assert.deepEqual(response.json(), { detail: `ask /reports/${job.id} later` });
@@ -81,7 +80,7 @@ void test("a text may have 8 MiB", async () => {
 
 for (const Outage of [UnavailableError, InDoubtError])
   void test(`${Outage.name} is reported without the addresses of nodes`, async (t) => {
-    t.mock.method(q, "submit", () => Promise.reject(new Outage("db1:7411")));
+    t.mock.method(reports, "submit", () => Promise.reject(new Outage("db1:7411")));
     const response = await app.inject().post("/reports").body({ text: "one" });
     assert.equal(response.statusCode, 503);
     assert.deepEqual(response.json(), { detail: "the cluster does not answer" });
@@ -119,7 +118,7 @@ void test("a service that closes answers its caller, and ends the connection", a
   const url = await app.listen({ host: "127.0.0.1", port: 0 });
   t.after(() => app.server.closeAllConnections());
   const waiting = new Promise<(report: unknown) => void>((resolve) => {
-    t.mock.method(q, "submit", () => Promise.resolve({ result: () => new Promise(resolve) }));
+    t.mock.method(reports, "submit", () => Promise.resolve({ result: () => new Promise(resolve) }));
   });
   const headers = { "content-type": "application/json" };
   const answer = fetch(`${url}/reports?wait=true`, { method: "POST", headers, body: '{"text": "one"}' });

@@ -1,7 +1,7 @@
 // A service that counts the words of texts in jobs.
 
 import Fastify from "fastify";
-import { Client, InDoubtError, type Job, JobError, JobGoneError, Reject, UnavailableError } from "quorate";
+import { Client, defineTask, InDoubtError, JobError, Reject, type TaskJob, UnavailableError } from "quorate";
 import { instrument } from "quorate/opentelemetry";
 
 type Order = { text: string };
@@ -9,19 +9,19 @@ type Report = { words: number };
 type Create = { Body: Order; Querystring: { wait?: boolean }; Headers: { "idempotency-key"?: string } };
 type ById = { Params: { id: string } };
 
-async function countWords(job: Job<Order>): Promise<Report> {
+async function countWords(job: TaskJob<Order>): Promise<Report> {
   if (!job.data.text.trim()) throw new Reject("the text is empty");
   await job.setProgress({ step: "counting" });
   return { words: job.data.text.trim().split(/\s+/).length };
 }
 
 export const app = Fastify({ bodyLimit: 8 * 2 ** 20 });
-export const q = instrument(new Client(undefined, { strict: true, exactValues: true }));
-// The grace ends before Kubernetes would kill the process, so a long job returns without a failure.
-export const worker = q.worker("reports", countWords, { json: true, concurrency: 8, grace: 20_000 });
+export const q = instrument(new Client());
+// A caller may repeat its request, and read its result, until a day after the job has ended.
+export const reports = q.task(defineTask<Order, Report>("reports", { keep: 86_400_000 }));
+export const worker = reports.worker(countWords, { concurrency: 8 });
 worker.schedule("hourly", { every: 3_600_000, body: { text: "the hourly report" } });
-// A caller may repeat its request until an hour after the job has ended. So long does a result stay.
-app.addHook("onReady", () => q.configureTopic("reports", { rate: [10, 1000], dedup: 3_600_000 }));
+app.addHook("onReady", () => q.configureTopic("reports", { rate: [10, 1000] }));
 app.addHook("onClose", () => q.close());
 // Otherwise `close` waits for a caller that keeps its connection after the answer.
 app.addHook("onSend", async (_, reply) => {
@@ -39,7 +39,7 @@ const schema = {
 
 app.post<Create>("/reports", { schema }, async (request, reply) => {
   const name = request.headers["idempotency-key"];
-  const job = await q.submit<Report>("reports", { text: request.body.text }, { json: true, name });
+  const job = await reports.submit({ text: request.body.text }, { name });
   try {
     return request.query.wait ? await job.result({ timeout: 30_000 }) : { id: job.id };
   } catch (error) {
@@ -49,15 +49,14 @@ app.post<Create>("/reports", { schema }, async (request, reply) => {
 });
 
 app.get<ById>("/reports/:id(^\\d{1,18}$)", async (request) => {
-  const job = q.job<Report>("reports", request.params.id);
+  const job = reports.job(request.params.id);
   const state = await job.state();
-  if (state === "done")
-    return { state, progress: await job.progress(), result: await job.result().catch(nullIfGone) };
+  if (state === "done") return { state, progress: await job.progress(), result: await job.result() };
   return { state, progress: await job.progress(), reason: summary((await job.info())?.reason) };
 });
 
 app.delete<ById>("/reports/:id(^\\d{1,18}$)", async (request) => ({
-  cancelled: await q.job("reports", request.params.id).cancel(),
+  cancelled: await reports.job(request.params.id).cancel(),
 }));
 
 app.setErrorHandler((error, _, reply) => {
@@ -68,12 +67,6 @@ app.setErrorHandler((error, _, reply) => {
   }
   return reply.send(error);
 });
-
-/** If the topic has a history, a job stays done after its result has expired. */
-function nullIfGone(error: unknown): null {
-  if (!(error instanceof JobGoneError)) throw error;
-  return null;
-}
 
 /** The other lines of a reason have the stack, which is for operators. */
 function summary(reason: string | null | undefined): string | null {

@@ -71,14 +71,8 @@ export class TopicSetup {
   }
 
   async #read(): Promise<TopicSettings> {
-    try {
-      return ((await this.#transport.send(new Request(["QINFO", this.#task.topic], "read"))) ??
-        {}) as TopicSettings;
-    } catch (error) {
-      // A sender may have only the right to write.
-      if (!hasCode(error, "NOPERM")) throw error;
-      return {};
-    }
+    const info = await this.#transport.send(new Request(["QINFO", this.#task.topic], "read"));
+    return (info ?? {}) as TopicSettings;
   }
 
   async #raise(present: TopicSettings): Promise<void> {
