@@ -2,6 +2,7 @@
 
 mod databases;
 mod dialog;
+mod finished_jobs;
 mod history;
 mod import;
 mod input;

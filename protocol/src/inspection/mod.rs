@@ -5,7 +5,9 @@
 //! Invariant: an answer that needs many reads has a limit, and says if it has stopped early.
 
 mod dead_letters;
+mod entries;
 mod events;
+mod job_output;
 mod reader;
 mod reasons;
 mod retry_plan;
@@ -13,8 +15,10 @@ mod search;
 mod topic_list;
 
 pub use dead_letters::{DeadLetterCounts, count_by_tenant};
+pub use entries::{entry_name, entry_time_ms};
 pub use events::{HistorySetting, JobEvents, events_of_job, turn_on_history};
+pub use job_output::{JobOutput, JobValue, result_in_event};
 pub use reader::Reader;
 pub use reasons::{ReasonCounts, first_line, has_reason, literal_part};
 pub use retry_plan::{ChildAfterRetry, FailedChild, RESULT_TOO_LARGE, RetryPlan, plan_retry};
-pub use search::{Found, Hit, STATES, Search};
+pub use search::{Found, Hit, STATES, Search, SearchCursor};

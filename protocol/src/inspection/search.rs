@@ -40,12 +40,44 @@ pub struct Search {
     pub text: Option<Bytes>,
     /// One of `STATES`.
     pub state: Option<&'static str>,
+    /// Only hits from this time on, in milliseconds since 1970.
+    pub since_ms: Option<u64>,
+    /// Only hits before this time.
+    pub until_ms: Option<u64>,
+    /// The last hit of the page before.
+    pub after: Option<SearchCursor>,
     /// The most hits to return.
     pub count: usize,
     /// The most bytes of each body to return.
     pub max_body: usize,
     /// The present time in milliseconds since 1970.
     pub now_ms: u64,
+}
+
+/// The place of a hit in the order of a search. Many hits can have the same time.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SearchCursor {
+    time_ms: u64,
+    first_id: u64,
+    topic: Bytes,
+}
+
+impl SearchCursor {
+    /// The inverse of `to_bytes`.
+    #[must_use]
+    pub fn parse(text: &[u8]) -> Option<Self> {
+        let number = |digits: &[u8]| str::from_utf8(digits).ok()?.parse::<u64>().ok();
+        let mut parts = text.splitn(3, |byte| *byte == b'-');
+        let time_ms = number(parts.next()?)?;
+        let first_id = number(parts.next()?)?;
+        Some(Self { time_ms, first_id, topic: Bytes::copy_from_slice(parts.next()?) })
+    }
+
+    /// The form that users pass on.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        [format!("{}-{}-", self.time_ms, self.first_id).as_bytes(), &self.topic[..]].concat()
+    }
 }
 
 /// A job that matches. If it has neither `job` nor `event`, only its name is still known.
@@ -79,6 +111,16 @@ impl Hit {
             (None, Some(b"failed")) => b"had failed",
             (None, Some(outcome)) => outcome,
             (None, None) => b"ended",
+        }
+    }
+
+    /// With this in `Search::after`, a search continues after this hit.
+    #[must_use]
+    pub fn cursor(&self) -> SearchCursor {
+        SearchCursor {
+            time_ms: self.time_ms.unwrap_or(0),
+            first_id: self.first_id,
+            topic: self.topic.clone(),
         }
     }
 
@@ -120,7 +162,8 @@ enum Read {
     },
     Events {
         cursor: Bytes,
-        first_ids: BTreeSet<u64>,
+        /// The time of each hit so far, by its first id.
+        times: BTreeMap<u64, u64>,
     },
 }
 
@@ -197,6 +240,12 @@ impl Search {
                 let mut request = words(&[b"QHISTORY", topic, b"CURSOR", cursor]);
                 add_option(&mut request, "OUTCOME", self.state.map(str::as_bytes));
                 add_option(&mut request, "NAME", self.name.as_deref());
+                let page_end = self.after.as_ref().map(|after| after.time_ms.saturating_add(1));
+                let until_ms = self.until_ms.into_iter().chain(page_end).min();
+                for (option, ms) in [("SINCE", self.since_ms), ("UNTIL", until_ms)] {
+                    let ms = ms.map(|ms| ms.to_string());
+                    add_option(&mut request, option, ms.as_deref().map(str::as_bytes));
+                }
                 request
             }
         };
@@ -207,9 +256,26 @@ impl Search {
         request
     }
 
+    /// Returns true if a hit is in the range of time, and after the page before.
+    fn includes(&self, hit: &Hit) -> bool {
+        let Some(time_ms) = hit.time_ms else { return self.since_ms.is_none() && self.until_ms.is_none() };
+        self.since_ms.is_none_or(|since_ms| since_ms <= time_ms)
+            && self.until_ms.is_none_or(|until_ms| time_ms < until_ms)
+            && self.after.as_ref().is_none_or(|after| hit.cursor() < *after)
+    }
+
     fn has_only_a_name(&self) -> bool {
         self.tenant.is_none() && self.key.is_none() && self.text.is_none() && self.state.is_none()
     }
+}
+
+/// When a job last failed, or else when it was published. From level 6 on, each search gets the
+/// same time, so that no job falls between two pages.
+fn last_change_ms(job: &Reply, now_ms: u64) -> Option<u64> {
+    let age = number_in(job, "age");
+    let change_age = number_in(job, "reason_age").or(age)?;
+    let now_ms = number_in(job, "published_at").zip(age).map_or(now_ms, |(published, age)| published + age);
+    Some(now_ms.saturating_sub(change_age))
 }
 
 impl Progress<'_> {
@@ -223,11 +289,11 @@ impl Progress<'_> {
                 }
             }
             // A user without the right to QINFO may still have that to QHISTORY.
-            (Read::Settings, _) => next.push(Read::Events { cursor: "0".into(), first_ids: BTreeSet::new() }),
+            (Read::Settings, _) => next.push(Read::Events { cursor: "0".into(), times: BTreeMap::new() }),
             (_, Reply::Error(failure)) => return Err(*failure),
             (Read::Name, Reply::Int(id)) => next.extend(u64::try_from(id).ok().map(Read::Named)),
             (Read::Name, _) => {}
-            (Read::Named(id), Reply::Nil) if self.search.has_only_a_name() => {
+            (Read::Named(id), Reply::Nil) if self.search.has_only_a_name() && self.search.after.is_none() => {
                 self.hit(topic, id, None);
             }
             (Read::Named(_), job) => next = self.reads_of_job(&job),
@@ -243,15 +309,21 @@ impl Progress<'_> {
                     None => {}
                 }
             }
-            (Read::Events { mut first_ids, .. }, reply) => {
+            (Read::Events { mut times, .. }, reply) => {
                 let (events, cursor) = page(reply)?;
+                let mut oldest_ms = u64::MAX;
                 for event in events {
                     let first_id = number_in(&event, "first_id").unwrap_or(0);
-                    first_ids.insert(first_id);
-                    self.hit(topic, first_id, number_in(&event, "ended_at")).event.get_or_insert(event);
+                    oldest_ms = number_in(&event, "ended_at").unwrap_or(0);
+                    if let Some(hit) = self.hit(topic, first_id, Some(oldest_ms)) {
+                        hit.event.get_or_insert(event);
+                        times.entry(first_id).or_insert(oldest_ms);
+                    }
                 }
-                let cursor = cursor.filter(|_| first_ids.len() <= self.search.count);
-                next.extend(cursor.map(|cursor| Read::Events { cursor, first_ids }));
+                // An unread event of the same millisecond may still come before a hit.
+                let certain = times.values().filter(|time_ms| **time_ms > oldest_ms).count();
+                let cursor = cursor.filter(|_| certain <= self.search.count);
+                next.extend(cursor.map(|cursor| Read::Events { cursor, times }));
             }
         }
         self.queue.extend(next.into_iter().map(|read| (topic.clone(), read)));
@@ -273,20 +345,23 @@ impl Progress<'_> {
     }
 
     fn add_job(&mut self, topic: &Bytes, job: Reply) {
-        let age = number_in(&job, "reason_age").or(number_in(&job, "age"));
-        let time_ms = age.map(|age| self.search.now_ms.saturating_sub(age));
-        let hit = self.hit(topic, number_in(&job, "first_id").unwrap_or(0), time_ms);
+        let time_ms = last_change_ms(&job, self.search.now_ms);
+        let Some(hit) = self.hit(topic, number_in(&job, "first_id").unwrap_or(0), time_ms) else { return };
         // As in QGET, a job is dead only if no group can still run it.
         if hit.job.is_none() || bytes_in(&job, "state") != b"dead" {
             hit.job = Some(job);
         }
     }
 
-    fn hit(&mut self, topic: &Bytes, first_id: u64, time_ms: Option<u64>) -> &mut Hit {
+    /// Returns `None` if the search does not include this time.
+    fn hit(&mut self, topic: &Bytes, first_id: u64, time_ms: Option<u64>) -> Option<&mut Hit> {
         let new = Hit { topic: topic.clone(), first_id, time_ms, job: None, event: None };
+        if !self.search.includes(&new) {
+            return None;
+        }
         let hit = self.hits.entry((topic.clone(), first_id)).or_insert(new);
         hit.time_ms = hit.time_ms.max(time_ms);
-        hit
+        Some(hit)
     }
 
     /// Limits the memory. More than `count` hits stay, because a dead letter may be there twice.
@@ -294,7 +369,7 @@ impl Progress<'_> {
         let kept = 2 * self.search.count + PEEKED_MAX;
         if self.hits.len() > 2 * kept {
             let mut hits = Vec::from_iter(std::mem::take(&mut self.hits));
-            hits.sort_by_key(|(_, hit)| Reverse((hit.time_ms, hit.first_id)));
+            hits.sort_by_key(|(_, hit)| Reverse(hit.cursor()));
             self.hits = hits.into_iter().take(kept).collect();
         }
     }
@@ -315,7 +390,7 @@ impl Progress<'_> {
             hits.remove(key);
         }
         found.hits = hits.into_values().collect();
-        found.hits.sort_by_key(|hit| Reverse((hit.time_ms, hit.first_id)));
+        found.hits.sort_by_key(|hit| Reverse(hit.cursor()));
         found.has_more = found.hits.len() > self.search.count;
         found.hits.truncate(self.search.count);
         found

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::jobs::{follow, json};
 use super::{fails, run_cli};
 
-fn quorate(cluster: &Cluster, line: &str) -> RunOutput {
+pub(super) fn quorate(cluster: &Cluster, line: &str) -> RunOutput {
     run_cli(cluster, &Vec::from_iter(line.split(' ')))
 }
 
@@ -136,7 +136,7 @@ fn a_job_that_has_ended_shows_its_attempts_and_steps() {
 }
 
 /// Makes a dead parent with a dead child for each name. Returns its id, and then theirs.
-fn dead_pipeline(cluster: &Cluster, names: &[&str]) -> Vec<String> {
+pub(super) fn dead_pipeline(cluster: &Cluster, names: &[&str]) -> Vec<String> {
     let mut client = cluster.client(1);
     let parent = client.ask("PUB orders x");
     client.ask_all("FETCH orders");

@@ -136,13 +136,13 @@ pub(crate) enum Verb {
         #[command(subcommand)]
         what: ShowVerb,
     },
-    /// Find, show, signal, retry or remove jobs.
+    /// Find, show, signal, retry or remove jobs, or send them messages.
     Job {
         /// The subcommand.
         #[command(subcommand)]
         what: JobVerb,
     },
-    /// Pause or resume the deliveries of a topic, or list its tenants.
+    /// Pause or resume the deliveries of a topic, list its tenants, or forget its old names.
     Queue {
         /// The subcommand.
         #[command(subcommand)]

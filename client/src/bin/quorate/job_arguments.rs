@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use clap::Subcommand;
-use quorate_protocol::inspection::STATES;
+use clap::builder::TypedValueParser as _;
+use quorate_protocol::inspection::{STATES, SearchCursor};
 use quorate_security::input;
 
 use crate::shell_words::word;
+use crate::typed_time;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobVerb {
@@ -21,8 +23,8 @@ pub(crate) enum JobVerb {
         #[command(flatten)]
         filter: JobFilter,
     },
-    /// Show a job: its state in each group, its headers, body and steps, why it has failed, and its
-    /// history.
+    /// Show a job: its state in each group, its headers, body and steps, why it has failed, its
+    /// history, result and progress.
     Show {
         /// The topic.
         #[arg(value_parser = word())]
@@ -45,6 +47,17 @@ pub(crate) enum JobVerb {
         #[arg(default_value = "null", allow_negative_numbers = true, value_parser = json_text)]
         value: String,
     },
+    /// Append a message to the inbox of a job. It needs feature level 6.
+    Send {
+        #[command(flatten)]
+        job: JobId,
+        /// JSON, such as '"cancel"' or '{"price": 12}'.
+        #[arg(allow_negative_numbers = true, value_parser = message_text)]
+        value: String,
+        /// A second message with this ID adds nothing. Default: a random one.
+        #[arg(long, value_name = "TEXT", value_parser = word())]
+        message_id: Option<Bytes>,
+    },
     /// Make dead letters and delayed jobs ready.
     Retry {
         #[command(flatten)]
@@ -63,6 +76,9 @@ pub(crate) enum JobVerb {
         /// Also remove their open children, and theirs. Dead letters stay.
         #[arg(long)]
         children: bool,
+        /// Also remove their open and dead children, and theirs. It needs feature level 6.
+        #[arg(long)]
+        dead_children: bool,
     },
 }
 
@@ -109,6 +125,17 @@ pub(crate) struct JobSearch {
     /// Only the jobs in this state; from `done` on, those with such an event.
     #[arg(long, ignore_case = true, value_parser = STATES)]
     pub(crate) state: Option<String>,
+    /// Only from this time on: 2h (ago), yesterday, 14:30, 2026-03-02 or '2026-03-02 14:30+01:00'.
+    /// Without a zone, it is in UTC. For a history, it needs feature level 6.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = typed_time::moment)]
+    pub(crate) since: Option<u64>,
+    /// Only before this time. A day means its start.
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = typed_time::moment)]
+    pub(crate) until: Option<u64>,
+    /// Continue an earlier search, which has printed this cursor. For a history, it needs feature
+    /// level 6.
+    #[arg(long, value_parser = word().try_map(|text| search_cursor(&text)))]
+    pub(crate) cursor: Option<SearchCursor>,
     /// List at most this many jobs.
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub(crate) count: u16,
@@ -172,6 +199,22 @@ pub(crate) enum QueueVerb {
     Resume(Deliveries),
     /// List the tenants of a topic with their jobs, dead letters and limits, the largest first.
     Tenants(TenantList),
+    /// Forget the names and IDs of old jobs, so that they no longer refuse duplicates. It needs
+    /// feature level 6.
+    Forget(OldNames),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct OldNames {
+    /// The topic.
+    #[arg(value_parser = word())]
+    pub(crate) topic: Bytes,
+    /// The least time since the job of a name has ended, or since an ID was used, such as 7d.
+    #[arg(long, value_name = "TIME", value_parser = typed_time::age)]
+    pub(crate) older: u64,
+    /// Do not ask. Without a terminal, nothing changes unless this is given.
+    #[arg(long)]
+    pub(crate) yes: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -206,6 +249,17 @@ pub(crate) struct TenantList {
 fn json_text(text: &str) -> Result<String, String> {
     let fault = |error| format!(r#"it is not JSON ({error}); write a text as '"text"'"#);
     serde_json::from_str::<serde_json::Value>(text).map(|_| text.to_owned()).map_err(fault)
+}
+
+fn message_text(text: &str) -> Result<String, String> {
+    if text.trim() == "null" {
+        return Err("a job cannot tell null from a timeout; send another value".to_owned());
+    }
+    json_text(text)
+}
+
+fn search_cursor(text: &[u8]) -> Result<SearchCursor, &'static str> {
+    SearchCursor::parse(text).ok_or("give the cursor that `quorate job find` has printed")
 }
 
 fn job_id(text: &str) -> Result<u64, &'static str> {

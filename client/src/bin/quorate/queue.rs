@@ -1,4 +1,4 @@
-//! `quorate queue`: pauses and resumes the deliveries of a topic.
+//! `quorate queue`: pauses and resumes the deliveries of a topic, and forgets its old names.
 
 use std::process::ExitCode;
 
@@ -8,11 +8,12 @@ use quorate_client::{Client, Error};
 use serde_json::json;
 
 use crate::cells;
+use crate::confirmation::confirm;
 use crate::connection::Cluster;
 use crate::error::CliError;
-use crate::fields::{field, items, number_in};
+use crate::fields::{field, items, number, number_in};
 use crate::hints::Hints;
-use crate::job_arguments::{Deliveries, QueueVerb};
+use crate::job_arguments::{Deliveries, OldNames, QueueVerb};
 use crate::output::{Screen, json};
 use crate::pages::unknown_topic;
 use crate::tenants;
@@ -27,9 +28,32 @@ pub(crate) async fn run(
     match verb {
         QueueVerb::Pause(args) => set_pause(&client, screen, hints, &args, true).await?,
         QueueVerb::Resume(args) => set_pause(&client, screen, hints, &args, false).await?,
+        QueueVerb::Forget(args) => forget(&client, screen, &args).await?,
         QueueVerb::Tenants(args) => tenants::run(&client, screen, hints, &args).await?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+async fn forget(client: &Client, screen: &Screen, args: &OldNames) -> Result<(), CliError> {
+    let topic = cells::name(&args.topic);
+    if !args.yes {
+        let age = cells::duration(Some(args.older));
+        let change = format!("forget those of {topic} that are older than {age}");
+        confirm("a repeated request with a forgotten name or ID runs again", &change)?;
+    }
+    let unknown = unknown_topic(client, &args.topic).await;
+    let words = ["QFORGET".into(), args.topic.clone(), "OLDER".into(), args.older.to_string().into()];
+    let reply = client.call::<Bytes>(words).await?;
+    let count = number(&reply).ok_or_else(|| Error::Unexpected(Box::new(reply)))?;
+    if screen.is_json() {
+        screen.value(&json!({ "forgotten": count }));
+        return Ok(());
+    }
+    screen.line(&format!("forgot {count} of the names and IDs of {topic}"));
+    if let Some(text) = unknown.filter(|_| count == 0) {
+        screen.note(&text);
+    }
+    Ok(())
 }
 
 async fn set_pause(

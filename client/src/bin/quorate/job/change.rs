@@ -17,7 +17,7 @@ use crate::output::Screen;
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Action {
     Retry { children: bool },
-    Remove { forget_id: bool, children: bool },
+    Remove { forget_id: bool, children: bool, dead_children: bool },
 }
 
 impl Action {
@@ -39,7 +39,9 @@ impl Action {
         let mut words = vec![Bytes::from(if self.is_retry() { "QRETRY" } else { "QREMOVE" }), topic.clone()];
         words.extend(ids.iter().map(|id| Bytes::from(id.to_string())));
         // In this order, the refusal of an older node names the level that is needed.
-        if self.has_children() {
+        if matches!(self, Self::Remove { dead_children: true, .. }) {
+            words.push("DEADCHILDREN".into());
+        } else if self.has_children() {
             words.push("CHILDREN".into());
         }
         if matches!(self, Self::Remove { forget_id: true, .. }) {
@@ -69,6 +71,12 @@ pub(super) async fn run(
     let (mut changed, mut unchanged, mut unknown) = (Vec::new(), Vec::new(), Vec::new());
     let (mut seen, mut errors, mut stop) = (BTreeSet::new(), Vec::new(), None);
     for id in args.ids.iter().copied().filter(|id| seen.insert(*id)) {
+        if action.is_retry()
+            && !screen.is_json()
+            && get(client, &args.topic, id, Some(0)).await.is_ok_and(|job| children::is_parent_gone(&job))
+        {
+            children::warn_of_gone_parent(screen, &format!("job {id}"));
+        }
         match change(client, action, &args.topic, id).await {
             Ok(Outcome::Changed(_)) if screen.is_json() => changed.push(id),
             Ok(Outcome::Changed(jobs)) => {

@@ -4,7 +4,6 @@
 //! once does not keep the command running.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal as _, Write as _};
 
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Code};
@@ -16,7 +15,8 @@ use super::children;
 use super::list::has_dead_letters_elsewhere;
 use super::search::Search;
 use crate::cells;
-use crate::error::{CliError, REFUSED, USAGE};
+use crate::confirmation::confirm;
+use crate::error::{CliError, USAGE};
 use crate::fields::number_in;
 use crate::job_arguments::JobSelection;
 use crate::output::Screen;
@@ -42,7 +42,10 @@ pub(super) async fn run(
             "--reason is empty, and would match each healthy job; leave it out",
         ));
     }
-    let (mut ids, with_steps) = find(client, args).await?;
+    let Selected { mut ids, with_steps, without_parent } = find(client, args).await?;
+    if action.is_retry() && without_parent > 0 {
+        children::warn_of_gone_parent(screen, &jobs(without_parent));
+    }
     if let Some(id) = with_steps.filter(|_| action == Action::Retry { children: false }) {
         children::warn_of_plain_retry(client, screen, &args.topic, id).await;
     }
@@ -51,9 +54,9 @@ pub(super) async fn run(
     let with = if flags.is_empty() { "" } else { " with" };
     let found = format!("found {} in {}{with}{flags}", jobs(count), cells::name(&args.topic));
     if count > 0 && !args.yes {
-        confirm(&found, action)?;
+        confirm(&found, &question(action))?;
         // During the question, a job may have begun to run.
-        let still_found = BTreeSet::from_iter(find(client, args).await?.0);
+        let still_found = BTreeSet::from_iter(find(client, args).await?.ids);
         ids.retain(|id| still_found.contains(id));
     } else if !screen.is_json() {
         let unknown = if ids.is_empty() { unknown_topic(client, &args.topic).await } else { None };
@@ -102,36 +105,35 @@ async fn apply(client: &Client, action: Action, args: &JobSelection, ids: &[u64]
     Ok(changed)
 }
 
-/// Returns the ids of the jobs, and that of the first one that has steps or children.
-async fn find(client: &Client, args: &JobSelection) -> Result<(Vec<u64>, Option<u64>), CliError> {
-    let (mut ids, mut with_steps) = (Vec::new(), None);
+#[derive(Default)]
+struct Selected {
+    ids: Vec<u64>,
+    /// The first job that has steps or children.
+    with_steps: Option<u64>,
+    /// The number of children whose parent is gone.
+    without_parent: u64,
+}
+
+async fn find(client: &Client, args: &JobSelection) -> Result<Selected, CliError> {
+    let mut found = Selected::default();
     let add = |job: &Reply| {
-        ids.extend(number_in(job, "id"));
-        with_steps = with_steps.or(number_in(job, "steps").and(number_in(job, "first_id")));
+        found.ids.extend(number_in(job, "id"));
+        found.with_steps = found.with_steps.or(number_in(job, "steps").and(number_in(job, "first_id")));
+        found.without_parent += u64::from(children::is_parent_gone(job));
     };
     Search::new(client, &args.topic, &args.filter, 0).for_each(add).await?;
-    Ok((ids, with_steps))
+    Ok(found)
 }
 
 fn jobs(count: u64) -> String {
     format!("{count} job{}", if count == 1 { "" } else { "s" })
 }
 
-fn confirm(found: &str, action: Action) -> Result<(), CliError> {
+fn question(action: Action) -> String {
     let them = if action.has_children() { "them and their children" } else { "them" };
-    let deed = if action.is_retry() {
+    if action.is_retry() {
         format!("retry {them}")
     } else {
         format!("remove {them} for good, from all groups")
-    };
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Err(CliError::new(USAGE, format!("{found}; nothing was changed; add --yes to {deed}")));
     }
-    let mut answer = String::new();
-    let asked =
-        write!(io::stderr(), "{found}; {deed}? [y/N] ").and_then(|()| io::stdin().read_line(&mut answer));
-    if asked.is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str()) {
-        return Ok(());
-    }
-    Err(CliError::new(REFUSED, "nothing was changed"))
 }

@@ -1,11 +1,14 @@
-//! Says what a retry will do with the failed children of a job.
+//! Says what a retry will do with the failed children of a job, and warns of a parent
+//! that is gone.
 
 use bytes::Bytes;
 use quorate_client::Client;
+use quorate_client::reply::Reply;
 use quorate_protocol::inspection::{FailedChild, RetryPlan, plan_retry};
 
 use super::get::get;
 use crate::cells;
+use crate::fields::number_in;
 use crate::output::{Screen, heading};
 use crate::timed_reader::{DETAILS_TIME_MAX, TimedReader};
 
@@ -22,6 +25,22 @@ pub(super) fn print_plan(screen: &Screen, plan: &RetryPlan) {
     screen.table(&Vec::from_iter([names].into_iter().chain(plan.children.iter().map(row))));
     if plan.has_more {
         screen.note("further children may have failed; a retry treats them by the same rules");
+    }
+}
+
+/// Takes a map of QGET.
+pub(super) fn is_parent_gone(job: &Reply) -> bool {
+    number_in(job, "parent_gone") == Some(1)
+}
+
+pub(super) fn parent_cell(job: &Reply) -> String {
+    if is_parent_gone(job) { "gone" } else { "-" }.to_owned()
+}
+
+pub(super) fn warn_of_gone_parent(screen: &Screen, jobs: &str) {
+    if !screen.is_json() {
+        screen
+            .note(&format!("the parent of {jobs} is gone; if it was cancelled, a retry does unwanted work"));
     }
 }
 

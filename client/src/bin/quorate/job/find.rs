@@ -9,14 +9,18 @@ use quorate_client::{Client, Error};
 use quorate_protocol::inspection::{Found, Hit, STATES, Search, first_line};
 use serde_json::{Value, json};
 
+use super::children::parent_cell;
 use super::events::suggest_history;
+use super::values::result_cell;
 use crate::cells::{self, name_in};
+use crate::error::CliError;
 use crate::fields::bytes_in;
 use crate::hints::Hints;
 use crate::job_arguments::JobSearch;
 use crate::output::{Screen, drop_empty_columns, heading, json};
 use crate::progress::Progress;
 use crate::timed_reader::{TimedReader, now_ms};
+use crate::typed_time::exact_text;
 
 const BODY_BYTES_MAX: usize = 1024;
 const BODY_COLUMNS: usize = 32;
@@ -29,16 +33,29 @@ pub(super) async fn run(
     screen: &Screen,
     hints: &Hints<'_>,
     args: &JobSearch,
-) -> Result<(), Error> {
+) -> Result<(), CliError> {
+    if args.since.zip(args.until).is_some_and(|(since, until)| since >= until) {
+        return Err(CliError::usage(
+            "--until must be after --since; a day means its start, as in --since yesterday --until today",
+        ));
+    }
     let found = search(client, args).await?;
     if screen.is_json() {
         screen.value(&to_json(&found));
         return Ok(());
     }
-    let names = heading(&["time", "topic", "id", "state", "name", "tenant", "key", "body", "reason"]);
+    let names = heading(&[
+        "time", "topic", "id", "state", "parent", "name", "tenant", "key", "body", "result", "reason",
+    ]);
     let mut table = Vec::from_iter([names].into_iter().chain(found.hits.iter().map(row)));
-    drop_empty_columns(&mut table, &["name", "tenant", "key", "reason"]);
+    drop_empty_columns(&mut table, &["parent", "name", "tenant", "key", "result", "reason"]);
     screen.table(&table);
+    if args.since > Some(now_ms()) {
+        screen.note(&format!("--since is in the future: {}", cells::time(args.since)));
+    }
+    if let Some(cursor) = next_cursor(&found) {
+        suggest_next_page(hints, args, &cursor);
+    }
     note_limits(screen, &found);
     if let Some(first) = found.without_history.first() {
         let topics = listed(Vec::from_iter(&found.without_history));
@@ -66,6 +83,9 @@ async fn search(client: &Client, args: &JobSearch) -> Result<Found, Error> {
         key: args.key.clone(),
         text: args.contains.clone(),
         state: STATES.into_iter().find(is_wanted),
+        since_ms: args.since,
+        until_ms: args.until,
+        after: args.cursor.clone(),
         count: args.count.into(),
         max_body: BODY_BYTES_MAX,
         now_ms: now_ms(),
@@ -85,18 +105,40 @@ fn row(hit: &Hit) -> Vec<String> {
         cells::name(&hit.topic),
         hit.first_id.to_string(),
         cells::text(hit.state()),
+        parent_cell(fields),
         name_in(fields, "name"),
         name_in(fields, "tenant"),
         name_in(fields, "key"),
         cells::start(bytes_in(fields, "body"), BODY_COLUMNS),
+        result_cell(fields),
         cells::start(first_line(bytes_in(fields, "reason")), REASON_COLUMNS),
     ]
 }
 
+fn next_cursor(found: &Found) -> Option<Bytes> {
+    found.hits.last().filter(|_| found.has_more).map(|hit| hit.cursor().to_bytes().into())
+}
+
+/// The hint has exact times, so that a range such as `--since 2h` does not move between pages.
+fn suggest_next_page(hints: &Hints<'_>, args: &JobSearch, cursor: &Bytes) {
+    let all: [(&str, Option<Bytes>); 10] = [
+        ("name", args.name.clone()),
+        ("tenant", args.tenant.clone()),
+        ("key", args.key.clone()),
+        ("contains", args.contains.clone()),
+        ("state", args.state.clone().map(Bytes::from)),
+        ("since", args.since.map(|ms| exact_text(ms).into())),
+        ("until", args.until.map(|ms| exact_text(ms).into())),
+        ("timeout", Some(args.timeout.to_string().into())),
+        ("count", Some(args.count.to_string().into())),
+        ("cursor", Some(cursor.clone())),
+    ];
+    let flags = Vec::from_iter(all.iter().filter_map(|(name, value)| Some((*name, value.as_deref()?))));
+    hints.screen.note("more jobs match; narrow the search, for example with --since and --until");
+    hints.suggest("the next jobs", "job find", args.pattern.as_deref().as_slice(), &flags);
+}
+
 fn note_limits(screen: &Screen, found: &Found) {
-    if found.has_more {
-        screen.note("more jobs match; narrow the search, or give a higher --count");
-    }
     if found.has_more_topics {
         screen.note(&format!("the search has asked only {} topics; give a narrower pattern", found.topics));
     }
@@ -136,6 +178,7 @@ fn to_json(found: &Found) -> Value {
     json!({
         "jobs": Vec::from_iter(found.hits.iter().map(hit)),
         "more": found.has_more || found.has_more_topics || !found.unfinished.is_empty(),
+        "cursor": next_cursor(found).as_ref().map(name),
         "topics": found.topics,
         "unfinished": Vec::from_iter(unfinished),
         "without_history": Vec::from_iter(found.without_history.iter().map(name)),

@@ -6,6 +6,7 @@ use quorate_client::{Client, Error, JobState, ListJobs};
 use quorate_protocol::inspection::first_line;
 use serde_json::json;
 
+use super::children::parent_cell;
 use super::search::Search;
 use crate::cells;
 use crate::fields::{bytes_in, field, items, number_in};
@@ -17,7 +18,7 @@ use crate::pages::unknown_topic;
 const BODY_BYTES_MAX: usize = 1024;
 const BODY_COLUMNS: usize = 32;
 const REASON_COLUMNS: usize = 60;
-const COLUMNS: [&str; 13] = [
+const COLUMNS: [&str; 15] = [
     "id",
     "first id",
     "group",
@@ -25,6 +26,8 @@ const COLUMNS: [&str; 13] = [
     "failures",
     "age",
     "waits for",
+    "parent",
+    "unread",
     "worker",
     "name",
     "tenant",
@@ -33,7 +36,7 @@ const COLUMNS: [&str; 13] = [
     "reason",
 ];
 /// These columns appear only if a job has something in them.
-const OPTIONAL_COLUMNS: [&str; 5] = ["waits for", "worker", "name", "tenant", "key"];
+const OPTIONAL_COLUMNS: [&str; 7] = ["waits for", "parent", "unread", "worker", "name", "tenant", "key"];
 
 pub(super) async fn run(
     client: &Client,
@@ -104,6 +107,8 @@ fn rows(job: &Reply) -> impl Iterator<Item = Vec<String>> {
             cells::number(number_in(group, "failures")),
             cells::duration(number_in(job, "age")),
             cells::name_in(group, "waits_for"),
+            parent_cell(job),
+            cells::number(number_in(job, "unread")),
             cells::name_in(group, "worker"),
             cells::name_in(job, "name"),
             cells::name_in(job, "tenant"),

@@ -9,11 +9,13 @@ mod children;
 mod events;
 mod find;
 mod get;
+mod inbox;
 mod list;
 mod reasons;
 mod search;
 mod show;
 mod steps;
+mod values;
 
 use std::process::ExitCode;
 
@@ -52,9 +54,13 @@ pub(crate) async fn run(
             show::run(&client, screen, hints, &JobId { topic, id }).await?;
         }
         JobVerb::Signal { job, name, value } => steps::signal(&client, screen, &job, name, &value).await?,
+        JobVerb::Send { job, value, message_id } => {
+            inbox::send(&client, screen, &job, message_id, &value).await?
+        }
         JobVerb::Retry { jobs, children } => change(Action::Retry { children }, jobs).await?,
-        JobVerb::Remove { jobs, forget_id, children } => {
-            change(Action::Remove { forget_id, children }, jobs).await?
+        JobVerb::Remove { jobs, forget_id, children, dead_children } => {
+            change(Action::Remove { forget_id, children: children || dead_children, dead_children }, jobs)
+                .await?
         }
     }
     Ok(ExitCode::SUCCESS)

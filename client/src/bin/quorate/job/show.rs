@@ -2,10 +2,14 @@
 
 use quorate_client::Client;
 use quorate_client::reply::Reply;
-use quorate_protocol::inspection::{HistorySetting, JobEvents, RetryPlan, events_of_job, plan_retry};
+use quorate_protocol::inspection::{
+    HistorySetting, JobEvents, JobOutput, JobValue, RetryPlan, events_of_job, plan_retry,
+};
+use quorate_protocol::limits::VALUE_MAX;
 use serde_json::json;
 
 use super::get::{get, no_job};
+use super::values::{add_output, print_block, print_body, print_output};
 use super::{children, events, steps};
 use crate::cells::{self, name_in};
 use crate::error::{CliError, NO_JOB};
@@ -17,8 +21,6 @@ use crate::timed_reader::{DETAILS_TIME_MAX, TimedReader, now_ms};
 
 /// Only JSON has more of a body.
 const BODY_BYTES_MAX: u16 = 4096;
-/// No event has a longer body.
-const EVENT_BYTES_MAX: u16 = u16::MAX;
 const GROUP_COLUMNS: [&str; 12] = [
     "group",
     "id",
@@ -46,11 +48,12 @@ pub(super) async fn run(
         None => Reply::Nil,
     };
     let reader = TimedReader::new(client, DETAILS_TIME_MAX);
-    let max_body = if screen.is_json() { EVENT_BYTES_MAX } else { BODY_BYTES_MAX };
+    let max_body = if screen.is_json() { VALUE_MAX } else { BODY_BYTES_MAX.into() };
     let first_id = number_in(&job, "first_id").unwrap_or(args.id);
-    let history = events_of_job(&reader, &args.topic, first_id, max_body.into()).await;
+    let history = events_of_job(&reader, &args.topic, first_id, max_body).await;
+    let output = JobOutput::read(&reader, &args.topic, first_id, &history.events, max_body).await;
     if job == Reply::Nil {
-        return Err(show_ended(client, hints, args, &history).await);
+        return Err(show_ended(client, hints, args, &history, &output).await);
     }
     if screen.is_json() {
         let mut value = json(&job);
@@ -60,6 +63,7 @@ pub(super) async fn run(
         if !history.events.is_empty() {
             value["events"] = history.events.iter().map(json).collect();
         }
+        add_output(&mut value, &output);
         screen.value(&value);
         return Ok(());
     }
@@ -75,9 +79,10 @@ pub(super) async fn run(
     screen.line("");
     screen.table(&table);
     events::print(screen, &history);
-    print_entries(screen, entries);
+    print_entries(screen, entries, &job);
     children::print_plan(screen, &plan);
     print_body(screen, &job);
+    print_output(screen, &output);
     for group in groups.iter().filter(|group| !bytes_in(group, "reason").is_empty()) {
         let (name, age) =
             (cells::name(bytes_in(group, "group")), cells::duration(number_in(group, "reason_age")));
@@ -90,29 +95,45 @@ pub(super) async fn run(
 
 /// Prints what the history knows. Scripts tell by the exit code that the job is gone, so the result
 /// is an error all the same.
-async fn show_ended(client: &Client, hints: &Hints<'_>, args: &JobId, history: &JobEvents) -> CliError {
+async fn show_ended(
+    client: &Client,
+    hints: &Hints<'_>,
+    args: &JobId,
+    history: &JobEvents,
+    output: &JobOutput,
+) -> CliError {
     let screen = hints.screen;
+    let has_output = [&output.result, &output.progress].iter().any(|it| matches!(it, JobValue::Found { .. }));
+    if screen.is_json() && (has_output || !history.events.is_empty()) {
+        let mut value =
+            json!({ "first_id": args.id, "events": Vec::from_iter(history.events.iter().map(json)) });
+        add_output(&mut value, output);
+        screen.value(&value);
+    }
     let Some(newest) = history.events.first() else {
+        if has_output && !screen.is_json() {
+            print_output(screen, output);
+        }
         events::explain(hints, &args.topic, history);
         return no_job(client, &args.topic, &[args.id]).await;
     };
-    if screen.is_json() {
-        screen.value(
-            &json!({ "first_id": args.id, "events": Vec::from_iter(history.events.iter().map(json)) }),
-        );
-    } else {
+    if !screen.is_json() {
         let end = history.events.iter().find(|event| field(event, "size").is_some());
         screen.table(&properties(end.unwrap_or(newest)));
         events::print(screen, history);
         if let Some(end) = end {
             let entries = items(field(end, "entries"));
-            print_entries(screen, entries);
+            print_entries(screen, entries, end);
             if let missing @ 1.. = number_in(end, "steps").unwrap_or(0).saturating_sub(entries.len() as u64) {
                 screen.note(&format!(
                     "{missing} of its steps were not kept, or need the right to its dead letter"
                 ));
             }
             print_body(screen, end);
+        }
+        print_output(screen, output);
+        if output.result == JobValue::Missing && bytes_in(newest, "outcome") == b"done" {
+            screen.line("\nresult: not stored, or expired");
         }
         if let Some(event) = history.events.iter().find(|event| !bytes_in(event, "reason").is_empty()) {
             print_block(screen, "last reason", bytes_in(event, "reason"));
@@ -133,7 +154,8 @@ fn suggest(hints: &Hints<'_>, args: &JobId, job: &Reply, entries: &[Reply], plan
         hints.suggest("the whole body", "job show", &operands, &[("output", b"json")]);
     }
     steps::suggest(hints, args, entries);
-    if let Some(parent) = field(job, "parent").filter(|_| bytes_in(job, "state") == b"dead") {
+    let parent = field(job, "parent").filter(|parent| **parent != Reply::Nil);
+    if let Some(parent) = parent.filter(|_| bytes_in(job, "state") == b"dead") {
         let id = cells::number(number_in(parent, "id"));
         let purpose = "a retry of this job does not revive a dead parent; to see the parent";
         hints.suggest(purpose, "job show", &[bytes_in(parent, "topic"), id.as_bytes()], &[]);
@@ -141,6 +163,10 @@ fn suggest(hints: &Hints<'_>, args: &JobId, job: &Reply, entries: &[Reply], plan
     let is_waiting = entries.iter().any(|entry| number_in(entry, "awaited") == Some(1));
     let can_run = |group: &Reply| bytes_in(group, "state") == b"dead" || number_in(group, "due_in").is_some();
     if !is_waiting && items(field(job, "groups")).iter().any(can_run) {
+        if children::is_parent_gone(job) {
+            children::warn_of_gone_parent(hints.screen, &format!("job {id}"));
+            hints.suggest("to drop it", "job remove --dead-children", &operands, &[]);
+        }
         let verb = if plan.runs_children() { "job retry --children" } else { "job retry" };
         hints.suggest("to run it now", verb, &operands, &[]);
     }
@@ -164,6 +190,8 @@ fn properties(job: &Reply) -> Vec<Vec<String>> {
         let (topic, id) = (name_in(parent, "topic"), cells::number(number_in(parent, "id")));
         ("parent", format!("{topic} {id}, as {}", name_in(parent, "name")))
     }));
+    rows.extend(children::is_parent_gone(job).then(|| ("parent", "gone".to_owned())));
+    rows.extend(number_in(job, "unread").map(|messages| ("inbox", format!("{messages} unread"))));
     if let Some(Reply::Map(headers)) = field(job, "headers") {
         for header in headers {
             if let (Reply::Bulk(name), Reply::Bulk(value)) = header {
@@ -174,24 +202,16 @@ fn properties(job: &Reply) -> Vec<Vec<String>> {
     rows.into_iter().map(|(name, value)| vec![name.to_owned(), value]).collect()
 }
 
-fn print_entries(screen: &Screen, entries: &[Reply]) {
+fn print_entries(screen: &Screen, entries: &[Reply], job: &Reply) {
     if !entries.is_empty() {
         screen.line("");
-        screen.table(&steps::table(entries, now_ms()));
+        screen.table(&steps::table(entries, job, now_ms()));
     }
-}
-
-/// Takes a map of QGET, or an event.
-fn print_body(screen: &Screen, job: &Reply) {
-    let size = number_in(job, "size").unwrap_or(0);
-    if field(job, "body") == Some(&Reply::Nil) {
-        return screen.line(&format!(
-            "\nbody, {size} bytes: too large for the history, or needs the right to its dead letter"
-        ));
+    let has_waits = entries.iter().any(|entry| !matches!(bytes_in(entry, "kind"), b"step" | b"message"));
+    let mut deliveries = items(field(job, "groups")).iter().chain([job]);
+    if has_waits && deliveries.any(|delivery| number_in(delivery, "attempt") > Some(1)) {
+        screen.note("`attempt` also counts the delivery after each wait, which is no failure");
     }
-    let part =
-        if size > BODY_BYTES_MAX.into() { format!("the first {BODY_BYTES_MAX} of ") } else { String::new() };
-    print_block(screen, &format!("body, {part}{size} bytes"), bytes_in(job, "body"));
 }
 
 fn group_row(group: &Reply) -> Vec<String> {
@@ -201,14 +221,4 @@ fn group_row(group: &Reply) -> Vec<String> {
         ["id", "attempt", "failures", "node", "client"].map(|name| cells::number(number_in(group, name)));
     let [due_in, ttl] = ["due_in", "ttl"].map(|name| cells::duration(number_in(group, name)));
     vec![name, id, state, attempt, failures, due_in, ttl, node, client, worker, dlq, awaited]
-}
-
-/// The lines are indented, so that none looks like a hint of this program.
-fn print_block(screen: &Screen, title: &str, text: &[u8]) {
-    screen.line(&format!("\n{title}:"));
-    for line in text.split_inclusive(|byte| *byte == b'\n') {
-        let line = line.strip_suffix(b"\r\n").or(line.strip_suffix(b"\n")).unwrap_or(line);
-        let parts: Vec<_> = line.split(|byte| *byte == b'\t').map(cells::text).collect();
-        screen.line(&format!("  {}", parts.join("\t")));
-    }
 }

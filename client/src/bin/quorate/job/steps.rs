@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
+use quorate_protocol::inspection::{entry_name, entry_time_ms};
 use serde_json::json;
 
 use super::get::no_job;
@@ -22,23 +23,35 @@ pub(super) async fn read(client: &Client, job: &JobId, is_whole: bool) -> Result
     client.call(words.into_iter().chain(limit.into_iter().flatten())).await
 }
 
-pub(super) fn table(entries: &[Reply], now_ms: u64) -> Vec<Vec<String>> {
+/// `job` is a map of QGET, or the event that has the entries.
+pub(super) fn table(entries: &[Reply], job: &Reply, now_ms: u64) -> Vec<Vec<String>> {
     let row = |entry: &Reply| {
-        let [kind, name] = ["kind", "name"].map(|name| name_in(entry, name));
-        let [age, due_in] = ["age", "due_in"].map(|name| cells::duration(number_in(entry, name)));
+        let kind = name_in(entry, "kind");
+        let name = cells::name(entry_name(entry));
+        let time_ms = entry_time_ms(entry, job, now_ms);
+        let age = cells::duration(Some(now_ms.saturating_sub(time_ms)));
+        let due_in = cells::duration(number_in(entry, "due_in"));
         let stored = bytes_in(entry, "value");
         let (state, value) = match stored.strip_prefix(b"error:") {
             Some(reason) if kind == "step" => ("failed".to_owned(), reason),
             _ if number_in(entry, "awaited") == Some(1) => ("awaited".to_owned(), stored),
-            _ => (name_in(entry, "state"), stored.strip_prefix(b"json:").unwrap_or(stored)),
+            _ => (state_of(entry), stored.strip_prefix(b"json:").unwrap_or(stored)),
         };
         let child =
             number_in(entry, "id").map_or("-".into(), |id| format!("{} {id}", name_in(entry, "topic")));
-        let time = cells::time(number_in(entry, "age").map(|age| now_ms.saturating_sub(age)));
+        let time = cells::time(Some(time_ms));
         vec![kind, name, state, time, age, due_in, child, cells::start(value, VALUE_COLUMNS)]
     };
     let names = heading(&["kind", "name", "state", "time", "since", "due in", "child", "value"]);
     [names].into_iter().chain(entries.iter().map(row)).collect()
+}
+
+fn state_of(entry: &Reply) -> String {
+    match (bytes_in(entry, "kind"), bytes_in(entry, "state")) {
+        (b"message", b"open") => "unread".to_owned(),
+        (b"message", _) => "read".to_owned(),
+        (_, state) => cells::name(state),
+    }
 }
 
 pub(super) fn suggest(hints: &Hints<'_>, job: &JobId, entries: &[Reply]) {
@@ -48,6 +61,9 @@ pub(super) fn suggest(hints: &Hints<'_>, job: &JobId, entries: &[Reply]) {
     if let Some(child) = awaited.or(failed).filter(is_child) {
         let id = cells::number(number_in(child, "id"));
         hints.suggest("to see the child", "job show", &[bytes_in(child, "topic"), id.as_bytes()], &[]);
+    } else if awaited.is_some_and(|wait| bytes_in(wait, "kind") == b"receive") {
+        let id = job.id.to_string();
+        hints.suggest("to send it a message", "job send", &[&job.topic, id.as_bytes(), b"JSON"], &[]);
     } else if let Some(wait) = awaited {
         let id = job.id.to_string();
         hints.suggest(
@@ -68,6 +84,8 @@ pub(super) async fn signal(
 ) -> Result<(), CliError> {
     let is_wait = |entry: &Reply| bytes_in(entry, "name") == name && bytes_in(entry, "state") == b"open";
     let entries = read(client, job, false).await;
+    let is_receive = |entry: &Reply| bytes_in(entry, "kind") == b"receive";
+    let has_inbox = entries.as_ref().is_ok_and(|entries| items(Some(entries)).iter().any(is_receive));
     let is_known = entries.map_or(true, |entries| items(Some(&entries)).iter().any(is_wait));
     let (id, shown) = (job.id, cells::name(&name));
     let words =
@@ -85,6 +103,9 @@ pub(super) async fn signal(
     }
     if !is_known && !screen.is_json() {
         screen.note("the job does not wait for this name yet; it gets the signal when it does");
+        if has_inbox {
+            screen.note("a receive takes no signal; for the inbox, use `quorate job send`");
+        }
     }
     Ok(())
 }
