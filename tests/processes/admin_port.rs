@@ -13,8 +13,15 @@ use quorate_harness::users::{PASSWORD, add_user};
 use quorate_harness::{Cluster, poll};
 use serde_json::{Value, json};
 
-const ROUTES_WITH_NAMES: [&str; 6] =
-    ["/", "/page/jobs?topic=t", "/page/search", "/page/main.js", "/page/data", "/metrics/topics"];
+const ROUTES_WITH_NAMES: [&str; 7] = [
+    "/",
+    "/page/job?topic=t&id=1",
+    "/page/jobs?topic=t",
+    "/page/search",
+    "/page/main.js",
+    "/page/data",
+    "/metrics/topics",
+];
 const LOCALHOST: &str = "Host: localhost\r\n";
 const FROM_PAGE: &str = "Quorate-Page: 1\r\nSec-Fetch-Site: same-origin\r\n";
 
@@ -257,6 +264,8 @@ fn by_default_neither_the_history_nor_a_search_shows_the_content_of_jobs() {
     client.ask(&format!("NACK t {id} REASON SECRET-REASON"));
     client.ask_all("FETCH t WORKER web-1");
     client.ask(&format!("QSTEP t {id}@2 charge SECRET-STEP"));
+    assert_eq!(client.ask(&format!("QSIGNAL t {id} SECRET-ID SECRET-MESSAGE INBOX")), "1");
+    client.ask(&format!("SET t{{t}}:progress:{id} SECRET-PROGRESS"));
     let get = |path: &str| {
         let response = request(&cluster, 1, false, path, LOCALHOST);
         assert!(!response.contains("SECRET"), "{response}");
@@ -267,8 +276,15 @@ fn by_default_neither_the_history_nor_a_search_shows_the_content_of_jobs() {
         assert_eq!(data["past"]["events"][0]["outcome"], newest_event);
         assert!(data.to_string().contains("web-1") && data.to_string().contains("charge"), "{data}");
         assert_eq!(get("/page/search?match=*&tenant=acme")["found"]["rows"][0]["state"], state);
-        client.ask(&format!("ACK t {id}"));
+        client.ask(&format!("ACK t {id} RESULT SECRET-RESULT HISTORY"));
     }
+    let hidden = json!({ "is_hidden": true });
+    assert_eq!(
+        get(&format!("/page/job?topic=t&id={id}"))["output"],
+        json!({ "result": hidden, "progress": hidden })
+    );
+    assert_eq!(get("/page/jobs?topic=t&state=finished")["finished"]["rows"][0]["result"], hidden);
+    assert_eq!(get("/page/jobs?topic=t&state=finished&contains=x")["finished"]["code"], "NOPERM");
     for field in ["name", "key", "contains"] {
         assert_eq!(get(&format!("/page/search?match=*&{field}=SECRET-NAME"))["found"]["code"], "NOPERM");
     }
@@ -287,6 +303,8 @@ fn a_signal_needs_json_and_is_logged_without_its_value() {
     }
     assert_eq!(json_of(&signal("name=ok&value=%22SECRET%22")), 1);
     assert_eq!(actions_until(&cluster, &format!("QSIGNAL t {id} ok")).len(), 1);
+    assert_eq!(json_of(&signal("name=m1&value=%22SECRET%22&inbox")), 1);
+    assert_eq!(actions_until(&cluster, &format!("QSIGNAL t {id} m1 INBOX")).len(), 2);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //!
 //! Invariant: an action is logged before it is sent, and regardless of the limit on log lines. So a
 //! viewer who closes the connection early still leaves a line. The line lacks the value of a
-//! signal.
+//! signal or a message.
 
 use hyper::StatusCode;
 use hyper::http::request::Parts;
@@ -13,6 +13,9 @@ use super::parameters::{name_parameter, parameter};
 use super::query::Query;
 use super::response::{Response, ok, text};
 use super::viewer::Origin;
+
+/// In `QSIGNAL topic id name value`.
+const SIGNAL_VALUE_POSITION: usize = 4;
 
 #[derive(Clone, Copy)]
 enum Object {
@@ -58,7 +61,9 @@ pub(super) async fn respond(request: &Parts, origin: Origin, query: &Query<'_>) 
         // Only numbers are passed on. The command could take any other word for one of its options.
         (Object::Job, Some(ids), None, None) if ids.iter().all(|byte| b"0123456789,".contains(byte)) => {
             words.extend(ids.split(|byte| *byte == b','));
-            if parameter(request, "children").is_some() {
+            if parameter(request, "dead_children").is_some() {
+                words.push(b"DEADCHILDREN");
+            } else if parameter(request, "children").is_some() {
                 words.push(b"CHILDREN");
             }
         }
@@ -67,6 +72,9 @@ pub(super) async fn respond(request: &Parts, origin: Origin, query: &Query<'_>) 
                 return text(StatusCode::BAD_REQUEST, "a signal takes a name, and a value in JSON");
             };
             words.extend([&id[..], name, value]);
+            if parameter(request, "inbox").is_some() {
+                words.push(b"INBOX");
+            }
         }
         (Object::Topic, None, Some(group), None) => words.extend([&b"GROUP"[..], group]),
         (Object::Topic, None, None, Some(tenant)) => words.extend([&b"TENANT"[..], tenant]),
@@ -78,8 +86,10 @@ pub(super) async fn respond(request: &Parts, origin: Origin, query: &Query<'_>) 
     }
     let log = || {
         let who = query.user().map_or("a viewer without a login".to_owned(), |name| format!("user {name}"));
-        let shown = words.len() - usize::from(matches!(object, Object::Wait));
-        let words: Vec<String> = words[..shown].iter().map(|word| quoted(word)).collect();
+        let mut words: Vec<String> = words.iter().map(|word| quoted(word)).collect();
+        if matches!(object, Object::Wait) {
+            words.remove(SIGNAL_VALUE_POSITION);
+        }
         tracing::info!("{who} at {} sends {} from the status page", origin.address, words.join(" "));
     };
     ok("application/json", to_json(&query.change(&words, log).await, 0).to_string())

@@ -5,12 +5,12 @@
 
 use bytes::Bytes;
 use hyper::http::request::Parts;
-use quorate_protocol::inspection::{Found, Hit, STATES, Search, first_line};
+use quorate_protocol::inspection::{Found, Hit, STATES, Search, SearchCursor, first_line, result_in_event};
 use quorate_protocol::reply::{Code, Reply};
 use serde_json::{Value, json};
 
 use super::content::{Content, PREVIEW_BYTES};
-use super::json::{has_level_5, identity, now_ms, to_json};
+use super::json::{has_level_5, has_level_6, identity, now_ms, to_json};
 use super::names::printable;
 use super::node::Node;
 use super::parameters::{name_parameter, parameter};
@@ -36,6 +36,7 @@ pub(super) async fn respond(request: &Parts, query: &Query<'_>, node: &Node) -> 
         "identity": identity(query, node),
         "has_full_access": node.has_full_access,
         "has_level_5": has_level_5(node),
+        "has_level_6": has_level_6(node),
         "found": found,
     });
     ok("application/json", data.to_string())
@@ -57,7 +58,29 @@ fn search_of(request: &Parts, content: Content) -> Result<Option<Search>, Reply>
     };
     let state = parameter(request, "state").map(known).transpose()?;
     let max_body = content.max_body(PREVIEW_BYTES);
-    Ok(Some(Search { topics, name, tenant, key, text, state, count: HITS_SHOWN, max_body, now_ms: now_ms() }))
+    let cursor = |text: Vec<u8>| {
+        SearchCursor::parse(&text).ok_or_else(|| Reply::error(Code::Err, "the link is damaged; search again"))
+    };
+    Ok(Some(Search {
+        topics,
+        name,
+        tenant,
+        key,
+        text,
+        state,
+        since_ms: time_parameter(request, "since")?,
+        until_ms: time_parameter(request, "until")?,
+        after: name_parameter(request, "cursor").map(cursor).transpose()?,
+        count: HITS_SHOWN,
+        max_body,
+        now_ms: now_ms(),
+    }))
+}
+
+fn time_parameter(request: &Parts, name: &str) -> Result<Option<u64>, Reply> {
+    let Some(text) = parameter(request, name) else { return Ok(None) };
+    let ms = str::from_utf8(&text).ok().and_then(|text| text.parse::<u64>().ok());
+    ms.map(Some).ok_or_else(|| Reply::error(Code::Err, format!("{name} takes milliseconds since 1970")))
 }
 
 fn describe(found: &Found, content: Content) -> Value {
@@ -67,6 +90,7 @@ fn describe(found: &Found, content: Content) -> Value {
         described["first_id"] = json!(hit.first_id.to_string());
         described["state"] = json!(printable(hit.state()));
         described["time"] = json!(hit.time_ms);
+        described["result"] = json!(result_in_event(hit.fields()).map(|result| content.job_value(&result)));
         described["reason"] =
             content.text(first_line(bytes_of(field(hit.fields(), "reason"))), PREVIEW_BYTES);
         described
@@ -75,6 +99,7 @@ fn describe(found: &Found, content: Content) -> Value {
     json!({
         "rows": Vec::from_iter(found.hits.iter().map(describe_hit)),
         "has_more": found.has_more,
+        "next": found.hits.last().filter(|_| found.has_more).map(|hit| printable(&hit.cursor().to_bytes())),
         "topics": found.topics,
         "has_more_topics": found.has_more_topics,
         "unfinished": Vec::from_iter(unfinished),

@@ -1,18 +1,22 @@
 //! Describes jobs, their entries and their events, as far as a viewer may see them.
 //!
-//! Invariant: without full access, no body, name, key, reason or value of a header or step is in a
-//! description. Each field is copied by its name, so the new fields of a newer leader stay out too.
+//! Invariant: without full access, no body, name, key, reason, result, progress, ID of a message,
+//! or value of a header or step is in a description. Each field is copied by its name, so the new
+//! fields of a newer leader stay out too.
 
+use quorate_protocol::inspection::{JobValue, entry_name, entry_time_ms};
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
-use super::json::to_json;
-use super::names::{printable_lines, whole_characters};
+use super::json::{now_ms, to_json};
+use super::names::{printable, printable_lines, whole_characters};
 use super::query::{bytes_of, field, number_of, rows_of};
 
 /// A list has this much of each body, reason and value.
 pub(super) const PREVIEW_BYTES: usize = 160;
-const ENTRIES_SHOWN: usize = 200;
+pub(super) const ENTRIES_SHOWN: usize = 200;
+/// How the libraries begin the value of a step that has failed for good.
+const FAILED_STEP: &[u8] = b"error:";
 const GROUP_FIELDS: [&str; 12] = [
     "group",
     "state",
@@ -39,15 +43,22 @@ impl Content {
         if self.has_full_access { bytes } else { 0 }
     }
 
+    /// Like `max_body`, but enough to see that a step has failed.
+    pub(super) fn max_value(self, bytes: usize) -> usize {
+        self.max_body(bytes).max(FAILED_STEP.len())
+    }
+
     /// What the maps of QGET and QHISTORY have in common.
     pub(super) fn message(self, map: &Reply) -> Value {
-        let mut described = copy(map, &["size", "tenant"]);
+        let mut described = copy(map, &["size", "tenant", "parent_gone", "unread"]);
         described["first_id"] = id_in(map, "first_id");
         for name in ["name", "key"] {
             described[name] = self.hidden(field(map, name));
         }
-        described["body"] =
-            json!((self.has_full_access && *field(map, "body") != Reply::Nil).then(|| body(map)));
+        described["body"] = match field(map, "body") {
+            Reply::Bulk(body) if self.has_full_access => payload(body, size_of(map)),
+            _ => Value::Null,
+        };
         described
     }
 
@@ -59,7 +70,7 @@ impl Content {
             described
         };
         let mut described = self.message(job);
-        for name in ["state", "failures", "age", "priority"] {
+        for name in ["state", "failures", "age", "priority", "published_at"] {
             described[name] = to_json(field(job, name), 0);
         }
         described["id"] = id_in(job, "id");
@@ -76,14 +87,21 @@ impl Content {
         described["parent"] = (*parent != Reply::Nil).then(|| relative(parent, &["topic", "name"])).into();
     }
 
-    /// Describes the newest maps of QSTEPS.
-    pub(super) fn entries(self, entries: &[Reply]) -> Value {
+    /// Describes the newest maps of QSTEPS. `job` is their map of QGET, or their event.
+    pub(super) fn entries(self, entries: &[Reply], job: &Reply) -> Value {
+        let now_ms = now_ms();
         let describe = |entry: &Reply| {
-            let mut described =
-                relative(entry, &["kind", "name", "state", "age", "due_in", "awaited", "topic"]);
+            let mut described = relative(entry, &["kind", "state", "age", "due_in", "awaited", "topic"]);
+            let kind = bytes_of(field(entry, "kind"));
             let value = bytes_of(field(entry, "value"));
-            let shown = &value[..value.len().min(self.max_body(PREVIEW_BYTES))];
+            let shown = &value[..self.max_body(value.len())];
+            let is_name_shown = self.has_full_access || kind != b"message";
+            described["name"] =
+                json!(if is_name_shown { printable(entry_name(entry)) } else { String::new() });
+            described["at"] = json!(entry_time_ms(entry, job, now_ms));
             described["value"] = json!(printable_lines(whole_characters(shown, size_of(entry))));
+            described["is_cut"] = json!(self.has_full_access && shown.len() < size_of(entry));
+            described["has_failed"] = json!(kind == b"step" && value.starts_with(FAILED_STEP));
             described
         };
         let earlier = entries.len().saturating_sub(ENTRIES_SHOWN);
@@ -96,6 +114,23 @@ impl Content {
         let mut described = copy(event, &names);
         described["reason"] = self.text(bytes_of(field(event, "reason")), usize::MAX);
         described
+    }
+
+    /// Describes a result or progress, without the prefix of its format.
+    pub(super) fn job_value(self, value: &JobValue) -> Value {
+        match value {
+            JobValue::Missing => Value::Null,
+            JobValue::TooLarge => json!({ "is_too_large": true }),
+            JobValue::Unknown(failure) => to_json(&Reply::Error(failure.clone().into()), 0),
+            JobValue::Found { .. } if !self.has_full_access => json!({ "is_hidden": true }),
+            JobValue::Found { start, size } => {
+                let rest =
+                    start.strip_prefix(b"json:").or(start.strip_prefix(b"bytes:")).unwrap_or(&start[..]);
+                let size =
+                    usize::try_from(*size).unwrap_or(usize::MAX).saturating_sub(start.len() - rest.len());
+                json!({ "size": size, "body": payload(rest, size) })
+            }
+        }
     }
 
     /// Up to `bytes` of a text that only full access shows.
@@ -129,8 +164,9 @@ fn size_of(map: &Reply) -> usize {
     usize::try_from(number_of(field(map, "size"))).unwrap_or(usize::MAX)
 }
 
-fn body(map: &Reply) -> Value {
-    let bytes = whole_characters(bytes_of(field(map, "body")), size_of(map));
+/// Takes the first bytes of a body or value of `size` bytes.
+fn payload(start: &[u8], size: usize) -> Value {
+    let bytes = whole_characters(start, size);
     let is_binary = bytes.contains(&0) || str::from_utf8(bytes).is_err();
     let text = if is_binary { bytes.escape_ascii().to_string() } else { printable_lines(bytes) };
     json!({ "text": text, "is_binary": is_binary, "bytes": bytes.len() })

@@ -46,12 +46,19 @@ impl Search<'_> {
     /// The present ids of the next jobs, for an action on all of them.
     pub(super) async fn ids(&self) -> Value {
         let (mut ids, mut has_steps) = (Vec::new(), false);
+        let mut without_parent = 0;
         let add = |job: &Reply| {
+            without_parent += number_of(field(job, "parent_gone"));
             ids.push(number_of(field(job, "id")).to_string());
             has_steps |= number_of(field(job, "steps")) > 0;
         };
         let next = self.page(4 * FETCH_MAX as usize, 0, add).await;
-        next.map_or_else(|error| error, |next| json!({ "ids": ids, "has_steps": has_steps, "next": next }))
+        match next {
+            Ok(next) => {
+                json!({ "ids": ids, "has_steps": has_steps, "without_parent": without_parent, "next": next })
+            }
+            Err(error) => error,
+        }
     }
 
     /// Counts the oldest dead letters by the first line of their reason.
@@ -103,7 +110,7 @@ impl Search<'_> {
         Ok((cursor != "0").then(|| printable(&cursor)))
     }
 
-    fn options(&self, reason: Option<&[u8]>) -> Result<Vec<(&'static str, Vec<u8>)>, Reply> {
+    pub(super) fn options(&self, reason: Option<&[u8]>) -> Result<Vec<(&'static str, Vec<u8>)>, Reply> {
         let [group, tenant, key] = ["group", "tenant", "key"].map(|name| name_parameter(self.request, name));
         // The cluster cannot compare first lines, but it can leave out most other jobs.
         let part = reason.map(literal_part).filter(|part| !part.is_empty());

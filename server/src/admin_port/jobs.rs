@@ -1,4 +1,5 @@
-//! The JSON that the status page polls while it shows a topic. `page/data.d.ts` describes it.
+//! The JSON that the status page polls while it shows a topic or a job.
+//! `page/data.d.ts` describes it.
 
 use hyper::StatusCode;
 use hyper::http::request::Parts;
@@ -8,18 +9,18 @@ use serde_json::{Value, json};
 
 use super::content::{Content, PREVIEW_BYTES};
 use super::job_search::Search;
-use super::json::{has_level_5, identity, now_ms, to_json};
+use super::json::{has_level_5, has_level_6, identity, now_ms, to_json};
 use super::names::as_pattern;
 use super::node::Node;
 use super::open_job::OpenJob;
 use super::parameters::{name_parameter, parameter};
 use super::query::{Query, field, number_of, rows_of};
 use super::response::{Response, ok, text};
-use super::{actions, tenants};
+use super::{actions, finished_jobs, tenants};
 
 const PAGE_JOBS: usize = 25;
 
-/// Answers `/page/jobs` and `/page/job-ids`.
+/// Answers `/page/job`, `/page/jobs` and `/page/job-ids`.
 pub(super) async fn respond(request: &Parts, query: &Query<'_>, node: &Node) -> Response {
     let Some(topic) = name_parameter(request, "topic") else {
         return text(StatusCode::BAD_REQUEST, "name a topic");
@@ -32,22 +33,35 @@ pub(super) async fn respond(request: &Parts, query: &Query<'_>, node: &Node) -> 
     let (content, id) = (Content { has_full_access }, parameter(request, "id"));
     let open = OpenJob { query, topic: &topic, content, has_level_5: has_level_5(node) };
     let now = now_ms();
-    let (mut data, page, reasons, (job, past)) = tokio::join!(
-        describe_topic(query, request, &topic),
-        page(&search, content),
-        search.reasons(),
-        open.describe(id.as_deref())
-    );
+    let lists = async {
+        if request.uri.path() == "/page/job" { json!({}) } else { describe_lists(&search, content).await }
+    };
+    let (mut data, described) = tokio::join!(lists, open.describe(id.as_deref()));
     data["identity"] = json!(identity(query, node));
     data["now"] = json!(now);
     data["has_full_access"] = json!(has_full_access);
     data["has_level_5"] = json!(open.has_level_5);
+    data["has_level_6"] = json!(has_level_6(node));
     data["actions"] = json!(if has_full_access { actions::permitted(query, &topic) } else { Vec::new() });
-    data["page"] = page;
-    data["reasons"] = reasons;
-    data["job"] = job;
-    data["past"] = past;
+    data["job"] = described.job;
+    data["past"] = described.past;
+    data["output"] = described.output;
     ok("application/json", data.to_string())
+}
+
+async fn describe_lists(search: &Search<'_>, content: Content) -> Value {
+    let rows = async {
+        if search.state() == "finished" {
+            ("finished", finished_jobs::page(search, content, PAGE_JOBS).await)
+        } else {
+            ("page", page(search, content).await)
+        }
+    };
+    let (mut data, (name, rows), reasons) =
+        tokio::join!(describe_topic(search.query, search.request, search.topic), rows, search.reasons());
+    data[name] = rows;
+    data["reasons"] = reasons;
+    data
 }
 
 async fn describe_topic(query: &Query<'_>, request: &Parts, topic: &[u8]) -> Value {

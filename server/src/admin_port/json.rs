@@ -20,6 +20,11 @@ pub(super) fn has_level_5(node: &Node) -> bool {
     node.shared.counts.lock().feature_level.has(LevelChange::History)
 }
 
+/// Returns true if the cluster has inboxes, ranges of time and the option DEADCHILDREN.
+pub(super) fn has_level_6(node: &Node) -> bool {
+    node.shared.counts.lock().feature_level.has(LevelChange::Inboxes)
+}
+
 /// The present time in milliseconds since 1970. The page derives times of day from it and an age.
 pub(super) fn now_ms() -> u64 {
     let (seconds, micros) = clock::wall();

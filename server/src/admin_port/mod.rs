@@ -9,6 +9,7 @@
 mod actions;
 mod cluster_search;
 mod content;
+mod finished_jobs;
 mod history;
 mod job_search;
 mod jobs;

@@ -1,10 +1,13 @@
 //! Describes the job that the viewer has opened: as it is now, and as its history knows it.
 
-use quorate_protocol::inspection::{FailedChild, HistorySetting, events_of_job, plan_retry};
+use quorate_protocol::inspection::{
+    FailedChild, HistorySetting, JobEvents, JobOutput, events_of_job, plan_retry,
+};
+use quorate_protocol::limits::EVENT_VALUE_BYTES_MAX;
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
-use super::content::{Content, PREVIEW_BYTES};
+use super::content::{Content, ENTRIES_SHOWN, PREVIEW_BYTES};
 use super::json::to_json;
 use super::names::printable;
 use super::query::{Query, field, number_of, rows_of};
@@ -20,34 +23,47 @@ pub(super) struct OpenJob<'a> {
     pub(super) has_level_5: bool,
 }
 
+/// The parts of the response with these names.
+#[derive(Default)]
+pub(super) struct Description {
+    pub(super) job: Value,
+    pub(super) past: Value,
+    pub(super) output: Value,
+}
+
 impl OpenJob<'_> {
-    /// Returns the parts `job` and `past` of the response.
-    pub(super) async fn describe(&self, id: Option<&[u8]>) -> (Value, Value) {
-        let Some(id) = id else { return (Value::Null, Value::Null) };
+    pub(super) async fn describe(&self, id: Option<&[u8]>) -> Description {
+        let Some(id) = id else { return Description::default() };
         let max_body = self.content.max_body(BODY_BYTES).to_string();
         let job = self.query.ask(&[b"QGET", self.topic, id, b"MAXBODY", max_body.as_bytes()]).await;
         if !matches!(job, Reply::Map(_)) {
-            let first_id = str::from_utf8(id).ok().and_then(|id| id.parse().ok());
-            return (to_json(&job, 0), self.past(first_id, true).await);
+            let rest = match str::from_utf8(id).ok().and_then(|id| id.parse().ok()) {
+                Some(first_id) => self.past_and_output(first_id, true).await,
+                None => Description::default(),
+            };
+            return Description { job: to_json(&job, 0), ..rest };
         }
         let first_id = number_of(field(&job, "first_id"));
-        let (entries, plan, past) =
-            tokio::join!(self.entries(&job, id), self.plan(&job), self.past(Some(first_id), false));
+        let (entries, plan, rest) =
+            tokio::join!(self.entries(&job, id), self.plan(&job), self.past_and_output(first_id, false));
         let mut described = self.content.job(&job, usize::MAX);
         self.content.add_details(&mut described, &job);
         described["entries"] = entries;
         described["retry_plan"] = plan;
-        (described, past)
+        Description { job: described, ..rest }
     }
 
     async fn entries(&self, job: &Reply, id: &[u8]) -> Value {
-        if number_of(field(job, "steps")) == 0 {
-            return Value::Null;
-        }
-        let max_body = self.content.max_body(PREVIEW_BYTES).to_string();
+        // QSTEPS also returns the values of the entries that the page leaves out.
+        let value_bytes = match usize::try_from(number_of(field(job, "steps"))) {
+            Ok(0) => return Value::Null,
+            Ok(1..=ENTRIES_SHOWN) => EVENT_VALUE_BYTES_MAX,
+            _ => PREVIEW_BYTES,
+        };
+        let max_body = self.content.max_value(value_bytes).to_string();
         match self.query.ask(&[b"QSTEPS", self.topic, id, b"MAXBODY", max_body.as_bytes()]).await {
             error @ Reply::Error(_) => to_json(&error, 0),
-            entries => self.content.entries(rows_of(&entries)),
+            entries => self.content.entries(rows_of(&entries), job),
         }
     }
 
@@ -68,12 +84,27 @@ impl OpenJob<'_> {
         json!({ "rows": Vec::from_iter(plan.children.iter().map(describe)), "has_more": plan.has_more })
     }
 
-    /// The events of a job. For one that is gone, also its message from the newest end.
-    async fn past(&self, first_id: Option<u64>, is_gone: bool) -> Value {
-        let Some(first_id) = first_id.filter(|_| self.has_level_5) else { return Value::Null };
+    async fn past_and_output(&self, first_id: u64, is_gone: bool) -> Description {
         let reader = TimedReader::new(self.query, POLLED_TIME_MAX_US);
-        let max_body = if is_gone { self.content.max_body(BODY_BYTES) } else { 0 };
-        let found = events_of_job(&reader, self.topic, first_id, max_body).await;
+        let max_bytes = self.content.max_value(BODY_BYTES);
+        let history = match self.has_level_5 {
+            true => Some(events_of_job(&reader, self.topic, first_id, max_bytes).await),
+            false => None,
+        };
+        let events = history.as_ref().map_or(&[][..], |history| &history.events[..]);
+        let output = JobOutput::read(&reader, self.topic, first_id, events, max_bytes).await;
+        Description {
+            job: Value::Null,
+            past: history.map_or(Value::Null, |history| self.past(history, is_gone)),
+            output: json!({
+                "result": self.content.job_value(&output.result),
+                "progress": self.content.job_value(&output.progress),
+            }),
+        }
+    }
+
+    /// The events of a job. For one that is gone, also its message from the newest end.
+    fn past(&self, found: JobEvents, is_gone: bool) -> Value {
         if let HistorySetting::Unknown(failure) = found.setting {
             return to_json(&Reply::Error(failure.into()), 0);
         }
@@ -81,7 +112,7 @@ impl OpenJob<'_> {
         let ended_job = end.map(|event| {
             let mut described = self.content.message(event);
             self.content.add_details(&mut described, event);
-            described["entries"] = self.content.entries(rows_of(field(event, "entries")));
+            described["entries"] = self.content.entries(rows_of(field(event, "entries")), event);
             described["steps"] = json!(number_of(field(event, "steps")));
             described
         });

@@ -20,7 +20,7 @@ use crate::metrics;
 const EVENT_LOOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The path, the type and the content of each file of the status page.
-const PAGE_FILES: [(&str, &str, &str); 18] = [
+const PAGE_FILES: [(&str, &str, &str); 22] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/page/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
@@ -32,6 +32,10 @@ const PAGE_FILES: [(&str, &str, &str); 18] = [
     ("/page/job.js", JAVASCRIPT, include_str!("page/job.js")),
     ("/page/steps.js", JAVASCRIPT, include_str!("page/steps.js")),
     ("/page/history.js", JAVASCRIPT, include_str!("page/history.js")),
+    ("/page/timeline.js", JAVASCRIPT, include_str!("page/timeline.js")),
+    ("/page/values.js", JAVASCRIPT, include_str!("page/values.js")),
+    ("/page/finished.js", JAVASCRIPT, include_str!("page/finished.js")),
+    ("/page/times.js", JAVASCRIPT, include_str!("page/times.js")),
     ("/page/finder.js", JAVASCRIPT, include_str!("page/finder.js")),
     ("/page/tenants.js", JAVASCRIPT, include_str!("page/tenants.js")),
     ("/page/search.js", JAVASCRIPT, include_str!("page/search.js")),
@@ -63,7 +67,7 @@ pub(super) async fn respond(request: &Parts, origin: Origin, node: &Node, histor
         "/livez" => return text(StatusCode::OK, "alive"),
         "/readyz" => return readiness(request, node),
         "/metrics" => return ok(metrics::CONTENT_TYPE, metrics::text(&node.shared, &node.client_registry)),
-        "/metrics/topics" | "/page/data" | "/page/jobs" | "/page/job-ids" | "/page/search" => {}
+        "/metrics/topics" | "/page/data" | "/page/job" | "/page/jobs" | "/page/job-ids" | "/page/search" => {}
         _ if file.is_some() => {}
         _ => {
             let help = "unknown path; use /, /livez, /readyz, /metrics or /metrics/topics";
@@ -82,7 +86,7 @@ pub(super) async fn respond(request: &Parts, origin: Origin, node: &Node, histor
     let pattern = pattern.unwrap_or(Bytes::from_static(b"*"));
     match path {
         "/page/data" => ok("application/json", page_data::json(&query, &pattern, node, history).await),
-        "/page/jobs" | "/page/job-ids" => jobs::respond(request, &query, node).await,
+        "/page/job" | "/page/jobs" | "/page/job-ids" => jobs::respond(request, &query, node).await,
         "/page/search" => cluster_search::respond(request, &query, node).await,
         _ => topic_metrics::respond(&query, &pattern, &node.shared).await,
     }

@@ -37,6 +37,24 @@ fn support_finds_what_has_happened_to_a_job() {
 }
 
 #[test]
+fn support_sees_all_of_a_finished_job() {
+    let Some(browser) = Browser::find() else { return };
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--page-access", "full"];
+    cluster.spawn_all();
+    browser.check("finished", &describe(&cluster));
+}
+
+#[test]
+fn finished_jobs_are_listed_and_opened_at_level_5() {
+    let Some(browser) = Browser::find() else { return };
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--page-access", "full", "--max-feature-level", "5"];
+    cluster.spawn_all();
+    browser.check("level 5", &describe(&cluster));
+}
+
+#[test]
 fn jobs_are_found_and_retried_at_level_4() {
     let Some(browser) = Browser::find() else { return };
     let mut cluster = Cluster::plan(1);
@@ -55,5 +73,6 @@ fn a_user_logs_in_over_tls_and_sees_its_own_names() {
     add_user(&cluster, "app", "~app:* ~app:j* ~app:jobs %R~shared:* ~exact %W~foreign +@all -mget");
     assert!(cluster.root(1).ask("PUB shared:news x").parse::<u64>().is_ok());
     assert!(cluster.root(1).ask("PUB foreign x").parse::<u64>().is_ok());
+    assert_eq!(cluster.root(1).ask("SET exact{exact}:result:7 json:SECRET"), "+OK");
     browser.check("secured", &describe(&cluster));
 }

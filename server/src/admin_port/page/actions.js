@@ -10,7 +10,8 @@ import { byId, count, element, hasFailed, plural, show } from "./view.js";
  * `name` is that of a signal or a sleep.
  * @typedef {{ action: import("./data.d.ts").ActionName, subject: string, topic?: string, id?: string,
  *   group?: string, tenant?: string, search?: import("./routes.js").Place, children?: boolean, name?: string,
- *   isSleep?: boolean }} Action
+ *   isSleep?: boolean, isMessage?: boolean, deadChildren?: boolean, isParentGone?: boolean }} Action
+ * @typedef {Pick<Action, "topic" | "id" | "subject">} Target
  * @typedef {[import("./view.js").Tone, string]} Outcome
  */
 
@@ -24,6 +25,7 @@ const DONE = {
 const NOT_RETRIED = "is no longer dead or delayed, its group is deleted, or a consumer of the DLQ holds it";
 const UNKNOWN = "The outcome is unknown; look at the state before you try again";
 const WITH_CHILDREN = "Their failed children run again too, unless a parent has caught the error.";
+export const PARENT_GONE = "If the parent was cancelled, this work may no longer be wanted.";
 const FILTERS = /** @type {const} */ ([
   ["group", "in the group"],
   ["tenant", "of the tenant"],
@@ -36,10 +38,15 @@ const BATCH_JOBS = 200;
 
 /** The actions that wait for their response. */
 const running = new Set();
+/**
+ * The IDs of messages without a reply. The viewer can send such a message again, and the job gets it once.
+ * @type {Map<string, string>}
+ */
+const unconfirmedMessages = new Map();
 
 /**
  * Returns the button, or none if the viewer cannot use it.
- * @type {(data: import("./data.d.ts").TopicData, label: string, action: Action) => HTMLElement[]}
+ * @type {(data: import("./data.d.ts").JobData, label: string, action: Action) => HTMLElement[]}
  */
 export function actionButton(data, label, action) {
   if (!data.actions.includes(action.action)) return [];
@@ -71,16 +78,36 @@ async function post(values) {
   throw new Error(text, { cause: reply.code });
 }
 
+/** @type {(value: string) => unknown} */
+function parseValue(value) {
+  try {
+    return JSON.parse(value);
+  } catch {
+    throw new Error('Nothing was sent: the value is not JSON. Write a text in quotes, as "a text".');
+  }
+}
+
+/** @type {(action: Action) => Promise<Outcome | undefined>} */
+async function sendMessage({ subject, action, topic, id }) {
+  const value = prompt(`Send this message in JSON to the inbox of ${subject}, such as "cancel" or {"price": 12}:`);
+  if (value === null) return undefined;
+  if (parseValue(value) === null) return ["bad", "Nothing was sent: a job cannot tell null from a timeout."];
+  const key = JSON.stringify([topic, id, value]);
+  const name = unconfirmedMessages.get(key) ?? `page-${crypto.getRandomValues(new BigUint64Array(1))[0]?.toString(16)}`;
+  unconfirmedMessages.set(key, name);
+  report("unknown", "Sending…");
+  const reply = await post({ action, topic, id, name, value, inbox: "1" });
+  unconfirmedMessages.delete(key);
+  if (reply === null) return ["warning", "Nothing was changed: the job is gone."];
+  return ["good", reply ? `The message is sent to ${subject}.` : "The job has this message already, from your last try."];
+}
+
 /** @type {(action: Action) => Promise<Outcome | undefined>} */
 async function signal({ subject, action, topic, id, name, isSleep }) {
   const question = `Send the ${subject} with this value in JSON, such as true, 17 or "a text":`;
   const value = isSleep ? (confirm(`End the ${subject} now?`) ? "null" : null) : prompt(question, "true");
   if (value === null) return undefined;
-  try {
-    JSON.parse(value);
-  } catch {
-    return ["bad", 'Nothing was sent: the value is not JSON. Write a text in quotes, as "a text".'];
-  }
+  parseValue(value);
   report("unknown", "Sending…");
   // The node gets the typed text, because JavaScript would round a large number.
   const reply = await post({ action, topic, id, name, value });
@@ -89,30 +116,34 @@ async function signal({ subject, action, topic, id, name, isSleep }) {
 }
 
 /** @type {(action: Action) => Promise<Outcome | undefined>} */
-async function actOnOne({ subject, action, topic, id, group, tenant, children }) {
+async function actOnOne({ subject, action, topic, id, group, tenant, children, deadChildren, isParentGone }) {
   const question = `Remove the ${subject} from all groups of “${topic}”? This cannot be undone.`;
   if (action === "remove" && !confirm(question)) return undefined;
+  if (isParentGone && !confirm(`The parent of ${subject} is gone. ${PARENT_GONE} Retry it?`)) return undefined;
   report("unknown", "Sending…");
-  const reply = await post({ action, topic, id, group, tenant, children: children ? "1" : undefined });
+  const options = { children: children ? "1" : undefined, dead_children: deadChildren ? "1" : undefined };
+  const reply = await post({ action, topic, id, group, tenant, ...options });
   const all = children && Number(reply) > 1 ? ` In all, ${plural(Number(reply), "job")} have changed.` : "";
   if (reply !== 0) return ["good", `The ${subject} ${DONE[action]}.${all}`];
   return ["warning", `Nothing was changed: the ${subject} ${action === "retry" ? NOT_RETRIED : "is gone"}.`];
 }
 
-/** @type {(search: import("./routes.js").Place) => Promise<{ ids: string[], hasSteps: boolean }>} */
+/** @type {(search: import("./routes.js").Place) => Promise<{ ids: string[], hasSteps: boolean, orphans: number }>} */
 async function findIds(search) {
   const pages = [];
   let hasSteps = false;
+  let orphans = 0;
   for (let /** @type {string | null} */ cursor = "0", found = 0; cursor; ) {
     report("unknown", `Counting… ${plural(found, "job")}`);
     const page = /** @type {import("./data.d.ts").JobIds} */ (await request("GET", "job-ids", { ...search, cursor }));
     if (hasFailed(page)) throw new Error(`Nothing was changed: ${page.error}.`);
     pages.push(page.ids);
     hasSteps ||= page.has_steps;
+    orphans += page.without_parent;
     found += page.ids.length;
     cursor = page.next;
   }
-  return { ids: pages.flat(), hasSteps };
+  return { ids: pages.flat(), hasSteps, orphans };
 }
 
 /**
@@ -120,14 +151,15 @@ async function findIds(search) {
  * @type {(action: Action) => Promise<Outcome | undefined>}
  */
 async function actOnAll({ action, topic, search = {}, children }) {
-  const { ids: counted, hasSteps } = await findIds(search);
+  const { ids: counted, hasSteps, orphans } = await findIds(search);
   if (counted.length === 0) return ["warning", "Nothing was changed: no job matches."];
   const filters = FILTERS.flatMap(([field, words]) => (search[field] ? [` ${words} “${search[field]}”`] : []));
   const jobs = plural(counted.length, `${search.state} job`) + filters.join(" and");
   const done = action === "retry" ? "Retried" : "Removed";
   const removal = `Remove ${jobs} from all groups of “${topic}”? This cannot be undone.`;
   const retry = `Retry ${jobs} of “${topic}”?${children && hasSteps ? ` ${WITH_CHILDREN}` : ""}`;
-  if (!confirm(action === "retry" ? retry : removal)) return undefined;
+  const warning = orphans > 0 ? ` The parent of ${plural(orphans, "job")} is gone. ${PARENT_GONE}` : "";
+  if (!confirm(action === "retry" ? retry + warning : removal)) return undefined;
   // During the question, a job may have begun to run.
   const stillFound = new Set((await findIds(search)).ids);
   const ids = counted.filter((id) => stillFound.has(id));
@@ -165,7 +197,8 @@ export async function act(event) {
   if (!text || event.detail > 1 || running.has(text)) return false;
   const action = /** @type {Action} */ (JSON.parse(text));
   running.add(text);
-  const outcome = await (action.search ? actOnAll : action.action === "signal" ? signal : actOnOne)(action).catch(
+  const send = action.isMessage ? sendMessage : signal;
+  const outcome = await (action.search ? actOnAll : action.action === "signal" ? send : actOnOne)(action).catch(
     (/** @type {Error} */ error) => /** @type {Outcome} */ (["bad", error.message]),
   );
   running.delete(text);

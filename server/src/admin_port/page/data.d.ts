@@ -1,4 +1,4 @@
-// The JSON of /page/data (page_data.rs), /page/jobs (jobs.rs) and /page/search (cluster_search.rs).
+// The JSON of /page/data (page_data.rs), /page/job and /page/jobs (jobs.rs), and /page/search (cluster_search.rs).
 // It may change in any release.
 
 /** A part whose command has failed. */
@@ -124,14 +124,25 @@ export interface Schedule {
 export type ActionName = "retry" | "remove" | "signal" | "pause" | "resume";
 export type State = "ready" | "leased" | "delayed" | "dead";
 
-/** /page/jobs. Without full access, bodies, names, keys, reasons and the values of headers are null. */
-export interface TopicData {
+/** /page/job. Without full access, bodies, names, keys, reasons and the values of headers are null. */
+export interface JobData {
   identity: string;
   /** The time of the node, in milliseconds since 1970. */
   now: number;
   has_full_access: boolean;
   has_level_5: boolean;
+  has_level_6: boolean;
   actions: ActionName[];
+  job: OpenJob | Failure | null;
+  /** The history of the open job. `ended_job` is there only if the job is gone. */
+  past: { events: JobEvent[]; has_more: boolean; is_off: boolean; ended_job: Details | null } | Failure | null;
+  output: { result: JobValue; progress: JobValue } | null;
+}
+
+export type JobValue = Payload | { is_too_large: true } | { is_hidden: true } | Failure | null;
+
+/** /page/jobs. */
+export interface TopicData extends JobData {
   info: TopicInfo | Failure | null;
   stats: Pick<Topic, "messages" | "dead" | "is_dlq"> | null;
   is_unknown: boolean;
@@ -139,10 +150,9 @@ export interface TopicData {
   tenants: Tenants | Failure | null;
   /** Of the first `jobs` dead letters that the search finds. */
   reasons: { rows: { reason: string; text: string; jobs: number }[]; jobs: number; has_more: boolean } | null;
-  page: { rows: Job[]; next: string | null } | Failure;
-  job: OpenJob | Failure | null;
-  /** The history of the open job. `ended_job` is there only if the job is gone. */
-  past: { events: JobEvent[]; has_more: boolean; is_off: boolean; ended_job: Details | null } | Failure | null;
+  page?: { rows: Job[]; next: string | null } | Failure;
+  /** Instead of `page`, for the state `finished`. */
+  finished?: { rows: FinishedJob[]; next: string | null } | Failure;
 }
 
 /** /page/search. `found` is null before the first search. */
@@ -150,11 +160,13 @@ export interface SearchData {
   identity: string;
   has_full_access: boolean;
   has_level_5: boolean;
+  has_level_6: boolean;
   found: Found | Failure | null;
 }
 
 export interface Found {
   rows: Hit[];
+  next: string | null;
   has_more: boolean;
   topics: number;
   has_more_topics: boolean;
@@ -163,12 +175,18 @@ export interface Found {
   without_history: string[];
 }
 
-export interface Hit extends Message {
+export interface ListedJob extends Message {
+  reason: string | null;
+  result: JobValue;
+}
+
+export interface Hit extends ListedJob {
   topic: string;
   state: string;
   time: number | null;
-  reason: string | null;
 }
+
+export type FinishedJob = ListedJob & Pick<JobEvent, "outcome" | "group" | "published_at" | "ended_at">;
 
 /** A map of QHISTORY. */
 export interface JobEvent {
@@ -217,13 +235,18 @@ export interface Tenant {
 }
 
 /** /page/job-ids. */
-export type JobIds = { ids: string[]; has_steps: boolean; next: string | null } | Failure;
+export type JobIds = { ids: string[]; has_steps: boolean; without_parent: number; next: string | null } | Failure;
 
-interface Message {
+export interface Message extends Payload {
   first_id: string;
   name: string | null;
   tenant: string | null;
   key: string | null;
+  parent_gone: 1 | null;
+  unread: number | null;
+}
+
+export interface Payload {
   size: number;
   /** The first `bytes` bytes. */
   body: { text: string; is_binary: boolean; bytes: number } | null;
@@ -234,6 +257,7 @@ export interface Job extends Message {
   state: State;
   failures: number | null;
   age: number | null;
+  published_at: number | null;
   priority: number;
   groups: JobInGroup[];
 }
@@ -266,6 +290,9 @@ export interface Entry {
   name: string;
   state: string;
   value: string;
+  is_cut: boolean;
+  has_failed: boolean;
+  at: number;
   age: number;
   due_in: number | null;
   awaited: 0 | 1;

@@ -2,8 +2,10 @@
 
 import { historyAdvice } from "./history.js";
 import { fragment, here, link, request } from "./routes.js";
+import { TIME_FIELDS, timeText, typedRange } from "./times.js";
+import { summaryCell } from "./values.js";
 import { byId, count, element, hasFailed, line, muted, name, note, plural, show, stateBadge, table } from "./view.js";
-import { TIME_ZONE, timeOfDay } from "./view.js";
+import { jobWarnings, TIME_ZONE, timeOfDay } from "./view.js";
 
 /** @typedef {import("./data.d.ts").Found} Found */
 /** @typedef {import("./data.d.ts").SearchData} SearchData */
@@ -18,21 +20,24 @@ const NAMED_TOPICS_MAX = 3;
 const inputOf = (field) => /** @type {HTMLInputElement} */ (byId(`finder-${field}`));
 
 /** @type {(place: Place) => boolean} */
-const hasSearch = (place) => FIELDS.some((field) => place[field]);
+const hasSearch = (place) => [...FIELDS, ...TIME_FIELDS].some((field) => place[field]);
 
-/** Returns the fragment of the search in the form. A name from a link keeps its spaces. */
+/** Returns the fragment of the search in the form, if it is valid. A name from a link keeps its spaces. */
 export function typedSearch() {
+  const range = typedRange(inputOf, here());
+  if (!range) return undefined;
   const typed = FIELDS.map((field) => {
     const { value } = inputOf(field);
     return [field, value === here()[field] ? value : value.trim()];
   });
-  const place = { search: "1", ...Object.fromEntries(typed) };
+  const place = { search: "1", ...Object.fromEntries(typed), ...range };
   return fragment(hasSearch(place) ? place : { ...place, topics: "*" });
 }
 
 /** @type {(place: Place) => void} */
 export function beginSearch(place) {
   for (const field of FIELDS) inputOf(field).value = place[field] ?? "";
+  for (const field of TIME_FIELDS) inputOf(field).value = timeText(place[field]);
   for (const id of ["hits-card", "finder-history"]) byId(id).hidden = true;
   show("finder-notes", ...(hasSearch(place) ? [note("Searching…")] : []));
 }
@@ -55,8 +60,8 @@ function notesOf({ rows, has_more, topics, has_more_topics, unfinished }) {
   /** @type {(...text: Content[]) => HTMLElement} */
   const limit = (...text) => element("p", "notice warning", ...text);
   const summary = has_more
-    ? `These are the newest ${count(rows.length)} jobs. Narrow the search to find the others.`
-    : `Found ${plural(rows.length, "job")}. The search has asked ${plural(topics, "topic")}.`;
+    ? `These are the ${here().cursor ? "next" : "newest"} ${count(rows.length)} jobs. More jobs match.`
+    : `Found ${plural(rows.length, here().cursor ? "further job" : "job")}. The search has asked ${plural(topics, "topic")}.`;
   const causes = [...new Set(unfinished.map(([, why]) => why))];
   const stops = causes.slice(0, NAMED_TOPICS_MAX).map((cause) => {
     const affected = unfinished.flatMap(([topic, why]) => (why === cause ? [topic] : []));
@@ -72,26 +77,21 @@ function notesOf({ rows, has_more, topics, has_more_topics, unfinished }) {
 }
 
 /** @type {(hit: import("./data.d.ts").Hit) => Content[]} */
-function hitCells({ topic, first_id: id, state, time, body, reason, ...hit }) {
+function hitCells(hit) {
+  const { topic, first_id: id, state, time } = hit;
   const labels = /** @type {const} */ (["tenant", "key"]).flatMap((field) => {
     const value = hit[field];
     return value === null ? [] : [muted(field), link({ search: "1", [field]: value }, name(value))];
   });
-  const isStored = ["ready", "delayed", "leased", "dead"].includes(state);
-  const summary = element(
-    "div",
-    "summary",
-    element("b", "", element("bdi", "preview", reason ?? "")),
-    element("bdi", "preview", body?.is_binary ? "" : (body?.text ?? "")),
-  );
-  const opener = link({ topic, state: isStored ? state : undefined, id }, name(topic), ` ${id}`);
+  const opener = link({ topic, job: id }, name(topic), ` ${id}`);
   const named = hit.name === null ? [] : [line(muted("name"), name(hit.name))];
   const job = element("div", "", line(opener), ...named, line(...labels));
-  return [job, stateBadge(state), summary, time === null ? muted("–") : timeOfDay(time)];
+  const badges = line(stateBadge(state), ...jobWarnings(hit));
+  return [job, badges, summaryCell(hit), time === null ? muted("–") : timeOfDay(time)];
 }
 
 /** @type {(data: SearchData) => void} */
-export function showFound({ found, has_full_access, has_level_5 }) {
+export function showFound({ found, has_full_access, has_level_5, has_level_6 }) {
   byId("finder-limited").hidden = has_full_access;
   for (const field of HIDDEN_FIELDS) inputOf(field).disabled = !has_full_access && !inputOf(field).value;
   if (!found) return (has_full_access ? inputOf("name") : inputOf("tenant")).focus();
@@ -99,7 +99,13 @@ export function showFound({ found, has_full_access, has_level_5 }) {
   show("finder-notes", ...notesOf(found));
   byId("hits-card").hidden = found.rows.length === 0;
   const keys = found.rows.map((hit) => `${hit.first_id} ${hit.topic}`);
-  show("hits", table(["Job", "State", "Reason and body", `Time (${TIME_ZONE})`], found.rows.map(hitCells), keys));
+  const titles = ["Job", "State", "Reason, body and result", `Time (${TIME_ZONE})`];
+  show("hits", table(titles, found.rows.map(hitCells), keys));
+  const next = has_level_6
+    ? link({ ...here(), cursor: found.next ?? undefined }, "Older")
+    : muted("Further pages need feature level 6. Narrow the search, or use the tab Finished of a topic.");
+  const newest = link({ ...here(), cursor: undefined }, "Newest");
+  show("hit-pages", ...(here().cursor ? [newest] : []), ...(found.next ? [next] : []));
   const [first] = found.without_history;
   byId("finder-history").hidden = first === undefined;
   const advice = has_level_5 ? historyAdvice(first ?? "") : ["A history needs feature level 5."];

@@ -1,16 +1,20 @@
-// Shows the open job: its state in each group, why it has failed, its history, steps, headers and body.
+// Shows the open job, beside a list or on its own page: its state in each group, its values and its timeline.
 
-import { actionButton } from "./actions.js";
-import { eventParts } from "./history.js";
+import { actionButton, PARENT_GONE } from "./actions.js";
+import { missingHistoryParts } from "./history.js";
 import { keyed } from "./patch.js";
 import { link } from "./routes.js";
-import { hasOpenChildren, retryParts, stepParts } from "./steps.js";
+import { hasChildren, retryParts } from "./steps.js";
+import { mayHaveWaited, timelineParts } from "./timeline.js";
+import { payloadPart, valueParts } from "./values.js";
 import { badge, block, byId, count, element, hasFailed, line, muted, name, note, part, plural } from "./view.js";
-import { remarks, roughly, show, stateBadge, TIME_ZONE, timeOfDay } from "./view.js";
+import { remarks, roughly, show, stateBadge, timeOfDay } from "./view.js";
 
+/** @typedef {import("./actions.js").Target} Target */
+/** @typedef {import("./data.d.ts").Details} Details */
 /** @typedef {import("./data.d.ts").JobInGroup} JobInGroup */
 /** @typedef {import("./data.d.ts").OpenJob} OpenJob */
-/** @typedef {import("./data.d.ts").TopicData} TopicData */
+/** @typedef {import("./data.d.ts").JobData} JobData */
 /** @typedef {import("./view.js").Content} Content */
 
 /** @type {Record<string, string>} */
@@ -27,12 +31,17 @@ const AWAITED = {
   worker: "a worker",
 };
 /** @type {Record<string, string>} */
-const STEP_WAITS = { signal: "waits for a signal", sleep: "sleeps", children: "waits for its children" };
+const STEP_WAITS = {
+  signal: "waits for a signal",
+  sleep: "sleeps",
+  children: "waits for its children",
+  inbox: "waits for a message",
+};
 const NOT_KEPT = "too large for the history, or needs the right to the dead letter";
 
 /**
  * A job stays on the screen when it is gone, because the viewer may still be reading it.
- * @type {{ key: string, job: OpenJob, now: number } | undefined}
+ * @type {{ key: string, job: OpenJob, publishedAt: number | null } | undefined}
  */
 let last;
 
@@ -54,12 +63,14 @@ export function circumstances({ state, due_in, ttl, node, client, dlq, waits_for
 const facts = (pairs) =>
   element("dl", "", ...pairs.flatMap(([term, value]) => [element("dt", "", term), element("dd", "", value)]));
 
-/** @type {(group: JobInGroup, isCurrent: boolean) => HTMLElement} */
-function groupPart(group, isCurrent) {
-  const state = isCurrent ? stateBadge(group.state) : badge("unknown", `was ${group.state}`);
+/** @type {(job: OpenJob, group: JobInGroup, isCurrent: boolean) => HTMLElement} */
+function groupPart(job, group, isCurrent) {
+  const isWaiting = Boolean(STEP_WAITS[group.waits_for ?? ""]);
+  const present = isWaiting ? badge("waiting", "waiting") : stateBadge(group.state);
+  const state = isCurrent ? present : badge("unknown", `was ${group.state}`);
   const facts = remarks([
     isCurrent && circumstances(group),
-    group.state === "leased" && group.attempt && `attempt ${count(group.attempt)}`,
+    group.state === "leased" && !mayHaveWaited(job) && group.attempt && `attempt ${count(group.attempt)}`,
     group.failures && plural(group.failures, "failure"),
     group.reason_age !== null && `reason from ${roughly(group.reason_age)} ago`,
   ]);
@@ -68,14 +79,8 @@ function groupPart(group, isCurrent) {
   return part(`group ${group.group}`, title, ...(group.reason ? [block("reason", group.reason)] : []));
 }
 
-/** @type {(data: TopicData, job: import("./data.d.ts").Details, publishedAt: number | null) => HTMLElement[]} */
-function contentParts(data, { body, size, headers, parent, ...job }, publishedAt) {
-  const about = remarks([
-    plural(size, "byte"),
-    body === null && (data.has_full_access ? NOT_KEPT : "hidden"),
-    body?.is_binary && "binary, shown with escapes",
-    body && body.bytes < size && `only the first ${plural(body.bytes, "byte")} are shown`,
-  ]);
+/** @type {(data: JobData, job: Details, publishedAt: number | null) => HTMLElement[]} */
+function contentParts(data, { headers, parent, ...job }, publishedAt) {
   /** @type {[Content, Content][]} */
   const known = [];
   if (job.name !== null) known.push(["Name", name(job.name)]);
@@ -85,81 +90,102 @@ function contentParts(data, { body, size, headers, parent, ...job }, publishedAt
     known.push(["Published", line(timeOfDay(publishedAt), muted(`${roughly(data.now - publishedAt)} ago`))]);
   }
   if (job.priority !== undefined) known.push(["Priority", String(job.priority)]);
-  if (parent) known.push(["Parent", link({ topic: parent.topic, id: parent.id }, name(parent.topic), ` ${parent.id}`)]);
+  if (parent) known.push(["Parent", link({ topic: parent.topic, job: parent.id }, name(parent.topic), ` ${parent.id}`)]);
   if (job.id && job.id !== job.first_id) known.push(["Present id", job.id]);
-  known.push(["Time zone", TIME_ZONE]);
+  if (job.unread) known.push(["Inbox", badge("warning", plural(job.unread, "unread message"))]);
   const list = facts(headers.map(([header, value]) => [name(header), value === null ? muted("hidden") : name(value)]));
   return [
-    part("body", element("h4", "", "Body ", about), ...(body?.text ? [block("body", body.text)] : [])),
+    payloadPart("Body", job, data.has_full_access ? NOT_KEPT : "hidden"),
     ...(headers.length > 0 ? [part("headers", element("h4", "", "Headers"), list)] : []),
     part("facts", facts(known)),
   ];
 }
 
-/** @type {(data: TopicData, job: OpenJob, target: NonNullable<import("./steps.js").Target>) => HTMLElement[]} */
+/** @type {(data: JobData, job: OpenJob, target: Target) => HTMLElement[]} */
 function buttons(data, job, target) {
-  const children = data.has_level_5;
-  const withChildren = { ...target, children, subject: `${target.subject} with its open children` };
+  const { has_level_5: children, has_level_6: deadChildren } = data;
+  const subject = `${target.subject} with its ${deadChildren ? "open and dead" : "open"} children`;
+  const hasInbox = data.has_level_6 && job.groups.some(({ group }) => group === "default");
+  const isParentGone = Boolean(job.parent_gone);
   return [
-    ...(canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...target, children }) : []),
+    ...(canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...target, children, isParentGone }) : []),
+    ...(hasInbox ? actionButton(data, "Send message", { action: "signal", ...target, isMessage: true }) : []),
     ...actionButton(data, "Remove", { action: "remove", ...target }),
-    ...(children && hasOpenChildren(job)
-      ? actionButton(data, "Remove with children", { action: "remove", ...withChildren })
+    ...(children && hasChildren(job, deadChildren ? ["open", "failed"] : ["open"])
+      ? actionButton(data, "Remove with children", { action: "remove", ...target, children, deadChildren, subject })
       : []),
   ];
 }
 
-/**
- * `target` is missing if the job is gone, and `data.now` is then the time at which it was seen.
- * @type {(data: TopicData, job: OpenJob, target: import("./steps.js").Target, events: HTMLElement[]) => HTMLElement[]}
- */
-const storedParts = (data, job, target, events) => [
-  ...job.groups.map((group) => groupPart(group, Boolean(target))),
-  ...(target && canRetry(job) ? retryParts(job) : []),
-  ...events,
-  ...stepParts(data, job, target),
-  ...contentParts(data, job, job.age === null ? null : data.now - job.age),
+/** @type {(job: OpenJob) => HTMLElement[]} */
+const presentParts = (job) => [
+  ...(job.parent_gone ? [part("parent gone", element("p", "notice warning", `Its parent is gone. ${PARENT_GONE}`))] : []),
+  ...job.groups.map((group) => groupPart(job, group, true)),
+  ...(canRetry(job) ? retryParts(job) : []),
 ];
 
-/** @type {(data: TopicData, events: HTMLElement[]) => HTMLElement[]} */
-function goneParts(data, events) {
+/** @type {(data: JobData) => HTMLElement[]} */
+function goneParts(data) {
   const past = data.past && !hasFailed(data.past) ? data.past : undefined;
   const [newest] = past?.events ?? [];
-  /** @type {(text: string) => HTMLElement} */
-  const why = (text) => part("why", note(data.job && hasFailed(data.job) ? `Not available: ${data.job.error}.` : text));
+  /** @type {(...text: Content[]) => HTMLElement} */
+  const why = (...text) =>
+    part("why", data.job && hasFailed(data.job) ? note(`Not available: ${data.job.error}.`) : line(...text));
   if (past?.ended_job && newest) {
-    const job = past.ended_job;
-    const details = [...stepParts(data, job, undefined), ...contentParts(data, job, newest.published_at)];
-    return [why("This job has left the topic. Below is what its history has kept."), ...events, ...details];
+    return [why(stateBadge(newest.outcome), "This job has left the topic. Below is what its history has kept.")];
   }
   if (last) {
-    const seen = storedParts({ ...data, now: last.now }, last.job, undefined, events);
-    return [why("This job has left the topic. Below is what the page saw last."), ...seen];
+    const { job } = last;
+    const groups = job.groups.map((group) => groupPart(job, group, false));
+    return [why("This job has left the topic. Below is what the page saw last."), ...groups];
   }
+  if (data.output?.result && !hasFailed(data.output.result)) return [why("This job has left the topic, with a result.")];
   const cause =
     past && !past.is_off && !newest ? "Its history has no event of it either." : "It may be done, removed or expired.";
-  return [why(`This topic has no job with this id. ${cause}`), ...events];
+  return [why(`This topic has no job with this id. ${cause}`)];
 }
 
-/** @type {(data: TopicData, place: import("./routes.js").Place) => void} */
+/**
+ * `target` is missing if the job is gone.
+ * @type {(data: JobData, topic: string, target: Target | undefined) => HTMLElement}
+ */
+function columns(data, topic, target) {
+  const past = data.past && !hasFailed(data.past) ? data.past : undefined;
+  const job = past?.ended_job ?? last?.job;
+  const publishedAt = past?.events.at(-1)?.published_at ?? last?.publishedAt ?? null;
+  const isResultMissing = !target && past?.events[0]?.outcome === "done" && !data.output?.result;
+  const values = [
+    ...(isResultMissing ? [part("no result", element("h4", "", "Result ", muted("not stored, or expired")))] : []),
+    ...valueParts("Result", data.output?.result),
+    ...valueParts("Progress", data.output?.progress),
+    ...(job ? contentParts(data, job, publishedAt) : []),
+  ];
+  const timeline = [...timelineParts(data, job, publishedAt, target), ...missingHistoryParts(data.past, topic)];
+  return keyed("columns", element("div", "columns", element("div", "", ...values), element("div", "", ...timeline)));
+}
+
+/** @type {(data: JobData, place: import("./routes.js").Place) => void} */
 export function showJob(data, place) {
-  const { topic = "", id } = place;
+  const { topic = "" } = place;
+  const id = place.job || place.id;
   const key = `${id} ${topic}`;
+  byId("limited").hidden = data.has_full_access;
+  byId("read-only").hidden = !data.has_full_access || data.actions.length > 0;
   byId("job").hidden = !id;
   const job = data.job && !hasFailed(data.job) ? data.job : undefined;
-  if (job) last = { key, job, now: data.now };
+  if (job) last = { key, job, publishedAt: job.published_at ?? (job.age === null ? null : data.now - job.age) };
   else if (last?.key !== key) last = undefined;
   if (!id) return show("job");
   const firstId = last?.job.first_id ?? id;
   const target = { topic, id: firstId, subject: `job ${firstId}` };
+  const known = last?.job ?? (data.past && !hasFailed(data.past) ? data.past.ended_job : null);
   const title = element(
     "div",
     "bar",
-    element("h3", "", `Job ${firstId}`),
+    element("h3", "", `Job ${firstId}`, ...(place.job && known?.name ? [" · ", element("bdi", "", known.name)] : [])),
     ...(job ? buttons(data, job, target) : []),
-    link({ ...place, id: undefined }, "Close"),
+    ...(place.job ? [] : [link({ topic, job: firstId }, "Full page"), link({ ...place, id: undefined }, "Close")]),
   );
-  const events = eventParts(data.past, topic);
-  const parts = job ? storedParts(data, job, target, events) : goneParts(data, events);
-  show("job", keyed(key, element("div", "", title, ...parts)));
+  const state = job ? presentParts(job) : goneParts(data);
+  show("job", keyed(key, element("div", "", title, ...state, columns(data, topic, job && target))));
 }

@@ -3,6 +3,7 @@
 import { act } from "./actions.js";
 import { showCluster, showTraffic } from "./cluster.js";
 import { beginSearch, search, showFound, typedSearch } from "./finder.js";
+import { showJob } from "./job.js";
 import { fragment, here, request } from "./routes.js";
 import { fillSearch, hasUnsentSearch, submitSearch } from "./search.js";
 import { beginTopic, showTopic } from "./topic.js";
@@ -11,6 +12,7 @@ import { byId, show } from "./view.js";
 import { deadLetters, longWaits, showLocks, showSchedules, showTopics } from "./work.js";
 
 /** @typedef {import("./data.d.ts").Data} Data */
+/** @typedef {import("./data.d.ts").JobData} JobData */
 /** @typedef {import("./data.d.ts").TopicData} TopicData */
 /** @typedef {import("./routes.js").Place} Place */
 
@@ -37,6 +39,10 @@ let newestPoll = 0;
  * @type {(place: Place) => Promise<() => void>}
  */
 async function load(place) {
+  if (place.topic && place.job) {
+    const data = /** @type {JobData} */ (await request("GET", "job", { topic: place.topic, id: place.job }));
+    return () => showJobData(data, place);
+  }
   if (place.topic) {
     const data = /** @type {TopicData} */ (await request("GET", "jobs", place));
     return () => showTopicData(data, place);
@@ -52,6 +58,17 @@ async function load(place) {
   const text = filter.value.trim();
   const data = /** @type {Data} */ (await request("GET", "data", { match: /[*?[]/.test(text) ? text : `${text}*` }));
   return () => showData(data);
+}
+
+/** @type {(data: JobData, place: Place) => void} */
+function showJobData(data, place) {
+  show("identity", data.identity);
+  document.title = `Job ${place.job} · ${place.topic} · Quorate`;
+  showJob(data, place);
+  // Only the first id finds a job after its end, so the URL that people share must have it.
+  if (data.job && "first_id" in data.job && data.job.first_id !== place.job) {
+    location.replace(fragment({ ...place, job: data.job.first_id }));
+  }
 }
 
 /** @type {(data: TopicData, place: Place) => void} */
@@ -116,7 +133,7 @@ function pollIn(ms) {
 
 /** Shows the place in the URL anew, after the viewer has moved or changed something. */
 function refresh() {
-  const { topic } = here();
+  const { topic, job } = here();
   fillSearch(here(), visited);
   visited = here();
   // A table with selected text would stay as it is.
@@ -127,9 +144,9 @@ function refresh() {
   byId("pause").hidden = hasFinder;
   if (hasFinder) beginSearch(visited);
   byId("topic").hidden = !topic;
-  if (topic !== shown.topic) {
-    [shown, shownAt, wantedId.value] = [{ topic }, undefined, ""];
-    beginTopic(topic ?? "");
+  if (topic !== shown.topic || job !== shown.job) {
+    [shown, shownAt, wantedId.value] = [{ topic, job }, undefined, ""];
+    beginTopic(topic ?? "", Boolean(job));
     byId(topic ? "topic-name" : "topics").focus();
   }
   clearTimeout(timer);
@@ -159,7 +176,7 @@ byId("finder-form").addEventListener("submit", (event) => {
   event.preventDefault();
   const wanted = typedSearch();
   if (wanted === location.hash) refresh();
-  else location.hash = wanted;
+  else if (wanted) location.hash = wanted;
 });
 byId("pause").addEventListener("click", () => {
   isPaused = !isPaused;

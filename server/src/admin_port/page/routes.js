@@ -3,9 +3,11 @@
 import { element } from "./view.js";
 
 /**
- * The page shows a topic, the search in all topics, or else the cluster. `id` is that of the open job.
+ * The page shows a topic, the search in all topics, or else the cluster. `id` is that of the job that is open
+ * beside a list, and `job` that of a job on its own page.
  * @typedef {{ topic?: string, state?: string, group?: string, tenant?: string, key?: string, contains?: string,
- *   reason?: string, cursor?: string, id?: string, search?: string, topics?: string, name?: string }} Place
+ *   reason?: string, cursor?: string, id?: string, search?: string, topics?: string, name?: string, job?: string,
+ *   since?: string, until?: string, outcome?: string }} Place
  */
 
 const TIMEOUT_MS = 8000;

@@ -2,12 +2,13 @@
 
 import { actionButton } from "./actions.js";
 import { fragment, here, link } from "./routes.js";
+import { TIME_FIELDS, timeText, typedRange } from "./times.js";
 import { byId, count, element, line, muted, note, plural, show, table } from "./view.js";
 
 /** @typedef {import("./data.d.ts").TopicData} TopicData */
 /** @typedef {import("./routes.js").Place} Place */
 
-const FIELDS = /** @type {const} */ (["tenant", "key", "contains"]);
+const FIELDS = /** @type {const} */ (["tenant", "key", "contains", "outcome"]);
 
 /** @type {(field: string) => HTMLInputElement} */
 const inputOf = (field) => /** @type {HTMLInputElement} */ (byId(`search-${field}`));
@@ -16,12 +17,12 @@ const inputOf = (field) => /** @type {HTMLInputElement} */ (byId(`search-${field
  * The part of a place that selects jobs.
  * @type {(place: Place) => Place}
  */
-export function searchOf({ topic, state, group, tenant, key, contains, reason }) {
-  return { topic, state, group, tenant, key, contains, reason };
+export function searchOf({ topic, state, group, tenant, key, contains, reason, outcome, since, until }) {
+  return { topic, state, group, tenant, key, contains, ...(state === "finished" ? { outcome, since, until } : { reason }) };
 }
 
 /** @type {(place: Place) => boolean} */
-export const isSearch = (place) => Boolean(place.reason) || FIELDS.some((field) => place[field]);
+export const isSearch = (place) => Boolean(place.reason) || [...FIELDS, ...TIME_FIELDS].some((field) => place[field]);
 
 /** The fields that the viewer has changed. A name from a link keeps its spaces. */
 function typedFields() {
@@ -32,7 +33,8 @@ function typedFields() {
 export const hasUnsentSearch = () => typedFields().some(([field, text]) => text !== (here()[field] ?? ""));
 
 export function submitSearch() {
-  location.hash = fragment({ ...searchOf(here()), ...Object.fromEntries(typedFields()) });
+  const range = typedRange(inputOf, here());
+  if (range) location.hash = fragment(searchOf({ ...here(), ...Object.fromEntries(typedFields()), ...range }));
 }
 
 /**
@@ -41,6 +43,10 @@ export function submitSearch() {
  */
 export function fillSearch(place, before) {
   for (const field of FIELDS) if (place[field] !== before[field]) inputOf(field).value = place[field] ?? "";
+  if (place.state !== before.state) inputOf("outcome").value = place.outcome ?? "";
+  for (const field of TIME_FIELDS) {
+    if (place[field] !== before[field] || place.state !== before.state) inputOf(field).value = timeText(place[field]);
+  }
 }
 
 /** @type {(data: TopicData, place: Place) => void} */
@@ -63,9 +69,11 @@ function showReasons({ reasons }, place) {
 
 /** @type {(data: TopicData, place: Place) => void} */
 export function showSearch(data, place) {
-  const { topic, state, group, tenant, key, contains, reason } = place;
+  const { topic, state, group, tenant, key, contains, reason, since, until } = place;
   for (const field of ["key", "contains"]) inputOf(field).hidden = !data.has_full_access;
-  const hasHits = "rows" in data.page && (data.page.rows.length > 0 || data.page.next !== null);
+  for (const field of ["outcome", ...TIME_FIELDS]) inputOf(field).hidden = state !== "finished";
+  const everywhere = link({ search: "1", tenant, key, contains, since, until }, "Search everywhere");
+  const hasHits = data.page && "rows" in data.page && (data.page.rows.length > 0 || data.page.next !== null);
   const all = { topic, search: searchOf(place), subject: `all ${state} jobs${isSearch(place) ? " that match" : ""}` };
   const canRetry = hasHits && (state === "dead" || state === "delayed");
   const children = data.has_level_5;
@@ -73,7 +81,7 @@ export function showSearch(data, place) {
   show(
     "search-actions",
     line(...only, ...(isSearch(place) ? [link({ topic, state, group }, "Clear")] : [])),
-    ...(FIELDS.some((field) => place[field]) ? [link({ search: "1", tenant, key, contains }, "Search everywhere")] : []),
+    ...(tenant || key || contains ? [everywhere] : []),
     ...(canRetry ? actionButton(data, "Retry all", { action: "retry", ...all, children }) : []),
     ...(hasHits ? actionButton(data, "Remove all", { action: "remove", ...all }) : []),
   );

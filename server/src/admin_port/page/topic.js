@@ -1,6 +1,7 @@
 // Shows one topic: its groups, and a page of its jobs in one state.
 
 import { actionButton } from "./actions.js";
+import { finishedTable } from "./finished.js";
 import { showHistory, showRunTimes } from "./history.js";
 import { canRetry, circumstances, showJob } from "./job.js";
 import { keyed } from "./patch.js";
@@ -8,7 +9,7 @@ import { fragment, link } from "./routes.js";
 import { isSearch, searchOf, showSearch } from "./search.js";
 import { showTenants } from "./tenants.js";
 import { byId, count, element, exactly, hasFailed, line, muted, name, note, plural, roughly } from "./view.js";
-import { show, table } from "./view.js";
+import { jobWarnings, show, table } from "./view.js";
 import { GROUP_TITLES, groupCells, holdBadge } from "./work.js";
 
 /** @typedef {import("./data.d.ts").TopicData} TopicData */
@@ -74,9 +75,10 @@ function amounts({ info, stats }, place) {
 /** @type {(data: TopicData, place: Place) => void} */
 function showStates(data, place) {
   const [search, known, { group }] = [{ ...searchOf(place), reason: undefined }, amounts(data, place), place];
-  const tabs = ["Ready", "Leased", "Delayed", "Dead"].map((label) => {
+  const tabs = ["Ready", "Leased", "Delayed", "Dead", ...(data.has_level_5 ? ["Finished"] : [])].map((label) => {
     const state = label.toLowerCase();
-    const tab = link({ ...search, state }, label, " ", muted(known[state] === undefined ? "" : count(known[state])));
+    const amount = muted(known[state] === undefined ? "" : count(known[state]));
+    const tab = link(searchOf({ ...search, state }), label, " ", amount);
     if (state === place.state) tab.ariaCurrent = "true";
     return tab;
   });
@@ -103,6 +105,7 @@ function jobTable(data, place, jobs) {
     const summary = element(
       "div",
       "summary",
+      ...jobWarnings(job),
       preview(job.name ?? ""),
       element("b", "", preview(job.groups.find((group) => group.reason)?.reason?.split("\n")[0])),
       preview(job.body?.is_binary ? "" : job.body?.text),
@@ -110,8 +113,8 @@ function jobTable(data, place, jobs) {
     );
     // The present id names only this dead letter, and not those of the other groups.
     const retry = { topic: place.topic, id: place.group ? job.id : job.first_id, subject: `job ${job.first_id}` };
-    const children = data.has_level_5;
-    const buttons = canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...retry, children }) : [];
+    const options = { children: data.has_level_5, isParentGone: Boolean(job.parent_gone) };
+    const buttons = canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...retry, ...options }) : [];
     const labels = columns.map((field) => {
       const value = job[field];
       return value === null ? "" : link({ ...searchOf(place), [field]: value }, name(value));
@@ -124,7 +127,11 @@ function jobTable(data, place, jobs) {
 
 /** @type {(data: TopicData, place: Place) => void} */
 function showPage(data, place) {
-  const [{ page }, { state, cursor }] = [data, place];
+  const { state, cursor } = place;
+  const page = data.finished ?? data.page;
+  if (!page) return;
+  byId("jobs").className = data.finished ? "rows hits" : "rows stored";
+  byId("jobs").ariaLabel = `Jobs, the ${data.finished ? "newest" : "oldest"} first`;
   /** @type {(cursor: string | undefined) => string} */
   const keyOf = (cursor) => fragment({ ...searchOf(place), cursor });
   /** @type {(label: string, cursor: string | undefined) => HTMLElement} */
@@ -140,14 +147,14 @@ function showPage(data, place) {
   if (hasFailed(page)) return show("jobs", note(`Not available: ${page.error}.`));
   const end = `No ${cursor ? "further " : ""}${state} job${isSearch(place) ? " matches. Try the other states" : ""}.`;
   const none = next ? "None so far. Next continues the search." : end;
-  show("jobs", page.rows.length > 0 ? jobTable(data, place, page.rows) : note(none));
+  if (page.rows.length === 0) show("jobs", note(none));
+  else if (data.finished && !hasFailed(data.finished)) show("jobs", finishedTable(place, data.finished.rows));
+  else if (data.page && !hasFailed(data.page)) show("jobs", jobTable(data, place, data.page.rows));
 }
 
 /** @type {(data: TopicData, given: Place) => void} */
 export function showTopic(data, given) {
   const place = { ...given, state: given.state || "ready" };
-  byId("limited").hidden = data.has_full_access;
-  byId("read-only").hidden = !data.has_full_access || data.actions.length > 0;
   showGroups(data, place);
   showTenants(data, place);
   showStates(data, place);
@@ -160,12 +167,12 @@ export function showTopic(data, given) {
 
 /**
  * Removes all that belongs to the topic before, so that no button of it stands under the new name.
- * @type {(topic: string) => void}
+ * @type {(topic: string, isOfJob: boolean) => void}
  */
-export function beginTopic(topic) {
-  show("topic-name", topic);
+export function beginTopic(topic, isOfJob) {
+  byId("topic").classList.toggle("of-job", isOfJob);
+  show("topic-name", isOfJob ? link({ topic }, topic) : topic);
   for (const id of ["topic-actions", "groups", "tenants", "states", "search-actions", "pages", "job"]) show(id);
   show("jobs", note("Loading…"));
   for (const id of ["job", "tenants-card", "reasons-card", "history", "run-times-card"]) byId(id).hidden = true;
-  earlierCursors.clear();
 }

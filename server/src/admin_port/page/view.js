@@ -54,7 +54,7 @@ export const muted = (text) => element("span", "muted", text);
  */
 export const name = (text) => element("bdi", "name", text);
 
-/** @type {(tone: Tone, text: string) => HTMLElement} */
+/** @type {(tone: Tone | "waiting", text: string) => HTMLElement} */
 export const badge = (tone, text) => element("span", `badge ${tone}`, text);
 
 /** @type {(...parts: Content[]) => HTMLElement} */
@@ -73,14 +73,22 @@ export const part = (key, ...children) => keyed(key, element("div", "part", ...c
 export const remarks = (remarks) => muted(remarks.filter(Boolean).join(" · "));
 
 /** @type {Record<string, Tone>} */
-const STATE_TONES = { leased: "good", done: "good", delayed: "warning", awaited: "warning", expired: "warning" };
+const STATE_TONES = { leased: "good", done: "good", delayed: "warning", expired: "warning" };
 
 /**
  * For the state of a job or a step, or the outcome of an event.
- * @type {(state: string) => HTMLElement}
+ * @type {(state: string) => Tone}
  */
-export const stateBadge = (state) =>
-  badge(/dead|failed|timeout/.test(state) ? "bad" : (STATE_TONES[state] ?? "unknown"), state);
+export const stateTone = (state) => (/dead|failed/.test(state) ? "bad" : (STATE_TONES[state] ?? "unknown"));
+
+/** @type {(state: string) => HTMLElement} */
+export const stateBadge = (state) => badge(stateTone(state), state);
+
+/** @type {(job: import("./data.d.ts").Message) => HTMLElement[]} */
+export const jobWarnings = ({ parent_gone, unread }) => [
+  ...(parent_gone ? [badge("warning", "parent gone")] : []),
+  ...(unread ? [badge("warning", `${count(unread)} unread`)] : []),
+];
 
 /** @type {(text: string) => string} */
 export const sentence = (text) => `${text.charAt(0).toUpperCase()}${text.slice(1)}.`;
@@ -116,13 +124,16 @@ export function roughly(ms) {
 
 /**
  * Shows a time in milliseconds since 1970 in the viewer's time zone.
- * @type {(ms: number) => HTMLElement}
+ * @type {(ms: number) => string}
  */
-export function timeOfDay(ms) {
+export function localTime(ms) {
   const date = new Date(ms);
   const local = new Date(ms - 60_000 * date.getTimezoneOffset()).toISOString();
-  return element("time", "", `${local.slice(0, 10)} ${local.slice(11, 19)}`);
+  return `${local.slice(0, 10)} ${local.slice(11, 19)}`;
 }
+
+/** @type {(ms: number) => HTMLElement} */
+export const timeOfDay = (ms) => element("time", "", localTime(ms));
 
 export const TIME_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone;
 

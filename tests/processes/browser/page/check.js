@@ -2,9 +2,10 @@
 // scenario and a JSON description of the nodes.
 
 import assert from "node:assert/strict";
+import { readFinishedJobs, workAtLevel5 } from "./finished.js";
 import { answerQuestions, workAtLevel4 } from "./history.js";
 import { steerJobs } from "./jobs.js";
-import { browser, MARKUP, open, rowOf, sees, until } from "./pages.js";
+import { browser, MARKUP, open, rowOf, sees, until, visit } from "./pages.js";
 import { Client, repeat, times } from "./support.js";
 
 const [scenario, description] = process.argv.slice(2);
@@ -146,6 +147,9 @@ async function securedCluster() {
   await page.click("#topics a:has-text('app:jobs')");
   await page.click("text=Pause topic");
   await sees(page, "#groups", "paused");
+  await visit(page, "topic=exact&job=7");
+  await sees(page, "#job", /ResultNot available.*ProgressNot available/);
+  assert.doesNotMatch(await page.innerText("#job"), /SECRET/);
   assert.deepEqual(faults, []);
 }
 
@@ -166,7 +170,13 @@ async function zones() {
 }
 
 try {
-  const ofOneNode = { jobs: steerJobs, history: answerQuestions, "level 4": workAtLevel4 };
+  const ofOneNode = {
+    jobs: steerJobs,
+    history: answerQuestions,
+    finished: readFinishedJobs,
+    "level 4": workAtLevel4,
+    "level 5": workAtLevel5,
+  };
   await { open: openCluster, secured: securedCluster, verdicts, zones, ...ofOneNode }[scenario](nodes[0]);
   console.log("all checks passed");
 } finally {

@@ -1,23 +1,11 @@
-// The scenario of a support engineer who must say what has happened to a job, and revive it. With the
-// variable SCREENSHOTS, it saves pictures of the page in this directory.
+// The scenario of a support engineer who must say what has happened to a job, and revive it.
 
 import assert from "node:assert/strict";
-import { answer, follow, MARKUP, open, press, rowOf, sees, until, visit } from "./pages.js";
+import { answer, follow, inspect, MARKUP, open, press, rowOf, sees, until, visit } from "./pages.js";
 import { Client, times } from "./support.js";
 
-const { SCREENSHOTS } = process.env;
 const [ORDERS, LABELS] = ["{shop}orders", "{shop}labels"];
 const openJob = (page, topic, id) => visit(page, `topic=${encodeURIComponent(topic)}&id=${id}`);
-
-/** Checks that the page fits a phone, and that no text has become markup. */
-async function inspect(page, name) {
-  for (const width of [360, 1280]) {
-    await page.setViewportSize({ width, height: 900 });
-    if (SCREENSHOTS) await page.screenshot({ path: `${SCREENSHOTS}/${name}-${width}.png`, fullPage: true });
-    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), width, name);
-  }
-  assert.equal(await page.locator("main img, main script").count(), 0);
-}
 
 async function search(page, fields, states) {
   for (const name of ["name", "tenant", "key", "contains", "topics"]) {
@@ -47,11 +35,14 @@ async function aFinishedJobIsFound(page, client) {
   const [id] = await client.ask(`PUB ${ORDERS} ${body} NAME "order:17${MARKUP}" TENANT acme KEY cart-9`);
   await client.askAll(`FETCH ${ORDERS} WORKER "${MARKUP}"`);
   await client.ask(`NACK ${ORDERS} ${id} REASON "TimeoutError: ${MARKUP}\\n  File pay.py, line 7"`);
+  await openJob(page, ORDERS, id);
+  await sees(page, ".timeline", "TimeoutError");
   await client.askAll(`FETCH ${ORDERS} WORKER web-2:4711`);
   await client.ask(`QSTEP ${ORDERS} ${id}@2 charge json:450`, `ACK ${ORDERS} ${id}`);
   await client.deadLetter("mail", "receipt TENANT acme", "Bäckerei has no mailbox");
   await client.ask("PUB bills x TENANT acme KEY cart-9 DELAY 3600000", "PUB bills x TENANT other");
   await follow(page, "Find jobs");
+  await page.waitForSelector("#finder-name:focus");
   await search(page, { tenant: " acme " }, ["dead", "delayed", "done"]);
   await sees(page, "#finder-history", /unknown in bills, mail.*QSET bills HISTORY/);
   await inspect(page, "search");
@@ -59,9 +50,11 @@ async function aFinishedJobIsFound(page, client) {
   await search(page, { key: "cart-9", topics: "b*" }, ["delayed"]);
   await search(page, { name: `order:17${MARKUP}` }, ["done"]);
   await follow(page, `${ORDERS} ${id}`);
-  await sees(page, "#job", /done attempt 2.*web-2:4711.*failed attempt 1.*onerror.*TimeoutError.*charge.*450.*order:17/s);
+  await sees(page, "#job", /order:17.*not stored.*failed attempt 1.*onerror.*TimeoutError.*charge.*450.*attempt 2.*web-2:4711/s);
   const shown = Date.parse(`${await page.textContent("#job time")}+09:00`);
   assert(Math.abs(shown - Date.now()) < 600_000, "the time is that of the viewer's zone");
+  await openJob(page, ORDERS, id);
+  await sees(page, "#job", "Full page");
   await page.click("#job summary");
   await client.ask(`QSET ${ORDERS} HISTORY 2000 604800000`);
   await sees(page, "#history", /2 events.*up to 2,000, each for 7 days/);
@@ -97,8 +90,8 @@ async function oneRetryRevivesPipelines(page, client) {
   await inspect(page, "pipeline");
   await press(page, `Retry: job ${parent}`);
   await sees(page, "#outcome", "In all, 3 jobs");
-  await answer(page, "Remove with children", true);
-  await sees(page, "#outcome", "In all, 2 jobs");
+  assert.match(await answer(page, "Remove with children", true), /open and dead children/);
+  await sees(page, "#outcome", "is removed. In all, 3 jobs");
   await sees(page, "#job", "what its history has kept");
 
   for (let order = 0; order < 30; order++) await deadPipeline(client, `order ${order} has no label`, "label");

@@ -3,6 +3,8 @@
 import assert from "node:assert/strict";
 import { launchBrowser } from "./support.js";
 
+const { SCREENSHOTS } = process.env;
+
 export const MARKUP = "<img src=x onerror=alert(1)><script>alert(2)</script>";
 
 export const browser = await launchBrowser();
@@ -37,6 +39,19 @@ export async function answer(page, name, reply) {
     press(page, name),
   ]);
   return dialog.message();
+}
+
+/**
+ * Checks that the page fits a phone, and that no text has become markup. With the variable SCREENSHOTS, it saves
+ * pictures of the page in this directory.
+ */
+export async function inspect(page, name) {
+  for (const width of [360, 1280]) {
+    await page.setViewportSize({ width, height: 900 });
+    if (SCREENSHOTS) await page.screenshot({ path: `${SCREENSHOTS}/${name}-${width}.png`, fullPage: true });
+    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), width, name);
+  }
+  assert.equal(await page.locator("main img, main script").count(), 0);
 }
 
 export const lists = (page, ids) =>

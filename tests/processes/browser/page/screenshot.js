@@ -43,6 +43,23 @@ for (const [topic, order] of [["payments", 16], ["receipts", 16], ["payments", 1
   await shop.ask(`ACK ${topic} ${id}`);
 }
 await shop.ask(`PUB receipts '{"order":17,"total":450}' NAME order:17 TENANT acme DELAY 3600000`);
+await shop.ask("QSET orders:{eu} HISTORY 100000 604800000");
+const ORDER = JSON.stringify({ customer: "ann", items: [{ sku: "lamp", count: 2 }], total: "89.90" });
+const [order] = await shop.ask(`PUB orders:{eu} '${ORDER}' NAME order:18 TENANT zeta`);
+const job = `orders:{eu} ${order}`;
+async function deliver(...commands) {
+  await shop.askAll("FETCH orders:{eu} WORKER web-2:4711");
+  for (const command of commands) await pause(150).then(() => shop.askAll(command));
+  await pause(2000);
+}
+await deliver(`QSTEP ${job}@1 reserve 'json:{"shelf":"B4"}'`, `NACK ${job} REASON "TimeoutError: the bank did not answer"`);
+await deliver(`QSTEP ${job}@2 charge 'json:"pay_8143"'`, `QWAIT ${job}@2 INBOX address`);
+await shop.ask(`QSIGNAL ${job} request-52 'json:{"city":"Lyon"}' INBOX`);
+await deliver(`QWAIT ${job}@3 INBOX address`);
+const [label] = await shop.ask(`PUB labels:{eu} x PARENT ${job}@3 label`, `QWAIT ${job}@3 CHILDREN label`);
+await shop.askAll("FETCH labels:{eu}");
+await shop.ask(`ACK labels:{eu} ${label} RESULT 'json:"LX-2291"'`, `SET orders:{eu}:progress:${order} 'json:"shipped"'`);
+await deliver(`ACK ${job} RESULT 'json:{"payment":"pay_8143","parcel":"LX-2291"}' HISTORY`);
 const schedule = { rule: { cron: "0 3 * * *", timezone: "UTC" }, next: new Date().setUTCHours(27, 0, 0, 0) };
 await shop.ask(`SET emails{emails}:schedule:digest '${JSON.stringify(schedule)}'`, "QSET emails RATE 100 1000");
 await work(3, "emails{emails}:ticks:digest", "default", 0);
@@ -79,5 +96,8 @@ for (const [file, width, colorScheme] of [["status-page", 1240, "light"], ["dark
   await page.waitForSelector("#hits a");
   await page.setViewportSize({ width, height: 300 });
   await page.screenshot({ path: `${directory}/${file}-search.png`, fullPage: true });
+  await page.evaluate((id) => (location.hash = `topic=orders:{eu}&job=${id}`), order);
+  await page.waitForSelector("#job .result");
+  await page.screenshot({ path: `${directory}/${file}-job.png`, fullPage: true });
 }
 await browser.close();

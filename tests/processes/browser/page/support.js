@@ -46,6 +46,13 @@ export class Client {
     return lines.slice(0, -1).join("\n");
   }
 
+  /** Sends a command that is too long for a line, and returns the first line of its reply in RESP. */
+  async askWords(words) {
+    const client = await Client.connect(this.socket.remotePort);
+    client.send([`*${words.length}`, ...words.flatMap((word) => [`$${Buffer.byteLength(word)}`, word])].join("\r\n"));
+    return client.line().finally(() => client.socket.end());
+  }
+
   /** Makes a dead letter in a topic without ready jobs, and returns its first id. */
   async deadLetter(topic, bodyAndOptions, reason) {
     const [id] = await this.ask(`PUB ${topic} ${bodyAndOptions}`);
