@@ -144,5 +144,12 @@ var unknownToOldNodes = []levelRule{
 	{5, regexp.MustCompile(`^syntax error: unknown option 'NAME'.*; usage: PUB`)},
 	{5, regexp.MustCompile(`^syntax error: unknown option 'WORKER'; usage: FETCH`)},
 	{5, regexp.MustCompile(`^syntax error: unknown option 'WORKER'; usage: SUB`)},
+	{6, regexp.MustCompile(`^unknown command 'QFORGET'`)},
+	{6, regexp.MustCompile(`^'DEADCHILDREN' is not a message id`)},
+	{6, regexp.MustCompile(`^syntax error: unknown option 'ATLEAST'; usage: QSET`)},
+	{6, regexp.MustCompile(`^syntax error: unknown option 'HISTORY'; usage: ACK`)},
+	{6, regexp.MustCompile(`^syntax error: unknown option 'INBOX'; usage: QWAIT`)},
 	{6, regexp.MustCompile(`^syntax error: unknown option 'JOB'; usage: SET`)},
+	{6, regexp.MustCompile(`^syntax error: unknown option 'SINCE'; usage: QHISTORY`)},
+	{6, regexp.MustCompile(`^syntax error: unknown option 'UNTIL'; usage: QHISTORY`)},
 }

@@ -59,7 +59,7 @@ func TestTheCodeOfTheReadmeComesFromTheExamples(t *testing.T) {
 }
 
 // It is not parallel, because the compiler would slow the nodes of other tests down.
-func TestAProgramOutsideGetsTheModuleFromGitAndRunsTheFirstExample(t *testing.T) {
+func TestAProgramOutsideGetsTheModuleFromGitAndRunsTheFirstExampleAtLevel6(t *testing.T) {
 	const repository = "github.com/quorate/quorate"
 	clone, program := t.TempDir(), t.TempDir()
 	run := func(directory, line string) {
@@ -79,11 +79,13 @@ func TestAProgramOutsideGetsTheModuleFromGitAndRunsTheFirstExample(t *testing.T)
 	run(program, "go mod init shop; go get "+repository+"/client/go@main; go build")
 
 	url := quoratetest.Start(t, "--shards=4")
+	q := connect(t, url, nil)
+	// Each shard reaches the level on its own.
+	eventually(t, func() bool { return errOf(q.Do(ctx, "QSET", "{images}", "DEDUP", 1, "ATLEAST")) == nil })
 	shop := exec.Command(filepath.Join(program, "shop"))
 	shop.Env, shop.Stderr = []string{"QUORATE_URL=" + url}, os.Stderr
 	is(t, shop.Start(), nil)
 	defer shop.Process.Kill()
-	q := connect(t, url, nil)
 	eventually(t, func() bool { return must(q.Exists(ctx, "{images}resized:42.png")) })
 	equal(t, string(must(q.Get(ctx, "invoice:7"))), "paid")
 	is(t, shop.Process.Signal(os.Interrupt), nil)

@@ -90,10 +90,10 @@ func ExampleTask() {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	words := quorate.NewTask[string, int](q, "words")
+	words := quorate.DefineTask[string, int]("words", quorate.TaskOptions{Keep: time.Hour}).On(q)
 	go words.Work(ctx, func(ctx context.Context, job *quorate.Job[string]) (int, error) {
 		return len(strings.Fields(job.Body)), nil
-	}, &quorate.WorkOptions{RetryWrongShape: true})
+	}, nil)
 
 	handle, err := words.Submit(ctx, "one two", nil) // In any process.
 	if err != nil {
@@ -124,15 +124,10 @@ func ExampleTopic_RemoveWith() {
 }
 
 func ExampleTopic_History() {
-	const week = 7 * 24 * time.Hour
-	orders := quorate.NewTopic[string](q, "orders")
-	// The sender of the webhook retries for a week.
-	err := orders.Configure(ctx, quorate.TopicSettings{Dedup: week, History: 1_000_000, HistoryFor: week})
-	if err != nil {
-		log.Fatal(err)
-	}
+	const week = 7 * 24 * time.Hour // The sender of the webhook retries for a week.
+	orders := quorate.DefineTask[string, any]("orders", quorate.TaskOptions{Keep: week}).On(q)
 	for range 2 { // The repetition stores nothing.
-		if _, err := orders.Publish(ctx, "tea", &quorate.PublishOptions{Name: "order:17", Tenant: "acme"}); err != nil {
+		if _, err := orders.Submit(ctx, "tea", &quorate.PublishOptions{Name: "order:17", Tenant: "acme"}); err != nil {
 			log.Fatal(err)
 		}
 	}
@@ -156,12 +151,12 @@ func ExampleTopic_History() {
 	// order:17 done 1
 }
 
-func charge(ctx context.Context, job *quorate.Job[string]) error {
+func charge(ctx context.Context, job *quorate.Job[string]) (any, error) {
 	key, err := job.IdempotencyKey("charge") // The same in each attempt, so the bank charges once.
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return callBank(ctx, job.Body, key)
+	return nil, callBank(ctx, job.Body, key)
 }
 
 func callBank(context.Context, string, string) error { return nil }
@@ -187,12 +182,13 @@ func ExampleDelivery_Lock() {
 func ExampleSchedule() {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	handler := func(context.Context, *quorate.Job[string]) error {
+	handler := func(context.Context, *quorate.Job[string]) (any, error) {
 		cancel()
-		return nil
+		return nil, nil
 	}
 
-	err := quorate.NewTopic[string](q, "chores").Work(ctx, handler, &quorate.WorkOptions{
+	chores := quorate.DefineTask[string, any]("chores", quorate.TaskOptions{Keep: time.Hour}).On(q)
+	err := chores.Work(ctx, handler, &quorate.WorkOptions{
 		Schedules: []quorate.Schedule{
 			{Name: "poll", Every: time.Second, Body: "poll", NoOverlap: true},
 			{Name: "report", Cron: "0 3 * * *", TimeZone: "Europe/Berlin", Body: "report"},

@@ -1,6 +1,10 @@
 package quorate
 
-import "time"
+import (
+	"time"
+
+	"github.com/quorate/quorate/client/go/internal/wire"
+)
 
 // Suspend has the effect of a suspension of the machine: only the wall clock moves.
 func (l *Lock) Suspend(duration time.Duration) {
@@ -18,3 +22,16 @@ func (d *Delivery) LimitCache(bytes int) {
 
 // IdempotencyKeyOf takes the salt, the topic, the group, the first id and the label.
 var IdempotencyKeyOf = idempotencyKey
+
+// JobWith returns a job that has only what its idempotency keys need.
+func JobWith(salt int64, topic, group string, firstID int64) *Delivery {
+	row := wire.Map{{Name: []byte("salt"), Value: salt}, {Name: []byte("first_id"), Value: firstID}}
+	return &Delivery{worker: new(workerContext), lease: jobLease{source: source{topic, group}, row: row}}
+}
+
+// ChildWith is like JobWith, for a child of a task.
+func (d *Delivery) ChildWith(topic, name string) *Delivery {
+	child := JobWith(0, topic, "", 0)
+	child.lease.identity = d.lease.identityOfChild(name)
+	return child
+}

@@ -1,6 +1,7 @@
 package quorate_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"testing"
@@ -9,7 +10,7 @@ import (
 	"github.com/quorate/quorate/client/go/quoratetest"
 )
 
-func TestAFullNodeStillReportsADuplicateAtLevel5(t *testing.T) {
+func TestAFullNodeStillReportsADuplicateAndStartsAWorkerAtLevel6(t *testing.T) {
 	t.Parallel()
 	q := connect(t, quoratetest.Start(t, "--max-memory=128m"), nil)
 	task := quorate.NewTask[[]byte, any](q, "orders")
@@ -32,4 +33,8 @@ func TestAFullNodeStillReportsADuplicateAtLevel5(t *testing.T) {
 		equal(t, must(task.Publish(ctx, body, options)), id)
 		equal(t, must(task.PublishFull(ctx, body, options)), quorate.Publication{ID: id, Duplicate: true})
 	}
+	handler := func(context.Context, *quorate.Job[int]) (any, error) { return nil, nil }
+	is(t, quorate.DefineTask[int, any]("new", forADay).On(q).Work(ctx, handler, untilEmpty), nil)
+	again := must(quorate.DefineTask[[]byte, any]("orders", forADay).On(q).Submit(ctx, body, &quorate.PublishOptions{Name: "order:7"}))
+	equal(t, again.ID(), must(task.Find(ctx, "order:7")).ID())
 }

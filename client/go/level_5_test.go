@@ -99,6 +99,7 @@ func TestTheHistoryKnowsAJobAfterItsEndAtLevel5(t *testing.T) {
 	done.Outcome, done.Attempt, done.Reason, done.Headers = quorate.OutcomeDone, 2, "", options.Headers
 	done.Body, done.Size, done.Steps = events[0].Body, len(events[0].Body), 1
 	done.Entries = []quorate.JobEntry{{Kind: "step", Name: "pay", State: "done", Value: []byte("json:1"), Size: 6}}
+	done.Entries[0].At = events[0].Entries[0].At // It depends on the level.
 	equal(t, events, []quorate.JobEvent{done, failed})
 	var body string
 	is(t, json.Unmarshal(done.Body, &body), nil)

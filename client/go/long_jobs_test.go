@@ -306,6 +306,6 @@ func TestAFaultOfSpawnManyEndsOnlyItsJobAtLevel4(t *testing.T) {
 		if got := must(parents.Job(ctx, id)).Reason; !strings.Contains(got, reason) {
 			t.Errorf("the reason %q lacks %q", got, reason)
 		}
-		equal(t, field(q, "QINFO", fault, "messages") > 0, fault == "limit")
+		equal(t, field(q, "QINFO", fault, "messages"), 0)
 	}
 }

@@ -42,7 +42,6 @@ type topicSetup struct {
 type setupCheck struct {
 	begunAt   time.Time
 	retention retention
-	isBlind   bool // The user may not read QINFO.
 }
 
 // ensure precedes a request whose reply goes to compare.
@@ -63,8 +62,8 @@ func (s *topicSetup) compare(ctx context.Context, reply wire.Map) error {
 	case last == nil:
 	case seen.dedup >= s.keep && (!s.hasHistory || seen.history >= s.keep || seen == last.retention):
 		return nil
-	case last.isBlind && seen.dedup >= s.keep, !last.isBlind && seen == last.retention:
-		// An operator has prepared the topic in another way, so no reply would show a change.
+	case seen == last.retention:
+		// An operator has prepared the topic without ATLEAST, so no reply would show a change.
 		return s.refresh(ctx)
 	}
 	return s.checkSince(ctx, time.Now())
@@ -98,33 +97,39 @@ func (s *topicSetup) checkSince(ctx context.Context, since time.Time) error {
 	return err
 }
 
+// setUp reads first, because a worker that spawns checks each second, and QSET writes to the disks.
 func (s *topicSetup) setUp(ctx context.Context) (*setupCheck, error) {
 	begunAt := time.Now()
+	info, err := call[wire.Map](ctx, s.client, read("QINFO", s.topic))
+	if err == nil && (info.Get("retention") == nil || !s.suffices(info)) {
+		if err = s.raise(ctx); err == nil {
+			info, err = call[wire.Map](ctx, s.client, read("QINFO", s.topic))
+		} else if s.suffices(info) && (codeOf(err) == "NOPERM" || lacksRoom(err)) {
+			err = nil
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	s.warnOfHistory(info.Get("history"))
+	return &setupCheck{begunAt, retentionIn(info)}, nil
+}
+
+func (s *topicSetup) raise(ctx context.Context) error {
 	options := with([]string{"DEDUP", millis(s.keep)}, s.hasHistory, "HISTORY", decimal(eventsMax), millis(s.keep))
 	options = append(options, "ONEXPIRY", "DEAD", "ATLEAST")
 	// A repetition is harmless. As a write, it could make a caller doubt a job that was not even sent.
 	r := read(append([]string{"QSET", s.topic}, options...)...)
 	r.reportsFullDisk = true
-	_, refusal := s.client.send(ctx, r)
+	_, err := s.client.send(ctx, r)
 	switch {
-	case hasCause(refusal, CauseNeedsLevel):
-		return nil, lackingLevel("a task", 6)
-	case codeOf(refusal) == "NOPERM":
+	case hasCause(err, CauseNeedsLevel):
+		return lackingLevel("a task", 6)
+	case codeOf(err) == "NOPERM":
 		const advice = "%w; to set up the task's topic, let an admin run: quorate QSET '%s' %s"
-		refusal = fmt.Errorf(advice, refusal, strings.ReplaceAll(s.topic, "'", `'\''`), strings.Join(options, " "))
-	case refusal != nil && !lacksRoom(refusal):
-		return nil, refusal
+		return fmt.Errorf(advice, err, strings.ReplaceAll(s.topic, "'", `'\''`), strings.Join(options, " "))
 	}
-	info, err := call[wire.Map](ctx, s.client, read("QINFO", s.topic))
-	switch {
-	case err != nil && codeOf(err) != "NOPERM":
-		return nil, err
-	case refusal != nil && !s.suffices(info):
-		return nil, refusal
-	case info != nil:
-		s.warnOfHistory(info.Get("history"))
-	}
-	return &setupCheck{begunAt: begunAt, retention: retentionIn(info), isBlind: info == nil}, nil
+	return err
 }
 
 func (s *topicSetup) suffices(info wire.Map) bool {

@@ -5,6 +5,8 @@ import (
 	"context"
 	"reflect"
 	"time"
+
+	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
 // TaskOptions are the options of [DefineTask].
@@ -62,6 +64,9 @@ type declaration struct {
 }
 
 func (d declaration) check() error {
+	if wire.TopicName(d.topic) != d.topic {
+		return invalid("the topic of a task must not end with .dlq; use NewTopic for dead letters")
+	}
 	if d.keep < time.Millisecond || d.keep > delayMax {
 		return invalid("the task %q has a Keep of %v; give it 1 ms to 400 days, as long as its senders retry", d.topic, d.keep)
 	}

@@ -1,0 +1,395 @@
+package quorate_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	quorate "github.com/quorate/quorate/client/go"
+	"github.com/quorate/quorate/client/go/quoratetest"
+)
+
+const day = 24 * time.Hour
+
+var forADay = quorate.TaskOptions{Keep: day}
+
+type intJob = *quorate.Job[int]
+
+func repeatX(_ context.Context, job intJob) (string, error) {
+	return strings.Repeat("x", job.Body), nil
+}
+
+// onSharedNode returns a client without safe options for the node of the examples, and its log.
+func onSharedNode(t *testing.T) (*quorate.Client, *output) {
+	t.Parallel()
+	log := new(output)
+	return connect(t, "", &quorate.Options{Logger: slog.New(slog.NewTextHandler(log, nil))}), log
+}
+
+// newTopic returns a name that no other test has, also with -count.
+func newTopic(t *testing.T) string { return fmt.Sprintf("{%s}%d", t.Name(), time.Now().UnixNano()) }
+
+func TestEachWayToAJobSetsTheTopicUpAlsoAfterItsDeletionAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	type task = *quorate.Task[int, string]
+	for name, way := range map[string]func(*testing.T, task, string){
+		"submit":      func(_ *testing.T, it task, _ string) { must(it.Submit(ctx, 1, nil)) },
+		"publish":     func(_ *testing.T, it task, _ string) { must(it.Publish(ctx, 1, nil)) },
+		"transaction": func(t *testing.T, it task, _ string) { is(t, it.SubmitTx(ctx, new(quorate.Tx), 1, nil), nil) },
+		"delivery": func(t *testing.T, it task, topic string) {
+			id := must(quorate.NewTopic[int](q, topic).Publish(ctx, 1, nil))
+			is(t, it.Work(ctx, repeatX, untilEmpty), nil)
+			equal(t, must(it.Handle(id).Result(ctx)), "x")
+		},
+		"spawn": func(t *testing.T, it task, topic string) {
+			parents := quorate.NewTopic[int](q, topic+"parents")
+			must(parents.Publish(ctx, 1, nil))
+			spawn := func(ctx context.Context, job intJob) error { return errOf(it.Spawn(ctx, job.Delivery, "a", 1, nil)) }
+			is(t, parents.Work(ctx, spawn, untilEmpty), nil)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			definition := quorate.DefineTask[int, string](newTopic(t), forADay)
+			topic := definition.Topic()
+			isSetUp := func() bool {
+				way(t, definition.On(q), topic)
+				info, _ := must(q.Do(ctx, "QINFO", topic)).(map[string]any)
+				return fmt.Sprintf("%v %v %s", info["dedup"], info["history"], info["on_expiry"]) == "86400000 [67108864 86400000] dead"
+			}
+			equal(t, isSetUp(), true)
+			must(q.Do(ctx, "QDEL", topic))
+			if name == "transaction" || name == "spawn" { // Their replies do not show the change.
+				eventually(t, isSetUp)
+			} else {
+				equal(t, isSetUp(), true)
+			}
+		})
+	}
+}
+
+func TestATaskSetsUpOnceAndRespectsTheOperatorAtLevel6(t *testing.T) {
+	log := new(output)
+	q, direct, p := withProxy(t, &quorate.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
+	must(direct.Do(ctx, "QSET", "few", "DEDUP", 2*day.Milliseconds(), "HISTORY", 5, 1000))
+	must(direct.Do(ctx, "QSET", "off", "HISTORY", "OFF"))
+	for _, topic := range []string{"few", "off"} {
+		atOnce(10, func(int) { must(quorate.DefineTask[int, string](topic, forADay).On(q).Submit(ctx, 1, nil)) })
+	}
+	equal(t, p.requests.count("ATLEAST"), 2)
+	equal(t, field(q, "QINFO", "few", "dedup"), 2*day.Milliseconds())
+	must(quorate.DefineTask[int, string]("few", quorate.TaskOptions{Keep: day, NoHistory: true}).On(q).Submit(ctx, 1, nil))
+	equal(t, []int{log.count("only 5 events"), log.count("switched it off"), log.count("has NoHistory")}, []int{1, 1, 1})
+}
+
+func TestATaskRefusesWrongOptionsAndValuesAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	withoutKeep := quorate.DefineTask[int, string](newTopic(t), quorate.TaskOptions{}).On(q)
+	is(t, errOf(withoutKeep.Submit(ctx, 1, nil)), quorate.ErrInvalid, "Keep")
+	is(t, withoutKeep.Work(ctx, repeatX, nil), quorate.ErrInvalid, "Keep")
+	task := quorate.DefineTask[int, string](newTopic(t), quorate.TaskOptions{Keep: day, Message: ""}).On(q)
+	for _, options := range []quorate.PublishOptions{{ID: "a"}, {Unique: "a"}, {ResultTTL: day}} {
+		is(t, errOf(task.Submit(ctx, 1, &options)), quorate.ErrInvalid, "use Name")
+	}
+	is(t, task.Work(ctx, repeatX, &quorate.WorkOptions{Group: "audit"}), quorate.ErrInvalid, "no Group")
+	is(t, task.Work(ctx, repeatX, &quorate.WorkOptions{Schedules: []quorate.Schedule{{Name: "a", Every: day}}}), quorate.ErrInvalid, "needs a Body")
+	is(t, errOf(task.Handle(1).Send(ctx, 7, nil)), quorate.ErrInvalid, "takes a string")
+	is(t, task.SendTx(new(quorate.Tx), 1, (*string)(nil), nil), quorate.ErrInvalid, "null")
+	parcels := quorate.DefineTask[parcel, any](newTopic(t), forADay).On(q)
+	is(t, errOf(parcels.Submit(ctx, parcel{Inner: &parcel{Text: "\xff"}}, nil)), quorate.ErrInvalid, "at .Inner.Text")
+}
+
+func TestAResultLiesInItsEventOrKeepsItsKeyAtLevel6(t *testing.T) {
+	q, log := onSharedNode(t)
+	const fitting = 65536 - len(`json:""`)
+	for _, c := range []struct {
+		isPlain, noHistory bool
+		size               int
+		keyLifetime        time.Duration
+		withoutKey         string
+	}{
+		{size: fitting, keyLifetime: time.Hour},
+		{size: fitting + 1, keyLifetime: day, withoutKey: "up to 65536 bytes"},
+		{noHistory: true, size: 1, keyLifetime: day, withoutKey: "has expired"},
+		{isPlain: true, size: 1, keyLifetime: time.Hour},
+		{isPlain: true, size: 200_000, keyLifetime: time.Hour, withoutKey: "up to 65536 bytes"},
+	} {
+		topic := newTopic(t)
+		task := quorate.DefineTask[int, string](topic, quorate.TaskOptions{Keep: day, NoHistory: c.noHistory}).On(q)
+		if c.isPlain {
+			task = quorate.NewTask[int, string](q, topic)
+			is(t, task.Configure(ctx, quorate.TopicSettings{History: 9, HistoryFor: day}), nil)
+		}
+		handle := must(task.Submit(ctx, c.size, nil))
+		is(t, task.Work(ctx, repeatX, &quorate.WorkOptions{UntilEmpty: true, ResultsInHistory: c.isPlain}), nil)
+		equal(t, len(must(handle.Result(ctx))), c.size)
+		key := fmt.Sprint(topic, ":result:", handle.ID())
+		equal(t, must(q.TTL(ctx, key)).Round(time.Hour), c.keyLifetime)
+		must(q.Delete(ctx, key))
+		if result, err := handle.Result(ctx); c.withoutKey == "" {
+			equal(t, len(must(result, err)), c.size)
+		} else {
+			is(t, err, quorate.ErrNotFound, c.withoutKey)
+		}
+	}
+	equal(t, log.count("too large for the history"), 1)
+}
+
+func TestAnInboxKeepsItsOrderAndItsTimeoutsAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	task := quorate.DefineTask[int, []string](newTopic(t), forADay).On(q)
+	handle := must(task.Submit(ctx, 0, nil))
+	work := func() {
+		is(t, task.Work(ctx, func(ctx context.Context, job intJob) (got []string, _ error) {
+			for round, timeout := range []time.Duration{0, -1, day, day, 0} {
+				message, ok, err := quorate.Receive[string](ctx, job.Delivery, fmt.Sprint(round), timeout)
+				if err != nil {
+					return nil, err
+				}
+				got = append(got, fmt.Sprint(message, ok))
+			}
+			return got, nil
+		}, untilEmpty), nil)
+	}
+	for _, isNew := range []bool{true, false} {
+		equal(t, must(handle.Send(ctx, "a", &quorate.SendOptions{ID: "request"})), isNew)
+	}
+	must(handle.Signal(ctx, "2", "a signal is no message"))
+	info := must(handle.Info(ctx))
+	equal(t, []any{info.Unread, time.Since(info.PublishedAt).Abs() < patience}, []any{1, true})
+	work()
+	is(t, handle.TimeOutReceive(ctx), nil)
+	work()
+	var tx quorate.Tx
+	for _, message := range []string{"b", "b", "unread"} {
+		is(t, task.SendTx(&tx, handle.ID(), message, nil), nil)
+	}
+	must(q.Commit(ctx, &tx))
+	work()
+	equal(t, must(handle.Result(ctx)), []string{"atrue", "false", "false", "btrue", "btrue"})
+	is(t, errOf(handle.Send(ctx, "late", nil)), quorate.ErrNotFound)
+
+	event := collect(handle.History(ctx), whole)[0]
+	equal(t, event.Unread, 1)
+	for _, entry := range event.Entries {
+		if entry.Name == "" || entry.At.IsZero() || entry.At.After(event.EndedAt) {
+			t.Errorf("a wrong entry: %+v", entry)
+		}
+	}
+	end, after := event.EndedAt, event.EndedAt.Add(time.Microsecond)
+	for filter, count := range map[quorate.HistoryFilter]int{{Since: end, Until: after}: 1, {Since: after}: 0, {Until: end}: 0} {
+		equal(t, len(collect(task.History(ctx, filter), whole)), count)
+	}
+}
+
+func TestAValueThatCannotBeReadFailsOnlyTheDeliveryAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	for _, value := range []string{"body", "step", "message"} {
+		topic := newTopic(t)
+		task := quorate.DefineTask[int, any](topic, forADay).On(q)
+		is(t, task.Configure(ctx, quorate.TopicSettings{Backoff: []time.Duration{day}}), nil)
+		body := map[bool]string{true: "no JSON", false: "1"}[value == "body"]
+		handle := task.Handle(must(q.Do(ctx, "PUB", topic, body)).(int64))
+		receipt := fmt.Sprint(handle.ID(), "@1")
+		must(q.Do(ctx, "FETCH", topic))
+		must(q.Do(ctx, "QSTEP", topic, receipt, "step", `json:"text"`))
+		must(q.Do(ctx, "NACK", topic, receipt, "KEEP", "DELAY", 0))
+		must(handle.Send(ctx, "text", nil))
+		is(t, task.Work(ctx, func(ctx context.Context, job intJob) (_ any, err error) {
+			if value == "step" {
+				_, err = quorate.Step(ctx, job.Delivery, value, func(context.Context) (int, error) { panic("it runs again") })
+			} else {
+				_, _, err = quorate.Receive[int](ctx, job.Delivery, value, 0)
+			}
+			equal(t, errors.Is(err, quorate.ErrStepFailed), false)
+			return nil, nil
+		}, untilEmpty), nil)
+		info := must(handle.Info(ctx))
+		equal(t, []any{info.State, info.Failures, strings.Contains(info.Reason, value)}, []any{quorate.JobDelayed, 1, true})
+	}
+}
+
+func TestTheCommitsOfATaskAreStrictAndNeedOneShardAtLevel6(t *testing.T) {
+	t.Parallel()
+	q := connect(t, quoratetest.Start(t, "--shards=4"), nil)
+	task := quorate.DefineTask[string, any]("{a}jobs", forADay).On(q)
+	is(t, task.Configure(ctx, quorate.TopicSettings{Backoff: []time.Duration{day}}), nil)
+	is(t, q.Set(ctx, "{a}text", []byte("x"), nil), nil)
+	handler := func(ctx context.Context, job *quorate.Job[string]) (any, error) {
+		write := func(context.Context) (any, error) { job.Tx().Increment("{b}count", 1); return nil, nil }
+		switch job.Body {
+		case "commit":
+			write(ctx)
+		case "step":
+			quorate.Step(ctx, job.Delivery, "write", write)
+		case "lock":
+			job.Lock(ctx, "{b}lock")
+		case "spawn":
+			quorate.DefineTask[int, any]("{b}jobs", forADay).On(q).Spawn(ctx, job.Delivery, "child", 1, nil)
+		default:
+			job.Tx().Increment("{a}count", 1)
+			job.Tx().Increment("{a}text", 1)
+		}
+		return nil, nil
+	}
+	for _, topic := range []string{"{a}jobs", "{b}jobs"} { // Each shard reaches the level on its own.
+		eventually(t, func() bool { return errOf(q.Do(ctx, "QSET", topic, "DEDUP", 1, "ATLEAST")) == nil })
+	}
+	failing := must(task.Submit(ctx, "a command fails", nil))
+	for _, place := range []string{"commit", "step", "lock", "spawn"} {
+		handle := must(task.Submit(ctx, place, nil))
+		is(t, task.Work(ctx, handler, untilEmpty), nil)
+		info := must(handle.Info(ctx))
+		equal(t, []any{place, info.State, strings.Contains(info.Reason, "put {a} into")}, []any{place, quorate.JobDead, true})
+	}
+	equal(t, []any{must(failing.Info(ctx)).Failures, must(q.Exists(ctx, "{a}count"))}, []any{1, false})
+	var tx quorate.Tx
+	is(t, task.SubmitTx(ctx, &tx, "", nil), nil)
+	tx.Increment("{a}text", 1)
+	equal(t, []any{errOf(q.Commit(ctx, &tx)) != nil, field(q, "QINFO", "{a}jobs", "messages")}, []any{true, int64(1)})
+}
+
+func TestProgressNeverGoesBackInAReplayAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	for _, waitsFor := range []string{"message", "child"} {
+		task := quorate.DefineTask[int, any](newTopic(t), forADay).On(q)
+		children := quorate.DefineTask[int, any](newTopic(t), forADay).On(q)
+		handle := must(task.Submit(ctx, 0, nil))
+		var seen []int
+		var spawned quorate.Children[any]
+		note := func() {
+			seen = append(seen, 0)
+			is(t, handle.Progress(ctx, &seen[len(seen)-1]), nil)
+		}
+		handler := func(ctx context.Context, job intJob) (_ any, err error) {
+			if waitsFor == "child" {
+				spawned = must(children.SpawnMany(ctx, job.Delivery, "child", make([]int, 3), nil))
+			}
+			for round := 0; round < 3 && err == nil; round++ {
+				is(t, job.SetProgress(ctx, 3-round), nil)
+				if note(); waitsFor == "child" {
+					err = job.Join(ctx, spawned[round])
+				} else {
+					_, _, err = quorate.Receive[int](ctx, job.Delivery, fmt.Sprint(round), 0)
+				}
+			}
+			return nil, err
+		}
+		for round := range 3 {
+			is(t, task.Work(ctx, handler, untilEmpty), nil)
+			note()
+			equal(t, seen[len(seen)-1], 3-round)
+			if waitsFor == "child" {
+				must(children.Remove(ctx, spawned[round].ID()))
+			} else {
+				must(handle.Send(ctx, 1, nil))
+			}
+		}
+		is(t, task.Work(ctx, handler, untilEmpty), nil)
+		note()
+		equal(t, slices.Compact(seen), []int{3, 2, 1})
+	}
+}
+
+func TestAChildKeepsItsKeyAndEndsWithItsParentAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	task := quorate.DefineTask[int, any](newTopic(t), forADay).On(q)
+	var keys []string
+	var ids [3]int64
+	work := func() {
+		is(t, task.Work(ctx, func(ctx context.Context, job intJob) (any, error) {
+			equal(t, job.Headers["quorate-identity"], "")
+			if ids[job.Body] = job.ID; job.Body == 2 {
+				keys = append(keys, must(job.IdempotencyKey("pay")))
+				return nil, quorate.Reject(nil)
+			}
+			return must(task.Spawn(ctx, job.Delivery, "next", job.Body+1, nil)).Result(ctx)
+		}, untilEmpty), nil)
+	}
+	handle := must(task.Submit(ctx, 0, nil))
+	work()
+	must(task.Remove(ctx, ids[1]))
+	equal(t, must(task.Job(ctx, ids[2])).ParentGone, true)
+	must(handle.Retry(ctx))
+	work()
+	must(handle.Cancel(ctx, nil))
+	is(t, errOf(task.Job(ctx, ids[2])), quorate.ErrNotFound)
+	must(task.Submit(ctx, 0, nil))
+	work()
+	equal(t, []any{len(keys), keys[0] == keys[1], keys[0] == keys[2]}, []any{3, true, false})
+}
+
+func TestTheIdentitiesOfChildrenAreThoseOfAllLibraries(t *testing.T) {
+	var shared struct {
+		Cases []struct {
+			Salt, Topic, Group, Identity, Label, Key string
+			FirstID                                  string `json:"first_id"`
+			ChildTopic                               string `json:"child_topic"`
+			Names                                    []string
+		}
+	}
+	is(t, json.Unmarshal(must(os.ReadFile("../../tests/data/child_identities.json")), &shared), nil)
+	equal(t, len(shared.Cases) > 0, true)
+	for _, c := range shared.Cases {
+		job := quorate.JobWith(must(strconv.ParseInt(c.Salt, 10, 64)), c.Topic, c.Group, must(strconv.ParseInt(c.FirstID, 10, 64)))
+		for _, name := range c.Names {
+			job = job.ChildWith(c.ChildTopic, name)
+		}
+		equal(t, must(job.IdempotencyKey(c.Label)), c.Key)
+	}
+}
+
+func TestAScheduleOfATaskHasAResultAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	task := quorate.DefineTask[int, string](newTopic(t), forADay).On(q)
+	options := &quorate.WorkOptions{Schedules: []quorate.Schedule{{Name: "often", Every: 200 * time.Millisecond, Body: 2}}}
+	background(t, func(ctx context.Context) error { return task.Work(ctx, repeatX, options) })
+	eventually(t, func() bool {
+		events := collect(task.History(ctx, quorate.HistoryFilter{}), whole)
+		return len(events) > 0 && string(events[0].Result) == `json:"xx"`
+	})
+}
+
+func TestTasksNameTheLevelThatTheyNeedAtLevel5(t *testing.T) {
+	t.Parallel()
+	q := connect(t, quoratetest.Start(t, "--max-feature-level=5"), nil)
+	task := quorate.DefineTask[int, string]("jobs", forADay).On(q)
+	plain := quorate.NewTask[int, string](q, "jobs")
+	handle := must(plain.Submit(ctx, 1, nil))
+	is(t, plain.Work(ctx, repeatX, &quorate.WorkOptions{UntilEmpty: true, ResultsInHistory: true}), nil)
+	info := must(handle.Info(ctx))
+	equal(t, info.Failures, 0)
+	for at, refusal := range []any{
+		info.Reason, errOf(task.Submit(ctx, 1, nil)), task.Work(ctx, repeatX, untilEmpty), errOf(handle.Send(ctx, 1, nil)),
+		errOf(handle.Cancel(ctx, &quorate.RemoveOptions{DeadChildren: true})),
+	} {
+		if !strings.Contains(fmt.Sprint(refusal), "level 6") {
+			t.Errorf("refusal %d is %v", at, refusal)
+		}
+	}
+}
+
+func TestAUserWithoutQSETGetsTheCommandForAnAdminAtLevel6(t *testing.T) {
+	t.Parallel()
+	_, url, trusting := startSecureNode(t)
+	ops := connect(t, url, trusting)
+	must(ops.Do(ctx, "ACL", "SETUSER", "shop", "on", ">a-long-password-too", "~jobs*", "+@all", "-qset"))
+	q := connect(t, regexp.MustCompile("ops:[^@]+").ReplaceAllString(url, "shop:a-long-password-too"), trusting)
+	task := quorate.DefineTask[int, string]("jobs", forADay).On(q)
+	const command = "quorate QSET 'jobs' DEDUP 86400000 HISTORY 67108864 86400000 ONEXPIRY DEAD ATLEAST"
+	is(t, errOf(task.Submit(ctx, 1, nil)), quorate.ErrAuth, command)
+	is(t, task.Work(ctx, repeatX, nil), quorate.ErrAuth, command)
+
+	must(ops.Do(ctx, "QSET", "jobs", "DEDUP", day.Milliseconds(), "HISTORY", 9, day.Milliseconds(), "ONEXPIRY", "DEAD"))
+	handle := must(task.Submit(ctx, 1, nil))
+	is(t, task.Work(ctx, repeatX, untilEmpty), nil)
+	equal(t, must(handle.Result(ctx)), "x")
+}
