@@ -10,6 +10,7 @@ import signal
 import subprocess
 from pathlib import Path
 
+import quorate
 from nodes import PATIENCE, ReplyError, clean_environment, poll
 
 from .manual import ROOT, PageTest
@@ -82,15 +83,17 @@ class ManualTest(PageTest):
         if not program.exists():
             skip("the manual's list of steps, because the program quorate is not beside the server")
         self.start_cluster()
+        orders = self.q.task(quorate.Task("{shop}orders", str, bool, keep=60))
+        prices = quorate.Task("{shop}prices", str, int, keep=60)
 
-        @self.q.worker("{shop}orders")
+        @orders.worker()
         def worker(job):
             job.step("charge", lambda: "payment 17")
-            job.join([job.spawn("item 0", "{shop}prices", "")])
-            return job.wait_for("approval", timeout=86_400)
+            job.join([job.spawn("item 0", prices, "")])
+            return job.receive("approval", timeout=86_400)
 
-        order = self.q.submit("{shop}orders", "")
-        for each in worker, self.q.worker("{shop}prices")(lambda _: 450), worker:
+        order = orders.submit("")
+        for each in worker, self.q.task(prices).worker()(lambda _: 450), worker:
             each.run_until_empty()
 
         def run(line):
