@@ -44,7 +44,6 @@ func (w *workerRun) untilStopped(ctx context.Context, tickers []*ticker) error {
 	from := consumer{w.source, w.client, &w.requests}
 	w.answers = answers{consumer: from, acked: make(chan int)}
 	w.supply = supply{consumer: from, lease: w.Lease, isDetached: w.Detached, stop: w.stop, countMax: rules.IDsMax}
-	w.supply.limits = make(chan *rules.Limits, 1)
 	w.supply.prefetch.Running = maps.Values(w.running)
 	drained := make(chan struct{})
 	answered := make(chan struct{})
@@ -112,14 +111,17 @@ func (w *workerRun) dispatch(ctx context.Context, drained func()) {
 		}
 		select {
 		case event := <-events:
-			for w.note(event); len(events) > 0; {
-				w.note(<-events)
+			now := time.Now()
+			w.note(event, now)
+			for range len(events) {
+				w.note(<-events, now)
 			}
 		case messages := <-w.supply.fetched:
 			w.supply.admit(messages)
 		case <-removals.arrived:
 			w.dropRemoved(removals.take())
 		case limits := <-w.supply.limits:
+			w.supply.limits = nil
 			w.supply.prefetch.NoteLimits(limits, time.Now())
 		case count := <-w.answers.acked:
 			w.answers.sent -= count
@@ -159,7 +161,7 @@ func (w *workerRun) dropRemoved(receipts []string) {
 	}
 }
 
-func (w *workerRun) note(event slotEvent) {
+func (w *workerRun) note(event slotEvent, now time.Time) {
 	d := event.job
 	if !event.isOver {
 		delete(w.overruns, d)
@@ -173,7 +175,7 @@ func (w *workerRun) note(event slotEvent) {
 	if event.needsAck {
 		w.answers.ack(d.lease.receipt)
 	}
-	w.supply.prefetch.NoteEnd(w.running[d], time.Now())
+	w.supply.prefetch.NoteEnd(w.running[d], now)
 	delete(w.running, d)
 }
 

@@ -33,9 +33,9 @@ type supply struct {
 	countMax     int      // The limit for the next FETCH.
 	removed      []string // Receipts. The news of a removal may come just before the job itself.
 	prefetch     rules.Prefetch
-	fetchesAhead bool           // The last FETCH has asked for jobs ahead.
-	fetched      chan []message // It is nil unless a FETCH is under way.
-	limits       chan *rules.Limits
+	fetchesAhead bool               // The last FETCH has asked for jobs ahead.
+	fetched      chan []message     // It is nil unless a FETCH is under way.
+	limits       chan *rules.Limits // The same for QINFO. Each channel that is not nil slows the select of dispatch.
 }
 
 type message struct {
@@ -84,7 +84,9 @@ func (s *supply) waitsForAcks() bool { return s.prefetch.HasTenants && !s.fetche
 
 func (s *supply) fill(ctx context.Context, free int, acks *answers, now time.Time) {
 	if s.prefetch.ShouldAskLimits(now) {
-		s.requests.start(func() { s.limits <- s.askLimits(ctx) })
+		limits := make(chan *rules.Limits, 1)
+		s.limits = limits
+		s.requests.start(func() { limits <- s.askLimits(ctx) })
 	}
 	if s.fetched != nil || s.readyBytes >= prefetchBytesMax || len(acks.unsent) >= rules.IDsMax {
 		return

@@ -115,11 +115,15 @@ func (p *Prefetch) countWithoutLimits(now time.Time) int {
 	for len(p.quickEnds) > 0 && now.Sub(p.quickEnds[0]) > recent {
 		p.quickEnds = p.quickEnds[1:]
 	}
-	isSlow := func(job Job) bool { return now.Sub(job.BegunAt) >= quickJob }
-	if p.HasTenants && (now.Before(p.pausedUntil) || !p.slowFrom(isSlow).IsZero()) {
+	if p.HasTenants && p.hasSlowJobs(now) {
 		return 0
 	}
 	return len(p.quickEnds)
+}
+
+func (p *Prefetch) hasSlowJobs(now time.Time) bool {
+	from := p.slowFrom(func(Job) bool { return true })
+	return now.Before(p.pausedUntil) || !from.IsZero() && !now.Before(from)
 }
 
 // HeldUntil returns the zero time if a job that was fetched ahead may begin. Otherwise it waits for a
