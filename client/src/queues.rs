@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use quorate_protocol::cause::Cause;
 use quorate_protocol::limits::{MANY_MAX, REASON_BYTES_MAX, REDRIVE_TIMEOUT, TOPICS_COUNT_MAX};
 use quorate_protocol::op::cut_text;
 use quorate_protocol::reply::Reply;
@@ -206,8 +207,8 @@ impl Fetch {
 pub struct Nack {
     pub(crate) delay: Option<Duration>,
     pub(crate) backoff: bool,
-    keep: bool,
-    dead: bool,
+    pub(crate) keep: bool,
+    pub(crate) dead: bool,
     pub(crate) reason: Option<Bytes>,
 }
 
@@ -468,7 +469,19 @@ impl Client {
         body: impl Into<Bytes>,
         options: Publish,
     ) -> Result<u64, Error> {
-        number(self.send("PUB", options.args(topic.into(), body.into()), RetryPolicy::InSession).await?)
+        let topic = topic.into();
+        let id = options.id.clone();
+        match self.send("PUB", options.args(topic.clone(), body.into()), RetryPolicy::InSession).await {
+            Ok(reply) => number(reply),
+            Err(error) => self.find_refused(topic, id, error).await,
+        }
+    }
+
+    /// A full node also refuses a duplicate, although its job will run. Returns the id of that job.
+    async fn find_refused(&self, topic: Bytes, id: Option<Bytes>, error: Error) -> Result<u64, Error> {
+        let is_full = error.has_cause(Cause::MemoryFull) || error.has_cause(Cause::DiskFull);
+        let Some(id) = id.filter(|_| is_full) else { return Err(error) };
+        self.send("QFIND", vec![topic, id], RetryPolicy::Read).await.and_then(number).or(Err(error))
     }
 
     /// PUB FULL: like [`Client::publish`], and also tells whether the message was a duplicate. With
@@ -485,9 +498,19 @@ impl Client {
         if options.id.is_none() && options.unique.is_none() {
             return Ok(Publication { id: self.publish(topic, body, options).await?, is_duplicate: false });
         }
-        let mut args = options.args(topic.into(), body.into());
+        let topic = topic.into();
+        let id = options.id.clone();
+        let mut args = options.args(topic.clone(), body.into());
         args.push(Bytes::from_static(b"FULL"));
-        let mut fields = Fields::of(self.send("PUB", args, RetryPolicy::InSession).await?)?;
+        let mut fields = match self.send("PUB", args, RetryPolicy::InSession).await {
+            Ok(reply) => Fields::of(reply)?,
+            Err(error) => {
+                return Ok(Publication {
+                    id: self.find_refused(topic, id, error).await?,
+                    is_duplicate: true,
+                });
+            }
+        };
         Ok(Publication { id: number(fields.take("id"))?, is_duplicate: boolean(fields.take("duplicate"))? })
     }
 

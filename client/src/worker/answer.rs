@@ -12,9 +12,10 @@ use quorate_protocol::op::holds_dead_letters;
 use quorate_protocol::reply::{Code, Reply};
 use tracing::{error, warn};
 
+use super::commits::{Committer, may_commit_later};
 use super::job::JobError;
 use super::lease;
-use super::room::{RoomWait, may_commit_later};
+use super::rules::outcome::{Outcome, doubled_delay, nack_for};
 use crate::client::Client;
 use crate::decode::Fields;
 use crate::error::Error;
@@ -23,9 +24,6 @@ use crate::message::{FullMessage, Message, OnExpiry};
 use crate::queues::Nack;
 use crate::transaction::Transaction;
 use crate::transport::{Delivery, RetryPolicy, is_temporary, with_jitter};
-
-const BACKOFF_MAX: Duration = Duration::from_secs(300);
-const NO_FAULT_DELAY: Duration = Duration::from_secs(1);
 
 /// Answers one delivery. Each method outlasts outages, so its error ends the worker.
 pub(super) struct Answer<'a> {
@@ -45,18 +43,17 @@ impl<'a> Answer<'a> {
         &self,
         result: Result<Transaction, JobError>,
         locks: Vec<KeptLock>,
-        room: &RoomWait,
+        committer: &Committer,
     ) -> Result<(), Error> {
         let Self { client, message, .. } = self;
         match result {
             Ok(transaction) if transaction.is_empty() && locks.is_empty() => {
                 self.send(|| client.ack(message)).await.map(drop)
             }
-            Ok(transaction) => self.commit(transaction, locks, room).await,
-            // The other job of the cycle goes on when this one releases its locks.
-            Err(JobError::Failed(cause)) if !locks.is_empty() && is_deadlock(&*cause) => {
+            Ok(transaction) => self.commit(transaction, locks, committer).await,
+            Err(JobError::Failed(cause)) if self.comes_from_locks(&*cause, &locks).await => {
                 warn!(cause = ?with_sources(&*cause), "{} will run again", self.label());
-                self.postpone(spread(NO_FAULT_DELAY)).await
+                self.end(Outcome::LockLost).await
             }
             Err(JobError::Failed(cause)) => {
                 let cause = with_sources(&*cause);
@@ -65,18 +62,13 @@ impl<'a> Answer<'a> {
             }
             Err(JobError::Retry(delay)) => {
                 let reason = format!("the handler has asked for a retry after {delay:?}");
-                self.nack(Nack::default().delay(delay).reason(reason)).await
+                self.end(Outcome::Retry(delay, reason)).await
             }
-            Err(JobError::Postpone(delay)) => self.postpone(delay).await,
+            Err(JobError::Postpone(delay)) => self.end(Outcome::Postponed(delay)).await,
             Err(JobError::Reject(reason)) => {
                 warn!(?reason, "{} is rejected", self.label());
-                // A dead letter cannot become one again.
-                if holds_dead_letters(&message.topic) || self.full.is_some_and(|it| it.dead_letter.is_some())
-                {
-                    return self.fail(reason).await;
-                }
-                match self.nack(Nack::default().dead().reason(reason.clone())).await {
-                    // Below feature level 3, only the cluster knows that.
+                match self.end(Outcome::Rejected(reason.clone())).await {
+                    // Below feature level 3, only the cluster knows that the job is a dead letter.
                     Err(error) if error.code() == Some(Code::Err) => self.fail(reason).await,
                     result => result,
                 }
@@ -86,11 +78,13 @@ impl<'a> Answer<'a> {
 
     /// Returns the job to its topic, without a failure.
     pub(super) async fn release(&self) -> Result<(), Error> {
-        self.postpone(Duration::ZERO).await
+        self.end(Outcome::Returned).await
     }
 
-    async fn postpone(&self, delay: Duration) -> Result<(), Error> {
-        self.nack(Nack::default().keep().delay(delay)).await
+    async fn end(&self, outcome: Outcome) -> Result<(), Error> {
+        let is_dead_letter =
+            holds_dead_letters(&self.message.topic) || self.full.is_some_and(|it| it.dead_letter.is_some());
+        self.nack(nack_for(outcome, self.message.attempt, is_dead_letter, random())).await
     }
 
     /// Names the job in a log line.
@@ -103,14 +97,14 @@ impl<'a> Answer<'a> {
         &self,
         mut transaction: Transaction,
         locks: Vec<KeptLock>,
-        room: &RoomWait,
+        committer: &Committer,
     ) -> Result<(), Error> {
         // The handler may have begun the transaction with another client.
         transaction.is_strict |= self.client.is_strict;
         for lock in &locks {
             transaction = transaction.unlock(lock.held().name().clone(), lock.token());
         }
-        match room.commit(self.client, self.message, transaction).await {
+        match committer.commit(self.client, self.message, transaction).await {
             Ok(Some(replies)) => {
                 for mut lock in locks {
                     lock.leave_release_to_caller();
@@ -138,7 +132,7 @@ impl<'a> Answer<'a> {
             // That is no fault of the job.
             Err(error) if self.has_lost_one(&locks).await => {
                 warn!(cause = ?error.to_string(), "{} will run again", self.label());
-                self.postpone(spread(NO_FAULT_DELAY)).await
+                self.end(Outcome::LockLost).await
             }
             Err(error) => {
                 error!(cause = ?error.to_string(), "{} cannot be committed", self.label());
@@ -150,8 +144,19 @@ impl<'a> Answer<'a> {
     /// Returns a job whose commit has found no room, without a failure.
     pub(super) async fn return_for_lack_of_room(&self, refusal: &Error) -> Result<(), Error> {
         warn!(cause = ?refusal.to_string(), "{} will run again", self.label());
-        let delay = doubled(self.message.attempt.saturating_sub(1));
-        self.nack(Nack::default().keep().delay(delay).reason(refusal.to_string())).await
+        self.end(Outcome::NoRoom(refusal.to_string())).await
+    }
+
+    /// Returns true for a deadlock or a lost lock of the job. Neither is the fault of its handler.
+    async fn comes_from_locks(
+        &self,
+        error: &(dyn std::error::Error + Send + Sync + 'static),
+        locks: &[KeptLock],
+    ) -> bool {
+        if has_code(error, Code::Deadlock) {
+            return !locks.is_empty();
+        }
+        has_code(error, Code::Fenced) && self.has_lost_one(locks).await
     }
 
     async fn has_lost_one(&self, locks: &[KeptLock]) -> bool {
@@ -164,7 +169,7 @@ impl<'a> Answer<'a> {
     }
 
     async fn fail(&self, reason: String) -> Result<(), Error> {
-        self.nack(Nack::default().backoff().reason(reason)).await
+        self.end(Outcome::Failed(reason)).await
     }
 
     /// Sends a NACK in the newest form that the cluster accepts.
@@ -227,7 +232,7 @@ impl<'a> Answer<'a> {
         {
             failures = lease.failures.unwrap_or(failures);
         }
-        doubled(failures)
+        doubled_delay(failures, random())
     }
 
     /// Repeats a call about this delivery until the cluster has replied.
@@ -244,19 +249,14 @@ impl<'a> Answer<'a> {
     }
 }
 
-/// Returns a delay of about 1 s that is doubled so many times.
-fn doubled(times: u32) -> Duration {
-    spread(Duration::from_secs(2_u64.saturating_pow(times)).min(BACKOFF_MAX * 4 / 5))
+/// A random number from 0 to 1.
+fn random() -> f64 {
+    with_jitter(Duration::from_secs(2)).as_secs_f64() - 1.0
 }
 
-/// Adds a random part of up to a quarter, so that jobs that end together do not return together.
-fn spread(delay: Duration) -> Duration {
-    delay * 3 / 4 + with_jitter(delay / 2)
-}
-
-fn is_deadlock(error: &(dyn std::error::Error + 'static)) -> bool {
+fn has_code(error: &(dyn std::error::Error + 'static), code: Code) -> bool {
     let mut chain = std::iter::successors(Some(error), |error| error.source());
-    chain.any(|error| error.downcast_ref().and_then(Error::code) == Some(Code::Deadlock))
+    chain.any(|error| error.downcast_ref().and_then(Error::code) == Some(code))
 }
 
 fn with_sources(error: &(dyn std::error::Error + 'static)) -> String {

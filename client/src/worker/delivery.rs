@@ -12,9 +12,9 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use super::answer::Answer;
+use super::commits::{Committer, may_commit_later};
 use super::job::{Job, JobError, SharedState};
 use super::lease;
-use super::room::{RoomWait, may_commit_later};
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
@@ -31,15 +31,23 @@ pub(super) struct Deliveries {
     pub(super) cancelled: CancellationToken,
     /// A job that is released from now on does not come back to this worker.
     pub(super) unsubscribed: CancellationToken,
-    room: RoomWait,
+    committer: Committer,
     plain_lock_warning: Once,
 }
 
 impl Deliveries {
     pub(super) fn new(client: Client, lease: Duration, time_limit: Option<Duration>) -> Self {
         let (cancelled, unsubscribed) = (CancellationToken::new(), CancellationToken::new());
-        let room = RoomWait::new(lease, unsubscribed.clone());
-        Self { client, lease, time_limit, cancelled, unsubscribed, room, plain_lock_warning: Once::new() }
+        let committer = Committer::new(lease, unsubscribed.clone());
+        Self {
+            client,
+            lease,
+            time_limit,
+            cancelled,
+            unsubscribed,
+            committer,
+            plain_lock_warning: Once::new(),
+        }
     }
 
     /// Starts a handler. The returned future waits for it, and answers its message. An error ends
@@ -78,7 +86,7 @@ impl Deliveries {
                     .filter(|error| may_commit_later(&self.client, error))
                 {
                     Some(refusal) => answer.return_for_lack_of_room(&refusal).await,
-                    None => answer.finish(result, locks, &self.room).await,
+                    None => answer.finish(result, locks, &self.committer).await,
                 };
             }
             drop(locks);

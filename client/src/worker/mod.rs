@@ -4,11 +4,12 @@
 //! gracefully. `delivery` takes one message from its handler to its `answer`.
 
 mod answer;
+mod commits;
 mod delivery;
 mod job;
 mod job_lock;
 mod lease;
-mod room;
+mod rules;
 mod run;
 mod strict;
 

@@ -213,6 +213,26 @@ async fn full_memory_is_no_failure_of_a_job() {
 }
 
 #[tokio::test]
+async fn a_fenced_write_is_no_failure_only_if_the_job_has_lost_its_lock() {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster, 1).await;
+    client.set_topic("jobs", TopicSettings::default().max_deliver(1)).await.expect("OK");
+    publish(&client, "jobs", &["a"]).await;
+    let is_dead = until(async || counts(&client, "jobs").await == [0; 3]);
+    let run = client.worker("jobs").run_until(is_dead, |job| async move {
+        job.client().incr("runs", 1).await?;
+        job.lock("l").await?;
+        if job.attempt == 1 {
+            job.client().force_unlock("l").await?;
+        }
+        job.client().call(["SET", "k", "v", "FENCE", "other", "1"]).await?;
+        Ok(job.transaction())
+    });
+    assert_eq!((run.await, client.get("runs").await), (Ok(()), Ok(Some("2".into()))));
+    assert_eq!(counts(&client, "jobs.dlq").await, [1, 0, 0]);
+}
+
+#[tokio::test]
 async fn a_handler_that_blocks_commits_after_its_lease_but_not_after_its_time_limit() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 1).await;

@@ -1,8 +1,4 @@
 //! Repeats a commit that finds no room, for up to a lease, so that its handler need not run again.
-//!
-//! The jobs that would drain a full topic may need the places or locks of those that wait. So all
-//! jobs of a worker share one lease of waiting for full topics, and none waits during the next.
-//! None waits for a full tenant, because the other tenants need its place.
 
 use std::time::Duration;
 
@@ -12,6 +8,7 @@ use quorate_protocol::reply::Reply;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::rules::room::RoomWait;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
@@ -20,15 +17,15 @@ use crate::transaction::Transaction;
 use crate::transport::Backoff;
 
 /// Commits the jobs of one run of a worker.
-pub(super) struct RoomWait {
+pub(super) struct Committer {
     lease: Duration,
     stopping: CancellationToken,
-    topic_full_since: Mutex<Option<Instant>>,
+    room: Mutex<RoomWait>,
 }
 
-impl RoomWait {
+impl Committer {
     pub(super) fn new(lease: Duration, stopping: CancellationToken) -> Self {
-        Self { lease, stopping, topic_full_since: Mutex::new(None) }
+        Self { lease, stopping, room: Mutex::new(RoomWait::new(lease)) }
     }
 
     /// Executes the transaction with the ACK of its job. Returns the result of the last attempt.
@@ -46,7 +43,7 @@ impl RoomWait {
                 Err(error) if may_commit_later(client, &error) => error,
                 result => {
                     if result.is_ok() && refused_since.is_some() {
-                        *self.topic_full_since.lock() = None;
+                        self.room.lock().note_success();
                     }
                     return result;
                 }
@@ -60,13 +57,9 @@ impl RoomWait {
         }
     }
 
-    fn may_wait(&self, refusal: &Error, mut since: Instant) -> bool {
-        if refusal.has_cause(Cause::TopicFull) {
-            let mut shared = self.topic_full_since.lock();
-            shared.take_if(|shared| (now() - *shared) / 2 > self.lease);
-            since = since.min(*shared.get_or_insert_with(now));
-        }
-        now() - since < self.lease && !self.stopping.is_cancelled() && !refusal.has_cause(Cause::TenantFull)
+    fn may_wait(&self, refusal: &Error, since: Instant) -> bool {
+        let cause = if let Error::Refused(failure) = refusal { failure.cause() } else { None };
+        self.room.lock().may_wait(cause, since, now()) && !self.stopping.is_cancelled()
     }
 }
 
