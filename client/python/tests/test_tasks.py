@@ -5,11 +5,13 @@ import contextlib
 import json
 import shlex
 from typing import Any
+from unittest import mock
 
 import quorate
 from nodes import PATIENCE, at_once, poll
 from proxy import RecordingProxy, RefusingProxy
 from quorate._jobs.format import child_identity, result_key, uuid_of
+from quorate._protocol.ports import clock
 
 from . import REPOSITORY
 from .support import NodeTest, next_line, shared_node
@@ -69,6 +71,22 @@ class SetupTest(TaskTest):
         jobs.submit(1)
         self.assert_set_up(self.task)
 
+    def test_a_job_that_arrives_during_a_check_needs_no_further_one(self) -> None:
+        async def main():
+            async with quorate.AsyncClient(self.url) as q:
+                jobs, setup = q.task(self.task), q._core.setups.of(self.task._retention)
+                await jobs.submit(1)
+
+                async def slow_info(until):
+                    await asyncio.wait_for(jobs.submit(2), PATIENCE)
+                    return await q.call("QINFO", self.name)
+
+                with mock.patch.object(setup, "_info", side_effect=slow_info) as info:
+                    await setup.ensure(PATIENCE, clock())
+                self.assertEqual(info.call_count, 1)
+
+        asyncio.run(main())
+
     def test_a_running_worker_repeats_it_before_a_job_ends(self) -> None:
         self.start_worker(self.jobs.worker()(lambda job: job.data))
         self.jobs.submit(1).result(PATIENCE)
@@ -121,7 +139,8 @@ class SafetyTest(TaskTest):
         private = self.declare("private", history=False)
         for task, size, lifetime in (self.task, 1, 3600), (self.task, 70_000, DAY), (private, 1, DAY):
             handle = self.q.task(task).submit(size)
-            self.q.task(task).worker()(lambda job: "x" * job.data).run_until_empty()
+            with self.assertNoLogs("quorate", "WARNING"):
+                self.q.task(task).worker()(lambda job: "x" * job.data).run_until_empty()
             self.assertAlmostEqual(
                 self.q.ttl(key := result_key(handle.topic, handle.id)), lifetime, delta=PATIENCE
             )
@@ -296,6 +315,11 @@ class FamilyTest(TaskTest):
         identity = child_identity(child_identity(identity, b"child"), b"grandchild")
         leaf = self.q.task(leaves).job(self.jobs.job(root.result(0)).result(0))
         self.assertEqual(leaf.result(0), uuid_of(identity, leaf.topic, b"default", b"pay"))
+
+    def test_copied_headers_do_not_give_two_jobs_one_key(self) -> None:
+        first, second = (self.jobs.submit(1, headers={"quorate-identity": "copied"}) for _ in range(2))
+        self.jobs.worker()(lambda job: job.idempotency_key("pay")).run_until_empty()
+        self.assertNotEqual(first.result(0), second.result(0))
 
     def test_a_cancellation_removes_open_and_dead_children(self) -> None:
         @self.jobs.worker()

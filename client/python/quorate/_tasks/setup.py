@@ -69,11 +69,16 @@ class TopicSetup:
             _wake(own)
 
     async def _check(self, until: float) -> None:
-        begun_at, self._checked_at = clock(), -math.inf
-        # A read comes first, because a handler that spawns causes a check each second.
-        info = await self._info(until)
-        if not (info and "retention" in info and self._suffices(info)):
-            info = await self._set(until)
+        """The last check counts meanwhile. Otherwise each new job would ask for another."""
+        begun_at = clock()
+        try:
+            # A read comes first, because a handler that spawns causes a check each second.
+            info = await self._info(until)
+            if not (info and "retention" in info and self._suffices(info)):
+                info = await self._set(until)
+        except BaseException:
+            self._checked_at = -math.inf
+            raise
         if info:
             self._warn_of_history(info)
         self._seen, self._checked_at = info.get("retention") if info else [], begun_at
@@ -83,7 +88,8 @@ class TopicSetup:
         topic, keep = self._needed.topic, word(self._needed.keep_ms)
         history = [b"HISTORY", word(_EVENTS_MAX), keep] if self._needed.has_history else []
         words = [b"QSET", topic, b"DEDUP", keep, *history, b"ONEXPIRY", b"DEAD", b"ATLEAST"]
-        setting = Request(words, Resend.REPEAT)
+        # A repetition is harmless. As a write, it could make a caller doubt an unsent job.
+        setting = Request(words, Resend.READ)
         setting.reports_full_disk = True
         refusal = None
         try:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypedDict, TypeVar
 
 from .._arguments import Duration, Value, millis, positive_seconds, word
 from .._errors import UsageError
-from .._jobs.format import RESULT_HEADER, check_topic, job_id
+from .._jobs.format import IDENTITY_HEADER, RESULT_HEADER, check_topic, job_id
 from .types import codec_of
 
 Body = TypeVar("Body")
@@ -106,7 +106,10 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
                 raise TypeError(f"this call has no option {name!r}, only {', '.join(sorted(allowed))}")
             if value is not None and name in ("name", "key", "tenant"):
                 text_word(name, value)
-        return {**given, "headers": {**(given.get("headers") or {}), RESULT_HEADER: self._retention.keep_ms}}
+        headers = {**(given.get("headers") or {}), RESULT_HEADER: self._retention.keep_ms}
+        # An identity in copied headers would give two jobs the same idempotency keys.
+        headers.pop(IDENTITY_HEADER, None)
+        return {**given, "headers": headers}
 
     def _stored_message(self, message: object) -> bytes:
         stored = self._message.to_stored("the message", message)

@@ -83,7 +83,7 @@ class Committer:
                 commands.append(expiry)
         commands.append(ack_words([message]) + (result.ack_options() if result else []))
         is_for_history = result is not None and result.is_for_history
-        if result and is_for_history and len(result.stored) > EVENT_RESULT_BYTES_MAX:
+        if result and is_for_history and not self._is_task and len(result.stored) > EVENT_RESULT_BYTES_MAX:
             self._mistakes.warn_of_large_result(lease, len(result.stored))
         attempts: list[Request] = []
 
