@@ -109,6 +109,10 @@ nodeTest("a user without QSET gets the command to run", async ({ open }) => {
   const handle = await tasks.submit(1);
   await tasks.worker((job) => job.data + 1).runUntilEmpty();
   assert.equal(await handle.result(), 2);
+
+  await ops.call("ACL", ["SETUSER", "sender", "on", `>${password}`, "%W~{shop}*", "+@write", "-qset"]);
+  const sender = await open(url.replace(/ops:[^@]+/, `sender:${password}`), { caFile });
+  await assert.rejects(sender.task(defineTask("{shop}orders", { keep })).submit(1), advice);
 });
 
 nodeTest("tasks name feature level 6", async ({ name, open, warnings }) => {

@@ -296,3 +296,18 @@ nodeTest("a plain worker has the keys of the shared vectors", async ({ q, name }
     assert.deepEqual(seen, [key, { "quorate-result": String(keep) }]);
   }
 });
+
+nodeTest("an unread message does not hold progress back", async ({ q, name }) => {
+  const tasks = q.task(defineTask(name, { keep }));
+  const handle = await tasks.submit(null);
+  await handle.send("early");
+  await tasks.worker((job) => job.setProgress(1).then(() => handle.progress())).runUntilEmpty();
+  assert.equal(await handle.result(), 1);
+});
+
+nodeTest("a step without a schema cannot store bytes", async ({ q, name }) => {
+  const tasks = q.task(defineTask(name, { keep }));
+  const handle = await tasks.submit(null);
+  await tasks.worker(async (job) => void (await job.step("read", () => Buffer.alloc(1)))).runUntilEmpty();
+  await assert.rejects(handle.result(), /"read" must be JSON, not bytes/);
+});

@@ -70,8 +70,13 @@ export class TopicSetup {
     this.#transport.warn(`the topic of the task ${JSON.stringify(this.#task.topic)} ${trouble}`);
   }
 
+  /** Returns no settings also for a sender that may only write. */
   async #read(): Promise<TopicSettings> {
-    const info = await this.#transport.send(new Request(["QINFO", this.#task.topic], "read"));
+    const info = await this.#transport
+      .send(new Request(["QINFO", this.#task.topic], "read"))
+      .catch((error) => {
+        if (!hasCode(error, "NOPERM")) throw error;
+      });
     return (info ?? {}) as TopicSettings;
   }
 

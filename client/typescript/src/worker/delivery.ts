@@ -153,8 +153,9 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   setProgress(value: unknown): Promise<void> {
     this.progress ??= new Progress(this.#lease, this.#worker, this.#decision);
-    const isReplaying = Boolean(this.#worker.task) && !this.#decision.isClosed && this.steps.isReplaying();
-    return this.progress.store(value, isReplaying).catch(async (error) => {
+    const mayReplay = this.#worker.task && !this.#decision.isClosed;
+    const stored = mayReplay ? this.steps.report(this.progress, value) : this.progress.store(value, false);
+    return stored.catch(async (error) => {
       // Without a turn, a loop that catches this error would stop the event loop for ever.
       await (this.#lease.loss === undefined ? nextTurn() : this.guard.refuse());
       throw error;

@@ -11,6 +11,7 @@ import { classify, decidingError, encodeOrReject, Reject } from "../errors.js";
 import { NOT_AWAITED } from "../guard.js";
 import type { Spawn, Steps } from "../job.js";
 import type { JobLease } from "../lease.js";
+import type { Progress } from "../progress.js";
 import { failsForGood } from "../rules/outcome.js";
 import { type Advice, type CallKind, Overlap } from "../rules/overlap.js";
 import type { Stored } from "./cache.js";
@@ -55,7 +56,7 @@ export class StepCalls implements Steps {
   /** The name of the running step, from the start of its function. */
   #begunStep: string | undefined;
   #hasNewWork = false;
-  /** For `isReplaying`: the stored calls that may not have been made yet, and the joined children. */
+  /** For `#isReplaying`: the stored calls that may not have been made yet, and the joined children. */
   #unreplayed: string[] | undefined;
   #joined: Set<string> | undefined;
 
@@ -73,8 +74,18 @@ export class StepCalls implements Steps {
     if (this.#overlap.running || this.#unjudged.length > 0) throw new UsageError(NOT_AWAITED);
   }
 
+  /** Stores the progress of a task, or holds it back during a replay. */
+  async report(progress: Progress, value: unknown): Promise<void> {
+    const isReplaying = this.#isReplaying();
+    await progress.store(value, isReplaying);
+    if (!isReplaying || this.#store.isLoaded || this.#delivery.isOver) return;
+    // A delivery also counts messages as entries, so there may be no call to replay.
+    await (this.#loading ??= this.#store.load());
+    if (!this.#delivery.isOver && this.#store.names().length === 0) await progress.flush();
+  }
+
   /** Returns whether the handler still has calls before it that earlier deliveries have stored. */
-  isReplaying(): boolean {
+  #isReplaying(): boolean {
     if (this.#hasNewWork || !this.#lease.row.steps) return false;
     if (!this.#store.isLoaded) return true;
     const names = (this.#unreplayed ??= this.#store.names());
@@ -268,6 +279,10 @@ export class StepCalls implements Steps {
 
   #encode(name: string, value: unknown): Word {
     try {
+      if (this.#worker.task && ArrayBuffer.isView(value)) {
+        const what = `the value of the step ${JSON.stringify(name)}`;
+        throw new Reject(`${what} must be JSON, not bytes; encode them as Base64`);
+      }
       return encodeOrReject(this.#worker.values, value, name);
     } catch (error) {
       throw this.#delivery.fail(error);
