@@ -49,7 +49,7 @@ func (r *replay) holdBack(report string, store *stepStore, guard *callGuard) boo
 }
 
 func (r *replay) hasReached(stored *JobEntry, calls *rules.Overlap) bool {
-	if stored.Kind == "child" {
+	if stored.Kind == "child" && stored.isClosed() {
 		return r.joined[stored.Name]
 	}
 	return stored.Kind == "message" || calls.IsClaimed(stored.Name)

@@ -100,10 +100,10 @@ func (s *topicSetup) checkSince(ctx context.Context, since time.Time) error {
 // setUp reads first, because a worker that spawns checks each second, and QSET writes to the disks.
 func (s *topicSetup) setUp(ctx context.Context) (*setupCheck, error) {
 	begunAt := time.Now()
-	info, err := call[wire.Map](ctx, s.client, read("QINFO", s.topic))
+	info, err := s.info(ctx)
 	if err == nil && (info.Get("retention") == nil || !s.suffices(info)) {
 		if err = s.raise(ctx); err == nil {
-			info, err = call[wire.Map](ctx, s.client, read("QINFO", s.topic))
+			info, err = s.info(ctx)
 		} else if s.suffices(info) && (codeOf(err) == "NOPERM" || lacksRoom(err)) {
 			err = nil
 		}
@@ -111,8 +111,19 @@ func (s *topicSetup) setUp(ctx context.Context) (*setupCheck, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.warnOfHistory(info.Get("history"))
+	if info != nil {
+		s.warnOfHistory(info.Get("history"))
+	}
 	return &setupCheck{begunAt, retentionIn(info)}, nil
+}
+
+// info returns nil also for a sender that may only write.
+func (s *topicSetup) info(ctx context.Context) (wire.Map, error) {
+	info, err := call[wire.Map](ctx, s.client, read("QINFO", s.topic))
+	if codeOf(err) == "NOPERM" {
+		return nil, nil
+	}
+	return info, err
 }
 
 func (s *topicSetup) raise(ctx context.Context) error {

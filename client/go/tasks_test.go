@@ -392,4 +392,48 @@ func TestAUserWithoutQSETGetsTheCommandForAnAdminAtLevel6(t *testing.T) {
 	handle := must(task.Submit(ctx, 1, nil))
 	is(t, task.Work(ctx, repeatX, untilEmpty), nil)
 	equal(t, must(handle.Result(ctx)), "x")
+
+	children := quorate.DefineTask[int, string]("jobs-children", forADay).On(q)
+	is(t, quorate.NewTopic[int](ops, "jobs").Configure(ctx, quorate.TopicSettings{Backoff: []time.Duration{day}}), nil)
+	handle = must(task.Submit(ctx, 1, nil))
+	is(t, task.Work(ctx, func(ctx context.Context, job intJob) (string, error) {
+		children.Spawn(ctx, job.Delivery, "child", 1, nil)
+		return "the error is ignored", nil
+	}, untilEmpty), nil)
+	equal(t, field(ops, "QINFO", "jobs", "messages"), int64(1))
+	equal(t, must(handle.Info(ctx)).Failures, 1)
+}
+
+func TestASenderThatCannotReadGetsTheCommandForAnAdminAtLevel6(t *testing.T) {
+	t.Parallel()
+	_, url, trusting := startSecureNode(t)
+	must(connect(t, url, trusting).Do(ctx, "ACL", "SETUSER", "shop", "on", ">a-long-password-too", "%W~jobs*", "+@all", "-qset"))
+	q := connect(t, regexp.MustCompile("ops:[^@]+").ReplaceAllString(url, "shop:a-long-password-too"), trusting)
+	is(t, errOf(quorate.DefineTask[int, string]("jobs", forADay).On(q).Submit(ctx, 1, nil)), quorate.ErrAuth, "quorate QSET")
+}
+
+func TestCopiedHeadersDoNotGiveTwoJobsOneKeyAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	task := quorate.DefineTask[int, string](newTopic(t), forADay).On(q)
+	copied := &quorate.PublishOptions{Headers: map[string]string{"quorate-identity": "copied"}}
+	first, second := must(task.Submit(ctx, 1, copied)), must(task.Submit(ctx, 2, copied))
+	is(t, task.Work(ctx, func(_ context.Context, job intJob) (string, error) { return job.IdempotencyKey("pay") }, untilEmpty), nil)
+	equal(t, must(first.Result(ctx)) == must(second.Result(ctx)), false)
+}
+
+func TestAnOpenChildDoesNotHoldProgressBackAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	topic := newTopic(t)
+	task := quorate.DefineTask[int, int](topic, forADay).On(q)
+	handle := must(task.Submit(ctx, 0, nil))
+	is(t, task.Work(ctx, func(ctx context.Context, job intJob) (seen int, _ error) {
+		must(quorate.DefineTask[int, any](topic+"children", forADay).On(q).Spawn(ctx, job.Delivery, "child", 1, nil))
+		if job.Attempt == 1 {
+			return 0, quorate.Postpone(0)
+		}
+		is(t, job.SetProgress(ctx, 7), nil)
+		_ = handle.Progress(ctx, &seen)
+		return seen, nil
+	}, untilEmpty), nil)
+	equal(t, must(handle.Result(ctx)), 7)
 }

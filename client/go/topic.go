@@ -172,6 +172,9 @@ func (t *Topic[T]) outgoing(body T, o PublishOptions) (_ outgoing, err error) {
 	words = append(words, o.Fence.fence()...)
 	headers := map[string]string{}
 	maps.Copy(headers, o.Headers)
+	if t.task != nil { // An identity in copied headers would give two jobs the same idempotency keys.
+		delete(headers, identityHeader)
+	}
 	if o.ResultTTL < 0 {
 		return outgoing{}, invalid("ResultTTL is negative")
 	} else if o.ResultTTL > 0 {

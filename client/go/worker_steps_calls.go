@@ -298,8 +298,10 @@ func (s *stepCalls) spawn(
 			spawns = append(spawns, pendingSpawn{message, name})
 		}
 	}
-	if err := task.refreshFor(ctx, s.job); err != nil {
+	if err := task.refreshFor(ctx, s.job); isCancellation(ctx, err) {
 		return err
+	} else if err != nil {
+		return s.guard.decide(err)
 	}
 	defer s.store.unreserve(spawns)
 	if err := s.store.reserve(spawns); err != nil {
