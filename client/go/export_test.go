@@ -32,6 +32,6 @@ func JobWith(salt int64, topic, group string, firstID int64) *Delivery {
 // ChildWith is like JobWith, for a child of a task.
 func (d *Delivery) ChildWith(topic, name string) *Delivery {
 	child := JobWith(0, topic, "", 0)
-	child.lease.identity = d.lease.identityOfChild(name)
+	child.lease.identity = d.lease.childIdentity(name)
 	return child
 }

@@ -40,20 +40,20 @@ type SendOptions struct {
 // stored as JSON, and must not be null. Send returns false if the job has had this ID, [ErrNotFound] if
 // it is done or gone, and [ErrTooLarge] if too much is unread. It needs feature level 6.
 func (h *Handle[R]) Send(ctx context.Context, message any, options *SendOptions) (bool, error) {
-	stored, err := h.encodeMessage(message)
+	stored, err := h.storedMessage(message)
 	if err != nil {
 		return false, err
 	}
-	return h.send(ctx, stored, options)
+	return h.toInbox(ctx, stored, options)
 }
 
 // TimeOutReceive is like [Handle.Send], but the [Receive] ends as at its timeout. So a test need not wait.
 func (h *Handle[R]) TimeOutReceive(ctx context.Context) error {
-	_, err := h.send(ctx, timedOut, nil)
+	_, err := h.toInbox(ctx, timedOut, nil)
 	return err
 }
 
-func (h *Handle[R]) send(ctx context.Context, stored string, options *SendOptions) (bool, error) {
+func (h *Handle[R]) toInbox(ctx context.Context, stored string, options *SendOptions) (bool, error) {
 	isNew, err := h.signal(ctx, messageID(options), stored, "INBOX")
 	if codeOf(err) == "ERR" && strings.Contains(err.Error(), "wrong number of arguments") {
 		err = lackingLevel("an inbox", 6)
@@ -67,7 +67,7 @@ func (t *Task[T, R]) SendTx(tx *Tx, jobID int64, message any, options *SendOptio
 	if tx == nil {
 		return errNilTx
 	}
-	stored, err := t.Handle(jobID).encodeMessage(message)
+	stored, err := t.Handle(jobID).storedMessage(message)
 	if tx.fail(err); err == nil {
 		words := []string{"QSIGNAL", t.name, decimal(jobID), messageID(options), stored, "INBOX"}
 		tx.addCommand(txCommand{words: words, isOfTask: t.task != nil})
@@ -79,7 +79,7 @@ func messageID(options *SendOptions) string {
 	return cmp.Or(orZero(options).ID, fmt.Sprintf("%016x%016x", rand.Uint64(), rand.Uint64()))
 }
 
-func (h *Handle[R]) encodeMessage(message any) (string, error) {
+func (h *Handle[R]) storedMessage(message any) (string, error) {
 	if h.task != nil && h.task.message != nil {
 		if given, declared := reflect.TypeOf(message), h.task.message; given != declared && given != reflect.PointerTo(declared) {
 			return "", invalid("the message is a %T, but the task %q takes a %v", message, h.topic, declared)

@@ -10,11 +10,11 @@ import (
 // A replay holds back the progress that the handler of a task reports while it repeats stored calls.
 // Otherwise the progress would begin again at each delivery.
 type replay struct {
-	mu      sync.Mutex
-	isOver  bool
-	held    string      // The last report, or "".
-	pending []*JobEntry // The stored calls that the handler may not have reached. It is nil before a report.
-	joined  map[string]bool
+	mu       sync.Mutex
+	isOver   bool
+	held     string      // The last report, or "".
+	toReplay []*JobEntry // The stored calls that the handler may not have reached. It is nil before a report.
+	joined   map[string]bool
 }
 
 func (r *replay) noteJoin(children []string) {
@@ -32,15 +32,15 @@ func (r *replay) holdBack(report string, store *stepStore, guard *callGuard) boo
 	if r.isOver {
 		return false
 	}
-	if r.pending == nil {
-		r.pending = store.all()
+	if r.toReplay == nil {
+		r.toReplay = store.all()
 	}
 	guard.withOverlap(func(o *rules.Overlap) {
-		for len(r.pending) > 0 && r.hasReached(r.pending[0], o) {
-			r.pending = r.pending[1:]
+		for len(r.toReplay) > 0 && r.hasReached(r.toReplay[0], o) {
+			r.toReplay = r.toReplay[1:]
 		}
 	})
-	if len(r.pending) == 0 {
+	if len(r.toReplay) == 0 {
 		r.isOver, r.held = true, ""
 		return false
 	}

@@ -44,11 +44,11 @@ type setupCheck struct {
 	retention retention
 }
 
-// ensure precedes a request whose reply goes to compare.
-func (s *topicSetup) ensure(ctx context.Context) error { return s.checkSince(ctx, time.Time{}) }
+// ensureOnce precedes a request whose reply goes to compare.
+func (s *topicSetup) ensureOnce(ctx context.Context) error { return s.checkSince(ctx, time.Time{}) }
 
-// refresh precedes a request whose reply has no retention. For a plain topic, s is nil.
-func (s *topicSetup) refresh(ctx context.Context) error {
+// ensure precedes a request whose reply has no retention. For a plain topic, s is nil.
+func (s *topicSetup) ensure(ctx context.Context) error {
 	if s == nil {
 		return nil
 	}
@@ -64,7 +64,7 @@ func (s *topicSetup) compare(ctx context.Context, reply wire.Map) error {
 		return nil
 	case seen == last.retention:
 		// An operator has prepared the topic without ATLEAST, so no reply would show a change.
-		return s.refresh(ctx)
+		return s.ensure(ctx)
 	}
 	return s.checkSince(ctx, time.Now())
 }
@@ -102,7 +102,7 @@ func (s *topicSetup) setUp(ctx context.Context) (*setupCheck, error) {
 	begunAt := time.Now()
 	info, err := s.info(ctx)
 	if err == nil && (info.Get("retention") == nil || !s.suffices(info)) {
-		if err = s.raise(ctx); err == nil {
+		if err = s.set(ctx); err == nil {
 			info, err = s.info(ctx)
 		} else if s.suffices(info) && (codeOf(err) == "NOPERM" || lacksRoom(err)) {
 			err = nil
@@ -126,7 +126,7 @@ func (s *topicSetup) info(ctx context.Context) (wire.Map, error) {
 	return info, err
 }
 
-func (s *topicSetup) raise(ctx context.Context) error {
+func (s *topicSetup) set(ctx context.Context) error {
 	options := with([]string{"DEDUP", millis(s.keep)}, s.hasHistory, "HISTORY", decimal(eventsMax), millis(s.keep))
 	options = append(options, "ONEXPIRY", "DEAD", "ATLEAST")
 	// A repetition is harmless. As a write, it could make a caller doubt a job that was not even sent.
@@ -165,7 +165,7 @@ func (s *topicSetup) warnOfHistory(history any) {
 
 // publish sends a PUB of the task.
 func (s *topicSetup) publish(ctx context.Context, words []string) (any, error) {
-	if err := s.ensure(ctx); err != nil {
+	if err := s.ensureOnce(ctx); err != nil {
 		return nil, err
 	}
 	reply, err := call[wire.Map](ctx, s.client, write(append(words, "FULL")...))
@@ -179,9 +179,9 @@ func (s *topicSetup) publish(ctx context.Context, words []string) (any, error) {
 	return reply, nil
 }
 
-// refreshFor is refresh within a handler, or else job is nil. A refusal that passes is no failure of the job.
-func (s *topicSetup) refreshFor(ctx context.Context, job *Delivery) error {
-	err := s.refresh(ctx)
+// ensureFor is ensure within a handler, or else job is nil. A refusal that passes is no failure of the job.
+func (s *topicSetup) ensureFor(ctx context.Context, job *Delivery) error {
+	err := s.ensure(ctx)
 	if job != nil && ctx.Err() == nil && (isTransient(err) || mayCommitLater(err, true)) {
 		return job.guard.decide(withoutRoom(err))
 	}

@@ -94,7 +94,7 @@ func (k *ticker) step(ctx context.Context) error {
 		tx.add(k.ticks.command("ACK", receiptOf(k.tick))...)
 		job := []string{"PUB", k.topic, k.body(time.UnixMilli(stored.Next))}
 		if k.task != nil {
-			if err := k.task.refresh(ctx); err != nil {
+			if err := k.task.ensure(ctx); err != nil {
 				return err
 			}
 			job = append(job, "HEADER", resultHeader, millis(k.task.keep))

@@ -114,7 +114,7 @@ func (t *Topic[T]) send(ctx context.Context, words []string, o PublishOptions) (
 		p = Publication{full.Int("id"), full.Int("duplicate") == 1}
 	}
 	if job := jobIn(ctx); job != nil && job.worker.client == t.client { // Another client may have another cluster.
-		job.warnIfItself(t.name, p.ID)
+		job.checkOwnName(t.name, p.ID)
 	}
 	return p, err
 }
@@ -127,7 +127,7 @@ func (t *Topic[T]) PublishTx(ctx context.Context, tx *Tx, body T, options *Publi
 	}
 	err := t.publish(ctx, body, orZero(options), func(ctx context.Context, words []string) error {
 		tx.addCommand(txCommand{words: words, isOfTask: t.task != nil})
-		return t.task.refreshFor(ctx, tx.job)
+		return t.task.ensureFor(ctx, tx.job)
 	})
 	tx.fail(err)
 	return err

@@ -162,7 +162,7 @@ func (tx *Tx) checkPublished(replies any) {
 	tx.mu.Unlock()
 	for at, command := range commands {
 		if words := command.words; len(words) > 1 && words[0] == "PUB" {
-			tx.job.warnIfItself(words[1], wire.As[int64](wire.At(replies, at)))
+			tx.job.checkOwnName(words[1], wire.As[int64](wire.At(replies, at)))
 		}
 	}
 }

@@ -54,8 +54,8 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 	exec := func(ctx context.Context, r *request) (any, error) { return c.withCopy(ctx, r, setCopy, isStrict) }
 	replies, err := c.untilRoom(context.Background(), l, r, needsLevel, l.ctx.Err, exec)
 	switch cause, command := causeOf(err); {
-	case l.acrossShards(err) != nil:
-		return l.acrossShards(err)
+	case l.rejectionForShards(err) != nil:
+		return l.rejectionForShards(err)
 	case err == ErrConflict:
 		return outcome(rules.Returned, err)
 	// A worker that reports no progress needs no right to that key.

@@ -149,7 +149,7 @@ func (d *Delivery) answer(end handlerEnd) {
 		o = d.outcomeOf(err)
 	}
 	if o.Kind == rules.Waiting {
-		d.warnOfUnsentMessage(o.Err)
+		d.checkUnsent(o.Err)
 	}
 	d.finish(o)
 	if o.Kind == rules.Waiting && !isSuspended && loss == nil && !isGivenUp {

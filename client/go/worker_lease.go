@@ -34,7 +34,7 @@ func (l *jobLease) identityParts() []string {
 	return nil
 }
 
-func (l *jobLease) identityOfChild(name string) string {
+func (l *jobLease) childIdentity(name string) string {
 	return idempotencyKey("child", cmp.Or(l.identity, idempotencyKey(l.identityParts()...)), name)
 }
 
@@ -49,8 +49,8 @@ func (l *jobLease) keyLifetimeMs(resultBytes int) int64 {
 	return l.task.keep.Milliseconds()
 }
 
-// acrossShards returns nil unless the commit of a task has names of several shards. No retry could help it.
-func (l *jobLease) acrossShards(err error) error {
+// rejectionForShards returns nil unless the commit of a task has names of several shards. No retry could help it.
+func (l *jobLease) rejectionForShards(err error) error {
 	if err == nil || l.task == nil || codeOf(err) != "CROSSSLOT" {
 		return nil
 	}

@@ -12,8 +12,8 @@ func (d *Delivery) warnIfLate(what string) {
 	}
 }
 
-// warnOfUnsentMessage reports a job that may wait for the answer to a request that it has not sent.
-func (d *Delivery) warnOfUnsentMessage(wait error) {
+// checkUnsent reports a job that may wait for the answer to a request that it has not sent.
+func (d *Delivery) checkUnsent(wait error) {
 	if topic := d.tx.firstRecipient(); topic != "" {
 		const text = "a job waits, but job.Tx has a message that is sent only when the job ends. " +
 			"To send it before the wait, add it inside a step: " +
@@ -23,8 +23,8 @@ func (d *Delivery) warnOfUnsentMessage(wait error) {
 	}
 }
 
-// warnIfItself takes the reply to a PUB of the handler, and reports a chain of jobs that ends here.
-func (d *Delivery) warnIfItself(topic string, id int64) {
+// checkOwnName takes the reply to a PUB of the handler, and reports a chain of jobs that ends here.
+func (d *Delivery) checkOwnName(topic string, id int64) {
 	// A dead letter holds its name in the topic where it has died.
 	if id == d.ID && topic == cmp.Or(orZero(d.DeadLetter).Topic, d.Topic) {
 		const text = "a job publishes a job with its own name, which is a duplicate, so nothing is stored. " +

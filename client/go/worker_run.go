@@ -193,7 +193,7 @@ func (w *workerRun) waitForLevel(ctx context.Context) error {
 		level := &c.level4
 		if w.task == nil {
 			_, err = c.send(ctx, probe)
-		} else if level, err = &c.level6, w.task.refresh(ctx); lacksRoom(err) {
+		} else if level, err = &c.level6, w.task.ensure(ctx); lacksRoom(err) {
 			return nil // Only workers can drain a full node. Each delivery tries the set-up again.
 		}
 		if w.UntilEmpty || ctx.Err() != nil || !level.isRefused(err) && !isTransient(err) {

@@ -116,7 +116,7 @@ func (t *Task[T, R]) spawn(ctx context.Context, parent *Delivery, names []string
 			if parent.lease.identityParts() == nil { // Without its salt, the parent would name the children of all jobs alike.
 				return message, s.guard.decide(withoutRoom(lackingLevel("a task", 6)))
 			}
-			message.headers[identityHeader] = parent.lease.identityOfChild(names[at])
+			message.headers[identityHeader] = parent.lease.childIdentity(names[at])
 			return message, nil
 		})
 		if err == nil {

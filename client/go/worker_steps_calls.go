@@ -298,7 +298,7 @@ func (s *stepCalls) spawn(
 			spawns = append(spawns, pendingSpawn{message, name})
 		}
 	}
-	if err := task.refreshFor(ctx, s.job); isCancellation(ctx, err) {
+	if err := task.ensureFor(ctx, s.job); isCancellation(ctx, err) {
 		return err
 	} else if err != nil {
 		return s.guard.decide(err)

@@ -208,8 +208,8 @@ func (s *stepStore) commit(ctx context.Context, tx *Tx, name, stored string) err
 	reply, err := s.write(ctx, late, r)
 	tx.checkPublished(reply)
 	switch cause, command := causeOf(err); {
-	case s.lease.acrossShards(err) != nil:
-		return s.guard.decide(s.lease.acrossShards(err))
+	case s.lease.rejectionForShards(err) != nil:
+		return s.guard.decide(s.lease.rejectionForShards(err))
 	case err == nil && reply == nil:
 		return s.guard.decide(outcome(rules.Returned, ErrConflict))
 	case err == nil, command > tx.commandCount() && cause == CauseStepStored:

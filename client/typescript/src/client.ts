@@ -955,7 +955,7 @@ export class Client {
     transaction.checkValues(values);
     if (transaction.tasks.length > 0) {
       isStrict = true;
-      options = await setups.within(setups.refresh(transaction.tasks), options);
+      options = await setups.within(setups.ensure(transaction.tasks), options);
     }
     return await this.#aroundPublish(transaction.publications, options, async (rewrite) => {
       const request = transaction.request("session", undefined, rewrite, isStrict);

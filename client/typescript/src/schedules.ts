@@ -203,7 +203,7 @@ export class Ticker {
     }
     const planned = new Date(due).toISOString().replace("Z", "+00:00");
     const body = this.#body ?? (this.#isJson ? JSON.stringify(planned) : planned);
-    if (this.#setup) await unlessAborted(async () => this.#setup?.refresh(), this.#signal);
+    if (this.#setup) await unlessAborted(async () => this.#setup?.ensure(), this.#signal);
     transaction.ack(tick).publish(this.#topic, body, { unique: this.#unique, headers: this.#headers });
     return (await this.#advance(transaction, state.rule, Math.max(time, due))) ? undefined : tick;
   }

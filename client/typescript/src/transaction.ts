@@ -41,8 +41,8 @@ import { isSelect, nameIn } from "./protocol/routing.js";
 import { isFromLoop, refuseSurplusName } from "./surplus-names.js";
 import {
   checkTask,
-  encodeMessage,
-  inboxWords,
+  storedMessage,
+  sendWords,
   type SendOptions,
   type Task,
   TASK_SUBMIT_OPTIONS,
@@ -205,7 +205,7 @@ export class Transaction {
   ): this {
     checkTask(task);
     checkSend(options);
-    this.#add(inboxWords(task.topic, job, encodeMessage(task, message), options.id)).tasks.push(task);
+    this.#add(sendWords(task.topic, job, storedMessage(task, message), options.id)).tasks.push(task);
     return this;
   }
 

@@ -64,7 +64,7 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
     checkSubmit(options);
     const { setups, transport } = this.#core;
     const message = taskPublication(this.#task, body, options);
-    const before = this.#setup.ensure();
+    const before = this.#setup.ensureOnce();
     if (before) options = { ...options, ...(await setups.within(before, options)) };
     const { id, duplicate, retention } = await this.#calls.publish(message, options);
     const again = this.#setup.compare(retention);

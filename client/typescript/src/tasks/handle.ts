@@ -7,7 +7,7 @@ import { TIMED_OUT } from "../jobs/format.js";
 import { checkRetry, JobHandle } from "../jobs/handle.js";
 import type { CallOptions, CancelOptions, JobId, RetryOptions } from "../options.js";
 import type { Word } from "../protocol/frames.js";
-import { encodeMessage, inboxWords, type SendOptions, type Task } from "./task.js";
+import { storedMessage, sendWords, type SendOptions, type Task } from "./task.js";
 
 const checkSend = optionsCheck<SendOptions & CallOptions>("id", ...CALL);
 const checkCancel = optionsCheck<CancelOptions>("forgetId", ...CALL);
@@ -45,18 +45,18 @@ export class TaskHandle<Result = unknown, Message = unknown> extends JobHandle<R
    */
   async send(message: Message, options: SendOptions & CallOptions = {}): Promise<boolean> {
     checkSend(options);
-    return await this.#append(encodeMessage(this.#task, message), options);
+    return await this.#toInbox(storedMessage(this.#task, message), options);
   }
 
   /** For tests: like `send`, but the `receive` that takes this returns null, as after its timeout. */
   async timeOutReceive(options: CallOptions = {}): Promise<void> {
     checkCall(options);
-    await this.#append(TIMED_OUT, options);
+    await this.#toInbox(TIMED_OUT, options);
   }
 
-  async #append(stored: Word, options: SendOptions & CallOptions): Promise<boolean> {
+  async #toInbox(stored: Word, options: SendOptions & CallOptions): Promise<boolean> {
     try {
-      return await this.sendSignal(inboxWords(this.topic, this.id, stored, options.id), options);
+      return await this.sendSignal(sendWords(this.topic, this.id, stored, options.id), options);
     } catch (error) {
       // A node of release 0.5 takes INBOX for a surplus argument.
       if (!messageOf(error).includes("wrong number of arguments")) throw error;

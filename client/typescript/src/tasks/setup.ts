@@ -37,14 +37,14 @@ export class TopicSetup {
   }
 
   /** Precedes a request whose reply goes to `compare`. */
-  ensure(): Promise<void> | undefined {
-    return this.#retention ? undefined : this.refresh();
+  ensureOnce(): Promise<void> | undefined {
+    return this.#retention ? undefined : this.ensure();
   }
 
   /** Precedes a request whose reply has no `retention`. */
-  refresh(): Promise<void> | undefined {
+  ensure(): Promise<void> | undefined {
     if (now() - this.#checkedAt < TRUSTED_MS) return undefined;
-    return (this.#running ??= this.#setUp().finally(() => (this.#running = undefined)));
+    return (this.#running ??= this.#check().finally(() => (this.#running = undefined)));
   }
 
   compare(retention: number[] | undefined): Promise<void> | undefined {
@@ -53,14 +53,14 @@ export class TopicSetup {
       this.#retention = undefined;
       this.#checkedAt = -Infinity;
     }
-    return this.ensure();
+    return this.ensureOnce();
   }
 
-  async #setUp(): Promise<void> {
-    let settings = await this.#read();
+  async #check(): Promise<void> {
+    let settings = await this.#info();
     if (!settings.retention || !this.#suffices(settings)) {
-      await this.#raise(settings);
-      settings = await this.#read();
+      await this.#set(settings);
+      settings = await this.#info();
     }
     this.#retention = settings.retention;
     this.#checkedAt = now();
@@ -71,7 +71,7 @@ export class TopicSetup {
   }
 
   /** Returns no settings also for a sender that may only write. */
-  async #read(): Promise<TopicSettings> {
+  async #info(): Promise<TopicSettings> {
     const info = await this.#transport
       .send(new Request(["QINFO", this.#task.topic], "read"))
       .catch((error) => {
@@ -80,7 +80,7 @@ export class TopicSetup {
     return (info ?? {}) as TopicSettings;
   }
 
-  async #raise(present: TopicSettings): Promise<void> {
+  async #set(present: TopicSettings): Promise<void> {
     const { topic, keep, history } = this.#task;
     const ofHistory = history ? ["HISTORY", EVENTS_MAX, keep] : [];
     const options = ["DEDUP", keep, ...ofHistory, "ONEXPIRY", "DEAD", "ATLEAST"].map(String);
@@ -133,8 +133,8 @@ export class TopicSetups {
     return this.#setups.get(key)!;
   }
 
-  async refresh(tasks: readonly Task[]): Promise<void> {
-    for (const task of new Set(tasks)) await this.of(task).refresh();
+  async ensure(tasks: readonly Task[]): Promise<void> {
+    for (const task of new Set(tasks)) await this.of(task).ensure();
   }
 
   /** Callers share a set-up, so a caller's limits end only its own wait. Returns the limits that are left. */

@@ -139,12 +139,12 @@ export function taskPublication(
   return { words, headers: (words.length - start) / 3 };
 }
 
-export function encodeMessage(task: Task, message: unknown): Word {
+export function storedMessage(task: Task, message: unknown): Word {
   const stored = exactValues.encode("message", task.toStored("message", message));
   if (stored === "json:null") throw new TypeError("a message must not be null, because that means a timeout");
   return stored;
 }
 
-export function inboxWords(topic: string, job: JobId, stored: Word, id: string = randomUUID()): Word[] {
+export function sendWords(topic: string, job: JobId, stored: Word, id: string = randomUUID()): Word[] {
   return ["QSIGNAL", topic, String(jobId(job)), nameWord(text("id", id)), stored, "INBOX"];
 }

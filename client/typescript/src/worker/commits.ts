@@ -18,7 +18,7 @@ import { backoff } from "../protocol/connection.js";
 import type { RawReply, Word } from "../protocol/frames.js";
 import type { Request } from "../protocol/request.js";
 import { execReplies, type Transaction } from "../transaction.js";
-import { crossShardRejection, deferred, lost, outcomeFor, Reject } from "./errors.js";
+import { rejectionForShards, deferred, lost, outcomeFor, Reject } from "./errors.js";
 import type { JobLease } from "./lease.js";
 import type { JobLocks } from "./locks.js";
 import { progressExpiry } from "./progress.js";
@@ -53,7 +53,7 @@ export class Committer {
     const { transport, hooks, setups } = this.#core;
     const isStrict = this.#core.isStrict || transaction.tasks.length > 0;
     try {
-      if (transaction.tasks.length > 0) await setups.refresh(transaction.tasks);
+      if (transaction.tasks.length > 0) await setups.ensure(transaction.tasks);
     } catch (error) {
       if (hasCause(error, "needs_level")) return deferred("no_room", lease, error);
       return this.#afterRefusal(lease, error, 0, false);
@@ -72,7 +72,7 @@ export class Committer {
         const attempt = (commands: Word[][]): Promise<RawReply> => {
           // The ACK aborts a repetition, so this needs no session.
           attempts.push(transaction.request("repeat", commands, rewrite, isStrict));
-          return this.#sendOnce(attempts.at(-1)!);
+          return this.#send(attempts.at(-1)!);
         };
         const sendWith = (commands: Word[][]): Promise<RawReply> =>
           this.#untilRoom(lease, () => (copy ? this.#withCopy(attempt, commands, copy) : attempt(commands)));
@@ -104,10 +104,10 @@ export class Committer {
 
   /** Sends a request of a step, and repeats it while it finds no room. */
   write(lease: JobLease, nextRequest: () => Request): Promise<RawReply> {
-    return this.#untilRoom(lease, () => this.#sendOnce(nextRequest()), true);
+    return this.#untilRoom(lease, () => this.#send(nextRequest()), true);
   }
 
-  #sendOnce(request: Request): Promise<RawReply> {
+  #send(request: Request): Promise<RawReply> {
     request.reportsFullDisk = true;
     return this.#core.transport.send(request);
   }
@@ -158,7 +158,7 @@ export class Committer {
       const warning = [`${lease.label} may run again: ${messageOf(error)}`] as const;
       return { ...outcomeFor("returned", lease, error), warning };
     }
-    if ((error.command ?? 0) <= length) throw crossShardRejection(lease, error) ?? error;
+    if ((error.command ?? 0) <= length) throw rejectionForShards(lease, error) ?? error;
     if (error instanceof FencedError) return deferred("lock_lost", lease, error);
     if (!hasCause(error, "delivery_ended")) throw error;
     // An earlier attempt may have committed the job. Otherwise the worker has lost it.

@@ -118,7 +118,7 @@ export function encodeOrReject(values: Values, value: unknown, step?: string): W
 }
 
 /** A commit across shards can never succeed, so the job of a task does not try again. */
-export function crossShardRejection({ keep, topic }: JobLease, error: unknown): Reject | undefined {
+export function rejectionForShards({ keep, topic }: JobLease, error: unknown): Reject | undefined {
   if (keep === undefined || !hasCode(error, "CROSSSLOT")) return undefined;
   const tag = tagOf(topicName(topic)).toString();
   return new Reject(`each name in job.transaction needs the tag {${tag}} of its task: ${messageOf(error)}`);

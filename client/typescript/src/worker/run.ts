@@ -128,7 +128,7 @@ export class WorkerRun {
   /** On a full node the worker starts anyway, because its jobs free room. Each delivery tries again. */
   async #setUpTopic(setup: TopicSetup): Promise<void> {
     try {
-      await unlessAborted(async () => setup.ensure(), this.stopSignal);
+      await unlessAborted(async () => setup.ensureOnce(), this.stopSignal);
     } catch (error) {
       if (!lacksRoom(error)) throw error;
     }

@@ -51,13 +51,13 @@ export class StepCalls implements Steps {
   /** The calls that wait for `#loading`. Each may turn out to be no read. */
   readonly #unjudged: CallKind[] = [];
   /** The reasons of thrown failures, by name. The handler has caught them if it goes on. */
-  readonly #thrown = new Map<string, string>();
+  readonly #failures = new Map<string, string>();
   #storingFailures: Promise<void> | undefined;
   /** The name of the running step, from the start of its function. */
   #begunStep: string | undefined;
   #hasNewWork = false;
   /** For `#isReplaying`: the stored calls that may not have been made yet, and the joined children. */
-  #unreplayed: string[] | undefined;
+  #toReplay: string[] | undefined;
   #joined: Set<string> | undefined;
 
   constructor(lease: JobLease, worker: StepWorker, delivery: StepDelivery) {
@@ -88,7 +88,7 @@ export class StepCalls implements Steps {
   #isReplaying(): boolean {
     if (this.#hasNewWork || !this.#lease.row.steps) return false;
     if (!this.#store.isLoaded) return true;
-    const names = (this.#unreplayed ??= this.#store.names());
+    const names = (this.#toReplay ??= this.#store.names());
     for (; names.length > 0; names.pop()) {
       const name = names.at(-1)!;
       const isEndedChild = this.#store.has("spawn", name) && this.#store.has("join", name);
@@ -131,7 +131,7 @@ export class StepCalls implements Steps {
     const { state, value } = this.#store.signal(name)!;
     if (awaited[0] === "SLEEP") return undefined;
     if (state !== "timeout" && value !== TIMED_OUT) return value === null ? null : this.#decode(name, value);
-    this.#thrown.set(name, "the signal has not come in time");
+    this.#failures.set(name, "the signal has not come in time");
     const note = this.#store.has("step", name) ? IS_STORED : "";
     throw new WaitTimeoutError(`the signal ${JSON.stringify(name)} has not come in time${note}`);
   }
@@ -162,7 +162,7 @@ export class StepCalls implements Steps {
     if (!this.#store.has("step", name)) {
       const entry = this.#store.child(name)!;
       if (entry.state === "failed") {
-        this.#thrown.set(name, String(entry.value));
+        this.#failures.set(name, String(entry.value));
         throw failure(name, String(entry.value));
       }
       if (entry.value !== null) return this.#decode(name, entry.value);
@@ -189,7 +189,7 @@ export class StepCalls implements Steps {
     const isRace = kind === "wait" && this.#begunStep === undefined;
     if (advice) throw this.#delivery.fail(new Reject(ADVICE[isRace ? "deadline" : advice]));
     try {
-      if (this.#thrown.size > 0) this.#storingFailures = this.#storeFailures(this.#storingFailures);
+      if (this.#failures.size > 0) this.#storingFailures = this.#storeFailures(this.#storingFailures);
       // Even without failures, this await lets the other calls of a `Promise.all` show their overlap.
       await this.#storingFailures;
       if (this.#delivery.progress?.held) await this.#delivery.progress.flush();
@@ -222,8 +222,8 @@ export class StepCalls implements Steps {
 
   /** Stores caught failures, or such a call could succeed later, after the handler has begun its undo. */
   async #storeFailures(earlier: Promise<void> | undefined): Promise<void> {
-    const caught = [...this.#thrown];
-    this.#thrown.clear();
+    const caught = [...this.#failures];
+    this.#failures.clear();
     await earlier;
     for (const [name, reason] of caught) {
       if (this.#store.has("step", name)) continue;
@@ -273,7 +273,7 @@ export class StepCalls implements Steps {
     const step = `the step ${JSON.stringify(name)} of ${this.#lease.label}`;
     this.#worker.transport.warn(`${step} has failed for good`, error);
     const reason = outcome.nack?.reason ?? "";
-    this.#thrown.set(name, reason);
+    this.#failures.set(name, reason);
     return Object.assign(failure(name, reason), { cause: error });
   }
 

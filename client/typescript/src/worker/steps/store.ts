@@ -25,7 +25,7 @@ import { Request } from "../../protocol/request.js";
 import type { Task } from "../../tasks/task.js";
 import { execReplies, Transaction } from "../../transaction.js";
 import type { WorkerContext } from "../context.js";
-import { crossShardRejection, deferred, outcomeFor, Reject, Suspended } from "../errors.js";
+import { rejectionForShards, deferred, outcomeFor, Reject, Suspended } from "../errors.js";
 import type { Job, Spawn } from "../job.js";
 import type { JobLease } from "../lease.js";
 import type { JobLocks } from "../locks.js";
@@ -166,7 +166,7 @@ export class StepStore {
       });
       locks?.onCommit(ofLocks.length);
     } catch (error) {
-      const rejection = crossShardRejection(this.#lease, error);
+      const rejection = rejectionForShards(this.#lease, error);
       if (rejection) throw this.#delivery.fail(rejection);
       const isOwn = error instanceof RefusedError && (error.command ?? 0) > transaction.length;
       if (isOwn && error instanceof FencedError)
@@ -211,7 +211,7 @@ export class StepStore {
   }
 
   #setUp(tasks: Task[]): Promise<void> {
-    return this.#worker.setups.refresh(tasks).catch((error) => this.#throwRefusal(error));
+    return this.#worker.setups.ensure(tasks).catch((error) => this.#throwRefusal(error));
   }
 
   async #loadWithCache(): Promise<void> {
