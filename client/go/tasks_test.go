@@ -289,6 +289,7 @@ func TestProgressNeverGoesBackInAReplayAtLevel6(t *testing.T) {
 			equal(t, seen[len(seen)-1], 3-round)
 			if waitsFor == "child" {
 				must(children.Remove(ctx, spawned[round].ID()))
+				eventually(t, func() bool { return must(handle.Info(ctx)).State == quorate.JobReady })
 			} else {
 				must(handle.Send(ctx, 1, nil))
 			}
