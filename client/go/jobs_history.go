@@ -142,6 +142,8 @@ func (h *Handle[R]) resultInHistory(ctx context.Context) (result []byte, err err
 		switch {
 		case isTransient(err), err != nil && codeOf(err) == "": // The result may exist.
 			return nil, err
+		case codeOf(err) == "NOPERM" && !h.mayLackHistory(err):
+			return nil, err
 		case event.Result != nil: // Of several groups, the first one counts, and its event comes last.
 			result = event.Result
 		case event.ResultTooLarge:
@@ -183,7 +185,7 @@ func (h *Handle[R]) newestEvent(ctx context.Context, options ...string) (event J
 		event, err = h.client.newestEvent(ctx, h.topic, append(options, "JOB", decimal(h.id))...)
 		return err
 	}, func() error { return nil })
-	if codeOf(err) == "NOPERM" {
+	if h.mayLackHistory(err) {
 		return JobEvent{}, nil
 	}
 	return event, err
@@ -269,4 +271,9 @@ func historyWords(events int, lifetime time.Duration) ([]string, error) {
 	}
 	return nil, invalid("History is %d and HistoryFor is %v; set both, such as 100_000 and 24*time.Hour, "+
 		"or only History to -1, which deletes the history", events, lifetime)
+}
+
+// mayLackHistory reports a missing right that does no harm. The result of a task would seem to be lost.
+func (h *Handle[R]) mayLackHistory(err error) bool {
+	return codeOf(err) == "NOPERM" && (h.task == nil || !h.task.hasHistory)
 }

@@ -14,7 +14,7 @@ import (
 
 const (
 	eventsMax = 64 << 20
-	// A check counts this long for requests whose replies do not show the retention of the topic.
+	// A check counts this long for a topic that never shows its retention.
 	setupTrustedFor = time.Second
 )
 
@@ -52,7 +52,7 @@ func (s *topicSetup) ensure(ctx context.Context) error {
 	if s == nil {
 		return nil
 	}
-	return s.checkSince(ctx, time.Now().Add(-setupTrustedFor))
+	return s.checkSince(ctx, time.Now())
 }
 
 // compare sets the topic up again if a reply shows that it has changed.
@@ -64,7 +64,7 @@ func (s *topicSetup) compare(ctx context.Context, reply wire.Map) error {
 		return nil
 	case seen == last.retention:
 		// An operator has prepared the topic without ATLEAST, so no reply would show a change.
-		return s.ensure(ctx)
+		return s.checkSince(ctx, time.Now().Add(-setupTrustedFor))
 	}
 	return s.checkSince(ctx, time.Now())
 }
@@ -97,7 +97,7 @@ func (s *topicSetup) checkSince(ctx context.Context, since time.Time) error {
 	return err
 }
 
-// setUp reads first, because a worker that spawns checks each second, and QSET writes to the disks.
+// setUp reads first, because each spawn causes a check, and QSET writes to the disks.
 func (s *topicSetup) setUp(ctx context.Context) (*setupCheck, error) {
 	begunAt := time.Now()
 	info, err := s.info(ctx)

@@ -67,11 +67,7 @@ func TestEachWayToAJobSetsTheTopicUpAlsoAfterItsDeletionAtLevel6(t *testing.T) {
 			}
 			equal(t, isSetUp(), true)
 			must(q.Do(ctx, "QDEL", topic))
-			if name == "transaction" || name == "spawn" { // Their replies do not show the change.
-				eventually(t, isSetUp)
-			} else {
-				equal(t, isSetUp(), true)
-			}
+			equal(t, isSetUp(), true)
 		})
 	}
 }
@@ -393,6 +389,9 @@ func TestAUserWithoutQSETGetsTheCommandForAnAdminAtLevel6(t *testing.T) {
 	handle := must(task.Submit(ctx, 1, nil))
 	is(t, task.Work(ctx, repeatX, untilEmpty), nil)
 	equal(t, must(handle.Result(ctx)), "x")
+	must(ops.Do(ctx, "FLUSHDB"))
+	must(ops.Do(ctx, "ACL", "SETUSER", "shop", "-qhistory"))
+	is(t, errOf(handle.Result(ctx)), quorate.ErrAuth, "qhistory")
 
 	children := quorate.DefineTask[int, string]("jobs-children", forADay).On(q)
 	is(t, quorate.NewTopic[int](ops, "jobs").Configure(ctx, quorate.TopicSettings{Backoff: []time.Duration{day}}), nil)

@@ -127,6 +127,9 @@ func (t *Topic[T]) PublishTx(ctx context.Context, tx *Tx, body T, options *Publi
 	}
 	err := t.publish(ctx, body, orZero(options), func(ctx context.Context, words []string) error {
 		tx.addCommand(txCommand{words: words, isOfTask: t.task != nil})
+		if !tx.noteTask(t.task) {
+			return nil
+		}
 		return t.task.ensureFor(ctx, tx.job)
 	})
 	tx.fail(err)

@@ -19,8 +19,20 @@ type Tx struct {
 	mu       sync.Mutex
 	watched  []string // Keys and versions.
 	commands []txCommand
+	tasks    []*topicSetup
 	err      error
 	job      *Delivery // It is nil unless the worker commits the transaction.
+}
+
+// noteTask reports whether this is the first job of the task, so that many jobs need only one set-up.
+func (tx *Tx) noteTask(task *topicSetup) bool {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if task == nil || slices.Contains(tx.tasks, task) {
+		return false
+	}
+	tx.tasks = append(tx.tasks, task)
+	return true
 }
 
 type txCommand struct {

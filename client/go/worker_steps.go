@@ -110,7 +110,7 @@ func (t *Task[T, R]) spawn(ctx context.Context, parent *Delivery, names []string
 				return outgoing{}, s.guard.reject("the child %q has the option Name; leave it out, because Spawn publishes a child once", names[at])
 			}
 			message, err := t.outgoing(bodies[at], o)
-			if err != nil || t.task == nil && parent.lease.task == nil {
+			if err != nil || parent.lease.task == nil {
 				return message, err
 			}
 			if parent.lease.identityParts() == nil { // Without its salt, the parent would name the children of all jobs alike.

@@ -87,6 +87,17 @@ class TaskTypeTest(TaskTest):
             self.assertRaisesRegex(TypeError, text, jobs.submit, body)
         self.assertEqual(self.stored_messages(self.name), 0)
 
+    def test_an_alias_only_for_output_is_not_stored(self) -> None:
+        import pydantic
+
+        class Reply(pydantic.BaseModel):
+            order_id: int = pydantic.Field(serialization_alias="orderId")
+
+        jobs = self.q.task(self.declare(body=Reply, result=Reply))
+        handle = jobs.submit(Reply(order_id=7))
+        jobs.worker()(lambda job: job.data).run_until_empty()
+        self.assertEqual(handle.result(0), Reply(order_id=7))
+
     def test_models_with_aliases_and_repeated_hours_pass_but_masked_secrets_do_not(self) -> None:
         import pydantic
 

@@ -70,6 +70,10 @@ class SetupTest(TaskTest):
         self.q.call("QDEL", self.name)
         jobs.submit(1)
         self.assert_set_up(self.task)
+        for _ in range(2):
+            self.q.call("QDEL", self.name)
+            self.q.commit(quorate.Transaction().submit(self.task, 1))
+            self.assert_set_up(self.task)
 
     def test_a_job_that_arrives_during_a_check_needs_no_further_one(self) -> None:
         async def main():
@@ -121,6 +125,16 @@ class SetupTest(TaskTest):
         self.assertEqual(self.stored_messages(self.name), 0)
         cluster.call(*shlex.split(str(caught.exception).partition("run: quorate ")[2]))
         self.assertFalse(jobs.submit(1).duplicate)
+
+    def test_a_result_that_the_user_may_not_read_is_not_gone(self) -> None:
+        self.cluster = cluster = shared_node(is_secure=True)
+        login = cluster.add_user("blind", self.name)
+        cluster.call("ACL", "SETUSER", "blind", "-qhistory")
+        q = self.connect(f"quorates://{login}localhost:{cluster.nodes[0].port}", ca_file=cluster.ca_file)
+        handle = q.task(self.task).submit(1)
+        q.task(self.task).worker()(lambda job: 2).run_until_empty()
+        q.delete(result_key(self.name.encode(), handle.id))
+        self.assertRaisesRegex(quorate.AuthError, "qhistory", handle.result, 0)
 
     def test_a_worker_on_a_full_node_starts_and_tries_again(self) -> None:
         jobs = self.through(

@@ -40,11 +40,7 @@ nodeTest("each way to a job sets the topic up, also after QDEL", async ({ q, nam
     await create(q, task);
     assert.deepEqual(await settingsOf(q, task.topic), SET_UP, way);
     await q.call("QDEL", [task.topic]);
-    // Only these two ways have a reply that shows the change at once.
-    await poll(way, async () => {
-      await create(q, task);
-      return way === "submit" || way === "delivery" || (await settingsOf(q, task.topic)).dedup === keep;
-    });
+    await create(q, task);
     assert.deepEqual(await settingsOf(q, task.topic), SET_UP, way);
   };
   await Promise.all(Object.entries(WAYS).map(check));
@@ -109,6 +105,9 @@ nodeTest("a user without QSET gets the command to run", async ({ open }) => {
   const handle = await tasks.submit(1);
   await tasks.worker((job) => job.data + 1).runUntilEmpty();
   assert.equal(await handle.result(), 2);
+  await ops.call("DEL", [`{shop}orders:result:${handle.id}`]);
+  await ops.call("ACL", ["SETUSER", "shop", "-qhistory"]);
+  await assert.rejects(handle.result(), { name: "AuthError", message: /qhistory/ });
 
   await ops.call("ACL", ["SETUSER", "sender", "on", `>${password}`, "%W~{shop}*", "+@write", "-qset"]);
   const sender = await open(url.replace(/ops:[^@]+/, `sender:${password}`), { caFile });

@@ -44,6 +44,27 @@ nodeTest("a schema transforms once, and may be void", async ({ q, name }) => {
   assert.deepEqual([await handle.state(), await handle.result()], ["done", undefined]);
 });
 
+nodeTest("a schema computes a default once", async ({ q, name }) => {
+  const body = z.array(z.object({ id: z.number().default(Math.random) }));
+  const tasks = q.task(defineTask(name, { keep, body }));
+  const seen = [];
+  const worker = tasks.worker(async (job) => {
+    seen.push([job.data, await job.step("step", () => [{}], { returns: body })]);
+    await job.receive("news");
+  });
+  const handle = await tasks.submit([{}]);
+  await worker.runUntilEmpty();
+  await handle.send(1);
+  await worker.runUntilEmpty();
+  assert.deepEqual(seen, [seen[0], seen[0]]);
+});
+
+nodeTest("a schema does not turn undefined into 1970", async ({ q, name }) => {
+  const submit = (body) => q.task(defineTask(name, { keep, body })).submit(undefined);
+  await assert.rejects(submit(z.coerce.date().optional()), /accept null/);
+  await submit(z.coerce.date().nullish());
+});
+
 nodeTest("a sender is told what is wrong, and sends nothing", async ({ q, name }) => {
   const tasks = (options) => q.task(defineTask(name, { keep, ...options }));
   const body = z.object({ items: z.array(z.object({ count: z.number() })) });

@@ -264,9 +264,14 @@ class AsyncJobHandle:
                     send, self._topic, b"JOB", word(self._id), *options, bytes_max=bytes_max
                 )
         except RefusedError as error:
-            if not level.is_refused(5, error) and not isinstance(error, AuthError):
+            is_optional = isinstance(error, AuthError) and not self._needs_history()
+            if not level.is_refused(5, error) and not is_optional:
                 raise
         return None
+
+    def _needs_history(self) -> bool:
+        """Whether a job that is done would look gone without its events."""
+        return False
 
     async def _gone(self, guess: str, until: float, if_done: str = "") -> JobGoneError:
         """Says how the job has ended. Without a history, there is only `guess`."""

@@ -25,6 +25,9 @@ class AsyncTaskHandle(OptionalInbox, AsyncJobHandle, Generic[Result, Inbox]):
         super().__init__(core, timeout, task._retention.topic, id, duplicate)
         self._task = task
 
+    def _needs_history(self) -> bool:
+        return self._task._retention.has_history
+
     async def result(self, timeout: Duration | None = None) -> Result:
         """Waits for the result, like any handle. Raises `UsageError` if it has another type."""
         stored = await self._stored_result(timeout)

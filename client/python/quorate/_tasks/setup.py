@@ -15,7 +15,7 @@ from .._protocol.request import Request, Resend
 from .task import Retention
 
 _EVENTS_MAX = 64 << 20
-# How long a check counts for commands whose replies do not show the retention of the topic.
+# How long a check counts for a topic that never shows its retention.
 _TRUSTED_FOR = 1.0
 
 log = logging.getLogger("quorate")
@@ -72,7 +72,7 @@ class TopicSetup:
         """The last check counts meanwhile. Otherwise each new job would ask for another."""
         begun_at = clock()
         try:
-            # A read comes first, because a handler that spawns causes a check each second.
+            # A read comes first, because each spawn causes a check, and QSET writes to the disks.
             info = await self._info(until)
             if not (info and "retention" in info and self._suffices(info)):
                 info = await self._set(until)
@@ -151,8 +151,9 @@ class TopicSetups:
         )
 
     async def ensure(self, needs: Iterable[Retention], timeout: float) -> None:
+        """Precedes a spawn or a transaction, whose reply would not show a QDEL."""
         for needed in needs:
-            await self.of(needed).ensure(timeout)
+            await self.of(needed).ensure(timeout, clock())
 
 
 def _wake(events: list[Event]) -> None:

@@ -1,5 +1,6 @@
 """Converts values of a declared type to JSON and back. Pydantic does the work."""
 
+import contextlib
 import dataclasses
 import functools
 import inspect
@@ -71,8 +72,17 @@ class _PydanticCodec(Codec):
         self._adapter = pydantic.TypeAdapter(kind)
 
     def _encode(self, value: object) -> bytes:
+        try:
+            return self._dump(value, by_alias=True)
+        except (TypeError, ValueError):
+            # A model cannot read its own `serialization_alias`.
+            with contextlib.suppress(TypeError, ValueError):
+                return self._dump(value, by_alias=False)
+            raise
+
+    def _dump(self, value: object, *, by_alias: bool) -> bytes:
         # Pydantic does not check the fields of an existing object, so the JSON is read back.
-        text = self._adapter.dump_json(value, by_alias=True, round_trip=True, warnings=False)
+        text = self._adapter.dump_json(value, by_alias=by_alias, round_trip=True, warnings=False)
         back = self._adapter.validate_json(text)
         if back != value and (difference := _difference(value, back, ())):
             raise TypeError(difference)

@@ -233,9 +233,15 @@ export class JobHandle<Result = unknown, Progress = unknown> {
       return events.findLast(({ result }) => result) ?? events[0];
     } catch (error) {
       // A user may have the rights to single commands, and none to QHISTORY.
-      if (!hasCause(error, "needs_level") && !(error instanceof AuthError)) throw error;
+      const isOptional = error instanceof AuthError && !this.needsHistory;
+      if (!hasCause(error, "needs_level") && !isOptional) throw error;
       return undefined;
     }
+  }
+
+  /** @internal Whether a job that is done would seem to be lost without its events. */
+  protected get needsHistory(): boolean {
+    return false;
   }
 
   async #events(wanted: HistoryOptions, options: CallOptions): Promise<JobEvent[]> {

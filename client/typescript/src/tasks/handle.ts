@@ -22,6 +22,11 @@ export class TaskHandle<Result = unknown, Message = unknown> extends JobHandle<R
     this.#task = task;
   }
 
+  /** @internal */
+  protected override get needsHistory(): boolean {
+    return this.#task.history;
+  }
+
   /** Like `JobHandle.result`. It throws a `TypeError` if the task's schema refuses the stored result. */
   override async result(options?: CallOptions): Promise<Result> {
     return this.#task.fromStored("result", await super.result(options)) as Result;

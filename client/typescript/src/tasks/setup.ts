@@ -1,7 +1,7 @@
 // Gives the topic of a task the settings that its `keep` needs, and again after QDEL or a restore.
 //
 // Replies to PUB and deliveries show the topic's `retention`, so a change is noticed without a request.
-// Where no reply shows it, a check is trusted for a second.
+// Replies to spawns and transactions do not, so a check precedes each of them.
 
 import { AuthError, hasCode, lacksRoom, messageOf, UnavailableError } from "../errors.js";
 import { after, Bell, now } from "../io/time.js";
@@ -38,12 +38,12 @@ export class TopicSetup {
 
   /** Precedes a request whose reply goes to `compare`. */
   ensureOnce(): Promise<void> | undefined {
-    return this.#retention ? undefined : this.ensure();
+    // A topic that an operator has prepared without ATLEAST never shows its retention.
+    return this.#retention || now() - this.#checkedAt < TRUSTED_MS ? undefined : this.ensure();
   }
 
   /** Precedes a request whose reply has no `retention`. */
-  ensure(): Promise<void> | undefined {
-    if (now() - this.#checkedAt < TRUSTED_MS) return undefined;
+  ensure(): Promise<void> {
     return (this.#running ??= this.#check().finally(() => (this.#running = undefined)));
   }
 

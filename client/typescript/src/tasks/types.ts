@@ -1,5 +1,6 @@
 // Checks the values of tasks with their schemas. What is stored is a schema's input, as JSON.
 
+import { isDeepStrictEqual } from "node:util";
 import { fromJson, mayHaveLargeNumber, toJson } from "../json.js";
 
 const ISSUES_SHOWN_MAX = 3;
@@ -42,10 +43,41 @@ export function toStored(schema: Schema | undefined, value: unknown, what: strin
   if (ArrayBuffer.isView(value))
     throw new TypeError(`${what} must be JSON, not bytes; encode them as Base64`);
   if (!schema) return value;
+  const stored = throughJson(value);
+  const output = fromStored(schema, stored, what);
+  const isInvented = value === undefined && output !== undefined && output !== null;
+  if (isInvented && validate(schema, undefined, what).value === undefined)
+    throw new TypeError(`${what} is undefined, but would be read as a value; let its schema accept null`);
+  try {
+    // A default such as a random id would otherwise differ in each delivery.
+    const filled = withDefaults(stored, output);
+    if (isDeepStrictEqual(filled, stored)) return stored;
+    return isDeepStrictEqual(fromStored(schema, filled, what), output) ? filled : stored;
+  } catch {
+    return stored; // A transform has added something that is no input.
+  }
+}
+
+function throughJson(value: unknown): unknown {
   const json = toJson(value, true);
-  const stored: unknown = mayHaveLargeNumber(json) ? fromJson(Buffer.from(json), true) : JSON.parse(json);
-  fromStored(schema, stored, what);
-  return stored;
+  return mayHaveLargeNumber(json) ? fromJson(Buffer.from(json), true) : JSON.parse(json);
+}
+
+/** Adds the fields that only the output has. */
+function withDefaults(input: unknown, output: unknown): unknown {
+  if (Array.isArray(input) && Array.isArray(output))
+    return input.map((item, index) => withDefaults(item, output[index]));
+  if (!isRecord(input) || !isRecord(output)) return input;
+  const fields = new Map(Object.entries(input));
+  for (const [key, value] of Object.entries(output)) {
+    if (fields.has(key)) fields.set(key, withDefaults(input[key], value));
+    else if (value !== undefined) fields.set(key, throughJson(value));
+  }
+  return Object.fromEntries(fields);
+}
+
+function isRecord(value: unknown): value is Record<string, unknown> {
+  return typeof value === "object" && value !== null && Object.getPrototypeOf(value) === Object.prototype;
 }
 
 /** Returns the output of the schema. Throws a `TypeError` with the paths of the wrong fields. */
