@@ -194,14 +194,14 @@ fn restored(old: State, index: Index, nodes: &[u64]) -> (Header, State) {
 #[test]
 fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let (mut old, ids) = full();
-    old.state.keys.set_clock(5);
+    old.apply(None, Work::SetClock(5));
     let before = table_rows(&mut old.state);
     let mut fresh = table_rows(&mut State::new(HERE, &meta(2, &[1])));
     // Some tables have no rows in this test: tables 504, 505, 608, 613, 617, 620, 625, 626, 629,
-    // 632 and 642 have rows only while a large task is in progress, table 609 only if there are
+    // 632, 642 and 645 have rows only while long work is in progress, table 609 only if there are
     // message files, table 616 only if a consumer has not answered in time, table 619 only if a
     // waiting message has a duplicate, and table 624 only just after the delivery of a suspect.
-    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 624, 625, 626, 629, 632, 642];
+    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 624, 625, 626, 629, 632, 642, 645];
     for (table, rows) in &before {
         assert!(rows != &fresh[table] || temporary.contains(table), "the test has no rows in table {table}");
     }
@@ -209,10 +209,10 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let after = table_rows(&mut state);
     // A restore keeps these tables unchanged: the feature level, keys, payloads, their times, the
     // ids that publishers gave them, the number of the last topic, reasons, throttles, tenants,
-    // steps, histories, the jobs with keys, scripts, and users.
+    // steps, histories, the jobs with keys, the changes of the clock, scripts, and users.
     for table in [
-        207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 627, 628, 630, 631, 640, 641, 701, 801,
-        802,
+        207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 627, 628, 630, 631, 640, 641, 644, 646,
+        701, 801, 802,
     ]
     .into_iter()
     .chain(411..=425)

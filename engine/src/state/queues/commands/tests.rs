@@ -237,6 +237,7 @@ fn messages_are_delivered_in_order_until_they_are_acknowledged() {
     assert_eq!(q.state.digest(), {
         let mut fresh = Queues::new(1);
         fresh.counters.init_salt(q.state.counters.salt().unwrap());
+        fresh.clock_changes.note(crate::shard_time::over_at(q.ctx.time), CLOCK);
         for _ in 0..2 {
             fresh.counters.next_number();
         }
