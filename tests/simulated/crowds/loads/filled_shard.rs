@@ -20,6 +20,7 @@ use quorate_engine::snapshot::Header;
 use quorate_engine::state::outcome::Requester;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ClientId, ClientSeq, ConnId, NodeId, SessionId, ShardId};
+use quorate_protocol::limits::ENTRY_VALUE_MAX;
 use quorate_protocol::peer::{ClientReport, OpenSession, Principal, Renewal, Response, Work};
 use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::Wire;
@@ -87,14 +88,14 @@ impl FilledShard {
         (self.random >> 24) % n
     }
 
-    fn value(&mut self) -> String {
+    fn value(&mut self, bytes_max: usize) -> String {
         let max = match self.below(10_000) {
             0 => 1_500_000,
             1..20 => 40_000,
             20..500 => 2000,
             _ => 100,
         };
-        let bytes = usize::try_from(1 + self.below(max)).expect("a value is short");
+        let bytes = usize::try_from(1 + self.below(max)).expect("a value is short").min(bytes_max);
         self.longest_value_bytes = self.longest_value_bytes.max(bytes);
         "v".repeat(bytes)
     }
@@ -120,7 +121,8 @@ impl FilledShard {
         let line = (line.replace('^', &format!("{id}@{attempt}")).replace('$', &id.to_string()))
             .replace('~', &(9_000_000 + self.below(9_000_000)).to_string())
             .replace('?', &self.below(16).to_string());
-        let line = if line.contains('%') { line.replace('%', &self.value()) } else { line };
+        let bytes_max = if line.starts_with("QS") { ENTRY_VALUE_MAX } else { usize::MAX };
+        let line = if line.contains('%') { line.replace('%', &self.value(bytes_max)) } else { line };
         let reply = self.apply(Work::Op(op(&line)));
         assert!(reply.failure().is_none(), "{line:.80} gets {reply:?}");
         match reply {
@@ -152,6 +154,15 @@ impl FilledShard {
         }
         self.message_file = file.into();
         store.use_mapping(1, &self.message_file);
+    }
+
+    /// Applies an entry without commands, as a leader proposes while work is left.
+    pub(super) fn continue_work(&mut self) {
+        self.header.index += 1;
+        let Header { shard, index, term, time, .. } = self.header;
+        let mut data = Batch::begin(self.level, time, 0);
+        Batch::finish(&mut data, 0);
+        self.replica.apply(Entry { shard, term, index, kind: COMMANDS, data: Bytes::copy_from_slice(&data) });
     }
 
     /// Applies an entry with one command. Returns its reply, or nil while it waits.

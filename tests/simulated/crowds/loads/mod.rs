@@ -23,6 +23,8 @@ const GROWTH_MAX: u64 = 13;
 const BLOCKS_PER_KIB_MAX: u64 = (10_000_000 * BLOCKS_PER_US) >> 20;
 /// A message in a file takes hardly any memory, but a start decodes it.
 const BLOCKS_PER_FILED_MESSAGE_MAX: u64 = BLOCKS_PER_US / 2;
+/// The same holds for the hash of a name, which a start must index.
+const BLOCKS_PER_HASHED_ID_MAX: u64 = BLOCKS_PER_US;
 
 /// What a snapshot consists of.
 struct Files {
@@ -114,6 +116,7 @@ fn measure(fill: Fill, items: usize, findings: &mut Vec<String>) -> [u64; 3] {
         };
         require(rows >= items / 2, format!("{table:?} has only {rows} rows"));
     }
+    let hashed_ids = state.row_count(TableId::HashedIds) as u64;
     let files = write(&mut shard);
     let held_bytes = freed_bytes(shard);
     require(keeps_no_input(&files), "a loaded row keeps a part of a file in memory".into());
@@ -130,7 +133,8 @@ fn measure(fill: Fill, items: usize, findings: &mut Vec<String>) -> [u64; 3] {
         if way == Way::Start {
             require(loaded_bytes <= held_bytes + held_bytes / 50 + (128 << 10), figures.clone());
             let filed = if files.messages.is_empty() { 0 } else { items as u64 };
-            require(blocks <= BLOCKS_PER_KIB_MAX * (held_bytes >> 10) + BLOCKS_PER_FILED_MESSAGE_MAX * filed, figures);
+            let of_small_rows = BLOCKS_PER_FILED_MESSAGE_MAX * filed + BLOCKS_PER_HASHED_ID_MAX * hashed_ids;
+            require(blocks <= BLOCKS_PER_KIB_MAX * (held_bytes >> 10) + of_small_rows, figures);
         }
         blocks
     })

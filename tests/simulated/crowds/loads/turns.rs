@@ -16,7 +16,10 @@ fn apply_in_one_turn(shard: &mut FilledShard, line: &str) {
 
 /// Each entry must remove a hundred rows on average.
 fn empty_in_slices(shard: &mut FilledShard, table: TableId, rows: usize) {
-    (0..rows / 100).for_each(|_| apply_in_one_turn(shard, "SET k v"));
+    for _ in 0..rows / 100 {
+        let blocks = work::count(|| shard.continue_work());
+        assert!(blocks <= TURN_BLOCKS_MAX, "a slice of {table:?} takes {blocks} blocks");
+    }
     assert_eq!(shard.replica.state().row_count(table), 0, "{table:?}");
 }
 
