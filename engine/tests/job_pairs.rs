@@ -20,7 +20,7 @@ use crate::single_shard::{SingleShard, field, number};
 /// Each command on queues that a transaction may contain, with each option. FIRST and PRESENT are
 /// IDs of the job in `t`, and OTHER is the running job in `p` that may be its parent.
 const COMMANDS: &[&str] = &[
-    "ACK t PRESENT@1 RESULT r",
+    "ACK t PRESENT@1 RESULT r HISTORY",
     "ACK t FIRST@1 GROUP g",
     "ACK t.dlq PRESENT@1",
     "NACK t PRESENT@1 BACKOFF REASON why FULL",
@@ -31,6 +31,7 @@ const COMMANDS: &[&str] = &[
     "QSTEP t PRESENT@1 s v",
     "QSIGNAL t FIRST s v",
     "QSIGNAL t.dlq FIRST s v",
+    "QSIGNAL t FIRST s v INBOX",
     "QREMOVE t FIRST FORGET",
     "QREMOVE t.dlq PRESENT",
     "QRETRY t FIRST CHILDREN",
@@ -41,6 +42,7 @@ const COMMANDS: &[&str] = &[
     "PUB t fenced AT 5 FENCE l 1 NAME i",
     "QSTEP p OTHER@1 s v",
     "QREMOVE p OTHER CHILDREN",
+    "QREMOVE p OTHER DEADCHILDREN",
 ];
 /// With these options, a command cannot be part of a transaction.
 const OUTSIDE: [&str; 2] = ["BLOCK", "PARENT"];

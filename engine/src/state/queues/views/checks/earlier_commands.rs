@@ -16,7 +16,8 @@ use crate::state::outcome::Ctx;
 use crate::state::queues::parts::steps::{DEAD, JobKey, job_key};
 use crate::state::queues::types::{DeliveryKey, GroupNumber, Label};
 use crate::state::queues::views::View;
-use crate::state::queues::views::jobs::check_dead_letter_rights;
+use crate::state::queues::views::descendants::Descendants;
+use crate::state::queues::views::jobs::{Located, check_dead_letter_rights};
 
 impl View<'_> {
     /// Lets `plan` follow the jobs, if a check may need that, and notes each ACK and NACK.
@@ -109,6 +110,27 @@ impl View<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Checks the rights to the children that a command reaches from the `named` jobs.
+    pub(super) fn check_descendants(
+        &self,
+        op: &JobIds,
+        named: &[Located],
+        found: &Descendants,
+        plan: &QueuePlan,
+    ) -> Result<(), Reply> {
+        if let Some(jobs) = plan.jobs.as_ref().filter(|_| op.dead_children) {
+            if named.iter().all(|job| jobs.removed.contains(&job.id)) {
+                return Ok(());
+            }
+            // DEADCHILDREN also removes the dead letters that a NACK creates before it.
+            let first_ids = found.messages.iter().map(|it| self.messages.first_id(it.id).unwrap_or(it.id));
+            for key in first_ids.flat_map(|id| jobs.dying(id)) {
+                self.check_future_dead_letter(key.group, &op.rights)?;
+            }
+        }
+        found.refusal.clone().map_or(Ok(()), Err)
     }
 
     fn check_future_dead_letter(&self, group: GroupNumber, rights: &DeadLetterRights) -> Result<(), Reply> {
