@@ -16,7 +16,6 @@ use crate::state::outcome::Ctx;
 use crate::state::queues::parts::steps::{DEAD, JobKey, job_key};
 use crate::state::queues::types::{DeliveryKey, GroupNumber, Label};
 use crate::state::queues::views::View;
-use crate::state::queues::views::descendants::Descendants;
 use crate::state::queues::views::jobs::{Located, check_dead_letter_rights};
 
 impl View<'_> {
@@ -112,12 +111,14 @@ impl View<'_> {
         Ok(())
     }
 
-    /// Checks the rights to the children that a command reaches from the `named` jobs.
+    /// Checks the rights to the children that a command reaches from the `named` jobs. `refusal` is
+    /// the result of that check before the transaction.
     pub(super) fn check_descendants(
         &self,
         op: &JobIds,
         named: &[Located],
-        found: &Descendants,
+        children: &[Located],
+        refusal: Option<Reply>,
         plan: &QueuePlan,
     ) -> Result<(), Reply> {
         if let Some(jobs) = plan.jobs.as_ref().filter(|_| op.dead_children) {
@@ -125,12 +126,12 @@ impl View<'_> {
                 return Ok(());
             }
             // DEADCHILDREN also removes the dead letters that a NACK creates before it.
-            let first_ids = found.messages.iter().map(|it| self.messages.first_id(it.id).unwrap_or(it.id));
+            let first_ids = children.iter().map(|it| self.messages.first_id(it.id).unwrap_or(it.id));
             for key in first_ids.flat_map(|id| jobs.dying(id)) {
                 self.check_future_dead_letter(key.group, &op.rights)?;
             }
         }
-        found.refusal.clone().map_or(Ok(()), Err)
+        refusal.map_or(Ok(()), Err)
     }
 
     fn check_future_dead_letter(&self, group: GroupNumber, rights: &DeadLetterRights) -> Result<(), Reply> {

@@ -100,7 +100,8 @@ impl View<'_> {
                     if matches!(op, Op::RemoveJobs(_)) { JobAction::Remove } else { JobAction::Retry };
                 let mut messages = self.check_jobs(jobs).map_err(|reply| error_text(&reply))?;
                 let descendants = self.descendants(jobs, action);
-                self.check_descendants(jobs, &messages, &descendants, plan).map_err(|it| error_text(&it))?;
+                self.check_descendants(jobs, &messages, &descendants.messages, descendants.refusal, plan)
+                    .map_err(|it| error_text(&it))?;
                 messages.extend(descendants.messages);
                 if let Some(planned) = &mut plan.jobs {
                     self.check_dying_jobs(jobs, planned).map_err(|reply| error_text(&reply))?;
