@@ -145,7 +145,7 @@ class SendJobs(Helpers):
         self.q.publish("mails", "late", json=True, ttl=0.001)
         self.assertEqual(poll("the dead letter", lambda: self.bodies("mails.dlq")), ["late"])
 
-    @runs("jobs#see-what-has-happened")
+    @runs("jobs#job-history")
     def test_a_history(self, example):
         for _ in range(2):
             self.finish(example)
@@ -166,7 +166,7 @@ class SendJobs(Helpers):
             self.assertEqual(self.bodies("reminders"), ["pay tomorrow"])
         self.assert_names_last("reminders")
 
-    @runs("jobs#pause-and-limit-a-topic")
+    @runs("jobs#rate-limits-and-pausing")
     def test_limits_of_a_topic(self, example):
         self.finish(example)
         self.q.publish_many("reports", ["1"] * 10)
@@ -174,7 +174,7 @@ class SendJobs(Helpers):
 
 
 class RunJobs(Helpers):
-    @runs("workers#how-a-job-ends")
+    @runs("workers#retries-and-dead-letters")
     def test_outcomes(self, example):
         jobs = [self.submit("invoices", status) for status in (404, 500)]
         worker = self.start(example, as_shown=False)
@@ -201,7 +201,7 @@ class RunJobs(Helpers):
         self.until_done(worker, "{bank}deposits")
         self.assertEqual(self.q.get("{bank}balance"), b"80")
 
-    @runs("workers#long-jobs")
+    @runs("workers#long-jobs-and-timeouts")
     def test_a_long_job_that_is_cancelled(self, example):
         cancelled, kept = self.submit("{videos}jobs", "cancelled"), self.submit("{videos}jobs", "kept")
         parts = {"cancelled": [], "kept": []}
@@ -224,7 +224,7 @@ class RunJobs(Helpers):
         self.submit("chores", "a test")
         worker.until_printed("it is time for a test")
 
-    @runs("workers#traces-and-hooks")
+    @runs("workers#tracing-and-middleware")
     def test_a_hook(self, example):
         self.start(example)
 
@@ -253,7 +253,7 @@ class PlainTopics(Helpers):
         self.assertEqual(self.info("readings")["on_expiry"], b"dead")
         self.assert_names_last("readings")
 
-    @runs("topics#several-groups-of-consumers")
+    @runs("topics#fan-out-with-consumer-groups")
     def test_a_second_group(self, example):
         for body in "pay 7", "pay 8":
             worker = self.start(example)
@@ -263,6 +263,24 @@ class PlainTopics(Helpers):
             self.assertEqual(self.take("orders"), [body])
             self.until_done(worker, "orders")
             worker.kill()
+
+    @runs("topics#wait-for-a-signal")
+    def test_signals_before_and_during_a_wait_and_a_timeout(self, example):
+        self.q.pause_topic("expenses")  # Keeps the program's own job until the test has its id.
+        worker = self.start(example)
+        worker.until("the job of the program", lambda: self.bodies("expenses"))
+        (own,) = self.q.jobs("expenses")
+        early, awaited, unanswered = (self.submit("expenses") for _ in range(3))
+        early.signal("approval", "ann")
+        self.q.resume_topic("expenses")
+        worker.until("the waits", lambda: awaited.info().waits_for == unanswered.info().waits_for == "signal")
+        awaited.signal("approval", "bob")
+        unanswered.time_out("approval")
+        jobs = self.q.job("expenses", own.first_id), early, awaited, unanswered
+        self.assertEqual(
+            [self.result(worker, job) for job in jobs],
+            ["approved by accounting", "approved by ann", "approved by bob", "nobody has answered"],
+        )
 
     @runs("topics#dead-letters")
     def test_a_worker_of_dead_letters(self, example):
@@ -382,7 +400,7 @@ class Steps(Helpers):
         self.assertEqual(self.bodies("expenses"), [])
         self.assert_names_last("expenses")
 
-    @runs("steps#do-work-in-parallel", "steps#retry-or-cancel-a-job-with-its-children")
+    @runs("steps#fan-out-to-parallel-child-jobs", "steps#retry-or-cancel-a-job-with-its-children")
     def test_children(self, spawn, retry):
         album = self.submit("{photos}albums", ["a", "bc", "a"], priority=9)
         worker = self.start(spawn)
@@ -412,7 +430,7 @@ class Steps(Helpers):
         self.assertEqual((payout.state(), len(set(keys))), ("ready", 3))
         self.assertEqual(keys_of_a_run(), keys)
 
-    @runs("steps#limit-the-jobs-that-have-begun")
+    @runs("steps#limit-the-workflows-in-progress")
     def test_a_limit_of_begun_jobs(self, example):
         def waits():
             return [info.waits_for for info in self.q.jobs("migrations")]
@@ -466,7 +484,7 @@ class Tenants(Helpers):
         limits = [(each.max_leased, each.rate, each.max_length) for each in self.q.tenants("exports")]
         self.assertEqual(limits, [(50, None, 10_000), (5, (100, 60), 10_000)])
 
-    @runs("tenants#see-who-waits-and-pause-one-tenant")
+    @runs("tenants#inspect-and-pause-a-tenant")
     def test_the_jobs_of_one_tenant_are_removed(self, example):
         for tenant in "acme", "tiny":
             self.submit("exports", tenant, tenant=tenant)
