@@ -1,7 +1,10 @@
 # The image of a Quorate node. It also holds the command line `quorate` and `bench-client`.
 #
+# The build needs BuildKit (the default since Docker 23) or Podman, and about 4 GB of memory.
 # Other base images: docker compose build --build-arg RUNTIME_IMAGE=debian:trixie-slim
-ARG RUST_IMAGE=rust:1-slim-trixie
+
+# The version of Rust with which the workflows test Quorate.
+ARG RUST_IMAGE=rust:1.95.0-slim-trixie
 # The server needs libstdc++, which both of these images have.
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13
 
@@ -11,12 +14,23 @@ FROM ${RUST_IMAGE} AS build
 RUN command -v c++ && command -v python3 || (apt-get update && apt-get install --yes --no-install-recommends g++ python3)
 WORKDIR /src
 COPY . .
-RUN cargo build --profile dist --locked -p quorate-server -p quorate-client -p quorate-bench-client && mkdir /data
-RUN python3 deploy/packages/licenses.py "$(rustc --print host-tuple)" quorate-bench-client >LICENSE-THIRD-PARTY
+# Each compiler process needs its own memory, so their number must not follow the number of cores.
+ARG BUILD_JOBS=2
+ARG RUST_IMAGE
+ARG TARGETARCH
+# The cache mounts keep the downloaded and compiled dependencies for the next build. Cargo compares modification times:
+# without `touch`, the image of an older checkout would get the cached programs of a newer one.
+RUN --mount=type=cache,id=quorate-registry,target=/usr/local/cargo/registry,sharing=locked \
+    --mount=type=cache,id=quorate-target-${RUST_IMAGE}-${TARGETARCH},target=/target,sharing=locked \
+    find . -type f -exec touch {} + && \
+    cargo build --jobs "$BUILD_JOBS" --target-dir /target --profile dist --locked \
+        -p quorate-server -p quorate-client -p quorate-bench-client && \
+    mkdir /programs /data && \
+    cp /target/dist/quorate-server /target/dist/quorate /target/dist/bench-client /programs && \
+    python3 deploy/packages/licenses.py "$(rustc --print host-tuple)" quorate-bench-client >LICENSE-THIRD-PARTY
 
 FROM ${RUNTIME_IMAGE}
-COPY --from=build /src/target/dist/quorate-server /src/target/dist/quorate \
-    /src/target/dist/bench-client /usr/local/bin/
+COPY --from=build /programs/ /usr/local/bin/
 COPY --from=build /src/LICENSE-* /usr/share/doc/quorate/
 # A new volume takes its owner from this directory.
 COPY --from=build --chown=65532:65532 /data /var/lib/quorate

@@ -6,8 +6,13 @@
 #
 # The status pages are at http://127.0.0.1:7413/, and on the ports 7423 and 7433.
 
+# All services use the image that quorate-1 builds. With `build` in each, podman-compose would compile it once for each.
+x-image: &image
+  image: quorate:local
+  pull_policy: never
+
 x-node: &node
-  build: .
+  <<: *image
   restart: unless-stopped
   # A node hands over leadership and answers open requests before it ends.
   stop_grace_period: 15s
@@ -29,6 +34,7 @@ x-environment: &environment
 services:
   quorate-1:
     <<: *node
+    build: .
     environment:
       <<: *environment
       QUORATE_NODE_ID: 1
@@ -59,7 +65,7 @@ services:
 
   # Measures the cluster: docker compose run --build --rm bench
   bench:
-    build: .
+    <<: *image
     profiles: [bench]
     command:
       - bench-client
