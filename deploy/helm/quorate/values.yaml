@@ -11,11 +11,11 @@ existingSecret: ""
 # The number of nodes. Before you lower it, remove the last nodes with `quorate member remove`.
 replicas: 3
 
-# The first pods found the cluster, and all others join it. These two values cannot be changed later.
+# The number of pods that create the cluster (all others join it), and of its shards. Neither can be changed later.
 founders: 3
 shards: 1
 
-# Set this to true when the cluster runs. From then on, no pod with an empty volume founds a cluster. It asks to join.
+# Set this to true when the cluster runs. From then on, a pod with an empty volume joins, and never creates a cluster.
 founded: false
 
 # Further settings of all nodes, by the names of their flags, such as `log-format: json`. A change restarts the pods.
@@ -24,7 +24,8 @@ settings: {}
 
 # Further names for the certificate of the nodes, such as that of a load balancer.
 tlsNames: []
-# The name of a Secret of the type kubernetes.io/tls, if clients are to get your own certificate.
+# The name of a Secret of the type kubernetes.io/tls, if clients are to get your own certificate. It must be valid
+# for the names of the service and of each pod.
 tlsSecret: ""
 
 # The volume of each pod. It must be a block volume or a local disk, not NFS.

@@ -10,6 +10,15 @@
 {{ include "quorate.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end -}}
 
+{{/* The client addresses of all pods. Behind the one name of the service, a client cannot choose the leader. */}}
+{{- define "quorate.clientAddresses" -}}
+{{- $addresses := list -}}
+{{- range $id := untilStep 1 (add1 .Values.replicas | int) 1 -}}
+  {{- $addresses = append $addresses (printf "%s-%d.%s:7411" (include "quorate.name" $) $id (include "quorate.podDomain" $)) -}}
+{{- end -}}
+{{- join "," $addresses -}}
+{{- end -}}
+
 {{- define "quorate.selector" -}}
 app.kubernetes.io/name: quorate
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
