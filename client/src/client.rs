@@ -85,6 +85,11 @@ impl Client {
         &self.connections.memberships
     }
 
+    #[cfg(feature = "tasks")]
+    pub(crate) fn setups(&self) -> &crate::topic_setup::TopicSetups {
+        &self.connections.setups
+    }
+
     pub(crate) fn place_for_waiting_read(&self) -> Place {
         self.connections.place()
     }

@@ -8,6 +8,8 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 
 use crate::membership::Memberships;
+#[cfg(feature = "tasks")]
+use crate::topic_setup::TopicSetups;
 use crate::transport::{CONCURRENT_CALLS_MAX, Transport};
 
 /// The places on the main connection. The rest of its waiting requests is left to LOCK and FETCH.
@@ -39,6 +41,8 @@ pub(crate) struct Connections {
     main: Arc<CloseOnDrop>,
     further: Mutex<Vec<Weak<CloseOnDrop>>>,
     pub(crate) memberships: Memberships,
+    #[cfg(feature = "tasks")]
+    pub(crate) setups: TopicSetups,
 }
 
 impl Connections {
@@ -47,6 +51,8 @@ impl Connections {
             main: Arc::new(CloseOnDrop(main)),
             further: Mutex::default(),
             memberships: Memberships::default(),
+            #[cfg(feature = "tasks")]
+            setups: TopicSetups::default(),
         }
     }
 

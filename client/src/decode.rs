@@ -71,20 +71,19 @@ pub(crate) fn list<T>(reply: Reply, read: impl Fn(Reply) -> Result<T, Error>) ->
 }
 
 /// The fields of a map by name. Unknown fields are ignored, because newer nodes may send more.
-pub(crate) struct Fields(BTreeMap<Bytes, Reply>);
+///
+/// A map has few fields, so a linear search is quicker than building an index.
+#[derive(Default)]
+pub(crate) struct Fields(Vec<(Reply, Reply)>);
 
 impl Fields {
     pub(crate) fn of(reply: Reply) -> Result<Self, Error> {
-        let Reply::Map(pairs) = reply else { return Err(unexpected(reply)) };
-        let mut fields = BTreeMap::new();
-        for (name, value) in pairs {
-            fields.insert(bytes(name)?, value);
-        }
-        Ok(Self(fields))
+        if let Reply::Map(pairs) = reply { Ok(Self(pairs)) } else { Err(unexpected(reply)) }
     }
 
     /// Removes and returns the value of a field; nil if there is no such field.
     pub(crate) fn take(&mut self, name: &str) -> Reply {
-        self.0.remove(name.as_bytes()).unwrap_or(Reply::Nil)
+        let found = self.0.iter().position(|(key, _)| matches!(key, Reply::Bulk(key) if key == name));
+        found.map_or(Reply::Nil, |at| self.0.swap_remove(at).1)
     }
 }

@@ -123,7 +123,11 @@ mod rejoin;
 mod renewed_subscription;
 mod single_node;
 mod subscription;
+#[cfg(feature = "tasks")]
+pub mod tasks;
 mod topic_flow;
+#[cfg(feature = "tasks")]
+mod topic_setup;
 mod transaction;
 mod transport;
 mod waits;

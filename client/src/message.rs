@@ -127,7 +127,11 @@ pub struct DeadLetter {
 
 impl FullMessage {
     pub(crate) fn decode(topic: Bytes, group: Option<Bytes>, reply: Reply) -> Result<Self, Error> {
-        let mut fields = Fields::of(reply)?;
+        Self::take_from(topic, group, &mut Fields::of(reply)?)
+    }
+
+    /// Leaves the fields that only tasks use.
+    pub(crate) fn take_from(topic: Bytes, group: Option<Bytes>, fields: &mut Fields) -> Result<Self, Error> {
         let (id, attempt) = (number(fields.take("id"))?, small_number(fields.take("attempt"))?);
         Ok(Self {
             message: Message { topic, group, id, attempt, body: bytes(fields.take("body"))? },

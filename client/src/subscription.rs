@@ -120,6 +120,11 @@ impl Subscription {
         self.next_delivery().await.map(|delivery| delivery.message)
     }
 
+    /// Returns whether the cluster has ever accepted the subscription.
+    pub(crate) fn is_active(&self) -> bool {
+        self.renewed.inbox.is_active()
+    }
+
     pub(crate) async fn next_delivery(&mut self) -> Result<Delivery, Error> {
         self.renewed.inbox.next().await
     }

@@ -47,13 +47,15 @@ use crate::transport::{Request, RetryPolicy, first_shard};
 #[derive(Debug, Clone)]
 #[must_use = "a transaction does nothing until it is sent with exec()"]
 pub struct Transaction {
-    client: Client,
+    pub(crate) client: Client,
     watched: Vec<(Bytes, u64)>,
     /// The name and the arguments of each command.
-    commands: Vec<Vec<Bytes>>,
+    pub(crate) commands: Vec<Vec<Bytes>>,
     pub(crate) is_of_job: bool,
     pub(crate) is_strict: bool,
     pub(crate) reports_full_disk: bool,
+    #[cfg(feature = "tasks")]
+    pub(crate) preparation: crate::topic_setup::Preparation,
 }
 
 impl Client {
@@ -66,6 +68,8 @@ impl Client {
             is_of_job: false,
             is_strict: self.is_strict,
             reports_full_disk: false,
+            #[cfg(feature = "tasks")]
+            preparation: crate::topic_setup::Preparation::default(),
         }
     }
 }
@@ -90,7 +94,19 @@ impl Transaction {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
+        #[cfg(feature = "tasks")]
+        if self.preparation.error.is_some() {
+            return false;
+        }
         self.watched.is_empty() && self.commands.is_empty()
+    }
+
+    /// Adds all that another transaction has.
+    #[cfg(feature = "tasks")]
+    pub(crate) fn append(&mut self, other: Self) {
+        self.watched.extend(other.watched);
+        self.commands.extend(other.commands);
+        self.preparation.append(other.preparation);
     }
 
     fn add(self, name: &'static str, args: Vec<Bytes>) -> Self {
@@ -231,6 +247,8 @@ impl Transaction {
     /// the message is already acknowledged, so the ACK aborts the second attempt.
     pub async fn exec(&self) -> Result<Option<Vec<Reply>>, Error> {
         let transport = self.client.transport();
+        #[cfg(feature = "tasks")]
+        self.preparation.run(transport).await?;
         let (shard, retry_policy) = self.shard_and_policy(transport.shards());
         // STRICT comes last, so that errors have the numbers of the program's commands.
         let strict = self.is_strict.then(|| vec![Bytes::from_static(b"STRICT")]);

@@ -12,9 +12,10 @@ use quorate_protocol::op::holds_dead_letters;
 use quorate_protocol::reply::{Code, Reply};
 use tracing::{error, warn};
 
-use super::commits::{Committer, may_commit_later};
+use super::commits::{Committer, may_commit_later, releasing};
 use super::job::JobError;
 use super::lease;
+use super::locks::SharedState;
 use super::rules::outcome::{Outcome, doubled_delay, nack_for};
 use crate::client::Client;
 use crate::decode::Fields;
@@ -26,7 +27,7 @@ use crate::transaction::Transaction;
 use crate::transport::{Delivery, RetryPolicy, is_temporary, with_jitter};
 
 /// Answers one delivery. Each method outlasts outages, so its error ends the worker.
-pub(super) struct Answer<'a> {
+pub(crate) struct Answer<'a> {
     client: &'a Client,
     pub(super) message: &'a Message,
     /// `None` if the worker has subscribed below feature level 3.
@@ -34,79 +35,112 @@ pub(super) struct Answer<'a> {
 }
 
 impl<'a> Answer<'a> {
-    pub(super) fn new(client: &'a Client, delivery: &'a Delivery) -> Self {
+    pub(crate) fn new(client: &'a Client, delivery: &'a Delivery) -> Self {
         Self { client, message: &delivery.message, full: delivery.full.as_deref() }
     }
 
-    /// Answers with the result of the handler, and releases the locks of the job.
+    #[cfg(feature = "tasks")]
+    pub(crate) fn of_full(client: &'a Client, full: &'a FullMessage) -> Self {
+        Self { client, message: full, full: Some(full) }
+    }
+
+    /// Answers with the result of a plain handler, and releases the locks of the job.
     pub(super) async fn finish(
         &self,
         result: Result<Transaction, JobError>,
-        locks: Vec<KeptLock>,
+        state: &SharedState,
+        mut locks: Vec<KeptLock>,
         committer: &Committer,
     ) -> Result<(), Error> {
         let Self { client, message, .. } = self;
-        match result {
+        let outcome = match result {
             Ok(transaction) if transaction.is_empty() && locks.is_empty() => {
-                self.send(|| client.ack(message)).await.map(drop)
+                return self.send(|| client.ack(message)).await.map(drop);
             }
-            Ok(transaction) => self.commit(transaction, locks, committer).await,
-            Err(JobError::Failed(cause)) if self.comes_from_locks(&*cause, &locks).await => {
-                warn!(cause = ?with_sources(&*cause), "{} will run again", self.label());
-                self.end(Outcome::LockLost).await
+            Ok(mut transaction) => {
+                // The handler may have begun the transaction with another client.
+                transaction.is_strict |= client.is_strict;
+                let result = committer.commit(client, message, releasing(transaction, &locks)).await;
+                self.outcome_of_commit(result, &mut locks).await
             }
-            Err(JobError::Failed(cause)) => {
-                let cause = with_sources(&*cause);
-                error!(?cause, "{} has failed", self.label());
-                self.fail(cause).await
-            }
-            Err(JobError::Retry(delay)) => {
-                let reason = format!("the handler has asked for a retry after {delay:?}");
-                self.end(Outcome::Retry(delay, reason)).await
-            }
-            Err(JobError::Postpone(delay)) => self.end(Outcome::Postponed(delay)).await,
-            Err(JobError::Reject(reason)) => {
-                warn!(?reason, "{} is rejected", self.label());
-                match self.end(Outcome::Rejected(reason.clone())).await {
-                    // Below feature level 3, only the cluster knows that the job is a dead letter.
-                    Err(error) if error.code() == Some(Code::Err) => self.fail(reason).await,
-                    result => result,
-                }
-            }
-        }
+            Err(error) => self.outcome_of_error(error, state, &locks).await,
+        };
+        self.end(outcome).await
     }
 
     /// Returns the job to its topic, without a failure.
-    pub(super) async fn release(&self) -> Result<(), Error> {
+    pub(crate) async fn release(&self) -> Result<(), Error> {
         self.end(Outcome::Returned).await
     }
 
-    async fn end(&self, outcome: Outcome) -> Result<(), Error> {
+    /// Logs the outcome, and sends its NACK.
+    pub(crate) async fn end(&self, outcome: Outcome) -> Result<(), Error> {
+        match &outcome {
+            Outcome::LockLost(cause) | Outcome::NoRoom(cause) => {
+                warn!(?cause, "{} will run again", self.label())
+            }
+            Outcome::Failed(cause) => error!(?cause, "{} has failed", self.label()),
+            Outcome::Rejected(reason) => warn!(?reason, "{} is rejected", self.label()),
+            _ => {}
+        }
         let is_dead_letter =
             holds_dead_letters(&self.message.topic) || self.full.is_some_and(|it| it.dead_letter.is_some());
-        self.nack(nack_for(outcome, self.message.attempt, is_dead_letter, random())).await
+        let Some(nack) = nack_for(outcome, self.message.attempt, is_dead_letter, random()) else {
+            return Ok(());
+        };
+        // The boxes keep these large futures out of each delivery that needs no NACK.
+        match Box::pin(self.nack(nack.clone())).await {
+            // Below feature level 3, only the cluster knows that the job is a dead letter.
+            Err(error) if nack.dead && error.code() == Some(Code::Err) => {
+                Box::pin(self.nack(Nack { dead: false, ..nack.backoff() })).await
+            }
+            result => result,
+        }
     }
 
     /// Names the job in a log line.
-    pub(super) fn label(&self) -> String {
+    pub(crate) fn label(&self) -> String {
         let Message { topic, id, attempt, .. } = self.message;
         format!("attempt {attempt} of job {id} of \"{}\"", topic.escape_ascii())
     }
 
-    async fn commit(
+    pub(crate) async fn outcome_of_error(
         &self,
-        mut transaction: Transaction,
-        locks: Vec<KeptLock>,
-        committer: &Committer,
-    ) -> Result<(), Error> {
-        // The handler may have begun the transaction with another client.
-        transaction.is_strict |= self.client.is_strict;
-        for lock in &locks {
-            transaction = transaction.unlock(lock.held().name().clone(), lock.token());
+        error: JobError,
+        state: &SharedState,
+        locks: &[KeptLock],
+    ) -> Outcome {
+        let error = match error {
+            JobError::Failed(error) => error,
+            JobError::Retry(delay) => {
+                return Outcome::Retry(delay, format!("the handler has asked for a retry after {delay:?}"));
+            }
+            JobError::Postpone(delay) => return Outcome::Postponed(delay),
+            JobError::Reject(reason) => return Outcome::Rejected(reason),
+        };
+        let cause = sources(&*error).map(ToString::to_string).collect::<Vec<_>>().join(": ");
+        let refusal = sources(&*error).find_map(|error| error.downcast_ref::<Error>()).cloned();
+        let Some(refusal) = refusal else { return Outcome::Failed(cause) };
+        // A full node, a deadlock and a lost lock are not the fault of the handler.
+        match refusal.code() {
+            _ if state.is_lock_error(&refusal) && may_commit_later(self.client, &refusal) => {
+                Outcome::NoRoom(refusal.to_string())
+            }
+            Some(Code::Deadlock) if !locks.is_empty() => Outcome::LockLost(cause),
+            Some(Code::Fenced) if self.has_lost_one(locks).await => Outcome::LockLost(cause),
+            _ => Outcome::Failed(cause),
         }
-        match committer.commit(self.client, self.message, transaction).await {
+    }
+
+    /// Takes the result of a transaction that releases `locks`.
+    pub(crate) async fn outcome_of_commit(
+        &self,
+        result: Result<Option<Vec<Reply>>, Error>,
+        locks: &mut [KeptLock],
+    ) -> Outcome {
+        match result {
             Ok(Some(replies)) => {
-                for mut lock in locks {
+                for lock in locks {
                     lock.leave_release_to_caller();
                 }
                 for failure in replies.iter().filter_map(Reply::failure) {
@@ -118,58 +152,29 @@ impl<'a> Answer<'a> {
                         self.label()
                     );
                 }
-                Ok(())
+                Outcome::Committed
             }
-            Ok(None) => self.release().await,
-            Err(error) if may_commit_later(self.client, &error) => self.return_for_lack_of_room(&error).await,
-            // If the commit has taken effect, the release changes nothing.
+            Ok(None) => Outcome::Returned,
+            Err(error) if may_commit_later(self.client, &error) => Outcome::NoRoom(error.to_string()),
+            // If the commit has taken effect, the NACK changes nothing.
             Err(error) if is_temporary(&error) => {
                 warn!(cause = ?error.to_string(), "{} may run again", self.label());
-                self.release().await
+                Outcome::Returned
             }
             // The job is done, was removed, or is with another worker.
-            Err(error) if error.has_cause(Cause::DeliveryEnded) => self.release().await,
-            // That is no fault of the job.
-            Err(error) if self.has_lost_one(&locks).await => {
-                warn!(cause = ?error.to_string(), "{} will run again", self.label());
-                self.end(Outcome::LockLost).await
-            }
-            Err(error) => {
-                error!(cause = ?error.to_string(), "{} cannot be committed", self.label());
-                self.fail(format!("the commit has failed: {error}")).await
-            }
+            Err(error) if error.has_cause(Cause::DeliveryEnded) => Outcome::Returned,
+            Err(error) if self.has_lost_one(locks).await => Outcome::LockLost(error.to_string()),
+            Err(error) => Outcome::Failed(format!("the commit has failed: {error}")),
         }
     }
 
-    /// Returns a job whose commit has found no room, without a failure.
-    pub(super) async fn return_for_lack_of_room(&self, refusal: &Error) -> Result<(), Error> {
-        warn!(cause = ?refusal.to_string(), "{} will run again", self.label());
-        self.end(Outcome::NoRoom(refusal.to_string())).await
-    }
-
-    /// Returns true for a deadlock or a lost lock of the job. Neither is the fault of its handler.
-    async fn comes_from_locks(
-        &self,
-        error: &(dyn std::error::Error + Send + Sync + 'static),
-        locks: &[KeptLock],
-    ) -> bool {
-        if has_code(error, Code::Deadlock) {
-            return !locks.is_empty();
-        }
-        has_code(error, Code::Fenced) && self.has_lost_one(locks).await
-    }
-
-    async fn has_lost_one(&self, locks: &[KeptLock]) -> bool {
+    pub(crate) async fn has_lost_one(&self, locks: &[KeptLock]) -> bool {
         for lock in locks {
-            if self.client.is_held(lock.held().name().clone(), lock.token()).await == Ok(false) {
+            if Box::pin(self.client.is_held(lock.held().name().clone(), lock.token())).await == Ok(false) {
                 return true;
             }
         }
         false
-    }
-
-    async fn fail(&self, reason: String) -> Result<(), Error> {
-        self.end(Outcome::Failed(reason)).await
     }
 
     /// Sends a NACK in the newest form that the cluster accepts.
@@ -254,12 +259,9 @@ fn random() -> f64 {
     with_jitter(Duration::from_secs(2)).as_secs_f64() - 1.0
 }
 
-fn has_code(error: &(dyn std::error::Error + 'static), code: Code) -> bool {
-    let mut chain = std::iter::successors(Some(error), |error| error.source());
-    chain.any(|error| error.downcast_ref().and_then(Error::code) == Some(code))
-}
-
-fn with_sources(error: &(dyn std::error::Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |error| error.source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+/// Returns an error and its sources.
+pub(crate) fn sources<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error), |&error| error.source())
 }

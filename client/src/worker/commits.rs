@@ -12,12 +12,13 @@ use super::rules::room::RoomWait;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
+use crate::kept_lock::KeptLock;
 use crate::message::Message;
 use crate::transaction::Transaction;
 use crate::transport::Backoff;
 
 /// Commits the jobs of one run of a worker.
-pub(super) struct Committer {
+pub(crate) struct Committer {
     lease: Duration,
     stopping: CancellationToken,
     room: Mutex<RoomWait>,
@@ -26,6 +27,12 @@ pub(super) struct Committer {
 impl Committer {
     pub(super) fn new(lease: Duration, stopping: CancellationToken) -> Self {
         Self { lease, stopping, room: Mutex::new(RoomWait::new(lease)) }
+    }
+
+    /// From now on, a commit without room fails at once.
+    #[cfg(feature = "tasks")]
+    pub(crate) fn never_wait(&self) {
+        *self.room.lock() = RoomWait::new(Duration::ZERO);
     }
 
     /// Executes the transaction with the ACK of its job. Returns the result of the last attempt.
@@ -37,9 +44,20 @@ impl Committer {
     ) -> Result<Option<Vec<Reply>>, Error> {
         let mut transaction = transaction.ack(job);
         transaction.reports_full_disk = true;
+        self.until_room(client, job, || true, || transaction.exec()).await
+    }
+
+    /// Repeats a request of a job while it finds no room, and `is_wanted` returns true.
+    pub(crate) async fn until_room<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        client: &Client,
+        job: &Message,
+        is_wanted: impl Fn() -> bool,
+        send: impl Fn() -> F,
+    ) -> Result<T, Error> {
         let (mut refused_since, mut backoff) = (None, Backoff::default());
         loop {
-            let refusal = match transaction.exec().await {
+            let refusal = match send().await {
                 Err(error) if may_commit_later(client, &error) => error,
                 result => {
                     if result.is_ok() && refused_since.is_some() {
@@ -49,11 +67,14 @@ impl Committer {
                 }
             };
             if !self.may_wait(&refusal, *refused_since.get_or_insert_with(now))
-                || client.extend(job, self.lease).await == Ok(false)
+                || Box::pin(client.extend(job, self.lease)).await == Ok(false)
             {
                 return Err(refusal);
             }
             let _ = timeout(backoff.next().min(self.lease / 3), self.stopping.cancelled()).await;
+            if !is_wanted() {
+                return Err(refusal);
+            }
         }
     }
 
@@ -63,8 +84,15 @@ impl Committer {
     }
 }
 
+/// Lets a transaction commit only while the locks are held, and release them.
+pub(crate) fn releasing(transaction: Transaction, locks: &[KeptLock]) -> Transaction {
+    locks
+        .iter()
+        .fold(transaction, |transaction, lock| transaction.unlock(lock.held().name().clone(), lock.token()))
+}
+
 /// Returns whether the commit lacks room, or has met a node that does not know the new level yet.
-pub(super) fn may_commit_later(client: &Client, error: &Error) -> bool {
+pub(crate) fn may_commit_later(client: &Client, error: &Error) -> bool {
     let lack_of_room =
         [Cause::TopicFull, Cause::TenantFull, Cause::ShardFull, Cause::MemoryFull, Cause::DiskFull];
     lack_of_room.into_iter().any(|cause| error.has_cause(cause))

@@ -1,5 +1,6 @@
 //! Takes one delivery from the start of its handler to its answer, and extends its lease meanwhile.
 
+use std::any::Any;
 use std::future::pending;
 use std::sync::{Arc, Once};
 use std::time::Duration;
@@ -12,9 +13,10 @@ use tokio_util::task::AbortOnDropHandle;
 use tracing::warn;
 
 use super::answer::Answer;
-use super::commits::{Committer, may_commit_later};
-use super::job::{Job, JobError, SharedState};
+use super::commits::Committer;
+use super::job::{Job, JobError};
 use super::lease;
+use super::locks::SharedState;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
@@ -23,20 +25,26 @@ use crate::transaction::Transaction;
 use crate::transport::Delivery;
 
 /// What the deliveries of one run of a worker share.
-pub(super) struct Deliveries {
-    pub(super) client: Client,
-    lease: Duration,
+pub(crate) struct Deliveries {
+    pub(crate) client: Client,
+    pub(crate) lease: Duration,
     time_limit: Option<Duration>,
     /// Ends the handlers that still run.
     pub(super) cancelled: CancellationToken,
     /// A job that is released from now on does not come back to this worker.
-    pub(super) unsubscribed: CancellationToken,
-    committer: Committer,
+    pub(crate) unsubscribed: CancellationToken,
+    pub(crate) committer: Committer,
     plain_lock_warning: Once,
 }
 
+/// A handler that runs. Dropping this value drops its future.
+pub(crate) struct Handling<T> {
+    task: AbortOnDropHandle<Result<T, JobError>>,
+    begun: Instant,
+}
+
 impl Deliveries {
-    pub(super) fn new(client: Client, lease: Duration, time_limit: Option<Duration>) -> Self {
+    pub(crate) fn new(client: Client, lease: Duration, time_limit: Option<Duration>) -> Self {
         let (cancelled, unsubscribed) = (CancellationToken::new(), CancellationToken::new());
         let committer = Committer::new(lease, unsubscribed.clone());
         Self {
@@ -50,8 +58,8 @@ impl Deliveries {
         }
     }
 
-    /// Starts a handler. The returned future waits for it, and answers its message. An error ends
-    /// the worker.
+    /// Starts a plain handler. The returned future waits for it, and answers its message. An error
+    /// ends the worker.
     pub(super) fn start<H, F>(
         self: Arc<Self>,
         delivery: Delivery,
@@ -62,46 +70,58 @@ impl Deliveries {
         H: Fn(Job) -> F + Send + Sync + 'static,
         F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
     {
-        let (state, begun) = (Arc::new(SharedState::new(self.lease)), now());
-        let job = Job {
-            client: self.client.clone(),
-            message: delivery.message.clone(),
-            first_id: delivery.full.as_ref().map(|full| full.first_id),
-            tenant: delivery.full.as_ref().and_then(|full| full.tenant.clone()),
-            dead_letter: delivery.full.as_ref().and_then(|full| full.dead_letter.clone().map(Box::new)),
-            state: Arc::clone(&state),
-        };
-        // The handler has a task of its own, so that its panic cannot prevent the answer.
-        let handling =
-            tokio::spawn(Arc::clone(&self).handle(Arc::clone(&state), async move { handler(job).await }));
-        let handling = AbortOnDropHandle::new(handling);
+        let job = self.job(self.client.clone(), &delivery);
+        let state = Arc::clone(&job.state);
+        let handling = self.spawn_handler(&state, async move { handler(job).await });
         async move {
             let answer = Answer::new(&self.client, &delivery);
-            let result = self.supervise(&answer, &state, handling, begun).await;
+            let result = self.supervise(&answer, &state, handling).await;
             let locks = state.end();
             drop(slot);
             if let Some(result) = result? {
-                return match state
-                    .lock_error_in(&result)
-                    .filter(|error| may_commit_later(&self.client, error))
-                {
-                    Some(refusal) => answer.return_for_lack_of_room(&refusal).await,
-                    None => answer.finish(result, locks, &self.committer).await,
-                };
+                return answer.finish(result, &state, locks, &self.committer).await;
             }
             drop(locks);
-            if self.cancelled.is_cancelled() {
-                self.unsubscribed.cancelled().await;
-            }
+            self.before_release().await;
             answer.release().await
         }
     }
 
-    async fn handle(
+    pub(crate) fn job(&self, client: Client, delivery: &Delivery) -> Job {
+        let full = delivery.full.as_deref();
+        Job {
+            client,
+            message: delivery.message.clone(),
+            first_id: full.map(|full| full.first_id),
+            tenant: full.and_then(|full| full.tenant.clone()),
+            dead_letter: full.and_then(|full| full.dead_letter.clone().map(Box::new)),
+            state: Arc::new(SharedState::new(self.lease)),
+        }
+    }
+
+    /// If the worker stops, waits until a job that it releases cannot come back to it.
+    pub(crate) async fn before_release(&self) {
+        if self.cancelled.is_cancelled() {
+            self.unsubscribed.cancelled().await;
+        }
+    }
+
+    /// The handler has a task of its own, so that it cannot block or prevent the answer.
+    pub(crate) fn spawn_handler<T: Send + 'static>(
+        self: &Arc<Self>,
+        state: &Arc<SharedState>,
+        handler: impl Future<Output = Result<T, JobError>> + Send + 'static,
+    ) -> Handling<T> {
+        let begun = now();
+        let task = tokio::spawn(Arc::clone(self).handle(Arc::clone(state), Box::pin(handler)));
+        Handling { task: AbortOnDropHandle::new(task), begun }
+    }
+
+    async fn handle<T>(
         self: Arc<Self>,
         state: Arc<SharedState>,
-        handler: impl Future<Output = Result<Transaction, JobError>>,
-    ) -> Result<Transaction, JobError> {
+        handler: impl Future<Output = Result<T, JobError>>,
+    ) -> Result<T, JobError> {
         let (result, released_early) = plain_locks::watch(handler).await;
         if let (Ok(_), Some(name)) = (&result, released_early) {
             self.plain_lock_warning.call_once(|| {
@@ -120,13 +140,12 @@ impl Deliveries {
     }
 
     /// Returns the result of the handler, or `None` if the job must return without a failure.
-    async fn supervise(
+    pub(crate) async fn supervise<T>(
         &self,
         answer: &Answer<'_>,
         state: &SharedState,
-        handler: AbortOnDropHandle<Result<Transaction, JobError>>,
-        begun: Instant,
-    ) -> Result<Option<Result<Transaction, JobError>>, Error> {
+        Handling { task: handler, begun }: Handling<T>,
+    ) -> Result<Option<Result<T, JobError>>, Error> {
         let time_is_over = async {
             let Some(limit) = self.time_limit else { return pending().await };
             while let Some(rest) = limit.checked_sub(state.used_time().await).filter(|rest| !rest.is_zero()) {
@@ -161,14 +180,14 @@ impl Deliveries {
             // The lease may have ended with the connection.
             let _ = timeout(self.lease / 3, state.reconnected(connection)).await;
             let sent_at = now();
-            if answer.send(|| self.client.extend(answer.message, self.lease)).await? {
+            if Box::pin(answer.send(|| self.client.extend(answer.message, self.lease))).await? {
                 extended_at = sent_at;
                 continue;
             }
             // The runtime was blocked, and would be so in each attempt. A late commit still counts
             // until the job is delivered again, so the handler gets the time to finish.
             let was_late = now() - extended_at >= self.lease && state.number() == connection;
-            if was_late && matches!(lease::find(&self.client, answer.message).await, Ok(None)) {
+            if was_late && matches!(Box::pin(lease::find(&self.client, answer.message)).await, Ok(None)) {
                 sleep(self.lease).await;
             }
             return Ok(());
@@ -177,12 +196,15 @@ impl Deliveries {
 }
 
 fn panicked(error: JoinError) -> JobError {
-    let panic = match error.try_into_panic() {
-        Ok(panic) => panic,
-        Err(error) => return error.into(),
-    };
+    match error.try_into_panic() {
+        Ok(panic) => panic_text(&*panic).into(),
+        Err(error) => error.into(),
+    }
+}
+
+pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied());
-    format!("panic: {}", text.unwrap_or("(no text)")).into()
+    format!("panic: {}", text.unwrap_or("(no text)"))
 }
 
 fn too_long(limit: Duration) -> JobError {

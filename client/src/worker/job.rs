@@ -1,23 +1,19 @@
 //! What the handler of a worker gets, and the errors with which it steers a retry.
 
 use std::ops::Deref;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use quorate_protocol::op::{DEFAULT_GROUP, shard_of};
-use tokio::time::{Instant, timeout};
-use tokio_util::sync::CancellationToken;
+use quorate_protocol::op::{DEFAULT_GROUP, shard_of, shard_of_topic};
 
-use super::job_lock::{JobLock, Mode};
+use super::job_lock::JobLock;
 use super::lease::{self, Lease};
+use super::locks::{SharedState, job_is_over};
 use crate::claim::{Claim, unique_owner};
 use crate::client::Client;
-use crate::clock::now;
 use crate::error::Error;
 use crate::jobs::JobInfo;
-use crate::kept_lock::KeptLock;
 use crate::message::{DeadLetter, Message};
 use crate::transaction::Transaction;
 
@@ -32,113 +28,7 @@ pub struct Job {
     pub(super) first_id: Option<u64>,
     pub(super) tenant: Option<Bytes>,
     pub(super) dead_letter: Option<Box<DeadLetter>>,
-    pub(super) state: Arc<SharedState>,
-}
-
-/// What a job shares with its worker.
-#[derive(Debug)]
-pub(super) struct SharedState {
-    lease: Duration,
-    over: CancellationToken,
-    /// All locks of a job have one owner, so that the cluster can detect a deadlock.
-    owner: OnceLock<Bytes>,
-    /// Two requests of one owner would replace each other.
-    turn_to_lock: tokio::sync::Mutex<()>,
-    /// See `Claim::in_turn`. Unlike `turn_to_lock`, it does not stop the time of the job.
-    turn_to_claim: Arc<tokio::sync::Mutex<()>>,
-    locks: Mutex<Vec<(KeptLock, Mode)>>,
-    last_lock_error: Mutex<Option<Error>>,
-    /// The start of the job, moved by the time that it has waited for locks.
-    counted_since: Mutex<Instant>,
-}
-
-impl SharedState {
-    pub(super) fn new(lease: Duration) -> Self {
-        let (over, owner, turn_to_lock, turn_to_claim, locks, last_lock_error) = Default::default();
-        Self {
-            lease,
-            over,
-            owner,
-            turn_to_lock,
-            turn_to_claim,
-            locks,
-            last_lock_error,
-            counted_since: Mutex::new(now()),
-        }
-    }
-
-    /// The time that counts toward the time limit. Returns only when no lock is awaited.
-    pub(super) async fn used_time(&self) -> Duration {
-        let _turn = self.turn_to_lock.lock().await;
-        now() - *self.counted_since.lock()
-    }
-
-    /// Returns the error of `Job::lock`, if the handler has failed with it.
-    pub(super) fn lock_error_in(&self, result: &Result<Transaction, JobError>) -> Option<Error> {
-        let Err(JobError::Failed(cause)) = result else { return None };
-        let mut chain =
-            std::iter::successors(Some::<&dyn std::error::Error>(&**cause), |error| (*error).source());
-        self.last_lock_error.lock().take().filter(|own| chain.any(|error| error.downcast_ref() == Some(own)))
-    }
-
-    /// Marks the job as over, and returns its locks.
-    pub(super) fn end(&self) -> Vec<KeptLock> {
-        self.over.cancel();
-        self.locks.lock().drain(..).map(|(kept, _)| kept).collect()
-    }
-
-    async fn lock(
-        &self,
-        name: &Bytes,
-        (claim, options): (Claim, JobLock),
-        cancel: &CancellationToken,
-    ) -> Result<Option<u64>, Error> {
-        let _turn = self.turn_to_lock.lock().await;
-        if let Some((kept, mode)) = self.locks.lock().iter().find(|(kept, _)| kept.held().name() == name) {
-            let text = "the job holds this lock in another mode; use the same mode in each call";
-            return if *mode == options.mode {
-                Ok(Some(kept.token()))
-            } else {
-                Err(Error::Usage(text.into()))
-            };
-        }
-        let (asked_at, result) = (now(), self.acquire(claim, options.wait, cancel).await);
-        *self.counted_since.lock() += now() - asked_at;
-        let kept = result.inspect_err(|error| *self.last_lock_error.lock() = Some(error.clone()))?;
-        let (token, mut locks) = (kept.as_ref().map(KeptLock::token), self.locks.lock());
-        if self.over.is_cancelled() {
-            return Err(job_is_over());
-        }
-        locks.extend(kept.map(|kept| (kept, options.mode)));
-        Ok(token)
-    }
-
-    async fn acquire(
-        &self,
-        claim: Claim,
-        wait: Option<Duration>,
-        cancel: &CancellationToken,
-    ) -> Result<Option<KeptLock>, Error> {
-        let asked_at = now();
-        let limit = match wait {
-            Some(Duration::ZERO) => claim.call_timeout(),
-            wait => wait,
-        };
-        let turn = timeout(limit.unwrap_or(Duration::MAX), Arc::clone(&self.turn_to_claim).lock_owned());
-        match cancel.run_until_cancelled(turn).await.ok_or(Error::Closed)? {
-            Ok(turn) => {
-                let rest = wait.map(|wait| wait.saturating_sub(now() - asked_at));
-                claim.in_turn(turn).wait_at_most(rest, cancel).await
-            }
-            // These are the results of a request that the cluster does not answer.
-            Err(_) if wait == Some(Duration::ZERO) => Err(Error::Timeout),
-            Err(_) => Ok(None),
-        }
-    }
-}
-
-fn job_is_over() -> Error {
-    Error::Usage("this job is over, or its lease has ended; stop its work".to_owned())
+    pub(crate) state: Arc<SharedState>,
 }
 
 impl Job {
@@ -174,7 +64,7 @@ impl Job {
     }
 
     /// Like [`Job::lock`], with options. Returns `None` if other owners held the lock during the
-    /// whole wait.
+    /// whole wait. Calls of one job ask in turn, and the time until its turn counts toward the wait.
     ///
     /// # Errors
     /// As [`Job::lock`]. `Usage` if the job holds the lock in another mode.
@@ -189,7 +79,7 @@ impl Job {
 
     async fn request_lock(&self, name: Bytes, options: JobLock) -> Result<Option<u64>, Error> {
         let (shards, state) = (self.client.transport().shards(), Arc::clone(&self.state));
-        if shard_of(&name, shards) != shard_of(&self.topic, shards) {
+        if shard_of(&name, shards) != shard_of_topic(&self.topic, shards) {
             return Err(Error::Usage(format!(
                 "the lock \"{}\" and the topic \"{}\" are in different shards; give both the same {{tag}}",
                 name.escape_ascii(),
@@ -204,7 +94,7 @@ impl Job {
                 options.mode.for_owner(owner),
                 options.ttl.unwrap_or(state.lease),
             );
-            state.lock(&name, (claim, options), &abandoned).await
+            state.lock(&name, claim, options, &abandoned).await
         });
         self.state.over.run_until_cancelled(locking).await.unwrap_or_else(|| Err(job_is_over()))
     }

@@ -1,23 +1,28 @@
 //! Runs a handler for each message of a topic.
 //!
-//! `job` has what a handler gets and returns. `run` takes messages from a subscription and stops
-//! gracefully. `delivery` takes one message from its handler to its `answer`.
+//! `job` has what a handler gets and returns. `run` takes messages from a `supply` and stops
+//! gracefully. `delivery` takes one message from its handler to its `answer`. The worker of a task
+//! is made of the same parts.
 
-mod answer;
-mod commits;
-mod delivery;
+pub(crate) mod answer;
+pub(crate) mod commits;
+pub(crate) mod delivery;
 mod job;
 mod job_lock;
 mod lease;
-mod rules;
-mod run;
-mod strict;
+mod locks;
+pub(crate) mod rules;
+pub(crate) mod run;
+pub(crate) mod strict;
+pub(crate) mod supply;
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_protocol::limits::{MESSAGE_LEASE, PREFETCH_MAX};
+use tokio::sync::Semaphore;
 
 use crate::client::Client;
 use crate::error::Error;
@@ -27,6 +32,7 @@ use delivery::Deliveries;
 pub use job::{Job, JobError};
 pub use job_lock::JobLock;
 use run::Run;
+use supply::Subscribed;
 
 const GRACE: Duration = Duration::from_secs(30);
 
@@ -177,18 +183,23 @@ impl Worker {
         }
         let mut stop = pin!(stop);
         if client.is_strict {
+            let has_level = strict::wait_for_level(&client, &topic, || strict::probe(&client));
             tokio::select! {
                 biased;
                 _ = &mut stop => return Ok(()),
-                result = client.transport().until_shutdown(strict::wait_for_level(&client, &topic)) => result?,
+                result = client.transport().until_shutdown(has_level) => result?,
             }
         }
         let subscription = client.subscribe(topic, subscribe.prefetch(window).lease(lease)).await?;
-        let mut run = Run::new(Deliveries::new(client, lease, time_limit), subscription);
+        let slots = Arc::new(Semaphore::new(concurrency as usize));
+        let deliveries = Arc::new(Deliveries::new(client.clone(), lease, time_limit));
+        let mut run = Run::new(Arc::clone(&deliveries), Subscribed { client, subscription, slots });
+        let handler = Arc::new(handler);
+        let start = |(delivery, slot)| Arc::clone(&deliveries).start(delivery, slot, Arc::clone(&handler));
         let result = tokio::select! {
             biased;
             _ = stop => Ok(()),
-            error = run.handle_jobs(concurrency, handler) => Err(error),
+            error = run.handle_jobs(start) => Err(error),
         };
         run.stop(grace).await;
         result

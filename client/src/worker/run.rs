@@ -1,12 +1,9 @@
-//! One run of a worker: starts a handler for each message of a subscription, and stops gracefully.
-//!
-//! Messages that find no free handler stay in the subscription. They need no EXTEND, because the
-//! cluster restarts their leases with each answer to an earlier message.
+//! One run of a worker: starts a handler for each job of a supply, and stops gracefully.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -14,77 +11,68 @@ use tracing::warn;
 
 use super::answer::Answer;
 use super::delivery::Deliveries;
-use super::job::{Job, JobError};
+use super::supply::Supply;
 use crate::error::Error;
-use crate::subscription::Subscription;
-use crate::transaction::Transaction;
 
 /// How long a worker that stops waits for a cluster that does not reply: for the end of the
 /// subscription, and for the last answers. It is longer than an election.
 const LAST_CALLS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same for a worker that has never had a job to return. The rest goes on in the background.
+const EARLY_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Dropping it stops the worker in the background, without a grace.
-pub(super) struct Run {
+pub(crate) struct Run<S: Supply> {
     deliveries: Arc<Deliveries>,
     /// `None` once the worker stops.
-    subscription: Option<Subscription>,
+    supply: Option<S>,
     tasks: JoinSet<Result<(), Error>>,
     _clean_up: TaskTrackerToken,
 }
 
-impl Run {
-    pub(super) fn new(deliveries: Deliveries, subscription: Subscription) -> Self {
+impl<S: Supply> Run<S> {
+    pub(crate) fn new(deliveries: Arc<Deliveries>, supply: S) -> Self {
         let clean_up = deliveries.client.transport().announce_clean_up();
-        let deliveries = Arc::new(deliveries);
-        Self { deliveries, subscription: Some(subscription), tasks: JoinSet::new(), _clean_up: clean_up }
+        Self { deliveries, supply: Some(supply), tasks: JoinSet::new(), _clean_up: clean_up }
     }
 
-    /// Starts handlers until an error needs a person. If the future is dropped, no job is lost.
-    pub(super) async fn handle_jobs<F>(
-        &mut self,
-        concurrency: u32,
-        handler: impl Fn(Job) -> F + Send + Sync + 'static,
-    ) -> Error
+    /// Starts deliveries until an error needs a person. If the future is dropped, no job is lost.
+    pub(crate) async fn handle_jobs<F>(&mut self, start: impl Fn(S::Job) -> F) -> Error
     where
-        F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
+        F: Future<Output = Result<(), Error>> + Send + 'static,
     {
-        let Some(subscription) = &mut self.subscription else { return Error::Closed };
-        let (handler, slots) = (Arc::new(handler), Arc::new(Semaphore::new(concurrency as usize)));
+        let Some(supply) = &mut self.supply else { return Error::Closed };
+        let mut shutting_down = pin!(self.deliveries.client.transport().shutting_down());
         loop {
-            let next =
-                async { (Arc::clone(&slots).acquire_owned().await, subscription.next_delivery().await) };
-            let (slot, delivery) = tokio::select! {
+            tokio::select! {
                 biased;
-                () = self.deliveries.client.transport().shutting_down() => return Error::Closed,
-                Some(ended) = self.tasks.join_next() => match ended {
-                    Ok(Err(error)) => return error,
-                    _ => continue,
-                },
-                (slot, delivery) = next => match delivery {
-                    Ok(delivery) => (slot, delivery),
+                () = &mut shutting_down => return Error::Closed,
+                Some(ended) = self.tasks.join_next() => {
+                    if let Ok(Err(error)) = ended {
+                        return error;
+                    }
+                }
+                job = supply.next() => match job {
+                    Ok(job) => drop(self.tasks.spawn(start(job))),
                     Err(error) => return error,
                 },
-            };
-            let Ok(slot) = slot else { return Error::Closed };
-            if !self.deliveries.client.transport().subscribers.removals.contains(&delivery.message) {
-                self.tasks.spawn(Arc::clone(&self.deliveries).start(delivery, slot, Arc::clone(&handler)));
             }
         }
     }
 
     /// Returns the jobs that have not begun, and gives the others the time `grace`.
-    pub(super) async fn stop(mut self, grace: Duration) {
+    pub(crate) async fn stop(mut self, grace: Duration) {
+        let has_begun = !self.tasks.is_empty() || self.supply.as_ref().is_some_and(S::has_begun);
         if let Some(stopping) = self.begin_stop(grace) {
-            let _ = stopping.await;
+            let _ = timeout(if has_begun { Duration::MAX } else { EARLY_STOP_TIMEOUT }, stopping).await;
         }
     }
 
     fn begin_stop(&mut self, grace: Duration) -> Option<JoinHandle<()>> {
-        let (subscription, mut tasks) = (self.subscription.take()?, std::mem::take(&mut self.tasks));
+        let (supply, mut tasks) = (self.supply.take()?, std::mem::take(&mut self.tasks));
         let deliveries = Arc::clone(&self.deliveries);
         Some(self.deliveries.client.transport().clean_up(async move {
             let finish = async {
-                let closed = timeout(LAST_CALLS_TIMEOUT, close(&deliveries, subscription)).await;
+                let closed = timeout(LAST_CALLS_TIMEOUT, close(&deliveries, supply)).await;
                 let mut result = closed.unwrap_or(Err(Error::Timeout));
                 deliveries.unsubscribed.cancel();
                 while let Some(ended) = tasks.join_next().await {
@@ -109,9 +97,9 @@ impl Run {
     }
 }
 
-/// Ends the subscription, and returns the jobs that have not begun.
-async fn close(deliveries: &Arc<Deliveries>, subscription: Subscription) -> Result<(), Error> {
-    let ((unsubscribed, unread), mut releases) = (subscription.end().await, JoinSet::new());
+/// Ends the supply, and returns the jobs that have not begun.
+async fn close(deliveries: &Arc<Deliveries>, supply: impl Supply) -> Result<(), Error> {
+    let ((unsubscribed, unread), mut releases) = (supply.end().await, JoinSet::new());
     for delivery in unread {
         let deliveries = Arc::clone(deliveries);
         releases.spawn(async move { Answer::new(&deliveries.client, &delivery).release().await });
@@ -122,7 +110,7 @@ async fn close(deliveries: &Arc<Deliveries>, subscription: Subscription) -> Resu
     unsubscribed
 }
 
-impl Drop for Run {
+impl<S: Supply> Drop for Run<S> {
     fn drop(&mut self) {
         self.deliveries.cancelled.cancel();
         self.begin_stop(Duration::ZERO);

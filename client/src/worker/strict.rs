@@ -14,12 +14,22 @@ use crate::transport::RetryPolicy;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Returns when the cluster accepts a transaction that has only STRICT.
-pub(super) async fn wait_for_level(client: &Client, topic: &[u8]) -> Result<(), Error> {
+/// Sends a transaction that has only STRICT.
+pub(super) async fn probe(client: &Client) -> Result<(), Error> {
+    client.send("EXEC", vec!["0".into(), "1".into(), "STRICT".into()], RetryPolicy::Read).await.map(drop)
+}
+
+/// Returns when the cluster has the feature level that `probe` needs.
+pub(crate) async fn wait_for_level<F>(
+    client: &Client,
+    topic: &[u8],
+    probe: impl Fn() -> F,
+) -> Result<(), Error>
+where
+    F: Future<Output = Result<(), Error>>,
+{
     let mut warn_at = now();
-    while let Err(error) =
-        client.send("EXEC", vec!["0".into(), "1".into(), "STRICT".into()], RetryPolicy::Read).await
-    {
+    while let Err(error) = probe().await {
         if !error.has_cause(Cause::NeedsLevel) {
             client.transport().outlast(error).await?;
             continue;

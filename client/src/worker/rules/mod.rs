@@ -1,8 +1,14 @@
 //! The rules that the workers of all languages share. They use no I/O, clock or mutex, and
 //! `tests/data/worker_rules.json` has their test vectors.
 
-pub(super) mod outcome;
+#[cfg(feature = "tasks")]
+pub(crate) mod decision;
+pub(crate) mod outcome;
+#[cfg(feature = "tasks")]
+pub(crate) mod overlap;
+#[cfg(feature = "tasks")]
+pub(crate) mod prefetch;
 pub(super) mod room;
 
-#[cfg(all(test, feature = "cli"))]
+#[cfg(all(test, feature = "tasks"))]
 mod tests;

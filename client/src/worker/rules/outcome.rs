@@ -6,26 +6,70 @@ use crate::queues::Nack;
 
 const DELAY_MAX: Duration = Duration::from_secs(300);
 
-/// Why a job is not done. Each text is a reason, which stays with the job.
+/// How a delivery ends. Each text is the cause.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outcome {
+    /// The transaction has included the ACK.
+    Committed,
+    /// QWAIT has ended the delivery.
+    #[cfg(feature = "tasks")]
+    Waiting,
+    /// The cluster has said that the delivery is over.
+    #[cfg(feature = "tasks")]
+    Lost,
     /// The worker stops, the commit had a conflict, or its result is unknown.
     Returned,
     Postponed(Duration),
     /// A lock of the job was lost, or has met a deadlock.
-    LockLost,
+    LockLost(String),
     NoRoom(String),
     Retry(Duration, String),
     Failed(String),
     Rejected(String),
 }
 
+#[cfg(feature = "tasks")]
+impl Outcome {
+    /// The name that all libraries use.
+    pub(crate) fn kind(&self) -> &'static str {
+        match self {
+            Self::Committed => "committed",
+            Self::Waiting => "waiting",
+            Self::Lost => "lost",
+            Self::Returned => "returned",
+            Self::Postponed(_) => "postponed",
+            Self::LockLost(_) => "lock_lost",
+            Self::NoRoom(_) => "no_room",
+            Self::Retry(..) => "retry",
+            Self::Failed(_) => "failed",
+            Self::Rejected(_) => "rejected",
+        }
+    }
+
+    /// Returns the reason, if the outcome counts toward a dead letter.
+    pub(crate) fn failure(&self) -> Option<&str> {
+        match self {
+            Self::Retry(_, reason) | Self::Failed(reason) | Self::Rejected(reason) => Some(reason),
+            _ => None,
+        }
+    }
+
+    /// Returns the reason, if the outcome would make the job a dead letter.
+    pub(crate) fn final_failure(&self, is_last_attempt: bool) -> Option<&str> {
+        self.failure().filter(|_| is_last_attempt || matches!(self, Self::Rejected(_)))
+    }
+}
+
 /// `random` is between 0 and 1.
-pub(crate) fn nack_for(outcome: Outcome, attempt: u32, is_dead_letter: bool, random: f64) -> Nack {
+pub(crate) fn nack_for(outcome: Outcome, attempt: u32, is_dead_letter: bool, random: f64) -> Option<Nack> {
     let nack = Nack::default();
-    match outcome {
+    Some(match outcome {
+        Outcome::Committed => return None,
+        #[cfg(feature = "tasks")]
+        Outcome::Waiting | Outcome::Lost => return None,
         Outcome::Returned => nack.keep(),
         Outcome::Postponed(delay) => nack.keep().delay(delay),
-        Outcome::LockLost => nack.keep().delay(doubled_delay(0, random)),
+        Outcome::LockLost(_) => nack.keep().delay(doubled_delay(0, random)),
         Outcome::NoRoom(reason) => {
             nack.keep().delay(doubled_delay(attempt.saturating_sub(1), random)).reason(reason)
         }
@@ -33,7 +77,7 @@ pub(crate) fn nack_for(outcome: Outcome, attempt: u32, is_dead_letter: bool, ran
         Outcome::Rejected(reason) if !is_dead_letter => nack.dead().reason(reason),
         // A dead letter cannot become one again.
         Outcome::Failed(reason) | Outcome::Rejected(reason) => nack.backoff().reason(reason),
-    }
+    })
 }
 
 /// One second, doubled so many times. A jitter of up to a quarter keeps jobs that end together from

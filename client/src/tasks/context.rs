@@ -1,0 +1,217 @@
+//! What a handler and the functions of its steps can do with their job.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_protocol::op::{DEFAULT_GROUP, shard_of};
+use serde::Serialize;
+use tracing::warn;
+
+use super::error::TaskError;
+use super::progress::Progress;
+use super::steps::store::StepStore;
+use super::values::encode_plain;
+use crate::client::Client;
+use crate::error::Error;
+use crate::transaction::Transaction;
+use crate::worker::JobLock;
+
+/// A running job, without the calls that must not overlap. The function of a step gets it, and a
+/// [`TaskJob`](super::TaskJob) has all its methods. A clone can go to another task or thread, for
+/// example to report progress.
+#[derive(Clone)]
+pub struct JobContext {
+    pub(super) store: Arc<StepStore>,
+    pub(super) progress: Arc<Progress>,
+    pub(super) writes: Arc<Mutex<Writes>>,
+}
+
+/// What the handler has added for the next commits.
+#[derive(Default)]
+pub(super) struct Writes {
+    pub(super) of_job: Option<Transaction>,
+    /// `Some` while a step runs.
+    pub(super) of_step: Option<Transaction>,
+    pub(super) has_lock_outside_steps: bool,
+}
+
+impl JobContext {
+    pub(super) fn new(store: StepStore) -> Self {
+        Self { progress: Arc::new(Progress::new(&store)), store: Arc::new(store), writes: Arc::default() }
+    }
+
+    /// Returns the id that the sender got. It stays the same after a retry of a dead letter. Jobs
+    /// of two topics can have the same id.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.store.lease.row.full.first_id
+    }
+
+    /// Returns the topic of the task.
+    #[must_use]
+    pub fn topic(&self) -> &str {
+        str::from_utf8(&self.store.lease.job.topic).unwrap_or_default()
+    }
+
+    /// Returns the [name](super::Submit::name) of the job.
+    #[must_use]
+    pub fn name(&self) -> Option<&str> {
+        self.store.lease.row.name.as_deref()
+    }
+
+    /// Returns the [key](super::Submit::key) that orders the job.
+    #[must_use]
+    pub fn key(&self) -> Option<&str> {
+        self.store.lease.row.key.as_deref()
+    }
+
+    /// Returns [whose job it is](super::Submit::tenant).
+    #[must_use]
+    pub fn tenant(&self) -> Option<&str> {
+        self.store.lease.row.tenant.as_deref()
+    }
+
+    /// Returns the [headers](super::Submit::header) of the sender, without those of this library.
+    #[must_use]
+    pub fn headers(&self) -> &BTreeMap<String, Bytes> {
+        &self.store.lease.row.full.headers
+    }
+
+    /// Returns the time from the job's submission to this delivery.
+    #[must_use]
+    pub fn age(&self) -> Duration {
+        self.store.lease.row.full.age.unwrap_or_default()
+    }
+
+    /// Returns the number of this delivery, from 1 on. Each wait begins a new delivery too.
+    #[must_use]
+    pub fn attempt(&self) -> u32 {
+        self.store.lease.job.attempt
+    }
+
+    /// Returns how often the job has failed since it last stored a step or began a wait.
+    #[must_use]
+    pub fn failures(&self) -> u32 {
+        self.store.failures()
+    }
+
+    /// Returns whether a failure would now make the job a dead letter.
+    #[must_use]
+    pub fn is_last_attempt(&self) -> bool {
+        self.store.lease.row.full.max_deliver.is_some_and(|max| self.failures().saturating_add(1) >= max)
+    }
+
+    /// Returns a UUID for a call to another system, such as a payment, so that a repetition has no
+    /// second effect there. It is the same in each attempt and each language, and after a restore.
+    /// It differs for each other job, label and cluster.
+    #[must_use]
+    pub fn idempotency_key(&self, label: &str) -> String {
+        let lease = &self.store.lease;
+        lease.row.identity.idempotency_key(&lease.job.topic, DEFAULT_GROUP, label)
+    }
+
+    /// Returns the client of the worker. Its writes take effect each time that the handler runs.
+    #[must_use]
+    pub fn client(&self) -> &Client {
+        self.store.lease.job.client()
+    }
+
+    /// Adds commands that take effect exactly once. During a step, they commit with this step.
+    /// Otherwise they commit with the job's result. If one of them fails, none takes effect.
+    pub fn transaction(&self, add: impl FnOnce(Transaction) -> Transaction) {
+        let added = add(self.store.lease.job.transaction());
+        let writes = &mut *self.writes.lock();
+        if self.is_over() {
+            warn!(
+                "{} is over, so further commands of its transaction have no effect",
+                self.store.lease.answer().label()
+            );
+            return;
+        }
+        match &mut writes.of_step {
+            Some(of_step) => of_step.append(added),
+            None => writes.of_job.get_or_insert_with(|| self.new_transaction()).append(added),
+        }
+    }
+
+    pub(super) fn new_transaction(&self) -> Transaction {
+        let mut transaction = self.store.lease.client().transaction();
+        transaction.reports_full_disk = true;
+        transaction
+    }
+
+    /// Waits for a lock, and returns its fencing token. During a step, the lock protects this
+    /// step's transaction, and ends with it. Otherwise it protects the job's transaction, and no
+    /// step, wait or spawn may follow. If the future is dropped, the wait ends.
+    ///
+    /// # Errors
+    /// `Client` after a deadlock or on a full node. If the handler returns that error, or fails
+    /// after it has lost the lock, the job runs again without a failure.
+    pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<u64, TaskError> {
+        Ok(self.lock_with(name, JobLock::default()).await?.ok_or(Error::Timeout)?)
+    }
+
+    /// Like [`JobContext::lock`], with options. Returns `None` if other owners held the lock during
+    /// the whole wait.
+    ///
+    /// # Errors
+    /// As [`JobContext::lock`].
+    pub async fn lock_with(
+        &self,
+        name: impl AsRef<[u8]>,
+        options: JobLock,
+    ) -> Result<Option<u64>, TaskError> {
+        let name = Bytes::copy_from_slice(name.as_ref());
+        let StepStore { lease, guard, .. } = &*self.store;
+        guard.admit().await?;
+        let shards = lease.client().transport().shards();
+        if shard_of(&name, shards) != shard_of(&lease.job.topic, shards) {
+            let cause = format!("the lock \"{}\" is in another shard than its job", name.escape_ascii());
+            return Err(guard.decide(lease.rejection_for_shards(cause)));
+        }
+        // The commit of a dropped step may still release this lock.
+        self.store.settle().await;
+        let token = Box::pin(lease.job.lock_with(name, options)).await?;
+        let mut writes = self.writes.lock();
+        writes.has_lock_outside_steps |= token.is_some() && writes.of_step.is_none();
+        Ok(token)
+    }
+
+    /// Stores a value as the job's progress, which its handles and the status page show. While the
+    /// handler replays stored calls, only its last report is written.
+    ///
+    /// # Errors
+    /// `InvalidValue` if JSON cannot hold the value, and `Suspended` if the job was removed. An
+    /// outage or a full node is only logged, so that it does not fail the job.
+    pub async fn set_progress(&self, progress: impl Serialize) -> Result<(), TaskError> {
+        let report = encode_plain(&progress)
+            .map_err(|why| TaskError::InvalidValue(format!("cannot store the progress: {why}")))?;
+        self.store.guard.admit().await?;
+        Box::pin(self.progress.report(&self.store, report)).await
+    }
+
+    /// Returns true once the handler has returned or was dropped, for example at its time limit or
+    /// because the job was cancelled. Work in other threads or tasks should then end.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.store.lease.job.is_over()
+    }
+
+    /// Waits until [`JobContext::is_over`] is true.
+    pub async fn over(&self) {
+        self.store.lease.job.over().await;
+    }
+}
+
+impl fmt::Debug for JobContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JobContext")
+            .field("topic", &self.topic())
+            .field("id", &self.id())
+            .finish_non_exhaustive()
+    }
+}

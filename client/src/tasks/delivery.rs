@@ -1,0 +1,183 @@
+//! Takes one job of a task from its handler to exactly one outcome.
+
+use std::pin::Pin;
+use std::sync::{Arc, Once};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::timeout;
+use tracing::{Instrument, Span, debug, field, info_span, warn};
+
+use super::context::JobContext;
+use super::error::{Choice, HandlerFailure, TaskError};
+use super::lease::{Fetched, JobLease};
+use super::steps::cache::EntryCache;
+use super::steps::store::StepStore;
+use super::supply::Slot;
+use crate::client::Client;
+use crate::error::Error;
+use crate::topic_setup::TopicSetup;
+use crate::transaction::Transaction;
+use crate::worker::JobError;
+use crate::worker::delivery::{Deliveries, Handling};
+use crate::worker::rules::outcome::Outcome;
+
+/// The stored form of the handler's result, or its error.
+pub(super) type HandlerEnd = Result<Bytes, HandlerFailure>;
+/// A handler without its types.
+pub(super) type Handler =
+    Arc<dyn Fn(JobContext) -> Pin<Box<dyn Future<Output = HandlerEnd> + Send>> + Send + Sync>;
+
+/// What the deliveries of one run share.
+pub(super) struct WorkerContext {
+    client: Client,
+    deliveries: Arc<Deliveries>,
+    setup: Arc<TopicSetup>,
+    handler: Handler,
+    cache: Mutex<EntryCache>,
+    unsent_warning: Once,
+    own_name_warning: Once,
+}
+
+impl WorkerContext {
+    pub(super) fn new(
+        client: Client,
+        deliveries: Arc<Deliveries>,
+        setup: Arc<TopicSetup>,
+        handler: Handler,
+    ) -> Self {
+        let cache = Mutex::new(EntryCache::new());
+        Self {
+            client,
+            deliveries,
+            setup,
+            handler,
+            cache,
+            unsent_warning: Once::new(),
+            own_name_warning: Once::new(),
+        }
+    }
+
+    /// Starts the handler. The returned future answers its job. An error ends the worker.
+    pub(super) fn start(
+        self: Arc<Self>,
+        row: Fetched,
+        slot: Slot,
+    ) -> impl Future<Output = Result<(), Error>> {
+        let known = self.cache.lock().take(row.full.id);
+        let plain = self.deliveries.job(self.client.clone(), &row.delivery());
+        let lease = JobLease {
+            row,
+            job: plain,
+            deliveries: Arc::clone(&self.deliveries),
+            setup: Arc::clone(&self.setup),
+        };
+        let job = JobContext::new(StepStore::new(lease, known));
+        // As a child of the worker's span, all jobs would be one endless trace.
+        let span = info_span!(
+            parent: None,
+            "job",
+            topic = job.topic(),
+            id = job.id(),
+            attempt = job.attempt(),
+            name = job.name(),
+            tenant = job.tenant(),
+            outcome = field::Empty,
+        );
+        let handler = run_handler(job.clone(), Arc::clone(&self.handler)).instrument(span.clone());
+        let handling = self.deliveries.spawn_handler(&job.store.lease.job.state, handler);
+        let own_span = span.clone();
+        async move {
+            let _slot = slot;
+            self.finish(&job, handling, &own_span).await
+        }
+        .instrument(span)
+    }
+
+    async fn finish(
+        &self,
+        job: &JobContext,
+        handling: Handling<HandlerEnd>,
+        span: &Span,
+    ) -> Result<(), Error> {
+        let StepStore { lease, guard, .. } = &*job.store;
+        let answer = lease.answer();
+        let end = self.deliveries.supervise(&answer, &lease.job.state, handling).await;
+        guard.decision.lock().close();
+        let mut locks = lease.job.state.end();
+        let writes = std::mem::take(&mut *job.writes.lock());
+        let transaction = writes.of_job.unwrap_or_else(|| job.new_transaction());
+        let end = end?;
+        // A handler that blocks its thread could keep a write from its end for ever.
+        _ = timeout(self.deliveries.lease, job.store.settle()).await;
+        let has_cause = match &end {
+            Some(Ok(Ok(_))) => false,
+            Some(Ok(Err(failure))) => failure.choice != Some(Choice::Decided),
+            _ => true,
+        };
+        let standing = guard.decision.lock().standing(has_cause);
+        self.warn_of_mistakes(job, &transaction, standing.as_ref());
+        let outcome = match (standing, end) {
+            (Some(outcome), _) => outcome,
+            (None, None) => Outcome::Returned,
+            (None, Some(Err(error))) => answer.outcome_of_error(error, &lease.job.state, &locks).await,
+            (None, Some(Ok(Err(failure)))) => lease.outcome_of(failure, &locks).await,
+            (None, Some(Ok(Ok(_)))) if writes.of_step.is_some() => Outcome::Failed(
+                "the handler has returned while a step still runs; await each task that uses the job".into(),
+            ),
+            (None, Some(Ok(Ok(result)))) => {
+                Box::pin(lease.commit(transaction, &mut locks, result, job.progress.may_exist())).await
+            }
+        };
+        if outcome != Outcome::Committed && outcome.failure().is_none() {
+            self.cache.lock().put(lease.job.id, job.store.take_known());
+            self.deliveries.before_release().await;
+        }
+        span.record("outcome", outcome.kind());
+        debug!(outcome = outcome.kind(), reason = outcome.failure(), "the delivery has ended");
+        answer.end(outcome).await
+    }
+
+    /// A correct program can do the same, so none of these is an error.
+    fn warn_of_mistakes(&self, job: &JobContext, transaction: &Transaction, standing: Option<&Outcome>) {
+        for words in &transaction.commands {
+            let [verb, topic, _, options @ ..] = &words[..] else { continue };
+            if standing == Some(&Outcome::Waiting) && (verb == "PUB" || verb == "QSIGNAL") {
+                self.unsent_warning.call_once(|| {
+                    warn!(
+                        "a job waits, but its transaction has a message for \"{}\", which is sent only when \
+                         the job ends; to send it before the wait, add it inside a step",
+                        topic.escape_ascii()
+                    );
+                });
+            }
+            let has_name = |name: &str| options.windows(2).any(|pair| pair[0] == "NAME" && pair[1] == name);
+            if verb == "PUB" && topic == job.topic() && job.name().is_some_and(has_name) {
+                self.own_name_warning.call_once(|| {
+                    warn!(
+                        "a job publishes a job with its own name, which is a duplicate, so nothing is \
+                         stored; give each successor a name of its own"
+                    );
+                });
+            }
+        }
+    }
+}
+
+/// The worker adds the outer error, for a panic and for the time limit.
+async fn run_handler(job: JobContext, handler: Handler) -> Result<HandlerEnd, JobError> {
+    let StepStore { lease, guard, .. } = &*job.store;
+    // Without its settings, the topic would forget the name of this job too early.
+    if let Err(error) = lease.setup.compare(lease.client().transport(), lease.row.retention).await {
+        return Ok(Err(guard.decide(Outcome::NoRoom(error.to_string())).into()));
+    }
+    let end = tokio::select! {
+        biased;
+        end = handler(job.clone()) => end,
+        () = guard.loops.notified() => Err(TaskError::Suspended.into()),
+    };
+    if guard.check_open().is_ok() {
+        job.progress.end_replay(&job.store).await;
+    }
+    Ok(end)
+}

@@ -1,0 +1,306 @@
+//! What the handler of a task gets: durable steps, waits and children, with their types.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tracing::{Instrument, info_span};
+
+use super::calls::RunningStep;
+use super::context::JobContext;
+use super::error::{BoxError, HandlerFailure, TaskError};
+use super::options::Spawn;
+use super::steps::entries::Kind;
+use super::task::{Task, Types};
+use super::values::{decode, encode, encode_body};
+use crate::arguments::{millis, option};
+use crate::worker::delivery::panic_text;
+use crate::worker::rules::outcome::Outcome;
+
+/// The job that the handler of a task runs. `M` is the type of its messages.
+///
+/// The cluster stores the value of each step, wait and spawn under its name. After a failure or a
+/// wait, the handler runs again from its beginning, and these calls return their stored values. So
+/// each call needs a name of its own, and effects belong inside steps.
+///
+/// These calls borrow the job mutably, so the compiler refuses two at once. To work in parallel,
+/// [spawn](TaskJob::spawn) children.
+pub struct TaskJob<M = serde_json::Value> {
+    context: JobContext,
+    types: Types<M>,
+}
+
+/// A job that [`TaskJob::spawn`] has published. `R` is the type of its result.
+pub struct Child<R = ()> {
+    name: String,
+    id: u64,
+    types: Types<R>,
+}
+
+impl<R> Child<R> {
+    /// Returns the id of the child, for a handle.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+}
+
+impl<M> TaskJob<M> {
+    pub(super) fn new(context: JobContext) -> Self {
+        Self { context, types: PhantomData }
+    }
+
+    /// Returns a part of the job that can be used beside a step, or in another task or thread.
+    #[must_use]
+    pub fn context(&self) -> JobContext {
+        self.context.clone()
+    }
+
+    /// Runs a function and stores its value, unless an earlier delivery has stored one.
+    ///
+    /// The function can run again if the worker dies before its value is stored, so give other
+    /// systems an [idempotency key](JobContext::idempotency_key). Its
+    /// [transaction](JobContext::transaction) commits exactly once.
+    ///
+    /// # Errors
+    /// If the function fails or panics, the delivery has failed, and the job is retried. After
+    /// [`Reject`](super::Reject), and in the last attempt, the error is `StepFailed` instead, and
+    /// the handler may go on to compensate.
+    ///
+    /// # Cancel safety
+    /// A step that is dropped after its first poll, as by `timeout` or `select!`, has failed in the
+    /// same way. Prefer a timeout inside the function, which leads to `StepFailed` like any error.
+    pub async fn step<T, F>(
+        &mut self,
+        name: impl AsRef<str>,
+        work: impl FnOnce(JobContext) -> F,
+    ) -> Result<T, TaskError>
+    where
+        T: Serialize + DeserializeOwned,
+        F: Future<Output = Result<T, BoxError>>,
+    {
+        let name = name.as_ref();
+        let mut step = RunningStep::new(self, name);
+        if let Some(stored) = step.begin().await? {
+            return self.read(name, &stored);
+        }
+        let encoded = {
+            let mut work = pin!(async { work(self.context()).await }.instrument(info_span!("step", name)));
+            let polled = poll_fn(|cx| match catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx))) {
+                Ok(poll) => poll.map_err(|error| HandlerFailure::of(&*error)),
+                Err(panic) => Poll::Ready(Err(HandlerFailure::new(panic_text(&*panic)))),
+            });
+            match polled.await.map(|value| encode(&value)) {
+                Ok(Ok(stored)) => Ok(stored),
+                Ok(Err(why)) => {
+                    return Err(self
+                        .store
+                        .guard
+                        .reject(format!("cannot store the value of the step {name:?}: {why}")));
+                }
+                Err(failure) => Err(failure),
+            }
+        };
+        self.read(name, &step.end(encoded).await?)
+    }
+
+    /// If the handler could catch this error, it would undo work with which a newer worker can go on.
+    fn read<T: DeserializeOwned>(&self, name: &str, stored: &[u8]) -> Result<T, TaskError> {
+        decode(stored).map_err(|why| {
+            self.store.guard.decide(Outcome::Failed(format!("cannot read the value of {name:?}: {why}")))
+        })
+    }
+
+    /// Sleeps durably, for at most 400 days. The job occupies no worker meanwhile. A signal with
+    /// this name ends the sleep early.
+    ///
+    /// # Errors
+    /// `Suspended` until the time has passed. The handler returns it with `?`, and later runs again.
+    pub async fn sleep(&mut self, name: impl AsRef<str>, duration: Duration) -> Result<(), TaskError> {
+        let name = name.as_ref();
+        let awaited = vec!["SLEEP".into(), name.to_owned().into(), millis(duration).to_string().into()];
+        self.wait(Kind::Signal, name, awaited).await.map(drop)
+    }
+
+    /// Takes the oldest unread message of the job's inbox. Returns `None` after the timeout, which
+    /// counts from the first call with this name; a later message goes to the next `receive`. With
+    /// `None` as the timeout, the job waits for ever.
+    ///
+    /// # Errors
+    /// `Suspended` until a message has come.
+    ///
+    /// # Cancel safety
+    /// The call returns as soon as the job begins to wait, so `timeout` and `select!` cannot limit
+    /// the wait. If its request was sent, the job waits even if the future is dropped.
+    pub async fn receive(
+        &mut self,
+        name: impl AsRef<str>,
+        timeout: impl Into<Option<Duration>>,
+    ) -> Result<Option<M>, TaskError>
+    where
+        M: DeserializeOwned,
+    {
+        let name = name.as_ref();
+        let stored = self.wait(Kind::Receive, name, awaited("INBOX", name, timeout.into())).await?;
+        stored.map(|stored| self.read(name, &stored)).transpose()
+    }
+
+    /// Waits for the signal with this name, and returns its value. Prefer [`TaskJob::receive`],
+    /// whose senders need not know where the job waits. Timeouts and cancellation are the same.
+    ///
+    /// # Errors
+    /// `Suspended` until the signal has come, and `WaitTimeout` after the timeout.
+    pub async fn wait_for<T: DeserializeOwned>(
+        &mut self,
+        name: impl AsRef<str>,
+        timeout: impl Into<Option<Duration>>,
+    ) -> Result<T, TaskError> {
+        let name = name.as_ref();
+        if let Some(stored) = self.wait(Kind::Signal, name, awaited("SIGNAL", name, timeout.into())).await? {
+            return self.read(name, &stored);
+        }
+        self.store.note_failure(name, "the signal has not come in time");
+        Err(TaskError::WaitTimeout { name: name.into(), is_stored: self.store.step(name).is_some() })
+    }
+
+    /// Publishes a child job, once, however often the handler runs. With several shards, both
+    /// topics need the same `{tag}`.
+    ///
+    /// # Errors
+    /// `InvalidValue` if the body would not come back from JSON.
+    ///
+    /// # Cancel safety
+    /// A dropped spawn may have published its child, and can be repeated with the same name.
+    pub async fn spawn<B, R, N>(
+        &mut self,
+        name: impl AsRef<str>,
+        task: &Task<B, R, N>,
+        body: &B,
+    ) -> Result<Child<R>, TaskError>
+    where
+        B: Serialize + DeserializeOwned + Sync,
+    {
+        self.spawn_with(name, task, body, Spawn::default()).await
+    }
+
+    /// Like [`TaskJob::spawn`], with options.
+    ///
+    /// # Errors
+    /// As [`TaskJob::spawn`].
+    pub async fn spawn_with<B, R, N>(
+        &mut self,
+        name: impl AsRef<str>,
+        task: &Task<B, R, N>,
+        body: &B,
+        options: Spawn,
+    ) -> Result<Child<R>, TaskError>
+    where
+        B: Serialize + DeserializeOwned + Sync,
+    {
+        let name = name.as_ref();
+        let setup = self.client().setups().get(task.declaration());
+        let ids = self.spawn_children(setup, &[name], &|_| encode_body(body), options).await?;
+        Ok(Child { name: name.into(), id: ids[0], types: PhantomData })
+    }
+
+    /// Like [`TaskJob::spawn`] for each body, but with few commits. With the name "photo", the
+    /// children are "photo 0", "photo 1" and so on. So each delivery must pass the same bodies in
+    /// the same order, which those from a `HashMap` or a `HashSet` do not have.
+    ///
+    /// # Errors
+    /// As [`TaskJob::spawn`]. If a body is wrong, or the children exceed a limit, none is published.
+    pub async fn spawn_many<B, R, N>(
+        &mut self,
+        name: impl AsRef<str>,
+        task: &Task<B, R, N>,
+        bodies: &[B],
+    ) -> Result<Vec<Child<R>>, TaskError>
+    where
+        B: Serialize + DeserializeOwned + Sync,
+    {
+        self.spawn_many_with(name, task, bodies, Spawn::default()).await
+    }
+
+    /// Like [`TaskJob::spawn_many`], with options for all children.
+    ///
+    /// # Errors
+    /// As [`TaskJob::spawn_many`].
+    pub async fn spawn_many_with<B, R, N>(
+        &mut self,
+        name: impl AsRef<str>,
+        task: &Task<B, R, N>,
+        bodies: &[B],
+        options: Spawn,
+    ) -> Result<Vec<Child<R>>, TaskError>
+    where
+        B: Serialize + DeserializeOwned + Sync,
+    {
+        let names: Vec<String> = (0..bodies.len()).map(|at| format!("{} {at}", name.as_ref())).collect();
+        let borrowed: Vec<&str> = names.iter().map(String::as_str).collect();
+        let setup = self.client().setups().get(task.declaration());
+        let ids = self.spawn_children(setup, &borrowed, &|at| encode_body(&bodies[at]), options).await?;
+        Ok(names.into_iter().zip(ids).map(|(name, id)| Child { name, id, types: PhantomData }).collect())
+    }
+
+    /// Waits until each child has succeeded or failed. The job then wakes up once, and not for each
+    /// [`TaskJob::result`]. For children with different types of results, call it for each type.
+    ///
+    /// # Errors
+    /// `Suspended` while a child has not ended.
+    pub async fn join<R>(&mut self, children: &[Child<R>]) -> Result<(), TaskError> {
+        let names = children.iter().map(|child| child.name.as_str()).collect();
+        self.join_children(names).await
+    }
+
+    /// Returns what the handler of a child has returned, and waits for that if it must.
+    ///
+    /// # Errors
+    /// `Suspended` while the child has not ended. `StepFailed` if it has died or was removed.
+    pub async fn result<R: DeserializeOwned>(&mut self, child: &Child<R>) -> Result<R, TaskError> {
+        self.read(&child.name, &self.result_of_child(&child.name).await?)
+    }
+}
+
+fn awaited(kind: &'static str, name: &str, timeout: Option<Duration>) -> Vec<Bytes> {
+    let mut words = vec![kind.into(), name.to_owned().into()];
+    // Rust programs say "for ever" with `Duration::MAX` too.
+    option(&mut words, "TIMEOUT", timeout.filter(|&timeout| timeout != Duration::MAX).map(millis));
+    words
+}
+
+impl<M> Deref for TaskJob<M> {
+    type Target = JobContext;
+
+    fn deref(&self) -> &JobContext {
+        &self.context
+    }
+}
+
+impl<M> fmt::Debug for TaskJob<M> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TaskJob")
+            .field("topic", &self.topic())
+            .field("id", &self.id())
+            .finish_non_exhaustive()
+    }
+}
+
+impl<R> Clone for Child<R> {
+    fn clone(&self) -> Self {
+        Self { name: self.name.clone(), ..*self }
+    }
+}
+
+impl<R> fmt::Debug for Child<R> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Child").field("name", &self.name).field("id", &self.id).finish()
+    }
+}

@@ -1,0 +1,117 @@
+//! Writes the progress of a job. While the handler replays stored calls, only its last report is
+//! kept, because the progress would otherwise begin again in each delivery.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_protocol::cause::Cause;
+use tokio::time::timeout;
+use tracing::warn;
+
+use super::error::TaskError;
+use super::steps::entries::{Entry, Kind, State};
+use super::steps::store::StepStore;
+use crate::error::Error;
+use crate::topic_setup::is_full;
+use crate::transport::is_temporary;
+use crate::worker::rules::outcome::Outcome;
+
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct Progress(Mutex<Reports>);
+
+struct Reports {
+    /// `None` once the handler does new work.
+    replay: Option<Replay>,
+    may_exist: bool,
+}
+
+#[derive(Default)]
+struct Replay {
+    held: Option<Bytes>,
+    /// The stored calls that the handler may not have reached. It is `None` before a report.
+    ahead: Option<Vec<(String, Entry)>>,
+    joined: HashSet<String>,
+}
+
+impl Replay {
+    fn is_over(&mut self, store: &StepStore) -> bool {
+        let ahead = self.ahead.get_or_insert_with(|| store.all());
+        let is_reached = |(name, entry): &mut (String, Entry)| match entry.kind {
+            Kind::Other => true,
+            Kind::Child if entry.state != State::Open => self.joined.contains(name),
+            _ => store.guard.overlap.lock().is_claimed(name),
+        };
+        while ahead.pop_if(is_reached).is_some() {}
+        ahead.is_empty()
+    }
+}
+
+impl Progress {
+    pub(super) fn new(store: &StepStore) -> Self {
+        let row = &store.lease.row;
+        // A dead letter returns with a new id, and begins at attempt 1 again.
+        let may_exist = row.full.attempt > 1 || row.full.id != row.full.first_id;
+        Self(Mutex::new(Reports { replay: (row.entries > 0).then(Replay::default), may_exist }))
+    }
+
+    /// Returns whether this delivery or an earlier one may have written the key.
+    pub(super) fn may_exist(&self) -> bool {
+        self.0.lock().may_exist
+    }
+
+    pub(super) fn note_join(&self, children: &[&str]) {
+        if let Some(replay) = &mut self.0.lock().replay {
+            replay.joined.extend(children.iter().map(|&name| name.to_owned()));
+        }
+    }
+
+    pub(super) async fn report(&self, store: &StepStore, report: Bytes) -> Result<(), TaskError> {
+        store.load().await?;
+        {
+            let mut reports = self.0.lock();
+            reports.replay.take_if(|replay| replay.is_over(store));
+            if let Some(replay) = &mut reports.replay {
+                replay.held = Some(report);
+                return Ok(());
+            }
+        }
+        self.write(store, report).await
+    }
+
+    /// Writes the report that was held back. This precedes new work, and follows the handler.
+    pub(super) async fn end_replay(&self, store: &StepStore) {
+        let held = self.0.lock().replay.take().and_then(|replay| replay.held);
+        if let Some(report) = held
+            && let Err(error) = Box::pin(self.write(store, report)).await
+        {
+            warn!(cause = ?error.to_string(), "the progress of a job is not stored");
+        }
+    }
+
+    async fn write(&self, store: &StepStore, report: Bytes) -> Result<(), TaskError> {
+        let lease = &store.lease;
+        self.0.lock().may_exist = true;
+        let mut transaction = lease.client().transaction();
+        transaction.reports_full_disk = true;
+        if lease.client().database() != 0 {
+            transaction = transaction.command(["SELECT", "0"]);
+        }
+        let set = ["SET".into(), lease.key("progress"), report, "PX".into(), lease.key_lifetime_ms(0)];
+        // With EXTEND, the transaction does nothing after the end of the delivery.
+        let transaction = transaction
+            .command(set.into_iter().chain(lease.binding()))
+            .extend(&lease.job, lease.deliveries.lease);
+        match timeout(WRITE_TIMEOUT, transaction.exec()).await.unwrap_or(Err(Error::Timeout)) {
+            Ok(_) => Ok(()),
+            Err(error) if error.has_cause(Cause::DeliveryEnded) => Err(store.guard.decide(Outcome::Lost)),
+            Err(error) if is_temporary(&error) || is_full(&error) => {
+                warn!(cause = ?error.to_string(), "the progress of a job is not stored");
+                Ok(())
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}

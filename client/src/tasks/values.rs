@@ -1,0 +1,71 @@
+//! Converts bodies, results, steps and messages to JSON and back.
+//!
+//! Invariant: a value is stored only if it can be read back as its type. Errors are texts with the
+//! path of the field.
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json_lenient::Deserializer;
+use serde_json_lenient::de::SliceRead;
+
+use super::nulls::count_options;
+
+/// Begins a stored result, step, message, signal or progress. A body has no prefix.
+const PREFIX: &[u8] = b"json:";
+
+pub(super) fn encode_body<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, String> {
+    Ok(encode(value)?.slice(PREFIX.len()..))
+}
+
+/// Returns the stored form of a value.
+pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, String> {
+    let stored = encode_plain(value)?;
+    let read_back: T =
+        decode(&stored).map_err(|error| format!("it cannot be read back from its JSON: {error}"))?;
+    if has_null(&stored) && count_options(&read_back)? < count_options(value)? {
+        return Err("it has a `Some` whose JSON is null, which would come back as `None`; use an enum".into());
+    }
+    Ok(stored)
+}
+
+/// Like `encode`, for progress and signals, whose readers choose the type.
+pub(super) fn encode_plain<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, String> {
+    let mut stored = Vec::with_capacity(128);
+    stored.extend(PREFIX);
+    let mut writer = serde_json::Serializer::new(&mut stored);
+    serde_path_to_error::serialize(value, &mut writer).map_err(|error| error.to_string())?;
+    if has_null(&stored) {
+        count_options(value)?;
+    }
+    Ok(stored.into())
+}
+
+fn has_null(json: &[u8]) -> bool {
+    json.windows(4).any(|word| word == b"null")
+}
+
+pub(super) fn decode<T: DeserializeOwned>(stored: &[u8]) -> Result<T, String> {
+    decode_body(stored.strip_prefix(PREFIX).ok_or("it does not begin with `json:`")?)
+}
+
+pub(super) fn decode_body<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {
+    let mut input = reader(json);
+    match T::deserialize(&mut input) {
+        Ok(value) => input.end().map(|()| value).map_err(|error| error.to_string()),
+        // Tracking the path allocates for each field, so only the second pass does it.
+        Err(error) => Err(match serde_path_to_error::deserialize::<_, T>(&mut reader(json)) {
+            Err(with_path) => with_path.to_string(),
+            Ok(_) => error.to_string(),
+        }),
+    }
+}
+
+/// By default, `serde_json` can misread the last bit of a float. Its feature against that would
+/// change the whole program of the user, so a fork of it reads, with its extensions switched off.
+fn reader(json: &[u8]) -> Deserializer<SliceRead<'_>> {
+    let mut reader = Deserializer::from_slice(json);
+    reader.set_allow_comments(false);
+    reader.set_ignore_trailing_commas(false);
+    reader
+}

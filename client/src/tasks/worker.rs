@@ -1,0 +1,270 @@
+//! The worker of a task: its options, and the calls that run it.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_protocol::limits::MESSAGE_LEASE;
+use quorate_protocol::op::DEFAULT_GROUP;
+use quorate_protocol::reply::Reply;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::client::TaskClient;
+use super::context::JobContext;
+use super::delivery::{Handler, WorkerContext};
+use super::error::{HandlerError, HandlerFailure, Reject, TaskError};
+use super::job::TaskJob;
+use super::supply::{Consumer, Fetching};
+use super::task::{self, Types};
+use super::values::{decode_body, encode};
+use crate::client::Client;
+use crate::decode::{Fields, bytes, list, number};
+use crate::error::Error;
+use crate::topic_setup::{TopicSetup, is_full};
+use crate::transport::RetryPolicy;
+use crate::worker::delivery::Deliveries;
+use crate::worker::run::Run;
+use crate::worker::strict::wait_for_level;
+
+/// It ends before Kubernetes kills the process, which it does after 30 s by default.
+const GRACE: Duration = Duration::from_secs(20);
+const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Runs a handler for each job of a task. [`TaskClient::worker`] creates it.
+///
+/// - The result of the handler commits together with the job and its transaction.
+/// - After an error or a panic, the job is retried with exponential backoff, and finally becomes a
+///   dead letter. [`Reject`], [`Retry`](super::Retry) and [`Postpone`](super::Postpone) choose
+///   other outcomes.
+/// - The worker drops the future of a handler whose job was cancelled or is lost, at the time
+///   limit, and at the end of the grace period.
+/// - Each delivery has a [`tracing`] span `job`, and each step that runs has a span `step`.
+/// - Each handler is a tokio task. Move work that blocks to [`tokio::task::spawn_blocking`], so
+///   that the leases are extended in time.
+#[must_use = "a worker does nothing until `run` or `run_until` is called"]
+pub struct TaskWorker<B> {
+    settings: Settings,
+    types: Types<B>,
+}
+
+#[derive(Clone)]
+struct Settings {
+    client: Client,
+    setup: Arc<TopicSetup>,
+    handler: Handler,
+    concurrency: u32,
+    lease: Duration,
+    grace: Duration,
+    time_limit: Option<Duration>,
+    is_detached: bool,
+    waits_for_room: bool,
+}
+
+impl<B, R, M> TaskClient<B, R, M> {
+    /// Returns a worker that calls `handler` with each job and its body.
+    pub fn worker<F, E, Kind>(
+        &self,
+        handler: impl Fn(TaskJob<M>, B) -> F + Send + Sync + 'static,
+    ) -> TaskWorker<B>
+    where
+        B: DeserializeOwned,
+        R: Serialize + DeserializeOwned,
+        F: Future<Output = Result<R, E>> + Send + 'static,
+        E: HandlerError<Kind>,
+    {
+        let handler: Handler = Arc::new(move |job: JobContext| {
+            let running =
+                decode_body(&job.store.lease.job.body).map(|body| Box::pin(handler(TaskJob::new(job), body)));
+            Box::pin(async move {
+                // This is no rejection, because a newer worker may be able to read the body.
+                let running =
+                    running.map_err(|why| HandlerFailure::new(format!("cannot read the body: {why}")))?;
+                let result = running.await.map_err(|error| HandlerFailure::of(&*error.boxed()))?;
+                encode(&result).map_err(|why| {
+                    HandlerFailure::of(&Reject::new(format!("cannot store the result: {why}")))
+                })
+            })
+        });
+        let settings = Settings {
+            client: self.client.clone(),
+            setup: Arc::clone(&self.setup),
+            handler,
+            concurrency: 1,
+            lease: Duration::from_millis(MESSAGE_LEASE),
+            grace: GRACE,
+            time_limit: None,
+            is_detached: false,
+            waits_for_room: true,
+        };
+        TaskWorker { settings, types: PhantomData }
+    }
+}
+
+impl<B> TaskWorker<B> {
+    /// Sets how many jobs run at a time. Default: 1.
+    pub fn concurrency(mut self, jobs: u32) -> Self {
+        self.settings.concurrency = jobs;
+        self
+    }
+
+    /// Sets the lease of a job: if this process hangs, other workers get its jobs after this time.
+    /// A handler may run for longer. Default: 30 s.
+    pub fn lease(mut self, lease: Duration) -> Self {
+        self.settings.lease = lease;
+        self
+    }
+
+    /// Sets the time that running jobs have to finish in a graceful shutdown. Default: 20 s.
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.settings.grace = grace;
+        self
+    }
+
+    /// Sets how long a handler may run in one delivery. After that, its future is dropped, and the
+    /// job has failed. Waits for locks do not count. Default: no limit.
+    pub fn time_limit(mut self, limit: Duration) -> Self {
+        self.settings.time_limit = Some(limit);
+        self
+    }
+
+    /// Lets jobs go on when the client changes to another node. In return, the jobs of a dead
+    /// worker wait for the end of their lease, and each counts as a failure.
+    pub fn detached(mut self) -> Self {
+        self.settings.is_detached = true;
+        self
+    }
+
+    /// Handles jobs like [`TaskWorker::run_until`], until the future is dropped or fails.
+    ///
+    /// # Errors
+    /// As [`TaskWorker::run_until`].
+    pub async fn run(self) -> Result<(), TaskError> {
+        self.run_until(std::future::pending::<()>()).await
+    }
+
+    /// Handles jobs until `stop` completes, and outlasts any outage of the cluster. Below feature
+    /// level 6, it logs a warning, and takes no job until the upgrade.
+    ///
+    /// At the stop, jobs that have not begun return to the topic, without a failure. So does a job
+    /// at its next step, after the [grace](TaskWorker::grace), or when this future is dropped.
+    ///
+    /// # Errors
+    /// If a setting, the login or a permission is refused, or the client is closed.
+    pub async fn run_until(self, stop: impl Future) -> Result<(), TaskError> {
+        let settings = self.settings;
+        settings.check()?;
+        let mut stop = pin!(async {
+            stop.await;
+            Ok(())
+        });
+        let has_level = wait_for_level(&settings.client, &settings.setup.task.topic, || settings.set_up());
+        tokio::select! {
+            biased;
+            _ = &mut stop => return Ok(()),
+            result = settings.client.transport().until_shutdown(has_level) => result?,
+        }
+        Ok(settings.run_until(stop).await?)
+    }
+
+    /// For tests: handles jobs until none is ready or running. It runs no schedule, and does not
+    /// wait for delayed jobs, such as one that sleeps or has just failed.
+    ///
+    /// # Errors
+    /// As [`TaskWorker::run_until`], and also in an outage.
+    pub async fn run_until_empty(&self) -> Result<(), TaskError> {
+        let settings = Settings { waits_for_room: false, ..self.settings.clone() };
+        settings.check()?;
+        settings.set_up().await?;
+        let is_empty = async {
+            while settings.has_work().await? {
+                tokio::time::sleep(EMPTY_CHECK_INTERVAL).await;
+            }
+            Ok(())
+        };
+        Ok(settings.run_until(is_empty).await?)
+    }
+}
+
+impl Settings {
+    fn check(&self) -> Result<(), Error> {
+        if self.concurrency == 0 {
+            return Err(Error::Usage("concurrency must be at least 1".into()));
+        }
+        if self.time_limit == Some(Duration::ZERO) {
+            return Err(Error::Usage("time_limit must be above 0; for no limit, do not set it".into()));
+        }
+        task::check(&self.setup.task)
+    }
+
+    async fn set_up(&self) -> Result<(), Error> {
+        match self.setup.ensure(self.client.transport()).await {
+            // Only workers can drain a full node. Each delivery tries the set-up again.
+            Err(error) if is_full(&error) => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn run_until(&self, stop: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        let mut strict = self.client.clone();
+        strict.is_strict = true;
+        let deliveries = Arc::new(Deliveries::new(strict, self.lease, self.time_limit));
+        if !self.waits_for_room {
+            deliveries.committer.never_wait();
+        }
+        let consumer =
+            Consumer::new(self.client.clone(), self.setup.task.topic.clone(), self.lease, self.is_detached);
+        let mut run = Run::new(Arc::clone(&deliveries), Fetching::new(consumer, self.concurrency as usize));
+        let context = Arc::new(WorkerContext::new(
+            self.client.clone(),
+            deliveries,
+            Arc::clone(&self.setup),
+            Arc::clone(&self.handler),
+        ));
+        let result = tokio::select! {
+            biased;
+            result = stop => result,
+            error = run.handle_jobs(|(row, slot)| Arc::clone(&context).start(row, slot)) => Err(error),
+        };
+        run.stop(self.grace).await;
+        result
+    }
+
+    async fn has_work(&self) -> Result<bool, Error> {
+        let topic = &self.setup.task.topic;
+        let info = self.client.send("QINFO", vec![topic.clone()], RetryPolicy::Read).await?;
+        let mut info = Fields::of(info).unwrap_or_default();
+        let mut paused = 0;
+        if info.take("paused_tenants") != Reply::Nil {
+            let args = vec![topic.clone(), "COUNT".into(), "10000".into()];
+            for mut tenant in list(self.client.send("QTENANTS", args, RetryPolicy::Read).await?, Fields::of)?
+            {
+                if bytes(tenant.take("held_by")).is_ok_and(|cause| cause == "pause") {
+                    paused += number(tenant.take("ready"))?;
+                }
+            }
+        }
+        for mut group in list(info.take("groups"), Fields::of).unwrap_or_default() {
+            if bytes(group.take("group"))? == DEFAULT_GROUP {
+                let has_ready =
+                    group.take("paused") != Reply::Int(1) && number(group.take("ready"))? > paused;
+                return Ok(has_ready || number(group.take("unacknowledged"))? > 0);
+            }
+        }
+        Ok(false)
+    }
+}
+
+impl<B> Clone for TaskWorker<B> {
+    fn clone(&self) -> Self {
+        Self { settings: self.settings.clone(), types: PhantomData }
+    }
+}
+
+impl<B> fmt::Debug for TaskWorker<B> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TaskWorker").field("topic", &self.settings.setup.task.topic).finish_non_exhaustive()
+    }
+}

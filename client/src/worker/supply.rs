@@ -1,0 +1,54 @@
+//! Where a worker gets its jobs, and the supply of a plain worker, which is a subscription.
+
+use std::sync::Arc;
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::client::Client;
+use crate::error::Error;
+use crate::subscription::Subscription;
+use crate::transport::Delivery;
+
+pub(crate) trait Supply: Send + 'static {
+    /// A delivery, with the slot that it occupies.
+    type Job;
+
+    /// Waits for a free slot and a job. If the future is dropped, no job is lost.
+    fn next(&mut self) -> impl Future<Output = Result<Self::Job, Error>> + Send;
+
+    /// Returns false while the cluster has not accepted this consumer.
+    fn has_begun(&self) -> bool;
+
+    /// Takes no further jobs. Also returns those that have not begun, which the caller must answer.
+    fn end(self) -> impl Future<Output = (Result<(), Error>, Vec<Delivery>)> + Send;
+}
+
+/// Messages that find no free slot stay in the subscription. They need no EXTEND, because the
+/// cluster restarts their leases with each answer to an earlier message.
+pub(super) struct Subscribed {
+    pub(super) client: Client,
+    pub(super) subscription: Subscription,
+    pub(super) slots: Arc<Semaphore>,
+}
+
+impl Supply for Subscribed {
+    type Job = (Delivery, OwnedSemaphorePermit);
+
+    async fn next(&mut self) -> Result<Self::Job, Error> {
+        let slot = Arc::clone(&self.slots).acquire_owned().await.map_err(|_| Error::Closed)?;
+        loop {
+            let delivery = self.subscription.next_delivery().await?;
+            if !self.client.transport().subscribers.removals.contains(&delivery.message) {
+                return Ok((delivery, slot));
+            }
+        }
+    }
+
+    fn has_begun(&self) -> bool {
+        self.subscription.is_active()
+    }
+
+    async fn end(self) -> (Result<(), Error>, Vec<Delivery>) {
+        self.subscription.end().await
+    }
+}
