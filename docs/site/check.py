@@ -26,6 +26,8 @@ EXPECTED = [
     ("api/typescript/assets/search.js", "searchData"),
     ("api/go.html", 'id="Client.Lock"'),
     ("api/rust/quorate_client/struct.Client.html", 'id="method.publish"'),
+    ("api/rust/quorate_client/tasks/struct.TaskJob.html", 'id="method.step"'),
+    ("api/rust/quorate_client/testing/struct.TestNode.html", 'id="method.start"'),
 ]
 # These generators resolve their own links, and some of their anchors exist only for their scripts.
 GENERATED = [SITE / "api" / name for name in ("python", "typescript", "rust")]
