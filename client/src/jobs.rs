@@ -1,6 +1,8 @@
 //! The methods of `Client` that show, retry and remove single jobs.
 
 use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::arguments::{flag, millis, option, option_bytes};
 use crate::client::Client;
+use crate::connections::Place;
 use crate::decode::{Fields, bytes, duration, headers, list, number, optional, small_number, unexpected};
 use crate::error::Error;
 use crate::transport::{Request, RetryPolicy};
@@ -26,6 +29,10 @@ pub enum JobState {
     Leased,
     /// It is a dead letter.
     Dead,
+    /// It has succeeded. Only the handle of a task's job reports this.
+    Done,
+    /// There is no such job, and nothing says that it is done. Only a handle reports this.
+    Gone,
 }
 
 impl JobState {
@@ -37,7 +44,22 @@ impl JobState {
             Self::Delayed => "delayed",
             Self::Leased => "leased",
             Self::Dead => "dead",
+            Self::Done => "done",
+            Self::Gone => "gone",
         }
+    }
+
+    pub(crate) fn name_in_search(self) -> Result<&'static str, Error> {
+        if matches!(self, Self::Done | Self::Gone) {
+            return Err(Error::Usage("a topic has no jobs that are done or gone; search its history".into()));
+        }
+        Ok(self.name())
+    }
+}
+
+impl fmt::Display for JobState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.name())
     }
 }
 
@@ -203,15 +225,8 @@ impl Client {
         id: u64,
         wait: Duration,
     ) -> Result<Option<JobInfo>, Error> {
-        let mut args = id_args(topic.into(), &[id]);
-        option(&mut args, "MAXBODY", Some(0));
-        option(&mut args, "WAIT", Some(millis(wait)));
-        let (place, cancel) = (self.place_for_waiting_read(), CancellationToken::new());
-        let _cancel_on_drop = cancel.clone().drop_guard();
-        let request = Request { wait, cancel: Some(cancel), ..Request::new("QGET", args, RetryPolicy::Read) };
-        // The task outlives this future, so that it can cancel the wait.
-        let read = tokio::spawn(async move { place.transport().send(request).await });
-        optional(read.await.unwrap_or(Err(Error::Closed))?, job_info)
+        let place = Arc::new(self.place_for_waiting_read());
+        optional(wait_for_end(place, id_args(topic.into(), &[id]), None, wait).await?, job_info)
     }
 
     pub(crate) async fn get_job(
@@ -232,11 +247,10 @@ impl Client {
     pub async fn jobs(&self, topic: impl Into<Bytes>, options: ListJobs) -> Result<JobPage, Error> {
         let mut args = vec![topic.into(), "CURSOR".into(), options.cursor.unwrap_or("0".into())];
         option(&mut args, "COUNT", options.count);
-        option(&mut args, "STATE", options.state.map(JobState::name));
+        option(&mut args, "STATE", options.state.map(JobState::name_in_search).transpose()?);
         option_bytes(&mut args, "GROUP", options.group);
         option(&mut args, "MAXBODY", options.max_body);
-        let page = list(self.send("PEEK", args, RetryPolicy::Read).await?, Ok)?;
-        let [cursor, jobs] = page.try_into().map_err(|page| unexpected(Reply::Array(page)))?;
+        let [cursor, jobs] = pair(self.send("PEEK", args, RetryPolicy::Read).await?)?;
         Ok(JobPage { jobs: list(jobs, job_info)?, cursor: Some(bytes(cursor)?).filter(|next| next != "0") })
     }
 
@@ -288,11 +302,36 @@ impl Client {
     }
 }
 
+/// Sends QGET with WAIT. If the future is dropped, the wait ends.
+pub(crate) async fn wait_for_end(
+    place: Arc<Place>,
+    mut args: Vec<Bytes>,
+    result_key: Option<Bytes>,
+    wait: Duration,
+) -> Result<Reply, Error> {
+    option(&mut args, "MAXBODY", Some(0));
+    option(&mut args, "WAIT", Some(millis(wait)));
+    // Results are in database 0. A node without databases would not understand the flag.
+    let database = (result_key.is_some() && place.transport().state.database() != 0).then_some(0);
+    option_bytes(&mut args, "RESULT", result_key);
+    let cancel = CancellationToken::new();
+    let _cancel_on_drop = cancel.clone().drop_guard();
+    let request =
+        Request { wait, database, cancel: Some(cancel), ..Request::new("QGET", args, RetryPolicy::Read) };
+    // The task outlives this future, so that it can cancel the wait.
+    let read = tokio::spawn(async move { place.transport().send(request).await });
+    read.await.unwrap_or(Err(Error::Closed))
+}
+
+pub(crate) fn pair(reply: Reply) -> Result<[Reply; 2], Error> {
+    list(reply, Ok)?.try_into().map_err(|replies| unexpected(Reply::Array(replies)))
+}
+
 pub(crate) fn id_args(topic: Bytes, ids: &[u64]) -> Vec<Bytes> {
     std::iter::once(topic).chain(ids.iter().map(|id| id.to_string().into())).collect()
 }
 
-fn state(reply: Reply) -> Result<JobState, Error> {
+pub(crate) fn state(reply: Reply) -> Result<JobState, Error> {
     let all = [JobState::Ready, JobState::Delayed, JobState::Leased, JobState::Dead];
     let name = bytes(reply)?;
     all.into_iter().find(|state| name == state.name()).ok_or_else(|| unexpected(Reply::Bulk(name)))

@@ -1,28 +1,88 @@
 //! Typed jobs with results, durable steps, messages, children and schedules.
+//!
+//! This module needs the Cargo feature `tasks`, and a cluster at feature level 6. The manual's page
+//! `docs/coding/rust.md` is its guide.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//! use quorate_client::Connector;
+//! use quorate_client::tasks::{Submit, Task, TaskError, TaskJob};
+//!
+//! const DAY: Duration = Duration::from_secs(86_400);
+//! // The types of the body, the result and the messages.
+//! static ORDERS: Task<i64, (), bool> = Task::new("{shop}orders", DAY);
+//!
+//! async fn book(mut job: TaskJob<bool>, amount: i64) -> Result<(), TaskError> {
+//!     // While the job waits, it occupies no worker.
+//!     if job.receive("approval", DAY).await? == Some(true) {
+//!         job.transaction(|tx| tx.incr("{shop}revenue", amount)); // Commits exactly once.
+//!     }
+//!     Ok(())
+//! }
+//!
+//! # async fn example() -> Result<(), TaskError> {
+//! let orders = Connector::from_env()?.connect().await?.task(&ORDERS);
+//! let order = orders.submit(&12, Submit::named("order:7")).await?;
+//! order.send(&true).await?;
+//! orders.worker(book).concurrency(8).run_until(tokio::signal::ctrl_c()).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! | to | use |
+//! |---|---|
+//! | declare a kind of job | [`Task`] |
+//! | submit and search jobs, and limit tenants | [`TaskClient`] |
+//! | get a job's result, send it a message, or cancel it | [`TaskHandle`] |
+//! | run jobs | [`TaskWorker`], [`Schedule`] |
+//! | store steps, wait, and spawn children | [`TaskJob`] |
+//! | use transactions, locks, progress and idempotency keys | [`JobContext`] |
+//! | choose what follows an error | [`Reject`], [`Retry`], [`Postpone`] |
 
 mod calls;
 mod client;
 mod commits;
+#[cfg(doctest)]
+mod compile_errors;
 mod context;
+mod cron;
 mod delivery;
 mod error;
 mod format;
 mod guard;
+mod handle;
+mod history;
+mod info;
 mod job;
 mod lease;
 mod nulls;
 mod options;
+mod pages;
 mod progress;
+mod raw_values;
+mod schedules;
+mod signals;
 mod steps;
 mod supply;
 mod task;
+mod ticker;
+mod tenants;
+mod tracking;
+mod transactions;
 mod values;
 mod worker;
 
+pub use crate::jobs::JobState;
 pub use client::TaskClient;
 pub use context::JobContext;
 pub use error::{BoxError, HandlerError, Postpone, Reject, Retry, TaskError};
+pub use handle::TaskHandle;
+pub use history::{HistoryFilter, JobEntry, JobEvent, JobOutcome};
+pub use info::{JobFilter, JobParent, TaskJobInfo};
 pub use job::{Child, TaskJob};
 pub use options::{Spawn, Submit};
+pub use pages::Pages;
+pub use schedules::{Schedule, ScheduleInfo};
 pub use task::Task;
+pub use tenants::{TenantInfo, TenantSettings};
 pub use worker::TaskWorker;

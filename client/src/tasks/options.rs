@@ -3,8 +3,11 @@
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use super::format::RESULT_HEADER;
+use super::format::{IDENTITY_HEADER, RESULT_HEADER};
+use super::values::encode_body;
 use crate::arguments::{millis, option_bytes};
 use crate::queues::Publish;
 use crate::topic_setup::Declaration;
@@ -57,6 +60,11 @@ macro_rules! shared_options {
 
         /// Adds a header, such as `traceparent`.
         pub fn header(self, name: impl Into<String>, value: impl Into<Bytes>) -> Self {
+            let name = name.into();
+            // Copied from another job, it would give both the same idempotency keys.
+            if name == IDENTITY_HEADER {
+                return self;
+            }
             Self { publish: self.publish.header(name, value), ..self }
         }
     };
@@ -80,6 +88,13 @@ impl Submit {
     }
 
     shared_options!();
+
+    pub(super) fn args_with_body<B>(self, task: &Declaration, body: &B) -> Result<Vec<Bytes>, String>
+    where
+        B: Serialize + DeserializeOwned,
+    {
+        Ok(self.args(task, encode_body(body).map_err(|why| format!("cannot store the body: {why}"))?))
+    }
 
     /// Returns the arguments of PUB.
     pub(super) fn args(self, task: &Declaration, body: Bytes) -> Vec<Bytes> {
