@@ -1,0 +1,23 @@
+//! The program of the section "Tests".
+
+use quorate_client::tasks::{Submit, Task, TaskError, TaskJob};
+use quorate_client::testing::TestNode;
+use std::time::Duration;
+
+const DAY: Duration = Duration::from_secs(86_400);
+static REVIEWS: Task<u64, bool, bool> = Task::new("reviews", DAY);
+
+async fn review(mut job: TaskJob<bool>, amount: u64) -> Result<bool, TaskError> {
+    Ok(amount < 100 || job.receive("approval", DAY).await? == Some(true))
+}
+
+#[tokio::test]
+async fn a_large_amount_is_declined_after_a_day() -> anyhow::Result<()> {
+    let node = TestNode::start();
+    let reviews = node.client().await.task(&REVIEWS);
+    let handle = reviews.submit(&500, Submit::default()).await?;
+    handle.time_out_receive().await?; // The test does not wait for a day.
+    reviews.worker(review).run_until_empty().await?;
+    assert!(!handle.result().await?);
+    Ok(())
+}
