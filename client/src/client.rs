@@ -150,6 +150,14 @@ impl Client {
         self.transport().send(Request::new(verb, args, retry_policy)).await
     }
 
+    /// For the keys that belong to a topic, which the clients of all databases share.
+    #[cfg(feature = "tasks")]
+    pub(crate) async fn send_in_database_0(&self, request: Request) -> Result<Reply, Error> {
+        // A node without databases would close the connection at a frame that names one.
+        let database = (self.database() != 0).then_some(0);
+        self.transport().send(Request { database, ..request }).await
+    }
+
     pub(crate) async fn send_waiting(
         &self,
         verb: &str,

@@ -33,6 +33,17 @@
 //! leader, [`Client::join`] registers a member of a service, and an [`Observer`] follows either of
 //! them, or a key. [`Client::jobs`] finds failed jobs, and [`Client::retry_jobs`] runs them again.
 //!
+//! # Cargo features
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `tasks` | the module `tasks`: typed jobs with results, durable steps and schedules |
+//! | `testing` | the module `testing`: a real node for the tests of an application |
+//! | `tls` | connections to a secure cluster; needs a C compiler |
+//! | `cli`, the default | `tls` and the program `quorate`, which an application does not need |
+//!
+//! For background jobs, prefer `tasks` to [`Client::worker`].
+//!
 //! # Connections and retries
 //!
 //! The client has one connection, to one node. Any node serves any command. All tasks share the
@@ -125,6 +136,8 @@ mod single_node;
 mod subscription;
 #[cfg(feature = "tasks")]
 pub mod tasks;
+#[cfg(all(feature = "testing", unix))]
+pub mod testing;
 mod topic_flow;
 #[cfg(feature = "tasks")]
 mod topic_setup;

@@ -6,20 +6,24 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_protocol::limits::MESSAGE_LEASE;
+use bytes::Bytes;
+use quorate_protocol::limits::{DURATION_MAX, MESSAGE_LEASE, VALUE_MAX};
 use quorate_protocol::op::DEFAULT_GROUP;
 use quorate_protocol::reply::Reply;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
 
 use super::client::TaskClient;
 use super::context::JobContext;
 use super::delivery::{Handler, WorkerContext};
 use super::error::{HandlerError, HandlerFailure, Reject, TaskError};
 use super::job::TaskJob;
+use super::schedules::Schedule;
 use super::supply::{Consumer, Fetching};
 use super::task::{self, Types};
-use super::values::{decode_body, encode};
+use super::ticker::Ticker;
+use super::values::{decode_body, encode, encode_body};
 use crate::client::Client;
 use crate::decode::{Fields, bytes, list, number};
 use crate::error::Error;
@@ -61,10 +65,24 @@ struct Settings {
     time_limit: Option<Duration>,
     is_detached: bool,
     waits_for_room: bool,
+    /// Each with its body, or with the reason why JSON cannot hold it.
+    schedules: Vec<(Schedule, Result<Bytes, String>)>,
 }
 
 impl<B, R, M> TaskClient<B, R, M> {
     /// Returns a worker that calls `handler` with each job and its body.
+    ///
+    /// ```no_run
+    /// # use quorate_client::tasks::{TaskClient, TaskError, TaskJob};
+    /// async fn count_words(_job: TaskJob, text: String) -> Result<usize, TaskError> {
+    ///     Ok(text.split_whitespace().count())
+    /// }
+    ///
+    /// # async fn example(texts: TaskClient<String, usize>) -> Result<(), TaskError> {
+    /// texts.worker(count_words).concurrency(8).run_until(tokio::signal::ctrl_c()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn worker<F, E, Kind>(
         &self,
         handler: impl Fn(TaskJob<M>, B) -> F + Send + Sync + 'static,
@@ -98,6 +116,7 @@ impl<B, R, M> TaskClient<B, R, M> {
             time_limit: None,
             is_detached: false,
             waits_for_room: true,
+            schedules: Vec::new(),
         };
         TaskWorker { settings, types: PhantomData }
     }
@@ -137,6 +156,28 @@ impl<B> TaskWorker<B> {
         self
     }
 
+    /// Submits one job with this body for each time of the schedule, however many workers have it.
+    /// Times that pass while no worker runs give one job together.
+    ///
+    /// A worker that starts with another rule for this name replaces the rule for all. When no
+    /// worker with that rule is left, the rule of those that run returns.
+    ///
+    /// ```no_run
+    /// # use quorate_client::tasks::{Schedule, TaskError, TaskWorker};
+    /// # async fn example(worker: TaskWorker<String>) -> Result<(), TaskError> {
+    /// let nightly = Schedule::cron("nightly", "0 3 * * *").time_zone("Europe/Berlin");
+    /// worker.schedule(nightly.without_overlap(), &"sales".to_owned()).run().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn schedule(mut self, schedule: Schedule, body: &B) -> Self
+    where
+        B: Serialize + DeserializeOwned,
+    {
+        self.settings.schedules.push((schedule, encode_body(body)));
+        self
+    }
+
     /// Handles jobs like [`TaskWorker::run_until`], until the future is dropped or fails.
     ///
     /// # Errors
@@ -152,10 +193,11 @@ impl<B> TaskWorker<B> {
     /// at its next step, after the [grace](TaskWorker::grace), or when this future is dropped.
     ///
     /// # Errors
-    /// If a setting, the login or a permission is refused, or the client is closed.
+    /// If a setting, a schedule, the login or a permission is refused, or the client is closed.
     pub async fn run_until(self, stop: impl Future) -> Result<(), TaskError> {
         let settings = self.settings;
         settings.check()?;
+        let tickers = settings.tickers()?;
         let mut stop = pin!(async {
             stop.await;
             Ok(())
@@ -166,17 +208,37 @@ impl<B> TaskWorker<B> {
             _ = &mut stop => return Ok(()),
             result = settings.client.transport().until_shutdown(has_level) => result?,
         }
+        // The schedules end with this future, so they submit no job during the grace.
+        let stop = async {
+            let mut tickers: JoinSet<Error> = tickers.into_iter().map(Ticker::run).collect();
+            tokio::select! {
+                result = stop => result,
+                Some(ended) = tickers.join_next() => Err(ended.unwrap_or(Error::Closed)),
+            }
+        };
         Ok(settings.run_until(stop).await?)
     }
 
     /// For tests: handles jobs until none is ready or running. It runs no schedule, and does not
     /// wait for delayed jobs, such as one that sleeps or has just failed.
     ///
+    /// ```no_run
+    /// # use quorate_client::tasks::{Submit, TaskClient, TaskError};
+    /// # async fn example(squares: TaskClient<u64, u64>) -> Result<(), TaskError> {
+    /// let job = squares.submit(&7, Submit::default()).await?;
+    /// squares.worker(async |_, n| Ok::<_, TaskError>(n * n)).run_until_empty().await?;
+    /// assert_eq!(job.result().await?, 49);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// As [`TaskWorker::run_until`], and also in an outage.
     pub async fn run_until_empty(&self) -> Result<(), TaskError> {
         let settings = Settings { waits_for_room: false, ..self.settings.clone() };
         settings.check()?;
+        // A test should find a wrong schedule too.
+        settings.tickers()?;
         settings.set_up().await?;
         let is_empty = async {
             while settings.has_work().await? {
@@ -196,7 +258,29 @@ impl Settings {
         if self.time_limit == Some(Duration::ZERO) {
             return Err(Error::Usage("time_limit must be above 0; for no limit, do not set it".into()));
         }
+        if !(Duration::from_millis(1)..=Duration::from_millis(DURATION_MAX)).contains(&self.lease) {
+            return Err(Error::Usage(format!("lease must be 1 ms to 30 days, not {:?}", self.lease)));
+        }
         task::check(&self.setup.task)
+    }
+
+    fn tickers(&self) -> Result<Vec<Ticker>, TaskError> {
+        let mut tickers = Vec::new();
+        for (at, (schedule, body)) in self.schedules.iter().enumerate() {
+            let name = &schedule.name;
+            if self.schedules[..at].iter().any(|(other, _)| other.name == *name) {
+                return Err(Error::Usage(format!("two schedules have the name {name:?}; rename one")).into());
+            }
+            let invalid = |why: &str| {
+                TaskError::InvalidValue(format!("cannot store the body of the schedule {name:?}: {why}"))
+            };
+            let body = body.clone().map_err(|why| invalid(&why))?;
+            if body.len() > VALUE_MAX {
+                return Err(invalid("it may have 8 MiB"));
+            }
+            tickers.push(Ticker::new(self.client.clone(), Arc::clone(&self.setup), schedule, body)?);
+        }
+        Ok(tickers)
     }
 
     async fn set_up(&self) -> Result<(), Error> {

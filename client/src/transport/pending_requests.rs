@@ -234,7 +234,8 @@ impl PendingRequests {
             entry.attempts += 1;
             entry.call.may_have_effect.store(true, Ordering::Relaxed);
             let (opcode, args) = (entry.call.request.opcode, entry.call.args());
-            let frame = RequestFrame { correlation, opcode, client, after: None, database: None, args };
+            let database = entry.call.request.database;
+            let frame = RequestFrame { correlation, opcode, client, after: None, database, args };
             Frame::Request(frame).encode(out);
         }
     }

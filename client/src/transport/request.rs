@@ -42,6 +42,8 @@ pub(crate) struct Request {
     pub(crate) cancel: Option<CancellationToken>,
     /// The BUSY of a full disk is final, because the sender decides how long it waits for room.
     pub(crate) reports_full_disk: bool,
+    /// Replaces the database of the connection for this request.
+    pub(crate) database: Option<u8>,
 }
 
 /// The arguments are left out, because those of ACL SETUSER may contain a password.
@@ -63,6 +65,7 @@ impl Request {
             wait: Duration::ZERO,
             cancel: None,
             reports_full_disk: false,
+            database: None,
         }
     }
 
@@ -77,6 +80,7 @@ impl Request {
             wait: Duration::ZERO,
             cancel: None,
             reports_full_disk: false,
+            database: None,
         }
     }
 

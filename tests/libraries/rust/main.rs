@@ -1,0 +1,9 @@
+//! Tests of tasks in the Rust library, each with a node of its own.
+//!
+//! `QUORATE_SERVER_BINARY=$PWD/target/debug/quorate-server cargo test --workspace --test tasks`
+
+mod guide;
+mod schedules;
+mod start_and_stop;
+mod support;
+mod test_node;
