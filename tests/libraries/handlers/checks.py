@@ -13,7 +13,10 @@ from dialects import Dialect
 from model import Prediction, predict
 
 _REJECTION_LOG = re.compile("is rejected")
-_FAILURE_LOG = re.compile("is rejected|failed in attempt|a job has failed|has reached its time limit")
+_FAILURE_LOG = re.compile(
+    "is rejected|failed in attempt|a job has failed|has reached its time limit"
+    r"|^attempt \d+ of job \d+ of \S+ (has failed|cannot be committed)"
+)
 _LOOP_LOG = "goes on after its delivery has ended"
 _ATTEMPT = re.compile(r"attempt[ =](\d+)")
 _MISUSES = (model.OVERLAP, model.LOCK_OUTSIDE, model.NAME_TWICE, model.NOT_AWAITED)
@@ -31,7 +34,7 @@ def faults_of(case: Case, dialect: Dialect) -> list[Fault]:
         faults += check(case)
     if prediction := prediction_for(case, dialect):
         faults += _compare(case, prediction)
-    faults += [*_check_reason(case), *_check_identity(case), *_check_history(case)]
+    faults += [*_check_reason(case, dialect), *_check_identity(case), *_check_history(case)]
     return faults + (faults_of(case.sequel, dialect) if case.sequel else [])
 
 
@@ -172,17 +175,17 @@ def _effects_of_calls(block: p.Block) -> Iterator[str]:
                 yield from _effects_of_calls(inner)
 
 
-def _check_reason(case: Case) -> Iterator[Fault]:
+def _check_reason(case: Case, dialect: Dialect) -> Iterator[Fault]:
     if case.final.state != "dead":
         return
     summary = _summary(case)
-    if not re.search("|".join([*_own_errors(case.program), *_MISUSES]), summary):
+    if not re.search("|".join([*_own_errors(case.program, dialect), *_MISUSES]), summary):
         yield Fault("the reason names no error of the program", summary)
     if model.OVERLAP in summary and not re.search("timeout|job.[jJ]oin", summary):
         yield Fault("the reason of a misuse lacks the right form", summary)
 
 
-def _own_errors(program: p.Program) -> Iterator[str]:
+def _own_errors(program: p.Program, dialect: Dialect) -> Iterator[str]:
     if program.has_time_limit:
         yield model.TIME_LIMIT
     for statement in p.walk(program.body):
@@ -199,6 +202,8 @@ def _own_errors(program: p.Program) -> Iterator[str]:
                 yield f"{model.TIMEOUT}|{model.STEP_CANCELLED}"
             case p.Around("cancel" | "cancelled"):
                 yield f"{model.CANCELLED}|{model.STEP_CANCELLED}"
+            case p.Together("all" | "any") if dialect.has_ownership:
+                yield model.STEP_CANCELLED
             case p.Together("first" | "group") | p.Around("long_timeout"):
                 yield f"context canceled|{model.STEP_CANCELLED}"
 

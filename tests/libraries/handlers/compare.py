@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "scenarios"))
 
-from dialects import DIALECTS, Dialect
+from dialects import WITH_PLAIN_STEPS, Dialect
 from differences import FAULTS_OF_0_5_0, INTENDED
 from libraries import Library, libraries_of
 from model import predict
@@ -136,7 +136,7 @@ def parse_options() -> argparse.Namespace:
     add("--server", default=os.environ.get("QUORATE_SERVER"), help="the program quorate-server")
     add("--release", type=Path, required=True, help="the directory that .ci/released-libraries prints")
     add("--checkout", type=Path, default=Path(__file__).resolve().parents[3], help="has the newer libraries")
-    add("--client", action="append", choices=DIALECTS, help="default: all")
+    add("--client", action="append", choices=WITH_PLAIN_STEPS, help="default: all")
     add("--seeds", type=parse_seeds, default=_GATE_SEEDS, help="such as 17 or 1..1000; default: a few")
     add("--exact", action="store_true", help="intend no difference, as after a refactoring")
     add("--known-faults", action="store_true", help="test the comparison, given 0.4.0 and 0.5.0")
@@ -149,7 +149,7 @@ def parse_options() -> argparse.Namespace:
         if not (directory / "client" / "python" / "quorate").is_dir():
             parser.error(f"{directory} does not have the libraries of Quorate")
         for name, library in libraries_of(directory).items():
-            if name in (options.client or DIALECTS) and (missing := library.missing()):
+            if name in (options.client or WITH_PLAIN_STEPS) and (missing := library.missing()):
                 parser.error(f"{missing} is missing; {library.advice}, or choose others with --client")
     return options
 
@@ -160,7 +160,7 @@ def main() -> int:
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     old, new = libraries_of(options.release.resolve()), libraries_of(options.checkout.resolve())
     is_ok = True
-    for name in options.client or DIALECTS:
+    for name in options.client or WITH_PLAIN_STEPS:
         entries = [] if options.exact else [entry for entry in INTENDED if name in entry.clients]
         intended = [pattern for entry in entries for pattern in entry.patterns]
         if options.known_faults:

@@ -15,10 +15,12 @@ class Dialect:
     """A cancellation is an exception, and a group wraps the errors of its branches."""
     has_contexts: bool = False
     """A cancellation lasts, so each later call fails too."""
+    has_ownership: bool = False
+    """Each call borrows the job. A cancellation drops a future, which then runs no further code."""
 
     @property
     def cancels(self) -> bool:
-        return self.has_tasks or self.has_contexts
+        return self.has_tasks or self.has_contexts or self.has_ownership
 
 
 _COMMON: tuple[Wrapper, ...] = ("long_timeout", "short_timeout", "task", "background")
@@ -30,4 +32,12 @@ DIALECTS = {
         wrappers=(*_COMMON, "unawaited"), combinators=("all", "first", "group", "any"), has_event_loop=True
     ),
     "go": Dialect(wrappers=_CANCELLING, has_contexts=True),
+    # A `shield` would be the same as a `task`.
+    "rust": Dialect(
+        wrappers=(*_COMMON, "cancel", "cancelled", "unawaited", "thread"),
+        combinators=("all", "first", "group", "any"),
+        has_ownership=True,
+    ),
 }
+WITH_PLAIN_STEPS = ("python", "asyncio", "typescript", "go")
+"""These have steps also without tasks, and so in the releases that compare.py runs."""

@@ -2,14 +2,14 @@
 
 from typing import NamedTuple
 
-from dialects import DIALECTS
+from dialects import WITH_PLAIN_STEPS
 
 
 class Expected(NamedTuple):
     reason: str
     patterns: tuple[str, ...]
     """Each matches a whole line of the report: `PROGRAM: FACT: OLD -> NEW`."""
-    clients: tuple[str, ...] = tuple(DIALECTS)
+    clients: tuple[str, ...] = WITH_PLAIN_STEPS
 
 
 _ANY_TIME = r"(at first|after \w+)"

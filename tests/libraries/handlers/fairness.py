@@ -1,12 +1,15 @@
-"""Recognizes programs that would spin or crash through no fault of their library."""
+"""Recognizes programs that would spin, crash or not compile through no fault of their library."""
 
 import program as p
 from dialects import Dialect
+from ownership import compiles
 
 _CANCELLING = ("first", "group", "short_timeout", "long_timeout", "cancel", "cancelled")
 
 
 def is_fair(program: p.Program, dialect: Dialect) -> bool:
+    if dialect.has_ownership and not compiles(program.body):
+        return False
     return all(_is_fair(statement, dialect) for statement in p.walk(program.body))
 
 

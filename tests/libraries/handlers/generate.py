@@ -143,11 +143,12 @@ class _Generator:
             self._pick({"child": 6, "bad": 2, "endless": 0.5})
         ]
         self._random.shuffle(kinds)
+        may_overlap = not self._dialect.has_ownership
         return Children(
             tuple(map(self._name, kinds)),
-            spawns_overlap=self._chance(0.3),
+            spawns_overlap=self._chance(0.3) and may_overlap,
             joins=self._chance(0.75),
-            reads=self._pick({"none": 1, "each": 2, "all": 2}),
+            reads=self._pick({"none": 1, "each": 2, "all": 2 * may_overlap}),
         )
 
     def _raise(self) -> Raise:

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import render_go
 import render_python
+import render_rust
 import render_typescript
 from dialects import DIALECTS, Dialect
 from program import Program
@@ -34,6 +35,8 @@ class Library:
     needs: tuple[str | Path, ...] = ()
     """Programs and files."""
     advice: str = ""
+    encode: Callable[[str, Program], str] | None = None
+    """Writes the sources of a worker that interprets its programs, in the place of `render`."""
 
     @property
     def dialect(self) -> Dialect:
@@ -46,6 +49,18 @@ class Library:
 
 def has_tasks(checkout: Path) -> bool:
     return (checkout / "client" / "typescript" / "src" / "tasks").is_dir()
+
+
+def rust_library(worker: Path) -> Library:
+    """Its worker is built beforehand, because compiling the handlers would take too long."""
+
+    def build(sources: Sources, directory: Path) -> list[str]:
+        for name, source in sources.items():
+            (directory / f"{name}.json").write_text(source)
+        return [str(worker), str(directory)]
+
+    advice = "run cargo build --workspace"
+    return Library("rust", render_rust.render, build, (worker,), advice, render_rust.encode)
 
 
 def libraries_of(checkout: Path) -> dict[str, Library]:

@@ -21,8 +21,8 @@ LOCK_OUTSIDE = "holds a lock outside"
 NAME_TWICE = "is used twice"
 NOT_AWAITED = "without waiting for|while a step still runs"
 TIME_LIMIT = "time ?[lL]imit"
-TIMEOUT = "TimeoutError|deadline exceeded"
-CANCELLED = "^CancelledError|context canceled"
+TIMEOUT = "TimeoutError|deadline exceeded|deadline has elapsed"
+CANCELLED = "^CancelledError|context canceled|the program has dropped a future"
 STEP_CANCELLED = "was cancelled"
 BAD_COMMAND = "not an integer"
 
@@ -238,6 +238,8 @@ class _Job:
             self._go_on_after(decided)
             raise
         except _RaisedError as error:
+            if error.kind == "panic" and self._dialect.has_ownership:
+                raise  # Rust has no `finally`, so the cleanup is ordinary code after the body.
             try:
                 self._block(cleanup)
             except _RaisedError as later:
@@ -295,6 +297,8 @@ class _Job:
                 self._commit()
                 self._stored[name], self._failures = None, 0
         except _RaisedError as error:
+            if error is interruption and self._dialect.has_ownership:
+                raise self._after_drop_of_step(name, error) from None
             raise self._after_error_of_step(name, error) from None
         finally:
             now.transaction, now.is_in_step, now.has_lock = outer, False, False
@@ -311,6 +315,13 @@ class _Job:
         if decided.outcome == "dead" or (decided.outcome == "fails" and is_last_attempt):
             return self._failure(name, decided.reason)
         return decided
+
+    def _after_drop_of_step(self, name: str, interruption: _RaisedError) -> Exception:
+        """The handler gets the error of the timeout. Only a replay returns the step's failure."""
+        if self._failures + 1 < self._program.max_failures:
+            return _DecidedError("fails", f"{interruption.reason}|{STEP_CANCELLED}", may_be_replaced=True)
+        self._failure(name, STEP_CANCELLED)
+        return interruption
 
     def _failure(self, name: str, reason: str) -> _RaisedError:
         self._now.caught[name] = reason
@@ -408,6 +419,10 @@ class _Job:
             case "short_timeout", (p.Step(name, (*writes, p.Stall())),) if self._can_time_step(writes):
                 kind: Literal["cancellation", "error"] = "cancellation" if dialect.has_tasks else "error"
                 self._step(p.Step(name, tuple(writes)), _RaisedError(kind, TIMEOUT))
+            case "unawaited", _ if dialect.has_ownership:
+                pass
+            case "cancelled", _ if dialect.has_ownership:
+                raise _RaisedError("error", CANCELLED)
             case "cancelled", _ if dialect.has_tasks:
                 raise _RaisedError("cancellation", CANCELLED)
             case "cancelled", (head, *_) if isinstance(head, p.Call) and not (now.is_in_step or now.has_lock):

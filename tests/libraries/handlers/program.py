@@ -179,7 +179,10 @@ class Around:
     form: Wrapper
     body: Block
     is_inline: bool = False
-    """In asyncio, a timeout then cancels the present task instead of a new one."""
+    """In asyncio, a timeout then cancels the present task instead of a new one.
+
+    In Rust, `cancel` then uses `select!` instead of aborting a new task.
+    """
 
 
 Call = Step | Sleep | Wait | Children

@@ -12,6 +12,7 @@ import time
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "scenarios"))
@@ -20,15 +21,17 @@ from batch import run_programs
 from bugs import BUGS
 from case import TIME_LIMIT_MS, Case
 from checks import faults_of, prediction_for
-from dialects import DIALECTS
+from dialects import DIALECTS, WITH_PLAIN_STEPS
 from generate import generate
 from known import known_programs
-from libraries import Library, has_tasks, libraries_of
+from libraries import Library, has_tasks, libraries_of, rust_library
 from nodes import Cluster
+from ownership import compiles
 from program import Program
 from shrink import shrink, size_of
 from tasks import KNOWN_TASKS, as_task
 
+_CHECKOUT = Path(__file__).resolve().parents[3]
 _GATE_SEEDS = range(1, 81)
 _SEEDS_PER_TASK = 5
 _EVENTS_SHOWN_MAX = 25
@@ -36,7 +39,8 @@ _EVENTS_SHOWN_MAX = 25
 
 def try_programs(cluster: Cluster, library: Library, programs: Mapping[str, Program]) -> list[Case]:
     """Returns the cases in the order of the programs."""
-    sources = {name: library.render(name, program) for name, program in programs.items()}
+    write = library.encode or library.render
+    sources = {name: write(name, program) for name, program in programs.items()}
     with tempfile.TemporaryDirectory(prefix="quorate-handlers-") as directory:
         command = library.build(sources, Path(directory))
         cases = {case.handler: case for case in run_programs(cluster, command, programs)}
@@ -126,6 +130,10 @@ def programs_for(library: Library, seeds: list[int] | None) -> dict[str, Program
         programs[f"seed_{seed}"] = program = generate(seed, library.dialect)
         if seed % _SEEDS_PER_TASK == 0:
             programs[f"task_{seed}"] = as_task(program, seed)
+    if library.dialect.has_ownership:
+        programs = {name: it for name, it in programs.items() if compiles(it.body)}
+    if library.name not in WITH_PLAIN_STEPS:
+        programs = {name: replace(it, is_task=True, wants_result=True) for name, it in programs.items()}
     return programs
 
 
@@ -144,9 +152,7 @@ def parse_options() -> argparse.Namespace:
     add("--client", action="append", choices=DIALECTS, help="default: all")
     add("--seeds", type=parse_seeds, help="such as 17 or 1..1000; default: a few, and the known programs")
     add("--nodes", type=int, choices=(1, 3, 5), default=1, help="default: 1")
-    add(
-        "--checkout", type=Path, default=Path(__file__).resolve().parents[3], help="has the libraries to test"
-    )
+    add("--checkout", type=Path, default=_CHECKOUT, help="has the libraries to test")
     add("--no-shrink", action="store_true", help="show a failing program as it was generated")
     add("--bugs", action="store_true", help="test the checks, with deliberate bugs in the Python library")
     add("--print", action="store_true", help="only print the programs")
@@ -155,6 +161,8 @@ def parse_options() -> argparse.Namespace:
         parser.error("name the program quorate-server with --server or QUORATE_SERVER")
     if not (options.checkout / "client" / "python" / "quorate").is_dir():
         parser.error(f"{options.checkout} is no checkout of Quorate")
+    if "rust" in (options.client or ()) and options.checkout.resolve() != _CHECKOUT:
+        parser.error("--checkout cannot change the library of Rust; build its handler-worker beside --server")
     if sys.version_info < (3, 11):
         parser.error("the programs use task groups, so run Python 3.11 or later")
     return options
@@ -165,6 +173,8 @@ def main() -> int:
     # The nodes must end with this process.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     libraries, is_ok = libraries_of(options.checkout.resolve()), True
+    if options.checkout.resolve() == _CHECKOUT:
+        libraries["rust"] = rust_library(Path(options.server or "").absolute().parent / "handler-worker")
     if options.bugs:
         with closing(Cluster(options.server, size=options.nodes)) as cluster:
             return 0 if check_bugs(cluster, libraries["asyncio"]) else 1

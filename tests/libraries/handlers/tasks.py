@@ -6,11 +6,14 @@ from dataclasses import replace
 import program as p
 
 _UNDO = (p.Step("undo", (p.Write("write3"),)),)
+_TIMED_STEP = p.Around("short_timeout", (p.Step("hotel", (p.Write("write2"), p.Stall())),))
 _KNOWN: dict[str, p.Block] = {
     "messages_in_order": (p.Wait("early_inbox1"), p.Wait("early_inbox2"), p.Wait("late_inbox3")),
     "message_after_a_timeout": (p.Loop((p.Sleep("sleep_inbox1"), p.Wait("late_inbox2"))),),
     "retry_keeps_messages": (p.Sleep("sleep_inbox1"), p.Wait("late_inbox2"), p.Children(("bad3",))),
     "caught_receive": (p.Try((p.Wait("late_inbox1"),), "all", _UNDO),),
+    "undo_after_a_timeout": (p.Try((_TIMED_STEP,), "errors", _UNDO), p.Sleep("sleep4")),
+    "loop_in_a_task": (p.Around("task", (p.Poll((p.Step("step1"), p.Sleep("sleep2")), "all"),)),),
     "receive_against_sleep": (p.Together("first", ((p.Wait("never_inbox1"),), (p.Sleep("sleep2"),))),),
 }
 KNOWN_TASKS = {name: p.Program(body, is_task=True) for name, body in _KNOWN.items()}
