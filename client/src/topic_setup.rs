@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_protocol::cause::Cause;
 use quorate_protocol::limits::EVENTS_MAX;
 use quorate_protocol::reply::{Code, Reply};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use crate::arguments::millis;
@@ -20,6 +20,8 @@ use crate::transport::{Request, RetryPolicy, Transport};
 
 /// A check counts this long for a topic that never shows its retention.
 const CHECK_TRUSTED_FOR: Duration = Duration::from_secs(1);
+/// After this time, a caller checks for itself. A `select!` may not poll the call before it.
+const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 /// A program can make a task for each of its customers, so a client must forget set-ups.
 const SETUPS_MAX: usize = 4096;
 
@@ -117,7 +119,7 @@ impl TopicSetup {
     /// Precedes a request whose reply has no retention. Concurrent callers share a check.
     pub(crate) async fn ensure(&self, transport: &Transport) -> Result<(), Error> {
         let called_at = now();
-        let _turn = self.turn.lock().await;
+        let _turn = timeout(TURN_TIMEOUT, self.turn.lock()).await;
         match &*self.last.lock() {
             Some(Check { begun_at, result: Ok(_), .. }) if *begun_at > called_at => return Ok(()),
             // In an outage, each caller would otherwise wait for the retries of all before it.

@@ -109,7 +109,7 @@ fn value_of_step(name: &str, stored: Bytes) -> Result<Bytes, TaskError> {
 impl JobContext {
     async fn begin_call(&self) -> Result<(), TaskError> {
         let guard = &self.store.guard;
-        guard.admit().await?;
+        guard.admit(&self.store.lease).await?;
         if self.store.lease.row.full.max_deliver.is_none() {
             return Err(guard.reject("dead letters have no steps; publish a job for this"));
         }
@@ -118,6 +118,7 @@ impl JobContext {
                 "the job holds a lock outside of its steps; call job.lock inside the step that needs it",
             ));
         }
+        self.store.settle().await;
         self.store.load().await
     }
 
@@ -180,9 +181,9 @@ impl JobContext {
                 let body = body_at(at).map_err(|why| {
                     TaskError::InvalidValue(format!("cannot store the body of {name:?}: {why}"))
                 })?;
-                let options = options
-                    .clone()
-                    .header(IDENTITY_HEADER, row.identity.of_child(&row.full.topic, DEFAULT_GROUP, name));
+                let mut options = options.clone();
+                let identity = row.identity.of_child(&row.full.topic, DEFAULT_GROUP, name);
+                options.publish = options.publish.header(IDENTITY_HEADER, identity);
                 children.push(NewChild {
                     name: name.into(),
                     body_bytes: body.len(),
@@ -218,7 +219,7 @@ impl JobContext {
 
     pub(super) async fn result_of_child(&self, name: &str) -> Result<Bytes, TaskError> {
         self.join_children(vec![name]).await?;
-        // A step with the name of the child has a failure that the handler has caught.
+        // A step with the name of the child has a caught failure, or the copy of a result.
         if let Some(stored) = self.store.step(name) {
             return value_of_step(name, stored);
         }
@@ -228,7 +229,12 @@ impl JobContext {
             self.store.note_failure(name, &reason);
             return Err(TaskError::StepFailed { name: name.into(), reason });
         }
-        child.value.ok_or_else(|| TaskError::JobGone {
+        if let Some(value) = child.value {
+            return Ok(value);
+        }
+        self.begin_new_work().await?;
+        Box::pin(self.store.copy_result_key(name, child)).await?;
+        self.store.step(name).ok_or_else(|| TaskError::JobGone {
             reason: format!(
                 "the child {name:?} is done, but has stored no result; run it with the worker of its task"
             ),

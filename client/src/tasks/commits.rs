@@ -13,6 +13,7 @@ use crate::error::Error;
 use crate::kept_lock::KeptLock;
 use crate::transaction::Transaction;
 use crate::transport::is_temporary;
+use crate::worker::answer::COMMIT_FAILED;
 use crate::worker::commits::{may_commit_later, releasing};
 use crate::worker::rules::outcome::Outcome;
 
@@ -110,7 +111,7 @@ impl JobLease {
             }
             Err(error) if error.has_cause(Cause::DeliveryEnded) => {
                 if is_from_handler(&error, handler_commands) {
-                    Outcome::Failed(format!("the commit has failed: {error}"))
+                    Outcome::Failed(format!("{COMMIT_FAILED}{error}"))
                 } else {
                     Outcome::Lost
                 }

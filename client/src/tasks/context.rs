@@ -122,6 +122,13 @@ impl JobContext {
 
     /// Adds commands that take effect exactly once. During a step, they commit with this step.
     /// Otherwise they commit with the job's result. If one of them fails, none takes effect.
+    ///
+    /// ```no_run
+    /// # use quorate_client::tasks::*;
+    /// # async fn example(mut job: TaskJob<String>) -> Result<(), BoxError> {
+    /// job.transaction(|tx| tx.incr("{shop}orders-done", 1));
+    /// # Ok(()) }
+    /// ```
     pub fn transaction(&self, add: impl FnOnce(Transaction) -> Transaction) {
         let added = add(self.store.lease.job.transaction());
         let writes = &mut *self.writes.lock();
@@ -148,6 +155,17 @@ impl JobContext {
     /// step's transaction, and ends with it. Otherwise it protects the job's transaction, and no
     /// step, wait or spawn may follow. If the future is dropped, the wait ends.
     ///
+    /// ```no_run
+    /// # use quorate_client::tasks::*;
+    /// # async fn example(mut job: TaskJob<String>) -> Result<(), BoxError> {
+    /// job.step("reserve", async |step| {
+    ///     step.lock("{shop}stock").await?;
+    ///     step.transaction(|tx| tx.incr("{shop}stock", -1));
+    ///     Ok(())
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// `Client` after a deadlock or on a full node. If the handler returns that error, or fails
     /// after it has lost the lock, the job runs again without a failure.
@@ -167,7 +185,7 @@ impl JobContext {
     ) -> Result<Option<u64>, TaskError> {
         let name = Bytes::copy_from_slice(name.as_ref());
         let StepStore { lease, guard, .. } = &*self.store;
-        guard.admit().await?;
+        guard.admit(lease).await?;
         let shards = lease.client().transport().shards();
         if shard_of(&name, shards) != shard_of(&lease.job.topic, shards) {
             let cause = format!("the lock \"{}\" is in another shard than its job", name.escape_ascii());
@@ -184,13 +202,20 @@ impl JobContext {
     /// Stores a value as the job's progress, which its handles and the status page show. While the
     /// handler replays stored calls, only its last report is written.
     ///
+    /// ```no_run
+    /// # use quorate_client::tasks::*;
+    /// # async fn example(mut job: TaskJob<String>) -> Result<(), BoxError> {
+    /// job.set_progress("packing").await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// `InvalidValue` if JSON cannot hold the value, and `Suspended` if the job was removed. An
     /// outage or a full node is only logged, so that it does not fail the job.
     pub async fn set_progress(&self, progress: impl Serialize) -> Result<(), TaskError> {
         let report = encode_plain(&progress)
             .map_err(|why| TaskError::InvalidValue(format!("cannot store the progress: {why}")))?;
-        self.store.guard.admit().await?;
+        self.store.guard.admit(&self.store.lease).await?;
         Box::pin(self.progress.report(&self.store, report)).await
     }
 

@@ -119,7 +119,8 @@ impl WorkerContext {
         self.warn_of_mistakes(job, &transaction, standing.as_ref());
         let outcome = match (standing, end) {
             (Some(outcome), _) => outcome,
-            (None, None) => Outcome::Returned,
+            (None, None) if self.deliveries.cancelled.is_cancelled() => Outcome::Returned,
+            (None, None) => Outcome::Lost,
             (None, Some(Err(error))) => answer.outcome_of_error(error, &lease.job.state, &locks).await,
             (None, Some(Ok(Err(failure)))) => lease.outcome_of(failure, &locks).await,
             (None, Some(Ok(Ok(_)))) if writes.of_step.is_some() => Outcome::Failed(

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tracing::error;
 
 use super::error::TaskError;
+use super::lease::JobLease;
 use crate::worker::rules::decision::Decision;
 use crate::worker::rules::outcome::Outcome;
 use crate::worker::rules::overlap::Overlap;
@@ -60,13 +61,14 @@ impl CallGuard {
 
     /// Like `check_open`, for a call that begins. It also ends a loop that ignores these errors,
     /// which would keep a slot and a processor for ever.
-    pub(super) async fn admit(&self) -> Result<(), TaskError> {
+    pub(super) async fn admit(&self, lease: &JobLease) -> Result<(), TaskError> {
         let Err(refusal) = self.check_open() else { return Ok(()) };
         let refusals = self.refusals.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         if refusals == REFUSALS_MAX {
             error!(
-                "the handler of a job goes on after its delivery has ended; a loop probably catches every \
-                 error. Pass on the errors of steps and waits with `?`"
+                "the handler of {} goes on after its delivery has ended; a loop probably catches every \
+                 error. Pass on the errors of steps and waits with `?`",
+                lease.answer().label()
             );
             self.loops.notify_one();
         }

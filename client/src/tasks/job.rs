@@ -70,6 +70,16 @@ impl<M> TaskJob<M> {
     /// systems an [idempotency key](JobContext::idempotency_key). Its
     /// [transaction](JobContext::transaction) commits exactly once.
     ///
+    /// ```no_run
+    /// # use quorate_client::tasks::*;
+    /// # async fn example(mut job: TaskJob<String>) -> Result<(), BoxError> {
+    /// # async fn charge(key: String) -> std::io::Result<u64> { Ok(1) }
+    /// let payment = job.step("charge", async |step| {
+    ///     Ok(charge(step.idempotency_key("charge")).await?)
+    /// }).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// If the function fails or panics, the delivery has failed, and the job is retried. After
     /// [`Reject`](super::Reject), and in the last attempt, the error is `StepFailed` instead, and
@@ -78,6 +88,8 @@ impl<M> TaskJob<M> {
     /// # Cancel safety
     /// A step that is dropped after its first poll, as by `timeout` or `select!`, has failed in the
     /// same way. Prefer a timeout inside the function, which leads to `StepFailed` like any error.
+    /// In the last attempt, the handler may go on after the drop, and a replay returns `StepFailed`.
+    /// If the step commits all the same, the handler runs again, and gets its value.
     pub async fn step<T, F>(
         &mut self,
         name: impl AsRef<str>,
@@ -122,6 +134,14 @@ impl<M> TaskJob<M> {
     /// Sleeps durably, for at most 400 days. The job occupies no worker meanwhile. A signal with
     /// this name ends the sleep early.
     ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use quorate_client::tasks::*;
+    /// # async fn example(mut job: TaskJob<String>) -> Result<(), BoxError> {
+    /// job.sleep("trial", Duration::from_secs(14 * 86_400)).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// `Suspended` until the time has passed. The handler returns it with `?`, and later runs again.
     pub async fn sleep(&mut self, name: impl AsRef<str>, duration: Duration) -> Result<(), TaskError> {
@@ -133,6 +153,16 @@ impl<M> TaskJob<M> {
     /// Takes the oldest unread message of the job's inbox. Returns `None` after the timeout, which
     /// counts from the first call with this name; a later message goes to the next `receive`. With
     /// `None` as the timeout, the job waits for ever.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use quorate_client::tasks::*;
+    /// # async fn example(mut job: TaskJob<String>) -> Result<(), BoxError> {
+    /// let Some(answer) = job.receive("approval", Duration::from_secs(3600)).await? else {
+    ///     return Err(Reject::new("nobody has answered").into());
+    /// };
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// `Suspended` until a message has come.
@@ -156,6 +186,14 @@ impl<M> TaskJob<M> {
     /// Waits for the signal with this name, and returns its value. Prefer [`TaskJob::receive`],
     /// whose senders need not know where the job waits. Timeouts and cancellation are the same.
     ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use quorate_client::tasks::*;
+    /// # async fn example(mut job: TaskJob<String>) -> Result<(), BoxError> {
+    /// let amount: u64 = job.wait_for("paid", Duration::from_secs(3600)).await?;
+    /// # Ok(()) }
+    /// ```
+    ///
     /// # Errors
     /// `Suspended` until the signal has come, and `WaitTimeout` after the timeout.
     pub async fn wait_for<T: DeserializeOwned>(
@@ -173,6 +211,16 @@ impl<M> TaskJob<M> {
 
     /// Publishes a child job, once, however often the handler runs. With several shards, both
     /// topics need the same `{tag}`.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use quorate_client::tasks::*;
+    /// # async fn example(mut job: TaskJob<String>) -> Result<(), BoxError> {
+    /// static RESIZE: Task<u32, String> = Task::new("{shop}resize", Duration::from_secs(3600));
+    /// let child = job.spawn("preview", &RESIZE, &640).await?;
+    /// let path = job.result(&child).await?;
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// `InvalidValue` if the body would not come back from JSON.
@@ -214,6 +262,19 @@ impl<M> TaskJob<M> {
     /// Like [`TaskJob::spawn`] for each body, but with few commits. With the name "photo", the
     /// children are "photo 0", "photo 1" and so on. So each delivery must pass the same bodies in
     /// the same order, which those from a `HashMap` or a `HashSet` do not have.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # use quorate_client::tasks::*;
+    /// # async fn example(mut job: TaskJob<String>) -> Result<(), BoxError> {
+    /// # static RESIZE: Task<u32, String> = Task::new("{shop}resize", Duration::from_secs(3600));
+    /// let children = job.spawn_many("size", &RESIZE, &[320, 640]).await?;
+    /// job.join(&children).await?;
+    /// for child in &children {
+    ///     println!("{}", job.result(child).await?);
+    /// }
+    /// # Ok(()) }
+    /// ```
     ///
     /// # Errors
     /// As [`TaskJob::spawn`]. If a body is wrong, or the children exceed a limit, none is published.

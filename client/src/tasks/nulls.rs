@@ -12,6 +12,13 @@ pub(super) fn count_options<T: Serialize + ?Sized>(value: &T) -> Result<usize, S
 
 struct Counter(usize);
 
+impl Counter {
+    /// The path of `serde_path_to_error` ends at a `Some` or a newtype, so another one begins here.
+    fn visit_wrapped<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        serde_path_to_error::serialize(value, self).map_err(Error::custom)
+    }
+}
+
 type Name = &'static str;
 
 macro_rules! accept {
@@ -67,11 +74,11 @@ impl Serializer for &mut Counter {
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
         self.0 += 1;
-        value.serialize(self)
+        self.visit_wrapped(value)
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, _: Name, value: &T) -> Result<(), Error> {
-        value.serialize(self)
+        self.visit_wrapped(value)
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
@@ -81,7 +88,7 @@ impl Serializer for &mut Counter {
         _: Name,
         value: &T,
     ) -> Result<(), Error> {
-        value.serialize(self)
+        self.visit_wrapped(value)
     }
 }
 

@@ -282,8 +282,8 @@ impl Supply for Fetching {
         }
     }
 
-    fn has_begun(&self) -> bool {
-        self.begun_jobs > 0
+    fn may_have_jobs(&self) -> bool {
+        !self.ready.is_empty()
     }
 
     async fn end(mut self) -> (Result<(), Error>, Vec<Delivery>) {

@@ -10,6 +10,7 @@ use serde_json_lenient::Deserializer;
 use serde_json_lenient::de::SliceRead;
 
 use super::nulls::count_options;
+use super::raw_values::WithRawValues;
 
 /// Begins a stored result, step, message, signal or progress. A body has no prefix.
 const PREFIX: &[u8] = b"json:";
@@ -51,14 +52,12 @@ pub(super) fn decode<T: DeserializeOwned>(stored: &[u8]) -> Result<T, String> {
 
 pub(super) fn decode_body<T: DeserializeOwned>(json: &[u8]) -> Result<T, String> {
     let mut input = reader(json);
-    match T::deserialize(&mut input) {
-        Ok(value) => input.end().map(|()| value).map_err(|error| error.to_string()),
+    let value = T::deserialize(&mut input).or_else(|_| {
         // Tracking the path allocates for each field, so only the second pass does it.
-        Err(error) => Err(match serde_path_to_error::deserialize::<_, T>(&mut reader(json)) {
-            Err(with_path) => with_path.to_string(),
-            Ok(_) => error.to_string(),
-        }),
-    }
+        input = reader(json);
+        serde_path_to_error::deserialize(WithRawValues(&mut input)).map_err(|error| error.to_string())
+    })?;
+    input.end().map(|()| value).map_err(|error| error.to_string())
 }
 
 /// By default, `serde_json` can misread the last bit of a float. Its feature against that would

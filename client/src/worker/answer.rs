@@ -26,6 +26,9 @@ use crate::queues::Nack;
 use crate::transaction::Transaction;
 use crate::transport::{Delivery, RetryPolicy, is_temporary, with_jitter};
 
+/// Begins the reason of a job whose commit the cluster has refused.
+pub(crate) const COMMIT_FAILED: &str = "the commit has failed: ";
+
 /// Answers one delivery. Each method outlasts outages, so its error ends the worker.
 pub(crate) struct Answer<'a> {
     client: &'a Client,
@@ -79,7 +82,10 @@ impl<'a> Answer<'a> {
             Outcome::LockLost(cause) | Outcome::NoRoom(cause) => {
                 warn!(?cause, "{} will run again", self.label())
             }
-            Outcome::Failed(cause) => error!(?cause, "{} has failed", self.label()),
+            Outcome::Failed(cause) => match cause.strip_prefix(COMMIT_FAILED) {
+                Some(cause) => error!(?cause, "{} cannot be committed", self.label()),
+                None => error!(?cause, "{} has failed", self.label()),
+            },
             Outcome::Rejected(reason) => warn!(?reason, "{} is rejected", self.label()),
             _ => {}
         }
@@ -164,7 +170,7 @@ impl<'a> Answer<'a> {
             // The job is done, was removed, or is with another worker.
             Err(error) if error.has_cause(Cause::DeliveryEnded) => Outcome::Returned,
             Err(error) if self.has_lost_one(locks).await => Outcome::LockLost(error.to_string()),
-            Err(error) => Outcome::Failed(format!("the commit has failed: {error}")),
+            Err(error) => Outcome::Failed(format!("{COMMIT_FAILED}{error}")),
         }
     }
 

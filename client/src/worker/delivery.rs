@@ -30,7 +30,7 @@ pub(crate) struct Deliveries {
     pub(crate) lease: Duration,
     time_limit: Option<Duration>,
     /// Ends the handlers that still run.
-    pub(super) cancelled: CancellationToken,
+    pub(crate) cancelled: CancellationToken,
     /// A job that is released from now on does not come back to this worker.
     pub(crate) unsubscribed: CancellationToken,
     pub(crate) committer: Committer,

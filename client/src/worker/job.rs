@@ -89,12 +89,12 @@ impl Job {
         let owner = state.owner.get_or_init(|| unique_owner(&format!("job {}", self.id))).clone();
         let locking = self.client.run_to_end(true, |client, abandoned| async move {
             let claim = Claim::new(
-                client,
+                client.clone(),
                 name.clone(),
                 options.mode.for_owner(owner),
                 options.ttl.unwrap_or(state.lease),
             );
-            state.lock(&name, claim, options, &abandoned).await
+            state.lock(&client, &name, claim, options, &abandoned).await
         });
         self.state.over.run_until_cancelled(locking).await.unwrap_or_else(|| Err(job_is_over()))
     }

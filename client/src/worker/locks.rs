@@ -11,9 +11,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::job_lock::{JobLock, Mode};
 use crate::claim::Claim;
+use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
+
+/// How long a call may exceed its wait while the grant of its lock is on the way to another call.
+const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a job shares with its worker.
 #[derive(Debug)]
@@ -85,6 +89,7 @@ impl SharedState {
 
     pub(super) async fn lock(
         &self,
+        client: &Client,
         name: &Bytes,
         claim: Claim,
         options: JobLock,
@@ -102,7 +107,8 @@ impl SharedState {
         if turn.is_err() {
             // The wait is over, but the lock may be free. A request without a wait needs no turn.
             if self.locks.lock().awaited.as_ref() == Some(name) {
-                return Ok(None);
+                _ = timeout(GRANT_TIMEOUT, self.wait_for_free_lock(client, name)).await;
+                return self.locks.lock().token(name, options.mode);
             }
             let result = self.acquire(name, claim, Some(Duration::ZERO), cancel).await;
             return self.note(name, options.mode, result);
@@ -114,6 +120,17 @@ impl SharedState {
         self.locks.lock().awaited = None;
         *self.counted_since.lock() += now() - asked_at;
         self.note(name, options.mode, result)
+    }
+
+    /// Waits for the call that has asked for this lock, unless that call waits for another owner.
+    async fn wait_for_free_lock(&self, client: &Client, name: &Bytes) {
+        while self.locks.lock().awaited.as_ref() == Some(name) {
+            let Ok(info) = Box::pin(client.lock_info(name.clone())).await else { return };
+            let is_granted = info.holders.iter().any(|holder| Some(&holder.owner) == self.owner.get());
+            if !is_granted && !info.waiters.is_empty() {
+                return;
+            }
+        }
     }
 
     async fn acquire(

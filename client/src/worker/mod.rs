@@ -190,6 +190,14 @@ impl Worker {
                 result = client.transport().until_shutdown(has_level) => result?,
             }
         }
+        // An earlier worker may still have the subscription. `wait` needs a closed tracker.
+        let earlier_workers = &client.transport().subscribers.stopping_workers;
+        earlier_workers.close();
+        tokio::select! {
+            biased;
+            () = earlier_workers.wait() => {}
+            _ = &mut stop => return Ok(()),
+        }
         let subscription = client.subscribe(topic, subscribe.prefetch(window).lease(lease)).await?;
         let slots = Arc::new(Semaphore::new(concurrency as usize));
         let deliveries = Arc::new(Deliveries::new(client.clone(), lease, time_limit));

@@ -17,7 +17,7 @@ use crate::error::Error;
 /// How long a worker that stops waits for a cluster that does not reply: for the end of the
 /// subscription, and for the last answers. It is longer than an election.
 const LAST_CALLS_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same for a worker that has never had a job to return. The rest goes on in the background.
+/// The same for a worker that has no job to return. The rest goes on in the background.
 const EARLY_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Dropping it stops the worker in the background, without a grace.
@@ -61,9 +61,11 @@ impl<S: Supply> Run<S> {
 
     /// Returns the jobs that have not begun, and gives the others the time `grace`.
     pub(crate) async fn stop(mut self, grace: Duration) {
-        let has_begun = !self.tasks.is_empty() || self.supply.as_ref().is_some_and(S::has_begun);
-        if let Some(stopping) = self.begin_stop(grace) {
-            let _ = timeout(if has_begun { Duration::MAX } else { EARLY_STOP_TIMEOUT }, stopping).await;
+        let may_have_jobs = !self.tasks.is_empty() || self.supply.as_ref().is_some_and(S::may_have_jobs);
+        let Some(mut stopping) = self.begin_stop(grace) else { return };
+        let limit = if may_have_jobs { Duration::MAX } else { EARLY_STOP_TIMEOUT };
+        if timeout(limit, &mut stopping).await.is_err() {
+            self.deliveries.client.transport().subscribers.stopping_workers.spawn(stopping);
         }
     }
 

@@ -16,8 +16,8 @@ pub(crate) trait Supply: Send + 'static {
     /// Waits for a free slot and a job. If the future is dropped, no job is lost.
     fn next(&mut self) -> impl Future<Output = Result<Self::Job, Error>> + Send;
 
-    /// Returns false while the cluster has not accepted this consumer.
-    fn has_begun(&self) -> bool;
+    /// Returns whether a worker that stops should wait for `end`, even if the cluster is slow.
+    fn may_have_jobs(&self) -> bool;
 
     /// Takes no further jobs. Also returns those that have not begun, which the caller must answer.
     fn end(self) -> impl Future<Output = (Result<(), Error>, Vec<Delivery>)> + Send;
@@ -44,7 +44,7 @@ impl Supply for Subscribed {
         }
     }
 
-    fn has_begun(&self) -> bool {
+    fn may_have_jobs(&self) -> bool {
         self.subscription.is_active()
     }
 

@@ -69,7 +69,13 @@ mod tests {
             let mut known = Known::default();
             known.entries.insert(
                 "a".into(),
-                Entry { kind: Kind::Step, state: State::Done, value: Some(value.clone()), id: 0 },
+                Entry {
+                    kind: Kind::Step,
+                    state: State::Done,
+                    value: Some(value.clone()),
+                    id: 0,
+                    topic: None,
+                },
             );
             cache.put(job, known);
         }

@@ -37,6 +37,8 @@ pub(crate) struct Entry {
     pub(crate) value: Option<Bytes>,
     /// Of a child, and otherwise 0.
     pub(crate) id: u64,
+    /// Only of a child that is done without a value.
+    pub(crate) topic: Option<Bytes>,
 }
 
 impl Entry {
@@ -47,7 +49,7 @@ impl Entry {
             Reply::Nil => fields.take("name"),
             label => label,
         };
-        let entry = Self {
+        let mut entry = Self {
             kind: match &bytes(fields.take("kind"))?[..] {
                 b"step" => Kind::Step,
                 b"signal" | b"sleep" => Kind::Signal,
@@ -63,7 +65,11 @@ impl Entry {
             // Without a copy, a cached value would keep the whole read buffer in memory.
             value: optional(fields.take("value"), bytes)?.map(|value| Bytes::copy_from_slice(&value)),
             id: optional(fields.take("id"), number)?.unwrap_or(0),
+            topic: None,
         };
+        if entry.state == State::Done && entry.value.is_none() {
+            entry.topic = optional(fields.take("topic"), bytes)?.map(|topic| Bytes::copy_from_slice(&topic));
+        }
         Ok((String::from_utf8_lossy(&bytes(name)?).into_owned(), entry))
     }
 

@@ -21,7 +21,7 @@ use crate::error::Error;
 use crate::kept_lock::KeptLock;
 use crate::tasks::commits::is_from_handler;
 use crate::tasks::error::TaskError;
-use crate::tasks::format::FAILED_PREFIX;
+use crate::tasks::format::{FAILED_PREFIX, beside};
 use crate::tasks::guard::CallGuard;
 use crate::tasks::lease::JobLease;
 use crate::transaction::Transaction;
@@ -108,27 +108,32 @@ impl StepStore {
         drop(self.turn.lock().await);
     }
 
-    /// Reads the entries of the job, once.
+    /// Reads the entries of the job, once. It waits for no other call, because a `select!` may not
+    /// poll that call until this one has returned.
     pub(crate) async fn load(&self) -> Result<(), TaskError> {
-        let _turn = self.turn.lock().await;
         let is_loaded = self.stored.lock().is_loaded;
         if !is_loaded {
-            Box::pin(self.read(self.lease.row.entries >= CACHED_ENTRIES_MIN)).await?;
+            Box::pin(self.read(true)).await?;
         }
         self.guard.check_open()
     }
 
-    async fn read(&self, uses_cache: bool) -> Result<(), TaskError> {
+    async fn read(&self, is_first: bool) -> Result<(), TaskError> {
         let job = &self.lease.job;
         let mut words = vec!["QSTEPS".into(), job.topic.clone(), job.id.to_string().into()];
-        if uses_cache {
+        if is_first && self.lease.row.entries >= CACHED_ENTRIES_MIN {
             words.extend(["KNOWN".into(), self.stored.lock().known.mark.clone().unwrap_or("0".into())]);
         }
         let reply = self.send(words).await?;
         if reply == Reply::Nil {
             return Err(self.guard.overrule(Outcome::Lost));
         }
-        let result = self.stored.lock().replace_with(reply);
+        let mut stored = self.stored.lock();
+        if is_first && stored.is_loaded {
+            // Another call was quicker, and may have written since.
+            return Ok(());
+        }
+        let result = stored.replace_with(reply);
         result.map_err(|error| self.guard.decide(Outcome::Failed(error.to_string())))
     }
 
@@ -179,6 +184,21 @@ impl StepStore {
         .await
     }
 
+    /// A worker of version 0.3 stores the result of a child only in a key, which expires. If the key
+    /// exists, this copies it to a step with the name of the child.
+    pub(crate) async fn copy_result_key(self: &Arc<Self>, name: &str, child: Entry) -> Result<(), TaskError> {
+        let key = beside(&child.topic.unwrap_or_default(), "result", child.id);
+        let name = name.to_owned();
+        match self.lease.client().send_in_database_0(Request::new("GET", vec![key], RetryPolicy::Read)).await
+        {
+            Ok(Reply::Bulk(value)) => {
+                self.write(|store, _| async move { store.store_step(&name, value).await }).await
+            }
+            Ok(_) => Ok(()),
+            Err(error) => Err(self.end_with(error).await),
+        }
+    }
+
     fn step_command(&self, name: &str, value: &Bytes) -> Vec<Bytes> {
         let mut words = self.lease.command("QSTEP");
         words.extend([name.to_owned().into(), value.clone()]);
@@ -224,7 +244,10 @@ impl StepStore {
     }
 
     fn note_step(&self, name: &str, value: Bytes) {
-        self.note(name.into(), Entry { kind: Kind::Step, state: State::Done, value: Some(value), id: 0 });
+        self.note(
+            name.into(),
+            Entry { kind: Kind::Step, state: State::Done, value: Some(value), id: 0, topic: None },
+        );
     }
 
     fn note(&self, name: String, entry: Entry) {
@@ -297,7 +320,7 @@ impl StepStore {
         };
         self.note(
             child.name,
-            Entry { kind: Kind::Child, state: State::Open, value: None, id: id.unsigned_abs() },
+            Entry { kind: Kind::Child, state: State::Open, value: None, id: id.unsigned_abs(), topic: None },
         );
         Ok(())
     }
