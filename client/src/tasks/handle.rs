@@ -153,8 +153,8 @@ impl<R, M> TaskHandle<R, M> {
     ///
     /// ```no_run
     /// # use quorate_client::tasks::{TaskError, TaskHandle};
-    /// # async fn example(plan: TaskHandle<(), String>, request_id: &str) -> Result<(), TaskError> {
-    /// plan.send_with_id(request_id, &"upgrade".to_owned()).await?;
+    /// # async fn example(job: TaskHandle<(), String>, request_id: &str) -> Result<(), TaskError> {
+    /// job.send_with_id(request_id, &"upgrade".to_owned()).await?;
     /// # Ok(()) }
     /// ```
     ///

@@ -3,7 +3,12 @@
 //! `QUORATE_SERVER_BINARY=$PWD/target/debug/quorate-server cargo test --workspace --test tasks`
 
 mod guide;
+mod handles;
 mod schedules;
+mod searches;
+mod setup;
 mod start_and_stop;
 mod support;
 mod test_node;
+mod transactions;
+mod worker;
