@@ -88,8 +88,8 @@ impl<M> TaskJob<M> {
     /// # Cancel safety
     /// A step that is dropped after its first poll, as by `timeout` or `select!`, has failed in the
     /// same way. Prefer a timeout inside the function, which leads to `StepFailed` like any error.
-    /// In the last attempt, the handler may go on after the drop, and a replay returns `StepFailed`.
-    /// If the step commits all the same, the handler runs again, and gets its value.
+    /// In the last attempt, the handler may go on after the drop, and a replay returns
+    /// `StepFailed`. If the step commits all the same, the handler runs again, and gets its value.
     pub async fn step<T, F>(
         &mut self,
         name: impl AsRef<str>,
@@ -124,7 +124,8 @@ impl<M> TaskJob<M> {
         self.read(name, &step.end(encoded).await?)
     }
 
-    /// If the handler could catch this error, it would undo work with which a newer worker can go on.
+    /// If the handler could catch this error, it would undo work with which a newer worker can go
+    /// on.
     fn read<T: DeserializeOwned>(&self, name: &str, stored: &[u8]) -> Result<T, TaskError> {
         decode(stored).map_err(|why| {
             self.store.guard.decide(Outcome::Failed(format!("cannot read the value of {name:?}: {why}")))
@@ -143,7 +144,8 @@ impl<M> TaskJob<M> {
     /// ```
     ///
     /// # Errors
-    /// `Suspended` until the time has passed. The handler returns it with `?`, and later runs again.
+    /// `Suspended` until the time has passed. The handler returns it with `?`, and later runs
+    /// again.
     pub async fn sleep(&mut self, name: impl AsRef<str>, duration: Duration) -> Result<(), TaskError> {
         let name = name.as_ref();
         let awaited = vec!["SLEEP".into(), name.to_owned().into(), millis(duration).to_string().into()];
@@ -277,7 +279,8 @@ impl<M> TaskJob<M> {
     /// ```
     ///
     /// # Errors
-    /// As [`TaskJob::spawn`]. If a body is wrong, or the children exceed a limit, none is published.
+    /// As [`TaskJob::spawn`]. If a body is wrong, or the children exceed a limit, none is
+    /// published.
     pub async fn spawn_many<B, R, N>(
         &mut self,
         name: impl AsRef<str>,

@@ -90,7 +90,8 @@ impl JobLease {
         beside(&self.job.topic, kind, self.row.full.first_id)
     }
 
-    /// The lifetime of the key with a result or the progress. It is short if an event has the result.
+    /// The lifetime of the key with a result or the progress. It is short if an event has the
+    /// result.
     pub(super) fn key_lifetime_ms(&self, result_bytes: usize) -> Bytes {
         let task = &self.setup.task;
         let has_events = task.has_history && self.row.retention.history_ms > 0;

@@ -43,7 +43,8 @@ pub(super) fn encode_plain<T: Serialize + ?Sized>(value: &T) -> Result<Bytes, St
 }
 
 fn has_null(json: &[u8]) -> bool {
-    json.windows(4).any(|word| word == b"null")
+    // This search is quick in a debug build too.
+    str::from_utf8(json).is_ok_and(|text| text.contains('n') && text.contains("null"))
 }
 
 pub(super) fn decode<T: DeserializeOwned>(stored: &[u8]) -> Result<T, String> {

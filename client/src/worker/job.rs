@@ -64,7 +64,8 @@ impl Job {
     }
 
     /// Like [`Job::lock`], with options. Returns `None` if other owners held the lock during the
-    /// whole wait. Calls of one job ask in turn, and the time until its turn counts toward the wait.
+    /// whole wait. Calls of one job ask in turn, and the time until its turn counts toward the
+    /// wait.
     ///
     /// # Errors
     /// As [`Job::lock`]. `Usage` if the job holds the lock in another mode.

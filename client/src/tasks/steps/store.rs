@@ -184,8 +184,8 @@ impl StepStore {
         .await
     }
 
-    /// A worker of version 0.3 stores the result of a child only in a key, which expires. If the key
-    /// exists, this copies it to a step with the name of the child.
+    /// A worker of version 0.3 stores the result of a child only in a key, which expires. If the
+    /// key exists, this copies it to a step with the name of the child.
     pub(crate) async fn copy_result_key(self: &Arc<Self>, name: &str, child: Entry) -> Result<(), TaskError> {
         let key = beside(&child.topic.unwrap_or_default(), "result", child.id);
         let name = name.to_owned();

@@ -24,7 +24,8 @@ impl Decision {
         self.first.as_ref()
     }
 
-    /// Takes the outcome with which a call wants to end the delivery, and returns the one that counts.
+    /// Takes the outcome with which a call wants to end the delivery, and returns the one that
+    /// counts.
     pub(crate) fn decide(&mut self, outcome: Outcome) -> Outcome {
         if self.is_open() {
             self.first = Some(outcome.clone());
@@ -48,7 +49,8 @@ impl Decision {
         self.is_closed = true;
     }
 
-    /// Returns `None` if the end of the handler decides. A provisional outcome gives way to its cause.
+    /// Returns `None` if the end of the handler decides. A provisional outcome gives way to its
+    /// cause.
     pub(crate) fn standing(&self, has_cause: bool) -> Option<Outcome> {
         let gives_way = self.is_provisional && has_cause;
         self.overruling.clone().or_else(|| self.first.clone().filter(|_| !gives_way))

@@ -1,0 +1,57 @@
+//! Stands between a client and its node, to count, hold back or cut their traffic.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use quorate_client::testing::TestNode;
+use quorate_client::{Client, Connector};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Mutex, Notify};
+
+#[derive(Default)]
+pub(super) struct Proxy {
+    pub(super) reply_bytes: AtomicUsize,
+    /// No reply passes while a test holds this.
+    pub(super) replies: Mutex<()>,
+    pub(super) cut: Notify,
+}
+
+impl Proxy {
+    pub(super) async fn start(node: &TestNode) -> (Arc<Self>, Client) {
+        let target = node.url().split('/').nth(2).expect("an address").to_owned();
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("an address").to_string();
+        let proxy = Arc::new(Self::default());
+        let shared = Arc::clone(&proxy);
+        tokio::spawn(async move {
+            while let Ok((client, _)) = listener.accept().await {
+                tokio::spawn(Arc::clone(&shared).relay(client, target.clone()));
+            }
+        });
+        (proxy, Connector::new([address]).prefer_leader(false).connect().await.expect("a client"))
+    }
+
+    async fn relay(self: Arc<Self>, client: TcpStream, target: String) -> io::Result<()> {
+        let node = TcpStream::connect(target).await?;
+        node.set_nodelay(true)?;
+        client.set_nodelay(true)?;
+        let (mut from_client, mut to_client) = client.into_split();
+        let (mut from_node, mut to_node) = node.into_split();
+        let replies = async {
+            let mut buffer = vec![0; 1 << 16];
+            while let size @ 1.. = from_node.read(&mut buffer).await? {
+                drop(self.replies.lock().await);
+                self.reply_bytes.fetch_add(size, Ordering::Relaxed);
+                to_client.write_all(&buffer[..size]).await?;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            result = replies => result,
+            result = tokio::io::copy(&mut from_client, &mut to_node) => result.map(drop),
+            () = self.cut.notified() => Ok(()),
+        }
+    }
+}
