@@ -19,7 +19,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Stops the node at the end of its input, which also comes if the test's process is killed.
 const GUARD: &str = r#"
-directory=$(mktemp -d "${TMPDIR:-/tmp}/quorate-test.XXXXXX") || exit
+directory=$(mktemp -d) || exit
 exec 3<&0
 "$@" --data-dir="$directory/data" & node=$!
 exec >/dev/null 2>&1

@@ -113,7 +113,7 @@ impl Ticker {
         }
         let latest_ms = now_ms.max(own_time_ms());
         if stored.next_ms > stored.rule.next_ms(latest_ms + CLOCKS_DIFFER_MS)? {
-            // A clock that was ahead has set this time. Two clocks must agree, or jobs could repeat.
+            // A fast clock has set this time. Two clocks must agree, or jobs could repeat.
             return self.advance(&stored.rule, latest_ms).await;
         }
         if stored.rule != self.rule {
