@@ -4,7 +4,7 @@ import itertools
 import math
 from decimal import Decimal
 
-from driver import Driver
+from driver import RUST_TASKS, Driver, body_for
 from nodes import at_once, fields, poll
 from proxy import RecordingProxy
 from stage import Stage, for_each_client
@@ -62,6 +62,7 @@ DOCUMENTED = {
     ("go", "delay", "-90000"): "a time in the past, as from time.Until, means now",
     ("go", "expire", "-90000"): "the same, so the key is deleted",
     ("rust", "backoff", "0"): "this restores the default of the topic",
+    (RUST_TASKS, "result_ttl", "9000000000000"): "this is the task's `keep`, which is at most 400 days",
 }
 
 Case = tuple[str, str]
@@ -83,7 +84,9 @@ def _verdict(driver: Driver, proxy: RecordingProxy, name: str, call: str, value:
     verdict = driver.events("attempted", name)[0][0]
     if verdict != "accepted":
         return verdict
-    words = next(words for words in proxy.requests if name in words)
+    # A task first sets its topic up.
+    requests = reversed(proxy.requests) if driver.client == RUST_TASKS else proxy.requests
+    words = next(words for words in requests if name in words)
     if ((TIMES | COUNTS)[call] or name, _word_for(call, value)) in itertools.pairwise(words):
         return verdict
     return "refused" if driver.log.stat().st_size > warnings else f"sent as {words}"
@@ -117,11 +120,12 @@ def arguments(stage: Stage) -> list[str]:
 @for_each_client
 def long_delays(stage: Stage, client: str) -> str:
     """A delay above the limit gives the job an error as its reason, or the log a warning."""
-    for level, limit in ((4, "400 days"), (3, "30 days")):
+    limits = {6: "400 days"} if client == RUST_TASKS else {4: "400 days", 3: "30 days"}
+    for level, limit in limits.items():
         for step in ("retry", "postpone"):
             own = stage.with_own_node(f"--max-feature-level={level}")
             call, driver, topic = own.cluster.call, own.connect(client), own.name(client, step)
-            id = call("PUB", topic, f"{step}-{500 if level == 4 else 50}", "ID", 1)
+            id = call("PUB", topic, body_for(client, f"{step}-{500 if level > 3 else 50}"), "ID", 1)
             driver.send("obey", topic, 30_000, 0)
 
             def is_told(call=call, driver=driver, topic=topic, id=id, limit=limit) -> bool:
@@ -129,4 +133,4 @@ def long_delays(stage: Stage, client: str) -> str:
 
             poll(f"a word about the limit of {topic} at level {level}", is_told)
             driver.stop("obey")
-    return "4 delays"
+    return f"{2 * len(limits)} delays"

@@ -5,7 +5,7 @@ import threading
 from datetime import datetime
 from typing import Any
 
-from driver import Driver
+from driver import RUST_TASKS, Driver
 from nodes import fields, in_thread, poll
 from stage import Stage, for_each_client
 
@@ -67,7 +67,11 @@ class Deploy:
             texts = [words[0].replace("Z", "+00:00") for words in driver.events("rang", self._clock)]
             return [round(datetime.fromisoformat(text).timestamp() * 1000) for text in texts]
 
-        poll(f"the job that {self._clock} owes", lambda: due_ms is None or due_ms in times())
+        if self._client == RUST_TASKS:
+            # The job of a task does not know its time. ../tasks/languages.py checks the owed job.
+            driver.wait_for("rang", self._clock)
+        else:
+            poll(f"the job that {self._clock} owes", lambda: due_ms is None or due_ms in times())
 
     def expect_failures(self) -> None:
         def have_failed() -> bool:

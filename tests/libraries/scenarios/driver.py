@@ -1,5 +1,6 @@
 """The runner's end of the line protocol of a driver. README.md describes the lines."""
 
+import json
 import signal
 import subprocess
 import threading
@@ -10,6 +11,14 @@ from nodes import PATIENCE, clean_environment, poll
 
 # A data race ends the driver of Go at once.
 _RACE_DETECTOR = {"GORACE": "halt_on_error=1 atexit_sleep_ms=0"}
+
+RUST_TASKS = "rust-tasks"
+"""The only client that uses tasks. The others use plain topics."""
+
+
+def body_for(client: str, text: str) -> str:
+    """Returns the body from which a handler of this client reads the text."""
+    return json.dumps(text) if client == RUST_TASKS else text
 
 
 class Driver:

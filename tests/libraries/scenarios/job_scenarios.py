@@ -1,6 +1,6 @@
 """Handlers that misbehave or must wait. No healthy job may become a dead letter."""
 
-from driver import Driver
+from driver import Driver, body_for
 from nodes import fields, poll
 from stage import Scenario, Stage, for_each_client
 
@@ -10,6 +10,7 @@ class Jobs:
 
     def __init__(self, stage: Stage, client: str, max_deliver: int, word: str = "jobs") -> None:
         self._call, self._cluster = stage.cluster.call, stage.cluster
+        self._client = client
         self.topic = stage.name(client, word)
         self.bodies: list[str] = []
         self._call("QSET", self.topic, "MAXDELIVER", max_deliver)
@@ -17,12 +18,17 @@ class Jobs:
     def publish(self, *actions: str) -> None:
         for action in actions:
             body = f"{action}-{len(self.bodies) + 1}"
-            self._call("PUB", self.topic, body, "ID", body)
+            self._call("PUB", self.topic, body_for(self._client, body), "ID", body)
             self.bodies.append(body)
 
     def handle(self, driver: Driver, handlers: int, lease_ms: int = 30_000, limit_ms: int = 0) -> Driver:
         driver.send("handle", self.topic, handlers, lease_ms, limit_ms)
         return driver
+
+    def bodies_in(self, suffix: str) -> list[str]:
+        """Returns the bodies that wait in a topic beside this one, as a handler would read them."""
+        texts = {body_for(self._client, body): body for body in self.bodies}
+        return [texts[body] for body in self._cluster.bodies(self.topic + suffix)]
 
     def is_empty(self) -> bool:
         return fields(self._call("QINFO", self.topic))["messages"] == 0
@@ -34,7 +40,7 @@ class Jobs:
     def check(self, driver: Driver, dead: tuple[str, ...] = ()) -> str:
         """Waits for all jobs. Each must have committed once, unless it is in `dead`."""
         poll(f"{self.topic} is empty", lambda: driver.events("failed", self.topic) or self.is_empty())
-        letters = tuple(self._cluster.bodies(f"{self.topic}.dlq"))
+        letters = tuple(self.bodies_in(".dlq"))
         assert letters == dead, f"the dead letters of {self.topic} are {letters}"
         done = self._call("MGET", *[f"{self.topic}:done:{body}" for body in self.bodies])
         assert done == [None if body in dead else "1" for body in self.bodies], f"{self.topic}: {done}"
@@ -97,7 +103,7 @@ def postponed_job(stage: Stage, client: str) -> str:
     driver = jobs.handle(stage.connect(client), 1)
     driver.wait_for("began", jobs.topic, 7)
     # A delay that doubled with each attempt would let this job come first.
-    stage.cluster.call("PUB", jobs.topic, "pass-0", "DELAY", 20_000, "ID", "later")
+    stage.cluster.call("PUB", jobs.topic, body_for(client, "pass-0"), "DELAY", 20_000, "ID", "later")
     driver.wait_for("began", jobs.topic, 8)
     driver.stop("handle")
     runs = jobs.runs(driver, "postpone-1")
@@ -130,7 +136,7 @@ def full_next_topic(stage: Stage, client: str) -> str:
     poll(f"{following} grows", lambda: len(cluster.bodies(following)) == 3 or jobs.is_empty())
     cluster.call("QSET", following, "MAXLEN", 100)
     count = jobs.finish(driver)
-    assert sorted(cluster.bodies(following)) == sorted(jobs.bodies)
+    assert sorted(jobs.bodies_in(":next")) == sorted(jobs.bodies)
     return count
 
 
@@ -142,7 +148,7 @@ def strict_job(stage: Stage, client: str) -> str:
     jobs.publish("forward", "forward")
     driver = jobs.handle(stage.connect(client, is_strict=True), 1)
     poll(f"{jobs.topic} is empty", lambda: driver.events("failed", jobs.topic) or jobs.is_empty())
-    assert cluster.bodies(f"{jobs.topic}:next") == ["forward-2"], f"{client} has committed half of a job"
+    assert jobs.bodies_in(":next") == ["forward-2"], f"{client} has committed half of a job"
     assert cluster.call("GETDEL", counter) == "10.50"
     count = jobs.finish(driver, dead=("forward-1",))
     runs = jobs.runs(driver, "forward-1")

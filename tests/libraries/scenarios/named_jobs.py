@@ -5,7 +5,7 @@ import signal
 import uuid
 from typing import Any
 
-from driver import Driver
+from driver import RUST_TASKS, Driver
 from nodes import Cluster, at_once, fields, poll
 from stage import Stage
 
@@ -42,7 +42,8 @@ class _Shop:
         self._id = 0
 
     def let_a_child_die(self) -> None:
-        self._ask(self._worker, "keep", "kept")
+        if self._worker.client != RUST_TASKS:
+            self._ask(self._worker, "keep", "kept")
         self._id, is_duplicate = self._order(self._worker, "first", _PIPELINE)
         assert not is_duplicate, self._topic
         self._worker.send("flow", self._topic)
@@ -63,7 +64,7 @@ class _Shop:
         assert self._cluster.call("GET", f"{self._children}:done") == "1", self._children
         # Now only the history knows the job.
         self._cluster.call("DEL", f"{self._topic}:result:{self._id}")
-        poll("the end of the name", lambda: not self._cluster.call("QFIND", self._topic, "first"))
+        poll("the end of the name", self._has_forgotten_name)
         self._steer("first", "look", self._id, "done", "done", "dead")
 
     def cancel(self) -> str:
@@ -75,6 +76,12 @@ class _Shop:
         assert not info.get("messages"), f"{self._children} still has a job"
         self._worker.stop("flow")
         return f"2 jobs, found by {self._support.client}"
+
+    def _has_forgotten_name(self) -> bool:
+        if RUST_TASKS in (self._worker.client, self._support.client):
+            # The task has raised DEDUP to its `keep`.
+            self._cluster.call("QFORGET", self._topic, "OLDER", 1)
+        return not self._cluster.call("QFIND", self._topic, "first")
 
     def _job(self, id: int) -> dict[str, Any]:
         return fields(self._cluster.call("QGET", self._topic, id) or [])
@@ -97,11 +104,10 @@ class _Shop:
 
 
 def named_jobs(stage: Stage) -> list[str]:
-    clients = [name for name in stage.clients if name != "rust"]
+    clients = list(stage.clients)
     shops = [_Shop(stage, client, clients[(at + 2) % len(clients)]) for at, client in enumerate(clients)]
     at_once(_Shop.let_a_child_die, shops)
     stage.leader.signal(signal.SIGKILL)
     at_once(_Shop.revive, shops)
     stage.leader.start()
-    counts = dict(zip(clients, at_once(_Shop.cancel, shops), strict=True))
-    return [counts.get(client, "no names") for client in stage.clients]
+    return at_once(_Shop.cancel, shops)

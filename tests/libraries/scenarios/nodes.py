@@ -234,6 +234,17 @@ class Cluster:
     def wait_until_ready(self) -> None:
         poll("all nodes are ready", lambda: all(node.is_ready() for node in self.nodes))
 
+    def wait_for_tasks(self) -> None:
+        """A new cluster rises by itself to the feature level that tasks need."""
+
+        def has_tasks() -> bool:
+            try:
+                return bool(self.call("QSET", "{shop}probe", "DEDUP", 1, "ATLEAST"))
+            except ReplyError:
+                return False
+
+        poll("feature level 6", has_tasks)
+
     def call(self, *words: object) -> Any:
         """Sends a command that may be repeated, until a node gives a final reply."""
 

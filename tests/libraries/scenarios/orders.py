@@ -1,16 +1,19 @@
 """Runs 1,000 orders of examples/orders, while workers and nodes die and the code changes."""
 
+import itertools
 import signal
 import subprocess
 import sys
 from contextlib import ExitStack
 from pathlib import Path
 
+from driver import RUST_TASKS
 from nodes import Cluster, at_once, clean_environment, fields, poll
 from stage import Stage
 
 _ROOT = Path(__file__).resolve().parents[3]
 _ORDERS = 1000
+_PYTHON = [sys.executable, "-B", "-c"]
 _EXAMPLE = (_ROOT / "examples" / "orders" / "pipeline.py").read_text()
 # In the totals, a lost step could hide a doubled one.
 _OLD = _EXAMPLE.replace('"{shop}totals"', '"{shop}order:" + str(job.data["number"])')
@@ -31,19 +34,27 @@ for line in sys.stdin:
 
 
 class Shop:
-    def __init__(self, cluster: Cluster, cleanup: ExitStack) -> None:
+    def __init__(self, cluster: Cluster, cleanup: ExitStack, rust_driver: str | None) -> None:
+        """With the driver of Rust, half of the workers are those of drivers/rust_orders.rs."""
         self._cluster, self._cleanup = cluster, cleanup
-        self._web = self._start(_SHOP)
-        self.workers = [self._start(_OLD), self._start(_OLD)]
+        self._web = self._start(*_PYTHON, _SHOP)
+        # In this order, each language gets both signals.
+        self._rust_drivers = itertools.cycle([None, rust_driver, rust_driver, None])
+        self.workers = [self._start_worker(_OLD), self._start_worker(_OLD)]
 
-    def _start(self, source: str) -> "subprocess.Popen[bytes]":
+    def _start_worker(self, source: str) -> "subprocess.Popen[bytes]":
+        if driver := next(self._rust_drivers):
+            return self._start(driver, "orders", "old" if source == _OLD else "new")
+        return self._start(*_PYTHON, source)
+
+    def _start(self, *command: str) -> "subprocess.Popen[bytes]":
         settings = {
             "QUORATE_URL": "quorate://" + ",".join(node.address for node in self._cluster.nodes),
             "PYTHONPATH": f"{_ROOT / 'client' / 'python'}:{_ROOT / 'examples' / 'orders'}",
         }
         with (self._cluster.directory / "shop.log").open("ab") as log:
             process = subprocess.Popen(
-                [sys.executable, "-B", "-c", source],
+                command,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=log,
@@ -63,7 +74,7 @@ class Shop:
         assert self._web.stdout.readline(), "the shop has ended"
 
     def replace_worker(self, source: str, how: signal.Signals) -> None:
-        old, *self.workers = [*self.workers, self._start(source)]
+        old, *self.workers = [*self.workers, self._start_worker(source)]
         old.send_signal(how)
 
     def until_booked(self, number: int) -> None:
@@ -93,7 +104,7 @@ def _expected(number: int) -> dict[str, str]:
 def orders(stage: Stage) -> list[str]:
     assert _NEW != _OLD != _EXAMPLE
     with ExitStack() as cleanup:
-        shop = Shop(stage.cluster, cleanup)
+        shop = Shop(stage.cluster, cleanup, stage.clients.get(RUST_TASKS, [None])[0])
         shop.begin("place", 0, _ORDERS)
         for number in range(100, _ORDERS, 100):
             shop.until_booked(number)
@@ -121,4 +132,5 @@ def orders(stage: Stage) -> list[str]:
             assert booked == _expected(number), f"order {number} has {booked}"
 
     at_once(check, range(0, _ORDERS, 100))
-    return [f"{_ORDERS} orders, each step once" if client == "python" else "-" for client in stage.clients]
+    count = f"{_ORDERS} orders, each step once"
+    return [count if client in ("python", RUST_TASKS) else "-" for client in stage.clients]

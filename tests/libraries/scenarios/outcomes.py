@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from driver import Driver
+from driver import RUST_TASKS, Driver, body_for
 from nodes import Cluster, at_once, fields, poll
 from stage import Stage, for_each_client
 
@@ -71,11 +71,16 @@ TABLE_OF_LEVEL_4: list[tuple[str, str, Outcome]] = [
     ("write+share", "plain", DONE),
     ("write+share", "full_tenant", Outcome("soon", 0, "the tenant 'acme'")),
 ]
-# The library for Rust stores no results.
+# The plain worker of Rust stores no results.
 TABLE_OF_RESULTS: list[tuple[str, str, Outcome]] = [
     ("write+headers", "plain", Outcome("dead", 1, "32 headers")),
     ("write+large", "plain", Outcome("dead", 1, "too large")),
     ("write+function", "plain", Outcome("dead", 1, "result")),
+]
+# A task has no worker for dead letters, and it stores a result even if no caller waits.
+ONLY_FOR_PLAIN_TOPICS = ("dead_letter", "no_caller")
+TABLE_OF_TASKS: list[tuple[str, str, Outcome]] = [
+    ("write+headers", "no_caller", Outcome("dead", 1, "32 headers")),
 ]
 
 
@@ -103,7 +108,7 @@ class Job:
             self._driver.wait_for("submitted", self.topic)
             (self._id,) = self._driver.numbers("submitted", self.topic)
         else:
-            self._id = self._call("PUB", self.topic, self._steps, "ID", 1)
+            self._id = self._call("PUB", self.topic, body_for(self._driver.client, self._steps), "ID", 1)
         self._begin()
 
     def no_caller(self) -> None:
@@ -232,7 +237,9 @@ def _state(job: dict[str, Any]) -> str:
 
 
 def _play(stage: Stage, client: str, level: int) -> str:
-    stage = stage.with_own_node(f"--max-feature-level={level}")
+    stage = (
+        stage.with_own_node() if client == RUST_TASKS else stage.with_own_node(f"--max-feature-level={level}")
+    )
     driver = stage.connect(client, [stage.refusing_proxy("full_memory:done", "OOM", "the memory is full")])
 
     def play_row(row: tuple[str, str, Outcome], repeats: int = 0) -> str | None:
@@ -250,8 +257,13 @@ def _play(stage: Stage, client: str, level: int) -> str:
         return None
 
     rows = TABLE + TABLE_OF_LEVEL_4 * (level > 3) + TABLE_OF_RESULTS * (client != "rust")
-    shares = [rows[first::_ROWS_AT_ONCE] for first in range(_ROWS_AT_ONCE)]
+    if client == RUST_TASKS:
+        rows = [row for row in rows if row[1] not in ONLY_FOR_PLAIN_TOPICS] + TABLE_OF_TASKS
+    # Encoding a large value blocks a driver with one thread, which would stall the other rows.
+    small = [row for row in rows if "large" not in row[0]]
+    shares = [small[first::_ROWS_AT_ONCE] for first in range(_ROWS_AT_ONCE)]
     errors = at_once(lambda share: list(map(play_row, share)), shares)
+    errors.append([play_row(row) for row in rows if row not in small])
     wrong = [error for share in errors for error in share if error]
     assert not wrong, "\n".join(wrong)
     driver.stop("obey")

@@ -12,13 +12,14 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import NamedTuple
 
-from driver import Driver
+from driver import RUST_TASKS, Driver
 from nodes import Cluster, at_once, release_ports
 from scenarios import (
     FOR_ALL_CLUSTERS,
     FOR_SECURE_CLUSTERS,
     FOR_THE_EXTRA_CLUSTER,
     FOR_THE_IDLE_CLUSTER,
+    LEFT_OUT,
     NEED_AN_IDLE_MACHINE,
 )
 from stage import Scenario, Stage
@@ -40,6 +41,7 @@ CLIENTS = {
     "python": Client([*_PYTHON, str(_DRIVERS / "python_blocking.py")]),
     "python-asyncio": Client([*_PYTHON, str(_DRIVERS / "python_asyncio.py")]),
     "rust": Client(["{programs}/scenario-driver"], advice="run cargo build --workspace"),
+    RUST_TASKS: Client(["{programs}/scenario-driver", "tasks"], advice="run cargo build --workspace"),
     "go": Client(["{programs}/scenario-driver-go"], advice="run .ci/go driver target/debug"),
     "typescript": Client(
         ["node", str(_DRIVERS / "typescript.mjs")],
@@ -70,9 +72,15 @@ def play(cluster: Cluster, clients: dict[str, list[str]], scenario: Scenario) ->
     """Returns the report of a failure."""
     begun_at = time.monotonic()
     title = f"shards: {cluster.shards:<3}{scenario.__name__:20}"
+    clients = {name: command for name, command in clients.items() if scenario not in LEFT_OUT.get(name, ())}
+    if not clients:
+        print(f"{title}skipped: it does not apply to these clients\n", end="", flush=True)
+        return None
     try:
         with ExitStack() as cleanup:
             cluster.wait_until_ready()
+            if RUST_TASKS in clients:
+                cluster.wait_for_tasks()
             stage = Stage(cluster, clients, scenario.__name__, cleanup)
             counts = scenario(stage)
             at_once(Driver.finish, stage.drivers)

@@ -8,6 +8,7 @@ import refusal_scenarios
 import wait_scenarios
 from arguments import arguments, long_delays
 from deploy import deploy
+from driver import RUST_TASKS
 from load import Load
 from named_jobs import named_jobs
 from nodes import Node, at_once, fields, poll
@@ -167,3 +168,16 @@ FOR_THE_EXTRA_CLUSTER: list[Scenario] = [
 """These need proxies or nodes of their own, or would delay the others for long."""
 FOR_THE_IDLE_CLUSTER: list[Scenario] = [frozen_client]
 """This only waits."""
+LEFT_OUT: dict[str, list[Scenario]] = {
+    "rust": [named_jobs, step_outcomes],
+    # Tasks need level 6. The other scenarios test the connection, which `rust` has too.
+    RUST_TASKS: [
+        outcomes_at_level_3,
+        holder_cut_off,
+        frozen_client,
+        refusal_scenarios.refused_crowd,
+        wait_scenarios.frozen_candidates,
+        wait_scenarios.members_return,
+        wait_scenarios.observer_cut_off,
+    ],
+}

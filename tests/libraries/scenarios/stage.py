@@ -50,6 +50,8 @@ class Stage:
         """Returns a stage with a new cluster of one node, which has these settings."""
         cluster = Cluster(self.leader.command[0], *flags, size=1)
         self._cleanup.callback(cluster.close)
+        if not any(flag.startswith("--max-feature-level") for flag in flags):
+            cluster.wait_for_tasks()
         stage = Stage(cluster, self.clients, self._name, self._cleanup)
         stage.drivers = self.drivers
         return stage

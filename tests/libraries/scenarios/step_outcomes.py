@@ -5,7 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from driver import Driver
+from driver import RUST_TASKS, Driver
 from nodes import Cluster, at_once, fields, poll
 from outcomes import PLANNED
 from stage import Stage, for_each_client
@@ -90,6 +90,8 @@ TABLE = {
     "wrong_value": Row([["step?", "a", "write+function"]], "the value of the step", "a"),
     "long_sleep": Row([["sleep?", "nap", 401 * 86_400_000]], "34560000000"),
 }
+# The compiler of Rust refuses a durable call inside a step.
+TABLE_OF_RUST = {name: row for name, row in TABLE.items() if not name.startswith("nested_")}
 
 
 class Flow:
@@ -110,7 +112,8 @@ class Flow:
         self._call("SET", f"{self._topic}:done", "text")
         self.plain()
         self._until_ended()
-        assert self._call("QINFO", f"{self._topic}:next") is None, f"{self._topic}: the step was not strict"
+        following = fields(self._call("QINFO", f"{self._topic}:next") or [])
+        assert not following.get("messages"), f"{self._topic}: the step was not strict"
         self._call("DEL", f"{self._topic}:done")
 
     def full_topic(self) -> None:
@@ -160,22 +163,24 @@ class Flow:
 
 @for_each_client
 def step_outcomes(stage: Stage, client: str) -> str:
-    clients = [name for name in stage.clients if name != "rust"]
-    if client not in clients:
-        return "no steps"
+    clients = list(stage.clients)
+    table = TABLE_OF_RUST if client == RUST_TASKS else TABLE
     stage = stage.with_own_node()
     drivers = stage.connect(client), stage.connect(clients[(clients.index(client) + 2) % len(clients)])
 
     def play_row(name: str) -> str | None:
-        flow = Flow(stage.cluster, drivers, stage.name(client, name), TABLE[name])
+        flow = Flow(stage.cluster, drivers, stage.name(client, name), table[name])
         try:
-            getattr(flow, TABLE[name].circumstance)()
+            getattr(flow, table[name].circumstance)()
             flow.check()
         except AssertionError as error:
             return str(error)
         return None
 
-    wrong = [error for error in at_once(play_row, TABLE) if error]
+    # Encoding a large value blocks a driver with one thread, which would stall the other rows.
+    small = [name for name in table if not name.startswith("large_")]
+    errors = at_once(play_row, small) + [play_row(name) for name in table if name not in small]
+    wrong = [error for error in errors if error]
     assert not wrong, "\n".join(wrong)
     at_once(lambda driver: driver.stop("flow"), drivers)
-    return f"{len(TABLE)} outcomes, with children in {drivers[1].client}"
+    return f"{len(table)} outcomes, with children in {drivers[1].client}"

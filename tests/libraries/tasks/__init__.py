@@ -1,4 +1,4 @@
-"""Runs one shop with tasks in Python, TypeScript and Go. See README.md."""
+"""Runs one shop with tasks in Python, TypeScript, Go and Rust. See README.md."""
 
 import sys
 from pathlib import Path

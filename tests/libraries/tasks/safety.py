@@ -100,3 +100,6 @@ class Safety(Stage):
 
     def test_go(self) -> None:
         self.pay_once("go")
+
+    def test_rust(self) -> None:
+        self.pay_once("rust")

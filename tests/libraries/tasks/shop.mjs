@@ -10,6 +10,7 @@ const q = new Client();
 const orders = q.task(defineTask("{shop}orders", { keep }));
 const payments = defineTask("{shop}payments", { keep });
 const fees = defineTask("{shop}fees", { keep });
+const reports = defineTask("{shop}reports", { keep });
 
 async function pay(job, what) {
   await job.step(what, async () => {
@@ -32,11 +33,18 @@ async function charge(job) {
 }
 
 const payFee = (job) => pay(job, "fee");
+const report = (job) => void job.transaction.increment(`{shop}reported:${job.data}`);
 
 const commands = {
   orders: () => orders.worker(fulfil).run(),
   payments: () => q.task(payments).worker(charge).run(),
   fees: () => q.task(fees).worker(payFee).run(),
+  reports() {
+    const worker = q.task(reports).worker(report);
+    worker.schedule("often", { every: 200, body: "often" });
+    worker.schedule("rare", { cron: "30 3 29 FEB *", timezone: "Asia/Kathmandu", body: "rare" });
+    return worker.run();
+  },
   submit: async (name) => (await orders.submit(order, { name })).duplicate,
   approve: async (name) => (await orders.findJob(name)).send({ by: "Zoë" }, { id: "request" }),
   retry: async (name) => (await orders.findJob(name)).retry(),

@@ -68,6 +68,17 @@ def pay_fee(job: quorate.TaskJob[int]) -> None:
     pay(job, "fee")
 
 
+@q.task(quorate.Task("{shop}reports", str, None, keep=KEEP)).worker()
+def report(job: quorate.TaskJob[str]) -> None:
+    job.transaction.increment("{shop}reported:" + job.data)
+
+
+def run_reports() -> None:
+    report.schedule("often", "often", every=0.2)
+    report.schedule("rare", "rare", cron="30 3 29 FEB *", timezone="Asia/Kathmandu")
+    report.run()
+
+
 def check(name: str) -> object:
     receipt = orders.find_job(name).result()
     return receipt == Receipt(ORDER, "Zoë") or repr(receipt)
@@ -77,6 +88,7 @@ COMMANDS = {
     "orders": fulfil.run,
     "payments": charge.run,
     "fees": pay_fee.run,
+    "reports": run_reports,
     "submit": lambda name: orders.submit(ORDER, name=name).duplicate,
     "approve": lambda name: orders.find_job(name).send(Approval("Zoë"), id="request"),
     "retry": lambda name: orders.find_job(name).retry(),

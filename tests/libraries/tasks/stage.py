@@ -13,7 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from nodes import PATIENCE, Cluster, ReplyError, clean_environment, fields, in_thread, poll, release_ports
+from nodes import PATIENCE, Cluster, clean_environment, fields, in_thread, poll, release_ports
 
 from . import ROOT
 
@@ -27,6 +27,8 @@ def _command_of(language: str) -> list[str]:
         return [sys.executable, str(_HERE / "shop.py")]
     if language == "typescript":
         return ["node", str(_HERE / "shop.mjs")]
+    if language == "rust":
+        return [str(Path(os.environ["QUORATE_SERVER"]).absolute().with_name("scenario-driver")), "shop"]
     program = str(Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"), "tasks", "shop").resolve())
     subprocess.run(["go", "-C", str(_HERE / "go"), "build", "-buildvcs=false", "-o", program], check=True)
     return [program]
@@ -63,18 +65,12 @@ class Stage(unittest.TestCase):
         self.server = os.environ["QUORATE_SERVER"]
         self.cluster = Cluster(self.server, *flags, size=size, shards=SHARDS, is_secure=is_secure)
         self.addCleanup(self.cluster.close)
-        poll("feature level 6", self._has_tasks)
+        self.cluster.wait_for_tasks()
         self.login = self.cluster.add_user("shop", "{shop}") if is_secure else ""
         self.bank = Bank()
         in_thread(lambda: self.bank.serve_forever(0.02))
         self.addCleanup(self.bank.server_close)
         self.addCleanup(self.bank.shutdown)
-
-    def _has_tasks(self) -> bool:
-        try:
-            return bool(self.cluster.call("QSET", "{shop}probe", "DEDUP", 1, "ATLEAST"))
-        except ReplyError:
-            return False
 
     def _variables(self) -> dict[str, str]:
         return clean_environment() | {

@@ -1,18 +1,30 @@
 //! The driver of the Rust client for the scenarios. Each activity is a task, and all share a
 //! client. `tests/libraries/scenarios/README.md` describes the lines that it reads and writes.
+//!
+//! The programs of other tests are subcommands, so that the gate links only one.
 #![allow(clippy::print_stdout, reason = "the events are the output of this program")]
 
+#[path = "../../values/relay.rs"]
+mod relay;
+mod rust_flows;
+mod rust_orders;
+mod rust_spans;
 mod rust_tables;
+mod rust_tasks;
+#[path = "../../tasks/shop.rs"]
+mod shop;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_client::tasks::BoxError;
 use quorate_client::{
     Client, Code, Connector, Error, Job, JobError, KeptLock, Lock, Options, Publish, Set, Transaction,
 };
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tracing_subscriber::prelude::*;
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 const LEASE: Duration = Duration::from_secs(3);
@@ -26,8 +38,23 @@ struct Activity {
 }
 
 impl Activity {
-    async fn perform(self, command: String, arguments: Vec<String>) {
-        let result = match (command.as_str(), &arguments[..]) {
+    async fn perform(self, command: String, arguments: Vec<String>, uses_tasks: bool) {
+        let result = if uses_tasks {
+            self.with_task(&command, &arguments).await
+        } else {
+            self.without_task(&command, &arguments).await
+        };
+        let (kind, error) = match result {
+            Ok(()) | Err(Error::Closed) => return,
+            Err(error @ Error::InDoubt(_)) => ("in-doubt", error),
+            Err(error) if matches!(error.code(), Some(Code::NoAuth | Code::NoPerm)) => ("auth", error),
+            Err(error) => ("other", error),
+        };
+        println!("failed {} {kind} {error}", self.name);
+    }
+
+    async fn without_task(&self, command: &str, arguments: &[String]) -> Result<(), Error> {
+        match (command, arguments) {
             ("count", []) => self.count().await,
             ("publish", []) => self.publish().await,
             ("work", []) => self.work().await,
@@ -46,14 +73,7 @@ impl Activity {
             ("attempt", [call, value, unit]) => self.attempt(call, value, unit).await,
             ("serve", [version, _]) => self.serve(version == "old").await,
             _ => Err(Error::Usage(format!("unknown command: {command} {arguments:?}"))),
-        };
-        let (kind, error) = match result {
-            Ok(()) | Err(Error::Closed) => return,
-            Err(error @ Error::InDoubt(_)) => ("in-doubt", error),
-            Err(error) if matches!(error.code(), Some(Code::NoAuth | Code::NoPerm)) => ("auth", error),
-            Err(error) => ("other", error),
-        };
-        println!("failed {} {kind} {error}", self.name);
+        }
     }
 
     async fn goes_on(&self) -> bool {
@@ -206,14 +226,30 @@ fn number(digits: &[u8]) -> u64 {
 }
 
 #[tokio::main(flavor = "current_thread")]
-async fn main() -> Result<(), Error> {
-    tracing_subscriber::fmt().with_writer(std::io::stderr).init();
+async fn main() -> Result<(), BoxError> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let outcomes = (arguments == ["tasks"]).then_some(rust_spans::Outcomes);
+    tracing_subscriber::fmt().with_writer(std::io::stderr).finish().with(outcomes).init();
     let options = Options { retry: TIME_LIMIT, connect: TIME_LIMIT, ..Options::default() };
     let mut connector = Connector::from_env()?.options(options);
     if std::env::var_os("DRIVER_STRICT").is_some() {
         connector = connector.strict();
     }
     let client = connector.connect().await?;
+    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        [] => drive(&client, false).await?,
+        ["tasks"] => drive(&client, true).await?,
+        ["orders", version] => rust_orders::run(&client, version == "new").await?,
+        ["shop", task] => shop::work(&client, task).await?,
+        ["shop", command, name] => println!("{}", shop::answer(&client, command, name).await?),
+        ["relay"] => relay::run(&client).await?,
+        _ => return Err("usage: scenario-driver [tasks | orders VERSION | shop WORD [NAME] | relay]".into()),
+    }
+    client.shutdown().await;
+    Ok(())
+}
+
+async fn drive(client: &Client, uses_tasks: bool) -> Result<(), Error> {
     let (sender, mut lines) = mpsc::channel(1);
     std::thread::spawn(move || {
         std::io::stdin().lines().map_while(Result::ok).all(|line| sender.blocking_send(line).is_ok())
@@ -232,10 +268,8 @@ async fn main() -> Result<(), Error> {
         } else {
             let (stop, tasks) = activities.entry(command.clone()).or_default();
             let activity = Activity { client: client.clone(), name: name.clone(), stop: stop.subscribe() };
-            tasks.spawn(activity.perform(command.clone(), arguments.to_vec()));
+            tasks.spawn(activity.perform(command.clone(), arguments.to_vec(), uses_tasks));
         }
     }
-    drop(activities);
-    client.shutdown().await;
     Ok(())
 }

@@ -6,8 +6,8 @@ use quorate_client::{Error, Job, JobError, JobState, Lock, Publish, Set, TopicSe
 
 use crate::{Activity, PAUSE, millis};
 
-const PLANNED: &str = "a planned failure";
-const HOUR: Duration = Duration::from_secs(3600);
+pub(crate) const PLANNED: &str = "a planned failure";
+pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 
 impl Activity {
     pub(crate) async fn obey(&self, lease: Duration, limit: Duration) -> Result<(), Error> {
@@ -33,6 +33,10 @@ impl Activity {
     pub(crate) async fn attempt(&self, call: &str, value: &str, unit: &str) -> Result<(), Error> {
         let result =
             if unit == "ms" { self.with_time(call, value).await } else { self.with_count(call, value).await };
+        self.report_verdict(result)
+    }
+
+    pub(crate) fn report_verdict(&self, result: Option<Result<(), Error>>) -> Result<(), Error> {
         let verdict = match result {
             None => "unable",
             Some(Ok(())) => "accepted",
@@ -45,9 +49,7 @@ impl Activity {
 
     /// Returns `None` if the library has no such call, or its type no such value.
     async fn with_time(&self, call: &str, value: &str) -> Option<Result<(), Error>> {
-        let (whole, fraction) = value.split_once('.').unwrap_or((value, "0"));
-        let micros = Duration::from_micros(format!("{fraction:0<3}").parse().ok()?);
-        let time = Duration::from_millis(whole.parse().ok()?) + micros;
+        let time = time_of(value)?;
         let (client, name, settings) = (&self.client, self.name.clone(), TopicSettings::default());
         let expiry = Set::default().expires_in(time);
         Some(match call {
@@ -98,7 +100,14 @@ impl Activity {
     }
 }
 
-/// The library has no traces. So the scenario only learns that the handler has ended.
+/// Takes milliseconds. Returns `None` if no `Duration` has this value.
+pub(crate) fn time_of(value: &str) -> Option<Duration> {
+    let (whole, fraction) = value.split_once('.').unwrap_or((value, "0"));
+    let micros = Duration::from_micros(format!("{fraction:0<3}").parse().ok()?);
+    Some(Duration::from_millis(whole.parse().ok()?) + micros)
+}
+
+/// The plain worker has no traces. So the scenario only learns that the handler has ended.
 struct EndOfHandler(String);
 
 impl Drop for EndOfHandler {

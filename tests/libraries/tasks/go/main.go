@@ -34,6 +34,7 @@ var (
 	orders   = quorate.DefineTask[Order, Receipt]("{shop}orders", keep).On(q)
 	payments = quorate.DefineTask[Order, Order]("{shop}payments", keep).On(q)
 	fees     = quorate.DefineTask[int, any]("{shop}fees", keep).On(q)
+	reports  = quorate.DefineTask[string, any]("{shop}reports", keep).On(q)
 )
 
 func must[T any](value T, err error) T {
@@ -81,6 +82,11 @@ func payFee(ctx context.Context, job *quorate.Job[int]) (any, error) {
 	return nil, pay(ctx, job.Delivery, "fee")
 }
 
+func report(_ context.Context, job *quorate.Job[string]) (any, error) {
+	job.Tx().Increment("{shop}reported:"+job.Body, 1)
+	return nil, nil
+}
+
 func main() {
 	ctx := context.Background()
 	order := Order{1<<62 + 1, "<grüß 😀>", time.Date(2027, 5, 1, 8, 30, 0, 0, time.UTC)}
@@ -92,6 +98,11 @@ func main() {
 		panic(payments.Work(ctx, charge, nil))
 	case "fees":
 		panic(fees.Work(ctx, payFee, nil))
+	case "reports":
+		panic(reports.Work(ctx, report, &quorate.WorkOptions{Schedules: []quorate.Schedule{
+			{Name: "often", Every: 200 * time.Millisecond, Body: "often"},
+			{Name: "rare", Cron: "30 3 29 FEB *", TimeZone: "Asia/Kathmandu", Body: "rare"},
+		}}))
 	case "submit":
 		answer, _ = must(orders.Submit(ctx, order, &quorate.PublishOptions{Name: name})).Duplicate()
 	case "approve":
