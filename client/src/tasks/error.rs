@@ -146,7 +146,8 @@ macro_rules! choosing_error {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         ///
-        /// It also counts as the source of another error, as after `context` of anyhow.
+        /// It also counts as the source of another error, as after `context` of anyhow. It does
+        /// not count as the argument of `context`, or after a conversion to a `String`.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub struct $name {
             text: String,

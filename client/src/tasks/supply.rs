@@ -32,6 +32,8 @@ const READY_FOR_MAX: Duration = Duration::from_secs(1);
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A FETCH for jobs ahead ends soon, because later jobs may be slow or have a limit.
 const AHEAD_BLOCK: Duration = Duration::from_secs(1);
+/// After the runtime was blocked, late commits get this time before the next FETCH.
+const LATE_COMMIT_PAUSE: Duration = Duration::from_millis(100);
 const FULL_NODE_PAUSE: Duration = Duration::from_secs(1);
 
 /// A request that stays under way if the future of `next` is dropped.
@@ -101,6 +103,23 @@ impl Consumer {
             Err(error) => client.transport().outlast(error).await?,
         }
         Ok(Vec::new())
+    }
+
+    /// A handler that blocks the runtime lets its lease end. Its late commit counts only if no
+    /// FETCH has taken the job again. So this one ends before the lease, or follows the commit.
+    async fn fetch_beside_slow_jobs(
+        self,
+        count: usize,
+        block: Duration,
+        is_new_connection: bool,
+    ) -> Result<Vec<Fetched>, Error> {
+        let renewal_interval = self.lease / 3;
+        let called_at = now();
+        tokio::task::yield_now().await;
+        if now() - called_at > renewal_interval {
+            sleep(LATE_COMMIT_PAUSE).await;
+        }
+        self.fetch(count, block.min(renewal_interval), is_new_connection).await
     }
 
     async fn limits(self) -> Option<Limits> {
@@ -231,7 +250,13 @@ impl Fetching {
         let block = if ahead > 0 { AHEAD_BLOCK } else { idle_block() };
         let earlier = std::mem::replace(&mut self.connection, self.consumer.client.connections());
         self.fetched_for_slots = self.free_slots().saturating_sub(self.ready.len());
-        self.fetch = Some(Box::pin(self.consumer.clone().fetch(count, block, earlier != self.connection)));
+        let consumer = self.consumer.clone();
+        let is_new_connection = earlier != self.connection;
+        self.fetch = Some(if self.prefetch.running.is_empty() || ahead > 0 {
+            Box::pin(consumer.fetch(count, block, is_new_connection))
+        } else {
+            Box::pin(consumer.fetch_beside_slow_jobs(count, block, is_new_connection))
+        });
     }
 
     fn admit(&mut self, jobs: Vec<Fetched>) {

@@ -36,7 +36,8 @@ where
         }
         if now() >= warn_at {
             warn_at = now() + WARNING_INTERVAL;
-            warn!(cause = ?error.to_string(), "the strict worker of \"{}\" takes no job yet", topic.escape_ascii());
+            let worker = if client.is_strict { "strict worker" } else { "worker" };
+            warn!(cause = ?error.to_string(), "the {worker} of \"{}\" takes no job yet", topic.escape_ascii());
         }
         sleep(PROBE_INTERVAL).await;
     }
