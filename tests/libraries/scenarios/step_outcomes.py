@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from driver import RUST_TASKS, Driver
@@ -92,6 +92,8 @@ TABLE = {
 }
 # The compiler of Rust refuses a durable call inside a step.
 TABLE_OF_RUST = {name: row for name, row in TABLE.items() if not name.startswith("nested_")}
+# Its released error names this limit in bytes.
+TABLE_OF_RUST["large_value"] = replace(TABLE["large_value"], end="a value may have 8388608")
 
 
 class Flow:
