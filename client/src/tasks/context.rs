@@ -153,7 +153,8 @@ impl JobContext {
 
     /// Waits for a lock, and returns its fencing token. During a step, the lock protects this
     /// step's transaction, and ends with it. Otherwise it protects the job's transaction, and no
-    /// step, wait or spawn may follow. If the future is dropped, the wait ends.
+    /// step, wait or spawn may follow. If the future is dropped, the wait ends. If the process is
+    /// killed, the lock stays held until its lease ends.
     ///
     /// ```no_run
     /// # use quorate_client::tasks::*;

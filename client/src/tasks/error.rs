@@ -1,8 +1,10 @@
 //! The errors of tasks, and those with which a handler chooses how its job ends.
 //!
-//! A wrapper such as `anyhow::Error` hides the type of the error that it holds, but passes on its
-//! source. So each error that chooses an outcome has a `Choice` as its source.
+//! A wrapper such as `anyhow::Error` hides the types of its error and of its context, so a downcast
+//! would miss a `Reject`. But each wrapper prints them. So these errors report themselves while the
+//! worker prints a handler's error and its sources.
 
+use std::cell::RefCell;
 use std::error::Error as StdError;
 use std::fmt::{self, Display, Formatter};
 use std::time::Duration;
@@ -81,6 +83,12 @@ pub(super) const STORED_NOTE: &str = " (this failure is stored, because the hand
 impl Display for TaskError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Client(error) => report_refusal(error),
+            Self::StepFailed { .. } | Self::WaitTimeout { .. } => report_choice(Choice::Reject),
+            Self::Suspended | Self::DeliveryFailed { .. } => report_choice(Choice::Decided),
+            _ => {}
+        }
+        match self {
             Self::Client(error) => error.fmt(f),
             Self::InvalidValue(text) | Self::JobGone { reason: text } => f.write_str(text),
             Self::JobFailed { reason } => write!(f, "the job has become a dead letter: {reason}"),
@@ -101,19 +109,7 @@ impl Display for TaskError {
     }
 }
 
-impl StdError for TaskError {
-    fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        match self {
-            Self::Client(error) => Some(error),
-            Self::InvalidValue(_) | Self::JobFailed { .. } | Self::JobGone { .. } => None,
-            Self::StepFailed { .. } | Self::WaitTimeout { .. } => Some(&Choice::Reject),
-            Self::Suspended | Self::DeliveryFailed { .. } => Some(&Choice::Decided),
-            Self::Reject(error) => error.source(),
-            Self::Retry(error) => error.source(),
-            Self::Postpone(error) => error.source(),
-        }
-    }
-}
+impl StdError for TaskError {}
 
 impl From<Error> for TaskError {
     fn from(error: Error) -> Self {
@@ -130,23 +126,31 @@ pub(super) enum Choice {
     Decided,
 }
 
-impl Display for Choice {
-    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Reject => f.write_str("no retry can help"),
-            Self::Retry(delay) | Self::Postpone(delay) => write!(f, "it runs again after {delay:?}"),
-            Self::Decided => f.write_str("the handler should return"),
-        }
-    }
+/// The outermost choice and the outermost refusal among the errors that were printed.
+#[derive(Default)]
+struct Printed {
+    choice: Option<Choice>,
+    refusal: Option<Error>,
 }
 
-impl StdError for Choice {}
+tokio::task_local! {
+    /// It exists only within `HandlerFailure::of`.
+    static PRINTED: RefCell<Printed>;
+}
+
+fn report_choice(choice: Choice) {
+    _ = PRINTED.try_with(|printed| _ = printed.borrow_mut().choice.get_or_insert(choice));
+}
+
+fn report_refusal(error: &Error) {
+    _ = PRINTED.try_with(|printed| _ = printed.borrow_mut().refusal.get_or_insert_with(|| error.clone()));
+}
 
 macro_rules! choosing_error {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
         ///
-        /// It also counts as the source of another error, as after `context` of anyhow. It does
+        /// It also counts within another error: as its source, or as a `context` of anyhow. It does
         /// not count as the argument of `context`, or after a conversion to a `String`.
         #[derive(Debug, Clone, PartialEq, Eq)]
         pub struct $name {
@@ -156,15 +160,12 @@ macro_rules! choosing_error {
 
         impl Display for $name {
             fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+                report_choice(self.choice);
                 f.write_str(&self.text)
             }
         }
 
-        impl StdError for $name {
-            fn source(&self) -> Option<&(dyn StdError + 'static)> {
-                Some(&self.choice)
-            }
-        }
+        impl StdError for $name {}
 
         impl From<$name> for TaskError {
             fn from(error: $name) -> Self {
@@ -254,23 +255,24 @@ impl HandlerFailure {
     }
 
     pub(super) fn of(error: &(dyn StdError + 'static)) -> Self {
-        let mut reason = error.to_string();
-        for source in sources(error).skip(1).filter(|source| !source.is::<Choice>()) {
-            // Many errors repeat the text of their source.
-            let text = source.to_string();
-            if !reason.ends_with(&text) {
-                reason = format!("{reason}: {text}");
-            }
-        }
-        if reason.is_empty() {
-            reason = format!("{error:?}");
-        }
-        Self {
-            choice: sources(error).find_map(|error| error.downcast_ref()).copied(),
-            refusal: sources(error).find_map(|error| error.downcast_ref()).cloned(),
-            ..Self::new(reason)
+        PRINTED.sync_scope(RefCell::default(), || {
+            let reason = with_sources(error);
+            let Printed { choice, refusal } = PRINTED.with(RefCell::take);
+            Self { choice, refusal, ..Self::new(reason) }
+        })
+    }
+}
+
+fn with_sources(error: &(dyn StdError + 'static)) -> String {
+    let mut reason = error.to_string();
+    for source in sources(error).skip(1) {
+        // Many errors repeat the text of their source.
+        let text = source.to_string();
+        if !reason.ends_with(&text) {
+            reason = format!("{reason}: {text}");
         }
     }
+    if reason.is_empty() { format!("{error:?}") } else { reason }
 }
 
 impl From<TaskError> for HandlerFailure {

@@ -122,3 +122,26 @@ async fn a_panic_fails_its_job_unless_the_job_waits_already() {
     assert_eq!(shop.run(&worker, 0).await, "failed failed: panic: before the future");
     assert_eq!(shop.run(&worker, 1).await, "waiting failed failed: panic: order 1");
 }
+
+#[tokio::test]
+async fn a_choice_counts_as_a_context_and_the_outermost_one_wins() {
+    let shop = Shop::start().await;
+    let worker = shop.orders.worker(async |job: Job, body| match body {
+        _ if job.attempt() > 1 => Ok(job.failures().to_string()),
+        0 => None.context(Reject::new("no room")),
+        1 => Err(std::io::Error::other("full")).context(Reject::new("no room")),
+        2 => Err(Reject::new("full")).context(Postpone::by(MOMENT)),
+        _ => Err(TaskError::from(quorate_client::Error::Usage("wrong".into())))
+            .context("no order")
+            .map_err(|error| Reject::new(error).into()),
+    });
+    let ends = [
+        "rejected: no room",
+        "rejected: no room: full",
+        "postponed committed: 0",
+        "rejected: no order: wrong",
+    ];
+    for (body, end) in (0..).zip(ends) {
+        assert_eq!(shop.run(&worker, body).await, end);
+    }
+}
