@@ -14,7 +14,7 @@
 set -euo pipefail
 
 parts=(three-nodes one-node own-connections fixed-rate many-clients tls slow-links restate python typescript
-    go celery steps full-node tenants callers history crowds threads heavy-writer memory backlog floor sustained)
+    go rust celery steps full-node tenants callers history crowds threads heavy-writer memory backlog floor sustained)
 
 fail() {
     echo "benchmarks.sh: $*" >&2
@@ -108,6 +108,18 @@ part_typescript() {
 
 part_go() { go -C client/go/benchmarks run . -server "$server" -parts locks,jobs -jobs 10000 -time 2s; }
 
+rust() { cargo run --quiet --release --manifest-path client/benchmarks/Cargo.toml -- "$@"; }
+
+part_rust() {
+    local node redis
+    go -C client/go/benchmarks build -o "$TMPDIR/taskworker" ./taskworker
+    start quorate redis
+    node=${addresses[$(leader)]}
+    redis=$(awk '$1 == "redis" { print $2 }' "$TMPDIR/systems/running")
+    rust compare "$node" "$redis" "$TMPDIR/taskworker"
+    rust memory "$node"
+}
+
 part_celery() { python celery_transport; }
 
 part_steps() {
@@ -131,11 +143,12 @@ part_history() { "$measure" history; }
 
 part_crowds() { "$measure" crowds; }
 
-# start SYSTEM: sets `addresses` and `pids`. The nodes take their settings from QUORATE_* variables.
+# start SYSTEM…: sets `addresses` and `pids` to those of the first system. The nodes take their
+# settings from QUORATE_* variables.
 start() {
     local line
     bench-client/systems.sh stop "$TMPDIR/systems"
-    bench-client/systems.sh start "$TMPDIR/systems" "$1"
+    bench-client/systems.sh start "$TMPDIR/systems" "$@"
     read -ra line <"$TMPDIR/systems/running"
     IFS=, read -ra addresses <<<"${line[1]}"
     IFS=, read -ra pids <<<"${line[2]}"
