@@ -293,7 +293,7 @@ mod safety {
         // The relay raises the deduplication window, but must not lower that of a task.
         let mut client = cluster.client(1);
         assert!(client.ask_all("QINFO emails").contains("dedup: 86400000"));
-        assert_eq!(client.ask("QSET emails DEDUP 604800000"), "OK");
+        assert_eq!(client.ask("QSET emails DEDUP 604800000"), "+OK");
         database.query(&payment(100, "COMMIT;"));
         poll("the last row is moved", || (database.query(&count) == "0\n").then_some(()));
         assert!(client.ask_all("QINFO emails").contains("dedup: 604800000"));

@@ -48,11 +48,11 @@ def test_invalidation(port, other):
         writer.set("py:k", n)
         wait_for("the new value", lambda: reader.get("py:k") == str(n))
         read_until_cached(reader, "py:k", str(n))
-    # The client reads from its own memory, so many reads take little time.
-    started = time.monotonic()
-    for _ in range(1000):
+    # The client reads from its own memory, so the node sees a read only after an invalidation.
+    hits = reader.info("stats")["keyspace_hits"]
+    for _ in range(100):
         assert reader.get("py:k") == "4"
-    assert time.monotonic() - started < 5
+    assert 0 < hits <= reader.info("stats")["keyspace_hits"] < hits + 10
     writer.delete("py:k")
     wait_for("the deletion of the key", lambda: reader.get("py:k") is None)
     writer.mset({"{py}a": 1, "{py}b": 2})

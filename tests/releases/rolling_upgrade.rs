@@ -131,9 +131,10 @@ fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &Path) {
     }
     let sent = [1, 2].map(|node| snapshot_indexes(cluster, node));
     start(cluster, 3, program, &[]);
-    poll("the snapshots on node 3", || {
+    // Under the load, a sender or node 3 can write a newer snapshot before the next look.
+    poll(&format!("the snapshots on node 3, from {sent:?} on"), || {
         let installed = snapshot_indexes(cluster, 3);
-        let is_sent = |(shard, index): (usize, &u64)| sent.iter().any(|indexes| indexes[shard] == *index);
+        let is_sent = |(shard, index): (usize, &u64)| sent.iter().any(|indexes| indexes[shard] <= *index);
         installed.iter().enumerate().all(is_sent).then_some(())
     });
     load.wait_for_progress();
