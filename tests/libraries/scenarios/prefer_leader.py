@@ -7,7 +7,7 @@ this scenario alone, and each check allows the client several searches.
 from collections.abc import Sequence
 from functools import partial
 
-from driver import Driver
+from driver import Driver, body_for
 from nodes import Node, at_once, poll
 from proxy import Proxy
 from stage import Stage
@@ -86,7 +86,7 @@ def prefer_leader(stage: Stage) -> list[str]:
         holder, user = holders[client], f"{client}-holder"
         # Its only handler is busy, so its connection awaits nothing between two increments.
         holder.send("handle", stage.name(user, "jobs"), 1, _LEASE_MS, 0)
-        stage.cluster.call("PUB", stage.name(user, "jobs"), "hang-1")
+        stage.cluster.call("PUB", stage.name(user, "jobs"), body_for(client, "hang-1"))
         holder.wait_for("began", stage.name(user, "jobs"))
         _count(stage, holder, user)
 
