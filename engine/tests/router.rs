@@ -100,6 +100,49 @@ fn a_late_reply_does_not_give_a_later_read_an_older_value() {
     assert_eq!(replies(&mut router), [(1, Reply::text("new")), (2, Reply::text("new"))]);
 }
 
+/// Returns the router of a ready node, with a command that needs its first session in `shard`.
+fn awaiting_first_session(line: &str, shard: ShardId) -> Router {
+    assert_ne!(shard, ShardId::FIRST);
+    let words: Vec<Bytes> = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+    let kind = match parse(&words) {
+        Ok(Command::Op(op)) => RequestKind::from(op),
+        _ => RequestKind::OpenClient(shard),
+    };
+    let mut router = router(true);
+    router.set_session(ShardId::FIRST, Some(SessionId(1)));
+    router.requests(1, 1, vec![Request { id: 1, kind, client: None, after: None }]);
+    router
+}
+
+#[test]
+fn a_request_outlasts_a_slow_commit_of_the_first_session_in_its_shard() {
+    let shard = shard_of(b"a", 16);
+    for line in ["LOCK a", "LOCK a OWNER me WAIT 1", "FETCH a", "SUB a", "SESSION OPEN"] {
+        let mut router = awaiting_first_session(line, shard);
+        router.tick(3_000_000);
+        assert_eq!(replies(&mut router), [], "{line}");
+        assert_eq!(forwarded_to(&router.take_forwards(), shard), [], "{line}");
+        router.set_session(shard, Some(SessionId(2)));
+        router.end_turn(3_000_000);
+        assert_eq!(forwarded_to(&router.take_forwards(), shard), [1], "{line}");
+    }
+}
+
+#[test]
+fn the_wait_for_a_first_session_is_limited_and_ends_early_on_a_node_that_cannot_serve() {
+    let shard = shard_of(b"a", 16);
+    let is_refused_at = |now, fault: &dyn Fn(&mut Router)| {
+        let mut router = awaiting_first_session("LOCK a", shard);
+        fault(&mut router);
+        router.tick(now);
+        let is_down = |reply: &Reply| reply.failure().is_some_and(|it| it.code == Code::ClusterDown);
+        matches!(&replies(&mut router)[..], [(1, reply)] if is_down(reply))
+    };
+    assert!(is_refused_at(5_100_000, &|_| ()));
+    assert!(is_refused_at(700_000, &|router| router.set_route(2, shard, None, 6)));
+    assert!(is_refused_at(700_000, &|router| drop(router.set_session(ShardId::FIRST, None))));
+}
+
 #[test]
 fn the_requests_of_a_crowd_time_out_over_several_ticks() {
     let mut router = Router::new(NODES[0], Boot(1), 16, ActiveBug::default());

@@ -84,7 +84,10 @@ impl Scenario {
         for probe in &self.probes {
             let mut observed = Probe::new(&probe.line);
             for (outcome, &channel) in send(probe).into_iter().zip(&self.channels) {
-                observed.has_failed |= outcome.failure.as_deref() != probe.directive("fails");
+                if outcome.failure.as_deref() != probe.directive("fails") {
+                    println!("{channel}: `{}` has unexpectedly given {:?}", probe.line, outcome.facts);
+                    observed.has_failed = true;
+                }
                 observed.facts.extend(outcome.facts.into_iter().map(|fact| (fact, channel)));
             }
             let is_last = observed.has_failed;

@@ -192,10 +192,16 @@ impl Connection {
 fn refusal_time_us(request: &PendingRequest, ctx: &Context) -> Option<u64> {
     let no_leader_us = ctx.timing.scale(NO_LEADER_US);
     let since_us = request.unreachable_since_us?;
-    if shard_without_session(request, &ctx.routes)
-        .is_some_and(|shard| ctx.routes.session_refusal(shard).is_some())
-    {
-        return Some(since_us);
+    if let Some(shard) = shard_without_session(request, &ctx.routes) {
+        if ctx.routes.session_refusal(shard).is_some() {
+            return Some(since_us);
+        }
+        // A ready node opens its other sessions on first use. That is a write, so it gets the time
+        // of a write. Otherwise one slow sync would refuse the request in a healthy cluster.
+        let is_ready = ctx.routes.refusal().is_none() && ctx.routes.get(ShardId::FIRST).session.is_some();
+        if is_ready {
+            return Some(since_us + no_leader_us.max(NO_REPLY_US));
+        }
     }
     Some(match request.wait_until_us.filter(|_| ctx.routes.refusal().is_none()) {
         Some(until_us) => (until_us.max(since_us) + no_leader_us).min(since_us + WAITING_READ_NO_LEADER_US),

@@ -3,7 +3,7 @@
 use crate::parts::programs::Host;
 
 pub(super) const CAPACITY_BYTES: u64 = 1 << 20;
-/// See docs/reference/full-nodes.md for the parts of it that each command may use.
+/// See docs/internals/full-node.md for the parts of it that each command may use.
 pub(super) const RESERVE_BYTES: u64 = CAPACITY_BYTES / 3;
 /// An eighth of the reserve, less room for the commands in progress.
 const EXCESS_FOR_LOCKS_BYTES: u64 = RESERVE_BYTES / 11;
