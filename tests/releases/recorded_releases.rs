@@ -103,18 +103,28 @@ fn variants<T: Wire>(name: &str) -> impl Iterator<Item = (u8, Result<T, Malforme
     (0..=u8::MAX).map(decode).filter(move |(_, value)| !value.as_ref().is_err_and(|error| error.0 == unknown))
 }
 
+/// Returns the commands in the logs of a recorded data directory.
+fn logged_work(release: &str, archive: &str) -> Vec<Work> {
+    let files = unpack(release, archive);
+    let entries = read(&files.path().join("directory")).entries.into_values().flatten();
+    entries
+        .filter(|entry| entry.kind == COMMANDS && !entry.data.is_empty())
+        .flat_map(|entry| Batch::read(entry.data).expect("the entry can be decoded").commands)
+        .map(|logged| logged.work)
+        .collect()
+}
+
 #[test]
 fn a_recorded_log_contains_every_command_of_its_level() {
     for (release, level) in RELEASES {
-        let files = unpack(release, "log");
         let (mut works, mut ops) = (BTreeSet::new(), BTreeSet::new());
-        let entries = read(&files.path().join("directory")).entries.into_values().flatten();
-        for entry in entries.filter(|entry| entry.kind == COMMANDS && !entry.data.is_empty()) {
-            for logged in Batch::read(entry.data).expect("the entry can be decoded").commands {
-                works.insert(logged.work.to_wire()[0]);
-                if let Work::Op(op) = &logged.work {
-                    ops.extend(commands_of(op).iter().chain([op]).map(|op| op.to_wire()[0]));
-                }
+        // The recorded log has only shard 0, which never gets this command.
+        let mut of_other_shards = logged_work(release, "directory");
+        of_other_shards.retain(|work| matches!(work, Work::EndFormerSession(_)));
+        for work in logged_work(release, "log").iter().chain(&of_other_shards) {
+            works.insert(work.to_wire()[0]);
+            if let Work::Op(op) = work {
+                ops.extend(commands_of(op).iter().chain([op]).map(|op| op.to_wire()[0]));
             }
         }
         for (tag, op) in variants::<Op>("Op") {

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 use quorate_harness::releases::{copy_directory, restore_recorded, start_recorded};
-use quorate_harness::{Client, Cluster, Scratch, binary, quorate_command, run};
+use quorate_harness::{Client, Cluster, Scratch, binary, poll, quorate_command, run};
 
 /// 30 days, in milliseconds. Shard time stands still while the files lie in the repository.
 const LONG: u64 = 2_592_000_000;
@@ -23,7 +23,8 @@ pub(crate) fn record(out: &Path) {
     questions.extend(["QINFO large", "FETCH large COUNT 2"].map(str::to_owned));
     save_backup(&cluster, out);
     let backup_questions = questions.clone();
-    questions.extend(fill(&mut client, "late"));
+    restart_with_locks(&mut cluster, &out.join("directory"));
+    questions.extend(fill(&mut cluster.client(1), "late"));
     cluster.stop(1);
 
     let scratch = Scratch::new();
@@ -32,6 +33,17 @@ pub(crate) fn record(out: &Path) {
     write_replies(&start_recorded(server, &copy, &[]), &questions, &out.join("directory.txt"));
     assert_eq!(restore_recorded(server, &out.join("backup"), &restored).code, Some(0));
     write_replies(&start_recorded(server, &restored, &[]), &backup_questions, &out.join("backup.txt"));
+}
+
+/// Kills the node while a connection holds locks, so that the next process ends its sessions.
+fn restart_with_locks(cluster: &mut Cluster, directory: &Path) {
+    let mut holder = cluster.client(1);
+    (0..8).for_each(|n| drop(ask(&mut holder, &format!("LOCK orphan{n}"))));
+    cluster.kill(1);
+    *cluster = start_recorded(binary(), directory, &[]);
+    poll("the release of the locks", || {
+        (cluster.client(1).ask("LOCKS MATCH orphan*") == "(empty)").then_some(())
+    });
 }
 
 pub(crate) fn save_backup(cluster: &Cluster, out: &Path) {
@@ -107,7 +119,36 @@ fn fill(client: &mut Client, p: &str) -> Vec<String> {
     ]);
     questions.extend(fill_flow(&mut ask, &format!("{{{p}}}:flows")));
     questions.extend(fill_history(&mut ask, &format!("{{{p}}}:orders")));
+    questions.extend(fill_task(&mut ask, &format!("{{{p}}}:carts")));
     questions
+}
+
+/// Stores an event with a result, and a job with an inbox and a key of its own. Returns the
+/// commands that show them.
+fn fill_task(ask: &mut impl FnMut(String) -> String, t: &str) -> Vec<String> {
+    ask(format!("QSET {t} DEDUP {LONG} HISTORY 100 {LONG} ATLEAST"));
+    ask(format!("QSET {t}:private HISTORY OFF"));
+    let [done, open] = ["done", "open"].map(|name| ask(format!("PUB {t} {name} NAME {name}")));
+    ask(format!("FETCH {t} COUNT 2 LEASE {LONG} DETACHED"));
+    ask(format!("ACK {t} {done}@1 RESULT json:12 HISTORY"));
+    ask(format!("SET {t}:progress 50 PX {LONG} JOB {t} {open}"));
+    ask(format!("QSIGNAL {t} {open} add-book json:1 INBOX"));
+    ask(format!("QSIGNAL {t} {open} add-pen json:2 INBOX"));
+    ask(format!("QWAIT {t} {open}@1 INBOX first"));
+    vec![
+        format!("QHISTORY {t} SINCE 1 UNTIL 4102444800000"),
+        format!("PUB {t} again NAME done"),
+        format!("QFORGET {t} OLDER 0"),
+        format!("QFIND {t} done"),
+        format!("QSIGNAL {t} {open} add-book again INBOX"),
+        format!("QWAIT {t} {open}@1 INBOX first"),
+        format!("QWAIT {t} {open}@1 INBOX second"),
+        format!("GET {t}:progress"),
+        format!("QREMOVE {t} {open}"),
+        format!("GET {t}:progress"),
+        format!("QSET {t}:private HISTORY 100 {LONG} ATLEAST"),
+        format!("QINFO {t}:private"),
+    ]
 }
 
 /// Stores events with all their parts, a name, and a lease with a worker. Returns the commands that

@@ -98,6 +98,14 @@ impl Recorder {
         self.send(0, line, None).expect("the command does not wait")
     }
 
+    /// Sends a command that must succeed. Returns its reply if that is a number, and otherwise 0.
+    fn ask_number(&mut self, line: &str) -> i64 {
+        match self.ask(line) {
+            Reply::Int(number) => number,
+            reply => reply.failure().map_or(0, |failure| panic!("{line}: {failure}")),
+        }
+    }
+
     /// The reply to CANCEL is not recorded, because it comes from no log entry.
     fn cancel_last_request(&mut self) {
         let connection = &mut self.connections[0];
@@ -144,6 +152,7 @@ pub(crate) fn record(out: &Path) {
     let mut recorder = Recorder { connections, status: cluster.root(1), transcript: String::new() };
     long_work(&mut recorder, &cluster);
     children(&mut recorder);
+    inbox_and_result(&mut recorder);
     random_commands(&mut recorder, &cluster);
     text_commands(&mut recorder, &cluster);
     membership(&mut recorder, &mut cluster);
@@ -208,10 +217,7 @@ fn long_work(recorder: &mut Recorder, cluster: &Cluster) {
 
 /// A parent joins its children, which random commands would hardly ever do.
 fn children(recorder: &mut Recorder) {
-    let mut ask = |line: &str| match recorder.ask(line) {
-        Reply::Int(number) => number,
-        reply => reply.failure().map_or(0, |failure| panic!("{line}: {failure}")),
-    };
+    let mut ask = |line: &str| recorder.ask_number(line);
     ask("QSET parents HISTORY 100 600000");
     let parent = ask("PUB parents p TENANT acme NAME order");
     ask("FETCH parents");
@@ -245,6 +251,35 @@ fn children(recorder: &mut Recorder) {
     ] {
         ask(line);
     }
+}
+
+/// A named job reads its inbox, and leaves its result in the history. After QFORGET, a second job
+/// gets the name, and is removed with its dead child.
+fn inbox_and_result(recorder: &mut Recorder) {
+    let mut ask = |line: &str| recorder.ask_number(line);
+    ask("QSET carts DEDUP 600000 HISTORY 100 600000 ATLEAST");
+    let first = ask("PUB carts c NAME cart");
+    for line in [
+        "FETCH carts",
+        &format!("QWAIT carts {first}@1 INBOX receive"),
+        &format!("QSIGNAL carts {first} add-book book INBOX"),
+        &format!("QSIGNAL carts {first} add-book again INBOX"),
+        "FETCH carts",
+        &format!("QWAIT carts {first}@2 INBOX receive"),
+        &format!("SET progress 50 PX 600000 JOB carts {first}"),
+        &format!("ACK carts {first}@2 RESULT paid HISTORY"),
+        "PUB carts c NAME cart FULL",
+        "QFORGET carts OLDER 0",
+    ] {
+        ask(line);
+    }
+    let second = ask("PUB carts c NAME cart");
+    assert_ne!(first, second, "the name is forgotten");
+    ask("FETCH carts");
+    let child = ask(&format!("PUB payments p PARENT carts {second}@1 pay"));
+    ask("FETCH payments");
+    ask(&format!("NACK payments {child}@1 DEAD"));
+    ask(&format!("QREMOVE carts {second} DEADCHILDREN"));
 }
 
 fn random_commands(recorder: &mut Recorder, cluster: &Cluster) {
@@ -287,7 +322,8 @@ fn text_commands(recorder: &mut Recorder, cluster: &Cluster) {
     }
 }
 
-/// Nodes join, one loses its manifest, and one is removed while its client holds a lock.
+/// Nodes join, one loses its manifest, and one is removed while its client holds a lock and a
+/// subscription.
 fn membership(recorder: &mut Recorder, cluster: &mut Cluster) {
     let wait_for = |recorder: &mut Recorder, command: &str, text: &str, count: usize| {
         poll(text, || (recorder.status.ask_all(command).matches(text).count() == count).then_some(()));
@@ -306,7 +342,12 @@ fn membership(recorder: &mut Recorder, cluster: &mut Cluster) {
     poll("the new replica", || cluster.root(3).ask_all("STATUS").contains("role: follower").then_some(()));
     let mut holder = cluster.root(3);
     poll("the lock", || holder.ask("LOCK orphan").parse::<u64>().ok());
+    holder.ask_all("SUB unreached PREFETCH 1000");
     cluster.kill(3);
+    poll("a job that is not sent to node 3", || {
+        recorder.ask("PUB unreached m");
+        (recorder.ask("FETCH unreached") != Reply::Nil).then_some(())
+    });
     let address = cluster.peer_address(2);
     for line in [
         &format!("MEMBER ADD 2 {address}"),
