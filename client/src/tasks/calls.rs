@@ -2,9 +2,10 @@
 //! it is compiled once, and not for each call of a program.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::limits::MANY_MAX;
+use quorate_protocol::limits::{DELAY_MAX, MANY_MAX};
 use quorate_protocol::op::DEFAULT_GROUP;
 use tracing::error;
 
@@ -144,12 +145,19 @@ impl JobContext {
         &self,
         kind: Kind,
         name: &str,
+        duration: Option<Duration>,
         awaited: Vec<Bytes>,
     ) -> Result<Option<Bytes>, TaskError> {
         self.begin_call().await?;
         let names = [name];
         let claimed = self.store.guard.claim(&names)?;
         if self.store.closed(kind, name).is_none() {
+            if duration.is_some_and(|duration| duration > Duration::from_millis(DELAY_MAX)) {
+                return Err(self.store.guard.reject(format!(
+                    "the wait {name:?} may last at most 400 days ({DELAY_MAX} ms); to wait for ever, call \
+                     `receive` or `wait_for` with `None` as the timeout"
+                )));
+            }
             self.suspend_for(awaited).await?;
         }
         claimed.keep();

@@ -212,7 +212,7 @@ impl JobContext {
     ///
     /// # Errors
     /// `InvalidValue` if JSON cannot hold the value, and `Suspended` if the job was removed. An
-    /// outage or a full node is only logged, so that it does not fail the job.
+    /// outage or a full node does not fail the job. The worker logs it, at most once a minute.
     pub async fn set_progress(&self, progress: impl Serialize) -> Result<(), TaskError> {
         let report = encode_plain(&progress)
             .map_err(|why| TaskError::InvalidValue(format!("cannot store the progress: {why}")))?;

@@ -149,7 +149,7 @@ impl<M> TaskJob<M> {
     pub async fn sleep(&mut self, name: impl AsRef<str>, duration: Duration) -> Result<(), TaskError> {
         let name = name.as_ref();
         let awaited = vec!["SLEEP".into(), name.to_owned().into(), millis(duration).to_string().into()];
-        self.wait(Kind::Signal, name, awaited).await.map(drop)
+        self.wait(Kind::Signal, name, Some(duration), awaited).await.map(drop)
     }
 
     /// Takes the oldest unread message of the job's inbox. Returns `None` after the timeout, which
@@ -181,7 +181,8 @@ impl<M> TaskJob<M> {
         M: DeserializeOwned,
     {
         let name = name.as_ref();
-        let stored = self.wait(Kind::Receive, name, awaited("INBOX", name, timeout.into())).await?;
+        let timeout = finite(timeout.into());
+        let stored = self.wait(Kind::Receive, name, timeout, awaited("INBOX", name, timeout)).await?;
         stored.map(|stored| self.read(name, &stored)).transpose()
     }
 
@@ -204,7 +205,9 @@ impl<M> TaskJob<M> {
         timeout: impl Into<Option<Duration>>,
     ) -> Result<T, TaskError> {
         let name = name.as_ref();
-        if let Some(stored) = self.wait(Kind::Signal, name, awaited("SIGNAL", name, timeout.into())).await? {
+        let timeout = finite(timeout.into());
+        if let Some(stored) = self.wait(Kind::Signal, name, timeout, awaited("SIGNAL", name, timeout)).await?
+        {
             return self.read(name, &stored);
         }
         self.store.note_failure(name, "the signal has not come in time");
@@ -333,10 +336,14 @@ impl<M> TaskJob<M> {
     }
 }
 
+/// Rust programs say "for ever" with `Duration::MAX` too.
+fn finite(timeout: Option<Duration>) -> Option<Duration> {
+    timeout.filter(|&timeout| timeout != Duration::MAX)
+}
+
 fn awaited(kind: &'static str, name: &str, timeout: Option<Duration>) -> Vec<Bytes> {
     let mut words = vec![kind.into(), name.to_owned().into()];
-    // Rust programs say "for ever" with `Duration::MAX` too.
-    option(&mut words, "TIMEOUT", timeout.filter(|&timeout| timeout != Duration::MAX).map(millis));
+    option(&mut words, "TIMEOUT", timeout.map(millis));
     words
 }
 

@@ -13,12 +13,14 @@ use tracing::warn;
 use super::error::TaskError;
 use super::steps::entries::{Entry, Kind, State};
 use super::steps::store::StepStore;
+use crate::clock::now;
 use crate::error::Error;
 use crate::topic_setup::is_full;
 use crate::transport::is_temporary;
 use crate::worker::rules::outcome::Outcome;
 
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(super) struct Progress(Mutex<Reports>);
 
@@ -87,7 +89,7 @@ impl Progress {
         if let Some(report) = held
             && let Err(error) = Box::pin(self.write(store, report)).await
         {
-            warn!(cause = ?error.to_string(), "the progress of a job is not stored");
+            warn_not_stored(store, &error.to_string());
         }
     }
 
@@ -108,10 +110,19 @@ impl Progress {
             Ok(_) => Ok(()),
             Err(error) if error.has_cause(Cause::DeliveryEnded) => Err(store.guard.decide(Outcome::Lost)),
             Err(error) if is_temporary(&error) || is_full(&error) => {
-                warn!(cause = ?error.to_string(), "the progress of a job is not stored");
+                warn_not_stored(store, &error.to_string());
                 Ok(())
             }
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+/// A full node refuses every report of every job, so a warning for each would flood the log.
+fn warn_not_stored(store: &StepStore, cause: &str) {
+    let mut warned_at = store.lease.deliveries.progress_warned_at.lock();
+    if warned_at.is_none_or(|time| now() >= time + WARNING_INTERVAL) {
+        *warned_at = Some(now());
+        warn!(?cause, "the progress of a job is not stored");
     }
 }

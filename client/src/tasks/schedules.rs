@@ -5,7 +5,6 @@ use std::num::NonZeroU64;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate_protocol::reply::Reply;
 use serde::{Deserialize, Serialize};
 
 use super::client::TaskClient;
@@ -15,8 +14,9 @@ use super::format::beside;
 use crate::arguments::millis;
 use crate::client::Client;
 use crate::clock::wall_time;
-use crate::decode::{boolean, bytes, list, unexpected};
+use crate::decode::{boolean, bytes, list};
 use crate::error::Error;
+use crate::jobs::pair;
 use crate::keys::versioned;
 use crate::transport::{Request, RetryPolicy};
 
@@ -174,10 +174,6 @@ async fn keys_with_prefix(client: &Client, prefix: &[u8]) -> Result<BTreeSet<Byt
             return Ok(keys);
         }
     }
-}
-
-pub(super) fn pair(reply: Reply) -> Result<[Reply; 2], Error> {
-    list(reply, Ok)?.try_into().map_err(|replies| unexpected(Reply::Array(replies)))
 }
 
 pub(super) fn own_time_ms() -> u64 {

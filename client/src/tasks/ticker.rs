@@ -15,10 +15,11 @@ use tracing::warn;
 
 use super::format::{beside, check_beside};
 use super::options::Submit;
-use super::schedules::{Rule, Schedule, Stored, own_time_ms, pair};
+use super::schedules::{Rule, Schedule, Stored, own_time_ms};
 use crate::client::Client;
 use crate::decode::{Fields, list, number, text, unexpected};
 use crate::error::Error;
+use crate::jobs::pair;
 use crate::keys::Set;
 use crate::message::Message;
 use crate::queues::{Fetch, Publish};

@@ -202,7 +202,8 @@ impl<B> TaskWorker<B> {
             stop.await;
             Ok(())
         });
-        let has_level = wait_for_level(&settings.client, &settings.setup.task.topic, || settings.set_up());
+        let has_level =
+            wait_for_level(&settings.client, "worker", &settings.setup.task.topic, || settings.set_up());
         tokio::select! {
             biased;
             _ = &mut stop => return Ok(()),

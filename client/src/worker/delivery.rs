@@ -35,6 +35,8 @@ pub(crate) struct Deliveries {
     pub(crate) unsubscribed: CancellationToken,
     pub(crate) committer: Committer,
     plain_lock_warning: Once,
+    #[cfg(feature = "tasks")]
+    pub(crate) progress_warned_at: parking_lot::Mutex<Option<Instant>>,
 }
 
 /// A handler that runs. Dropping this value drops its future.
@@ -55,6 +57,8 @@ impl Deliveries {
             unsubscribed,
             committer,
             plain_lock_warning: Once::new(),
+            #[cfg(feature = "tasks")]
+            progress_warned_at: parking_lot::Mutex::default(),
         }
     }
 

@@ -183,7 +183,8 @@ impl Worker {
         }
         let mut stop = pin!(stop);
         if client.is_strict {
-            let has_level = strict::wait_for_level(&client, &topic, || strict::probe(&client));
+            let has_level =
+                strict::wait_for_level(&client, "strict worker", &topic, || strict::probe(&client));
             tokio::select! {
                 biased;
                 _ = &mut stop => return Ok(()),

@@ -19,9 +19,11 @@ pub(super) async fn probe(client: &Client) -> Result<(), Error> {
     client.send("EXEC", vec!["0".into(), "1".into(), "STRICT".into()], RetryPolicy::Read).await.map(drop)
 }
 
-/// Returns when the cluster has the feature level that `probe` needs.
+/// Returns when the cluster has the feature level that `probe` needs. The warning names the kind
+/// of `worker`.
 pub(crate) async fn wait_for_level<F>(
     client: &Client,
+    worker: &str,
     topic: &[u8],
     probe: impl Fn() -> F,
 ) -> Result<(), Error>
@@ -36,7 +38,6 @@ where
         }
         if now() >= warn_at {
             warn_at = now() + WARNING_INTERVAL;
-            let worker = if client.is_strict { "strict worker" } else { "worker" };
             warn!(cause = ?error.to_string(), "the {worker} of \"{}\" takes no job yet", topic.escape_ascii());
         }
         sleep(PROBE_INTERVAL).await;

@@ -147,6 +147,22 @@ async fn a_full_node_still_reports_a_duplicate() -> Result<()> {
 }
 
 #[tokio::test]
+async fn a_worker_warns_once_of_progress_that_does_not_fit() -> Result<()> {
+    static COPIES: Task<u32> = Task::new("copies", HOUR);
+    let node = TestNode::start_with(["--store-max-memory=1m"]);
+    let copies = node.client().await.task(&COPIES);
+    let logs = Logs::capture();
+    let worker = copies.worker(async |job, _| job.set_progress("x".repeat(1 << 20)).await);
+    let jobs = [copies.submit(&1, Submit::default()).await?, copies.submit(&2, Submit::default()).await?];
+    worker.run_until_empty().await?;
+    assert_eq!(logs.text().matches("the progress of a job is not stored").count(), 1);
+    for job in jobs {
+        assert_eq!(job.state().await?, JobState::Done);
+    }
+    Ok(())
+}
+
+#[tokio::test]
 async fn at_level_5_the_errors_name_level_6() -> Result<()> {
     let node = TestNode::start_with(["--max-feature-level=5"]);
     let client = node.client().await;
@@ -158,5 +174,10 @@ async fn at_level_5_the_errors_name_level_6() -> Result<()> {
     assert_error(job.cancel().await, "level 6");
     let range = HistoryFilter::default().since(std::time::UNIX_EPOCH + HOUR);
     assert_error(texts.history(range).next().await, "level 6");
+
+    let logs = Logs::capture();
+    let strict = Connector::from_url(node.url())?.strict().connect().await?;
+    let worker = strict.task(&TEXTS).worker(async |_, _| Err(TaskError::Suspended));
+    worker.run_until(logs.wait_for("the worker of \"texts\" takes no job yet")).await?;
     Ok(())
 }

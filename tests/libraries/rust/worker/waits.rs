@@ -63,3 +63,24 @@ async fn a_loop_that_ignores_its_suspension_is_dropped_and_the_job_resumes() {
     assert_eq!(shop.run(&worker, 0).await, "waiting committed: awake");
     assert_like(&shop.logs.text(), "*a loop probably catches every error");
 }
+
+#[tokio::test]
+async fn a_wait_of_more_than_400_days_is_rejected_with_advice() {
+    const LONGEST: Duration = Duration::from_secs(400 * 86_400);
+    let shop = Shop::start().await;
+    let worker = shop.worker(async |mut job, case| {
+        match case {
+            0 => job.sleep("long", Duration::MAX).await?,
+            1 => job.wait_for("long", Duration::from_secs(u64::MAX)).await?,
+            2 => _ = job.receive("long", LONGEST + Duration::from_nanos(1)).await?,
+            _ => job.sleep("long", LONGEST).await?,
+        }
+        Ok(String::new())
+    });
+    for case in 0..3 {
+        assert_like(&shop.run(&worker, case).await, "rejected: the wait \"long\" *400 days*`None`");
+    }
+    let job = shop.submit(3).await;
+    worker.run_until_empty().await.unwrap();
+    assert_eq!(shop.outcomes(&job), "waiting");
+}
