@@ -44,6 +44,11 @@ export function flag(what: string, value = false): boolean {
 }
 
 export function checkFunction(what: string, value: unknown): void {
+  // Adding only an await would run a step's work outside the step.
+  if (types.isPromise(value))
+    throw new TypeError(
+      `${what} must be a function, not ${kindOf(value)}; if you wrote work(), pass () => work() instead`,
+    );
   if (typeof value !== "function") throw new TypeError(`${what} must be a function, not ${kindOf(value)}`);
   // A call would return at once without running it, and its work would count as done.
   if (types.isGeneratorFunction(value)) throw new TypeError(`${what} must not be a generator; remove the *`);

@@ -59,6 +59,35 @@ nodeTest("a schema computes a default once", async ({ q, name }) => {
   assert.deepEqual(seen, [seen[0], seen[0]]);
 });
 
+nodeTest("a random default is stored beside fields that cannot be stored", async ({ q, name }) => {
+  const id = z.number().default(Math.random);
+  for (const [item, others] of [
+    [z.object({ id, page: z.string().transform(Number).default(1) }), { page: 1 }],
+    [z.object({ id, tags: z.set(z.string()).default(new Set()) }), { tags: new Set() }],
+    [z.strictObject({ id }).transform((order) => ({ ...order, total: 2 })), { total: 2 }],
+  ]) {
+    const tasks = q.task(defineTask(name, { keep, result: z.array(item) }));
+    const handle = await tasks.submit(1);
+    await tasks.worker(() => [{}]).runUntilEmpty();
+    const [first] = await handle.result();
+    assert.deepEqual(await tasks.job(handle.id).result(), [{ id: first.id, ...others }]);
+  }
+});
+
+nodeTest("a default time that cannot be stored is rejected", async ({ q, name }) => {
+  const submit = (date) =>
+    q.task(defineTask(name, { keep, body: z.object({ at: date.default(() => new Date()) }) })).submit({});
+  await assert.rejects(submit(z.date()), /has a default.*z\.coerce\.date/);
+  await submit(z.coerce.date());
+});
+
+nodeTest("a step that gets a promise asks for a function", async ({ q, name }) => {
+  const tasks = q.task(defineTask(name, { keep }));
+  const handle = await tasks.submit(1);
+  await tasks.worker((job) => job.step("pay", Promise.resolve())).runUntilEmpty();
+  assert.match((await handle.info()).reason, /not a promise.* pass \(\) => work\(\)/);
+});
+
 nodeTest("a schema does not turn undefined into 1970", async ({ q, name }) => {
   const submit = (body) => q.task(defineTask(name, { keep, body })).submit(undefined);
   await assert.rejects(submit(z.coerce.date().optional()), /accept null/);

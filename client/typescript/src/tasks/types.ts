@@ -48,14 +48,28 @@ export function toStored(schema: Schema | undefined, value: unknown, what: strin
   const isInvented = value === undefined && output !== undefined && output !== null;
   if (isInvented && validate(schema, undefined, what).value === undefined)
     throw new TypeError(`${what} is undefined, but would be read as a value; let its schema accept null`);
-  try {
-    // A default such as a random id would otherwise differ in each delivery.
-    const filled = withDefaults(stored, output);
-    if (isDeepStrictEqual(filled, stored)) return stored;
-    return isDeepStrictEqual(fromStored(schema, filled, what), output) ? filled : stored;
-  } catch {
-    return stored; // A transform has added something that is no input.
-  }
+  return pinDefaults(schema, stored, output, what);
+}
+
+/** Adds the defaults to the stored value. A random id would otherwise differ in each delivery. */
+function pinDefaults(schema: Schema, stored: unknown, output: unknown, what: string): unknown {
+  const filled = withDefaults(stored, output);
+  if (isDeepStrictEqual(filled, stored)) return stored;
+  const givesOutput = (input: () => unknown): boolean => {
+    try {
+      return isDeepStrictEqual(fromStored(schema, input(), what), output);
+    } catch {
+      return false;
+    }
+  };
+  if (givesOutput(() => throughJson(filled))) return throughJson(filled);
+
+  // A transform has added a field that is no input. Fields that each read repeats need not be stored.
+  const needed = withDefaults(stored, output, fromStored(schema, stored, what));
+  if (givesOutput(() => throughJson(needed))) return throughJson(needed);
+  if (givesOutput(() => needed))
+    throw new TypeError(`${what} has a default that JSON would change; for a Date, use z.coerce.date()`);
+  return stored;
 }
 
 function throughJson(value: unknown): unknown {
@@ -63,15 +77,20 @@ function throughJson(value: unknown): unknown {
   return mayHaveLargeNumber(json) ? fromJson(Buffer.from(json), true) : JSON.parse(json);
 }
 
-/** Adds the fields that only the output has. */
-function withDefaults(input: unknown, output: unknown): unknown {
+/** Adds the fields that only the output has, unless a second output, `again`, shows that they are constant. */
+function withDefaults(input: unknown, output: unknown, again?: unknown): unknown {
   if (Array.isArray(input) && Array.isArray(output))
-    return input.map((item, index) => withDefaults(item, output[index]));
+    return input.map((item, index) =>
+      withDefaults(item, output[index], Array.isArray(again) ? again[index] : undefined),
+    );
   if (!isRecord(input) || !isRecord(output)) return input;
   const fields = new Map(Object.entries(input));
   for (const [key, value] of Object.entries(output)) {
-    if (fields.has(key)) fields.set(key, withDefaults(input[key], value));
-    else if (value !== undefined) fields.set(key, throughJson(value));
+    const second = isRecord(again) ? again[key] : undefined;
+    // Two reads of the clock can be equal.
+    const mayVary = value instanceof Date || !isDeepStrictEqual(value, second);
+    if (fields.has(key)) fields.set(key, withDefaults(input[key], value, second));
+    else if (value !== undefined && mayVary) fields.set(key, value);
   }
   return Object.fromEntries(fields);
 }
