@@ -92,7 +92,10 @@ class AsyncLock:
         """
         with self._core.transport.runtime.mutex:
             if self._is_in_use:
-                raise UsageError("this lock object is in use; create one for each thread or task")
+                raise UsageError(
+                    "this lock object is in use; create one for each thread or task. "
+                    "Call job.lock without `with` or `acquire`: it holds the lock until the job commits"
+                )
             self._acquiring_pid, self._lease = os.getpid(), None
         try:
             until = clock() + self._wait

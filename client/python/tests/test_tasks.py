@@ -206,6 +206,17 @@ class SafetyTest(TaskTest):
         for handle in handles:
             self.assert_dead(handle, "{tasks}")
 
+    def test_a_job_lock_in_a_with_statement_gets_advice(self) -> None:
+        jobs = self.q.task(quorate.Task(self.name, int, None, keep=DAY))
+
+        @jobs.worker()
+        def worker(job):
+            with job.lock(self.name):
+                pass
+
+        jobs.submit(1)
+        self.assertRaisesRegex(quorate.UsageError, "job.lock without `with`", worker.run_until_empty)
+
     def test_an_unreadable_value_fails_the_delivery_and_runs_nothing_again(self) -> None:
         def deploy(kind):
             def handler(job):
