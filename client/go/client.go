@@ -80,6 +80,8 @@ type Client struct {
 	resultWaiters  atomic.Int64 // The callers that poll for the result of a job.
 	warnedOfValues sync.Map     // The keys are a use and a fault.
 	setups         sync.Map     // From the declaration of a task to its *topicSetup.
+
+	progressWarnedAt atomic.Pointer[time.Time]
 }
 
 // Connect returns a client that is logged in at a node. It waits for nodes that are starting, and

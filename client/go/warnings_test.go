@@ -81,3 +81,24 @@ func TestASuccessorWithTheNameOfItsJobWarnsOnceAtLevel5(t *testing.T) {
 		equal(t, []any{kind, log.count("with its own name")}, []any{kind, warnings})
 	}
 }
+
+func TestProgressThatDoesNotFitWarnsOnceAtLevel6(t *testing.T) {
+	t.Parallel()
+	url := quoratetest.Start(t, "--store-max-memory=1m")
+	log := logOf(t, url, "copies", func(ctx context.Context, _ *chain, job *quorate.Job[int]) error {
+		if err := job.SetProgress(ctx, strings.Repeat("x", 1<<20)); err != nil {
+			t.Error(err)
+		}
+		return nil
+	})
+	equal(t, log.count("the progress of a job is not stored"), 1)
+}
+
+func TestTheWorkerOfATaskWarnsUntilTheClusterIsAtLevel6(t *testing.T) {
+	q, log := clientWithLog(t, false, "--max-feature-level=5")
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	handler := func(context.Context, *quorate.Job[int]) (any, error) { return nil, nil }
+	go quorate.DefineTask[int, any]("jobs", forADay).On(q).Work(running, handler, nil)
+	eventually(t, func() bool { return log.count("the worker of a task takes no job yet") == 1 })
+}

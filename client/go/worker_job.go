@@ -126,7 +126,7 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 }
 
 // SetProgress stores a value as JSON, for [Handle.Progress]. It returns [ErrJobLost] if the job was
-// removed. An outage or a full cluster is only logged, so that it does not fail the job.
+// removed. An outage or a full cluster does not fail the job. The client logs it, at most once a minute.
 //
 // The value lasts as long as the job, and then for its [PublishOptions.ResultTTL]. Below feature
 // level 6, that of a job without a result lasts only up to 1 hour beyond this delivery.

@@ -31,10 +31,22 @@ func (p *progress) store(ctx context.Context, text string) error {
 		p.lease.end(errDeliveryEnded)
 		return errDeliveryEnded
 	case ctx.Err() == nil && mayPassForProgress(err):
-		p.lease.log().WarnContext(ctx, "quorate: the progress of a job is not stored", "error", err)
+		p.warnNotStored(ctx, err)
 		return nil
 	}
 	return err
+}
+
+// warnNotStored logs at most once a minute, because a full node refuses every report of every job.
+func (p *progress) warnNotStored(ctx context.Context, err error) {
+	warnedAt := &p.lease.client.progressWarnedAt
+	last := warnedAt.Load()
+	if last != nil && time.Since(*last) < time.Minute {
+		return
+	}
+	if now := time.Now(); warnedAt.CompareAndSwap(last, &now) {
+		p.lease.log().WarnContext(ctx, "quorate: the progress of a job is not stored", "error", err)
+	}
 }
 
 func (p *progress) write(ctx context.Context, stored string) error {

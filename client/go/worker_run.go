@@ -201,7 +201,11 @@ func (w *workerRun) waitForLevel(ctx context.Context) error {
 		}
 		if time.Since(warnedAt) > time.Minute {
 			warnedAt = time.Now()
-			c.log().Warn("quorate: a strict worker takes no job yet", "topic", w.topic, "error", err)
+			text := "quorate: a strict worker takes no job yet"
+			if w.task != nil {
+				text = "quorate: the worker of a task takes no job yet"
+			}
+			c.log().Warn(text, "topic", w.topic, "error", err)
 		}
 		c.wait(ctx, probe, nil, time.After(time.Second))
 	}
