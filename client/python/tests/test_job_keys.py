@@ -43,6 +43,14 @@ class KeysTest(JobTest):
 
 
 class Level6Test(KeysTest):
+    def test_many_refused_reports_of_progress_give_one_warning(self) -> None:
+        self.use_cluster("--store-max-memory=1m")
+        jobs = [self.q.submit(self.name, "") for _ in range(3)]
+        with self.assertLogs("quorate", "WARNING") as logs:
+            self.work(lambda job: job.set_progress("x" * (2 << 20)))
+        self.assertEqual([job.result(PATIENCE) for job in jobs], [None] * 3)
+        self.assertEqual(["is not stored" in line for line in logs.output], [True])
+
     def test_each_end_of_a_job_gives_its_progress_the_lifetime_of_the_result(self) -> None:
         other = self.connect(self.url + "/1", strict=True)
         for end in (

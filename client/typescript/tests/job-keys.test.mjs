@@ -107,6 +107,14 @@ nodeTest("a backlog drains although its copies do not fit", async ({ name, open 
   assert.ok(await q.set(name, Buffer.alloc(500_000)));
 });
 
+nodeTest("many refused reports of progress give one warning", async ({ name, open, warnings }) => {
+  const q = await open((await startCluster(server(), { settings: ["--store-max-memory=1m"] })).url);
+  void q.worker(name, (job) => job.setProgress("x".repeat(2 << 20))).run();
+  for (let count = 0; count < 3; count++) await (await q.submit(name, "")).result();
+  assert.equal(warnings.length, 1);
+  assert.match(warnings.join(), /the progress of job .* is not stored: OOM/);
+});
+
 nodeTest("at level 5, a child commits without the copy", async ({ name, open, warnings }) => {
   const q = await open(await level5Url(), { strict: true });
   assert.deepEqual([await hoursLeft(q, name, "result", await runFamily(q, name)), warnings], [-2, []]);

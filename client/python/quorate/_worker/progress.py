@@ -12,6 +12,7 @@ Each request is a transaction with EXTEND, so that a delivery that is over chang
 import contextlib
 import logging
 import math
+from weakref import WeakKeyDictionary
 
 from .._arguments import word
 from .._errors import AuthError, Error, RefusedError, has_cause, lacks_room
@@ -26,6 +27,9 @@ from .lease import JobLease
 # An outage holds a handler up for no longer than this.
 _WRITE_WITHIN = 5.0
 _KEPT_FOR_MS = 400 * 86_400_000
+# A full node refuses every report of every job, so a warning for each would flood the log.
+_WARNING_INTERVAL = 60.0
+_next_warning_at: WeakKeyDictionary[Transport, float] = WeakKeyDictionary()
 
 log = logging.getLogger("quorate")
 
@@ -69,7 +73,8 @@ class Progress:
                         lease.keeper.lose(lease, "it was removed, or its lease has ended")
             elif isinstance(error, RefusedError) and not lacks_room(error):
                 raise
-            else:
+            elif clock() >= _next_warning_at.get(self._transport, -math.inf):
+                _next_warning_at[self._transport] = clock() + _WARNING_INTERVAL
                 log.warning("the progress of %s is not stored: %s", lease.label, error)
         finally:
             self._end_write(waiting)

@@ -20,6 +20,9 @@ import type { Decision } from "./rules/decision.js";
 
 const KEPT_MS = 400 * 86_400_000;
 const RENEWAL_PAUSE_MS = 1000;
+// A full node refuses every report of every job, so a warning for each would flood the log.
+const WARNING_INTERVAL_MS = 60_000;
+const nextWarningAt = new WeakMap<Core, number>();
 
 /** Returns the commands for the commit of a submitted job, if any delivery may have written progress. */
 export function progressExpiry(lease: JobLease, hasWritten: boolean): Word[][] {
@@ -71,6 +74,8 @@ export class Progress {
       await written;
     } catch (error) {
       if (error instanceof UnavailableError || lacksRoom(error)) {
+        if (now() < (nextWarningAt.get(this.#core) ?? -Infinity)) return;
+        nextWarningAt.set(this.#core, now() + WARNING_INTERVAL_MS);
         return this.#core.transport.warn(`the progress of ${lease.label} is not stored: ${messageOf(error)}`);
       }
       if (!hasCause(error, "delivery_ended")) throw error;
