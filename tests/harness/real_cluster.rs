@@ -197,13 +197,16 @@ impl Cluster {
     /// If a node does not become ready.
     pub fn spawn_all(&mut self) {
         (1..=self.size()).for_each(|id| self.spawn(id));
-        for id in 1..=self.size() {
-            self.wait_ready(id);
-            poll(&format!("node {id} knows all leaders"), || {
-                let shards = self.try_root(id)?.try_ask_all("SHARDS")?;
-                (!shards.contains(" leader: (nil)")).then_some(())
-            });
-        }
+        (1..=self.size()).for_each(|id| self.wait_for_all_shards(id));
+    }
+
+    /// Waits until a node is ready, and knows the leaders of all shards.
+    pub fn wait_for_all_shards(&mut self, id: usize) {
+        self.wait_ready(id);
+        poll(&format!("node {id} knows all leaders"), || {
+            let shards = self.try_root(id)?.try_ask_all("SHARDS")?;
+            (!shards.contains(" leader: (nil)")).then_some(())
+        });
     }
 
     /// Starts all nodes and waits until node 1 leads shard 0. Another node can win the first

@@ -106,7 +106,7 @@ pub fn start_recorded(server: &Path, directory: &Path, flags: &[&str]) -> Cluste
     let (mut cluster, mut command) = plan_recorded(server, directory);
     command.args(flags);
     cluster.spawn_with(1, command);
-    cluster.wait_ready(1);
+    cluster.wait_for_all_shards(1);
     cluster
 }
 
@@ -116,7 +116,7 @@ pub fn start_recorded_with_secret(directory: &Path, flags: &[&str]) -> Cluster {
     let (mut cluster, mut command) = plan_recorded(binary(), directory);
     command.args(flags).arg("--secret-file").arg(cluster.secret.insert(SecretFile::generate()).path());
     cluster.spawn_with(1, command);
-    cluster.wait_ready(1);
+    cluster.wait_for_all_shards(1);
     cluster
 }
 

@@ -17,6 +17,6 @@ pub(super) fn start_node(programs: &Path) -> Cluster {
     command.args(cluster.command(1).get_args()).env("QUORATE_SHARDS", "2");
     command.args(["--store-max-memory", "4m"]);
     cluster.spawn_with(1, command);
-    cluster.wait_ready(1);
+    cluster.wait_for_all_shards(1);
     cluster
 }

@@ -145,7 +145,7 @@ fn fill_task(ask: &mut impl FnMut(String) -> String, t: &str) -> Vec<String> {
         format!("QWAIT {t} {open}@1 INBOX second"),
         format!("GET {t}:progress"),
         format!("QREMOVE {t} {open}"),
-        format!("GET {t}:progress"),
+        format!("PERSIST {t}:progress"),
         format!("QSET {t}:private HISTORY 100 {LONG} ATLEAST"),
         format!("QINFO {t}:private"),
     ]
