@@ -2,7 +2,7 @@
 # Runs the benchmarks of docs/benchmarks.md, which also says what to install first. Each part
 # writes DIRECTORY/PART.txt. Run it as root on an idle machine, with DIRECTORY on a disk.
 #
-#   bench-client/benchmarks.sh DIRECTORY [PART…]     by default all parts, in two hours or more
+#   bench-client/benchmarks.sh DIRECTORY [PART…]     by default the parts of that page, in an hour
 #
 # Environment:
 #   QUORATE_SERVER_BINARY  the server, with `quorate` beside it (default: the one in PATH)
@@ -13,8 +13,10 @@
 # shellcheck disable=SC2317 # the parts are called by their names
 set -euo pipefail
 
-parts=(three-nodes one-node own-connections fixed-rate many-clients tls slow-links restate python typescript
-    go rust celery steps full-node tenants callers history crowds threads heavy-writer memory backlog floor sustained)
+default_parts=(sustained three-nodes many-clients redis tls slow-links sentinel restate python typescript go rust
+    threads memory finished-jobs backlog)
+parts=("${default_parts[@]}" bursts celery results prefer-leader steps full-node tenants callers history crowds
+    heavy-writer worker-memory large-backlog)
 
 fail() {
     echo "benchmarks.sh: $*" >&2
@@ -27,7 +29,7 @@ shift
 for part; do
     [[ " ${parts[*]} " == *" $part "* ]] || fail "there is no part '$part'; choose among: ${parts[*]}"
 done
-[ $# -gt 0 ] || set -- "${parts[@]}"
+[ $# -gt 0 ] || set -- "${default_parts[@]}"
 server=$(command -v "${QUORATE_SERVER_BINARY:-quorate-server}") ||
     fail "install quorate-server, or name it in QUORATE_SERVER_BINARY"
 root=$(realpath "$(dirname "$0")/..") server=$(realpath "$server")
@@ -40,36 +42,6 @@ cd "$root"
 
 # --- Beside other systems ---
 
-# compare NAME ARGUMENT…: also writes NAME.json, which has each single run.
-compare() {
-    "$client" compare "${@:2}" --protocol library --runs 3 --seconds 1 --warmup 0.3 \
-        --data-dir "$TMPDIR/systems" --json "$results/$1.json"
-}
-
-part_three-nodes() { compare three-nodes --svg "$results/three-nodes.svg"; }
-
-part_one-node() { compare one-node set-alone set lock queue-flow queue-cycle script --nodes 1; }
-
-part_own-connections() {
-    compare own-connections set lock queue-cycle --connections 64 --peers etcd,nats,redis
-    compare eight-clients set --clients 8 --peers etcd,redis
-}
-
-part_fixed-rate() { compare fixed-rate set lock queue-cycle --connections 64 --rate 500 --peers etcd,nats,redis; }
-
-part_many-clients() {
-    compare many-clients set lock queue-cycle --clients 1024 --peers etcd,nats,redis
-}
-
-part_tls() { compare tls set-alone set get lock queue-cycle --tls --peers redis; }
-
-part_floor() {
-    local clients
-    for clients in 1 8 64; do
-        compare "floor-$clients" set --clients "$clients" --connections 64 --peers replication
-    done
-}
-
 # sustained WORKLOAD OPTION…: also writes sustained-WORKLOAD.json and a diagram.
 sustained() {
     "$client" sustained "$@" --protocol library --data-dir "$TMPDIR/systems" \
@@ -77,9 +49,37 @@ sustained() {
 }
 
 part_sustained() {
-    sustained set --peers etcd
-    sustained lock --peers etcd
-    sustained queue --value-size 1k --rate 200 --peers nats
+    sustained set --snapshots 1 --peers etcd
+    sustained lock --rate 250 --seconds 60 --peers etcd
+    sustained queue --value-size 1k --rate 200 --seconds 60 --peers nats
+}
+
+# compare NAME SECONDS ARGUMENT…: also writes NAME.json, which has each single run.
+compare() {
+    "$client" compare "${@:3}" --protocol library --runs 3 --seconds "$2" --warmup 0.5 \
+        --data-dir "$TMPDIR/systems" --json "$results/$1.json"
+}
+
+part_three-nodes() {
+    compare three-nodes 4 set-alone set lock lock-contended queue-cycle queue-flow \
+        --connections 64 --peers etcd,nats,rabbitmq,redis,replication
+    compare failover 2 failover set-shards
+}
+
+part_redis() {
+    compare redis 2 get get-large get-cold script --peers redis
+    compare one-node 2 set-alone set --nodes 1 --connections 64 --peers redis
+}
+
+part_many-clients() { compare many-clients 2 set lock --clients 1024 --peers etcd,redis; }
+
+part_tls() { compare tls 2 set get --tls --connections 64 --peers redis; }
+
+part_bursts() { compare bursts 1 live live-patterns --peers redis; }
+
+part_sentinel() {
+    .ci/sentinel "$server" --benchmark quorate --kills 3 redis-py
+    .ci/sentinel "$server" --benchmark redis --kills 3 redis-py
 }
 
 part_slow-links() {
@@ -96,15 +96,13 @@ part_restate() {
         node client/typescript/benchmarks/durable-steps.mjs "$server" --modules "$restate" --seconds 2
 }
 
-part_python() {
-    python calls_and_jobs
-    python prefer_leader
-}
+part_python() { python calls_and_jobs; }
 
-part_typescript() {
-    node client/typescript/benchmarks/calls-and-jobs.mjs "$server"
-    node client/typescript/benchmarks/results.mjs "$server" --rounds 3 --seconds 3
-}
+part_prefer-leader() { python prefer_leader; }
+
+part_typescript() { node client/typescript/benchmarks/calls-and-jobs.mjs "$server"; }
+
+part_results() { node client/typescript/benchmarks/results.mjs "$server" --rounds 3 --seconds 3; }
 
 part_go() { go -C client/go/benchmarks run . -server "$server" -parts locks,jobs -jobs 10000 -time 2s; }
 
@@ -138,6 +136,8 @@ part_tenants() {
 part_callers() { python waiting_callers; }
 
 # --- Quorate alone ---
+
+part_finished-jobs() { "$measure" finished-jobs --programs "$(dirname "$server")"; }
 
 part_history() { "$measure" history; }
 
@@ -227,6 +227,9 @@ part_memory() {
     done
     "$measure" lock-memory --locks 500000
     python tenant_memory
+}
+
+part_worker-memory() {
     python durable_steps memory --jobs 100000
     python calls_and_jobs --memory 300000
     node client/typescript/benchmarks/calls-and-jobs.mjs "$server" --memory --jobs 300000
@@ -241,7 +244,9 @@ part_backlog() {
             --servers "${addresses[$(leader)]}"
     done
     echo "memory of the leader: $(($(anonymous_bytes "${pids[$(leader)]}") >> 20)) MiB"
-    bench-client/systems.sh stop "$TMPDIR/systems"
+}
+
+part_large-backlog() {
     "$measure" lag --gib 1
     "$measure" by-id --thousands 3000
 }
