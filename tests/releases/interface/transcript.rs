@@ -79,6 +79,7 @@ pub(super) struct Scenario {
 impl Scenario {
     /// Returns the scenario with new facts, up to the first probe that fails in an unexpected way.
     /// `send` returns an outcome for each channel.
+    #[allow(clippy::print_stdout, reason = "a test that fails shows this output")]
     pub(super) fn run(&self, mut send: impl FnMut(&Probe) -> Vec<Outcome>) -> Self {
         let mut probes: Vec<Probe> = Vec::new();
         for probe in &self.probes {
