@@ -13,9 +13,9 @@
 # shellcheck disable=SC2317 # the parts are called by their names
 set -euo pipefail
 
-default_parts=(sustained three-nodes many-clients redis tls slow-links sentinel restate python typescript go rust
+default_parts=(sustained three-nodes many-clients redis tls slow-links sentinel restate python typescript go
     threads memory finished-jobs backlog)
-parts=("${default_parts[@]}" bursts celery results prefer-leader steps full-node tenants callers history crowds
+parts=("${default_parts[@]}" rust bursts celery results prefer-leader steps full-node tenants callers history crowds
     heavy-writer worker-memory large-backlog)
 
 fail() {
