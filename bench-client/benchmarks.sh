@@ -8,7 +8,7 @@
 #   QUORATE_SERVER_BINARY  the server, with `quorate` beside it (default: the one in PATH)
 #   BENCH_CLIENT           bench-client with `compare` (default: target/release/bench-client)
 #   BENCH_MEASURE          the program of quorate-measure (default: target/debug/measure)
-#   BENCH_POSTGRES         the URL of a database that DBOS may fill (default: DBOS is left out)
+#   BENCH_POSTGRES         the URL of a database for DBOS in the part `steps`; needs `pip install dbos`
 #   BENCH_RESTATE          where Restate's npm packages are (default: client/typescript)
 # shellcheck disable=SC2317 # the parts are called by their names
 set -euo pipefail
