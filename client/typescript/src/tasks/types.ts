@@ -4,6 +4,8 @@ import { isDeepStrictEqual } from "node:util";
 import { fromJson, mayHaveLargeNumber, toJson } from "../json.js";
 
 const ISSUES_SHOWN_MAX = 3;
+/** Each try validates the whole value, and a transform can add any number of fields. */
+const DEFAULTS_TRIED_MAX = 100;
 
 interface Issue {
   readonly message: string;
@@ -53,19 +55,29 @@ export function toStored(schema: Schema | undefined, value: unknown, what: strin
 
 /** Adds the defaults to the stored value. A random id would otherwise differ in each delivery. */
 function pinDefaults(schema: Schema, stored: unknown, output: unknown, what: string): unknown {
-  const filled = withDefaults(stored, output);
-  if (isDeepStrictEqual(filled, stored)) return stored;
-  const givesOutput = (input: () => unknown): boolean => {
+  const names = new Set<string>();
+  const filled = withDefaults(stored, output, (name) => {
+    names.add(name);
+    return true;
+  });
+  if (names.size === 0) return stored;
+  const givesOutput = (input: () => unknown, part = (value: unknown): unknown => value): boolean => {
     try {
-      return isDeepStrictEqual(fromStored(schema, input(), what), output);
+      return isDeepStrictEqual(part(fromStored(schema, input(), what)), part(output));
     } catch {
       return false;
     }
   };
   if (givesOutput(() => throughJson(filled))) return throughJson(filled);
 
-  // A transform has added a field that is no input. Fields that each read repeats need not be stored.
-  const needed = withDefaults(stored, output, fromStored(schema, stored, what));
+  // Some field is no valid input, so try each alone. One that seems constant may come from the clock.
+  const storable = [...names].slice(0, DEFAULTS_TRIED_MAX).filter((name) => {
+    const part = (value: unknown): unknown => withDefaults(stored, value, (other) => other === name);
+    return givesOutput(() => throughJson(part(output)), part);
+  });
+  const isNeeded: FieldFilter = (name, value, second) =>
+    storable.includes(name) || value instanceof Date || !isDeepStrictEqual(value, second);
+  const needed = withDefaults(stored, output, isNeeded, fromStored(schema, stored, what));
   if (givesOutput(() => throughJson(needed))) return throughJson(needed);
   if (givesOutput(() => needed))
     throw new TypeError(`${what} has a default that JSON would change; for a Date, use z.coerce.date()`);
@@ -77,20 +89,20 @@ function throughJson(value: unknown): unknown {
   return mayHaveLargeNumber(json) ? fromJson(Buffer.from(json), true) : JSON.parse(json);
 }
 
-/** Adds the fields that only the output has, unless a second output, `again`, shows that they are constant. */
-function withDefaults(input: unknown, output: unknown, again?: unknown): unknown {
+type FieldFilter = (name: string, value: unknown, second: unknown) => boolean;
+
+/** Adds the wanted fields that only the output has. The filter also gets their values in a second output, `again`. */
+function withDefaults(input: unknown, output: unknown, isWanted: FieldFilter, again?: unknown): unknown {
   if (Array.isArray(input) && Array.isArray(output))
     return input.map((item, index) =>
-      withDefaults(item, output[index], Array.isArray(again) ? again[index] : undefined),
+      withDefaults(item, output[index], isWanted, Array.isArray(again) ? again[index] : undefined),
     );
   if (!isRecord(input) || !isRecord(output)) return input;
   const fields = new Map(Object.entries(input));
   for (const [key, value] of Object.entries(output)) {
     const second = isRecord(again) ? again[key] : undefined;
-    // Two reads of the clock can be equal.
-    const mayVary = value instanceof Date || !isDeepStrictEqual(value, second);
-    if (fields.has(key)) fields.set(key, withDefaults(input[key], value, second));
-    else if (value !== undefined && mayVary) fields.set(key, value);
+    if (fields.has(key)) fields.set(key, withDefaults(input[key], value, isWanted, second));
+    else if (value !== undefined && isWanted(key, value, second)) fields.set(key, value);
   }
   return Object.fromEntries(fields);
 }
