@@ -41,7 +41,8 @@ def word(value: Value) -> bytes:
         return b"%d" % value
     if isinstance(value, float):
         return float.__repr__(value).encode()
-    raise TypeError(f"expected str, bytes or a number, not {type(value).__name__}; serialize it first")
+    advice = getattr(type(value), "_advice_for_word", "serialize it first")
+    raise TypeError(f"expected str, bytes or a number, not {type(value).__name__}; {advice}")
 
 
 def pair_words(what: str, pairs: Mapping[AnyStr, Value]) -> list[bytes]:

@@ -297,6 +297,15 @@ class SafetyTest(TaskTest):
             self.assertRaisesRegex((TypeError, quorate.UsageError), text, call)
         self.assertFalse(self.q.task(self.declare(keep=400 * DAY)).submit(1).duplicate)
 
+    def test_a_call_that_gets_a_task_in_place_of_its_topic_says_what_to_pass(self) -> None:
+        for call in (
+            lambda: self.q.configure_topic(self.task, max_failures=3),
+            lambda: self.q.publish(self.task, "body"),
+            lambda: self.q.worker(self.task)(print),
+        ):
+            self.assertRaisesRegex(TypeError, r"not Task; pass task\.topic", call)
+        self.q.configure_topic(self.task.topic, max_failures=3)
+
     def test_simple_types_need_no_pydantic(self) -> None:
         program = self.start_program("""
 sys.modules["pydantic"] = None

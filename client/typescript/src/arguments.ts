@@ -7,7 +7,13 @@ import { UsageError } from "./errors.js";
 import type { CallOptions, Fence, JobId, TopicOptions, Value } from "./options.js";
 import type { Word } from "./protocol/frames.js";
 
+// Importing the class would make a cycle.
+function isTask(value: unknown): boolean {
+  return value instanceof Object && "topic" in value && "toStored" in value;
+}
+
 function kindOf(value: unknown): string {
+  if (isTask(value)) return "a task; pass task.topic, or submit and run its jobs through client.task(task)";
   if (types.isPromise(value)) return "a promise (is an await missing?)";
   return value === null ? "null" : Array.isArray(value) ? "an array" : typeof value;
 }
@@ -19,7 +25,8 @@ export function word(value: Value): Word {
   if (ArrayBuffer.isView(value)) {
     return Buffer.from(new Uint8Array(value.buffer, value.byteOffset, value.byteLength));
   }
-  throw new TypeError(`expected a string, bytes or a number, not ${kindOf(value)}; serialize it first`);
+  const advice = isTask(value) ? "" : "; serialize it first";
+  throw new TypeError(`expected a string, bytes or a number, not ${kindOf(value)}${advice}`);
 }
 
 export function checkIterable(what: string, values: Iterable<unknown>): void {

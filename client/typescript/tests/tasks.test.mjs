@@ -74,6 +74,29 @@ nodeTest("a random default is stored beside fields that cannot be stored", async
   }
 });
 
+nodeTest("a default from the clock is stored beside a field that cannot be stored", async ({ q, name }) => {
+  let now = 1;
+  const body = z.object({
+    at: z.number().default(() => now),
+    day: z.string().default(() => `day ${now}`),
+    page: z.string().transform(Number).default(1),
+  });
+  const tasks = q.task(defineTask(name, { keep, body }));
+  const handle = await tasks.submit({});
+  now = 2;
+  await tasks.worker((job) => job.data).runUntilEmpty();
+  assert.deepEqual(await handle.result(), { at: 1, day: "day 1", page: 1 });
+});
+
+nodeTest("a call that gets a task in place of its topic says what to pass", async ({ q, name }) => {
+  const task = defineTask(name, { keep });
+  const advice = /not a task; pass task\.topic/;
+  await assert.rejects(async () => q.configureTopic(task, { maxFailures: 3 }), advice);
+  await assert.rejects(async () => q.publish(task, "body"), advice);
+  assert.throws(() => q.worker(task, () => {}), advice);
+  await q.configureTopic(task.topic, { maxFailures: 3 });
+});
+
 nodeTest("a default time that cannot be stored is rejected", async ({ q, name }) => {
   const submit = (date) =>
     q.task(defineTask(name, { keep, body: z.object({ at: date.default(() => new Date()) }) })).submit({});

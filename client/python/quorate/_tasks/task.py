@@ -68,6 +68,8 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
     result stay as long, unless the cluster lacks room. Without `history`, no bodies are kept.
     """
 
+    _advice_for_word = "pass task.topic, or submit and run its jobs through client.task(task)"
+
     def __init__(
         self,
         topic: str,
