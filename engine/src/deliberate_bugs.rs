@@ -484,6 +484,8 @@ bugs! {
     StalledLeaderAlwaysResigns,
     /// Leadership returns to a disk after each of its stalls.
     StallsForgotten,
+    /// The first session of a node in a shard must commit within the time for finding a leader.
+    FirstSessionRushed,
 
     /// A snapshot does not load if a stored reply has outlasted its client session.
     OrphanedReplyRefused,

@@ -284,6 +284,7 @@ impl Plan {
             | Bug::RepeatedWaitWithdrawn
             | Bug::StalledLeaderAlwaysResigns
             | Bug::StallsForgotten
+            | Bug::FirstSessionRushed
             | Bug::LevelAssumed
             | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
             _ => self.provoke_history_bug(bug),

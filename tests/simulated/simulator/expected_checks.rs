@@ -227,6 +227,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::FailedWaitKept | Bug::RepeatedWaitWithdrawn => Property(failed_waits::PROPERTY),
         Bug::WaitsNeverChecked => Property(progress::LOCKS),
         Bug::StalledLeaderAlwaysResigns | Bug::StallsForgotten => Property(slow_disks::PROPERTY),
+        Bug::FirstSessionRushed => Property(slow_disks::FIRST_LOCK),
         Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
         Bug::NameEndsWithDeath => Property(deletions::NAMES),
         Bug::ExpiryAddsNoEvent => Property(deletions::EVENTS),

@@ -199,7 +199,7 @@ fn refusal_time_us(request: &PendingRequest, ctx: &Context) -> Option<u64> {
         // A ready node opens its other sessions on first use. That is a write, so it gets the time
         // of a write. Otherwise one slow sync would refuse the request in a healthy cluster.
         let is_ready = ctx.routes.refusal().is_none() && ctx.routes.get(ShardId::FIRST).session.is_some();
-        if is_ready {
+        if is_ready && !ctx.bug.is(Bug::FirstSessionRushed) {
             return Some(since_us + no_leader_us.max(NO_REPLY_US));
         }
     }

@@ -41,7 +41,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 35] = [
+const PROPERTIES: [(&str, Scenario); 36] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -77,6 +77,7 @@ const PROPERTIES: [(&str, Scenario); 35] = [
     (dated_events::PROPERTY, dated_events::run),
     (dead_children::PROPERTY, dead_children::run),
     (raised_retention::PROPERTY, raised_retention::run),
+    (slow_disks::FIRST_LOCK, slow_disks::grant_first_lock),
 ];
 
 #[must_use]

@@ -2,11 +2,13 @@
 //! returns when the disk has recovered. Otherwise there is no election, and the writes succeed.
 
 use quorate_protocol::id::{ShardId, Term};
+use quorate_protocol::reply::Reply;
 
 use super::cluster::{Cluster, REPORT_US};
 use crate::check::violation::CheckResult;
 
 pub(crate) const PROPERTY: &str = "slow disks cause only useful elections";
+pub(crate) const FIRST_LOCK: &str = "the first lock in a shard outlasts a slow sync";
 
 const SYNC_US: u64 = 1_500_000;
 /// More clients than a leader serves without collecting their writes.
@@ -16,19 +18,43 @@ const SLOW_US: u64 = 25_000_000;
 /// The node that the cluster prefers as the leader of shard 0.
 const PREFERRED: usize = 0;
 
-pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
+fn start(cluster: &mut Cluster, shards: u16) -> CheckResult {
+    cluster.world.plan.shards = shards;
     cluster.replace_plan(cluster.world.plan.for_slow_disks());
     // Appends keep their order, as on TCP. Each rejected one would cost two more slow writes.
     cluster.world.network.quality.delay = 0;
     cluster.wait_for_preferred_leaders()?;
     let phase_us = cluster.rng.below(2 * REPORT_US);
-    cluster.run_for(phase_us)?;
+    cluster.run_for(phase_us)
+}
+
+pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
+    start(cluster, cluster.world.plan.shards)?;
     match cluster.rng.below(5) {
         0 => keep_leader(cluster, &[0, 1, 2]),
         1 => keep_leader(cluster, &[1, 2]),
         2 => replace_leader(cluster),
         3 => leave_and_return(cluster),
         _ => stay_away(cluster),
+    }
+}
+
+/// A node opens its session in a shard other than 0 on first use, so this LOCK needs two commits.
+pub(super) fn grant_first_lock(cluster: &mut Cluster) -> CheckResult {
+    start(cluster, 2)?;
+    let (line, mut requests) = (format!("LOCK {}", cluster.new_name(ShardId(1))), Vec::new());
+    for at in 0..cluster.world.nodes.len() {
+        slow_down(cluster, at, u64::MAX);
+        let mut connection = cluster.connect(at);
+        requests.push(cluster.post(&mut connection, &line));
+    }
+    let mut replies = Vec::new();
+    for request in requests {
+        replies.push(cluster.reply_within(request, SLOW_US)?.ok_or("a LOCK gets no reply")?);
+    }
+    match Vec::from_iter(replies.iter().filter(|reply| **reply != Reply::Nil))[..] {
+        [Reply::Int(_)] => Ok(()),
+        _ => Err(format!("exactly one client must get the lock, but the replies are {replies:?}")),
     }
 }
 
