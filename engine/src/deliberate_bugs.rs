@@ -486,6 +486,8 @@ bugs! {
     StallsForgotten,
     /// The first session of a node in a shard must commit within the time for finding a leader.
     FirstSessionRushed,
+    /// A returning node with a full disk takes the others for full until they have reported.
+    ReportsNotAwaited,
 
     /// A snapshot does not load if a stored reply has outlasted its client session.
     OrphanedReplyRefused,

@@ -44,6 +44,8 @@ use crate::shard::{HistoryRoom, Room, Shard, ShardResources, Shortage, margin_by
 /// A node repeats its report after this number of ticks.
 pub(super) const RESOURCE_REPORT_TICKS: u64 = 24;
 const REPORT_VALID_US: u64 = 2_000_000;
+/// After the first report, those of all other running nodes arrive within this time.
+const REPORTS_DUE_US: u64 = 1_000_000;
 /// A follower may hold this many bytes of log entries, unless its memory is exhausted.
 const BACKLOG_MIN_BYTES: u64 = 12 << 20;
 /// A node logs that its memory has room again when this has been so for this time.
@@ -100,6 +102,9 @@ pub(super) struct Resources {
     reported: Option<NodeState>,
     /// The newest report of each node, with the time of its arrival.
     reports: BTreeMap<NodeId, (u64, ResourceReport)>,
+    /// Set while this node has no valid report, as after a start or a partition, and shortly after.
+    /// Until then, a silent node may well have space, so a full disk keeps its reserve.
+    reports_due_us: Option<u64>,
 }
 
 impl Resources {
@@ -116,6 +121,7 @@ impl Resources {
             bug: config.bug,
             reported: None,
             reports: BTreeMap::new(),
+            reports_due_us: None,
         }
     }
 
@@ -261,9 +267,10 @@ impl Resources {
         if !self.disk.is_full() {
             return !self.has_long_backlog(shard);
         }
+        let is_informed = self.reports_due_us.is_none() || self.bug.is(Bug::ReportsNotAwaited);
+        let is_needed = is_informed && shard.resources().needs_full_replicas;
         // The leader's snapshot may be much smaller than the files that it replaces.
-        let is_useful =
-            message.kind == SNAPSHOT || shard.resources().needs_full_replicas || !self.ignores_entries();
+        let is_useful = message.kind == SNAPSHOT || is_needed || !self.ignores_entries();
         is_useful && self.disk.take_credit(message.weight() as u64)
     }
 
@@ -290,6 +297,11 @@ impl Resources {
         shards: &mut LocalShards,
         fx: &mut Effects,
     ) {
+        self.reports_due_us = if self.reports.values().any(|(at_us, _)| now - at_us < REPORT_VALID_US) {
+            self.reports_due_us.filter(|due_us| now < *due_us)
+        } else {
+            level.has(LevelChange::ResourcesReported).then_some(now + REPORTS_DUE_US)
+        };
         self.disk.update(now, shards, fx);
         self.outlook.update(now, shards, settings.key_limit().evictable);
         self.totals = Totals { expected_disk_bytes: signed(self.disk.kept_log_bytes()), ..Totals::default() };

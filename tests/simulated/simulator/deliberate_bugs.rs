@@ -285,6 +285,7 @@ impl Plan {
             | Bug::StalledLeaderAlwaysResigns
             | Bug::StallsForgotten
             | Bug::FirstSessionRushed
+            | Bug::ReportsNotAwaited
             | Bug::LevelAssumed
             | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
             _ => self.provoke_history_bug(bug),

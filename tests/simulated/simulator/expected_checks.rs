@@ -6,8 +6,9 @@ use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
-    cold_messages, dated_events, ended_names, failed_waits, frozen_leader, full_catch_up, handovers, inbox,
-    job_keys, paced_snapshots, returning_node, sentinels, slow_disks, small_replica, unreached_nodes,
+    cold_messages, dated_events, ended_names, failed_waits, frozen_leader, full_catch_up, full_follower,
+    handovers, inbox, job_keys, paced_snapshots, returning_node, sentinels, slow_disks, small_replica,
+    unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -228,6 +229,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::WaitsNeverChecked => Property(progress::LOCKS),
         Bug::StalledLeaderAlwaysResigns | Bug::StallsForgotten => Property(slow_disks::PROPERTY),
         Bug::FirstSessionRushed => Property(slow_disks::FIRST_LOCK),
+        Bug::ReportsNotAwaited => Property(full_follower::PROPERTY),
         Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
         Bug::NameEndsWithDeath => Property(deletions::NAMES),
         Bug::ExpiryAddsNoEvent => Property(deletions::EVENTS),

@@ -14,6 +14,7 @@ mod failing_job;
 pub(crate) mod frozen_leader;
 mod full_backlog;
 pub(crate) mod full_catch_up;
+pub(crate) mod full_follower;
 mod full_history;
 mod full_node;
 pub(crate) mod handovers;
@@ -41,7 +42,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 36] = [
+const PROPERTIES: [(&str, Scenario); 37] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -78,6 +79,7 @@ const PROPERTIES: [(&str, Scenario); 36] = [
     (dead_children::PROPERTY, dead_children::run),
     (raised_retention::PROPERTY, raised_retention::run),
     (slow_disks::FIRST_LOCK, slow_disks::grant_first_lock),
+    (full_follower::PROPERTY, full_follower::run),
 ];
 
 #[must_use]
