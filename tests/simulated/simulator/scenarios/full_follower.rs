@@ -3,7 +3,6 @@
 
 use super::cluster::{Cluster, RECOVERY_US, REPORT_US};
 use crate::check::violation::CheckResult;
-use crate::parts::event::Event;
 
 pub(crate) const PROPERTY: &str = "a full follower keeps its reserve until it is needed";
 
@@ -20,11 +19,10 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     cluster.run_for(REPORT_US)?;
     cluster.ask_at(Some(0), "SET missed 1")?;
 
-    let down_us = cluster.rng.between(1..300) * REPORT_US / 100;
-    cluster.world.crash(FULL, false, false);
-    // The node starts just before its disk is measured.
-    cluster.world.schedule(cluster.world.time + down_us - 1, Event::Start { node: FULL });
-    cluster.run_for(down_us + RECOVERY_US)?;
+    cluster.restart(FULL, 3 * REPORT_US);
+    // Short steps let the node measure its disk before it gets an entry.
+    while !cluster.world.nodes[FULL].is_up() && cluster.world.run_until(cluster.world.time + 20) {}
+    cluster.run_for(RECOVERY_US)?;
     if cluster.key_bytes(FULL) >= cluster.key_bytes(0) {
         return Err("the full node has stored entries, although the others have space".into());
     }
