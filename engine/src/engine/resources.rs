@@ -5,7 +5,7 @@
 //!
 //! Invariants:
 //! - A follower with a full disk stores no commands while its shard commits without it. Otherwise
-//!   it uses its reserve, and the leader admits only commands that need little. `ignores_entries`
+//!   it uses its reserve, and the leader admits only commands that need little. `may_store`
 //!   has the exact rule.
 //! - A node that does not report any more, or catches up, limits its shards by its capacity alone
 //!   (`reported_memory.rs`). So a node that fails during a shortage does not prolong it.
