@@ -170,6 +170,11 @@ fn correct_runs_report_no_violation_and_reach_rare_situations() {
 }
 
 #[test]
+fn a_read_that_is_sent_again_may_share_the_refusal_of_its_first_attempt() {
+    assert_eq!(run(551_953_374, &settings(20)).violation, None);
+}
+
+#[test]
 fn equal_seeds_give_equal_runs_and_other_seeds_do_not() {
     let (first, again, other) = (run(5, &settings(4)), run(5, &settings(4)), run(6, &settings(4)));
     assert_eq!(first, again);

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use quorate_harness::rng::Rng;
 use quorate_protocol::op::{Op, WaitingRead};
+use quorate_protocol::peer::{LinkFrame, Response};
+use quorate_protocol::reply::Code;
 
 use crate::check::waiting_reads::{Seen, SentRead, Sightings};
 
@@ -49,6 +51,8 @@ pub struct OpenRead {
     pub life: u64,
     pub subject: Subject,
     pub read: SentRead,
+    /// True if a leader has refused an attempt with `-BUSY`.
+    pub has_met_overload: bool,
 }
 
 /// All observers of a run.
@@ -79,6 +83,18 @@ impl Observers {
             calm_since_us: None,
             has_ended: false,
             changes: 0,
+        }
+    }
+
+    /// Notes which open reads a leader refuses in this frame because of its load.
+    pub fn note_refusals(&mut self, frame: &LinkFrame) {
+        let LinkFrame::Answers(answers) = frame else { return };
+        for answer in answers {
+            if let Response::Reply(reply) = &answer.response
+                && let Some(open) = self.open.get_mut(&answer.conn.number())
+            {
+                open.has_met_overload |= reply.failure().is_some_and(|failure| failure.code == Code::Busy);
+            }
         }
     }
 

@@ -92,6 +92,7 @@ impl World {
     /// them, because each node opens one for the requests of its own clients. `side` says which one
     /// to use: `Side::Opener` is the link that `from` has opened.
     pub fn send_link(&mut self, from: usize, peer: usize, side: Side, frame: LinkFrame) {
+        self.observers.note_refusals(&frame);
         let (opener, reached, end) = if side == Side::Opener { (from, peer, 0) } else { (peer, from, 1) };
         let Some(&id) = self.network.active_links.get(&(opener, reached, end)) else { return };
         if self.plan.slow_links {

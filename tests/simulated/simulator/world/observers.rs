@@ -85,7 +85,8 @@ impl World {
         let read = SentRead { sent_us: self.time, after, wait_us };
         let kind = RequestKind::from(subject.op(&read));
         self.note(at, &[90, conn], || format!("gets {kind:?} on {conn}"));
-        self.observers.open.insert(conn, OpenRead { node: at, life: self.nodes[at].life, subject, read });
+        let open = OpenRead { node: at, life: self.nodes[at].life, subject, read, has_met_overload: false };
+        self.observers.open.insert(conn, open);
         self.post(at, Input::Connected { conn, ordered, user: None });
         let requests = vec![Request { id: 1, kind, client: None, after: None }];
         self.post(at, Input::Requests { conn, requests });
@@ -98,9 +99,9 @@ impl World {
     /// Processes a node's reply to an observer.
     pub fn check_observer_reply(&mut self, at: usize, conn: u64, reply: &Reply) {
         self.note(at, &[91, conn], || format!("replies on {conn}: {reply:?}"));
-        let Some(OpenRead { subject, read, .. }) = self.close_read(conn) else { return };
+        let Some(OpenRead { subject, read, has_met_overload, .. }) = self.close_read(conn) else { return };
         let Some(seen) = Seen::of(reply) else {
-            if !may_fail(self.time, &read, reply) {
+            if !may_fail(self.time, &read, has_met_overload, reply) {
                 self.fail(
                     "a waiting read outlasts its leader",
                     format!("{subject:?}: {read:?} got {reply:?}"),
@@ -142,9 +143,11 @@ impl World {
     }
 }
 
-fn may_fail(now: u64, read: &SentRead, reply: &Reply) -> bool {
+fn may_fail(now: u64, read: &SentRead, has_met_overload: bool, reply: &Reply) -> bool {
     reply.failure().is_some_and(|failure| match failure.code {
         Code::Busy => true,
+        // The node has sent the read again before the `-BUSY` arrived. The leader refuses that too.
+        Code::TryAgain => has_met_overload,
         // The other texts say that the node is no member any more.
         Code::ClusterDown => {
             !failure.text.contains("no leader") || now >= read.earliest_after(read.wait_us.min(NO_LEADER_US))
