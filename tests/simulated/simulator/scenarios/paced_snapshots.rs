@@ -1,6 +1,6 @@
 //! Replicas with a large state begin their snapshots at different times, and write them slowly.
 //! They hurry for a client that waits, and before their memory or disk refuses a write. Under a
-//! heavy load, the log stays smaller than the data, also after a crash during a snapshot.
+//! heavy load, the log hardly outgrows the data, also after a crash during a snapshot.
 
 use quorate_engine::effect::{Input, NodeMemory};
 use quorate_protocol::id::ShardId;
@@ -14,6 +14,9 @@ pub(crate) const PROPERTY: &str = "snapshots are paced by their urgency";
 const KEYS: u64 = 256;
 const VALUE_BYTES: usize = 32 << 10;
 const DATA_BYTES: u64 = KEYS * VALUE_BYTES as u64;
+/// The pace lets the log reach the size of the data. It does not count the unused parts of
+/// segments, nor what is written while a slow disk syncs the snapshot.
+const LOG_MAX_BYTES: u64 = DATA_BYTES + DATA_BYTES / 8;
 /// A paced snapshot of the data takes about twice as long, and an urgent one a tenth.
 const HURRIED_US: u64 = 500_000;
 /// With this free space, a disk is not full yet.
@@ -81,7 +84,9 @@ impl Load {
         self.post(cluster, &line);
         cluster.run_for(STEP_US)?;
         match cluster.world.nodes.iter().map(|node| node.disk.journal_bytes()).max() {
-            Some(bytes) if bytes > DATA_BYTES => Err(format!("a log has {bytes} bytes, more than the data")),
+            Some(bytes) if bytes > LOG_MAX_BYTES => {
+                Err(format!("a log has {bytes} bytes, which is too long"))
+            }
             _ => Ok(()),
         }
     }
