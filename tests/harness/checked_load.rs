@@ -8,6 +8,7 @@ use quorate_client::{Client, Connector, Error, Fetch, JobState, Lock, Nack, Publ
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
+use crate::inbox_jobs::InboxJobs;
 use crate::named_jobs::NamedJobs;
 use crate::real_cluster::Cluster;
 use crate::wait::poll;
@@ -37,7 +38,7 @@ impl Load {
 
     /// Like `start`. From level 3 on, the clients also use databases, hashes and dead letters.
     /// From level 4 on, they have tenants, and jobs that wait in steps. From level 5 on, they have
-    /// names and a history.
+    /// names and a history. From level 6 on, they have inboxes, and results in the history.
     pub fn start_at_level(
         cluster: &Cluster,
         level: u64,
@@ -94,6 +95,7 @@ async fn work(
     let mut waiting =
         if level >= 4 { Some(WaitingJobs::start(client.clone(), &prefix).await?) } else { None };
     let mut named = if level >= 5 { Some(NamedJobs::start(client.clone(), &prefix).await?) } else { None };
+    let mut inboxes = if level >= 6 { Some(InboxJobs::start(client.clone(), &prefix).await?) } else { None };
     while !stopping.load(Ordering::Relaxed) {
         round += 1;
         let lock = client
@@ -121,24 +123,16 @@ async fn work(
         if let Some(named) = &mut named {
             named.play_round().await?;
         }
+        if let Some(inboxes) = &mut inboxes {
+            inboxes.play_round().await?;
+        }
         assert!(lock.unlock().await?, "the lock was held all the time");
         rounds.store(round, Ordering::Relaxed);
         if let Some(pace) = pace {
             tokio::time::sleep(pace).await;
         }
     }
-    for first in (1..=round).step_by(1000) {
-        let keys: Vec<String> =
-            (first..=round).take(1000).map(|round| name(&format!("key{round}"))).collect();
-        let count = keys.len() as u64;
-        assert_eq!(client.exists(keys).await?, count);
-        let done = client.fetch(name("done"), Fetch::default().count(1000).detached(LEASE)).await?;
-        assert!(
-            done.iter()
-                .map(|message| &message.body[..])
-                .eq((first..first + count).map(|n| n.to_string().into_bytes()))
-        );
-    }
+    check_rounds(&client, &prefix, round).await?;
     if level >= 3 {
         check_at_level_3(&client, &prefix, &dead_jobs).await?;
     }
@@ -147,6 +141,27 @@ async fn work(
     }
     if let Some(named) = named {
         named.finish().await?;
+    }
+    if let Some(inboxes) = inboxes {
+        inboxes.finish().await?;
+    }
+    Ok(())
+}
+
+/// Each round must have left its key and its message.
+async fn check_rounds(client: &Client, prefix: &str, rounds: u64) -> Result<(), Error> {
+    for first in (1..=rounds).step_by(1000) {
+        let keys: Vec<String> =
+            (first..=rounds).take(1000).map(|round| format!("{prefix}key{round}")).collect();
+        let count = keys.len() as u64;
+        assert_eq!(client.exists(keys).await?, count);
+        let done =
+            client.fetch(format!("{prefix}done"), Fetch::default().count(1000).detached(LEASE)).await?;
+        assert!(
+            done.iter()
+                .map(|message| &message.body[..])
+                .eq((first..first + count).map(|n| n.to_string().into_bytes()))
+        );
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ pub mod command_forms;
 pub mod documented_examples;
 pub mod external_programs;
 pub mod file_corruption;
+mod inbox_jobs;
 mod inline_client;
 pub mod loop_disk;
 pub mod metrics;

@@ -14,16 +14,16 @@ pub(crate) struct NamedJobs {
     salt: Option<i64>,
 }
 
-fn elements(reply: &Reply) -> &[Reply] {
+pub(crate) fn elements(reply: &Reply) -> &[Reply] {
     if let Reply::Array(elements) = reply { elements } else { &[] }
 }
 
-fn field<'a>(reply: &'a Reply, name: &'static str) -> &'a Reply {
+pub(crate) fn field<'a>(reply: &'a Reply, name: &'static str) -> &'a Reply {
     let Reply::Map(fields) = reply else { panic!("{reply:?} is no map") };
     fields.iter().find(|field| field.0 == Reply::text(name)).map_or(&Reply::Nil, |field| &field.1)
 }
 
-fn number(reply: &Reply) -> i64 {
+pub(crate) fn number(reply: &Reply) -> i64 {
     if let Reply::Int(number) = reply { *number } else { panic!("{reply:?} is no number") }
 }
 
