@@ -40,6 +40,8 @@ pub const LEVEL_4_COMMIT: &str = "f53ea49e";
 pub const LEVEL_5: &str = "0.5.0";
 /// The commit of that release.
 pub const LEVEL_5_COMMIT: &str = "ba99c3b4";
+/// The release with feature level 6.
+pub const LEVEL_6: &str = "0.6.0";
 /// The feature level of the present programs.
 pub const NEWEST: u64 = FeatureLevel::NEWEST.0 as u64;
 
