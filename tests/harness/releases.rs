@@ -42,6 +42,8 @@ pub const LEVEL_5: &str = "0.5.0";
 pub const LEVEL_5_COMMIT: &str = "ba99c3b4";
 /// The release with feature level 6.
 pub const LEVEL_6: &str = "0.6.0";
+/// The commit of that release.
+pub const LEVEL_6_COMMIT: &str = "b58b93c1";
 /// The feature level of the present programs.
 pub const NEWEST: u64 = FeatureLevel::NEWEST.0 as u64;
 
