@@ -42,8 +42,9 @@ impl InboxJobs {
     }
 
     async fn receive(&self, id: i64, message: &'static str) -> Result<(), Error> {
-        let entry = self.call(&format!("QWAIT $ {id}@1 INBOX {message}")).await?;
-        assert_eq!(*field(&entry, "value"), Reply::text(message));
+        let entries = self.call(&format!("QWAIT $ {id}@1 INBOX {message}")).await?;
+        let [entry] = elements(&entries) else { panic!("QWAIT returns {entries:?}") };
+        assert_eq!(*field(entry, "value"), Reply::text(message));
         Ok(())
     }
 
