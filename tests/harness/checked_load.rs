@@ -62,12 +62,17 @@ impl Load {
         Self { workers: (0..6).map(worker).collect(), runtime, stopping }
     }
 
-    /// Waits until every client has completed some more rounds.
+    /// Waits until every client has completed some more rounds. The timeout applies to each round,
+    /// because a round gets more commands with each level.
     pub fn wait_for_progress(&mut self) {
-        let goals: Vec<u64> =
-            self.workers.iter().map(|(rounds, _)| rounds.load(Ordering::Relaxed) + 5).collect();
-        for ((rounds, task), goal) in self.workers.iter_mut().zip(goals) {
-            poll("progress", || (task.is_finished() || rounds.load(Ordering::Relaxed) >= goal).then_some(()));
+        let counts: Vec<u64> =
+            self.workers.iter().map(|(rounds, _)| rounds.load(Ordering::Relaxed)).collect();
+        for ((rounds, task), count) in self.workers.iter_mut().zip(counts) {
+            for goal in count + 1..=count + 5 {
+                poll("progress", || {
+                    (task.is_finished() || rounds.load(Ordering::Relaxed) >= goal).then_some(())
+                });
+            }
             assert!(!task.is_finished(), "a client has failed: {:?}", self.runtime.block_on(task));
         }
     }
