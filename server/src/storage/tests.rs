@@ -548,10 +548,8 @@ fn commits_wait_while_the_disk_is_full_and_none_is_lost() {
     for seq in 2..=80 {
         thread.submit(batch(seq, (0, 0), 1 << 20));
     }
-    while reserve.exists() {
-        assert!(crate::os::clock::now().mono < since + 60_000_000, "timeout: the reserve is used");
-        std::thread::yield_now();
-    }
+    listener.wait("the reserve is used", |events| events.free_bytes == Some(0));
+    assert!(!reserve.exists());
     assert!(listener.0.0.lock().failed.is_none());
     drop(ballast);
     fs::remove_file(disk.0.join("ballast")).unwrap();
