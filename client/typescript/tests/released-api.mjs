@@ -41,6 +41,8 @@ function text(node) {
 }
 const nameOf = (node) => text(node.name);
 const generics = (node, show) => (node.typeParameters ? `<${node.typeParameters.map(show)}>` : "");
+/** Brackets also reach private members, so they are only for names that need them. */
+const field = (name) => (/^\w+$/.test(name) ? `.${name}` : `["${name}"]`);
 const fieldsOf = (node) => checker.getTypeAtLocation(node).getNonNullableType().getProperties();
 
 /** Options become a literal, because only there is an unknown one an error. */
@@ -59,18 +61,19 @@ function calls(callee, node, result) {
 }
 
 function* usesOfClass(name, node, isValue) {
+  const instance = name + generics(node, nameOf);
   for (const base of node.heritageClauses?.flatMap((clause) => clause.types) ?? []) {
-    yield `(it: ${name}): ${text(base)} => it`;
+    yield `${generics(node, text)}(it: ${instance}): ${text(base)} => it`;
   }
   const constructors = checker.getTypeOfSymbol(checker.getSymbolAtLocation(node.name));
   for (const { declaration } of isValue ? constructors.getConstructSignatures() : []) {
     yield* calls(`new ${name}`, declaration ?? { parameters: [] }, name);
   }
-  const instance = name + generics(node, nameOf);
   for (const member of node.members.filter((member) => member.type)) {
     const owner = ts.getCombinedModifierFlags(member) & ts.ModifierFlags.Static ? name : "it";
-    const access = owner + (ts.isComputedPropertyName(member.name) ? "" : ".") + nameOf(member);
-    const type = text(member.type).replace(/^this$/, instance);
+    const access =
+      owner + (ts.isComputedPropertyName(member.name) ? nameOf(member) : field(member.name.text));
+    const type = text(member.type).replace(/^this$/, instance) + (member.questionToken ? " | undefined" : "");
     const uses = ts.isMethodDeclaration(member) ? calls(access, member, type) : [`(): ${type} => ${access}`];
     yield* uses.map((use) => `${generics(node, text)}(it: ${instance}) => ${use}`);
   }
@@ -78,11 +81,13 @@ function* usesOfClass(name, node, isValue) {
 
 function* usesOfType(name, node) {
   yield text(node).replace(name, `Released${name}`);
+  const bare = node.typeParameters?.some((parameter) => !parameter.default) ? [] : [name];
   // `true` fits the first parameter of each type: `Binary`, or the type of a body.
-  for (const type of node.typeParameters ? [name, `${name}<true>`] : [name]) {
+  for (const type of node.typeParameters ? [...bare, `${name}<true>`] : bare) {
     yield RESULTS.has(name) ? `(it: ${type}): Released${type} => it` : `(it: Released${type}): ${type} => it`;
   }
-  if (ts.isInterfaceDeclaration(node)) yield* fieldsOf(node).map((one) => `(it: ${name}) => it.${one.name}`);
+  if (ts.isInterfaceDeclaration(node))
+    yield* fieldsOf(node).map((one) => `(it: ${name}) => it${field(one.name)}`);
 }
 
 function* uses() {
