@@ -5,16 +5,13 @@
 pub mod added_users;
 pub mod browser;
 pub mod cgroup;
-pub mod checked_load;
 pub mod command_forms;
 pub mod documented_examples;
 pub mod external_programs;
 pub mod file_corruption;
-mod inbox_jobs;
 mod inline_client;
 pub mod loop_disk;
 pub mod metrics;
-mod named_jobs;
 pub mod network_namespaces;
 pub mod own_certificate;
 mod ports;
@@ -32,7 +29,6 @@ pub mod small_disk;
 pub mod tls;
 pub mod users;
 mod wait;
-mod waiting_jobs;
 
 pub use inline_client::Client;
 pub use ports::{free_ports, next_ports};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
-use quorate_harness::checked_load::Load;
+use quorate_checked_load::Load;
 use quorate_harness::releases::{
     LEVEL_6_COMMIT, NEWEST, file_hashes, levels, programs, restore_recorded, status_field, wait_for_level,
 };

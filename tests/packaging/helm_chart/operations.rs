@@ -8,7 +8,7 @@ use quorate_harness::{Scratch, poll};
 
 use super::chart::has_tools;
 use super::pods::Pods;
-use quorate_harness::checked_load::Load;
+use quorate_checked_load::Load;
 
 fn start_load(pods: &Pods) -> Load {
     let secret = pods.cluster.secret_file().path();

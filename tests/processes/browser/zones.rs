@@ -6,7 +6,7 @@ use quorate_harness::browser::Browser;
 use quorate_harness::{Cluster, Scratch, binary, poll, quorate, run};
 use serde_json::{Value, json};
 
-use quorate_harness::checked_load::Load;
+use quorate_checked_load::Load;
 
 const SAFE: &str = "the loss of a zone stops no shard";
 

@@ -13,7 +13,7 @@ use quorate_harness::secret::{SecretFile, replace_file};
 use quorate_harness::{Client, Cluster, Scratch, poll, quorate};
 use quorate_security::{Algorithm, ROOT_NAME, Secret, Trust, trusting};
 
-use quorate_harness::checked_load::Load;
+use quorate_checked_load::Load;
 
 const RELOADS: &str = "quorate_key_file_reloads_total";
 const BROKEN: &str = "quorate_key_file_broken";

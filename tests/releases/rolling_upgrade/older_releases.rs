@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
-use quorate_harness::checked_load::Load;
+use quorate_checked_load::Load;
 use quorate_harness::releases::{
     LEVEL_1, LEVEL_2_COMMIT, LEVEL_3_COMMIT, LEVEL_4_COMMIT, LEVEL_5_COMMIT, NEWEST, wait_for_level,
 };

@@ -1,17 +1,20 @@
 //! A load on three nodes that notices every lost or repeated write.
 
+mod inbox_jobs;
+mod named_jobs;
+mod waiting_jobs;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate_client::{Client, Connector, Error, Fetch, JobState, Lock, Nack, Publish, Set};
+use quorate_harness::{Cluster, poll};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use crate::inbox_jobs::InboxJobs;
 use crate::named_jobs::NamedJobs;
-use crate::real_cluster::Cluster;
-use crate::wait::poll;
 use crate::waiting_jobs::WaitingJobs;
 
 /// The number of rounds that a client has completed, and its task.

@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Code, Error, Fetch, FullMessage, Publish};
-
-use crate::wait::millis;
+use quorate_harness::millis;
 
 const LEASE: Duration = Duration::from_secs(600);
 const SHORT_SLEEP_MS: u64 = 1000;
