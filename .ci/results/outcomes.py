@@ -46,3 +46,11 @@ class Batch:
 
 def results_directory() -> Path:
     return Path(os.environ["GATE_RESULTS"])
+
+
+def excerpt(output: str, lines_max: int) -> str:
+    """The assertion stands at the beginning of the output of a test, and at the end of that of a command."""
+    lines = [line[:300] for line in output.strip().splitlines()]
+    if len(lines) > lines_max:
+        lines[lines_max // 3 : -(2 * lines_max // 3)] = ["…"]
+    return "".join(f"    {line}\n" for line in lines)

@@ -1,4 +1,4 @@
-"""Ends a run of the gate: reruns failed process tests, and prints the times, the flaky tests and all failures.
+"""Ends a run of the gate: reruns failed process tests, records the passes, and prints the times and all failures.
 
 The failures come last, because a long output is cut at its beginning.
 """
@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from outcomes import Batch, Outcome, results_directory
+from outcomes import Batch, Outcome, excerpt, results_directory
 from runners import RUNNERS
 
 RERUNS_MAX = 10
@@ -58,12 +58,22 @@ def judge(batches: list[Batch], may_rerun: bool) -> tuple[list[Finding], list[Fi
     return flaky, failed
 
 
-def excerpt(output: str, lines_max: int) -> str:
-    """The assertion stands at the beginning of the output of a test, and at the end of that of a command."""
-    lines = [line[:300] for line in output.strip().splitlines()]
-    if len(lines) > lines_max:
-        lines[lines_max // 3 : -(2 * lines_max // 3)] = ["…"]
-    return "".join(f"    {line}\n" for line in lines)
+def read_lines(name: str) -> list[str]:
+    """Reads a list that .ci/run has written."""
+    path = results_directory() / name
+    return path.read_text().splitlines() if path.exists() else []
+
+
+def record_passes(stages: list[Stage], findings: list[Finding]) -> None:
+    """Keeps a pass for each stage that has run to its end without a finding. Any other stage loses its pass."""
+    passed = {stage.name for stage in stages} - {finding.stage for finding in findings}
+    for line in read_lines("pass-files"):
+        name, file = line.split(maxsplit=1)
+        if name in passed:
+            Path(file).parent.mkdir(exist_ok=True)
+            Path(file).touch()
+        else:
+            Path(file).unlink(missing_ok=True)
 
 
 def minutes(seconds: float) -> str:
@@ -95,7 +105,7 @@ def main() -> int:
     parser.add_argument("--no-rerun", action="store_true")
     options = parser.parse_args()
     start = time.monotonic() - options.seconds
-    rows = map(str.split, (results_directory() / "stages").read_text().splitlines())
+    rows = map(str.split, read_lines("stages"))
     stages = [Stage(name, *map(int, numbers)) for name, *numbers in rows]
     batches = Batch.load_all()
 
@@ -104,7 +114,11 @@ def main() -> int:
         log = Path(results_directory(), f"{stage.name}.log").read_text(errors="replace")
         failed.append(Finding(stage.name, f"it has ended with the exit code {stage.status}", log))
 
+    record_passes(stages, flaky + failed)
+
     print_times(stages, batches, failed, time.monotonic() - start)
+    if reused := read_lines("reused"):
+        print(f"\n== Reused: these have passed with the same inputs, and are not counted\n{' '.join(reused)}\n")
     print_findings("Flaky: these have passed only on their rerun. Repair them before the next feature", flaky, 30)
     print_findings("Failures", failed, min(120, max(15, LINES_OF_ALL_FAILURES // max(1, len(failed)))))
     for word, findings in (("flaky", flaky), ("FAILED", failed)):

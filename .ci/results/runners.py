@@ -16,7 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from xml.etree import ElementTree
 
-from outcomes import Outcome
+from outcomes import Outcome, excerpt
 
 HERE = Path(__file__).resolve().parent
 WAIT_MINUTES = 45 if os.sched_getscheduler(0) == os.SCHED_IDLE else 0
@@ -32,17 +32,37 @@ status-level = "pass"
 slow-timeout = {{ period = "60s", terminate-after = {minutes} }}
 junit.path = {path}
 """
+FAILURE_LINE = re.compile(r'^ *(FAIL|TIMEOUT|SIG[A-Z]+) \[|\.\.\. (FAIL|ERROR)$|^ *✖ |"Action":"fail"|\bFAILED\b')
+"""How nextest, unittest, Node.js, Go and the scripts print a failed test. It decides no result."""
+ANNOUNCED_MAX = 10
+
+
+def _announce(text: str) -> None:
+    if descriptor := os.environ.get("GATE_CONSOLE_FD"):
+        os.write(int(descriptor), f"!! {os.environ['GATE_STAGE']}: {text.rstrip()}\n".encode(errors="replace"))
+
+
+def _execute(words: list[str]) -> tuple[int, str]:
+    """Returns the exit code and the output of a command. Announces failed tests while it runs."""
+    limited = ["timeout", "--foreground", "--verbose", "--kill-after=30s", TIME_LIMIT, *words]
+    # A process that a test leaves behind would keep a pipe open.
+    with tempfile.NamedTemporaryFile() as log, open(log.name, errors="replace") as reader:
+        process = subprocess.Popen(limited, stdout=log, stderr=log)
+        while True:
+            try:
+                status = process.wait(timeout=1)
+            except subprocess.TimeoutExpired:
+                for line in list(filter(FAILURE_LINE.search, reader.readlines()))[:ANNOUNCED_MAX]:
+                    _announce(line.strip()[:300])
+            else:
+                reader.seek(0)
+                return status, reader.read()
 
 
 def _run(words: list[str], read: Callable[[str], list[Outcome]] | None = None) -> list[Outcome]:
     """`read` gets the output of the command."""
     start = time.monotonic()
-    # A process that a test leaves behind would keep a pipe open.
-    with tempfile.TemporaryFile("w+", errors="replace") as log:
-        limited = ["timeout", "--foreground", "--verbose", "--kill-after=30s", TIME_LIMIT, *words]
-        status = subprocess.run(limited, stdout=log, stderr=log, check=False).returncode
-        log.seek(0)
-        output = log.read()
+    status, output = _execute(words)
     whole = Outcome(shlex.join(words), time.monotonic() - start)
     print(f"$ {whole.name}\n{output}", flush=True)
     outcomes = read(output) if read else []
@@ -50,7 +70,11 @@ def _run(words: list[str], read: Callable[[str], list[Outcome]] | None = None) -
         whole.failure = f"{output}\nThe exit code is {status}."
     elif read and not outcomes:
         whole.failure = f"{output}\nNo test has run."
-    return [*outcomes, whole] if whole.failure or not read else outcomes
+    if whole.failure or not read:
+        outcomes.append(whole)
+    for outcome in [outcome for outcome in outcomes if outcome.failure is not None][:ANNOUNCED_MAX]:
+        _announce(f"{outcome.name[:140]}\n{excerpt(outcome.failure or '', 30)}")
+    return outcomes
 
 
 def _read_lines(path: Path, alone: Callable[[str], list[str]]) -> list[Outcome]:

@@ -38,7 +38,7 @@ class Report(unittest.TestCase):
         (self.directory / "stages").write_text("stage 61 2 0\n")
 
     def call(self, script, *arguments):
-        environment = os.environ | {"GATE_RESULTS": str(self.directory), "GATE_STAGE": "stage"}
+        environment = os.environ | {"GATE_RESULTS": str(self.directory), "GATE_STAGE": "stage", "GATE_CONSOLE_FD": ""}
         words = [sys.executable, "-B", HERE / script, *arguments]
         return subprocess.run(words, cwd=self.directory, env=environment, capture_output=True, text=True, check=False)
 
