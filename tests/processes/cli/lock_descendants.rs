@@ -64,7 +64,29 @@ fn the_lock_is_held_until_a_descendant_that_ignores_sigterm_is_killed() {
     signal(&holder.child, Signal::TERM);
     stdout(&cluster, &["lock", "db", "--wait", "60s", "--", "true"]);
     assert!(!process.exists());
-    assert_eq!(holder.end(), (Some(0), String::new()));
+    let (code, note) = holder.end();
+    assert_eq!(code, Some(0));
+    assert!(note.contains("stopped") && note.contains(&format!("{} (", process.0.as_raw_pid())), "{note}");
+}
+
+#[test]
+fn a_daemon_stays_unless_the_program_has_handled_a_signal() {
+    let cluster = Cluster::start(1);
+    for (traps, sent, stays) in [
+        ("trap '' HUP", "HUP", true),
+        ("trap '' USR2", "USR2", true),
+        ("trap true HUP", "HUP", false),
+        ("trap '' HUP; trap true USR1", "USR1", false),
+    ] {
+        // The reply of the cluster gives `quorate` the time to take the signal.
+        let ping = format!("'{}' --server {} PING", cli().display(), cluster.address(1));
+        let script = format!("{traps}; sleep 300 >&- 2>&- & echo pid $!; kill -{sent} $PPID; {ping}");
+        let mut holder = hold(&cluster, &format!("{script}; exit 0"));
+        let daemon = Process::next_of(&mut holder);
+        holder.read_until("PONG");
+        let (code, note) = holder.end();
+        assert_eq!((code, daemon.exists(), note.is_empty()), (Some(0), stays, stays), "{traps}: {note}");
+    }
 }
 
 #[test]

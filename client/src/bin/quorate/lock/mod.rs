@@ -3,8 +3,8 @@
 //! Invariants:
 //! - The program is started only while the lock is held.
 //! - If the lock is lost, the program and all its descendants are stopped.
-//! - If the program ends after a signal, its descendants are stopped before the lock is released.
-//!   After a normal end they stay, because the program may have started a daemon.
+//! - If the program ends after a signal that it does not ignore, its descendants are stopped before
+//!   the lock is released. After a normal end they stay, because one may be a daemon.
 
 mod descendants;
 mod process_table;
@@ -24,6 +24,7 @@ use rustix::process::Signal;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use self::process_table::Process;
 use self::program::Program;
 use self::signals::Signals;
 use crate::arguments::LockArgs;
@@ -92,7 +93,7 @@ async fn supervise(
             // Ctrl-C also reaches the program, and must be noticed before the end that it causes.
             biased;
             signal = signals.next() => {
-                was_signalled = true;
+                was_signalled |= !program.ignores(signal);
                 if signal != Signal::INT {
                     program.signal(signal);
                 }
@@ -120,8 +121,17 @@ async fn supervise(
 }
 
 async fn stop_all(program: &mut Program, screen: &Screen) {
-    if let Err(why) = program.stop_all().await {
-        screen.note(&format!("{why}; stop what is left yourself, because it runs without the lock"));
+    let descendants: Vec<String> = program.descendants().iter().map(Process::describe).collect();
+    // The note comes last, because a write to a full pipe would delay the stop.
+    match program.stop_all().await {
+        Ok(()) if descendants.is_empty() => {}
+        Ok(()) => screen.note(&format!(
+            "stopped the processes that the program had started, so that none runs without the lock: {}",
+            descendants.join(", ")
+        )),
+        Err(why) => {
+            screen.note(&format!("{why}; stop what is left yourself, because it runs without the lock"))
+        }
     }
 }
 

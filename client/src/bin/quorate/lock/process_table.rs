@@ -14,6 +14,16 @@ pub(super) struct Process {
     started: String,
 }
 
+impl Process {
+    /// Returns the id, and on Linux the name.
+    pub(super) fn describe(&self) -> String {
+        match fs::read(format!("/proc/{}/comm", self.id)) {
+            Ok(name) => format!("{} ({})", self.id, name.trim_ascii_end().escape_ascii()),
+            Err(_) => self.id.to_string(),
+        }
+    }
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) process: Process,
@@ -24,8 +34,13 @@ pub(super) fn read() -> io::Result<Vec<Row>> {
     if cfg!(target_os = "linux") { read_proc() } else { run_ps() }
 }
 
+/// Returns true if the ids in `/proc` are those that this process uses.
+pub(super) fn has_own_proc() -> bool {
+    fs::read_link("/proc/self").is_ok_and(|own| own.ends_with(std::process::id().to_string()))
+}
+
 fn read_proc() -> io::Result<Vec<Row>> {
-    if !fs::read_link("/proc/self").is_ok_and(|own| own.ends_with(std::process::id().to_string())) {
+    if !has_own_proc() {
         return Err(io::Error::other("/proc is missing, or belongs to another PID namespace"));
     }
     let row = |entry: fs::DirEntry| {

@@ -14,6 +14,8 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
 
 use super::descendants::Descendants;
+use super::process_table::{self, Process};
+use super::signals;
 
 /// How long a process may run after SIGTERM before it gets SIGKILL. Also the wait after that.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,6 +50,16 @@ impl Program {
                 () = sleep(RUN_POLL_INTERVAL) => self.note_descendants(),
             }
         }
+    }
+
+    pub(super) fn ignores(&self, signal: Signal) -> bool {
+        process_table::has_own_proc() && signals::is_ignored_by(&self.id.to_string(), signal)
+    }
+
+    /// Returns the running processes that the program has started, as far as they can be listed.
+    pub(super) fn descendants(&mut self) -> Vec<Process> {
+        let rows = self.descendants.refresh().unwrap_or_default();
+        rows.into_iter().map(|row| row.process).filter(|process| process.id != self.id).collect()
     }
 
     /// Sends a signal to the program alone.

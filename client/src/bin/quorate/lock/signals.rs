@@ -22,9 +22,8 @@ pub(super) struct Signals {
 
 impl Signals {
     pub(super) fn new() -> io::Result<Self> {
-        let mask = ignored_mask().unwrap_or(0);
         let (ignored, others): (Vec<_>, Vec<_>) =
-            OTHERS.into_iter().partition(|signal| mask & (1 << (signal.as_raw() - 1)) != 0);
+            OTHERS.into_iter().partition(|signal| is_ignored_by("self", *signal));
         let caught = STOPS.into_iter().chain(others).map(catch).collect::<io::Result<_>>()?;
         Ok(Self { caught, ignored })
     }
@@ -49,9 +48,16 @@ fn catch(signal: Signal) -> io::Result<(Signal, unix::Signal)> {
     Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?))
 }
 
-/// Has the bit `n - 1` if this process ignores signal `n`. Only Linux has this file.
-fn ignored_mask() -> Option<u128> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+/// `process` is an id, or `self`. Returns false if the system does not tell.
+pub(super) fn is_ignored_by(process: &str, signal: Signal) -> bool {
+    ignored_mask(process).is_some_and(|mask| mask & (1 << (signal.as_raw() - 1)) != 0)
+}
+
+/// Has the bit `n - 1` if the process ignores signal `n`. Only Linux has this file.
+fn ignored_mask(process: &str) -> Option<u128> {
+    // The name of the program in this file may be any bytes.
+    let status = std::fs::read(format!("/proc/{process}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
     let digits = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
     u128::from_str_radix(digits.trim(), 16).ok()
 }
