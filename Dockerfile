@@ -1,10 +1,10 @@
 # The image of a Quorate node. It also holds the command line `quorate` and `bench-client`.
 #
 # The build needs BuildKit (the default since Docker 23) or Podman, and about 4 GB of memory.
-# Other base images: docker compose build --build-arg RUNTIME_IMAGE=debian:trixie-slim
+# Other base images: docker compose build --build-arg RUNTIME_IMAGE=docker.io/library/debian:trixie-slim
 
-# The version of Rust with which the workflows test Quorate.
-ARG RUST_IMAGE=rust:1.95.0-slim-trixie
+# The version of Rust with which the workflows test Quorate. Podman and Buildah need the full name of an image.
+ARG RUST_IMAGE=docker.io/library/rust:1.95.0-slim-trixie
 # The server needs libstdc++, which both of these images have.
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13
 

@@ -7,7 +7,7 @@ const GATE_WORKFLOW: &str = include_str!("../../.github/workflows/gate.yml");
 #[test]
 fn the_image_is_compiled_with_the_rust_version_of_the_gate() {
     let version = GATE_WORKFLOW.lines().find_map(|line| line.trim().strip_prefix("RUST_VERSION: "));
-    let expected = format!("ARG RUST_IMAGE=rust:{}-", version.expect("a version"));
+    let expected = format!("ARG RUST_IMAGE=docker.io/library/rust:{}-", version.expect("a version"));
     assert!(DOCKERFILE.contains(&expected), "the Dockerfile lacks {expected}");
 }
 
