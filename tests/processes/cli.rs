@@ -8,6 +8,7 @@ mod import;
 mod input;
 mod jobs;
 mod lock_descendants;
+mod new_members;
 mod show;
 mod terminal;
 mod transactions;

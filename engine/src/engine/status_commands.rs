@@ -245,6 +245,11 @@ pub(super) fn shards(
 ) -> Reply {
     let lag =
         |replica: &ReplicaHealth| Reply::Array([replica.node.0, replica.lag_entries].map(Reply::int).into());
+    let learners = |shard: &Shard| {
+        let conf = shard.consensus().conf();
+        let new = conf.voters.iter().filter(|voter| conf.is_joint() && !conf.outgoing.contains(voter));
+        nodes(conf.learners.iter().chain(new).map(|replica| replica.node))
+    };
     let describe = |id: ShardId| {
         map([
             ("shard", Reply::int(id.0.into())),
@@ -253,6 +258,7 @@ pub(super) fn shards(
             ("target", nodes(members.placement().voters(id).iter().copied())),
             ("lag", Reply::Array(health.replicas(id).iter().map(lag).collect())),
             ("chosen_leader", node_or_nil(members.list().placement.chosen_leaders.get(&id).copied())),
+            ("learners", shards.get(id).map_or(Reply::Nil, learners)),
         ])
     };
     Reply::Array((0..meta.shards).map(ShardId).map(describe).collect())

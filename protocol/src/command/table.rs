@@ -693,7 +693,8 @@ pub static TABLE: &[Spec] = &[
     row!(67 "SHARDS" 1 FAST, NONE, Cluster, Read, cluster::shards, "SHARDS", "Shows the leader and the replicas of each shard.",
         "a map for each shard: shard, leader, replicas, target (the nodes that should hold its replicas), lag (`[node, entries]` for \
         each replica: the committed entries that it lacks, as the leader last reported; empty if unknown), \
-        chosen_leader (the node that MEMBER LEAD has named, or nil)", "O(shards)"),
+        chosen_leader (the node that MEMBER LEAD has named, or nil), learners (the replicas that do not vote yet; nil if \
+        this node has no replica)", "O(shards)"),
     row!(131 "SLOWLOG" -2 FAST, NONE, Connection, Idempotent, connection::slow_log, "SLOWLOG GET [count] | LEN | RESET | HELP",
         "Shows the slow commands of this node's clients, the newest first: 10 by default, and all with a count of -1. RESET forgets them.",
         "GET: `[[id, Unix time, microseconds, [command, argument, ...], client address, client name], ...]`; LEN: their number; RESET: OK",

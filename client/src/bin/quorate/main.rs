@@ -27,6 +27,7 @@ mod job;
 mod job_arguments;
 mod lag;
 mod lead;
+mod learner;
 mod levels;
 mod lock;
 mod member;

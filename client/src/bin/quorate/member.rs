@@ -1,19 +1,20 @@
 //! `quorate member`: changes the members of the cluster and shows how replicas move.
 //!
 //! The cluster replies when it has stored the change, and moves the replicas afterwards. With
-//! `--wait`, the program shows the progress and ends when all replicas have moved.
+//! `--wait`, the program shows the progress and ends when all replicas have moved, and vote.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_client::{Member, ShardInfo};
+use quorate_client::{Error, Member, ShardInfo};
 use quorate_security::input;
 use serde_json::json;
 
 use crate::arguments::{Change, NodeArgs};
 use crate::connection::{Cluster, View};
 use crate::error::{CliError, INTERRUPTED};
+use crate::learner::Learner;
 use crate::output::Screen;
 use crate::status::is_same_set;
 
@@ -149,7 +150,7 @@ enum Stage {
 struct AffectedShards(BTreeSet<u64>);
 
 impl AffectedShards {
-    fn stage(&mut self, view: &View, node: u64, standing: &str) -> Stage {
+    fn stage(&mut self, view: &View, learner: &Learner, node: u64, standing: &str) -> Stage {
         let Some(row) = view.members.iter().find(|member| member.node == node) else {
             return if standing == "gone" { Stage::Done } else { Stage::Undecided };
         };
@@ -166,7 +167,7 @@ impl AffectedShards {
             return Stage::NotStarted;
         }
         let in_place = |shard: &&ShardInfo| match &shard.target {
-            _ if shard.replicas.is_empty() => false,
+            _ if shard.replicas.is_empty() || learner.shards.contains(&shard.shard) => false,
             Some(target) => is_same_set(target, &shard.replicas),
             None => !leaves || !shard.replicas.contains(&node),
         };
@@ -185,6 +186,24 @@ fn is_decided(row: &Member, standing: &str) -> bool {
     row.standing.is_empty() || row.standing == standing || on_its_way
 }
 
+async fn observe(
+    cluster: &mut Cluster,
+    planned: &PlannedChange,
+    node: u64,
+) -> Result<(View, Learner), Error> {
+    if planned.leaves() {
+        // A replica is removed only when its successor votes.
+        return Ok((cluster.view(Some(node)).await?, Learner::default()));
+    }
+    let (view, contacts) = cluster.contacts().await?;
+    if !contacts.first.identity.status.has_session {
+        // A new node does not know yet which replicas it gets.
+        return Err(Error::Unreachable(format!("{} is not connected to a majority", contacts.first.address)));
+    }
+    let learner = Learner::read(&view, contacts, node).await?;
+    Ok((view, learner))
+}
+
 async fn watch(cluster: &mut Cluster, screen: &Screen, planned: &PlannedChange, node: u64) {
     let mut affected = AffectedShards::default();
     let mut last_line = String::new();
@@ -196,10 +215,11 @@ async fn watch(cluster: &mut Cluster, screen: &Screen, planned: &PlannedChange, 
             last_line = line;
         }
     };
-    let without = planned.leaves().then_some(node);
+    let mut last_progress = None;
     loop {
-        let view = cluster.view(without).await;
-        let stage = view.as_ref().map(|view| affected.stage(view, node, planned.standing));
+        let observed = observe(cluster, planned, node).await;
+        let stage =
+            observed.as_ref().map(|(view, learner)| affected.stage(view, learner, node, planned.standing));
         let of = affected.0.len();
         match stage {
             Err(error) => report(format!("waiting for a node that replies ({error})"), 0, of, false),
@@ -217,10 +237,24 @@ async fn watch(cluster: &mut Cluster, screen: &Screen, planned: &PlannedChange, 
                 report(format!("{of} of {of} shards moved"), of, of, true);
                 if !screen.is_json() {
                     screen.line(&format!("node {node} {}", planned.done));
+                    if of == 0 && !planned.leaves() {
+                        screen.note(&format!(
+                            "node {node} gets no replica, because all are placed on other members; \
+                             if it replaces one of them, run `quorate member remove ID --wait`"
+                        ));
+                    }
                 }
                 return;
             }
         }
+        let progress = observed.ok().and_then(|(_, learner)| learner.progress);
+        if let Some(line) = &progress
+            && progress != last_progress
+            && !screen.is_json()
+        {
+            screen.note(line);
+        }
+        last_progress = progress;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
@@ -255,7 +289,7 @@ mod tests {
     fn an_added_node_is_complete_when_all_its_replicas_are_in_place() {
         let mut affected = AffectedShards::default();
         let mut stage = |standing, client, shards: &[(&[u64], &[u64])]| {
-            affected.stage(&view(standing, client, shards), 4, "active")
+            affected.stage(&view(standing, client, shards), &Learner::default(), 4, "active")
         };
         assert_eq!(stage("gone", "", &[]), Stage::Undecided, "an old view");
         let before: &[(&[u64], &[u64])] = &[(&[1, 2, 3], &[1, 2, 4]), (&[1, 2, 3], &[3, 2, 1])];
@@ -269,8 +303,9 @@ mod tests {
     #[test]
     fn a_removal_is_complete_when_the_node_is_gone() {
         let mut affected = AffectedShards::default();
-        let mut stage =
-            |standing, shards: &[(&[u64], &[u64])]| affected.stage(&view(standing, "d:1", shards), 4, "gone");
+        let mut stage = |standing, shards: &[(&[u64], &[u64])]| {
+            affected.stage(&view(standing, "d:1", shards), &Learner::default(), 4, "gone")
+        };
         let here: (&[u64], &[u64]) = (&[1, 2, 4], &[1, 2, 3]);
         let away: (&[u64], &[u64]) = (&[1, 2, 3], &[1, 2, 3]);
         assert_eq!(stage("active", &[here, here, away]), Stage::Undecided);
