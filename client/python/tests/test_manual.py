@@ -39,7 +39,9 @@ class ManualTest(PageTest):
     def test_the_recipes_are_quoted_from_their_tested_programs(self):
         page = (ROOT / "docs/coding/recipes.md").read_text()
         quotes = re.findall(r"(?s)```python\n(.*?)```", page)
-        for name, quote in zip(("saga", "subscription", "approval"), quotes, strict=True):
+        for name, quote in zip(
+            ("saga", "subscription", "approval", "account", "account"), quotes, strict=True
+        ):
             self.assertIn(quote, (ROOT / f"examples/recipes/python/{name}.py").read_text())
 
     def test_databases(self):

@@ -64,6 +64,10 @@ func (f *fake) Publish(_ context.Context, draft, key string) error {
 	return f.note(key, "publish "+draft)
 }
 
+func (f *fake) Notify(_ context.Context, _ string, cents int, key string) error {
+	return f.note(key, fmt.Sprint("balance ", cents))
+}
+
 func must[T any](value T, err error) T {
 	if err != nil {
 		panic(err)
@@ -121,4 +125,26 @@ func TestOnlyAnApprovedDraftIsPublished(t *testing.T) {
 	equal(t, articles.Work(ctx, App{services}.WriteArticle, untilEmpty), nil)
 	equal(t, services.calls, []string{"ask milk", "ask tea", "ask tea, green", "publish tea, green"})
 	equal(t, []string{must(ignored.Result(ctx)), must(article.Result(ctx))}, []string{"", "tea, green"})
+}
+
+func TestAnAccountCountsEachDepositOnceWhileItsJobsFollowEachOther(t *testing.T) {
+	q, services := quoratetest.Client(t), newFake("")
+	bank := Bank{services, q}
+	working, stop := context.WithCancel(ctx)
+	defer stop()
+	ended := make(chan error)
+	go func() { ended <- Accounts.On(q).Work(working, bank.KeepAccount, nil) }()
+	for n := range 440 {
+		equal(t, bank.Send(ctx, Deposit{"savings", fmt.Sprint(n / 2), 1}), nil)
+	}
+	var tx quorate.Tx
+	for _, id := range []string{"0", "last"} {
+		equal(t, Deposits.On(q).SubmitTx(ctx, &tx, Deposit{"savings", id, 1}, nil), nil)
+	}
+	must(q.Commit(ctx, &tx))
+	equal(t, Deposits.On(q).Work(ctx, bank.Forward, untilEmpty), nil)
+	stop()
+	equal(t, <-ended, nil)
+	equal(t, Accounts.On(q).Work(ctx, bank.KeepAccount, untilEmpty), nil)
+	equal(t, []any{len(services.byKey), services.calls[len(services.calls)-1]}, []any{221, "balance 221"})
 }

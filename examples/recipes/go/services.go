@@ -1,4 +1,4 @@
-// Package recipes has three durable workflows. A program starts the worker of one like this:
+// Package recipes has four durable workflows. A program starts the worker of one like this:
 //
 //	err := recipes.Trips.On(q).Work(ctx, recipes.App{Services: services}.BookTrip, nil)
 package recipes
@@ -22,6 +22,7 @@ type Services interface {
 	Write(ctx context.Context, subject, feedback string) (draft string, err error)
 	AskForReview(ctx context.Context, draft string, round int, key string) error
 	Publish(ctx context.Context, draft, key string) error
+	Notify(ctx context.Context, account string, cents int, key string) error
 }
 
 // App has the handlers.

@@ -33,3 +33,7 @@ def ask_for_review(draft: str, round: int, key: str) -> None:
 
 def publish(draft: str, key: str) -> None:
     print(f"publishing {draft!r} with the key {key}")
+
+
+def notify(account: str, cents: int, key: str) -> None:
+    print(f"telling {account} the balance of {cents} cents with the key {key}")

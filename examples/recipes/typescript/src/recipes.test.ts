@@ -3,7 +3,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Reject } from "quorate";
+import { Reject, Transaction } from "quorate";
 import { startNode } from "quorate/testing";
 import { services } from "./services.js";
 
@@ -11,6 +11,7 @@ process.env.QUORATE_URL = (await startNode()).url;
 const { trips, bookTrip } = await import("./saga.js");
 const { subscriptions, bill } = await import("./subscription.js");
 const { articles, review, writeArticle } = await import("./approval.js");
+const { q, deposits, forward, keepAccount, send } = await import("./account.js");
 
 const day = new Date("2027-05-01");
 
@@ -72,4 +73,20 @@ void test("a draft without a review is not published", async (t) => {
   await article.timeOutReceive();
   await writeArticle.runUntilEmpty();
   assert.deepEqual([await article.result(), publish.callCount()], [null, 0]);
+});
+
+void test("an account counts each deposit once while its jobs follow each other", async (t) => {
+  const notify = t.mock.method(services, "notify", () => {}).mock;
+  const deposit = (n: number) => ({ account: "savings", id: String(n), cents: 1 });
+  const running = keepAccount.run();
+  const sender = async () => {
+    for (let n = 0; n < 220; n++) await send(deposit(n));
+  };
+  await Promise.all([sender(), sender()]);
+  await q.commit(new Transaction().submit(deposits, deposit(0)).submit(deposits, deposit(220)));
+  await forward.runUntilEmpty();
+  await keepAccount.stop();
+  await running;
+  await keepAccount.runUntilEmpty();
+  assert.deepEqual([notify.callCount(), notify.calls.at(-1)?.arguments[1]], [221, 221]);
 });

@@ -25,4 +25,7 @@ export const services = {
   publish(draft: string, key: string): void {
     console.log(`publishing "${draft}" with the key ${key}`);
   },
+  notify(account: string, cents: number, key: string): void {
+    console.log(`telling ${account} the balance of ${cents} cents with the key ${key}`);
+  },
 };
