@@ -76,6 +76,8 @@ type JobEntry struct {
 	Topic string    // Of a child.
 	ID    int64     // Of a child.
 	At    time.Time // When it got its state. It needs feature level 6.
+
+	InboxClosed bool // A receive has closed the inbox, or has found it closed.
 }
 
 // HistoryFilter selects events. A zero field selects all.
@@ -250,6 +252,8 @@ func jobEntry(reply any) JobEntry {
 		Topic: row.Text("topic"),
 		ID:    row.Int("id"),
 		At:    timeIn(row, "at"),
+
+		InboxClosed: row.Int("closed") == 1,
 	}
 }
 

@@ -42,6 +42,8 @@ type JobInfo struct {
 	PublishedAt time.Time
 	ParentGone  bool // The job is a child whose parent has ended or was removed.
 	Unread      int  // The messages in its inbox.
+
+	InboxClosed bool // See [ReceiveOrClose].
 }
 
 func jobInfo(reply any) JobInfo {
@@ -64,6 +66,7 @@ func jobInfo(reply any) JobInfo {
 		PublishedAt: timeIn(row, "published_at"),
 		ParentGone:  row.Int("parent_gone") == 1,
 		Unread:      int(row.Int("unread")),
+		InboxClosed: row.Int("inbox_closed") == 1,
 	}
 }
 

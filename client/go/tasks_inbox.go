@@ -1,6 +1,7 @@
 package quorate
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -12,23 +13,55 @@ import (
 	"github.com/quorate/quorate/client/go/internal/rules"
 )
 
-// receiveCall is a wait for the rule Overlap, but has entries of its own kind.
-const receiveCall rules.CallKind = "receive"
+// These are waits for the rule Overlap, but have entries of their own kind.
+const (
+	receiveCall rules.CallKind = "receive"
+	closeCall   rules.CallKind = "close"
+)
 
 // Receive takes the oldest unread message of the job's inbox, or returns [ErrSuspended] until one has
 // come. After the timeout, which is like that of [WaitFor], ok is false, and a later message goes to the
 // next Receive. Each later delivery gets the same under this name. It needs feature level 6.
 func Receive[M any](ctx context.Context, job *Delivery, name string, timeout time.Duration) (message M, ok bool, err error) {
-	message, err = valueOf[M](ctx, job, receiveCall, name, false, func(s *stepCalls) ([]byte, error) {
-		err := s.wait(ctx, receiveCall, with([]string{"INBOX", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))...)
-		found := s.store.entry("receive", name)
-		if ok = found.State == "done" && string(found.Value) != timedOut; !ok {
-			return nil, err
-		}
-		return found.Value, err
-	})
-	return message, ok && err == nil, err
+	message, found, err := receive[M](ctx, job, receiveCall, name, timeout)
+	return message, err == nil && found.hasMessage(), err
 }
+
+// ReceiveOrClose is like [Receive], but does not wait if the timeout is 0. After the timeout, it takes any
+// unread message, or else closes the inbox, and ok is false. So no accepted message is left, and senders
+// then get [ErrNotFound]. It needs feature level 7.
+func ReceiveOrClose[M any](ctx context.Context, job *Delivery, name string, timeout time.Duration) (message M, ok bool, err error) {
+	message, found, err := receive[M](ctx, job, closeCall, name, timeout)
+	// TimeOutReceive ends the wait, but leaves the inbox open.
+	for repetitions := 1; err == nil && !found.hasMessage() && !found.InboxClosed; repetitions++ {
+		message, found, err = receive[M](ctx, job, closeCall, fmt.Sprintf("%s (close %d)", name, repetitions), 0)
+	}
+	return message, err == nil && found.hasMessage(), err
+}
+
+func (e *JobEntry) hasMessage() bool { return e.State == "done" && string(e.Value) != timedOut }
+
+func receive[M any](
+	ctx context.Context, job *Delivery, kind rules.CallKind, name string, timeout time.Duration,
+) (message M, found *JobEntry, err error) {
+	awaited := with([]string{"INBOX", name}, timeout != 0, "TIMEOUT", millis(max(timeout, 0)))
+	err = job.callSteps(ctx, kind, []string{name}, func(s *stepCalls) error {
+		err := s.wait(ctx, kind, with(awaited, kind == closeCall, "CLOSE")...)
+		if found = s.store.entry("receive", name); err != nil || !found.hasMessage() {
+			return err
+		}
+		c := codec{job.lease.client, job.lease.task != nil}
+		if message, err = decodeResult[M](c, bytes.Clone(found.Value)); err == nil {
+			return nil
+		}
+		// The advice has its own line, because `quorate job reasons` counts equal first lines.
+		err = fmt.Errorf("%w\nto discard the message, run: quorate job reopen %s %d %s", err, shellWord(job.Topic), job.ID, shellWord(name))
+		return unreadableEntry(job, c, name, err)
+	})
+	return message, found, err
+}
+
+func shellWord(text string) string { return "'" + strings.ReplaceAll(text, "'", `'"'"'`) + "'" }
 
 // SendOptions are the options of a message for a job.
 type SendOptions struct {
@@ -38,7 +71,7 @@ type SendOptions struct {
 
 // Send appends a message to the job's inbox, for [Receive], also before the job begins. The message is
 // stored as JSON, and must not be null. Send returns false if the job has had this ID, [ErrNotFound] if
-// it is done or gone, and [ErrTooLarge] if too much is unread. It needs feature level 6.
+// it is done or gone or has closed its inbox, and [ErrTooLarge] if that is full. It needs feature level 6.
 func (h *Handle[R]) Send(ctx context.Context, message any, options *SendOptions) (bool, error) {
 	stored, err := h.storedMessage(message)
 	if err != nil {

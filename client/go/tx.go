@@ -172,9 +172,13 @@ func (tx *Tx) checkPublished(replies any) {
 	tx.mu.Lock()
 	commands := tx.commands
 	tx.mu.Unlock()
-	for at, command := range commands {
-		if words := command.words; len(words) > 1 && words[0] == "PUB" {
-			tx.job.checkOwnName(words[1], wire.As[int64](wire.At(replies, at)))
+	all := wire.As[[]any](replies)
+	for at, reply := range all[:min(len(all), len(commands))] {
+		switch words := commands[at].words; {
+		case len(words) > 1 && words[0] == "PUB":
+			tx.job.checkOwnName(words[1], wire.As[int64](reply))
+		case len(words) == 6 && words[0] == "QSIGNAL" && reply == nil:
+			tx.job.warnOfDroppedMessage(words[1], words[2])
 		}
 	}
 }

@@ -32,3 +32,9 @@ func (d *Delivery) checkOwnName(topic string, id int64) {
 		d.worker.warnOnce(text, "job", d.ID, "name", d.Name)
 	}
 }
+
+// warnOfDroppedMessage logs each loss, because a handler does not see the replies to its commit.
+func (d *Delivery) warnOfDroppedMessage(topic, id string) {
+	d.lease.log().Warn("quorate: a job has committed, but its message is dropped, because the receiver is gone or has "+
+		"closed its inbox. If the message must arrive, submit a job that sends it", "message_for", topic, "receiver", id)
+}

@@ -192,15 +192,19 @@ func (d *Delivery) Join(ctx context.Context, children ...Spawned) error {
 	})
 }
 
-// decodeEntry ends the delivery of a task if a value does not fit its type. If the handler could catch that
-// error, it would undo work that a newer worker can go on with.
 func decodeEntry[R any](job *Delivery, name string, stored []byte, isOfTask bool) (R, error) {
 	c := codec{job.lease.client, isOfTask || job.lease.task != nil}
 	value, err := decodeResult[R](c, bytes.Clone(stored))
-	if err != nil && c.isTask {
-		err = job.guard.decide(outcome(rules.Failed, fmt.Errorf("cannot read the value of %q: %w", name, err)))
+	return value, unreadableEntry(job, c, name, err)
+}
+
+// unreadableEntry ends the delivery of a task if a value does not fit its type. If the handler could catch that
+// error, it would undo work that a newer worker can go on with.
+func unreadableEntry(job *Delivery, c codec, name string, err error) error {
+	if err == nil || !c.isTask {
+		return err
 	}
-	return value, err
+	return job.guard.decide(outcome(rules.Failed, fmt.Errorf("cannot read the value of %q: %w", name, err)))
 }
 
 // valueOf makes a call. With isOfTask, its value is that of a task even if the job is none.
@@ -240,7 +244,11 @@ func (h *Handle[R]) TimeOut(ctx context.Context, name string) (bool, error) {
 func (h *Handle[R]) signal(ctx context.Context, args ...string) (bool, error) {
 	reply, err := h.client.send(ctx, write(append([]string{"QSIGNAL", h.topic, decimal(h.id)}, args...)...))
 	if err == nil && reply == nil {
-		err = h.gone(ctx, "is done, was removed, has expired or is unknown", "")
+		guess := "is done, was removed, has expired or is unknown"
+		if args[len(args)-1] == "INBOX" {
+			guess += ", or has closed its inbox"
+		}
+		err = h.gone(ctx, guess, "")
 	}
 	return asBool(reply, err)
 }

@@ -114,7 +114,7 @@ func (s *stepCalls) call(ctx context.Context, kind rules.CallKind, names []strin
 	case isClosed(s.stopping):
 		return s.guard.decide(suspension(rules.Returned, "the worker stops"))
 	}
-	if kind == receiveCall {
+	if kind == receiveCall || kind == closeCall {
 		kind = rules.Wait
 	}
 	if err := s.guard.beginCall(kind); err != nil {

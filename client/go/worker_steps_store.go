@@ -66,6 +66,9 @@ func (s *stepStore) has(kind rules.CallKind, name string) bool {
 		return s.entry("child", name).ID != 0
 	case receiveCall:
 		return s.entry("receive", name).isClosed()
+	case closeCall:
+		found := s.entry("receive", name)
+		return found.State == "done" || found.InboxClosed
 	case rules.Wait:
 		return s.entry("signal", name).isClosed()
 	}

@@ -202,7 +202,7 @@ class AsyncClient:
 
         replies = await publish_with_hooks(self._core.hooks, transaction._commands, send)
         if job := current_job.get():
-            job.check_own_name(transaction._commands, replies)
+            job.check_replies(transaction._commands, replies)
         return replies
 
     # Keys
@@ -972,7 +972,7 @@ class AsyncClient:
 
         (reply,) = await publish_with_hooks(self._core.hooks, [words], send_or_find)
         if job := current_job.get():
-            job.check_own_name([words], [reply])
+            job.check_replies([words], [reply])
         return reply
 
     async def _publish_full_if_known(self, commands: list[list[bytes]]) -> list[Any]:

@@ -151,7 +151,9 @@ impl JobContext {
         self.begin_call().await?;
         let names = [name];
         let claimed = self.store.guard.claim(&names)?;
-        if self.store.closed(kind, name).is_none() {
+        // The first two words are the kind and the name.
+        let closes_inbox = awaited.iter().skip(2).any(|word| word == "CLOSE");
+        if self.store.closed(kind, name).is_none_or(|entry| closes_inbox && entry.state == State::Failed) {
             if duration.is_some_and(|duration| duration > Duration::from_millis(DELAY_MAX)) {
                 return Err(self.store.guard.reject(format!(
                     "the wait {name:?} may last at most 400 days ({DELAY_MAX} ms); to wait for ever, call \

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use quorate_protocol::cause::Cause;
 use quorate_protocol::limits::{ENTRY_VALUE_MAX, EVENT_RESULT_BYTES_MAX};
 use quorate_protocol::reply::{Code, Reply};
+use tracing::warn;
 
 use super::error::{Choice, HandlerFailure};
 use super::format::tag;
@@ -81,6 +82,7 @@ impl JobLease {
             }
         };
         let result = self.deliveries.committer.until_room(self.client(), &self.job, || true, exec).await;
+        warn_of_dropped_messages(&needed, &result);
         self.outcome_of_commit(result, handler_commands, locks).await
     }
 
@@ -143,6 +145,24 @@ impl JobLease {
             // Any error counts here, because anyhow hides the type of a FENCED from `Client`.
             _ if self.answer().has_lost_one(locks).await => Outcome::LockLost(reason),
             _ => Outcome::Failed(reason),
+        }
+    }
+}
+
+/// A handler does not see the replies to its commit, so each lost message is logged.
+pub(super) fn warn_of_dropped_messages(transaction: &Transaction, result: &ExecResult) {
+    let Ok(Some(replies)) = result else { return };
+    for (words, reply) in transaction.commands.iter().zip(replies) {
+        if let [verb, topic, id, _, _, _inbox] = &words[..]
+            && verb == "QSIGNAL"
+            && *reply == Reply::Nil
+        {
+            warn!(
+                "a job has committed, but its message for job {} of \"{}\" is dropped, because that job is gone \
+                 or has closed its inbox; if the message must arrive, submit a job that sends it",
+                id.escape_ascii(),
+                topic.escape_ascii()
+            );
         }
     }
 }

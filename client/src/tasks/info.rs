@@ -51,6 +51,8 @@ pub struct TaskJobInfo {
     pub steps: u64,
     /// The number of messages that it has not received.
     pub unread: u64,
+    /// The job has closed its inbox, and accepts no further message.
+    pub is_inbox_closed: bool,
     /// The job that has spawned it.
     pub parent: Option<JobParent>,
     /// The job is a child whose parent has ended or was removed.
@@ -85,6 +87,7 @@ impl TaskJobInfo {
             published_at: optional(fields.take("published_at"), time)?,
             steps: count(fields.take("steps"))?,
             unread: count(fields.take("unread"))?,
+            is_inbox_closed: count(fields.take("inbox_closed"))? == 1,
             parent: optional(fields.take("parent"), JobParent::decode)?,
             is_parent_gone: count(fields.take("parent_gone"))? == 1,
         })

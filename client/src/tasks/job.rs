@@ -18,7 +18,7 @@ use super::calls::RunningStep;
 use super::context::JobContext;
 use super::error::{BoxError, HandlerFailure, TaskError};
 use super::options::Spawn;
-use super::steps::entries::Kind;
+use super::steps::entries::{Kind, State};
 use super::task::{Task, Types};
 use super::values::{decode, encode, encode_body};
 use crate::arguments::{millis, option};
@@ -124,12 +124,14 @@ impl<M> TaskJob<M> {
         self.read(name, &step.end(encoded).await?)
     }
 
+    fn read<T: DeserializeOwned>(&self, name: &str, stored: &[u8]) -> Result<T, TaskError> {
+        decode(stored).map_err(|why| self.unreadable(name, &why))
+    }
+
     /// If the handler could catch this error, it would undo work with which a newer worker can go
     /// on.
-    fn read<T: DeserializeOwned>(&self, name: &str, stored: &[u8]) -> Result<T, TaskError> {
-        decode(stored).map_err(|why| {
-            self.store.guard.decide(Outcome::Failed(format!("cannot read the value of {name:?}: {why}")))
-        })
+    fn unreadable(&self, name: &str, why: &str) -> TaskError {
+        self.store.guard.decide(Outcome::Failed(format!("cannot read the value of {name:?}: {why}")))
     }
 
     /// Sleeps durably, for at most 400 days. The job occupies no worker meanwhile. A signal with
@@ -183,7 +185,52 @@ impl<M> TaskJob<M> {
         let name = name.as_ref();
         let timeout = finite(timeout.into());
         let stored = self.wait(Kind::Receive, name, timeout, awaited("INBOX", name, timeout)).await?;
-        stored.map(|stored| self.read(name, &stored)).transpose()
+        stored.map(|stored| self.read_message(name, &stored)).transpose()
+    }
+
+    /// Like [`TaskJob::receive`]. But after the timeout, which may be zero, it takes any unread
+    /// message, or else closes the inbox and returns `None`. So no accepted message is left, and
+    /// senders then get the error for a finished job. It needs feature level 7.
+    ///
+    /// # Errors
+    /// `Suspended` until a message has come, or the timeout has passed.
+    pub async fn receive_or_close(
+        &mut self,
+        name: impl AsRef<str>,
+        timeout: Duration,
+    ) -> Result<Option<M>, TaskError>
+    where
+        M: DeserializeOwned,
+    {
+        let name = name.as_ref();
+        let mut label = name.to_owned();
+        let mut timeout = finite(Some(timeout));
+        let mut repetitions = 0;
+        loop {
+            let mut words = awaited("INBOX", &label, timeout);
+            if timeout.is_some() {
+                words.push("CLOSE".into());
+            }
+            if let Some(stored) = self.wait(Kind::Receive, &label, timeout, words).await? {
+                return self.read_message(&label, &stored).map(Some);
+            }
+            if self.store.entry(Kind::Receive, &label).is_some_and(|entry| entry.state == State::InboxClosed)
+            {
+                return Ok(None);
+            }
+            // `time_out_receive` has ended the wait, but the inbox is still open.
+            repetitions += 1;
+            label = format!("{name} (close {repetitions})");
+            timeout = Some(Duration::ZERO);
+        }
+    }
+
+    fn read_message<T: DeserializeOwned>(&self, name: &str, stored: &[u8]) -> Result<T, TaskError> {
+        decode(stored).map_err(|why| {
+            let words = format!("{} {} {}", shell_word(self.topic()), self.id(), shell_word(name));
+            // The advice has its own line, because `quorate job reasons` counts equal first lines.
+            self.unreadable(name, &format!("{why}\nto discard the message, run: quorate job reopen {words}"))
+        })
     }
 
     /// Waits for the signal with this name, and returns its value. Prefer [`TaskJob::receive`],
@@ -339,6 +386,10 @@ impl<M> TaskJob<M> {
 /// Rust programs say "for ever" with `Duration::MAX` too.
 fn finite(timeout: Option<Duration>) -> Option<Duration> {
     timeout.filter(|&timeout| timeout != Duration::MAX)
+}
+
+fn shell_word(text: &str) -> String {
+    format!("'{}'", text.replace('\'', r#"'"'"'"#))
 }
 
 fn awaited(kind: &'static str, name: &str, timeout: Option<Duration>) -> Vec<Bytes> {

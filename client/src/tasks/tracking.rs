@@ -163,8 +163,12 @@ impl TrackedJob {
     }
 
     pub(super) async fn signal(&self, args: Vec<Bytes>) -> Result<bool, TaskError> {
+        let is_message = args.get(2).is_some_and(|option| option == "INBOX");
+        let closed = if is_message { ", or has closed its inbox" } else { "" };
         match self.client.send("QSIGNAL", [self.args(&[]), args].concat(), RetryPolicy::InSession).await? {
-            Reply::Nil => Err(self.gone("is done, was removed, has expired or is unknown", "").await),
+            Reply::Nil => {
+                Err(self.gone(&format!("is done, was removed, has expired or is unknown{closed}"), "").await)
+            }
             reply => Ok(boolean(reply)?),
         }
     }

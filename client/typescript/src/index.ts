@@ -64,6 +64,7 @@ export type {
   PauseOptions,
   PublishOptions,
   ReadOptions,
+  ReceiveOptions,
   RemoveOptions,
   RetryOptions,
   ScheduleOptions,

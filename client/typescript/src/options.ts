@@ -198,6 +198,15 @@ export interface WaitOptions {
   timeout?: number | undefined;
 }
 
+/** The options of `TaskJob.receive`. */
+export interface ReceiveOptions extends WaitOptions {
+  /**
+   * Waits only for a `timeout`. Then takes any unread message, or else closes the inbox and returns null.
+   * So no accepted message is left. It needs feature level 7.
+   */
+  orClose?: boolean | undefined;
+}
+
 /** The options of `JobHandle.cancel`. */
 export interface CancelOptions extends RemoveOptions {
   /**

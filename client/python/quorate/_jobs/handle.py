@@ -216,7 +216,8 @@ class AsyncJobHandle:
     async def _send_signal(self, words: list[bytes]) -> bool:
         reply = await self._send(words)
         if reply is None:
-            raise await self._gone("it is done, was removed, has expired or is unknown", math.inf)
+            closed = ", or has closed its inbox" if words[5:] == [b"INBOX"] else ""
+            raise await self._gone(f"it is done, was removed, has expired or is unknown{closed}", math.inf)
         return bool(reply)
 
     async def _stored_result(self, timeout: Duration | None) -> bytes:

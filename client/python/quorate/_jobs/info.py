@@ -71,6 +71,8 @@ class JobInfo:
     """True for a child whose parent no longer exists, for example because it was cancelled."""
     unread: int = 0
     """The number of messages in its inbox that it has not received."""
+    inbox_closed: bool = False
+    """True if a `receive` with `or_close` has closed the inbox."""
 
 
 def job_info(row: dict[str, Any]) -> JobInfo:
@@ -83,7 +85,7 @@ def from_row(kind: type[T], row: dict[str, Any], **given: object) -> T:
 
 
 def _converted(name: str, value: Any) -> Any:
-    if name in ("parent_gone", "result_too_large"):
+    if name in ("parent_gone", "inbox_closed", "result_too_large"):
         return bool(value)
     if name in ("unread", "steps"):
         return value or 0

@@ -38,7 +38,7 @@ class AsyncTaskHandle(OptionalInbox, AsyncJobHandle, Generic[Result, Inbox]):
         """Appends a message to the job's inbox, for `job.receive`.
 
         Returns False if the job has had a message with this `id`. Raises `JobGoneError` if the job
-        is done or gone, and `TooLargeError` if 2,500 messages or 2 MiB are unread.
+        is done or gone or has closed its inbox, and `TooLargeError` if that is full.
         """
         return await self._to_inbox(self._task._stored_message(message), id)
 

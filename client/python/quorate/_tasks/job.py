@@ -2,6 +2,7 @@
 
 import functools
 import math
+import shlex
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from operator import itemgetter
@@ -165,10 +166,21 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         encode, decode = functools.partial(codec.to_stored, what), functools.partial(self._read, codec, what)
         return steps.present(steps.step(word(name), function, encode, decode))
 
-    def _receive(self, name: str, timeout: Duration | None) -> object:
-        decode = functools.partial(self._read, self._task._message, f"the message for {name!r}")
+    def _receive(self, name: str, timeout: Duration | None, or_close: bool) -> object:
+        options = timeout_option(timeout)
+        if or_close and timeout != math.inf:
+            options.append(b"CLOSE")
         steps = self._delivery.steps_of(self._job)
-        return steps.present(steps.receive(word(name), timeout_option(timeout), decode))
+        return steps.present(steps.receive(word(name), options, or_close, self._read_message))
+
+    def _read_message(self, name: bytes, stored: bytes) -> Any:
+        try:
+            return self._task._message.from_stored(f"the message for {shown(name)!r}", stored)
+        except UsageError as error:
+            words = shlex.join([self.topic, str(self._job.first_id), shown(name)])
+            # The advice has its own line, because `quorate job reasons` counts equal first lines.
+            advised = UsageError(f"{error}\nto discard the message, run: quorate job reopen {words}")
+            raise self._delivery.decide(outcome_for("failed", self._delivery.lease, advised)) from None
 
     def _spawn(
         self,
@@ -221,13 +233,16 @@ class TaskJob(TaskJobBase[Body, Inbox]):
         """
         return cast(T, self._step(name, function, returns))
 
-    def receive(self, name: str, *, timeout: Duration | None = None) -> Inbox | None:
+    def receive(self, name: str, *, timeout: Duration | None = None, or_close: bool = False) -> Inbox | None:
         """Takes the oldest unread message. If there is none, it leaves the handler until one comes.
 
         After `timeout`, counted from the first call, it returns None. Each later delivery gets the
         same for this name.
+
+        With `or_close`, it waits only for a `timeout`. It then takes any unread message, or else
+        closes the inbox and returns None. So no accepted message is left. That needs level 7.
         """
-        return cast("Inbox | None", self._receive(name, timeout))
+        return cast("Inbox | None", self._receive(name, timeout, or_close))
 
     def spawn(
         self, name: str, task: Task[B, T, Any], body: B, **options: "Unpack[ChildOptions]"
@@ -258,9 +273,11 @@ class AsyncTaskJob(TaskJobBase[Body, Inbox]):
         """See `TaskJob.step`."""
         return self._step(name, function, returns)
 
-    def receive(self, name: str, *, timeout: Duration | None = None) -> Call[Inbox | None]:
+    def receive(
+        self, name: str, *, timeout: Duration | None = None, or_close: bool = False
+    ) -> Call[Inbox | None]:
         """See `TaskJob.receive`."""
-        return cast("Call[Inbox | None]", self._receive(name, timeout))
+        return cast("Call[Inbox | None]", self._receive(name, timeout, or_close))
 
     def spawn(
         self, name: str, task: Task[B, T, Any], body: B, **options: "Unpack[ChildOptions]"

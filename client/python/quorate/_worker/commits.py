@@ -129,7 +129,7 @@ class Committer:
             if not attempts:
                 raise  # A hook has failed. Without a failure, the job would run for ever.
             return in_doubt(lease, error)
-        self._mistakes.check_own_name(lease, transaction._commands, replies)
+        self._mistakes.check_replies(lease, transaction._commands, replies)
         for reply in replies:
             if isinstance(reply, RefusedError):
                 advice = "connect with strict=True, so that such a job commits nothing and fails"

@@ -232,8 +232,8 @@ class Delivery:
     def warn_of_early_release(self) -> None:
         self._worker.mistakes.warn_of_early_release()
 
-    def check_own_name(self, commands: list[list[bytes]], replies: list[Any]) -> None:
-        self._worker.mistakes.check_own_name(self.lease, commands, replies)
+    def check_replies(self, commands: list[list[bytes]], replies: list[Any]) -> None:
+        self._worker.mistakes.check_replies(self.lease, commands, replies)
 
     # For the steps
 

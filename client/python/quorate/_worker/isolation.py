@@ -21,7 +21,7 @@ class CurrentJob(Protocol):
     def warn_of_early_release(self) -> None:
         """Called if a lock under which the transaction has grown ends before the commit."""
 
-    def check_own_name(self, commands: list[list[bytes]], replies: list[Any]) -> None:
+    def check_replies(self, commands: list[list[bytes]], replies: list[Any]) -> None:
         """Called after the handler has published or committed through a client."""
 
 

@@ -22,6 +22,10 @@ _OWN_NAME = (
     "%s publishes a job with its own name %r, which is a duplicate, so nothing is stored. Give each "
     "successor a name of its own, for example with the number of its round"
 )
+_DROPPED = (
+    "%s has committed, but its message for job %s of %r is dropped, because that job is gone or has closed "
+    "its inbox. If the message must arrive, submit a job that sends it"
+)
 _LARGE_RESULT = "the result of %s has %d bytes, so the history does not keep it; its limit is 64 KiB"
 
 log = logging.getLogger("quorate")
@@ -51,8 +55,8 @@ class Mistakes:
                 self._warn(_UNSENT, lease.label, waits_for, shown(words[1]))
                 return
 
-    def check_own_name(self, lease: JobLease, commands: list[list[bytes]], replies: list[Any]) -> None:
-        """A chain of jobs ends silently if the successor is a duplicate of the running job."""
+    def check_replies(self, lease: JobLease, commands: list[list[bytes]], replies: list[Any]) -> None:
+        """Finds a successor that is a duplicate of the running job, and dropped messages."""
         row = lease.row or {}
         first_id = row.get("first_id", lease.message.id)
         # A dead letter holds its name in the topic in which it has died.
@@ -61,6 +65,8 @@ class Mistakes:
             name = published_name(words) if words[1:2] == [topic] else None
             if name is not None and published_id(reply) == first_id:
                 self._warn(_OWN_NAME, lease.label, shown(name))
+            if reply is None and words[0] == b"QSIGNAL" and words[5:] == [b"INBOX"]:
+                log.warning(_DROPPED, lease.label, shown(words[2]), shown(words[1]))
 
     def _warn(self, text: str, *values: object) -> None:
         # Of several threads, only one stores its mark.

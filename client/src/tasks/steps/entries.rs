@@ -28,6 +28,8 @@ pub(crate) enum State {
     Done,
     /// A child has failed, or a wait has timed out.
     Failed,
+    /// A receive has closed the inbox, or has found it closed.
+    InboxClosed,
 }
 
 #[derive(Debug, Clone)]
@@ -60,6 +62,7 @@ impl Entry {
             state: match &bytes(fields.take("state"))?[..] {
                 b"open" => State::Open,
                 b"done" => State::Done,
+                _ if fields.take("closed") == Reply::Int(1) => State::InboxClosed,
                 _ => State::Failed,
             },
             // Without a copy, a cached value would keep the whole read buffer in memory.

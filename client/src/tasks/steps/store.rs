@@ -19,7 +19,7 @@ use super::entries::{CHILD_BYTES_MIN, Entries, Entry, Kind, State};
 use crate::decode::{Fields, bytes, list};
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
-use crate::tasks::commits::is_from_handler;
+use crate::tasks::commits::{is_from_handler, warn_of_dropped_messages};
 use crate::tasks::error::TaskError;
 use crate::tasks::format::{FAILED_PREFIX, beside};
 use crate::tasks::guard::CallGuard;
@@ -224,6 +224,7 @@ impl StepStore {
         let handler_commands = transaction.commands.len();
         let transaction = releasing(transaction, &locks).command(self.step_command(name, &value));
         let result = self.until_room(|| transaction.exec()).await;
+        warn_of_dropped_messages(&transaction, &result);
         let is_stored =
             |error: &Error| error.has_cause(Cause::StepStored) && !is_from_handler(error, handler_commands);
         if result.as_ref().is_err_and(is_stored) {

@@ -286,7 +286,8 @@ export class JobHandle<Result = unknown, Progress = unknown> {
   protected async sendSignal(words: Word[], options: CallOptions): Promise<boolean> {
     const reply = await this.#send(words, options);
     if (reply !== null) return Boolean(reply);
-    const guess = "it is done, was removed, has expired or is unknown";
+    const closed = words[5] === "INBOX" ? ", or has closed its inbox" : "";
+    const guess = `it is done, was removed, has expired or is unknown${closed}`;
     throw await this.#goneError(guess, now() + (options.timeout ?? Infinity), options.signal);
   }
 

@@ -69,10 +69,12 @@ export interface JobInfo extends Pick<
   parentGone?: boolean;
   /** The number of unread messages in its inbox, if it has any. */
   unread?: number;
+  /** True if a `receive` with `orClose` has closed the inbox. It is missing otherwise. */
+  inboxClosed?: boolean;
 }
 
 const DATES = new Set(["at", "published_at", "started_at", "ended_at"]);
-const FLAGS = new Set(["awaited", "parent_gone", "result_too_large"]);
+const FLAGS = new Set(["awaited", "closed", "inbox_closed", "parent_gone", "result_too_large"]);
 const BYTES = new Set(["body", "result", "value"]);
 
 function converted(name: string, value: unknown): unknown {

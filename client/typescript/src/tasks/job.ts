@@ -1,12 +1,12 @@
 // What the handler of a task gets: a `Job` whose values have types, and that has an inbox.
 
-import { checkFunction, optionsCheck, text, timeLeft } from "../arguments.js";
+import { checkFunction, flag, optionsCheck, text, timeLeft } from "../arguments.js";
 import { messageOf } from "../errors.js";
 import { idempotencyKey } from "../idempotency-key.js";
-import type { WaitOptions } from "../options.js";
+import type { ReceiveOptions } from "../options.js";
 import type { Values } from "../values.js";
 import { Reject } from "../worker/errors.js";
-import { type Child, Job, type JobDelivery, numbered, type Steps, waitWords } from "../worker/job.js";
+import { type Child, Job, type JobDelivery, numbered, type Steps, timeoutWords } from "../worker/job.js";
 import type { JobLease } from "../worker/lease.js";
 import { checkTask, type Task, TASK_SPAWN_OPTIONS, taskPublication, type TaskSpawnOptions } from "./task.js";
 import { checkSchema, fromStored, type Input, type Output, type Schema, toStored } from "./types.js";
@@ -34,7 +34,7 @@ export interface TaskJob<Body = unknown, Message = unknown> extends Omit<
    * Returns the oldest unread message of the job's inbox, or leaves the handler until one comes. After
    * `timeout`, it returns null. Each later delivery gets the same under this name.
    */
-  receive(name: string, options?: WaitOptions): Promise<Message | null>;
+  receive(name: string, options?: ReceiveOptions): Promise<Message | null>;
   /** Publishes a child, once. Its idempotency keys stay the same if it is spawned again after a restore. */
   spawn<B, R>(
     name: string,
@@ -83,10 +83,14 @@ export class TypedJob extends Job {
     });
   }
 
-  receive(name: string, options: WaitOptions = {}): Promise<unknown> {
+  receive(name: string, options: ReceiveOptions = {}): Promise<unknown> {
     return this.callSteps(async (steps) => {
-      const stored = await steps.receive(name, waitWords("receive", name, options));
-      return stored === null ? null : this.#read(() => this.#task.fromStored("message", stored));
+      const words = timeoutWords("receive", options);
+      const orClose = flag("orClose", options.orClose);
+      if (orClose && options.timeout !== Infinity) words.push("CLOSE");
+      return await steps.receive(text("name", name), words, orClose, (json) =>
+        this.#task.fromStored("message", json),
+      );
     });
   }
 

@@ -21,6 +21,7 @@ import { execReplies, type Transaction } from "../transaction.js";
 import { rejectionForShards, deferred, lost, outcomeFor, Reject } from "./errors.js";
 import type { JobLease } from "./lease.js";
 import type { JobLocks } from "./locks.js";
+import { warnOfDroppedMessages } from "./mistakes.js";
 import { progressExpiry } from "./progress.js";
 import type { StoredResult } from "./results.js";
 import type { Outcome } from "./rules/outcome.js";
@@ -85,6 +86,7 @@ export class Committer {
         return execReplies(reply, isStrict);
       });
       locks?.onCommit(ofLocks.length);
+      warnOfDroppedMessages(transport, lease, transaction, replies);
       for (const reply of replies) {
         if (reply instanceof RefusedError) {
           const advice = "connect with { strict: true }, so that such a job commits nothing and fails";

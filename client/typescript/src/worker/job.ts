@@ -51,7 +51,12 @@ export interface Steps {
   replay(name: string): unknown;
   step(name: string, work: () => unknown): Promise<unknown>;
   wait(name: string, awaited: Word[]): Promise<unknown>;
-  receive(name: string, awaited: Word[]): Promise<unknown>;
+  receive(
+    name: string,
+    options: Word[],
+    orClose: boolean,
+    parse: (json: unknown) => unknown,
+  ): Promise<unknown>;
   spawn(spawns: Spawn[], task?: Task): Promise<number[]>;
   join(names: string[]): Promise<void>;
   result(name: string): Promise<unknown>;
@@ -88,13 +93,16 @@ export interface DeadLetter {
   readonly reason: string | null;
 }
 
-export function waitWords(call: "waitFor" | "receive", name: string, options: WaitOptions): Word[] {
+export function timeoutWords(call: "waitFor" | "receive", options: WaitOptions): Word[] {
   checkPlainOptions(options);
   const { timeout, ...others } = options;
-  if (Object.keys(others).length > 0) throw new UsageError(`the only option of ${call} is { timeout }`);
-  const awaited = [call === "receive" ? "INBOX" : "SIGNAL", text("name", name)];
-  addTime(awaited, "TIMEOUT", "timeout", timeout === Infinity ? undefined : timeLeft(timeout));
-  return awaited;
+  if (Object.keys(others).some((name) => call === "waitFor" || name !== "orClose")) {
+    const besides = call === "receive" ? ", besides { orClose }" : "";
+    throw new UsageError(`the only option of ${call} is { timeout }${besides}`);
+  }
+  const words: Word[] = [];
+  addTime(words, "TIMEOUT", "timeout", timeout === Infinity ? undefined : timeLeft(timeout));
+  return words;
 }
 
 /** Gives each body the name of its child. */
@@ -293,7 +301,11 @@ export class Job<Body = unknown> extends Message {
   /** Returns the value of a signal. If none has come, it leaves the handler until one does. */
   waitFor<T = unknown>(name: string, options: WaitOptions = {}): Promise<T> {
     return this.callSteps(async (steps) => {
-      return (await steps.wait(name, waitWords("waitFor", name, options))) as T;
+      return (await steps.wait(name, [
+        "SIGNAL",
+        text("name", name),
+        ...timeoutWords("waitFor", options),
+      ])) as T;
     });
   }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use quorate_client::tasks::TaskError;
 
-use super::fixture::{MOMENT, Shop, assert_like, count};
+use super::fixture::{MOMENT, ORDERS, Shop, assert_like, count};
 
 #[tokio::test]
 async fn messages_come_once_and_in_order_and_a_timeout_stays() {
@@ -83,4 +83,27 @@ async fn a_wait_of_more_than_400_days_is_rejected_with_advice() {
     let job = shop.submit(3).await;
     worker.run_until_empty().await.unwrap();
     assert_eq!(shop.outcomes(&job), "waiting");
+}
+
+#[tokio::test]
+async fn none_comes_only_with_a_closed_inbox() {
+    let shop = Shop::start().await;
+    let worker = shop.worker(async |mut job, _| {
+        let mut messages = Vec::new();
+        for (name, timeout) in [("a", Duration::ZERO), ("b", Duration::MAX), ("c", MOMENT)] {
+            messages.push(job.receive_or_close(name, timeout).await?.unwrap_or("-".into()));
+        }
+        let own = job.client().task(&ORDERS).job(job.id());
+        assert!(matches!(own.send(&"late".into()).await, Err(TaskError::JobGone { .. })));
+        assert!(!own.send_with_id("id", &"again".into()).await?);
+        let id = job.id();
+        job.transaction(|commit| commit.send(&ORDERS, id, &"lost".into()));
+        Ok(messages.join(" "))
+    });
+    let job = shop.submit(0).await;
+    job.send_with_id("id", &"first".into()).await.unwrap();
+    job.time_out_receive().await.unwrap();
+    job.send(&"second".into()).await.unwrap();
+    assert_eq!(shop.finish(&worker, &job).await, "waiting committed: first second -");
+    assert_like(&shop.logs.text(), "*is dropped, because that job is gone");
 }

@@ -19,6 +19,7 @@ class Entry(NamedTuple):
     value: Any
     topic: Any
     id: Any
+    is_inbox_closed: bool
 
 
 class Entries:
@@ -40,7 +41,9 @@ class Entries:
                 self.steps[row["name"]] = row["value"]
             else:
                 entries = by_kind.get(row["kind"], self.signals)
-                entries[_name(row)] = Entry(row["state"], row["value"], row["topic"], row["id"])
+                entries[_name(row)] = Entry(
+                    row["state"], row["value"], row["topic"], row["id"], "closed" in row
+                )
 
     def add_all(self, other: "Entries") -> None:
         self.steps.update(other.steps)

@@ -134,14 +134,30 @@ class StepCalls:
             raise WaitTimeoutError(f"the signal {shown(name)!r} has not come in time{note}")
         return None if entry.value is None else decode_value(entry.value)
 
-    async def receive(self, name: bytes, options: list[bytes], decode: Decode) -> Any:
-        receives, awaited = self._store.receives, [b"INBOX", name, *options]
-        if not (_is_closed(receives.get(name)) and self._may_replay(name)):
-            await self._call(
-                "wait", [name], lambda: _is_closed(receives.get(name)), lambda: self._wait(awaited)
-            )
-        entry = receives[name]
-        return None if entry.state == b"timeout" or entry.value == TIMED_OUT else decode(entry.value)
+    async def receive(
+        self, name: bytes, options: list[bytes], or_close: bool, decode: Callable[[bytes, bytes], Any]
+    ) -> Any:
+        label, repetitions = name, 0
+        while True:
+            entry = await self._receive(label, options)
+            has_timed_out = entry.state == b"timeout" or entry.value == TIMED_OUT
+            message = None if has_timed_out else decode(label, entry.value)
+            if message is not None or entry.is_inbox_closed or not or_close:
+                return message
+            # `time_out_receive` has ended the wait, but the inbox is still open.
+            repetitions += 1
+            label, options = b"%s (close %d)" % (name, repetitions), [b"CLOSE"]
+
+    async def _receive(self, name: bytes, options: list[bytes]) -> Entry:
+        def is_stored() -> bool:
+            entry = self._store.receives.get(name)
+            if entry and entry.state == b"timeout" and b"CLOSE" in options:
+                return entry.is_inbox_closed
+            return _is_closed(entry)
+
+        if not (is_stored() and self._may_replay(name)):
+            await self._call("wait", [name], is_stored, lambda: self._wait([b"INBOX", name, *options]))
+        return self._store.receives[name]
 
     async def spawn(
         self, publications: dict[bytes, list[bytes]], tasks: Sequence[Retention] = ()

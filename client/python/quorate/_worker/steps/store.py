@@ -50,7 +50,7 @@ class StoreHost(Protocol):
 
     def check_open(self) -> None: ...
 
-    def check_own_name(self, commands: list[list[bytes]], replies: list[Any]) -> None: ...
+    def check_replies(self, commands: list[list[bytes]], replies: list[Any]) -> None: ...
 
 
 class StepStore(Entries):
@@ -113,7 +113,7 @@ class StepStore(Entries):
                 await self._committer.set_up(transaction._tasks)
                 self._delivery.check_open()
             *replies, reply = await publish_with_hooks(hooks, commands, send)
-            self._delivery.check_own_name(commands, replies)
+            self._delivery.check_replies(commands, replies)
         except Error as error:
             is_own = isinstance(error, RefusedError) and error.command == len(commands)
             if is_own and has_cause(error, "step_stored", "delivery_ended"):

@@ -19,6 +19,8 @@ export interface EntryRow {
   value: Buffer | null;
   topic: Buffer | null;
   id: number | null;
+  /** 1 for a receive that has found the inbox closed, or has closed it. */
+  closed?: number;
 }
 
 /** The reply to QSTEPS with KNOWN. */
@@ -33,6 +35,7 @@ export type Stored = string | Buffer;
 
 /** Any entry but a step. */
 export interface Entry {
+  /** That of QSTEPS, or "inbox closed". */
   readonly state: string;
   readonly value: Stored | null;
   readonly topic: string | undefined;
@@ -54,14 +57,19 @@ export class Entries {
   receives: Map<string, Entry> | undefined;
   messages: Map<string, Entry> | undefined;
 
-  add({ kind, name, label, state, value, topic, id }: EntryRow): void {
+  add({ kind, name, label, state, value, topic, id, closed }: EntryRow): void {
     if (String(kind) === "step") {
       this.steps.set(String(name), copyOf(value!));
       return;
     }
     // The value of a message moves to its receive, and must not count twice toward the job's limit.
     const kept = value && String(kind) !== "message" ? copyOf(value) : null;
-    const entry = { state: String(state), value: kept, topic: topic?.toString(), id };
+    const entry = {
+      state: closed ? "inbox closed" : String(state),
+      value: kept,
+      topic: topic?.toString(),
+      id,
+    };
     this.#mapOf(String(kind)).set(String(label ?? name), entry);
   }
 

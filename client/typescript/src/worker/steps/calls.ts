@@ -34,6 +34,10 @@ function failure(name: string, reason: string, note = ""): StepFailedError {
   return new StepFailedError(`${JSON.stringify(name)} has failed: ${noted}`, reason);
 }
 
+function shellWord(text: string): string {
+  return /^[\w.:/-]+$/.test(text) ? text : `'${text.replaceAll("'", `'"'"'`)}'`;
+}
+
 function isStoredFailure(stored: Stored): boolean {
   const start = typeof stored === "string" ? stored : stored.toString("latin1", 0, FAILED.length);
   return start.startsWith(FAILED);
@@ -136,11 +140,45 @@ export class StepCalls implements Steps {
     throw new WaitTimeoutError(`the signal ${JSON.stringify(name)} has not come in time${note}`);
   }
 
-  /** Returns null after the timeout. */
-  async receive(name: string, awaited: Word[]): Promise<unknown> {
-    await this.#call("receive", [name], () => this.#wait(awaited));
-    const { value } = this.#store.received(name)!;
-    return value === null || value === TIMED_OUT ? null : this.#decode(name, value);
+  /** Returns null after the timeout. With `orClose`, the inbox is closed then. */
+  async receive(
+    name: string,
+    options: Word[],
+    orClose: boolean,
+    parse: (json: unknown) => unknown,
+  ): Promise<unknown> {
+    let label = name;
+    for (let repetitions = 1; ; repetitions++) {
+      const awaited = ["INBOX", label, ...options];
+      await this.#call(options.includes("CLOSE") ? "close" : "receive", [label], () => this.#wait(awaited));
+      const { state, value } = this.#store.received(label)!;
+      const message =
+        value === null || value === TIMED_OUT ? undefined : this.#readMessage(label, value, parse);
+      if (message) return message.value;
+      if (!orClose || state === "inbox closed") return null;
+      // `timeOutReceive` has ended the wait, but the inbox is still open.
+      label = `${name} (close ${repetitions})`;
+      options = ["CLOSE"];
+    }
+  }
+
+  /** Returns undefined for JSON's null, which stands for no message. */
+  #readMessage(
+    name: string,
+    stored: Stored,
+    parse: (json: unknown) => unknown,
+  ): { value: unknown } | undefined {
+    try {
+      const json = this.#worker.values.decodeCopy(name, stored);
+      return json === null ? undefined : { value: parse(json) };
+    } catch (error) {
+      const { topic, firstId } = this.#delivery.job;
+      const command = `quorate job reopen ${shellWord(topic)} ${firstId} ${shellWord(name)}`;
+      // The advice has its own line, because `quorate job reasons` counts equal first lines.
+      if (error instanceof Error)
+        Reflect.set(error, "message", `${error.message}\nto discard the message, run: ${command}`);
+      throw this.#delivery.fail(error);
+    }
   }
 
   async spawn(spawns: Spawn[], task?: Task): Promise<number[]> {
@@ -172,8 +210,12 @@ export class StepCalls implements Steps {
   }
 
   /** Checks a call, and does its `work` unless it is a read. A join uses the names of earlier spawns. */
-  async #call(call: CallKind | "receive", names: string[], work: () => Promise<void>): Promise<void> {
-    const kind = call === "receive" ? "wait" : call;
+  async #call(
+    call: CallKind | "receive" | "close",
+    names: string[],
+    work: () => Promise<void>,
+  ): Promise<void> {
+    const kind = call === "receive" || call === "close" ? "wait" : call;
     this.#admit(kind === "join" ? [] : names);
     if (!this.#store.isLoaded) {
       this.#unjudged.push(kind);

@@ -29,6 +29,7 @@ import { rejectionForShards, deferred, outcomeFor, Reject, Suspended } from "../
 import type { Job, Spawn } from "../job.js";
 import type { JobLease } from "../lease.js";
 import type { JobLocks } from "../locks.js";
+import { warnOfDroppedMessages } from "../mistakes.js";
 import type { Progress } from "../progress.js";
 import type { Outcome } from "../rules/outcome.js";
 import type { CallKind } from "../rules/overlap.js";
@@ -132,12 +133,13 @@ export class StepStore {
   }
 
   /** Returns whether a call finds its value stored. The value of a child can also be stored as a step. */
-  has(kind: CallKind | "receive", name: string): boolean {
+  has(kind: CallKind | "receive" | "close", name: string): boolean {
     if (kind === "step") return this.step(name) !== undefined;
     if (kind === "spawn") return this.child(name) !== undefined;
     if (kind === "join" && this.has("step", name)) return true;
     const entry =
       kind === "wait" ? this.signal(name) : kind === "join" ? this.child(name) : this.received(name);
+    if (kind === "close" && entry?.state === "timeout") return false;
     return entry !== undefined && entry.state !== "open";
   }
 
@@ -162,7 +164,8 @@ export class StepStore {
       await this.#worker.hooks.around(transaction.publications, async (rewrite) => {
         const last = [["QSTEP", ...this.#deliveryWords(), name, stored], ...ofLocks];
         const request = (): Request => transaction.request("repeat", last, rewrite, true);
-        execReplies(await this.#delivery.write(request), true);
+        const replies = execReplies(await this.#delivery.write(request), true);
+        warnOfDroppedMessages(this.#worker.transport, this.#lease, transaction, replies);
       });
       locks?.onCommit(ofLocks.length);
     } catch (error) {
