@@ -596,6 +596,18 @@ bugs! {
     TimeoutSkipsMessage,
     /// A job goes on waiting for its inbox although a message has arrived.
     MessageWakesNoJob,
+    /// A closed inbox accepts a new message.
+    ClosedInboxAccepts,
+    /// CLOSE closes an inbox that has a message from after the deadline of the receive.
+    CloseSkipsLateMessage,
+    /// A job accepts a message although it has no room for its receive.
+    SendLeavesNoRoom,
+    /// A job at its limits can neither receive its unread messages nor close its inbox.
+    FullJobCannotReceive,
+    /// QREOPEN discards a message although the job has stored a step since.
+    ReopenIgnoresLaterSteps,
+    /// After QREOPEN, the delivery that has got the discarded message can still store a step.
+    ReopenKeepsDelivery,
     /// A node serves the key of a job from its cache after the key has expired.
     BoundKeyCachedForever,
     /// The keys of ended jobs stay while their room is needed.

@@ -213,6 +213,14 @@ pub const UNKNOWN_TO_OLD_NODES: &[(FeatureLevel, &[&str])] = &[
             "syntax error: unknown option 'UNTIL'; usage: QHISTORY",
         ],
     ),
+    (
+        FeatureLevel(7),
+        &[
+            "unknown command 'QREOPEN'",
+            "syntax error: unexpected argument 'CLOSE'; usage: QWAIT",
+            "syntax error: unknown option 'CLOSE'; usage: QWAIT",
+        ],
+    ),
 ];
 
 fn begins_with(text: &str, pattern: &str) -> bool {

@@ -224,6 +224,14 @@ pub enum LevelChange {
     RetentionRaised,
     /// QSIGNAL and QWAIT have the option INBOX.
     Inboxes,
+
+    /// QWAIT with INBOX has the option CLOSE.
+    InboxesClosed,
+    /// A job accepts only what it can receive. A message needs room for its receive, and the limits
+    /// of the job do not refuse this receive.
+    MessagesReceivable,
+    /// QREOPEN exists.
+    WaitsReopened,
 }
 
 impl LevelChange {
@@ -319,6 +327,7 @@ impl LevelChange {
             | Self::DeadChildrenRemoved
             | Self::RetentionRaised
             | Self::Inboxes => FeatureLevel(6),
+            Self::InboxesClosed | Self::MessagesReceivable | Self::WaitsReopened => FeatureLevel(7),
         }
     }
 }

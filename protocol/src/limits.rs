@@ -238,6 +238,9 @@ pub const ENTRIES_BYTES_MAX: usize = 8 << 20;
 pub const UNREAD_MAX: usize = ENTRIES_MAX / 4;
 /// The maximum length of their IDs and values together.
 pub const UNREAD_BYTES_MAX: usize = ENTRIES_BYTES_MAX / 4;
+/// The receives that empty and close an inbox may exceed the limits of their job, up to this number
+/// of entries. It is above `ENTRIES_MAX + UNREAD_MAX`.
+pub const ENTRIES_WITH_RECEIVES_MAX: usize = 13_000;
 /// The entry of a child counts at least this much for its value, so that a reason always fits.
 pub const CHILD_REASON_BYTES: usize = 256;
 /// The maximum length of the option WORKER of FETCH and SUB.

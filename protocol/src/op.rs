@@ -61,7 +61,7 @@ pub use queues::{
 };
 pub use routing::Home;
 pub use scripts::{Reserve, SaveScript};
-pub use steps::{AwaitEntries, Awaited, EntriesMark, ListEntries, ListNewEntries, SetEntry, Spawn};
+pub use steps::{AwaitEntries, Awaited, EntriesMark, ListEntries, ListNewEntries, Reopen, SetEntry, Spawn};
 pub use summary::Summary;
 pub use tenants::{ListTenants, SetTenant, TenantLimits};
 pub use users::SetUser;

@@ -332,3 +332,18 @@ fn the_time_since_a_backup_counts_for_the_deadline_of_a_signal() {
         assert_eq!(new.run(&format!("QSIGNAL flow {id} go v")), Reply::Int(reply));
     }
 }
+
+#[test]
+fn a_closed_inbox_stays_closed_after_a_restore() {
+    let mut old = Old::new(State::new(HERE, &meta(1, &[1])), 0);
+    old.session = old.open(1);
+    let id = number(&old.run("PUB flow m"));
+    old.run("FETCH flow");
+    old.run(&format!("QSIGNAL flow {id} first v INBOX"));
+    old.run(&format!("QWAIT flow {id}@1 INBOX one CLOSE"));
+    old.run(&format!("QWAIT flow {id}@1 INBOX two CLOSE"));
+    let (header, state) = restored(old.state, 60, &[1]);
+    let mut new = Old { time: header.time, ..Old::new(state, header.index) };
+    let replies = ["first", "second"].map(|name| new.run(&format!("QSIGNAL flow {id} {name} v INBOX")));
+    assert_eq!(replies, [Reply::Int(0), Reply::Nil]);
+}

@@ -76,6 +76,8 @@ pub struct Activity {
     pub acknowledged: u64,
     pub redelivered: u64,
     pub dead_letters: u64,
+    /// Messages of inboxes whose jobs have ended without receiving them.
+    pub ended_unread: u64,
     pub expired_keys: u64,
     /// The count for each `DropCause`.
     pub dropped: [u64; DropCause::LABELS.len()],
@@ -112,6 +114,7 @@ impl Activity {
         self.acknowledged += other.acknowledged;
         self.redelivered += other.redelivered;
         self.dead_letters += other.dead_letters;
+        self.ended_unread += other.ended_unread;
         self.expired_keys += other.expired_keys;
         for (sum, count) in self.dropped.iter_mut().zip(other.dropped) {
             *sum += count;

@@ -581,6 +581,7 @@ impl State {
             Op::Signal(op) => self.queues.signal(ctx, requester, &op, self.keys.clock(), out),
             Op::AddToInbox(op) => self.queues.add_to_inbox(ctx, requester, &op, out),
             Op::AwaitEntries(op) => self.queues.await_entries(ctx, requester, &op, self.keys.clock(), out),
+            Op::Reopen(op) => self.queues.reopen(ctx, requester, &op, out),
             Op::Spawn(op) => self.queues.spawn(ctx, requester, *op, out),
             Op::Pause(op) => self.queues.set_paused(ctx, requester, &op, true, out),
             Op::Resume(op) => self.queues.set_paused(ctx, requester, &op, false, out),

@@ -155,7 +155,7 @@ impl State {
         // The work is checked first, because the other checks take a part of it.
         let has_forecast = ctx.level.has(LevelChange::TransactionForecast);
         let forecast = has_forecast.then(|| self.check_work(commands, ctx.time)).transpose()?;
-        let (mut locks, mut queues) = (LockPlan::default(), QueuePlan::new(commands));
+        let (mut locks, mut queues) = (LockPlan::default(), QueuePlan::new(ctx.level, commands));
         self.queues.view().plan_answers(ctx, commands, &mut queues);
         // If a client repeats a transaction that was successful, then its deliveries have ended,
         // and so may its locks. The client must learn that the job is done, so deliveries are

@@ -9,7 +9,7 @@ use super::parsed::{Parsed, op};
 use crate::limits::{ENTRY_NAME_MAX, ENTRY_VALUE_MAX, MANY_MAX};
 use crate::op::{
     AwaitEntries, Awaited, DeadLetterRights, EntriesMark, ListEntries, ListNewEntries, Op, Pub, Receipt,
-    SetEntry, Spawn,
+    Reopen, SetEntry, Spawn,
 };
 use crate::reply::{Code, Failure};
 
@@ -55,11 +55,26 @@ fn name_and_timeout(words: &mut Words<'_>) -> Result<(Bytes, Option<u64>), Failu
     Ok((name, has_timeout.then(|| words.long_millis("TIMEOUT", 0)).transpose()?))
 }
 
+fn receive(words: &mut Words<'_>) -> Result<Awaited, Failure> {
+    let name = name(words)?;
+    let mut timeout = None;
+    let mut closes = false;
+    let mut seen = 0;
+    while let Some(option) = words.option(&["TIMEOUT", "CLOSE"], &mut seen)? {
+        if option == "TIMEOUT" {
+            timeout = Some(words.long_millis("TIMEOUT", 0)?);
+        } else {
+            closes = true;
+        }
+    }
+    Ok(if closes { Awaited::InboxOrClose((name, timeout)) } else { Awaited::Inbox((name, timeout)) })
+}
+
 pub(super) fn wait(words: &mut Words<'_>) -> Parsed {
     let (topic, receipt) = (words.topic()?, delivery(words)?);
     let awaited = match words.option(&["SIGNAL", "SLEEP", "CHILDREN", "INBOX"], &mut 0)? {
         Some("SIGNAL") => Awaited::Signal(name_and_timeout(words)?),
-        Some("INBOX") => Awaited::Inbox(name_and_timeout(words)?),
+        Some("INBOX") => receive(words)?,
         Some("SLEEP") => Awaited::Sleep((name(words)?, words.long_millis("the time of SLEEP", 0)?)),
         _ => {
             words.limit_rest(MANY_MAX, "name")?;
@@ -74,6 +89,12 @@ pub(super) fn wait(words: &mut Words<'_>) -> Parsed {
     };
     words.end()?;
     op(Op::AwaitEntries(AwaitEntries { topic, receipt, awaited }.into()))
+}
+
+pub(super) fn reopen(words: &mut Words<'_>) -> Parsed {
+    let topic = words.topic()?;
+    let id = job_id(&words.next()?)?;
+    op(Op::Reopen(Reopen { topic, id, name: name(words)?, rights: DeadLetterRights(None) }.into()))
 }
 
 pub(super) fn list(words: &mut Words<'_>) -> Parsed {

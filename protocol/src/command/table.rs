@@ -587,6 +587,10 @@ pub static TABLE: &[Spec] = &[
         With CHILDREN (level 5), it also removes their open children, and theirs. DEADCHILDREN (level 6) does the same for open \
         and dead children.",
         "the number of removed jobs, with the children", "O(groups * log n) per job"),
+    row!(170 "QREOPEN" 4 WRITE, ONE, Queues, No, steps::reopen, "QREOPEN topic id name",
+        "Discards the message that a receive has taken, or else the signal with this name, so that the job waits for it again. \
+        The job must not be leased, and must have stored nothing since. It needs feature level 7.",
+        "1; 0 if the entry is open already; nil if the job is gone", "O(entries)"),
     row!(139 "QRESUME" -2 WRITE, ONE, Queues, SoleWriter, jobs::resume, "QRESUME topic [GROUP g | TENANT name]",
         "Ends the pause of all groups of a topic, or of one. It needs feature level 3. Only TENANT (level 4) ends the pause of a \
         tenant.",
@@ -613,7 +617,8 @@ pub static TABLE: &[Spec] = &[
     row!(161 "QSIGNAL" -5 WRITE, ONE, Queues, No, steps::signal, "QSIGNAL topic id name value [INBOX]",
         "Sends a signal to a job, also before the job waits for it. It needs feature level 4. With INBOX (level 6), it appends \
         a message to the job's inbox instead, and the name is the ID of this message.",
-        "1; 0 if the signal has a value already, or its deadline has passed, or the job has had this message; nil if the job is gone", "O(log n)"),
+        "1; 0 if the signal has a value already, or its deadline has passed, or the job has had this message; nil if the job is gone, \
+        or for a new message if the inbox is closed", "O(log n)"),
     row!(132 "QSTATS" -1 READ, NONE, Queues, Read, queues::queue_stats, "QSTATS [CURSOR cursor] [MATCH pattern] [COUNT n]",
         "Describes the topics with the most messages, and counts what has happened to their messages. It needs feature level 2.",
         "an array of maps: topic, messages, age, published, acknowledged, redelivered, dead_letters, dead, is_dlq, groups; at most \
@@ -634,10 +639,11 @@ pub static TABLE: &[Spec] = &[
     row!(79 "QUIT" -1 FAST, NONE, Connection, Idempotent, connection::quit, "QUIT", "Closes the connection after all replies.", "OK", "O(1)"),
     row!(164 "QWAIT" -5 WRITE, ONE, Queues, Attempt, steps::wait,
         "QWAIT topic id@attempt SIGNAL name [TIMEOUT ms] | QWAIT topic id@attempt SLEEP name ms | \
-        QWAIT topic id@attempt CHILDREN name [name ...] | QWAIT topic id@attempt INBOX name [TIMEOUT ms]",
+        QWAIT topic id@attempt CHILDREN name [name ...] | QWAIT topic id@attempt INBOX name [TIMEOUT ms] [CLOSE]",
         "Returns entries of a job if none is open. Otherwise it ends the delivery without a failure, and the job is delivered again \
         when they are closed. The first QWAIT with a name fixes its deadline. It needs feature level 4. INBOX (level 6) takes the \
-        oldest unread message of the job, and stores it under this name.",
+        oldest unread message of the job, and stores it under this name. With CLOSE (level 7), a receive that would time out \
+        takes any unread message, or else closes the inbox. It waits only with TIMEOUT.",
         "an array with the maps of QSTEPS; nil if the job now waits; 0 if the delivery is stale", "O(log n) per name"),
     row!(130 "READY" 1 FAST, NONE, Cluster, Read, connection::ready, "READY",
         "Checks that this node serves clients, like `/readyz`. It needs no login.", "OK, or -LOADING with the reason", "O(1)"),

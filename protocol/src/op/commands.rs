@@ -22,7 +22,7 @@ use super::queues::{
     Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Start, Sub,
 };
 use super::scripts::{Reserve, SaveScript};
-use super::steps::{AwaitEntries, Awaited, ListEntries, ListNewEntries, SetEntry, Spawn};
+use super::steps::{AwaitEntries, Awaited, ListEntries, ListNewEntries, Reopen, SetEntry, Spawn};
 use super::tenants::{ListTenants, SetTenant};
 use super::users::SetUser;
 use super::waiting_reads::WaitingRead;
@@ -413,6 +413,9 @@ commands! {
             write(Topic(&op.topic), Adds, BeforeAnswer(&op.topic, &op.receipt))
                 .large_reply(true)
                 .holds(list_bytes(op.awaited.names()));
+        /// Discards the value of a receive or a signal.
+        Reopen(op: Box<Reopen>) = 124, "QREOPEN", LevelChange::WaitsReopened.level(), Takes::Rights(&mut op.rights) =>
+            write(Topic(&op.topic), Frees, InOrder).holds(op.name.len() + op.rights.bytes());
         /// PUB with PARENT.
         Spawn(op: Box<Spawn>) = 117, "PUB", STEPS, Takes::Nothing =>
             write(Names::ParentAndChild(&op.topic, &op.child.topic), Adds, BeforeAnswer(&op.topic, &op.receipt))
@@ -645,7 +648,11 @@ fn events_level(op: &ListEvents) -> FeatureLevel {
 }
 
 fn wait_level(op: &AwaitEntries) -> FeatureLevel {
-    STEPS.max(option_level(matches!(op.awaited, Awaited::Inbox(_)), LevelChange::Inboxes))
+    match op.awaited {
+        Awaited::Signal(_) | Awaited::Sleep(_) | Awaited::Children(_) => STEPS,
+        Awaited::Inbox(_) => LevelChange::Inboxes.level(),
+        Awaited::InboxOrClose(_) => LevelChange::InboxesClosed.level(),
+    }
 }
 
 fn length(bytes: Option<&Bytes>) -> usize {

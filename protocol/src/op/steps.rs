@@ -56,17 +56,27 @@ wire_enum! {
         Children(names: Vec<Bytes>) = 2,
         /// `INBOX name [TIMEOUT ms]`: the oldest unread message.
         Inbox(name_and_timeout: (Bytes, Option<u64>)) = 3,
+        /// `INBOX name [TIMEOUT ms] CLOSE`: instead of a timeout, any unread message, or else the
+        /// close of the inbox.
+        InboxOrClose(name_and_timeout: (Bytes, Option<u64>)) = 4,
     }
 }
 
 impl Awaited {
+    /// Returns true for INBOX, with or without CLOSE.
+    #[must_use]
+    pub fn is_receive(&self) -> bool {
+        matches!(self, Self::Inbox(_) | Self::InboxOrClose(_))
+    }
+
     /// The names of the entries.
     #[must_use]
     pub fn names(&self) -> &[Bytes] {
         match self {
-            Self::Signal((name, _)) | Self::Sleep((name, _)) | Self::Inbox((name, _)) => {
-                core::slice::from_ref(name)
-            }
+            Self::Signal((name, _))
+            | Self::Sleep((name, _))
+            | Self::Inbox((name, _))
+            | Self::InboxOrClose((name, _)) => core::slice::from_ref(name),
             Self::Children(names) => names,
         }
     }
@@ -82,6 +92,21 @@ wire_struct! {
         pub receipt: Receipt,
         /// The entries.
         pub awaited: Awaited,
+    }
+}
+
+wire_struct! {
+    /// `QREOPEN topic id name`: discards the value of a receive or a signal.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct Reopen {
+        /// The first topic of the job, or the one that holds it.
+        pub topic: Bytes,
+        /// The first or the present ID.
+        pub id: u64,
+        /// The name of the receive or the signal.
+        pub name: Bytes,
+        /// Where the user may read and write.
+        pub rights: DeadLetterRights,
     }
 }
 

@@ -50,7 +50,7 @@ impl Content {
 
     /// What the maps of QGET and QHISTORY have in common.
     pub(super) fn message(self, map: &Reply) -> Value {
-        let mut described = copy(map, &["size", "tenant", "parent_gone", "unread"]);
+        let mut described = copy(map, &["size", "tenant", "parent_gone", "unread", "inbox_closed"]);
         described["first_id"] = id_in(map, "first_id");
         for name in ["name", "key"] {
             described[name] = self.hidden(field(map, name));
@@ -91,7 +91,8 @@ impl Content {
     pub(super) fn entries(self, entries: &[Reply], job: &Reply) -> Value {
         let now_ms = now_ms();
         let describe = |entry: &Reply| {
-            let mut described = relative(entry, &["kind", "state", "age", "due_in", "awaited", "topic"]);
+            let mut described =
+                relative(entry, &["kind", "state", "age", "due_in", "awaited", "closed", "topic"]);
             let kind = bytes_of(field(entry, "kind"));
             let value = bytes_of(field(entry, "value"));
             let shown = &value[..self.max_body(value.len())];

@@ -53,6 +53,8 @@ pub(super) fn queues(counts: &Counts) -> Vec<Family> {
             "Messages that became dead letters while this node led their shard",
         )
         .of(activity.dead_letters),
+        Family::counter("queue_ended_unread", "Inbox messages whose job ended without receiving them")
+            .of(activity.ended_unread),
         Family::gauge("queue_step_entries", "Steps, signals and children of jobs in shards led by this node")
             .of(activity.step_entries),
         Family::gauge("queue_memory_bytes", "Queue messages in memory, without those in files, in bytes")

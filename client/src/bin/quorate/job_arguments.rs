@@ -58,6 +58,14 @@ pub(crate) enum JobVerb {
         #[arg(long, value_name = "TEXT", value_parser = word())]
         message_id: Option<Bytes>,
     },
+    /// Discard a message or signal that a job cannot read. It needs feature level 7.
+    Reopen {
+        #[command(flatten)]
+        job: JobId,
+        /// The name of the receive or the signal, which then waits again.
+        #[arg(value_parser = word())]
+        name: Bytes,
+    },
     /// Make dead letters and delayed jobs ready.
     Retry {
         #[command(flatten)]

@@ -5,7 +5,7 @@
 //! long: a KEEPALIVE may extend thousands of locks, and a SETBIT may create a value of several MiB.
 
 use quorate_protocol::limits::{ENTRY_VALUE_MAX, MULTI_WORK_MAX};
-use quorate_protocol::op::{Awaited, Fetch, Op, Sub};
+use quorate_protocol::op::{Fetch, Op, Sub};
 use quorate_protocol::peer::{SharedWork, Work};
 use quorate_protocol::reply::Reply;
 
@@ -87,13 +87,14 @@ fn of_locks_and_queues(op: &Op, state: &State) -> usize {
         Op::Spawn(op) => (state.queues.view().group_count(&op.child.topic) + 2) * MESSAGE_WEIGHT,
         Op::AwaitEntries(op) => {
             let names = op.awaited.names().len();
-            let searches_inbox = matches!(op.awaited, Awaited::Inbox(_));
+            let searches_inbox = op.awaited.is_receive();
             let searched =
                 if searches_inbox { state.queues.view().entry_count(&op.topic, op.receipt.id) } else { 0 };
             names * MESSAGE_WEIGHT
                 + searched * ENTRY_WEIGHT
                 + state.queues.view().entry_bytes(&op.topic, op.receipt.id).min(names * ENTRY_VALUE_MAX)
         }
+        Op::Reopen(op) => state.queues.view().entry_count(&op.topic, op.id) * ENTRY_WEIGHT,
         Op::Nack(op) => state.queues.view().dead_letter_work(op),
         Op::RemoveJobs(_) | Op::RetryJobs(_) => state.queues.view().work_of(op),
         op if op.whole_topic().is_some() => WHOLE_TOPIC_WEIGHT,

@@ -98,7 +98,7 @@ async function sendMessage({ subject, action, topic, id }) {
   report("unknown", "Sending…");
   const reply = await post({ action, topic, id, name, value, inbox: "1" });
   unconfirmedMessages.delete(key);
-  if (reply === null) return ["warning", "Nothing was changed: the job is gone."];
+  if (reply === null) return ["warning", "Nothing was changed: the job is gone, or its inbox is closed."];
   return ["good", reply ? `The message is sent to ${subject}.` : "The job has this message already, from your last try."];
 }
 

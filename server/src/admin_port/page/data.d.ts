@@ -244,6 +244,7 @@ export interface Message extends Payload {
   key: string | null;
   parent_gone: 1 | null;
   unread: number | null;
+  inbox_closed: 1 | null;
 }
 
 export interface Payload {
@@ -296,6 +297,7 @@ export interface Entry {
   age: number;
   due_in: number | null;
   awaited: 0 | 1;
+  closed: 1 | null;
   topic: string | null;
   id: string;
 }

@@ -93,6 +93,7 @@ function contentParts(data, { headers, parent, ...job }, publishedAt) {
   if (parent) known.push(["Parent", link({ topic: parent.topic, job: parent.id }, name(parent.topic), ` ${parent.id}`)]);
   if (job.id && job.id !== job.first_id) known.push(["Present id", job.id]);
   if (job.unread) known.push(["Inbox", badge("warning", plural(job.unread, "unread message"))]);
+  if (job.inbox_closed) known.push(["Inbox", "closed"]);
   const list = facts(headers.map(([header, value]) => [name(header), value === null ? muted("hidden") : name(value)]));
   return [
     payloadPart("Body", job, data.has_full_access ? NOT_KEPT : "hidden"),
@@ -105,7 +106,7 @@ function contentParts(data, { headers, parent, ...job }, publishedAt) {
 function buttons(data, job, target) {
   const { has_level_5: children, has_level_6: deadChildren } = data;
   const subject = `${target.subject} with its ${deadChildren ? "open and dead" : "open"} children`;
-  const hasInbox = data.has_level_6 && job.groups.some(({ group }) => group === "default");
+  const hasInbox = data.has_level_6 && !job.inbox_closed && job.groups.some(({ group }) => group === "default");
   const isParentGone = Boolean(job.parent_gone);
   return [
     ...(canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...target, children, isParentGone }) : []),

@@ -38,6 +38,7 @@ function stateOf(entry) {
   if (entry.awaited) return ["waiting", "awaited"];
   if (kind === "message") return state === "open" ? ["warning", "unread"] : ["unknown", "read"];
   if (!isWait(entry) || state === "open") return [stateTone(state), state];
+  if (entry.closed) return ["waiting", "closed"];
   if (kind === "sleep") return ["waiting", "slept"];
   return ["waiting", state === "timeout" || entry.value === "timeout:" ? "time over" : "received"];
 }

@@ -12,6 +12,7 @@ mod get;
 mod inbox;
 mod list;
 mod reasons;
+mod reopen;
 mod search;
 mod show;
 mod steps;
@@ -57,6 +58,7 @@ pub(crate) async fn run(
         JobVerb::Send { job, value, message_id } => {
             inbox::send(&client, screen, &job, message_id, &value).await?
         }
+        JobVerb::Reopen { job, name } => reopen::run(&client, screen, hints, &job, name).await?,
         JobVerb::Retry { jobs, children } => change(Action::Retry { children }, jobs).await?,
         JobVerb::Remove { jobs, forget_id, children, dead_children } => {
             change(Action::Remove { forget_id, children: children || dead_children, dead_children }, jobs)

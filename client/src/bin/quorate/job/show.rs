@@ -192,6 +192,7 @@ fn properties(job: &Reply) -> Vec<Vec<String>> {
     }));
     rows.extend(children::is_parent_gone(job).then(|| ("parent", "gone".to_owned())));
     rows.extend(number_in(job, "unread").map(|messages| ("inbox", format!("{messages} unread"))));
+    rows.extend(number_in(job, "inbox_closed").map(|_| ("inbox", "closed".to_owned())));
     if let Some(Reply::Map(headers)) = field(job, "headers") {
         for header in headers {
             if let (Reply::Bulk(name), Reply::Bulk(value)) = header {

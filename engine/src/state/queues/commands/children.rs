@@ -40,7 +40,7 @@ impl Queues {
         }
         self.topics.find_group(&child.topic, None)?;
         self.view().check_child(ctx, &child).map_err(|full| Reply::error(Code::QFull, full))?;
-        let number = self.admit_entry(job_key(key), name.len() + CHILD_REASON_BYTES)?;
+        let number = self.admit_entry(ctx, job_key(key), name.len() + CHILD_REASON_BYTES)?;
         let (child_topic, id) = (child.topic.clone(), self.counters.next_published_id(ctx));
         // The child needs a row in its group. Without one, PURGE would not call `end_job` for it.
         self.store_message(ctx, id, child, true);
@@ -62,7 +62,7 @@ impl Queues {
     pub(super) fn give_result_to_parent(&mut self, ctx: &Ctx, key: DeliveryKey, result: Option<&Bytes>) {
         let Some(parent) = self.steps.take_parent(job_key(key)) else { return };
         let Some(job) = self.view().find_parent(&parent) else { return };
-        match self.steps.check_result(job, result.map_or(0, Bytes::len)) {
+        match self.steps.check_result(ctx.level, job, result.map_or(0, Bytes::len)) {
             Ok(()) => self.close_entry(
                 ctx,
                 job,

@@ -64,7 +64,8 @@ impl Queues {
         if self.job_changes.is_collecting() && !self.bug.is(Bug::SettlementWakesNoCaller) {
             self.job_changes.add_job(self.topics.topic_name_of(group), id, self.messages.first_id(id));
         }
-        self.steps.end(job_key(key));
+        let unread = self.steps.end(job_key(key));
+        self.statistics.count_ended_unread(unread);
         // This group may have kept an expired message that another one could not give up alone.
         self.messages.review_ttl(id);
         if let Some(row) = self.deliveries.remove(key) {
@@ -189,7 +190,8 @@ impl Queues {
             self.topics.count_new(topic, id, |new| new - 1);
         }
         self.statistics.mark_changed(topic);
-        self.steps.end_message(id);
+        let unread = self.steps.end_message(id);
+        self.statistics.count_ended_unread(unread);
         if let Some(text) = unique {
             self.release_unique(ctx, topic, text, id);
         }

@@ -16,6 +16,7 @@
 //! | `jobs.rs` | QREMOVE and QRETRY |
 //! | `steps.rs`, `children.rs` | QSTEP, QWAIT and QSIGNAL; PARENT and RESULT |
 //! | `inbox.rs` | the option INBOX of QSIGNAL and QWAIT |
+//! | `reopen.rs` | QREOPEN |
 //! | `throttles.rs`, `tenants.rs` | QPAUSE and QRESUME; the limits of groups, and of tenants |
 //! | `job_hold.rs` | the hold on jobs while a node is short of room |
 //! | `topics.rs` | creates and removes topics and groups; QSET and GROUPADD |
@@ -53,6 +54,7 @@ mod messages;
 mod old_names;
 mod publish;
 mod redrive;
+mod reopen;
 mod snapshots;
 mod steps;
 mod tenants;

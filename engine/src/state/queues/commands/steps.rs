@@ -2,6 +2,7 @@
 
 use alloc::format;
 use alloc::vec::Vec;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::op::{AwaitEntries, Awaited, SetEntry};
 use quorate_protocol::reply::{Code, Reply};
@@ -11,7 +12,7 @@ use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::deliveries::Delivery;
 use crate::state::queues::parts::steps::{
-    JobKey, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key,
+    DEAD, JobKey, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key,
 };
 use crate::state::queues::types::{DeliveryKey, Label};
 use crate::state::queues::views::replies::steps::describe_entry;
@@ -41,7 +42,7 @@ impl Queues {
         if self.steps.entry(job_key(key), &label).is_some() {
             return Ok(Stored::Already);
         }
-        self.admit_entry(job_key(key), op.name.len() + op.value.len())?;
+        self.admit_entry(ctx, job_key(key), op.name.len() + op.value.len())?;
         self.steps.add_value(job_key(key), label, &op.value, ctx.time);
         self.note_progress(key);
         Ok(Stored::Now)
@@ -49,10 +50,16 @@ impl Queues {
 
     /// Makes a job durable if it has room for a new step entry, and returns its number. A
     /// transaction has checked the room before.
-    pub(super) fn admit_entry(&mut self, job: JobKey, bytes: usize) -> Result<u64, Reply> {
+    pub(super) fn admit_entry(&mut self, ctx: &Ctx, job: JobKey, bytes: usize) -> Result<u64, Reply> {
         if !self.in_transaction {
-            self.steps.check_room(job, 1, bytes).map_err(|text| Reply::error(Code::TooBig, text))?;
+            self.steps
+                .check_room(ctx.level, job, 1, bytes)
+                .map_err(|text| Reply::error(Code::TooBig, text))?;
         }
+        Ok(self.make_durable(job))
+    }
+
+    fn make_durable(&mut self, job: JobKey) -> u64 {
         let number = self.steps.open(job, || self.counters.next_number());
         let key = job.delivery_key();
         self.statistics.mark_changed(key.group);
@@ -60,7 +67,7 @@ impl Queues {
         if self.note_begun(key) && self.job_hold.get().is_some() {
             self.dispatch.wake(key.group);
         }
-        Ok(number)
+        number
     }
 
     /// Called for each new step, child or wait. A job that makes progress loses its failures and
@@ -107,14 +114,20 @@ impl Queues {
         let (kind, signal) = match &op.awaited {
             Awaited::Signal((name, timeout)) => (WaitKind::Signal, Some((name, *timeout))),
             Awaited::Sleep((name, time)) => (WaitKind::Sleep, Some((name, Some(*time)))),
-            Awaited::Inbox((name, timeout)) => (WaitKind::Inbox, Some((name, *timeout))),
+            Awaited::Inbox((name, timeout)) | Awaited::InboxOrClose((name, timeout)) => {
+                (WaitKind::Inbox, Some((name, *timeout)))
+            }
             Awaited::Children(_) => (WaitKind::Children, None),
         };
         if let Some((name, time_ms)) = signal {
             let is_receive = kind == WaitKind::Inbox;
             let label = if is_receive { StepEntryKind::Receive } else { StepEntryKind::Signal }.label(name);
             if self.steps.entry(job_key(key), &label).is_none() {
-                self.admit_entry(job_key(key), name.len())?;
+                if self.steps.may_exceed_limits(ctx.level, job_key(key), &op.awaited) {
+                    self.make_durable(job_key(key));
+                } else {
+                    self.admit_entry(ctx, job_key(key), name.len())?;
+                }
             }
             if is_receive {
                 self.read_inbox(ctx, key, &label, clock);
@@ -122,7 +135,10 @@ impl Queues {
             if self.steps.needs_deadline(job_key(key), &label) {
                 self.note_progress(key);
             }
-            self.steps.open_signal(job_key(key), label, (kind, time_ms), ctx.time, clock);
+            self.steps.open_signal(job_key(key), label.clone(), (kind, time_ms), ctx.time, clock);
+            if self.must_take_or_close(job_key(key), &label, &op.awaited) {
+                self.take_or_close(ctx, key, label);
+            }
         }
         let mut entries = self.steps.awaited_entries(job_key(key), &op.awaited).map_err(|name| {
             let text =
@@ -205,6 +221,7 @@ impl Queues {
         store: impl FnOnce(&mut Self, JobKey) -> Result<Stored, Reply>,
     ) {
         let reply = match self.view().find_signalled_job(op) {
+            Ok(Some(job)) if self.can_never_wait(ctx, job) => Reply::Nil,
             Ok(Some(job)) => match store(self, job) {
                 Ok(Stored::Now) => Reply::Int(1),
                 Ok(Stored::Already) => Reply::Int(0),
@@ -220,6 +237,14 @@ impl Queues {
         self.deliver(ctx, out);
     }
 
+    /// Returns true for a message that was published to a topic of dead letters. QWAIT refuses it
+    /// there, and it has no topic to return to.
+    fn can_never_wait(&self, ctx: &Ctx, job: JobKey) -> bool {
+        ctx.level.has(LevelChange::MessagesReceivable)
+            && job.group != DEAD
+            && self.view().is_dead_letter(job.delivery_key())
+    }
+
     fn store_signal(&mut self, ctx: &Ctx, job: JobKey, op: &SetEntry, clock: i64) -> Result<Stored, Reply> {
         let label = StepEntryKind::Signal.label(&op.name);
         match self.steps.entry(job, &label) {
@@ -227,14 +252,14 @@ impl Queues {
             Some(_) => {
                 if !self.in_transaction {
                     self.steps
-                        .check_room(job, 0, op.value.len())
+                        .check_room(ctx.level, job, 0, op.value.len())
                         .map_err(|text| Reply::error(Code::TooBig, text))?;
                 }
                 self.close_entry(ctx, job, label, (StepEntryState::Done, Some(&op.value)));
             }
             None if self.bug.is(Bug::EarlySignalLost) => {}
             None => {
-                self.admit_entry(job, op.name.len() + op.value.len())?;
+                self.admit_entry(ctx, job, op.name.len() + op.value.len())?;
                 self.steps.add_value(job, label, &op.value, ctx.time);
             }
         }

@@ -131,7 +131,7 @@ impl View<'_> {
             message,
             size: size.unwrap_or(0),
             result: Added(None),
-            unread: Added(row.and_then(|row| Some(row.unread.0?.messages))),
+            unread: Added(row.and_then(DurableJob::unread_messages)),
             parent: row.and_then(|row| self.parent_name(row.parent.as_ref()?)),
             steps: row.map_or(0, |row| row.entries),
             entries: row.map(|row| self.kept_entries(row, room)).unwrap_or_default(),

@@ -258,12 +258,22 @@ impl View<'_> {
         Ok(job)
     }
 
-    /// Finds the job of a QSIGNAL. A dead letter takes the signal back to the topic in which it has
-    /// failed, so the user needs the rights to that topic too.
+    /// Finds the job of a QSIGNAL.
     pub(crate) fn find_signalled_job(&self, op: &SetEntry) -> Result<Option<JobKey>, Reply> {
-        let job = self.find_permitted_job(&op.topic, op.receipt.id, &op.rights)?;
+        self.find_writable_job(&op.topic, op.receipt.id, &op.rights)
+    }
+
+    /// Finds a job whose entries a user changes. A dead letter takes them back to the topic in
+    /// which it has failed, so the user needs the rights to that topic too.
+    pub(crate) fn find_writable_job(
+        &self,
+        topic: &Bytes,
+        id: u64,
+        rights: &DeadLetterRights,
+    ) -> Result<Option<JobKey>, Reply> {
+        let job = self.find_permitted_job(topic, id, rights)?;
         if let Some((topic, _)) = job.and_then(|JobKey { id, .. }| self.messages.origin(id))
-            && !op.rights.cover(topic)
+            && !rights.cover(topic)
         {
             let text = format!("the user has no permissions for the jobs of '{}'", topic.escape_ascii());
             return Err(Reply::error(Code::NoPerm, text));

@@ -107,6 +107,14 @@ impl Statistics {
         });
     }
 
+    /// Counts the messages that were in the inbox of a job at its end.
+    #[inline]
+    pub(crate) fn count_ended_unread(&mut self, messages: u64) {
+        if let Some(all) = self.counters.counters() {
+            all.ended_unread += messages;
+        }
+    }
+
     pub(crate) fn count_drop(&mut self, cause: DropCause) {
         self.counters.count_drop(cause);
     }

@@ -24,26 +24,28 @@ impl Steps {
     }
 
     /// Ends a job, if it is durable. If it still has a parent, `remove_ended` reports this later.
+    /// Returns the number of its unread messages.
     #[inline]
-    pub(crate) fn end(&mut self, job: JobKey) {
-        if !self.jobs.is_empty() {
-            self.remove_job(job);
-        }
+    pub(crate) fn end(&mut self, job: JobKey) -> u64 {
+        if self.jobs.is_empty() { 0 } else { self.remove_job(job) }
     }
 
     /// Ends the durable jobs of a deleted message: its dead letter, or one that had no row in its
-    /// group when PURGE took all messages from it.
+    /// group when PURGE took all messages from it. Returns the number of their unread messages.
     #[inline]
-    pub(crate) fn end_message(&mut self, id: u64) {
+    pub(crate) fn end_message(&mut self, id: u64) -> u64 {
+        let mut unread = 0;
         while !self.jobs.is_empty() {
-            let Some((job, _)) = self.jobs_of(id).next() else { return };
-            self.remove_job(job);
+            let Some((job, _)) = self.jobs_of(id).next() else { break };
+            unread += self.remove_job(job);
         }
+        unread
     }
 
-    fn remove_job(&mut self, job: JobKey) {
+    fn remove_job(&mut self, job: JobKey) -> u64 {
         let group = job.group;
-        let Some(row) = self.take(job) else { return };
+        let Some(row) = self.take(job) else { return 0 };
+        let unread = row.unread_messages().map_or(0, u64::from);
         // The parent of a dead letter has learned of the failure when the child died.
         let parent = row.parent.filter(|_| group != DEAD && !self.bug.is(Bug::RemovedChildUnreported));
         if parent.is_some() || row.entries > REMOVED_AT_ONCE_MAX {
@@ -51,6 +53,7 @@ impl Steps {
         } else if !self.bug.is(Bug::EntriesOutliveJob) {
             while self.remove_entry_of(row.number) {}
         }
+        unread
     }
 
     /// Removes one entry of a job that is gone. Returns false if there was none.

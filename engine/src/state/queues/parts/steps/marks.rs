@@ -1,10 +1,11 @@
 //! Finds the entries of a job that a worker does not know yet, for QSTEPS with KNOWN.
 //!
-//! A closed entry rarely changes: a retry can open or remove it, and a restore can replace it. A
-//! mark has a checksum that notices each such change. Then the worker gets all entries again.
+//! A closed entry rarely changes: a retry can open or remove it, QREOPEN can open it, and CLOSE or
+//! a restore can replace it. A mark has a checksum that notices each such change.
+//! Then the worker gets all entries again.
 //!
 //! Invariant: an entry that gets another state or value also gets another `StepEntry::time`, or at
-//! least another state. So the checksum needs no values.
+//! least another state or number of reopenings. So the checksum needs no values.
 
 use alloc::vec::Vec;
 use quorate_protocol::op::EntriesMark;
@@ -22,8 +23,10 @@ fn mix(mut bits: u64) -> u64 {
 }
 
 fn checksum_of(entry: &StepEntry, job_checksum: u64) -> u64 {
-    let place = u64::from(entry.position) << 2 | entry.state as u64;
-    mix(job_checksum ^ entry.time.rotate_left(18) ^ place)
+    // Two bits tell the four closed states apart.
+    let place = u64::from(entry.position) << 2 | (entry.state as u64 % 4);
+    let reopenings = mix(entry.reopenings().map_or(0, u64::from));
+    mix(job_checksum ^ entry.time.rotate_left(18) ^ place ^ reopenings)
 }
 
 impl Steps {

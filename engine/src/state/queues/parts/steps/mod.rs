@@ -8,6 +8,7 @@
 //! | `rows.rs` | the rows |
 //! | `waits.rs` | how a job waits for signals and children |
 //! | `inbox.rs` | the messages to a job |
+//! | `reopen.rs` | how the value of a receive or a signal is discarded |
 //! | `ends.rs` | how a job ends, becomes a dead letter, and returns |
 //! | `counts.rs` | the sizes by group |
 //! | `marks.rs` | which entries a worker does not know yet |
@@ -23,12 +24,14 @@ mod counts;
 mod ends;
 mod inbox;
 mod marks;
+mod reopen;
 mod rows;
 mod waits;
 
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{CHILD_REASON_BYTES, ENTRIES_BYTES_MAX, ENTRIES_MAX, ENTRY_VALUE_MAX};
 use quorate_protocol::wire::Added;
 
@@ -150,14 +153,27 @@ impl Steps {
     }
 
     /// Checks that a job has room for further entries and bytes.
-    pub(crate) fn check_room(&self, job: JobKey, entries: usize, bytes: usize) -> Result<(), String> {
+    pub(crate) fn check_room(
+        &self,
+        level: FeatureLevel,
+        job: JobKey,
+        entries: usize,
+        bytes: usize,
+    ) -> Result<(), String> {
         let row = self.job(job);
-        if row.map_or(0, |row| usize::from(row.entries)) + entries > ENTRIES_MAX {
+        let mut used_entries = row.map_or(0, |row| usize::from(row.entries));
+        let mut used_bytes = row.map_or(0, |row| row.bytes as usize);
+        // Receives may have exceeded a limit. That must not refuse what adds nothing to it.
+        if level.has(LevelChange::MessagesReceivable) {
+            used_entries = used_entries.min(ENTRIES_MAX);
+            used_bytes = used_bytes.min(ENTRIES_BYTES_MAX);
+        }
+        if used_entries + entries > ENTRIES_MAX {
             return Err(format!(
                 "a job can have at most {ENTRIES_MAX} steps, signals and children; give a part of the work to children"
             ));
         }
-        if row.map_or(0, |row| row.bytes as usize) + bytes > ENTRIES_BYTES_MAX {
+        if used_bytes + bytes > ENTRIES_BYTES_MAX {
             return Err(format!(
                 "a job can have at most {ENTRIES_BYTES_MAX} bytes in its steps, signals and children; keep large \
                  values elsewhere"
@@ -167,12 +183,17 @@ impl Steps {
     }
 
     /// Checks that a parent has room for a result of this length from one of its children.
-    pub(crate) fn check_result(&self, parent: JobKey, bytes: usize) -> Result<(), String> {
+    pub(crate) fn check_result(
+        &self,
+        level: FeatureLevel,
+        parent: JobKey,
+        bytes: usize,
+    ) -> Result<(), String> {
         if bytes > ENTRY_VALUE_MAX {
             return Err(format!("its {bytes} bytes exceed the limit of {ENTRY_VALUE_MAX}"));
         }
         // The entry of the child has reserved room for a reason.
-        self.check_room(parent, 0, bytes.saturating_sub(CHILD_REASON_BYTES))
+        self.check_room(level, parent, 0, bytes.saturating_sub(CHILD_REASON_BYTES))
     }
 
     /// Makes a job durable if it is not yet, and returns its `DurableJob::number`.

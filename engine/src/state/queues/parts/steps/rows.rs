@@ -82,7 +82,7 @@ wire_struct! {
         /// For a child, from `LevelChange::JobsWaitForRoom` on.
         pub child_seniority: Added<Seniority>,
         pub parent: Option<Box<Parent>>,
-        /// `None` if its inbox has no unread message.
+        /// `None` if its inbox is open and has no unread message. See also `Unread::CLOSED`.
         pub unread: Added<Unread>,
         /// The signal that has timed out, unless the job has made progress since. If the job dies
         /// of this timeout and is retried, it waits for the signal again.
@@ -100,7 +100,17 @@ wire_struct! {
     }
 }
 
+impl Unread {
+    /// Stands for a closed inbox, which is always empty.
+    pub(super) const CLOSED: Self = Self { messages: 0, bytes: 0 };
+}
+
 impl DurableJob {
+    /// The number of unread messages, if there are any.
+    pub(crate) fn unread_messages(&self) -> Option<u16> {
+        self.unread.map(|unread| unread.messages).filter(|messages| *messages > 0)
+    }
+
     pub(crate) fn seniority(&self) -> Seniority {
         match (*self.child_seniority, &self.parent) {
             (Some(seniority), _) => seniority,
@@ -116,7 +126,7 @@ wire_struct! {
     pub struct JobWait {
         /// Rises with each wait of the job, from 1.
         pub number: u32,
-        /// The delivery that the QWAIT has ended, or 0 if the job has become a dead letter since.
+        /// The delivery that QWAIT or QREOPEN has ended, or 0 if the job has died since.
         pub attempt: u32,
         /// How many of its entries are still open.
         pub open: u16,
@@ -168,6 +178,8 @@ wire_enum! {
         /// The child has died, has expired or was removed.
         Failed = 2,
         Timeout = 3,
+        /// The receive has found the inbox empty and closed.
+        InboxClosed = 4,
     }
 }
 
@@ -176,6 +188,8 @@ wire_struct! {
     pub struct StepEntryDetails {
         /// The `JobWait::number` of the last wait for it, or 0.
         pub wait: u32,
+        /// How often QREOPEN has discarded its value, modulo 256.
+        pub reopenings: Added<u8>,
         pub is_sleep: bool,
         /// The state of a job that waits for this signal. The first QWAIT sets it.
         pub until: Option<MessageState>,
@@ -217,6 +231,10 @@ impl StepEntry {
     pub(crate) fn bytes(&self) -> usize {
         let is_child = self.child_id().is_some();
         self.value.as_ref().map_or(0, |value| value.len()).max(if is_child { CHILD_REASON_BYTES } else { 0 })
+    }
+
+    pub(super) fn reopenings(&self) -> Option<u8> {
+        self.details.as_ref()?.reopenings.0
     }
 
     pub(super) fn details_mut(&mut self) -> &mut StepEntryDetails {

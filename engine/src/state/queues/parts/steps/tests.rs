@@ -65,8 +65,8 @@ fn the_entries_of_a_long_job_are_removed_in_slices() {
     }
     assert_eq!(steps.job(PARENT).map(|job| (job.entries, job.bytes)), Some((40, 40 * 6)));
     assert!(
-        steps.check_room(PARENT, ENTRIES_MAX - 40, 0).is_ok()
-            && steps.check_room(PARENT, ENTRIES_MAX - 39, 0).is_err()
+        steps.check_room(FeatureLevel::NEWEST, PARENT, ENTRIES_MAX - 40, 0).is_ok()
+            && steps.check_room(FeatureLevel::NEWEST, PARENT, ENTRIES_MAX - 39, 0).is_err()
     );
     steps.end(PARENT);
     assert_eq!(steps.entry(PARENT, &StepEntryKind::Step.label(&[0])), None);
@@ -93,4 +93,20 @@ fn a_job_that_has_died_of_a_timeout_waits_again_after_its_return() {
     steps.revive(20, JobKey { id: 30, group: 1 }, 60);
     assert!(steps.needs_deadline(JobKey { id: 30, group: 1 }, &label));
     assert_eq!(steps.entry_count(), 1);
+}
+
+#[test]
+fn a_mark_notices_a_message_that_is_replaced_within_a_millisecond() {
+    let mut steps = Steps::default();
+    let receive = StepEntryKind::Receive.label(b"r");
+    steps.open(PARENT, || 100);
+    let mut known = quorate_protocol::op::EntriesMark::default();
+    for id in [b"a", b"b", b"c"] {
+        steps.add_message(PARENT, StepEntryKind::Message.label(id), id, 7);
+        steps.receive(PARENT, receive.clone(), StepEntryKind::Message.label(id), 7);
+        let (mark, entries) = steps.entries_after(PARENT, known);
+        assert!(entries.iter().any(|(label, _)| **label == receive));
+        known = mark;
+        steps.reopen(PARENT, receive.clone(), 7);
+    }
 }

@@ -16,7 +16,7 @@ fn labels(awaited: &Awaited) -> impl Iterator<Item = Label> {
     let kind = match awaited {
         Awaited::Signal(_) | Awaited::Sleep(_) => StepEntryKind::Signal,
         Awaited::Children(_) => StepEntryKind::Child,
-        Awaited::Inbox(_) => StepEntryKind::Receive,
+        Awaited::Inbox(_) | Awaited::InboxOrClose(_) => StepEntryKind::Receive,
     };
     awaited.names().iter().map(move |name| kind.label(name))
 }

@@ -71,9 +71,10 @@ impl View<'_> {
     fn plan_result(&self, child: DeliveryKey, result: &Bytes, plan: &mut QueuePlan) {
         let parent = self.steps.job(job_key(child)).and_then(|row| self.find_parent(row.parent.as_ref()?));
         let Some(parent) = parent.filter(|_| result.len() <= ENTRY_VALUE_MAX) else { return };
+        let level = plan.level;
         let (_, bytes) = plan.entry_sums_mut(parent);
         let with_result = *bytes + result.len().saturating_sub(CHILD_REASON_BYTES);
-        if self.steps.check_room(parent, 0, with_result).is_ok() {
+        if self.steps.check_room(level, parent, 0, with_result).is_ok() {
             *bytes = with_result;
         }
     }

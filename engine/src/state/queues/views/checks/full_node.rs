@@ -44,6 +44,10 @@ impl View<'_> {
             Op::Spawn(op) => of_entry(job_of(&op.topic, &op.receipt)),
             Op::AwaitEntries(op) => match job_of(&op.topic, &op.receipt) {
                 Some(job) if self.steps.has_entries_for(job, &op.awaited) => return None,
+                // A job closes its inbox only once, and does so in order to end.
+                Some(job) if self.steps.closes_at_once(job, &op.awaited) => {
+                    of_entry(Some(job)).max(ReserveShare::Result)
+                }
                 job => of_entry(job),
             },
             Op::Signal(op) => {

@@ -2,6 +2,7 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::FETCH_BYTES_MAX;
 use quorate_protocol::op::{Op, Pub};
 
@@ -11,6 +12,8 @@ use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, Tenant};
 
 #[derive(Debug, Default)]
 pub(crate) struct QueuePlan {
+    /// The level of the transaction's log entry.
+    pub(super) level: FeatureLevel,
     /// True if the transaction has a PUB. No other command needs the room that ACK and NACK free.
     pub(super) publishes: bool,
     /// The deliveries that an ACK, NACK or EXTEND names. A transaction may contain only one such
@@ -84,8 +87,8 @@ struct AddedToTopic {
 }
 
 impl QueuePlan {
-    pub(crate) fn new(commands: &[Op]) -> Self {
-        Self { publishes: commands.iter().any(|op| matches!(op, Op::Pub(_))), ..Self::default() }
+    pub(crate) fn new(level: FeatureLevel, commands: &[Op]) -> Self {
+        Self { level, publishes: commands.iter().any(|op| matches!(op, Op::Pub(_))), ..Self::default() }
     }
 
     /// The numbers of messages and publisher IDs that the transaction adds to a topic, and the

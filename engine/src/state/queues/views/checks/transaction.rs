@@ -143,7 +143,9 @@ impl View<'_> {
         let is_stored =
             self.steps.entry(job_key(key), &label).is_some() && !self.bug.is(Bug::StepCommitsTwice);
         match plan.add_entry(job_key(key), label, 1, op.name.len() + op.value.len()) {
-            Some((entries, bytes)) if !is_stored => self.steps.check_room(job_key(key), entries, bytes),
+            Some((entries, bytes)) if !is_stored => {
+                self.steps.check_room(plan.level, job_key(key), entries, bytes)
+            }
             _ => Err(format!(
                 "the job has the step '{}' already; QSTEPS shows its value",
                 op.name.escape_ascii()
@@ -162,12 +164,13 @@ impl View<'_> {
     fn check_message(&self, op: &SetEntry, plan: &mut QueuePlan) -> Result<(), String> {
         let label = StepEntryKind::Message.label(&op.name);
         let job = self.recipient(op, plan)?.filter(|job| self.steps.entry(*job, &label).is_none());
-        let Some(job) = job else { return Ok(()) };
+        let Some(job) = job.filter(|job| !self.steps.is_inbox_closed(*job)) else { return Ok(()) };
         let added_bytes = op.name.len() + op.value.len();
         let Some((entries, bytes)) = plan.add_entry(job, label, 1, added_bytes) else { return Ok(()) };
-        self.steps.check_room(job, entries, bytes)?;
+        self.steps.check_room(plan.level, job, entries, bytes)?;
         let (messages, bytes) = plan.add_unread(job, added_bytes);
-        self.steps.check_inbox(job, messages, bytes)
+        self.steps.check_inbox(job, messages, bytes)?;
+        self.steps.check_room_for_receives(plan.level, job, entries, messages)
     }
 
     fn check_signal(&self, op: &SetEntry, plan: &mut QueuePlan) -> Result<(), String> {
@@ -179,7 +182,7 @@ impl View<'_> {
             Some(entry) if entry.is_open() || is_reopened => plan.add_entry(job, label, 0, op.value.len()),
             Some(_) => None,
         };
-        added.map_or(Ok(()), |(entries, bytes)| self.steps.check_room(job, entries, bytes))
+        added.map_or(Ok(()), |(entries, bytes)| self.steps.check_room(plan.level, job, entries, bytes))
     }
 
     fn plan_job_removal(&self, Located { topic, id }: Located, plan: &mut QueuePlan) {

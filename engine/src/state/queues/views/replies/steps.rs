@@ -54,7 +54,8 @@ pub(super) fn describe_cut_entry(
         StepEntryState::Open => "open",
         StepEntryState::Done => "done",
         StepEntryState::Failed => "failed",
-        StepEntryState::Timeout => "timeout",
+        // Released libraries know no other state for a receive without a message.
+        StepEntryState::Timeout | StepEntryState::InboxClosed => "timeout",
     };
     let is_open = entry.is_open();
     let is_awaited = is_open && wait.zip(details).is_some_and(|(wait, details)| wait.number == details.wait);
@@ -73,7 +74,8 @@ pub(super) fn describe_cut_entry(
         ("topic", child.map_or(Reply::Nil, |(topic, _)| copy(topic))),
         ("id", number(child.map(|(_, id)| *id))),
     ];
-    map(fields.into_iter().chain(is_of_inbox.then(|| ("label", copy(name)))))
+    let closed = (entry.state == StepEntryState::InboxClosed).then_some(("closed", Reply::Int(1)));
+    map(fields.into_iter().chain(is_of_inbox.then(|| ("label", copy(name)))).chain(closed))
 }
 
 /// Adds the field `at` to the description of an entry.
@@ -151,14 +153,15 @@ impl View<'_> {
         )
     }
 
-    /// The fields `parent_gone` and `unread` of QGET, if they apply.
+    /// The fields `parent_gone`, `unread` and `inbox_closed` of QGET, if they apply.
     pub(super) fn warning_fields(&self, level: FeatureLevel, job: JobKey) -> impl Iterator<Item = Field> {
         let row = self.steps.job(job);
         let parent =
             row.and_then(|row| row.parent.as_ref()).filter(|_| level.has(LevelChange::DeadChildrenRemoved));
         let is_orphan = parent.is_some_and(|parent| self.parent_name(parent).is_none());
-        let unread = row.and_then(|row| Some(("unread", Reply::int(row.unread.0?.messages.into()))));
-        is_orphan.then_some(("parent_gone", Reply::Int(1))).into_iter().chain(unread)
+        let unread = row.and_then(|row| Some(("unread", Reply::int(row.unread_messages()?.into()))));
+        let closed = self.steps.is_inbox_closed(job).then_some(("inbox_closed", Reply::Int(1)));
+        is_orphan.then_some(("parent_gone", Reply::Int(1))).into_iter().chain(unread).chain(closed)
     }
 
     /// Returns `None` if the parent is gone.
