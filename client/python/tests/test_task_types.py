@@ -3,14 +3,17 @@
 import asyncio
 import functools
 import importlib.util
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import date, datetime
 from decimal import Decimal
+from http import HTTPStatus
 from types import SimpleNamespace
 from typing import Any, Literal
 from zoneinfo import ZoneInfo
 
 import quorate
+from nodes import poll
 
 from .support import skip
 from .test_tasks import TaskTest
@@ -112,3 +115,105 @@ class TaskTypeTest(TaskTest):
         self.assertRaisesRegex(
             TypeError, "code: this SecretStr", jobs.submit, Visit(beginsAt=twice, code="1")
         )
+
+    def run_step(self, function: Any, result: Any = Any, **options: Any) -> Any:
+        jobs = self.q.task(self.declare(result=result))
+        handle = jobs.submit(None)
+        jobs.worker()(lambda job: job.step("charge", function, **options)).run_until_empty()
+        return handle.result(0)
+
+    def test_exclude_unset_holds_for_each_use_of_a_value(self) -> None:
+        import pydantic
+
+        class Address(pydantic.BaseModel):
+            city: str | None = None
+
+        class Change(pydantic.BaseModel):
+            name: str | None = pydantic.Field(None, serialization_alias="fullName")
+            email: str = None
+            address: Address = pydantic.Field(default_factory=Address)
+
+        def change() -> Change:
+            return Change(name=None)
+
+        task, seen = self.declare("", Change, Change, message=Change, exclude_unset=True), {}
+
+        @self.q.task(task).worker()
+        def worker(job: Any) -> Change:
+            seen[job.name or job.tenant or "schedule"] = job.data
+            if job.name:
+                seen["step"], seen["message"] = job.step("step", change), job.receive("message")
+                seen["result"] = job.spawn("child", task, change(), tenant="child").result()
+            return change()
+
+        self.q.task(task).submit(change(), name="body").send(change())
+        worker.schedule("tick", change(), every=1)
+        with worker.running():
+            poll("all six uses", lambda: len(seen) == 6)
+        for use, value in seen.items():
+            self.assertEqual(value.model_dump(exclude_unset=True), {"name": None}, use)
+
+    def test_a_partial_update_keeps_its_json_and_warns_once_without_the_option(self) -> None:
+        import pydantic
+
+        change = pydantic.create_model("Change", name=(str | None, None), email=(str | None, None))
+        jobs = self.q.task(self.declare(body=list[change]))
+        with self.assertNoLogs("quorate", "WARNING"):
+            jobs.submit([change(name="A", email=None)])
+            self.q.task(self.declare(body=change, exclude_unset=False)).submit(change())
+        with self.assertLogs("quorate", "WARNING") as logs:
+            bodies = {jobs.submit([change(name="A")]).info().body for _ in range(2)}
+        self.assertEqual((bodies, len(logs.output)), ({b'[{"name":"A","email":null}]'}, 1))
+        self.assertIn("exclude_unset=True", logs.output[0])
+
+    def test_a_subclass_that_comes_back_equal_is_stored(self) -> None:
+        html = type("Html", (str,), {})("<b>")
+        self.assertEqual(self.run_step(lambda: html, returns=str), "<b>")
+        self.assertEqual(self.run_step(lambda: {html: [html]}), {"<b>": ["<b>"]})
+        self.assertEqual(self.run_step(lambda: HTTPStatus.OK, returns=int), 200)
+        unequal = type("Unequal", (str,), {"__eq__": lambda *_: False})()
+        for kind, body in (str, unequal), (int, True), (Any, HTTPStatus.OK), (list, [html, (1,)]):
+            self.assertRaises(TypeError, self.q.task(self.declare(body=kind)).submit, body)
+
+    def test_bytes_warn_before_the_function_runs_and_the_named_type_works(self) -> None:
+        from pydantic import Base64Bytes
+
+        with self.assertLogs("quorate", "WARNING") as logs:
+            # The warning comes once in a process, so no other test may use this type.
+            kind = tuple[bytes, Literal["pdf"]]
+            text, _ = self.run_step(lambda: (logs.output[0].encode(), "pdf"), kind, returns=kind)
+        self.assertIn(b"pydantic.Base64Bytes", text)
+        self.assertEqual(len(logs.output), 1)
+        with self.assertNoLogs("quorate", "WARNING"):
+            self.assertEqual(self.run_step(lambda: b"%\xff", Base64Bytes, returns=Base64Bytes), b"%\xff")
+
+    def test_a_type_that_cannot_be_stored_fails_before_the_function_runs(self) -> None:
+        import pydantic
+
+        @dataclass
+        class Receipt:
+            amount: "Money"  # noqa: F821
+
+        class Reply(pydantic.BaseModel, arbitrary_types_allowed=True):
+            raw: SimpleNamespace
+
+        charges = []
+        for kind, text in (
+            (Receipt, "TYPE_CHECKING|Money"),
+            (Reply, "raw: this class"),
+            (Iterable[int], "a list"),
+        ):
+            for use in "returns", "result":
+                # Pydantic 2.7 does not defer its `NameError`.
+                with self.assertRaisesRegex((quorate.JobFailedError, NameError), text):
+                    self.run_step(lambda: charges.append(1), **{use: kind})
+        self.assertEqual(charges, [])
+
+    def test_a_refused_generator_keeps_its_items(self) -> None:
+        numbers = (number for number in (1, 2))
+        self.assertRaisesRegex(TypeError, "a list", self.q.task(self.declare(body=list[int])).submit, numbers)
+        self.assertEqual(list(numbers), [1, 2])
+
+    def test_nested_unions_keep_their_order(self) -> None:
+        for kind, value in (list[tuple[int] | set[int]], [(1,)]), (list[set[int] | tuple[int]], [{1}]):
+            self.assertEqual(self.run_step(value.copy, kind, returns=kind), value)

@@ -11,9 +11,10 @@ from .._arguments import Duration, Name, shown, word
 from .._errors import UsageError
 from .._jobs.format import IDENTITY_HEADER, child_identity
 from .._transaction import Transaction
+from .._values import InexactValueError
 from .._worker.delivery import Delivery
 from .._worker.errors import outcome_for
-from .._worker.job import Job, numbered, timeout_option
+from .._worker.job import Job, Reject, numbered, timeout_option
 from .task import Body, ChildOptions, Inbox, OptionalInbox, Task, check_task
 from .types import PLAIN, Codec, codec_of, codec_of_result
 
@@ -52,6 +53,7 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         self._job = job
         self._delivery = cast(Delivery, job._calls)
         self.data = self._delivery.data = task._body.decode("the body", job.body)
+        self._check_type(task._result, "the result")
 
     def __repr__(self) -> str:
         return f"<job {self.first_id} of {self.topic!r}>"
@@ -157,13 +159,27 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         steps = self._delivery.steps_of(self._job)
         return steps.present(steps.join([word(child.name) for child in children]))
 
+    def _check_type(self, codec: Codec, what: str) -> None:
+        """Rejects the job before a function has its effect, if its value could not be stored."""
+        try:
+            codec.check_type(what)
+        except InexactValueError as error:
+            outcome = outcome_for("rejected", self._delivery.lease, Reject(str(error)))
+            raise self._delivery.decide(outcome) from None
+
     def _step(self, name: str, function: Callable[[], object], returns: object) -> object:
         if not callable(function):
             raise TypeError(f"a step needs a function such as a lambda, not {type(function).__name__}")
-        codec = codec_of_result(function) if returns is ... else codec_of(returns)
+        unset = self._task._exclude_unset
+        codec = codec_of_result(function, unset) if returns is ... else codec_of(returns, unset)
         steps, what = self._delivery.steps_of(self._job), f"the value of the step {name!r}"
         encode, decode = functools.partial(codec.to_stored, what), functools.partial(self._read, codec, what)
-        return steps.present(steps.step(word(name), function, encode, decode))
+
+        def run() -> object:
+            self._check_type(codec, what)
+            return function()
+
+        return steps.present(steps.step(word(name), run, encode, decode))
 
     def _receive(self, name: str, timeout: Duration | None) -> object:
         decode = functools.partial(self._read, self._task._message, f"the message for {name!r}")

@@ -66,6 +66,9 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
 
     For the time `keep` after the end of a job, its name refuses duplicates. Its history and its
     result stay as long, unless the cluster lacks room. Without `history`, no bodies are kept.
+
+    With `exclude_unset=True`, the unset fields of Pydantic models stay unset, as a partial update
+    needs. Otherwise all fields are stored, and arrive as set. False turns the warning of that off.
     """
 
     _advice_for_word = "pass task.topic, or submit and run its jobs through client.task(task)"
@@ -79,6 +82,7 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
         keep: Duration,
         message: TypeForm[Inbox] = _PLAIN_JSON,
         history: bool = True,
+        exclude_unset: bool | None = None,
     ) -> None:
         check_topic(text_word("topic", topic))
         if topic.endswith(".dlq"):
@@ -88,10 +92,13 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
             raise UsageError(f"keep must be 400 days or less, not {keep}")
         if not isinstance(history, bool):
             raise TypeError(f"history must be True or False, not {history!r}")
+        if not isinstance(exclude_unset, bool | None):
+            raise TypeError(f"exclude_unset must be True or False, not {exclude_unset!r}")
+        self._exclude_unset = exclude_unset
         self._retention = Retention(word(topic), keep_ms, history)
-        self._body = codec_of(body)
-        self._result = codec_of(result)
-        self._message = codec_of(message)
+        self._body = codec_of(body, exclude_unset)
+        self._result = codec_of(result, exclude_unset)
+        self._message = codec_of(message, exclude_unset)
 
     def __repr__(self) -> str:
         return f"<task {self.topic!r}>"

@@ -1,21 +1,34 @@
 """Converts values of a declared type to JSON and back. Pydantic does the work."""
 
 import contextlib
-import dataclasses
 import functools
 import inspect
-from collections.abc import Awaitable, Callable, Coroutine
-from datetime import datetime
+import logging
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from enum import Enum
 from types import NoneType, SimpleNamespace
 from typing import Any, get_args, get_origin, get_type_hints
 
 from .._errors import UsageError
 from .._jobs.format import from_json, to_json
 from .._values import InexactValueError, find_change
+from .compare import at, difference, is_equal, models_in
+from .schema import Facts, facts_of
+from .unset import find_unread_field, with_needed_fields
 
 # These types behave the same with and without Pydantic, and save the time of its import.
 _WITHOUT_PYDANTIC = NoneType, bool, int, float, str, list, dict
 _FAULTS_SHOWN_MAX = 5
+_UNSET = (
+    "the unset fields of %s arrive as set to None, so model_dump(exclude_unset=True) would erase data. "
+    "Declare the task with exclude_unset=True to keep them unset, or with exclude_unset=False to accept this"
+)
+_NOT_LOADED = (
+    "this %s lacks its field %r, so that cannot be stored. After a commit, call session.refresh first"
+)
+
+log = logging.getLogger("quorate")
+_warned: dict[object, object] = {}
 
 
 class Codec:
@@ -24,6 +37,9 @@ class Codec:
     def __init__(self, kind: Any) -> None:
         self._kind = kind
         self._name = kind.__name__ if isinstance(kind, type) and not get_args(kind) else str(kind)
+
+    def check_type(self, what: str) -> None:
+        """Raises a `TypeError` if no value can be stored, and warns if some valid ones cannot."""
 
     def encode(self, what: str, value: object) -> bytes:
         """Raises a `TypeError` unless the value would come back equal."""
@@ -48,9 +64,13 @@ class Codec:
         return self.decode(what, stored.removeprefix(b"json:"))
 
     def _encode(self, value: object) -> bytes:
-        text = to_json(self._checked(value))
+        is_subclass = self._kind not in (object, type(value)) and self._kind is _base_of(value)
+        text = to_json(value if is_subclass else self._checked(value))
         if change := find_change(value):
-            raise TypeError(change.describe())
+            # An enum may lose its class only where the declared type says so.
+            other = None if is_subclass and isinstance(value, Enum) else find_change(_as_base(value))
+            if other or not is_equal(value, from_json(text)):
+                raise TypeError((other or change).describe())
         return text
 
     def _decode(self, text: bytes) -> Any:
@@ -65,28 +85,73 @@ class Codec:
 
 
 class _PydanticCodec(Codec):
-    def __init__(self, kind: Any) -> None:
+    def __init__(self, kind: Any, exclude_unset: bool | None) -> None:
         import pydantic
 
         super().__init__(kind)
         self._adapter = pydantic.TypeAdapter(kind)
+        self._exclude_unset = exclude_unset
+
+    @functools.cached_property
+    def _facts(self) -> Facts:
+        """Is read at the first use, because a type may name a class that is defined after it."""
+        # Pydantic now completes the type, or raises. The text is not JSON, so no validator runs.
+        with contextlib.suppress(ValueError):
+            self._adapter.validate_json(b"")
+        return facts_of(self._adapter.core_schema)
+
+    def check_type(self, what: str) -> None:
+        try:
+            flaw = self._facts.flaw
+        except Exception as error:  # Its class depends on the version of Pydantic.
+            advice = "import the classes of all its fields at run time, not under TYPE_CHECKING"
+            raise InexactValueError(f"{what} cannot be stored as {self._name}; {advice}: {error}") from None
+        if flaw and flaw.affects_all_values:
+            raise InexactValueError(f"{what} is no valid {self._name}, whatever it holds: {flaw.text}")
+        if flaw:
+            _warn_once((self._name, flaw), "%s may make its job a dead letter: %s", what, flaw.text)
 
     def _encode(self, value: object) -> bytes:
+        if isinstance(value, Iterator) and type(value).__eq__ is object.__eq__:
+            raise TypeError(f"a {type(value).__name__} can be read only once; convert it to a list")
+        if self._facts.has_database_rows:
+            _warn_of_expired_rows(value)
+        stored = value
+        if self._exclude_unset:
+            stored = with_needed_fields(value, self._facts.discriminators)
+        elif self._exclude_unset is None and self._facts.partial_models:
+            self._warn_of_unset_fields(value)
         try:
-            return self._dump(value, by_alias=True)
+            return self._dump(value, stored, by_alias=True)
         except (TypeError, ValueError):
             # A model cannot read its own `serialization_alias`.
             with contextlib.suppress(TypeError, ValueError):
-                return self._dump(value, by_alias=False)
+                return self._dump(value, stored, by_alias=False)
             raise
 
-    def _dump(self, value: object, *, by_alias: bool) -> bytes:
+    def _dump(self, value: object, stored: object, *, by_alias: bool) -> bytes:
+        text = self._adapter.dump_json(
+            stored,
+            by_alias=by_alias,
+            exclude_unset=bool(self._exclude_unset),
+            round_trip=True,
+            warnings=False,
+        )
         # Pydantic does not check the fields of an existing object, so the JSON is read back.
-        text = self._adapter.dump_json(value, by_alias=by_alias, round_trip=True, warnings=False)
         back = self._adapter.validate_json(text)
-        if back != value and (difference := _difference(value, back, ())):
-            raise TypeError(difference)
+        if change := difference(value, back):
+            raise TypeError(change)
+        if self._exclude_unset and (change := find_unread_field(stored, back)):
+            raise TypeError(change)
         return text
+
+    def _warn_of_unset_fields(self, value: object) -> None:
+        unwarned = self._facts.partial_models
+        for model in models_in(value):
+            kind = type(model)
+            if kind in unwarned and not model.model_fields_set.issuperset(kind.model_fields):
+                unwarned.discard(kind)
+                _warn_once(kind, _UNSET, kind.__name__)
 
     def _decode(self, text: bytes) -> Any:
         return self._adapter.validate_json(text)
@@ -95,16 +160,16 @@ class _PydanticCodec(Codec):
 PLAIN = Codec(object)
 
 
-def codec_of(kind: Any) -> Codec:
+def codec_of(kind: Any, exclude_unset: bool | None = None) -> Codec:
     try:
         hash(kind)
     except TypeError:
-        return _new_codec(kind)
+        return _new_codec(kind, exclude_unset)
     # Two unions with another order are equal, but can read the same JSON differently.
-    return _cached_codec(kind, get_args(kind))
+    return _cached_codec(kind, exclude_unset, repr(kind))
 
 
-def codec_of_result(function: Callable[..., object]) -> Codec:
+def codec_of_result(function: Callable[..., object], exclude_unset: bool | None) -> Codec:
     """Uses the annotation of a function's result."""
     while isinstance(function, functools.partial):
         function = function.func
@@ -119,15 +184,15 @@ def codec_of_result(function: Callable[..., object]) -> Codec:
         raise UsageError(
             f"cannot read the annotation of the step's function: {error}; pass returns="
         ) from None
-    return codec_of(get_args(kind)[-1] if get_origin(kind) in (Awaitable, Coroutine) else kind)
+    return codec_of(get_args(kind)[-1] if get_origin(kind) in (Awaitable, Coroutine) else kind, exclude_unset)
 
 
 @functools.lru_cache(1024)
-def _cached_codec(kind: Any, _arguments: object) -> Codec:
-    return _new_codec(kind)
+def _cached_codec(kind: Any, exclude_unset: bool | None, _spelling: str) -> Codec:
+    return _new_codec(kind, exclude_unset)
 
 
-def _new_codec(kind: Any) -> Codec:
+def _new_codec(kind: Any, exclude_unset: bool | None) -> Codec:
     if kind is Any or kind is object:
         return PLAIN
     kind = NoneType if kind is None else kind
@@ -139,36 +204,38 @@ def _new_codec(kind: Any) -> Codec:
         raise UsageError(f"the type {kind} needs Pydantic 2; install quorate[pydantic]") from None
     if isinstance(kind, str):
         raise TypeError(f"pass the type itself, not its name {kind!r}")
-    return _PydanticCodec(kind)
+    return _PydanticCodec(kind, exclude_unset)
 
 
 def _describe(error: Exception) -> str:
     """Puts Pydantic's faults on one line, because the first line of a reason is its summary."""
     if not callable(faults := getattr(error, "errors", None)):
         return str(error)
-    return "; ".join(_at(fault["loc"], fault["msg"]) for fault in faults()[:_FAULTS_SHOWN_MAX])
+    return "; ".join(at(fault["loc"], fault["msg"]) for fault in faults()[:_FAULTS_SHOWN_MAX])
 
 
-def _at(path: tuple[object, ...], text: str) -> str:
-    return f"{'.'.join(map(str, path))}: {text}" if path else text
+def _base_of(value: object) -> type | None:
+    return next((base for base in _WITHOUT_PYDANTIC if isinstance(value, base)), None)
 
 
-def _difference(value: Any, back: Any, path: tuple[object, ...]) -> str | None:
-    """Finds the field that has changed. There is none if a class only lacks `__eq__`."""
-    # In the hour that daylight saving time repeats, equal times of two zones compare as different.
-    if value == back or (type(value) is type(back) is datetime and value.isoformat() == back.isoformat()):
-        return None
-    if type(value) is not type(back):
-        return _at(path, f"a {type(value).__name__} would come back as a {type(back).__name__}")
-    parts, parts_back = _parts(value), _parts(back)
-    if parts is None or parts_back is None or parts.keys() != parts_back.keys():
-        return _at(path, f"this {type(value).__name__} would not come back equal")
-    return next(filter(None, (_difference(parts[key], parts_back[key], (*path, key)) for key in parts)), None)
+def _as_base(value: Any) -> Any:
+    """Replaces the subclasses of JSON's types, such as Django's `SafeString`, except enums."""
+    if isinstance(value, dict):
+        return {_as_base(key): _as_base(item) for key, item in value.items()}
+    if isinstance(value, list):
+        return [_as_base(item) for item in value]
+    if _base_of(value) in (None, type(value)) or isinstance(value, Enum):
+        return value
+    return from_json(to_json(value))
 
 
-def _parts(value: Any) -> dict[Any, Any] | None:
-    if isinstance(value, list | tuple):
-        return dict(enumerate(value))
-    if dataclasses.is_dataclass(value):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    return dict(value) if isinstance(value, dict) or hasattr(type(value), "model_fields") else None
+def _warn_of_expired_rows(value: object) -> None:
+    for model in models_in(value):
+        if missing := type(model).model_fields.keys() - vars(model).keys():
+            _warn_once((type(model), _NOT_LOADED), _NOT_LOADED, type(model).__name__, min(missing))
+
+
+def _warn_once(key: object, text: str, *values: object) -> None:
+    # Of several threads, only one stores its mark.
+    if _warned.setdefault(key, mark := object()) is mark:
+        log.warning(text, *values)
