@@ -45,12 +45,12 @@ export function instanceKind(value: object): string {
     : "an object that is not plain";
 }
 
-function isScalar(value: unknown): boolean {
+export function isScalar(value: unknown): boolean {
   return value === null || typeof value === "string" || typeof value === "boolean" || Number.isFinite(value);
 }
 
 /** Does not look at the items of an array, or at the values of an object. */
-function changedKind(value: unknown, isExact: boolean): string | undefined {
+export function changedKind(value: unknown, isExact: boolean): string | undefined {
   if (isScalar(value)) return undefined;
   if (typeof value === "bigint") {
     if ("toJSON" in BigInt.prototype) return "a bigint, which BigInt.prototype.toJSON converts";

@@ -16,8 +16,11 @@ export function mayHaveLargeNumber(json: string): boolean {
   return MAY_HAVE_LARGE_NUMBER.test(json);
 }
 
-/** With `isExact`, a `number` beyond 2^53 gets an exponent, so that no reader takes it for an integer. */
-export function toJson(value: unknown, isExact: boolean): string {
+/**
+ * With `isExact`, a `number` beyond 2^53 gets an exponent, so that no reader takes it for an integer.
+ * With `hasSchema`, a small bigint is written too, because the reader may convert it back.
+ */
+export function toJson(value: unknown, isExact: boolean, hasSchema = false): string {
   try {
     const json = JSON.stringify(value ?? null) as string | undefined;
     // A replacer is slow, and each value that it refuses has left one of these texts.
@@ -29,7 +32,8 @@ export function toJson(value: unknown, isExact: boolean): string {
   let mark: string | undefined;
   const json = JSON.stringify(value ?? null, function (this: Record<string, unknown>, name, item: unknown) {
     // An invalid Date has become null already.
-    refuseLoss(item === null && types.isDate(this[name]) ? this[name] : item);
+    if (!hasSchema || typeof item !== "bigint")
+      refuseLoss(item === null && types.isDate(this[name]) ? this[name] : item);
     if (typeof item === "bigint") return `${(mark ??= randomUUID())}${item}`;
     const isLarge = isExact && typeof item === "number" && Math.abs(item) > Number.MAX_SAFE_INTEGER;
     return isLarge ? `${(mark ??= randomUUID())}${item.toExponential()}` : item;

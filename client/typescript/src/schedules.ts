@@ -120,7 +120,7 @@ export class Ticker {
     this.#name = name;
     this.#rule = makeRule(options);
     if (task && options.body === undefined) throw new UsageError("the schedule of a task needs a body");
-    const body = task ? task.toStored("body", options.body) : options.body;
+    const body = task ? task.toStored("body", options.body, values) : options.body;
     this.#body = body === undefined ? undefined : values.body(body, isJson);
     this.#headers = task && { [RESULT_HEADER]: task.keep };
     this.#setup = setup;

@@ -50,7 +50,7 @@ import {
   type TaskSubmitOptions,
 } from "./tasks/task.js";
 import type { Input } from "./tasks/types.js";
-import { encodeBody, type Encoded, encodeValue, type Use, type Values } from "./values.js";
+import { encodeBody, type Encoded, encodeValue, type Use, type Values, type Warnings } from "./values.js";
 
 /** Gives the words to send in the place of a command. */
 export type Rewrite = (command: Word[]) => Word[];
@@ -191,7 +191,7 @@ export class Transaction {
   submit<Body>(task: Task<Body>, body: Input<Body>, options: TaskSubmitOptions = {}): this {
     checkTask(task);
     checkSubmit(options);
-    const message = taskPublication(task, body, options);
+    const message = taskPublication(task, body, options, this.#warnings);
     this.#add(message.words).tasks.push(task);
     return this.#notePublication(message);
   }
@@ -205,7 +205,9 @@ export class Transaction {
   ): this {
     checkTask(task);
     checkSend(options);
-    this.#add(sendWords(task.topic, job, storedMessage(task, message), options.id)).tasks.push(task);
+    this.#add(
+      sendWords(task.topic, job, storedMessage(task, message, this.#warnings), options.id),
+    ).tasks.push(task);
     return this;
   }
 
@@ -337,6 +339,14 @@ export class Transaction {
 
   #addForJobs(command: string, topic: string, ids: string[], flags: string[]): this {
     return this.#add(ids.length > 0 ? [command, text("topic", topic), ...ids, ...flags] : undefined);
+  }
+
+  /** Only the transaction of a job knows its client before the commit. */
+  get #warnings(): Warnings {
+    const warnOnce = (key: string, message: string): void => {
+      this.#valueChecks.push((values) => values.ofTasks.warnOnce(key, message));
+    };
+    return this.values?.ofTasks ?? { warnOnce };
   }
 
   /** Puts a value at `command[index]`. The caller may change it before the commit, so it is encoded now. */

@@ -12,7 +12,7 @@ import type { Word } from "./protocol/frames.js";
 
 const BYTES = Buffer.from("bytes:");
 const JSON_PREFIX = "json:";
-const PATH_LENGTH_MAX = 200;
+export const PATH_LENGTH_MAX = 200;
 const LONE_SURROGATE = /\p{Surrogate}/u;
 
 const SUBJECTS = {
@@ -52,14 +52,23 @@ export function encodeValue(value: unknown, isExact: boolean): Encoded {
   return { word: Buffer.concat([BYTES, word(value as Uint8Array) as Buffer]), changes };
 }
 
+/** Gets the warnings about the values of a task. */
+export type Warnings = Pick<Values, "warnOnce">;
+
 export class Values {
   readonly isExact: boolean;
   readonly #warn: (message: string) => void;
   readonly #warned = new Set<string>();
+  #ofTasks: Values | undefined;
 
   constructor(isExact: boolean, warn: (message: string) => void) {
     this.isExact = isExact;
     this.#warn = warn;
+  }
+
+  /** All tasks of a client share these, so that a warning does not return with each `client.task`. */
+  get ofTasks(): Values {
+    return (this.#ofTasks ??= this.isExact ? this : new Values(true, this.#warn));
   }
 
   body(body: unknown, isJson: boolean | undefined): Word {

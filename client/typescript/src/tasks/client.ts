@@ -5,7 +5,6 @@ import type { Core } from "../core.js";
 import { messageOf } from "../errors.js";
 import type { Publication, PublishReply } from "../messages.js";
 import type { CallOptions, JobId, PublishOptions, WorkerOptions } from "../options.js";
-import { Values } from "../values.js";
 import { type Handler, Worker } from "../worker/worker.js";
 import { TaskHandle } from "./handle.js";
 import { type TaskJob, TypedJob } from "./job.js";
@@ -50,7 +49,7 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
   /** @internal */
   constructor(core: Core, task: Task, calls: TopicCalls) {
     checkTask(task);
-    this.#core = { ...core, isStrict: true, values: new Values(true, (text) => core.transport.warn(text)) };
+    this.#core = { ...core, isStrict: true, values: core.values.ofTasks };
     this.#task = task;
     this.#calls = calls;
     this.#setup = core.setups.of(task);
@@ -63,7 +62,7 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
   ): Promise<TaskHandle<Output<Result>, Input<Message>>> {
     checkSubmit(options);
     const { setups, transport } = this.#core;
-    const message = taskPublication(this.#task, body, options);
+    const message = taskPublication(this.#task, body, options, this.#core.values);
     const before = this.#setup.ensureOnce();
     if (before) options = { ...options, ...(await setups.within(before, options)) };
     const { id, duplicate, retention } = await this.#calls.publish(message, options);

@@ -7,6 +7,7 @@ import { TIMED_OUT } from "../jobs/format.js";
 import { checkRetry, JobHandle } from "../jobs/handle.js";
 import type { CallOptions, CancelOptions, JobId, RetryOptions } from "../options.js";
 import type { Word } from "../protocol/frames.js";
+import type { Warnings } from "../values.js";
 import { storedMessage, sendWords, type SendOptions, type Task } from "./task.js";
 
 const checkSend = optionsCheck<SendOptions & CallOptions>("id", ...CALL);
@@ -15,11 +16,13 @@ const checkCancel = optionsCheck<CancelOptions>("forgetId", ...CALL);
 /** A job of a task. `TaskClient` returns it. */
 export class TaskHandle<Result = unknown, Message = unknown> extends JobHandle<Result> {
   readonly #task: Task;
+  readonly #warnings: Warnings;
 
   /** @internal */
   constructor(core: Core, task: Task, id: JobId, duplicate: boolean | null = null) {
     super(core, task.topic, id, duplicate);
     this.#task = task;
+    this.#warnings = core.values;
   }
 
   /** @internal */
@@ -50,7 +53,7 @@ export class TaskHandle<Result = unknown, Message = unknown> extends JobHandle<R
    */
   async send(message: Message, options: SendOptions & CallOptions = {}): Promise<boolean> {
     checkSend(options);
-    return await this.#toInbox(storedMessage(this.#task, message), options);
+    return await this.#toInbox(storedMessage(this.#task, message, this.#warnings), options);
   }
 
   /** For tests: like `send`, but the `receive` that takes this returns null, as after its timeout. */

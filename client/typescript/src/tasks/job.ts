@@ -9,7 +9,16 @@ import { Reject } from "../worker/errors.js";
 import { type Child, Job, type JobDelivery, numbered, type Steps, waitWords } from "../worker/job.js";
 import type { JobLease } from "../worker/lease.js";
 import { checkTask, type Task, TASK_SPAWN_OPTIONS, taskPublication, type TaskSpawnOptions } from "./task.js";
-import { checkSchema, fromStored, type Input, type Output, type Schema, toStored } from "./types.js";
+import {
+  checkSchema,
+  checkStorable,
+  fromStored,
+  type Input,
+  type Output,
+  type Schema,
+  STEP_VALUE,
+  toStored,
+} from "./types.js";
 
 const checkStep = optionsCheck<{ returns?: Schema }>("returns");
 const checkSpawn = optionsCheck<TaskSpawnOptions>(...TASK_SPAWN_OPTIONS);
@@ -56,28 +65,28 @@ export class TypedJob extends Job {
   readonly #lease: JobLease;
   readonly #delivery: JobDelivery;
   readonly #task: Task;
+  readonly #values: Values;
 
   constructor(lease: JobLease, delivery: JobDelivery, values: Values, task: Task) {
     super(lease, delivery, values);
     this.#lease = lease;
     this.#delivery = delivery;
     this.#task = task;
+    this.#values = values;
   }
 
   override step<T>(name: string, work: () => T | PromiseLike<T>, options?: { returns?: Schema }): Promise<T> {
+    if (arguments.length > 3) this.warnOfStepArguments();
     if (options === undefined) return super.step(name, work);
     return this.callSteps(async (steps) => {
       checkStep(options);
       checkFunction("a step", work);
       const schema = checkSchema("returns", options.returns);
-      const what = `the value of the step ${JSON.stringify(text("name", name))}`;
+      const what = `${STEP_VALUE} ${JSON.stringify(text("name", name))}`;
       const stored = await steps.step(name, async () => {
+        this.#orReject(() => checkStorable(schema, what, this.#values));
         const value = await work();
-        try {
-          return toStored(schema, value, what);
-        } catch (error) {
-          throw this.#delivery.fail(new Reject(messageOf(error)));
-        }
+        return this.#orReject(() => toStored(schema, value, what, this.#values));
       });
       return this.#read(() => fromStored(schema, stored, what)) as T;
     });
@@ -120,7 +129,7 @@ export class TypedJob extends Job {
     const { identity } = this.#lease;
     const spawns = bodies.map(([name, body]) => ({
       name,
-      ...taskPublication(task, body, shared, idempotencyKey(["child", identity, name])),
+      ...taskPublication(task, body, shared, this.#values, idempotencyKey(["child", identity, name])),
     }));
     const ids = await steps.spawn(spawns, task);
     return spawns.map(({ name }, at) => ({
@@ -136,6 +145,14 @@ export class TypedJob extends Job {
       const stored = await steps.result(name);
       return this.#read(() => task.fromStored("result", stored)) as R;
     });
+  }
+
+  #orReject(check: () => unknown): unknown {
+    try {
+      return check();
+    } catch (error) {
+      throw this.#delivery.fail(new Reject(messageOf(error)));
+    }
   }
 
   /** During a deploy, another worker may be able to read the value. So no `catch` may begin an undo. */

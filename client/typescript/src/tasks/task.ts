@@ -7,8 +7,8 @@ import { checkBase, IDENTITY_HEADER, RESULT_HEADER } from "../jobs/format.js";
 import { nameWord, publication, type Publication } from "../messages.js";
 import type { JobId, MessageOptions } from "../options.js";
 import type { Word } from "../protocol/frames.js";
-import { Values } from "../values.js";
-import { checkSchema, fromStored, type Schema, toStored } from "./types.js";
+import { Values, type Warnings } from "../values.js";
+import { checkSchema, checkStorable, fromStored, type Schema, toStored } from "./types.js";
 
 const KEEP_MAX_MS = 400 * 86_400_000;
 export const TASK_SPAWN_OPTIONS = ["tenant", "priority", "delay", "at", "ttl", "headers"] as const;
@@ -100,8 +100,13 @@ export class Task<Body = unknown, Result = unknown, Message = unknown> {
   }
 
   /** @internal */
-  toStored(use: "body" | "result" | "message", value: unknown): unknown {
-    return toStored(this.#schemas[use], value, `the ${use} of the task "${this.topic}"`);
+  checkResult(warnings: Warnings): void {
+    checkStorable(this.#schemas.result, `the result of the task "${this.topic}"`, warnings);
+  }
+
+  /** @internal */
+  toStored(use: "body" | "result" | "message", value: unknown, warnings: Warnings): unknown {
+    return toStored(this.#schemas[use], value, `the ${use} of the task "${this.topic}"`, warnings);
   }
 
   /** @internal */
@@ -119,13 +124,14 @@ export function taskPublication(
   task: Task,
   body: unknown,
   options: TaskSubmitOptions,
+  warnings: Warnings,
   identity?: string,
 ): Publication {
   for (const name of ["name", "key", "tenant"] as const)
     if (options[name] !== undefined) text(name, options[name]);
   const { words, headers } = publication(
     task.topic,
-    exactValues.body(task.toStored("body", body), true),
+    exactValues.body(task.toStored("body", body, warnings), true),
     options,
   );
   const given = words.splice(words.length - 3 * headers);
@@ -139,8 +145,8 @@ export function taskPublication(
   return { words, headers: (words.length - start) / 3 };
 }
 
-export function storedMessage(task: Task, message: unknown): Word {
-  const stored = exactValues.encode("message", task.toStored("message", message));
+export function storedMessage(task: Task, message: unknown, warnings: Warnings): Word {
+  const stored = exactValues.encode("message", task.toStored("message", message, warnings));
   if (stored === "json:null") throw new TypeError("a message must not be null, because that means a timeout");
   return stored;
 }

@@ -2,7 +2,11 @@
 
 import { isDeepStrictEqual } from "node:util";
 import { fromJson, mayHaveLargeNumber, toJson } from "../json.js";
+import { PATH_LENGTH_MAX, type Warnings } from "../values.js";
+import { differingPath, findSchemaChange, isUnchanged } from "./schema-changes.js";
+import { flawOf } from "./schema-flaws.js";
 
+export const STEP_VALUE = "the value of the step";
 const ISSUES_SHOWN_MAX = 3;
 /** Each try validates the whole value, and a transform can add any number of fields. */
 const DEFAULTS_TRIED_MAX = 100;
@@ -28,6 +32,10 @@ export interface Schema<In = unknown, Out = In> {
   };
 }
 
+interface ZodSchema extends Schema {
+  safeParse(value: unknown): { data?: unknown; error?: Pick<Verdict, "issues"> };
+}
+
 // The last `infer` keeps the compiler from widening T to fit a wrong argument. `NoInfer` needs TypeScript 5.4.
 /** What a program passes: the input of a schema, or a plain type itself. */
 export type Input<T> = (T extends Schema<infer In, unknown> ? In : T) extends infer Given ? Given : never;
@@ -40,17 +48,71 @@ export function checkSchema(what: string, schema: Schema | undefined): Schema | 
   throw new TypeError(`${what} must be a Standard Schema, such as one of Zod or Valibot`);
 }
 
-/** Returns the value to store. Throws a `TypeError` if a reader would refuse it. */
-export function toStored(schema: Schema | undefined, value: unknown, what: string): unknown {
+/** Throws a `TypeError` if no value of the schema can be stored, and warns if some valid ones cannot. */
+export function checkStorable(schema: Schema | undefined, what: string, warnings: Warnings): void {
+  const flaw = schema && flawOf(schema);
+  if (!flaw) return;
+  if (flaw.affectsAllValues)
+    throw new TypeError(`${what}, as JSON, does not match its schema, whatever it holds: ${flaw.text}`);
+  warnings.warnOnce(flaw.text, `${what} may make its job a dead letter: ${flaw.text}`);
+}
+
+/** Returns the value to store. Throws a `TypeError` if a reader would refuse it, and warns if it changes. */
+export function toStored(
+  schema: Schema | undefined,
+  value: unknown,
+  what: string,
+  warnings: Warnings,
+): unknown {
   if (ArrayBuffer.isView(value))
     throw new TypeError(`${what} must be JSON, not bytes; encode them as Base64`);
   if (!schema) return value;
-  const stored = throughJson(value);
-  const output = fromStored(schema, stored, what);
+  const plain = throughJson(value);
+  const output = fromStored(schema, copyJson(plain), what);
+  if (isUnchanged(value, output)) return plain;
   const isInvented = value === undefined && output !== undefined && output !== null;
   if (isInvented && validate(schema, undefined, what).value === undefined)
     throw new TypeError(`${what} is undefined, but would be read as a value; let its schema accept null`);
-  return pinDefaults(schema, stored, output, what);
+  const stored = pinDefaults(schema, plain, output, what);
+  // Pinned defaults have already given the same output twice.
+  if (stored === plain) warnIfUnstable(output, fromStored(schema, copyJson(plain), what), what, warnings);
+  const change = findSchemaChange(value, stored, output, (input) => fromStored(schema, input, what));
+  if (!change) return stored;
+  // A small bigint that the schema does not restore is refused, as it is without a schema.
+  if (change.kind === "a bigint") toJson(value, true);
+  const fault = change.path
+    ? `has ${change.kind} at ${change.path.slice(0, PATH_LENGTH_MAX)}`
+    : `is ${change.kind}`;
+  const advice = "Convert it to plain JSON, or give it a schema that restores it, such as z.coerce.date()";
+  warnings.warnOnce(
+    `${subjectOf(what)} ${change.kind}`,
+    `${what} will not come back equal: it ${fault}. ${advice}`,
+  );
+  return stored;
+}
+
+function warnIfUnstable(output: unknown, again: unknown, what: string, warnings: Warnings): void {
+  const path = differingPath(output, again)?.slice(0, PATH_LENGTH_MAX);
+  if (path === undefined) return;
+  const fault = `will differ in each delivery${path && ` at ${path}`}, because its schema computes a part`;
+  warnings.warnOnce(
+    `${subjectOf(what)} unstable`,
+    `${what} ${fault} that cannot be stored; pass this part yourself`,
+  );
+}
+
+/** The names of steps may contain data, so all steps share their warnings. */
+function subjectOf(what: string): string {
+  return what.startsWith(STEP_VALUE) ? STEP_VALUE : what;
+}
+
+/** A schema may change its input in place. In the stored value, a reader would repeat that change. */
+function copyJson(value: unknown): unknown {
+  if (Array.isArray(value)) return value.map(copyJson);
+  if (typeof value !== "object" || value === null) return value;
+  const copy: Record<string, unknown> = { ...value };
+  for (const key in copy) if (typeof copy[key] === "object") copy[key] = copyJson(copy[key]);
+  return copy;
 }
 
 /** Adds the defaults to the stored value. A random id would otherwise differ in each delivery. */
@@ -77,15 +139,16 @@ function pinDefaults(schema: Schema, stored: unknown, output: unknown, what: str
   });
   const isNeeded: FieldFilter = (name, value, second) =>
     storable.includes(name) || value instanceof Date || !isDeepStrictEqual(value, second);
-  const needed = withDefaults(stored, output, isNeeded, fromStored(schema, stored, what));
+  const again = fromStored(schema, copyJson(stored), what);
+  const needed = withDefaults(stored, output, isNeeded, again);
   if (givesOutput(() => throughJson(needed))) return throughJson(needed);
-  if (givesOutput(() => needed))
+  if (givesOutput(() => withDefaults(copyJson(stored), output, isNeeded, again)))
     throw new TypeError(`${what} has a default that JSON would change; for a Date, use z.coerce.date()`);
   return stored;
 }
 
 function throughJson(value: unknown): unknown {
-  const json = toJson(value, true);
+  const json = toJson(value, true, true);
   return mayHaveLargeNumber(json) ? fromJson(Buffer.from(json), true) : JSON.parse(json);
 }
 
@@ -124,10 +187,24 @@ export function fromStored(schema: Schema | undefined, stored: unknown, what: st
 }
 
 function validate(schema: Schema, value: unknown, what: string): Verdict {
-  const verdict = schema["~standard"].validate(value);
-  if (!("then" in verdict)) return verdict;
+  const verdict = isOfZod(schema) ? validateWithZod(schema, value) : schema["~standard"].validate(value);
+  if (verdict && !("then" in verdict)) return verdict;
   Promise.resolve(verdict).catch(() => undefined);
   throw new TypeError(`the schema of ${what} is asynchronous, or has thrown; move such checks into a step`);
+}
+
+function isOfZod(schema: Schema): schema is ZodSchema {
+  return "safeParse" in schema && (schema["~standard"] as { vendor?: unknown }).vendor === "zod";
+}
+
+/** After a throw, Zod's `validate` runs again with promises. One that it leaves unhandled ends the process. */
+function validateWithZod(schema: ZodSchema, value: unknown): Verdict | undefined {
+  try {
+    const { data, error } = schema.safeParse(value);
+    return { value: data, issues: error?.issues };
+  } catch {
+    return undefined;
+  }
 }
 
 function describeIssue({ message, path = [] }: Issue): string {

@@ -244,8 +244,14 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   // The handler
 
+  /** Returns the error for which the handler must not run. */
   #parseBody(): Error | undefined {
     const { values, task } = this.#worker;
+    try {
+      task?.checkResult(values);
+    } catch (error) {
+      return new Reject(messageOf(error));
+    }
     try {
       const data = values.parse(this.job.body);
       this.data = task ? (task.fromStored("body", data) ?? null) : data;
@@ -356,7 +362,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     const lease = this.#lease;
     if (!lease.hasResult && (!resultsInHistory || lease.isDeadLetter)) return undefined;
     try {
-      if (task) value = task.toStored("result", value);
+      if (task) value = task.toStored("result", value, values);
     } catch (error) {
       throw new Reject(messageOf(error));
     }

@@ -272,6 +272,7 @@ export class Job<Body = unknown> extends Message {
    * This call and the five below need feature level 4, and each needs a name of its own.
    */
   step<T>(name: string, work: () => T | PromiseLike<T>): Promise<T> {
+    if (arguments.length > 2) this.warnOfStepArguments();
     const replayed = typeof work === "function" && this.#delivery.guard.replay(this.#delivery.steps, name);
     if (replayed) return replayed as Promise<T>;
     return this.callSteps(async (steps) => {
@@ -285,6 +286,8 @@ export class Job<Body = unknown> extends Message {
    * negative time means now, as it does for `waitFor`, `spawn`, `Retry` and `Postpone`.
    */
   sleep(name: string, duration: number): Promise<void> {
+    if (arguments.length > 2)
+      this.#values.warnOnce("arguments of sleep", "job.sleep uses only a name and a number of milliseconds");
     return this.callSteps(async (steps) => {
       await steps.wait(text("name", name), ["SLEEP", name, String(millis("duration", timeLeft(duration)))]);
     });
@@ -386,6 +389,12 @@ export class Job<Body = unknown> extends Message {
 
   #child(name: string, topic: string, id: number): Child {
     return { name, topic, id, result: () => this.callSteps((steps) => steps.result(name)) };
+  }
+
+  /** @internal */
+  protected warnOfStepArguments(): void {
+    const advice = "write job.step(name, () => work(argument))";
+    this.#values.warnOnce("arguments of step", `job.step passes no arguments to its function; ${advice}`);
   }
 
   /** @internal */
