@@ -58,6 +58,22 @@ func (c codec) judge(what subject, loss *jsonvalue.Loss) error {
 	return nil
 }
 
+// checkType runs before the function that makes a value. It refuses a type of which no value can be
+// stored. It warns once if some values would be refused, which makes a dead letter after the effect.
+func checkType[T any](c codec, what subject) error {
+	flaw := jsonvalue.FindFlaw(reflect.TypeFor[T]())
+	switch {
+	case flaw == nil:
+	case flaw.AffectsAllValues:
+		return invalid("%v", flaw)
+	case c.isExact():
+		if _, isKnown := c.client.warnedOfValues.LoadOrStore(flaw, nil); !isKnown {
+			c.client.log().Warn(fmt.Sprintf("quorate: %v may make its job a dead letter: %v", what, flaw))
+		}
+	}
+	return nil
+}
+
 // toJSON takes the value itself, or a pointer to it. Only through a pointer, methods with a pointer
 // as their receiver are found.
 func toJSON(value any, isExact bool) (string, *jsonvalue.Loss, error) {

@@ -102,6 +102,11 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 			return "", Reject(err)
 		}
 		wantsResult := d.lease.hasResult() || o.ResultsInHistory && !d.lease.isDeadLetter()
+		if wantsResult {
+			if err := checkType[R](t.codec(), subject{use: asResult}); err != nil {
+				return "", Reject(fmt.Errorf("cannot encode the result: %w", err))
+			}
+		}
 		result, err := handler(ctx, job)
 		if d.replay != nil && d.guard.checkOpen() == nil {
 			d.replay.end(ctx, &d.progress)

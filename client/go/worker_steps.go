@@ -36,6 +36,9 @@ func Step[R any](ctx context.Context, job *Delivery, name string, work func(cont
 			return nil, s.guard.reject("the function of the step %q is nil", name)
 		}
 		return s.step(ctx, name, func(ctx context.Context) (string, error) {
+			if err := checkType[R](job.lease.codec(), subject{asStep, name}); err != nil {
+				return "", s.guard.reject("cannot encode the value of the step %q: %w", name, err)
+			}
 			value, err := work(ctx)
 			if err != nil {
 				return "", err

@@ -12,6 +12,8 @@ import (
 	"unicode/utf8"
 )
 
+const notExported = "the field %s of a %v is not exported; export it, or give it the tag `json:\"-\"`"
+
 // Loss says why a value does not come back equal.
 type Loss struct {
 	Path string // To the part that changes, such as .Items[2].Name. It is empty for the whole value.
@@ -178,8 +180,7 @@ func (c comparison) compareFields(sent, back reflect.Value) *Loss {
 		case hasOwnForm(sent.Type()):
 			return lossUnless(false, sent, back)
 		}
-		const fault = "the field %s of a %v is not exported; export it, or give it the tag `json:\"-\"`"
-		return &Loss{Fault: fmt.Sprintf(fault, field.Name, sent.Type())}
+		return &Loss{Fault: fmt.Sprintf(notExported, field.Name, sent.Type())}
 	}
 	return nil
 }
