@@ -51,8 +51,9 @@ func TestNoMessageMeansAClosedInboxAtLevel7(t *testing.T) {
 }
 
 func TestACommitWarnsOfEachMessageThatNobodyGetsAtLevel6(t *testing.T) {
-	log := logOf(t, quoratetest.Start(t), "senders", func(_ context.Context, task *chain, job intJob) error {
-		is(t, task.SendTx(job.Tx(), job.ID, "kept", nil), nil)
+	log := logOf(t, quoratetest.Start(t), "senders", func(ctx context.Context, task *chain, job intJob) error {
+		waiting := must(task.Submit(ctx, 0, &quorate.PublishOptions{Delay: day}))
+		is(t, task.SendTx(job.Tx(), waiting.ID(), "kept", nil), nil)
 		return task.SendTx(job.Tx(), 12345, "lost", nil)
 	})
 	equal(t, log.count("its message is dropped"), 2)

@@ -1,6 +1,6 @@
 """A value of a random type arrives as Pydantic itself validates it, or is refused.
 
-VALUE_SEEDS=5000 runs more seeds.
+QUORATE_VALUE_SEEDS=5000 runs more seeds.
 """
 
 import copy
@@ -16,7 +16,7 @@ from nodes import PATIENCE
 from .support import skip
 from .test_tasks import TaskTest
 
-SEEDS = range(int(os.environ.get("VALUE_SEEDS", "200")))
+SEEDS = range(int(os.environ.get("QUORATE_VALUE_SEEDS", "200")))
 
 
 def describe(value: Any, set_fields: Callable[[Any], object]) -> object:

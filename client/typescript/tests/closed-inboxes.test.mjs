@@ -35,9 +35,9 @@ nodeTest("null comes only with a closed inbox", async ({ q, name }) => {
 nodeTest("a stored timeout takes a late message", async ({ q, name }) => {
   const jobs = textsOf(q, name);
   const handle = await jobs.submit(1);
-  await q.call("FETCH", name);
-  await q.call("QWAIT", name, `${handle.id}@1`, "INBOX", "a", "TIMEOUT", 0);
-  await q.call("NACK", name, `${handle.id}@1`, "DELAY", 0);
+  await q.call("FETCH", [name]);
+  await q.call("QWAIT", [name, `${handle.id}@1`, "INBOX", "a", "TIMEOUT", 0]);
+  await q.call("NACK", [name, `${handle.id}@1`, "DELAY", 0]);
   await handle.send("late");
   await jobs.worker((job) => job.receive("a", { orClose: true })).runUntilEmpty();
   assert.equal(await handle.result(), "late");
@@ -47,11 +47,11 @@ nodeTest("the reason says how to discard a wrong message", async ({ q, name }) =
   const jobs = textsOf(q, name);
   await q.configureTopic(name, { maxFailures: 1 });
   const handle = await jobs.submit(1);
-  await q.call("QSIGNAL", name, handle.id, "wrong", "json:true", "INBOX");
+  await q.call("QSIGNAL", [name, handle.id, "wrong", "json:true", "INBOX"]);
   const worker = jobs.worker((job) => job.receive("it's"));
   await worker.runUntilEmpty().catch(() => {});
   assert.match((await handle.info()).reason, new RegExp(`quorate job reopen .+ ${handle.id} 'it'"'"'s'\n`));
-  await q.call("QREOPEN", name, handle.id, "it's");
+  await q.call("QREOPEN", [name, handle.id, "it's"]);
   await handle.send("right");
   await handle.retry();
   await worker.runUntilEmpty();

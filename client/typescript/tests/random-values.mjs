@@ -1,6 +1,6 @@
-// Seeded values for property tests. VALUE_SEEDS=1000 runs more of them.
+// Seeded values for property tests. QUORATE_VALUE_SEEDS=1000 runs more of them.
 
-export const SEEDS = Array.from({ length: Number(process.env.VALUE_SEEDS ?? 48) }, (_, seed) => seed);
+export const SEEDS = Array.from({ length: Number(process.env.QUORATE_VALUE_SEEDS ?? 48) }, (_, seed) => seed);
 
 const PIECES = [
   "",

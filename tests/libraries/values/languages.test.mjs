@@ -3,7 +3,7 @@
 //   QUORATE_SERVER=target/debug/quorate-server node --test tests/libraries/values/languages.test.mjs
 //
 // It needs python3, go, a built client/typescript, and scenario-driver beside the server.
-// VALUE_SEEDS=1000 runs more values.
+// QUORATE_VALUE_SEEDS=1000 runs more values.
 //
 // Each language has a *relay*: a worker that gets a value as its body and as a signal, and stores it
 // in a step. It passes both to a child in the next topic of the route. Its result has the three

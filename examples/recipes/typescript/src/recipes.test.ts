@@ -76,17 +76,17 @@ void test("a draft without a review is not published", async (t) => {
 });
 
 void test("an account counts each deposit once while its jobs follow each other", async (t) => {
-  const notify = t.mock.method(services, "notify", () => {}).mock;
-  const deposit = (n: number) => ({ account: "savings", id: String(n), cents: 1 });
+  const notify = t.mock.method(services, "notify", (_: string, cents: number) => {
+    if (cents > 1000) void keepAccount.stop();
+  }).mock;
+  const deposit = (n: number, cents = 1) => ({ account: "savings", id: String(n), cents });
   const running = keepAccount.run();
   const sender = async () => {
     for (let n = 0; n < 220; n++) await send(deposit(n));
   };
   await Promise.all([sender(), sender()]);
-  await q.commit(new Transaction().submit(deposits, deposit(0)).submit(deposits, deposit(220)));
+  await q.commit(new Transaction().submit(deposits, deposit(0)).submit(deposits, deposit(220, 1000)));
   await forward.runUntilEmpty();
-  await keepAccount.stop();
   await running;
-  await keepAccount.runUntilEmpty();
-  assert.deepEqual([notify.callCount(), notify.calls.at(-1)?.arguments[1]], [221, 221]);
+  assert.deepEqual([notify.callCount(), notify.calls.at(-1)?.arguments[1]], [221, 1220]);
 });
