@@ -152,4 +152,7 @@ var unknownToOldNodes = []levelRule{
 	{6, regexp.MustCompile(`^syntax error: unknown option 'JOB'; usage: SET`)},
 	{6, regexp.MustCompile(`^syntax error: unknown option 'SINCE'; usage: QHISTORY`)},
 	{6, regexp.MustCompile(`^syntax error: unknown option 'UNTIL'; usage: QHISTORY`)},
+	{7, regexp.MustCompile(`^unknown command 'QREOPEN'`)},
+	{7, regexp.MustCompile(`^syntax error: unexpected argument 'CLOSE'; usage: QWAIT`)},
+	{7, regexp.MustCompile(`^syntax error: unknown option 'CLOSE'; usage: QWAIT`)},
 }

@@ -130,4 +130,7 @@ UNKNOWN_TO_OLD_NODES = [
     (6, r"^syntax error: unknown option 'JOB'; usage: SET"),
     (6, r"^syntax error: unknown option 'SINCE'; usage: QHISTORY"),
     (6, r"^syntax error: unknown option 'UNTIL'; usage: QHISTORY"),
+    (7, r"^unknown command 'QREOPEN'"),
+    (7, r"^syntax error: unexpected argument 'CLOSE'; usage: QWAIT"),
+    (7, r"^syntax error: unknown option 'CLOSE'; usage: QWAIT"),
 ]

@@ -128,4 +128,7 @@ export const UNKNOWN_TO_OLD_NODES: [number, RegExp][] = [
   [6, /^syntax error: unknown option 'JOB'; usage: SET/],
   [6, /^syntax error: unknown option 'SINCE'; usage: QHISTORY/],
   [6, /^syntax error: unknown option 'UNTIL'; usage: QHISTORY/],
+  [7, /^unknown command 'QREOPEN'/],
+  [7, /^syntax error: unexpected argument 'CLOSE'; usage: QWAIT/],
+  [7, /^syntax error: unknown option 'CLOSE'; usage: QWAIT/],
 ];
