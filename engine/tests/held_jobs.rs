@@ -222,3 +222,19 @@ fn the_status_and_the_log_name_a_topic_whose_jobs_cannot_end() {
     shard.0.run(5);
     assert_eq!(is_reported(&mut shard), [false; 3]);
 }
+
+#[test]
+fn a_full_node_lets_a_job_close_its_inbox_as_long_as_it_can_commit() {
+    let mut shard = Shard::new(FeatureLevel::NEWEST);
+    shard.begin(&["job"; 24]);
+    let (_, receipts) = shard.fetch("t");
+    let mut closes_without_room_for_steps = 0;
+    for (parts, receipt) in (1..=13).zip(receipts.iter().rev()) {
+        shard.fill(parts);
+        let step = shard.code(&format!("QSTEP {receipt} second v"));
+        let close = shard.code(&format!("QWAIT {receipt} INBOX last CLOSE"));
+        assert_eq!(close, shard.code(&format!("ACK {receipt} RESULT v")), "{parts} parts");
+        closes_without_room_for_steps += u32::from(step.is_some() && close.is_none());
+    }
+    assert!(closes_without_room_for_steps > 0);
+}

@@ -188,6 +188,31 @@ fn messages_are_sent_once_and_shown() {
 }
 
 #[test]
+fn a_receive_is_reopened_and_a_closed_inbox_is_shown() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    let id = client.ask("PUB plans x");
+    let send = format!("job send plans {id} true");
+    let reopen = format!("job reopen plans {id} january");
+    quorate(&cluster, &send);
+    client.ask_all("FETCH plans LEASE 600000");
+    client.ask_all(&format!("QWAIT plans {id}@1 INBOX january"));
+    fails(&cluster, &words(&reopen), 1, "the job is leased");
+    client.ask(&format!("NACK plans {id}@1 DEAD"));
+    follow(&quorate(&cluster, &reopen), "to run the job now");
+    assert_eq!(json(&cluster, &words(&reopen)), json!({ "reopened": false }));
+    fails(&cluster, &words("job reopen plans 1 january"), 66, "has no job 1");
+
+    let id = client.ask("PUB carts x");
+    client.ask_all("FETCH carts");
+    client.ask_all(&format!("QWAIT carts {id}@1 INBOX last CLOSE"));
+    fails(&cluster, &["job", "send", "carts", &id, "true"], 66, "its inbox is closed");
+    let shown = quorate(&cluster, &format!("job show carts {id}"));
+    let out = Vec::from_iter(shown.out.split_whitespace()).join(" ");
+    assert!(out.contains("inbox closed") && out.contains("receive last closed"), "{out}");
+}
+
+#[test]
 fn old_names_are_forgotten_only_on_a_clear_request() {
     let cluster = Cluster::start(1);
     let mut client = cluster.client(1);

@@ -14,6 +14,7 @@ mod gone_receivers;
 mod handovers;
 mod health;
 mod hot_scripts;
+mod inboxes;
 mod jobs;
 mod key_count;
 mod list_cursors;

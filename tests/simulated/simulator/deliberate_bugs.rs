@@ -299,6 +299,12 @@ impl Plan {
             | Bug::InboxOutOfOrder
             | Bug::TimeoutSkipsMessage
             | Bug::MessageWakesNoJob
+            | Bug::ClosedInboxAccepts
+            | Bug::CloseSkipsLateMessage
+            | Bug::SendLeavesNoRoom
+            | Bug::FullJobCannotReceive
+            | Bug::ReopenIgnoresLaterSteps
+            | Bug::ReopenKeepsDelivery
             | Bug::MigrationLosesName
             | Bug::ForgetTakesYoungNames
             | Bug::EventLosesResult => (self.scenarios, self.clients) = (true, 0),

@@ -6,9 +6,9 @@ use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
-    cold_messages, dated_events, ended_names, failed_waits, frozen_leader, full_catch_up, full_follower,
-    handovers, inbox, job_keys, paced_snapshots, returning_node, sentinels, slow_disks, small_replica,
-    unreached_nodes,
+    cold_messages, dated_events, ended_names, endless_workflow, failed_waits, frozen_leader, full_catch_up,
+    full_follower, full_job, handovers, inbox, job_keys, paced_snapshots, reopened_receive, returning_node,
+    sentinels, slow_disks, small_replica, unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -207,6 +207,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::InboxOutOfOrder
         | Bug::TimeoutSkipsMessage
         | Bug::MessageWakesNoJob => Property(inbox::PROPERTY),
+        Bug::ClosedInboxAccepts | Bug::CloseSkipsLateMessage => Property(endless_workflow::PROPERTY),
+        Bug::SendLeavesNoRoom | Bug::FullJobCannotReceive => Property(full_job::PROPERTY),
+        Bug::ReopenIgnoresLaterSteps | Bug::ReopenKeepsDelivery => Property(reopened_receive::PROPERTY),
         Bug::MigrationLosesName => Property(ended_names::UPGRADE),
         Bug::ForgetTakesYoungNames => Property(ended_names::FORGET),
         Bug::EventLosesResult => Property(dated_events::PROPERTY),

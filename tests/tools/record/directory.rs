@@ -120,7 +120,25 @@ fn fill(client: &mut Client, p: &str) -> Vec<String> {
     questions.extend(fill_flow(&mut ask, &format!("{{{p}}}:flows")));
     questions.extend(fill_history(&mut ask, &format!("{{{p}}}:orders")));
     questions.extend(fill_task(&mut ask, &format!("{{{p}}}:carts")));
+    questions.extend(fill_inboxes(&mut ask, &format!("{{{p}}}:plans")));
     questions
+}
+
+/// Stores a closed inbox and a reopened receive. Returns the commands that show them.
+fn fill_inboxes(ask: &mut impl FnMut(String) -> String, t: &str) -> Vec<String> {
+    let [closed, reopened] = ["closed", "reopened"].map(|body| ask(format!("PUB {t} {body}")));
+    ask(format!("FETCH {t} COUNT 2 LEASE {LONG} DETACHED"));
+    ask(format!("QWAIT {t} {closed}@1 INBOX last CLOSE"));
+    ask(format!("QSIGNAL {t} {reopened} wrong json:1 INBOX"));
+    ask(format!("QWAIT {t} {reopened}@1 INBOX first"));
+    ask(format!("NACK {t} {reopened}@1"));
+    ask(format!("QREOPEN {t} {reopened} first"));
+    vec![
+        format!("QSIGNAL {t} {closed} late json:1 INBOX"),
+        format!("QWAIT {t} {closed}@1 INBOX last"),
+        format!("QSIGNAL {t} {reopened} wrong again INBOX"),
+        format!("QREOPEN {t} {reopened} first"),
+    ]
 }
 
 /// Stores an event with a result, and a job with an inbox and a key of its own. Returns the

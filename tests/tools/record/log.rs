@@ -153,6 +153,7 @@ pub(crate) fn record(out: &Path) {
     long_work(&mut recorder, &cluster);
     children(&mut recorder);
     inbox_and_result(&mut recorder);
+    reopen_and_close(&mut recorder);
     random_commands(&mut recorder, &cluster);
     text_commands(&mut recorder, &cluster);
     membership(&mut recorder, &mut cluster);
@@ -250,6 +251,24 @@ fn children(recorder: &mut Recorder) {
         &format!("QREMOVE roots {root} CHILDREN"),
     ] {
         ask(line);
+    }
+}
+
+/// A receive loses its message through QREOPEN, and then closes the inbox.
+fn reopen_and_close(recorder: &mut Recorder) {
+    let id = recorder.ask_number("PUB plans p");
+    for line in [
+        "FETCH plans",
+        &format!("QSIGNAL plans {id} wrong v INBOX"),
+        &format!("QWAIT plans {id}@1 INBOX receive CLOSE"),
+        &format!("NACK plans {id}@1"),
+        &format!("QREOPEN plans {id} receive"),
+        "FETCH plans",
+        &format!("QWAIT plans {id}@2 INBOX receive CLOSE"),
+        &format!("QSIGNAL plans {id} late v INBOX"),
+        &format!("ACK plans {id}@2"),
+    ] {
+        recorder.ask_number(line);
     }
 }
 

@@ -9,6 +9,7 @@ mod differing_settings;
 mod ended_jobs;
 pub(crate) mod ended_names;
 mod ended_suspect;
+pub(crate) mod endless_workflow;
 pub(crate) mod failed_waits;
 mod failing_job;
 pub(crate) mod frozen_leader;
@@ -16,6 +17,7 @@ mod full_backlog;
 pub(crate) mod full_catch_up;
 pub(crate) mod full_follower;
 mod full_history;
+pub(crate) mod full_job;
 mod full_node;
 pub(crate) mod handovers;
 pub(crate) mod inbox;
@@ -23,6 +25,7 @@ pub(crate) mod job_keys;
 mod late_founder;
 pub(crate) mod paced_snapshots;
 mod raised_retention;
+pub(crate) mod reopened_receive;
 pub(crate) mod returning_node;
 pub(crate) mod sentinels;
 pub(crate) mod slow_disks;
@@ -42,7 +45,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 37] = [
+const PROPERTIES: [(&str, Scenario); 40] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -80,6 +83,9 @@ const PROPERTIES: [(&str, Scenario); 37] = [
     (raised_retention::PROPERTY, raised_retention::run),
     (slow_disks::FIRST_LOCK, slow_disks::grant_first_lock),
     (full_follower::PROPERTY, full_follower::run),
+    (endless_workflow::PROPERTY, endless_workflow::run),
+    (full_job::PROPERTY, full_job::run),
+    (reopened_receive::PROPERTY, reopened_receive::run),
 ];
 
 #[must_use]
