@@ -192,10 +192,14 @@ impl Sentinel {
         if self.last_master.as_ref() != Some(master) {
             let line = format!("this node names node {} as the master {name}", master.node.0);
             fx.push(Effect::Log(Level::Info, line));
-            if let Some(old) = self.last_master.replace(master.clone()) {
-                events.push(event("+switch-master", format!("{name} {} {}", address(&old), address(master))));
+            let old = self.last_master.replace(master.clone());
+            // A subscriber may still use a master from before the start of this node, and Jedis does
+            // not ask again. So the first master is announced too, as its own predecessor.
+            let old_address = address(old.as_ref().unwrap_or(master));
+            events.push(event("+switch-master", format!("{name} {old_address} {}", address(master))));
+            if old.is_some() {
                 // node-redis does not listen to the event above.
-                events.push(event("+sdown", format!("master {name} {}", address(&old))));
+                events.push(event("+sdown", format!("master {name} {old_address}")));
             }
         }
         for new in self.view.others.iter().filter(|other| !before.others.contains(other)) {

@@ -77,7 +77,33 @@ pub(super) fn name_master(cluster: &mut Cluster) -> CheckResult {
     let other = cluster.rng.pick(&without(&all, master));
     cut(cluster, master, other);
     cluster.run_for(2 * RECOVERY_US)?;
-    agreed_master(cluster, &all).map(drop).map_err(|why| format!("without one link, {why}"))
+    let master = agreed_master(cluster, &all).map_err(|why| format!("without one link, {why}"))?;
+    cluster.world.network.heal();
+    cluster.run_for(RECOVERY_US)?;
+    return_without(cluster, &all, master).map_err(|why| format!("after a crash of all nodes, {why}"))
+}
+
+/// A client that subscribes before there is a majority must learn of the new master.
+fn return_without(cluster: &mut Cluster, all: &[usize], master: usize) -> CheckResult {
+    for at in all {
+        _ = cluster.world.crash(*at, false, false);
+    }
+    let returning = without(all, master);
+    let first = cluster.rng.pick(&returning);
+    cluster.world.schedule(cluster.world.time, Event::Start { node: first });
+    cluster.run_for(REPORT_US)?;
+    let channels = ChannelNames { kind: ChannelKind::Channel, names: vec!["+switch-master".into()] };
+    let (_, subscriber) = ask_live(cluster, first, LiveCommand::Subscribe(channels))?;
+    for node in without(&returning, first) {
+        cluster.world.schedule(cluster.world.time, Event::Start { node });
+    }
+    cluster.run_for(2 * RECOVERY_US)?;
+    agreed_master(cluster, &returning)?;
+    if !cluster.world.host.0.borrow().live_messages.contains_key(&subscriber) {
+        return Err(format!("the node at {first} does not announce its first master"));
+    }
+    cluster.world.schedule(cluster.world.time, Event::Start { node: master });
+    cluster.run_for(RECOVERY_US)
 }
 
 fn survive(cluster: &mut Cluster, all: &[usize], failing: usize, fault: Fault) -> CheckResult {
