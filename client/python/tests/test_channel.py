@@ -242,6 +242,18 @@ class ChannelTest(unittest.TestCase):
                 self.advance(0.5)
             self.assertEqual(self.hosts, hosts)
 
+    def test_calls_with_short_time_limits_leave_a_node_that_refuses_them_all(self) -> None:
+        self.answer("INCR", 1)
+        refusals: list[int | str] = ["CLUSTERDOWN"] * 5
+        for replies, hosts in ([*refusals, 1, *refusals], ["a"]), (refusals[:1], ["a", "b"]):
+            for reply in replies:
+                self.channel.expire(self.submit("GET k"))
+                self.advance(0.7)
+                self.answer("GET", reply)
+            self.submit("TTL k")
+            self.advance(0.2)
+            self.assertEqual(self.hosts, hosts)
+
     def test_a_waiting_consumer_outlasts_a_slow_election_but_not_a_long_one(self) -> None:
         self.channel.submit(waiting([b"FETCH", b"jobs"], b"BLOCK", 90))
         self.channel.flush()

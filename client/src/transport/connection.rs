@@ -150,7 +150,7 @@ impl<'a> Connection<'a> {
             error = self.write_requests(write) => Err(error.into()),
             error = self.multiplexer.keep_sessions(self.state) => Err(error),
             error = liveness.silent() => Err(error.into()),
-            error = liveness.cut_off(all) => Err(error.into()),
+            error = liveness.cut_off(all, self.subscribers) => Err(error.into()),
         };
         // With a reset, no request arrives later, when its repetition has long been answered.
         let _ = stream.as_ref().set_zero_linger();

@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::dial::Socket;
 use super::multiplexer::Multiplexer;
 use super::request::{Request, RetryPolicy};
+use super::subscribers::Subscribers;
 
 /// An upload that is slower counts as a dead connection.
 const UPLOAD_MIN_BYTES_PER_SECOND: usize = 16 << 10;
@@ -71,15 +72,13 @@ impl Liveness<'_> {
         }
     }
 
-    /// Returns when requests wait at a node that has no leader, while another node serves clients.
-    /// The node itself would hold them for 10 s.
-    pub(super) async fn cut_off(&self, addresses: &[String]) -> io::Error {
+    /// Returns when requests or subscriptions need a leader that the node lacks, while another node
+    /// serves clients. The node itself would hold each wait for 10 s, and keep the connection open.
+    pub(super) async fn cut_off(&self, addresses: &[String], subscribers: &Subscribers) -> io::Error {
         for other in addresses.iter().filter(|other| *other != self.address).cycle() {
             sleep(self.silence / 3).await;
-            if self.multiplexer.has_waits()
-                && self.lacks_leader().await
-                && self.probe(other).await == Some(Reply::OK)
-            {
+            let needs_leader = self.multiplexer.take_need_for_leader() || subscribers.has_subscriptions();
+            if needs_leader && self.lacks_leader().await && self.probe(other).await == Some(Reply::OK) {
                 // After an election, one node learns of the leader before the other.
                 sleep(self.silence / 3).await;
                 if self.lacks_leader().await {

@@ -215,6 +215,10 @@ impl Transport {
             () = tokio::time::sleep(self.options.timeout.unwrap_or(Duration::MAX)) => Error::Timeout,
             result = call => match result {
                 Err(Error::InDoubt(why)) if !may_write => Error::Lost(why),
+                Err(error) if error.code() == Some(Code::ClusterDown) => {
+                    self.multiplexer.note_cluster_down();
+                    error
+                }
                 result => return result,
             },
         };

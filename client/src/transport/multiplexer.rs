@@ -151,8 +151,13 @@ impl Multiplexer {
         Ok(outcome.await.is_ok_and(|outcome| outcome.result == Ok(Reply::OK)))
     }
 
-    pub(super) fn has_waits(&self) -> bool {
-        self.pending.lock().has_waits()
+    /// Makes the connection check whether its node alone is cut off.
+    pub(super) fn note_cluster_down(&self) {
+        self.pending.lock().note_cluster_down();
+    }
+
+    pub(super) fn take_need_for_leader(&self) -> bool {
+        self.pending.lock().take_need_for_leader()
     }
 
     pub(super) fn is_bound(&self) -> bool {

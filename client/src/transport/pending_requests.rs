@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use quorate_protocol::frame::{Frame, RequestFrame};
 use quorate_protocol::id::{ClientId, ShardId};
-use quorate_protocol::reply::Reply;
+use quorate_protocol::reply::{Code, Reply};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -122,6 +122,8 @@ pub(super) struct PendingRequests {
     is_closed: bool,
     /// True after any request that may get something that belongs to its connection.
     is_bound: bool,
+    /// True if a call has got CLUSTERDOWN since `take_need_for_leader`.
+    was_cluster_down: bool,
     /// The outcomes of the SESSION CLOSE requests that `close` has queued.
     session_closings: Vec<oneshot::Receiver<Outcome>>,
     /// The error of all requests, while the login or the certificates of the nodes are refused.
@@ -186,8 +188,14 @@ impl PendingRequests {
         false
     }
 
-    pub(super) fn has_waits(&self) -> bool {
-        self.requests.values().any(|entry| entry.call.request.is_wait())
+    pub(super) fn note_cluster_down(&mut self) {
+        self.was_cluster_down = true;
+    }
+
+    /// Returns true if a request waits at the node, or has got CLUSTERDOWN since the last call.
+    pub(super) fn take_need_for_leader(&mut self) -> bool {
+        let was_cluster_down = core::mem::take(&mut self.was_cluster_down);
+        was_cluster_down || self.requests.values().any(|entry| entry.call.request.is_wait())
     }
 
     pub(super) fn is_bound(&self) -> bool {
@@ -242,6 +250,8 @@ impl PendingRequests {
 
     /// Passes a reply to the task that waits for it.
     pub(super) fn receive_reply(&mut self, correlation: u64, reply: Reply) {
+        // This also counts if the caller has left, as each one does whose time limit is short.
+        self.was_cluster_down |= reply.failure().is_some_and(|failure| failure.code == Code::ClusterDown);
         let Some(entry) = self.requests.remove(&correlation) else { return };
         if reply.rejected_before_log() && !entry.earlier.maybe_applied {
             entry.call.may_have_effect.store(false, Ordering::Relaxed);
@@ -391,7 +401,7 @@ mod tests {
     use bytes::BytesMut;
     use quorate_protocol::frame;
     use quorate_protocol::id::ClientSeq;
-    use quorate_protocol::reply::{Code, Failure};
+    use quorate_protocol::reply::Failure;
 
     const FIRST: ShardId = ShardId(0);
     const SECOND: ShardId = ShardId(1);

@@ -77,6 +77,11 @@ impl Subscribers {
         }
     }
 
+    pub(super) fn has_subscriptions(&self) -> bool {
+        let has_topics = !self.topics.0.lock().is_empty();
+        has_topics || !self.channels.0.lock().is_empty()
+    }
+
     /// Drops all queue messages, because the cluster delivers them again.
     pub(super) fn connection_lost(&self) {
         self.topics.0.lock().values().for_each(|inbox| inbox.clear());

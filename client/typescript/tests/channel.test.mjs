@@ -271,6 +271,23 @@ for (const [line, seconds] of [
   });
 }
 
+scripted("calls with short time limits leave a node that refuses them all", (node) => {
+  const hostsAfter = (replies) => {
+    for (const reply of replies) {
+      node.submit("GET k", 500);
+      node.advance(700);
+      node.answer("GET", reply);
+    }
+    node.submit("TTL k");
+    node.advance(200);
+    return node.hosts;
+  };
+  node.answer("INCR", 1);
+  const refusals = Array(5).fill("CLUSTERDOWN");
+  assert.deepEqual(hostsAfter([...refusals, 1, ...refusals]), ["a"]);
+  assert.deepEqual(hostsAfter(["CLUSTERDOWN"]), ["a", "b"]);
+});
+
 scripted("a slow upload is no silence of the node", (node) => {
   const write = node.submit(`SET k ${"v".repeat(200_000)}`);
   for (let step = 0; step < 20; step++) node.advance(500);

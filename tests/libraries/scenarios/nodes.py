@@ -12,7 +12,7 @@ import subprocess
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from pathlib import Path
 from typing import IO, Any, TypeVar
@@ -149,6 +149,19 @@ class Node:
                 stderr=log,
                 env=clean_environment(),
             )
+
+    @contextlib.contextmanager
+    def loading(self) -> Iterator[None]:
+        """Starts the stopped node, and holds its load: a pipe takes the place of a file."""
+        path = self._data / "members"
+        original = path.rename(self._data / ".original")
+        os.mkfifo(path)
+        self.start()
+        # A pipe opens when it has a reader.
+        with in_thread(lambda: path.open("wb")).result(PATIENCE) as pipe:
+            original.rename(path)
+            yield
+            pipe.write(path.read_bytes())
 
     def signal(self, number: signal.Signals) -> None:
         """Waits until the process has ended or is frozen, unless the signal thaws it."""

@@ -8,7 +8,7 @@ import refusal_scenarios
 import wait_scenarios
 from arguments import arguments, long_delays
 from deploy import deploy
-from driver import RUST_TASKS
+from driver import RUST_TASKS, Driver
 from load import Load
 from named_jobs import named_jobs
 from nodes import Node, at_once, fields, poll
@@ -52,6 +52,37 @@ def freeze_own_node(stage: Stage) -> list[str]:
 
 def freeze_leader(stage: Stage) -> list[str]:
     return _freeze(stage, stage.leader)
+
+
+def silent_first_node(stage: Stage) -> list[str]:
+    """Like a frozen node, a loading one completes TCP's handshake, and then says nothing."""
+    node = stage.followers[0]
+    node.signal(signal.SIGKILL)
+    with node.loading():
+        loads = stage.loads()
+    return at_once(Load.finish, loads)
+
+
+def first_node_cut_off(stage: Stage) -> list[str]:
+    def put(driver: Driver, word: str) -> None:
+        topic = stage.name(driver.client, word)
+        driver.send("put", topic, "once")
+        driver.wait_for("published", topic)
+        assert stage.cluster.bodies(topic) == ["once"]
+
+    loads = stage.loads()
+    # Unlike the loads, these clients have no waiting request that makes them watch their node.
+    idle_drivers = at_once(stage.connect, stage.clients)
+    at_once(lambda driver: put(driver, "before"), idle_drivers)
+    node = stage.followers[0]
+    proxy = stage.cluster.peer_proxies[node]
+    proxy.is_cut = True
+    poll("the node misses its leader", lambda: not node.is_ready())
+    at_once(lambda driver: put(driver, "old"), idle_drivers)
+    at_once(lambda client: put(stage.connect(client), "new"), stage.clients)
+    at_once(Load.wait_for_progress, loads)
+    proxy.is_cut = False
+    return at_once(Load.finish, loads)
 
 
 @for_each_client
@@ -141,6 +172,7 @@ FOR_ALL_CLUSTERS: list[Scenario] = [
     kill_leader,
     freeze_own_node,
     freeze_leader,
+    silent_first_node,
     dropped_replies,
     majority_away,
     rolling_restart,
@@ -163,6 +195,7 @@ FOR_THE_EXTRA_CLUSTER: list[Scenario] = [
     arguments,
     long_delays,
     deploy,
+    first_node_cut_off,
     wait_scenarios.observer_cut_off,
 ]
 """These need proxies or nodes of their own, or would delay the others for long."""
@@ -175,6 +208,8 @@ LEFT_OUT: dict[str, list[Scenario]] = {
         outcomes_at_level_3,
         holder_cut_off,
         frozen_client,
+        silent_first_node,
+        first_node_cut_off,
         refusal_scenarios.refused_crowd,
         wait_scenarios.frozen_candidates,
         wait_scenarios.members_return,

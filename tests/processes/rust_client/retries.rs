@@ -387,6 +387,46 @@ async fn a_silent_node_gets_a_reset_and_the_next_one_only_the_rest_of_a_wait() {
     assert!(lines.contains(&"FETCH jobs BLOCK 1".to_owned()), "{lines:?}");
 }
 
+/// Like `begin`, but the listener is that of a second node.
+async fn begin_with_two_nodes() -> (Client, TcpListener, Peer) {
+    let [first, second] = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let addresses = [&first, &second].map(|it| it.local_addr().expect("the listener is bound").to_string());
+    let connecting = tokio::spawn(Client::connect_with(addresses, Options::default()));
+    let mut peer = Peer::accept(&first);
+    peer.serve("SESSION OPEN 0", opened(640, 1));
+    (connecting.await.expect("the task completes").expect("the session is open"), second, peer)
+}
+
+/// The client must find out that only its own node is cut off, and connect to the other one.
+fn expect_move(mut own: Peer, other: &TcpListener) {
+    let not_ready = || Reply::error(Code::Loading, "not ready: this node reaches no leader of shard 0");
+    own.serve("READY", not_ready());
+    Peer::accept(other).serve("READY", Reply::OK);
+    own.serve("READY", not_ready());
+    Peer::accept(other).expect("SESSION RESUME 640");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_refusal_makes_the_client_leave_a_cut_off_node_even_if_the_caller_has_left() {
+    let (client, other, mut own) = begin_with_two_nodes().await;
+    let call = incr(&client);
+    let request = own.expect("INCRBY n 1");
+    call.abort();
+    assert!(call.await.is_err());
+    own.reply(&request, down());
+    expect_move(own, &other);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_subscriber_leaves_a_cut_off_node() {
+    let (client, other, mut own) = begin_with_two_nodes().await;
+    let subscriber = client.clone();
+    let call = tokio::spawn(async move { subscriber.subscribe_channels(["news"]).await });
+    own.serve("SUBSCRIBE news", Reply::Int(1));
+    let _subscription = call.await.expect("the task completes").expect("the node has accepted it");
+    expect_move(own, &other);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_upload_or_download_is_no_silence() {
     let options = Options { silence: Duration::from_secs(1), ..Options::default() };

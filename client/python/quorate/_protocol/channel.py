@@ -67,6 +67,8 @@ class Channel:
         self._sent: dict[int, Request] = {}
         self._sessions: dict[int, Session] = {}
         self._correlation = 0
+        self._down_since: float | None = None
+        """The time of the first CLUSTERDOWN after the last success."""
         self._last_refusal = ""
 
     def __contains__(self, request: Request) -> bool:
@@ -200,8 +202,13 @@ class Channel:
             request.reply = reply
             self._finish(request)
             self.waits.discard(request)
+        if not isinstance(reply, RefusedError):
+            self._down_since = None
+        elif reply.code == "CLUSTERDOWN" and not request.wait and self._connection.is_ready:
+            self._leave_if_down(reply)
 
     def on_lost(self, why: str) -> None:
+        self._down_since = None
         self.patience = _PATIENCE
         self._sent.clear()
         self._paused.clear()
@@ -337,6 +344,13 @@ class Channel:
             request.first_sent_at = now
         if error.code != "BUSY":
             self._leave_if_stuck(request, now)
+
+    def _leave_if_down(self, refusal: RefusedError) -> None:
+        """Counts the time across requests, because each may have a limit below the patience."""
+        if self._down_since is None:
+            self._down_since = clock()
+        elif clock() - self._down_since > self.patience:
+            self._connection.wire_failed(UnavailableError(str(refusal)))
 
     def _leave_if_stuck(self, request: Request, now: float) -> None:
         if request.first_sent_at is None:

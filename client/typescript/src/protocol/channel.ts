@@ -62,6 +62,8 @@ export class Channel implements User {
   readonly #cancels = new Map<number, Request>();
   #correlation = 0;
   #patience = PATIENCE_MS;
+  /** The time of the first CLUSTERDOWN after the last success. */
+  #downSince: number | undefined;
   #lastRefusal = "";
   #isFlushDue = false;
 
@@ -205,9 +207,15 @@ export class Channel implements User {
       request.reply = reply;
       this.#finish(request);
     }
+    if (!(reply instanceof RefusedError)) {
+      this.#downSince = undefined;
+    } else if (reply.code === "CLUSTERDOWN" && !request.wait && this.#connection.isReady) {
+      this.#leaveIfDown(reply);
+    }
   }
 
   onLost(why: string): void {
+    this.#downSince = undefined;
     for (const request of this.#sent.values()) request.onSettled?.(false);
     this.#sent.clear();
     this.#cancels.clear();
@@ -371,6 +379,13 @@ export class Channel implements User {
       request.firstSentAt = now;
     }
     if (error.code !== "BUSY" && now >= request.firstSentAt + this.#patience) this.#leaveNode();
+  }
+
+  /** Counts the time across requests, because each may have a limit below the patience. */
+  #leaveIfDown(refusal: RefusedError): void {
+    const now = this.#host.now();
+    this.#downSince ??= now;
+    this.onNotReady(refusal, now - this.#downSince);
   }
 
   #leaveNode(): void {
