@@ -28,8 +28,10 @@ x-environment: &environment
   QUORATE_ALLOW: anonymous
   QUORATE_PEER_LISTEN: 0.0.0.0:7412
   QUORATE_INITIAL_CLUSTER: 1=quorate-1:7412,2=quorate-2:7412,3=quorate-3:7412
-  # For Redis clients in other containers: QUORATE_SENTINEL_MASTER=mymaster docker compose up
+  # For Redis clients in other containers:
+  # QUORATE_SENTINEL_MASTER=mymaster QUORATE_SENTINEL_FAIL_FAST=on docker compose up
   QUORATE_SENTINEL_MASTER: ${QUORATE_SENTINEL_MASTER:-}
+  QUORATE_SENTINEL_FAIL_FAST: ${QUORATE_SENTINEL_FAIL_FAST:-}
 
 services:
   quorate-1:

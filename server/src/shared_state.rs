@@ -73,6 +73,8 @@ pub struct Shared {
     pub health: Mutex<Health>,
     /// The answers to SENTINEL. `None` without `--sentinel-master`.
     pub sentinel: Mutex<Option<SentinelView>>,
+    /// True with `--sentinel-fail-fast on`.
+    pub sentinel_fails_fast: bool,
     /// True once this Sentinel has been ready, and then cut off.
     pub was_cut_off: AtomicBool,
     /// The number of journal commits that reached stable storage since the start of this node.
@@ -124,6 +126,7 @@ impl Shared {
             counts: Arc::default(),
             health: Mutex::default(),
             sentinel: Mutex::default(),
+            sentinel_fails_fast: false,
             was_cut_off: AtomicBool::new(false),
             commits: AtomicU64::new(0),
             commit_durations: Histogram::default(),

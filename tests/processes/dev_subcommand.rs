@@ -140,11 +140,13 @@ fn a_local_cluster_keeps_its_number_of_shards() {
 #[test]
 fn the_sentinels_of_a_local_cluster_answer_as_soon_as_it_is_shown() {
     let scratch = Scratch::new();
-    let dev = Dev::start_with(3, base_port(3), scratch.path(), &["--sentinel-master", "shop"]);
+    let flags = ["--sentinel-master", "shop", "--sentinel-fail-fast", "on"];
+    let dev = Dev::start_with(3, base_port(3), scratch.path(), &flags);
     for node in 1..=3 {
         assert!(
             dev.client(node).ask_all("SENTINEL GET-MASTER-ADDR-BY-NAME shop").starts_with("1) 127.0.0.1\n")
         );
+        assert_eq!(dev.client(node).ask_all("CONFIG GET sentinel-fail-fast"), "sentinel-fail-fast: on\n");
     }
 }
 

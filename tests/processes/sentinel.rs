@@ -1,9 +1,14 @@
 //! Tests the settings of Sentinels. `tests/libraries/sentinel` has real clients and faults.
 
-use std::net::TcpStream;
+use std::io::ErrorKind;
+use std::net::{TcpListener, TcpStream};
 
 use quorate_harness::tls::{Tls, client_config};
 use quorate_harness::{Cluster, poll, run};
+
+use crate::service_manager::slow_start::SlowFile;
+
+const FAIL_FAST: [&str; 2] = ["--sentinel-master=shop", "--sentinel-fail-fast=on"];
 
 #[test]
 fn the_announced_address_is_named_and_in_the_certificate() {
@@ -40,4 +45,61 @@ fn wrong_settings_say_what_to_do() {
         let output = run(cluster.command(1).args(flags), "");
         assert!(output.code == Some(2) && output.err.contains(advice), "{output:?}");
     }
+}
+
+#[test]
+fn with_fail_fast_a_loading_node_refuses_clients() {
+    let (mut cluster, file) = SlowFile::with_cluster();
+    let mut command = cluster.command(1);
+    command.arg("--sentinel-master=shop").env("QUORATE_SENTINEL_FAIL_FAST", "true");
+    cluster.spawn_with(1, command);
+    let finish_load = file.wait_for_reader();
+    assert_eq!(TcpStream::connect(cluster.address(1)).unwrap_err().kind(), ErrorKind::ConnectionRefused);
+    finish_load();
+    cluster.wait_ready(1);
+    assert_eq!(cluster.client(1).ask("PING"), "+PONG");
+    let log = cluster.log(1);
+    assert!(!log.contains("fail-fast") && !log.contains("FAIL_FAST"), "{log}");
+}
+
+#[test]
+fn with_only_one_of_the_two_settings_a_loading_node_warns_and_lets_clients_wait() {
+    for (flag, advice) in FAIL_FAST.into_iter().zip(["add --sentinel-fail-fast on", "add --sentinel-master"])
+    {
+        let (mut cluster, file) = SlowFile::with_cluster();
+        cluster.flags = vec![flag];
+        cluster.spawn(1);
+        let finish_load = file.wait_for_reader();
+        let mut client = cluster.client(1);
+        finish_load();
+        assert_eq!(client.ask("PING"), "+PONG");
+        poll("the warning", || cluster.log(1).contains(advice).then_some(()));
+    }
+}
+
+#[test]
+fn with_fail_fast_the_port_opens_without_a_majority() {
+    let mut cluster = Cluster::plan(3);
+    cluster.flags = FAIL_FAST.to_vec();
+    cluster.spawn(1);
+    poll("the start", || cluster.log(1).contains("node 1 starts").then_some(()));
+    assert_eq!(cluster.client(1).ask("PING"), "+PONG");
+}
+
+#[test]
+fn with_fail_fast_a_port_that_is_taken_before_or_during_the_load_is_reported() {
+    let (mut cluster, file) = SlowFile::with_cluster();
+    cluster.flags = FAIL_FAST.to_vec();
+    let error = format!("port {} is taken by another process", cluster.port(1));
+    let other = TcpListener::bind(cluster.address(1)).unwrap();
+    let output = run(&mut cluster.command(1), "");
+    assert!(output.code == Some(1) && output.err.contains(&error), "{output:?}");
+    drop(other);
+
+    cluster.spawn(1);
+    let finish_load = file.wait_for_reader();
+    let _other = TcpListener::bind(cluster.address(1)).unwrap();
+    finish_load();
+    assert_eq!(poll("the exit", || cluster.take_exit(1)).code(), Some(1));
+    assert!(cluster.log(1).contains(&error));
 }

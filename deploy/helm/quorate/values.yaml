@@ -19,7 +19,7 @@ shards: 1
 founded: false
 
 # Further settings of all nodes, by the names of their flags, such as `log-format: json`. A change restarts the pods.
-# With `sentinel-master: mymaster`, Redis clients can use the pods as their Sentinels.
+# With `sentinel-master: mymaster` and `sentinel-fail-fast: "on"`, Redis clients can use the pods as their Sentinels.
 settings: {}
 
 # Further names for the certificate of the nodes, such as that of a load balancer.

@@ -40,6 +40,7 @@ pub const VARIABLES: &[&str] = &[
     "SCRIPTS",
     "SECRET_FILE",
     "SENTINEL_ADVERTISE",
+    "SENTINEL_FAIL_FAST",
     "SENTINEL_MASTER",
     "SERVER",
     "SERVER_BINARY",

@@ -1,6 +1,7 @@
 //! The replies to SENTINEL and ROLE, in the forms of Redis.
 //!
-//! Invariant: a node that names no master replies so that each client asks the next node.
+//! Invariant: with `--sentinel-fail-fast`, a node that names no master makes each client ask the
+//! next node. No reply does that: Predis stops at nil, and redis-rb at an error.
 
 use std::sync::atomic::Ordering;
 
@@ -19,15 +20,47 @@ const SHOWN_NAME_BYTES: usize = 128;
 static WRONG_NAME_WARNING: OnceAMinute = OnceAMinute::new();
 
 pub(super) fn run(command: &SentinelCommand, shared: &Shared) -> Reply {
-    let Some(view) = shared.sentinel.lock().clone() else {
+    let view = shared.sentinel.lock().clone();
+    reply(command, view, shared)
+}
+
+/// Returns `None` if the connection must end instead of a reply.
+pub(super) fn run_for_redis_client(command: &SentinelCommand, shared: &Shared) -> Option<Reply> {
+    let view = shared.sentinel.lock().clone();
+    let must_ask_next = view.as_ref().is_some_and(|view| {
+        view.master.is_none() && is_discovery(command, &view.master_name) && !lacks_level(view, shared)
+    });
+    if shared.sentinel_fails_fast && must_ask_next {
+        return None;
+    }
+    Some(reply(command, view, shared))
+}
+
+/// Returns true for the queries by which clients find nodes. SENTINELS is one of them, because
+/// Predis would replace its own list with the empty one. CKQUORUM is for monitoring.
+fn is_discovery(command: &SentinelCommand, master_name: &str) -> bool {
+    match command {
+        SentinelCommand::Masters => true,
+        SentinelCommand::About(name, query) => *name == master_name && *query != MasterQuery::Quorum,
+        SentinelCommand::Role | SentinelCommand::MyId | SentinelCommand::Administer(_) => false,
+    }
+}
+
+/// Only a ready node knows the level of its cluster.
+fn lacks_level(view: &SentinelView, shared: &Shared) -> bool {
+    view.is_ready && !shared.peers.address_book.cluster_level().has(LevelChange::SentinelReports)
+}
+
+fn reply(command: &SentinelCommand, view: Option<SentinelView>, shared: &Shared) -> Reply {
+    let Some(view) = view else {
         // Clients look for these first words to find out whether a server is a Sentinel.
         let name = if *command == SentinelCommand::Role { "role" } else { "sentinel" };
         return error(format!(
             "unknown command '{name}', because this node is no Sentinel; start all nodes with --sentinel-master NAME"
         ));
     };
-    let level = shared.peers.address_book.cluster_level();
-    if view.is_ready && !level.has(LevelChange::SentinelReports) {
+    if lacks_level(&view, shared) {
+        let level = shared.peers.address_book.cluster_level();
         return error(format!(
             "this command needs feature level {}, but the cluster has level {level}; upgrade all nodes, and start \
              them without --max-feature-level",

@@ -423,7 +423,12 @@ impl TextSession {
     /// Returns `None` if `--sentinel-master` does not concern the command.
     fn sentinel_action(&self, command: &ConnectionCommand, node: &NodeHandle) -> Option<Action> {
         if let ConnectionCommand::Sentinel(command) = command {
-            return Some(Action::ReplyWithArray(sentinel_commands::run(command, &node.shared)));
+            let reply = if self.request_dialect == Dialect::Inline {
+                Some(sentinel_commands::run(command, &node.shared))
+            } else {
+                sentinel_commands::run_for_redis_client(command, &node.shared)
+            };
+            return Some(reply.map_or(Action::Disconnect, Action::ReplyWithArray));
         }
         if !self.login.caller().is_on_sentinel || !self.is_redis_client() {
             return None;

@@ -36,6 +36,8 @@ pub struct Config {
     pub sentinel: Option<SentinelConfig>,
     /// The value of `--sentinel-advertise`, if it is given.
     pub sentinel_advertise: Option<String>,
+    /// True if the node is a Sentinel with `--sentinel-fail-fast on`.
+    pub sentinel_fails_fast: bool,
     /// The zone of this node.
     pub zone: Option<Zone>,
     /// The data directory.
@@ -185,6 +187,7 @@ impl Config {
             .chain(self.zone.iter().map(|zone| ("zone", zone.to_string())))
             .chain(self.sentinel.iter().map(|own| ("sentinel-master", own.master_name.clone())))
             .chain(self.sentinel_advertise.clone().map(|address| ("sentinel-advertise", address)))
+            .chain(self.sentinel.iter().map(|_| ("sentinel-fail-fast", switch(self.sentinel_fails_fast))))
             .chain(self.max_memory.map(|bytes| ("max-memory", bytes.to_string())))
             .chain(self.security.iter().flat_map(SecuritySettings::settings))
             .chain((!self.allowed.is_empty()).then(|| ("allow", Allow::list(&self.allowed))))

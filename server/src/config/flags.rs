@@ -44,6 +44,10 @@ pub struct NodeFlags {
     /// Address of this node that Sentinels give to Redis clients, if it differs from --advertise.
     #[arg(long, env = "QUORATE_SENTINEL_ADVERTISE", value_name = "HOST:PORT")]
     pub(super) sentinel_advertise: Option<String>,
+    /// Make Redis clients ask the next Sentinel: refuse connections while this node loads its data,
+    /// and close those that ask for the master while it names none; recommended [default: off].
+    #[arg(long, env = "QUORATE_SENTINEL_FAIL_FAST", value_parser = choice::<Switch>())]
+    pub(super) sentinel_fail_fast: Option<Switch>,
     /// Zone of this node, such as eu-west-1a; when all nodes have one, the replicas of each shard
     /// spread over the zones.
     #[arg(long, env = "QUORATE_ZONE", value_name = "NAME")]

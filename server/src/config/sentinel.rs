@@ -1,4 +1,4 @@
-//! Checks `--sentinel-master` and `--sentinel-advertise`.
+//! Checks the settings of a Sentinel.
 
 use std::net::IpAddr;
 
@@ -6,6 +6,9 @@ use quorate_engine::sentinel::SentinelConfig;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::sentinel::AnnouncedNode;
 use quorate_security::input;
+
+use super::flags::NodeFlags;
+use super::values::Switch;
 
 const MASTER_NAME_BYTES_MAX: usize = 128;
 
@@ -30,6 +33,21 @@ pub(super) fn check(
         format!("{address} is not an address that clients can connect to; name one with --sentinel-advertise")
     })?;
     Ok(Some(SentinelConfig { master_name: name.to_owned(), announced }))
+}
+
+/// Returns true if `--sentinel-fail-fast` takes effect.
+pub(super) fn fails_fast(flags: &NodeFlags, warnings: &mut Vec<String>) -> bool {
+    let is_sentinel = flags.sentinel_master.as_ref().is_some_and(|name| !name.is_empty());
+    let is_on = flags.sentinel_fail_fast == Some(Switch::On);
+    if is_sentinel && !is_on {
+        let warning = "some Redis clients will not ask another Sentinel while this node loads its data or is cut \
+                       off; add --sentinel-fail-fast on";
+        warnings.push(warning.to_owned());
+    }
+    if is_on && !is_sentinel {
+        warnings.push("--sentinel-fail-fast has no effect; add --sentinel-master NAME".to_owned());
+    }
+    is_sentinel && is_on
 }
 
 fn announced(node: NodeId, address: &str) -> Option<AnnouncedNode> {

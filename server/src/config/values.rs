@@ -35,7 +35,7 @@ pub enum Eviction {
 
 /// The value of a setting that switches a feature on or off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(super) enum Switch {
+pub(crate) enum Switch {
     // YAML turns `on` into `true`.
     #[value(aliases = ["true", "yes", "1"])]
     On,

@@ -2,12 +2,12 @@
 
 pub mod event_loop;
 mod measurements;
+mod ports;
 mod progress;
 pub(crate) mod refusal_file;
 
 use std::collections::BTreeMap;
 use std::fs::DirBuilder;
-use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,6 @@ use quorate_engine::state::membership::identities;
 use quorate_protocol::id::{ClusterId, Identity, NodeId, ShardId};
 use quorate_protocol::limits::{ENGINE_QUEUE_BYTES_MAX, TRACKED_MAX};
 use quorate_protocol::peer::Join;
-use tokio::net::TcpListener;
 use tokio_util::task::TaskTracker;
 
 use crate::cache::client_tracking::Tracking;
@@ -32,7 +31,7 @@ use crate::config::{Config, Eviction, Origin};
 use crate::os::clock;
 use crate::os::signals::StopRequest;
 use crate::os::systemd::Systemd;
-use crate::os::{open_files, sockets, threads};
+use crate::os::{open_files, threads};
 use crate::security::{self, Allow, Security, marker_file};
 use crate::shared_state::Shared;
 use crate::statistics::node_description::NodeDescription;
@@ -40,6 +39,7 @@ use crate::storage::founding_record::founding_meta;
 use crate::storage::{DataDir, Founding, OpenError, StorageThreads, Unreadable, check_place};
 use crate::{admin_port, memory, peers};
 use event_loop::DiskListener;
+use ports::Ports;
 use progress::LOADING_STATUS;
 
 /// The time limit for a stopping node to answer the requests that it has already read.
@@ -60,7 +60,7 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     let limits = open_files::connection_limits(config.max_clients, config.client_threads)?;
     let runtime = threads::event_loop().map_err(|error| format!("cannot create the event loop: {error}"))?;
     let security = start_security(config)?;
-    let ports = runtime.block_on(Ports::bind(config))?;
+    let mut ports = runtime.block_on(Ports::bind(config))?;
     let (founding, joined_members) = runtime.block_on(founding(config, &security, &systemd))?;
     let LoadedNode { dir, journal, meta, identities, members, engine } = load(config, &founding, &systemd)?;
     mark_if_secured(&config.data_dir, &security)?;
@@ -75,6 +75,7 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     let me = local_node(config, &meta);
     let own = (meta.node, meta.boot.life());
     let client_registry = Arc::<ClientRegistry>::default();
+    let client_port = runtime.block_on(async { ports.open_for_clients() })?;
     ports.log_start(&meta, dir.path());
     let data = dir.path().to_owned();
     let disk = StorageThreads::start(dir, journal, DiskListener(Arc::clone(&shared)));
@@ -105,7 +106,7 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
         tokio::spawn(peers::accept_all(ports.peer, limits.peers, me, Arc::clone(&shared.peers)));
         let tasks = TaskTracker::new();
         tokio::spawn(listener::accept_all(
-            ports.client,
+            client_port,
             limits,
             Arc::clone(&shared),
             client_registry,
@@ -266,7 +267,11 @@ fn shared_state(
     let tracked_max = budgets.part(8, TRACKED_MAX * TRACKED_KEY_BYTES) / TRACKED_KEY_BYTES;
     let shared =
         Shared::new(description, ReadCache::new(shards, config.cache_memory), config.client_memory, security);
-    let shared = Arc::new(Shared { tracking: Tracking::new(shards, tracked_max), ..shared });
+    let shared = Arc::new(Shared {
+        tracking: Tracking::new(shards, tracked_max),
+        sentinel_fails_fast: config.sentinel_fails_fast,
+        ..shared
+    });
     shared.engine_queue.set_bytes_max(budgets.part(32, ENGINE_QUEUE_BYTES_MAX));
     if !config.runs_scripts {
         shared.scripts.switch_off();
@@ -414,49 +419,4 @@ async fn founding(
 
 fn node_list(nodes: &[(NodeId, String)]) -> String {
     nodes.iter().map(|(node, _)| node.0.to_string()).collect::<Vec<_>>().join(", ")
-}
-
-struct Ports {
-    client: TcpListener,
-    peer: TcpListener,
-    admin: TcpListener,
-    client_address: SocketAddr,
-    peer_address: SocketAddr,
-    admin_address: SocketAddr,
-}
-
-impl Ports {
-    async fn bind(config: &Config) -> Result<Self, String> {
-        let client = bind(config.listen, "--listen")?;
-        let peer = bind(config.peer_listen, "--peer-listen")?;
-        let admin = bind(config.admin_listen, "--admin-listen")?;
-        let address = |listener: &TcpListener| listener.local_addr().map_err(|error| error.to_string());
-        let (client_address, peer_address, admin_address) =
-            (address(&client)?, address(&peer)?, address(&admin)?);
-        Ok(Self { client, peer, admin, client_address, peer_address, admin_address })
-    }
-
-    fn log_start(&self, meta: &Meta, data: &Path) {
-        tracing::info!(
-            "node {} starts (boot {}): clients {}, peers {}, admin {}, data {}",
-            meta.node.0,
-            meta.boot.0,
-            self.client_address,
-            self.peer_address,
-            self.admin_address,
-            data.display(),
-        );
-    }
-}
-
-fn bind(address: SocketAddr, flag: &str) -> Result<TcpListener, String> {
-    sockets::listen(address).map_err(|error| match error.kind() {
-        std::io::ErrorKind::AddrInUse => {
-            format!(
-                "port {} is taken by another process; stop that process, or choose another port with {flag}",
-                address.port()
-            )
-        }
-        _ => format!("cannot listen on {address}: {error}; choose another address with {flag}"),
-    })
 }

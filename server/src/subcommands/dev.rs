@@ -16,6 +16,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::flags::DevFlags;
+use crate::config::values::Switch;
 use crate::os::output::STDOUT;
 use crate::storage::founding_record::founding_meta;
 
@@ -85,6 +86,9 @@ fn start(flags: &DevFlags) -> Result<Vec<Node>, String> {
         command.args(["--page-access", "full"]);
         command.args(flags.shards.map(|shards| format!("--shards={shards}")));
         command.args(flags.sentinel_master.iter().map(|name| format!("--sentinel-master={name}")));
+        if flags.sentinel_fail_fast == Some(Switch::On) {
+            command.arg("--sentinel-fail-fast=on");
+        }
         command.arg("--data-dir").arg(data_dir.join(format!("node{id}")));
         let args = command.get_args().filter(|arg| *arg != END_WITH_STDIN);
         let words = std::iter::once(program.as_os_str()).chain(args);

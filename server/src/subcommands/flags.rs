@@ -8,7 +8,7 @@ use quorate_protocol::id::{Index, NodeId};
 use quorate_protocol::limits::SHARDS_MAX;
 use quorate_security::input;
 
-use crate::config::values::{choice, path};
+use crate::config::values::{Switch, choice, path};
 use crate::config::{self, Origin, check_node_id, parse_cluster};
 
 /// The flags of `quorate-server dev`.
@@ -23,6 +23,10 @@ pub struct DevFlags {
     /// Let the nodes answer as Redis Sentinels for a master with this name.
     #[arg(long, value_name = "NAME", value_parser = config::sentinel::check_master_name)]
     pub sentinel_master: Option<String>,
+    /// Make Redis clients ask the next Sentinel while a node cannot name a master; recommended
+    /// [default: off].
+    #[arg(long, requires = "sentinel_master", value_parser = choice::<Switch>())]
+    pub(crate) sentinel_fail_fast: Option<Switch>,
     /// Client port of the first node. Node i uses BASE_PORT + 10 * (i - 1) for clients, the next
     /// port for peers and the one after that for admin.
     #[arg(long, default_value_t = 7411, value_parser = clap::value_parser!(u16).range(1..=65_400))]

@@ -2,4 +2,4 @@
 
 mod notify_socket;
 mod signals;
-mod slow_start;
+pub(crate) mod slow_start;

@@ -8,14 +8,14 @@ use quorate_harness::{Cluster, poll};
 use rustix::fs::{CWD, FileType, Mode, OFlags, mknodat, open};
 
 /// A file of a data directory whose place a pipe has taken.
-pub(super) struct SlowFile {
+pub(crate) struct SlowFile {
     path: PathBuf,
     original: PathBuf,
 }
 
 impl SlowFile {
     /// Returns a cluster of one stopped node, whose next start waits for the file.
-    pub(super) fn with_cluster() -> (Cluster, Self) {
+    pub(crate) fn with_cluster() -> (Cluster, Self) {
         let mut cluster = Cluster::start(1);
         assert_eq!(cluster.stop(1), Some(0));
         let (path, original) = (cluster.data_dir(1).join("members"), cluster.data_dir(1).join(".original"));
@@ -25,7 +25,7 @@ impl SlowFile {
     }
 
     /// Waits until the node reads the file, and returns what lets it continue.
-    pub(super) fn wait_for_reader(self) -> impl FnOnce() {
+    pub(crate) fn wait_for_reader(self) -> impl FnOnce() {
         let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let pipe = poll("the node reads its files", || open(&self.path, flags, Mode::empty()).ok());
         fs::rename(&self.original, &self.path).expect("the directory is writable");

@@ -5,7 +5,7 @@ use quorate_engine::sentinel::SentinelConfig;
 use quorate_harness::raw_connection::request;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::NodeId;
-use quorate_protocol::reply::Code;
+use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::sentinel::AnnouncedNode;
 use quorate_thread_cluster::{Client, Setup, ThreadCluster};
 
@@ -82,12 +82,15 @@ fn without_the_setting_nothing_changes() {
 
 #[test]
 fn below_its_level_the_error_names_the_level() {
-    let mut cluster = ThreadCluster::start_with(Setup::new(3, 1), |config| {
-        make_sentinel(config);
-        config.max_level = FeatureLevel(5);
-    });
-    let client = cluster.connect(1);
-    assert!(cluster.ask_last(client, ADDRESS).contains("needs feature level 6"));
+    for sentinel_fails_fast in [false, true] {
+        let setup = Setup { sentinel_fails_fast, ..Setup::new(3, 1) };
+        let mut cluster = ThreadCluster::start_with(setup, |config| {
+            make_sentinel(config);
+            config.max_level = FeatureLevel(5);
+        });
+        let client = cluster.connect(1);
+        assert!(cluster.ask_last(client, ADDRESS).contains("needs feature level 6"));
+    }
 }
 
 #[test]
@@ -116,6 +119,64 @@ fn a_cut_off_node_sends_only_redis_clients_away() {
         assert!(cluster.ask_last(late, "SET k w").starts_with("-CLUSTERDOWN"));
         assert!(!cluster.is_open(late));
     }
+}
+
+#[test]
+fn with_fail_fast_a_node_without_a_master_closes_the_redis_clients_that_ask() {
+    for has_restarted in [false, true] {
+        let setup = Setup { sentinel_fails_fast: true, ..Setup::new(3, 1) };
+        let mut cluster = ThreadCluster::start_with(setup, make_sentinel);
+        cluster.isolate(3, false);
+        if has_restarted {
+            cluster.kill(3);
+            cluster.start_node(3);
+        }
+        cluster.run_for(3_000_000);
+        for query in
+            ["GET-MASTER-ADDR-BY-NAME shop", "MASTER shop", "MASTERS", "SENTINELS shop", "SLAVES shop"]
+        {
+            for hello in ["HELLO 2", "HELLO 3"] {
+                let client = connect_and_ask(&mut cluster, 3, hello);
+                cluster.send(client, &format!("ECHO before; SENTINEL {query}; ECHO after"));
+                cluster.run_for(100_000);
+                assert!(!cluster.is_open(client), "{query}");
+                assert_eq!(cluster.buffers(client).output, b"$6\r\nbefore\r\n");
+            }
+        }
+
+        let [monitor, inline] = [(); 2].map(|()| cluster.connect(3));
+        assert!(cluster.ask_last(monitor, "ROLE").starts_with("sentinel"));
+        assert!(cluster.ask_last(monitor, "SENTINEL MASTER other").contains("--sentinel-master is 'shop'"));
+        assert!(cluster.ask_last(monitor, "SENTINEL CKQUORUM shop").starts_with("-CLUSTERDOWN"));
+        assert!(cluster.ask_inline(inline, "SENTINEL MASTER shop").contains("ask another node"));
+        let binary = cluster.connect_binary(3);
+        assert_eq!(cluster.ask_frame(binary, request(1, ADDRESS)), Reply::Nil);
+
+        cluster.repair();
+        cluster.wait_ready();
+        cluster.run_for(1_000_000);
+        let [returned, other] = [3, 1].map(|node| cluster.connect(node));
+        assert_eq!(named(&mut cluster, returned), named(&mut cluster, other));
+    }
+}
+
+#[test]
+fn a_node_announces_its_first_master() {
+    let (mut cluster, [old_master, first, second]) = start(false);
+    for node in [old_master, first, second] {
+        cluster.kill(node);
+    }
+    cluster.start_node(first);
+    let subscriber = connect_and_ask(&mut cluster, first, "SUBSCRIBE +switch-master");
+    let down = connect_and_ask(&mut cluster, first, "SUBSCRIBE +sdown");
+    cluster.start_node(second);
+    let event = cluster.read(subscriber).text();
+    cluster.run_for(3_000_000);
+    let client = cluster.connect(second);
+    let master = named(&mut cluster, client);
+    assert_ne!(master, old_master);
+    assert_eq!(event, format!("message +switch-master shop db{master} 7411 db{master} 7411"));
+    assert!([subscriber, down].iter().all(|it| cluster.buffers(*it).output.is_empty()));
 }
 
 #[test]

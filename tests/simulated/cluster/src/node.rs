@@ -79,7 +79,9 @@ impl Node {
             Security::new(keys, &[])
         });
         let cache = ReadCache::new(setup.shards, setup.cache_bytes);
-        let shared = Arc::new(Shared::new(description, cache, CLIENT_MEMORY_BYTES, Arc::new(security)));
+        let mut shared = Shared::new(description, cache, CLIENT_MEMORY_BYTES, Arc::new(security));
+        shared.sentinel_fails_fast = setup.sentinel_fails_fast;
+        let shared = Arc::new(shared);
         let engine = Engine::new(clock::now(), self.config.clone(), self.disk.recover(meta));
         assert!(engine.directory_refusal().is_none(), "node {} refuses its disk", self.id);
         assert!(engine.unreadable().is_empty(), "node {} cannot read its disk", self.id);

@@ -12,12 +12,22 @@ pub struct Setup {
     pub cache_bytes: usize,
     /// True if clients must log in.
     pub has_secret: bool,
+    /// `--sentinel-fail-fast`.
+    pub sentinel_fails_fast: bool,
 }
 
 impl Setup {
     #[must_use]
     pub fn new(nodes: u64, shards: u16) -> Self {
-        Self { nodes, shards, round_trip_us: 1000, seed: 1, cache_bytes: 16 << 20, has_secret: false }
+        Self {
+            nodes,
+            shards,
+            round_trip_us: 1000,
+            seed: 1,
+            cache_bytes: 16 << 20,
+            has_secret: false,
+            sentinel_fails_fast: false,
+        }
     }
 }
 
