@@ -6,12 +6,12 @@ import hashlib
 import http.client
 import secrets
 import subprocess
+from collections.abc import Callable
 from pathlib import Path
 
 from nodes import PATIENCE, free_port
 from programs import RequestError
 from sentinels import MASTER, Settings
-from workload import Loop
 
 
 def _redis_flags(settings: Settings) -> list[str]:
@@ -64,13 +64,19 @@ class Logins:
             "--client-secret=unused",
         ]
 
-    def start_instance(self) -> Loop:
+    def start_instance(self) -> Callable[[], bool]:
+        """Returns a round of the new instance."""
         port = free_port()
         flags = [f"--http-address=127.0.0.1:{port}"]
         flags += [f"--{kind}-url=http://127.0.0.1:{port}/unused" for kind in ("login", "redeem", "validate")]
         with self._log.open("ab") as log:
             self._instances[port] = subprocess.Popen(self._command + flags, stdout=log, stderr=log)
-        return Loop(lambda: self._log_in(port))
+        return lambda: self._log_in(port)
+
+    def stop_newest_instance(self) -> None:
+        _, process = self._instances.popitem()
+        process.kill()
+        process.wait()
 
     def _log_in(self, port: int) -> bool:
         assert self._instances[port].poll() is None, "oauth2-proxy has ended"

@@ -15,11 +15,12 @@ def _has_opened(node: Node, accepted: socket.socket) -> bool:
     try:
         local_port = f":{accepted.getpeername()[1]:04X}"
         remote_port = f":{accepted.getsockname()[1]:04X}"
+        descriptors = list(Path(f"/proc/{node.pid}/fd").iterdir())
     except OSError:
         return False
     open_files = set()
-    for descriptor in Path(f"/proc/{node.pid}/fd").iterdir():
-        with contextlib.suppress(FileNotFoundError):
+    for descriptor in descriptors:
+        with contextlib.suppress(OSError):
             open_files.add(os.readlink(descriptor))
     for row in Path("/proc/net/tcp").read_text().splitlines():
         columns = row.split()

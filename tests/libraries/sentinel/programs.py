@@ -10,7 +10,19 @@ from nodes import clean_environment
 from sentinels import Settings
 
 CLIENTS = Path(__file__).resolve().parent / "clients"
-NAMES = ["redis-py", "ioredis", "node-redis", "go-redis", "lettuce", "lettuce-master-replica", "redisson"]
+NAMES = [
+    "redis-py",
+    "ioredis",
+    "node-redis",
+    "go-redis",
+    "lettuce",
+    "lettuce-master-replica",
+    "redisson",
+    "jedis",
+    "predis",
+    "phpredis",
+    "redis-rb",
+]
 
 
 class RequestError(Exception):
@@ -35,6 +47,12 @@ def command_of(name: str, built: Path) -> list[str | Path]:
             return java("-DmasterReplica=true", "LettuceShop")
         case "redisson":
             return java("RedissonShop")
+        case "jedis":
+            return java("JedisShop")
+        case "predis" | "phpredis":
+            return ["php", "-d", "display_errors=stderr", CLIENTS / f"{name}.php"]
+        case "redis-rb":
+            return ["ruby", CLIENTS / "redis_rb.rb"]
     raise ValueError(f"there is no program for {name}")
 
 

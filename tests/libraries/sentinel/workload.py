@@ -5,11 +5,9 @@ import itertools
 import threading
 import time
 from collections.abc import Callable
-from pathlib import Path
 
 from nodes import PATIENCE, in_thread, poll
 from programs import Program, RequestError
-from sentinels import Settings
 
 # The pause between two rounds leaves the processors to the nodes.
 PAUSE_SECONDS = 0.01
@@ -22,14 +20,15 @@ LONG_LEASE_SECONDS = 3600
 class Loop:
     """Repeats a round in a thread. A round returns whether it has written something."""
 
-    def __init__(self, run_round: Callable[[], bool]) -> None:
+    def __init__(self, run_round: Callable[[], bool], pause_seconds: float = PAUSE_SECONDS) -> None:
         self.errors = 0
+        self._pause_seconds = pause_seconds
         self._write_times: list[float] = []
         self._must_stop = threading.Event()
         self._thread = in_thread(lambda: self._run(run_round))
 
     def _run(self, run_round: Callable[[], bool]) -> None:
-        while not self._must_stop.wait(PAUSE_SECONDS):
+        while not self._must_stop.wait(self._pause_seconds):
             try:
                 if run_round():
                     self._write_times.append(time.monotonic())
@@ -65,42 +64,67 @@ def persist(program: Program, *words: object) -> int | bool:
     return poll(f"a reply to {words[0]}", attempt)[0]
 
 
+class Counter:
+    """All programs on a cluster increment the same key."""
+
+    def __init__(self) -> None:
+        self._mutex = threading.Lock()
+        self._counts: set[int] = set()
+        self._highest = 0
+
+    def increment(self, program: Program) -> None:
+        """The counter may skip values, because clients resend a request whose reply was lost."""
+        highest = self._highest
+        count = program.ask("count")
+        with self._mutex:
+            assert count > highest, f"a write was lost: the counter went from {highest} to {count}"
+            assert count not in self._counts, f"a write was lost: two writes returned {count}"
+            self._counts.add(count)
+            self._highest = max(self._highest, count)
+
+
 class CounterAndLocks:
     """The instances share a counter, compete for one lock, and try another that is always held."""
 
-    def __init__(self, command: list[str | Path], settings: Settings, log: Path) -> None:
-        self._start_program = lambda: Program(command, settings, log)
+    def __init__(self, name: str, start_program: Callable[[], Program], counter: Counter) -> None:
+        self._held = f"shop:{name}:held"
+        self._contended = f"shop:{name}:contended"
+        self._start_program = start_program
         self._programs: list[Program] = []
         self._owners = itertools.count(1)
         self._mutex = threading.Lock()
-        self._counts = {0}
+        self._counter = counter
         self._lease_ends: dict[int, float] = {}
         self._lasting_owner: int | None = None
 
-    def start_instance(self) -> Loop:
+    def start_instance(self) -> Callable[[], bool]:
+        """Returns a round of the new instance."""
         program = self._start_program()
         self._programs.append(program)
-        return Loop(lambda: self._run_round(program))
+        return lambda: self._run_round(program)
+
+    def stop_newest_instance(self) -> None:
+        self._programs.pop().close()
 
     def _run_round(self, program: Program) -> bool:
         owner = next(self._owners)
         if self._lasting_owner is None:
             # The reply does not matter: the following attempts show that the lock is held.
-            persist(program, "lock", "shop:held", owner, LONG_LEASE_SECONDS)
+            persist(program, "lock", self._held, owner, LONG_LEASE_SECONDS)
             self._lasting_owner = owner
             return False
-        self._count(program)
+        self._counter.increment(program)
         lease_end = time.monotonic() + SHORT_LEASE_SECONDS
         try:
-            if not program.ask("lock", "shop:contended", owner, SHORT_LEASE_SECONDS):
+            if not program.ask("lock", self._contended, owner, SHORT_LEASE_SECONDS):
                 return False
             with self._as_only_holder(owner, lease_end):
-                self._count(program)
-                assert not program.ask("lock", "shop:held", owner, 1), "a held lock was granted again"
+                self._counter.increment(program)
+                assert not program.ask("lock", self._held, owner, 1), "a held lock was granted again"
             return True
         finally:
             # Also after a refusal: a client that resends its request is refused by its own lock.
-            persist(program, "unlock", "shop:contended", owner)
+            persist(program, "unlock", self._contended, owner)
 
     @contextlib.contextmanager
     def _as_only_holder(self, owner: int, lease_end: float):
@@ -114,21 +138,11 @@ class CounterAndLocks:
             with self._mutex:
                 del self._lease_ends[owner]
 
-    def _count(self, program: Program) -> None:
-        """The counter may skip values, because clients resend a request whose reply was lost."""
-        with self._mutex:
-            highest = max(self._counts)
-        count = program.ask("count")
-        with self._mutex:
-            assert count > highest, f"a write was lost: the counter went from {highest} to {count}"
-            assert count not in self._counts, f"a write was lost: two writes returned {count}"
-            self._counts.add(count)
-
     def check_at_end(self) -> None:
         holder, rival = self._programs
-        self._count(rival)
-        holder.ask("unlock", "shop:held", self._lasting_owner)
-        assert rival.ask("lock", "shop:held", next(self._owners), 1), "the holder could not release its lock"
+        self._counter.increment(rival)
+        holder.ask("unlock", self._held, self._lasting_owner)
+        assert rival.ask("lock", self._held, next(self._owners), 1), "the holder could not release its lock"
 
     def close(self) -> None:
         for program in self._programs:

@@ -14,9 +14,6 @@ import java.io.File;
  * of MasterReplica subscribes to `*`, and asks only after an event.
  */
 final class LettuceShop extends Shop {
-    private static final String UNLOCK =
-            "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
-
     private final RedisCommands<String, String> commands;
 
     private LettuceShop() {

@@ -1,6 +1,3 @@
-import java.io.FileInputStream;
-import java.security.KeyStore;
-import java.security.cert.CertificateFactory;
 import java.util.concurrent.TimeUnit;
 import javax.net.ssl.TrustManagerFactory;
 import org.redisson.Redisson;
@@ -29,13 +26,8 @@ final class RedissonShop extends Shop {
     }
 
     private static TrustManagerFactory trustManagers() throws Exception {
-        var store = KeyStore.getInstance(KeyStore.getDefaultType());
-        store.load(null, null);
-        try (var pem = new FileInputStream(CA_FILE)) {
-            store.setCertificateEntry("quorate", CertificateFactory.getInstance("X.509").generateCertificate(pem));
-        }
         var factory = TrustManagerFactory.getInstance(TrustManagerFactory.getDefaultAlgorithm());
-        factory.init(store);
+        factory.init(trustStore());
         return factory;
     }
 

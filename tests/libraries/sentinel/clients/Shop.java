@@ -1,3 +1,6 @@
+import java.io.FileInputStream;
+import java.security.KeyStore;
+import java.security.cert.CertificateFactory;
 import java.util.Scanner;
 import java.util.concurrent.Callable;
 
@@ -8,12 +11,23 @@ abstract class Shop {
     static final String USER = System.getenv("REDIS_USER");
     static final String PASSWORD = System.getenv("REDIS_PASSWORD");
     static final boolean IS_SECURE = !CA_FILE.isEmpty();
+    static final String UNLOCK =
+            "return redis.call('GET', KEYS[1]) == ARGV[1] and redis.call('DEL', KEYS[1]) or 0";
 
     abstract long count();
 
     abstract boolean lock(String name, long owner, long leaseSeconds);
 
     abstract void unlock(String name, long owner);
+
+    static KeyStore trustStore() throws Exception {
+        var store = KeyStore.getInstance(KeyStore.getDefaultType());
+        store.load(null, null);
+        try (var pem = new FileInputStream(CA_FILE)) {
+            store.setCertificateEntry("quorate", CertificateFactory.getInstance("X.509").generateCertificate(pem));
+        }
+        return store;
+    }
 
     static void serve(Callable<Shop> connect) {
         // The packages log to the standard output, where run.py expects only replies.
