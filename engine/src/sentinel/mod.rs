@@ -193,8 +193,8 @@ impl Sentinel {
             let line = format!("this node names node {} as the master {name}", master.node.0);
             fx.push(Effect::Log(Level::Info, line));
             let old = self.last_master.replace(master.clone());
-            // A subscriber may still use a master from before the start of this node, and Jedis does
-            // not ask again. So the first master is announced too, as its own predecessor.
+            // A subscriber may still use a master from before the start of this node, and Jedis
+            // does not ask again. So the first master is announced too, as its own predecessor.
             let old_address = address(old.as_ref().unwrap_or(master));
             events.push(event("+switch-master", format!("{name} {old_address} {}", address(master))));
             if old.is_some() {

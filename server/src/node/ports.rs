@@ -27,8 +27,8 @@ impl Ports {
         let address = |listener: &TcpListener| listener.local_addr().map_err(|error| error.to_string());
         let (client_address, peer_address, admin_address) =
             (address(&client)?, address(&peer)?, address(&admin)?);
-        // A listening socket would hold clients until the load has ended. One that is only bound does
-        // not help: on Linux, SO_REUSEADDR lets others take its port, and macOS lets clients time out.
+        // A listening socket would hold clients until the load has ended. One that is only bound
+        // would not reserve the port: on Linux, SO_REUSEADDR lets another process take it.
         let client = if config.sentinel_fails_fast { None } else { Some(client) };
         Ok(Self { client, peer, admin, client_address, peer_address, admin_address })
     }
