@@ -1,9 +1,10 @@
 """The applications that share a cluster. One that fails is reported, and the others go on."""
 
+import contextlib
 import threading
 import time
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -67,6 +68,16 @@ class Applications:
         """Some clients are stricter at their start than when they reconnect."""
         self.wait_for_progress()
         self.start_instances()
+
+    @contextlib.contextmanager
+    def without(self, name: str) -> Iterator[None]:
+        """Lets an application run on, but demands no progress of it."""
+        left_out = [each for each in self.running if each.name == name]
+        self.running = [each for each in self.running if each.name != name]
+        try:
+            yield
+        finally:
+            self.running += left_out
 
     def describe_gaps(self, since: float) -> str:
         gaps = [f"{each.name} {each.loops[0].longest_gap_seconds(since):.1f}" for each in self.running]

@@ -108,7 +108,9 @@ def back_without_master(cluster: Cluster, applications: Applications) -> None:
         _start_without_majority(second)
         time.sleep(WITHOUT_MAJORITY_SECONDS)
     named_node([first, second])
-    applications.check_old_and_new_instances()
+    # This client stays with the dead master until that returns, as the guide says.
+    with applications.without("lettuce-master-replica"):
+        applications.check_old_and_new_instances()
     master.start()
 
 

@@ -139,7 +139,8 @@ class CounterAndLocks:
                 del self._lease_ends[owner]
 
     def check_at_end(self) -> None:
-        holder, rival = self._programs
+        holder = self._programs[0]
+        rival = self._programs[-1]
         self._counter.increment(rival)
         holder.ask("unlock", self._held, self._lasting_owner)
         assert rival.ask("lock", self._held, next(self._owners), 1), "the holder could not release its lock"
