@@ -8,7 +8,7 @@ mod import;
 mod input;
 mod jobs;
 mod lock_descendants;
-mod new_members;
+mod readiness;
 mod show;
 mod terminal;
 mod transactions;

@@ -239,7 +239,16 @@ impl Cluster {
         for address in &self.servers {
             let mut node = self.connect(address).await.map_err(no_answer)?;
             match node.status().await {
-                Ok(status) if status.has_session => {}
+                // A session outlasts the loss of the majority by several seconds.
+                Ok(status) if status.has_session => {
+                    if let Err(error) = node.call(["READY"]).await
+                        && error.code() == Some(Code::Loading)
+                    {
+                        let text =
+                            format!("{address} does not serve clients ({error}); see `quorate status`");
+                        return Err(CliError::new(UNAVAILABLE, text));
+                    }
+                }
                 Ok(_) => {
                     let text = format!(
                         "{address} is not connected to a majority of the cluster; see `quorate status`"

@@ -1,4 +1,4 @@
-//! Tests that `quorate member add --wait` ends only when the new node protects the data.
+//! Tests that `quorate member --wait` and `quorate ready` succeed only for a node that serves.
 
 use std::io::{BufRead as _, BufReader};
 
@@ -39,4 +39,13 @@ fn the_wait_says_if_the_node_gets_no_replica() {
     // One shard has three replicas.
     let notes = [id, 1, 2, 3].map(|id| add(id).err);
     assert_eq!(notes.iter().filter(|note| note.contains("gets no replica")).count(), 1, "{notes:?}");
+}
+
+#[test]
+fn ready_fails_as_soon_as_the_node_says_so() {
+    let mut cluster = Cluster::start(3);
+    cluster.kill(2);
+    cluster.kill(3);
+    poll("the loss of the majority", || cluster.client(1).ask("READY").starts_with("-LOADING").then_some(()));
+    assert_eq!(run_cli(&cluster, &["ready"]).code, Some(69));
 }
