@@ -678,7 +678,8 @@ pub static TABLE: &[Spec] = &[
     row!(168 "SENTINEL" -2 FAST, NONE, Connection, Read, sentinel::sentinel,
         "SENTINEL GET-MASTER-ADDR-BY-NAME name | MASTER name | MASTERS | SENTINELS name | REPLICAS name | SLAVES name | CKQUORUM name | MYID | HELP",
         "Tells a client of Redis Sentinel which node to use, and which other nodes it can ask. It needs `--sentinel-master`.",
-        "as in Redis, without replicas. On a node that is not ready: nil or an empty list, and an error for MASTER and CKQUORUM", "O(nodes)"),
+        "as in Redis, without replicas. On a node that is not ready: nil or an empty list, and an error for MASTER and CKQUORUM. \
+        With `--sentinel-fail-fast on`, a RESP connection that asks for the master or its Sentinels is closed instead", "O(nodes)"),
     row!(82 "SESSION" -2 FAST, NONE, Connection, No, connection::session, "SESSION OPEN [shard] | RESUME id | CLOSE id",
         "Opens, resumes or closes a client session (binary protocol). A request in a session takes effect once, even if it is sent again.",
         "OPEN: `[id, number of shards]`; RESUME: the id; CLOSE: OK", "O(log n)"),
