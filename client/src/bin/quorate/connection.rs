@@ -244,8 +244,9 @@ impl Cluster {
                     if let Err(error) = node.call(["READY"]).await
                         && error.code() == Some(Code::Loading)
                     {
-                        let text =
-                            format!("{address} does not serve clients ({error}); see `quorate status`");
+                        let text = format!(
+                            "{address} is not connected to a majority, or not ready yet ({error}); see `quorate status`"
+                        );
                         return Err(CliError::new(UNAVAILABLE, text));
                     }
                 }
