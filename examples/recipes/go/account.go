@@ -91,7 +91,9 @@ func (b Bank) Send(ctx context.Context, deposit Deposit) error {
 		generation, err := b.Client.Get(ctx, "{bank}generation:"+deposit.Account)
 		name := deposit.Account + ":" + cmp.Or(string(generation), "0")
 		if errors.Is(err, quorate.ErrNotFound) {
-			_, err = accounts.Submit(ctx, Account{Name: deposit.Account}, &quorate.PublishOptions{Name: name})
+			// JSON has null for a nil slice, which a worker in another language would refuse.
+			empty := Account{Name: deposit.Account, RecentIDs: []string{}, Backlog: []Deposit{}}
+			_, err = accounts.Submit(ctx, empty, &quorate.PublishOptions{Name: name})
 		}
 		if err != nil {
 			return err
@@ -101,7 +103,7 @@ func (b Bank) Send(ctx context.Context, deposit Deposit) error {
 			return err
 		}
 		_, err = handle.Send(ctx, deposit, &quorate.SendOptions{ID: deposit.ID})
-		if !errors.Is(err, quorate.ErrNotFound) && !errors.Is(err, quorate.ErrTooLarge) {
+		if !errors.Is(err, quorate.ErrNotFound) {
 			return err
 		}
 		// The result commits together with the successor.

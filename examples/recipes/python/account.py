@@ -70,7 +70,7 @@ def send(deposit: Deposit) -> None:
         try:
             handle.send(deposit, id=deposit.id)
             return
-        except (quorate.JobGoneError, quorate.TooLargeError):
+        except quorate.JobGoneError:
             handle.result(timeout=60)  # The result commits together with the successor.
 
 

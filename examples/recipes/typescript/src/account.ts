@@ -1,15 +1,15 @@
 // An endless workflow: an account takes deposits for ever, and continues as a new job.
 // `keepAccount.run()` and `forward.run()` start the workers.
 
-import { Client, defineTask, JobGoneError, TooLargeError } from "quorate";
+import { Client, defineTask, JobGoneError } from "quorate";
 import { services } from "./services.js";
 
 const DEPOSITS_PER_JOB = 100;
 const RECENT_IDS = 1000;
 const keep = 7 * 86_400_000;
 
-type Deposit = { account: string; id: string; cents: number };
-type Account = { name: string; generation: number; cents: number; recentIds: string[]; backlog: Deposit[] };
+export type Deposit = { account: string; id: string; cents: number };
+type Account = { name: string; generation: number; cents: number; recent_ids: string[]; backlog: Deposit[] };
 
 export const q = new Client();
 const accounts = defineTask<Account, number, Deposit>("{bank}accounts", { keep });
@@ -20,8 +20,8 @@ export const keepAccount = q.task(accounts).worker(async (job) => {
   const count = Math.max(DEPOSITS_PER_JOB, account.backlog.length);
   for (let n = 0; n < count; n++) {
     const deposit = account.backlog.shift() ?? (await job.receive(`deposit ${n}`));
-    if (!deposit || account.recentIds.includes(deposit.id)) continue;
-    account.recentIds.push(deposit.id);
+    if (!deposit || account.recent_ids.includes(deposit.id)) continue;
+    account.recent_ids.push(deposit.id);
     account.cents += deposit.cents;
     const key = `${account.name}:${deposit.id}`;
     await job.step(`notify ${n}`, () => services.notify(account.name, account.cents, key));
@@ -30,11 +30,11 @@ export const keepAccount = q.task(accounts).worker(async (job) => {
   for (let n = 0; ; n++) {
     const deposit = await job.receive(`rest ${n}`, { orClose: true });
     if (deposit === null) break;
-    if (!account.recentIds.includes(deposit.id)) account.backlog.push(deposit);
+    if (!account.recent_ids.includes(deposit.id)) account.backlog.push(deposit);
   }
 
   account.generation++;
-  account.recentIds = account.recentIds.slice(-RECENT_IDS);
+  account.recent_ids = account.recent_ids.slice(-RECENT_IDS);
   job.transaction.submit(accounts, account, { name: `${account.name}:${account.generation}` });
   job.transaction.set(`{bank}generation:${account.name}`, account.generation);
   return account.cents;
@@ -45,7 +45,7 @@ export async function send(deposit: Deposit): Promise<void> {
     const generation = Number((await q.get(`{bank}generation:${deposit.account}`)) ?? 0);
     const name = `${deposit.account}:${generation}`;
     if (generation === 0) {
-      const empty = { name: deposit.account, generation, cents: 0, recentIds: [], backlog: [] };
+      const empty = { name: deposit.account, generation, cents: 0, recent_ids: [], backlog: [] };
       await q.task(accounts).submit(empty, { name });
     }
     const handle = await q.task(accounts).findJob(name);
@@ -54,7 +54,7 @@ export async function send(deposit: Deposit): Promise<void> {
       await handle.send(deposit, { id: deposit.id });
       return;
     } catch (error) {
-      if (!(error instanceof JobGoneError || error instanceof TooLargeError)) throw error;
+      if (!(error instanceof JobGoneError)) throw error;
       await handle.result({ timeout: 60_000 }); // The result commits together with the successor.
     }
   }

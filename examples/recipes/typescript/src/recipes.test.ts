@@ -5,6 +5,7 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Reject, Transaction } from "quorate";
 import { startNode } from "quorate/testing";
+import type { Deposit } from "./account.js";
 import { services } from "./services.js";
 
 process.env.QUORATE_URL = (await startNode()).url;
@@ -79,9 +80,9 @@ void test("an account counts each deposit once while its jobs follow each other"
   const notify = t.mock.method(services, "notify", (_: string, cents: number) => {
     if (cents > 1000) void keepAccount.stop();
   }).mock;
-  const deposit = (n: number, cents = 1) => ({ account: "savings", id: String(n), cents });
+  const deposit = (n: number, cents = 1): Deposit => ({ account: "savings", id: String(n), cents });
   const running = keepAccount.run();
-  const sender = async () => {
+  const sender = async (): Promise<void> => {
     for (let n = 0; n < 220; n++) await send(deposit(n));
   };
   await Promise.all([sender(), sender()]);
