@@ -4,12 +4,12 @@ import asyncio
 import functools
 import importlib.util
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import InitVar, dataclass
 from datetime import date, datetime
 from decimal import Decimal
 from http import HTTPStatus
 from types import SimpleNamespace
-from typing import Any, Literal
+from typing import Annotated, Any, Literal
 from zoneinfo import ZoneInfo
 
 import quorate
@@ -217,3 +217,45 @@ class TaskTypeTest(TaskTest):
     def test_nested_unions_keep_their_order(self) -> None:
         for kind, value in (list[tuple[int] | set[int]], [(1,)]), (list[set[int] | tuple[int]], [{1}]):
             self.assertEqual(self.run_step(value.copy, kind, returns=kind), value)
+
+    def test_an_iterable_that_becomes_a_list_is_stored(self) -> None:
+        import pydantic
+
+        kind = pydantic.create_model(
+            "Lines", items=(Annotated[Iterable[int], pydantic.AfterValidator(list)], ...)
+        )
+        with self.assertNoLogs("quorate", "WARNING"):
+            self.assertEqual(self.run_step(lambda: kind(items=[1]), kind, returns=kind).items, [1])
+
+    def test_constant_defaults_stay_unset(self) -> None:
+        import pydantic
+
+        class Change(pydantic.BaseModel, validate_default=True):
+            name: str | None = None
+            price: Decimal = "1.0"
+            page: pydantic.HttpUrl = "http://example.com"
+            fee: Decimal = pydantic.Field(default_factory=lambda: Decimal("0"))
+            status: HTTPStatus = pydantic.Field(default_factory=lambda: HTTPStatus.OK)
+            day: date = pydantic.Field(default_factory=lambda: date.today())
+
+        change = Change(name="A")
+        body = self.q.task(self.declare(body=Change, exclude_unset=True)).submit(change).info().body
+        self.assertEqual(body.decode(), f'{{"name":"A","day":"{change.day}"}}')
+
+    def test_a_required_field_that_cannot_be_read_warns_before_the_function_runs(self) -> None:
+        from pydantic import AliasChoices, AliasPath, Field, create_model
+
+        @dataclass
+        class Login:
+            password: InitVar[str]
+
+        def model(name, **options):
+            return create_model(name, a=(str, Field(**options)))
+
+        hidden, nested = model("Hidden", exclude=True), model("Nested", validation_alias=AliasPath("a", "b"))
+        for kind in Login, hidden, nested, dict[tuple[int, int], int]:
+            with self.assertLogs("quorate", "WARNING"):
+                self.run_step(lambda: None, returns=kind | None)
+        for kind in model("Renamed", alias="b"), model("Either", validation_alias=AliasChoices("b", "a")):
+            with self.assertNoLogs("quorate", "WARNING"):
+                self.run_step(lambda: None, returns=kind | None)

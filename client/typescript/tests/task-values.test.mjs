@@ -88,3 +88,12 @@ nodeTest("an argument that a step or a sleep drops gets one warning", async ({ q
   await worker.runUntilEmpty();
   assertWarnings(warnings, /job\.step passes no arguments/, /job\.sleep uses only/);
 });
+
+nodeTest("the steps of each task have their own warning", async ({ q, name, warnings }) => {
+  for (const topic of [`${name} a`, `${name} b`]) {
+    const tasks = q.task(defineTask(topic, { keep }));
+    await tasks.submit(1);
+    await tasks.worker((job) => job.step("s", () => new Date(), { returns: z4.unknown() })).runUntilEmpty();
+  }
+  assertWarnings(warnings, /step.*Date/, /step.*Date/);
+});

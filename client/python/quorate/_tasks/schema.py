@@ -51,6 +51,10 @@ class _Place(NamedTuple):
     """Whether a function may convert the JSON before this part reads it."""
     is_in_table: bool = False
     encodes_bytes: bool = False
+    has_converter: bool = False
+    """Whether a function may replace this part after it is read."""
+    reads_names: bool = False
+    """Whether a field with an alias is also read by its name."""
 
 
 def facts_of(schema: Node) -> Facts:
@@ -84,8 +88,29 @@ def _flaw_of(node: Node, place: _Place) -> Flaw | None:
         return Flaw(at(place.path, _SECRET), False) if is_masked else None
     if node.get("type") == "bytes" and not place.encodes_bytes:
         return Flaw(at(place.path, _BYTES + _BYTES_IN_FIELD if place.path else _BYTES), False)
+    if place.has_validator or (node.get("type") == "generator" and place.has_converter):
+        return None
+    if node.get("keys_schema", {}).get("type") == "tuple":
+        return Flaw(at(place.path, "JSON cannot hold a tuple as a key"), False)
+    if node.get("type") in ("model-field", "dataclass-field") and _is_missed_by_reader(node, place):
+        return Flaw(
+            at(place.path, "this required field is not stored under a name that the type reads"), False
+        )
     text = _UNREADABLE.get(node.get("type", ""))
-    return Flaw(at(place.path, text), place.is_required) if text and not place.has_validator else None
+    return Flaw(at(place.path, text), place.is_required) if text else None
+
+
+def _is_missed_by_reader(field: Node, place: _Place) -> bool:
+    if field["schema"]["type"] == "default" or field.get("init") is False:
+        return False
+    if field.get("serialization_exclude") or field.get("init_only"):
+        return True
+    alias = field.get("validation_alias")
+    if alias is None or place.reads_names:
+        return False
+    # An alias is a name, a path, or a list of paths.
+    names = place.path[-1], field.get("serialization_alias")
+    return not any(alias in (name, [name]) or [name] in list(alias) for name in names)
 
 
 def _walk(schema: Node) -> Iterator[tuple[Node, _Place]]:
@@ -123,6 +148,8 @@ def _place_within(node: Node, place: _Place) -> _Place:
         place.has_validator or bool(has_validator),
         place.is_in_table or (bool(node.get("custom_init")) and hasattr(node["cls"], "__table__")),
         place.encodes_bytes or node.get("config", {}).get("val_json_bytes", "utf8") != "utf8",
+        place.has_converter or kind == "function-after" or bool(node.get("post_init")),
+        place.reads_names or any(map(node.get("config", {}).get, ("populate_by_name", "validate_by_name"))),
     )
 
 

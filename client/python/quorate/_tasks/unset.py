@@ -5,10 +5,16 @@ Invariant: a field is left out only if the reader's default gives it the same va
 
 import copy
 import dataclasses
+import functools
 from collections import deque
+from datetime import timedelta
+from decimal import Decimal
+from enum import EnumMeta
 from typing import Any, Literal, get_args, get_origin
 
 from .compare import Path, at, difference, is_model, parts_of
+
+_CONSTANT_TYPES = str, int, float, bool, bytes, Decimal, timedelta
 
 
 def with_needed_fields(value: Any, discriminators: set[str]) -> Any:
@@ -52,7 +58,7 @@ def _copy_model(model: Any, discriminators: set[str]) -> Any:
             continue
         part = vars(model)[name]
         is_needed = name in stored or model.__pydantic_root_model__ or _is_tag(field, name in discriminators)
-        if is_needed or not _is_default(field, part):
+        if is_needed or not (_is_default(field, part) or _is_converted_default(type(model), name, part)):
             stored.add(name)
             vars(duplicate)[name] = with_needed_fields(part, discriminators)
     object.__setattr__(duplicate, "__pydantic_fields_set__", stored)
@@ -75,6 +81,27 @@ def _is_default(field: Any, value: object) -> bool:
     return (_is_blank(value) or _is_literal(factory)) and not difference(value, factory())
 
 
+def _is_converted_default(kind: Any, name: str, value: object) -> bool:
+    """With `validate_default`, a field holds `Decimal("1")` if its default is `"1"`."""
+    from pydantic_core import to_json
+
+    field = kind.model_fields[name]
+    if field.default_factory or not (field.validate_default or kind.model_config.get("validate_default")):
+        return False
+    try:
+        return to_json(value) == to_json(_converted_default(kind, name))
+    except Exception:  # The type may need the validators or the settings of its model.
+        return False
+
+
+@functools.lru_cache(1024)
+def _converted_default(kind: Any, name: str) -> object:
+    from pydantic import TypeAdapter
+
+    field = kind.model_fields[name]
+    return TypeAdapter(field.annotation).validate_python(field.default)
+
+
 def _is_blank(value: Any) -> bool:
     if is_model(value):
         fields = type(value).model_fields.items()
@@ -83,9 +110,14 @@ def _is_blank(value: Any) -> bool:
 
 
 def _is_literal(factory: object) -> bool:
-    """Recognizes a function such as `lambda: ["user"]`, which refers to nothing outside itself."""
+    """Recognizes a function such as `lambda: ["user"]`, which refers only to constants."""
     code = getattr(factory, "__code__", None)
     if code is None:
-        return factory in (str, int, float, bool, bytes)
+        return factory in _CONSTANT_TYPES
     has_inner_code = any(isinstance(constant, type(code)) for constant in code.co_consts)
-    return not (code.co_names or code.co_freevars or code.co_varnames or has_inner_code)
+    variables = set(code.co_names)
+    for name in code.co_names:
+        referent = getattr(factory, "__globals__", {}).get(name)
+        if isinstance(referent, EnumMeta) or any(referent is kind for kind in _CONSTANT_TYPES):
+            variables -= {name, *getattr(referent, "__members__", ())}
+    return not (variables or code.co_freevars or code.co_varnames or has_inner_code)

@@ -4,7 +4,7 @@ import { checkFunction, flag, optionsCheck, text, timeLeft } from "../arguments.
 import { messageOf } from "../errors.js";
 import { idempotencyKey } from "../idempotency-key.js";
 import type { ReceiveOptions } from "../options.js";
-import type { Values } from "../values.js";
+import type { Values, Warnings } from "../values.js";
 import { Reject } from "../worker/errors.js";
 import { type Child, Job, type JobDelivery, numbered, type Steps, timeoutWords } from "../worker/job.js";
 import type { JobLease } from "../worker/lease.js";
@@ -84,9 +84,13 @@ export class TypedJob extends Job {
       const schema = checkSchema("returns", options.returns);
       const what = `${STEP_VALUE} ${JSON.stringify(text("name", name))}`;
       const stored = await steps.step(name, async () => {
-        this.#orReject(() => checkStorable(schema, what, this.#values));
+        // The steps of one task must not use up the warnings of another.
+        const warnings: Warnings = {
+          warnOnce: (key, text) => this.#values.warnOnce(`${this.topic} ${key}`, text),
+        };
+        this.#orReject(() => checkStorable(schema, what, warnings));
         const value = await work();
-        return this.#orReject(() => toStored(schema, value, what, this.#values));
+        return this.#orReject(() => toStored(schema, value, what, warnings));
       });
       return this.#read(() => fromStored(schema, stored, what)) as T;
     });
