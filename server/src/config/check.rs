@@ -99,7 +99,11 @@ fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
         admin_listen: addresses.admin_listen,
         sentinel: sentinel::check(flags.sentinel_master.as_deref(), node, announced)?,
         sentinel_advertise: addresses.sentinel_advertise,
-        sentinel_fails_fast: sentinel::fails_fast(flags, &mut warnings),
+        sentinel_fails_fast: sentinel::fails_fast(
+            flags.sentinel_master.as_deref(),
+            flags.sentinel_fail_fast,
+            &mut warnings,
+        ),
         advertise: addresses.advertise,
         zone: check_zone(flags.zone.as_deref().unwrap_or_default())?,
         data_dir,

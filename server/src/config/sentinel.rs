@@ -7,7 +7,6 @@ use quorate_protocol::id::NodeId;
 use quorate_protocol::sentinel::AnnouncedNode;
 use quorate_security::input;
 
-use super::flags::NodeFlags;
 use super::values::Switch;
 
 const MASTER_NAME_BYTES_MAX: usize = 128;
@@ -36,9 +35,13 @@ pub(super) fn check(
 }
 
 /// Returns true if `--sentinel-fail-fast` takes effect.
-pub(super) fn fails_fast(flags: &NodeFlags, warnings: &mut Vec<String>) -> bool {
-    let is_sentinel = flags.sentinel_master.as_ref().is_some_and(|name| !name.is_empty());
-    let is_on = flags.sentinel_fail_fast == Some(Switch::On);
+pub(super) fn fails_fast(
+    master_name: Option<&str>,
+    setting: Option<Switch>,
+    warnings: &mut Vec<String>,
+) -> bool {
+    let is_sentinel = master_name.is_some_and(|name| !name.is_empty());
+    let is_on = setting == Some(Switch::On);
     if is_sentinel && !is_on {
         let warning = "some Redis clients will not ask another Sentinel while this node loads its data or is cut \
                        off; add --sentinel-fail-fast on";
