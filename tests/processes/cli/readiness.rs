@@ -27,7 +27,7 @@ fn the_wait_lasts_until_the_node_votes() {
 
 #[test]
 fn the_wait_says_if_the_node_gets_no_replica() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start(5);
     let id = cluster.plan_node();
     cluster.spawn(id);
     let add = |id: usize| {
@@ -36,8 +36,8 @@ fn the_wait_says_if_the_node_gets_no_replica() {
             &["member", "add", &id.to_string(), &cluster.peer_address(id).to_string(), "--wait"],
         )
     };
-    // One shard has three replicas.
-    let notes = [id, 1, 2, 3].map(|id| add(id).err);
+    // Shard 0 has at most five replicas.
+    let notes = [id, 1, 2, 3, 4, 5].map(|id| add(id).err);
     assert_eq!(notes.iter().filter(|note| note.contains("gets no replica")).count(), 1, "{notes:?}");
 }
 
