@@ -88,7 +88,7 @@ export class TypedJob extends Job {
         const warnings: Warnings = {
           warnOnce: (key, text) => this.#values.warnOnce(`${this.topic} ${key}`, text),
         };
-        this.#orReject(() => checkStorable(schema, what, warnings));
+        this.#orReject(() => checkStorable(schema, what, this.#values));
         const value = await work();
         return this.#orReject(() => toStored(schema, value, what, warnings));
       });
