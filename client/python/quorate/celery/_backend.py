@@ -160,23 +160,34 @@ class Backend(KeyValueStoreBackend):
     def _set_with_state(self, key: bytes, value: bytes | str, state: str) -> None:
         if state == states.FAILURE and (ttl := self._expiry("result_failure_expires")) is not None:
             self._set(key, value, ttl)
+        elif state == states.RETRY and type(self).set is Backend.set:
+            self._set_unless_succeeded(key, value)
         elif state in states.READY_STATES or not self._set_with_log(key, value):
             self.set(key, value)
 
-    def _set_with_log(self, key: bytes, value: bytes | str) -> bool:
+    def _set_unless_succeeded(self, key: bytes, value: bytes | str) -> None:
+        """Celery stores RETRY after it has sent the next attempt, which may finish first."""
+        while True:
+            stored, version = self._client.get_versioned(key)
+            if stored and self.decode(stored)["status"] == states.SUCCESS:
+                return
+            if self._set_with_log(key, value, version) or self._set(key, value, self.expires, version):
+                return
+
+    def _set_with_log(self, key: bytes, value: bytes | str, version: int | None = None) -> bool:
         # A subclass that overrides `set` expects each state there.
         if not self._state_log_ttl or type(self).set is not Backend.set:
             return False
         log_ttl = min(self._state_log_ttl, self.expires or math.inf)
-        return self._state_logs.store(key, word(value), self.expires or None, log_ttl)
+        return self._state_logs.store(key, word(value), self.expires or None, log_ttl, version)
 
-    def _set(self, key: Name, value: bytes | str, ttl: float | None) -> None:
+    def _set(self, key: Name, value: bytes | str, ttl: float | None, version: int | None = None) -> bool:
         try:
-            self._client.set(key, value, ttl=ttl or None)
+            return self._client.set(key, value, ttl=ttl or None, if_version=version)
         except RefusedError as error:
             if error.code != "OOM" or not self._state_logs.make_room():
                 raise
-            self._client.set(key, value, ttl=ttl or None)
+            return self._client.set(key, value, ttl=ttl or None, if_version=version)
 
     def delete(self, key: Name) -> None:
         self._client.delete(key)

@@ -15,7 +15,7 @@ from collections import OrderedDict
 from contextlib import suppress
 from typing import NamedTuple
 
-from .._errors import AuthError, Error, RefusedError
+from .._errors import AuthError, ConflictError, Error, RefusedError
 from .._protocol.ports import clock
 from .._protocol.routing import tag_of
 from .._transaction import Transaction
@@ -88,18 +88,25 @@ class StateLogs:
 
     # Writing
 
-    def store(self, key: bytes, state: bytes, ttl: float | None, log_ttl: float) -> bool:
-        """Writes the result and its log. After False, the caller must write the result."""
+    def store(self, key: bytes, state: bytes, ttl: float | None, log_ttl: float, version: int | None) -> bool:
+        """Writes the result and its log. After False, the caller must write the result.
+
+        With `version`, it writes nothing if the result has changed since.
+        """
         entry = _HEADER.pack(os.urandom(_ID_BYTES), len(state)) + state
         if len(entry) > _KEPT_BYTES or not self.is_allowed:
             return False
         name = self.name_of(key)
         transaction = Transaction().set(key, state, ttl=ttl).call("APPEND", name, entry).expire(name, log_ttl)
+        if version is not None:
+            transaction.watch(key, version)
         try:
             replies = self._client.commit(transaction)
             for reply in replies:
                 if isinstance(reply, RefusedError):
                     raise reply
+        except ConflictError:
+            return False
         except RefusedError as error:
             self.note_refusal(error)
             return False

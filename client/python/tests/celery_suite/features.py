@@ -74,6 +74,24 @@ class FeatureTest(unittest.TestCase):
         self.task("retry_once", 0).delay().get(PATIENCE)
         self.assertNotIn("with Quorate", self.worker.log())
 
+    def test_a_late_retry_state_does_not_replace_the_result(self):
+        backend = self.app.backend
+        for owner, read in (backend, "get"), (backend._client, "get_versioned"):
+            for log_ttl in 60, 0:
+                task_id, original = f"overtaken {read} {log_ttl}", getattr(owner, read)
+
+                def overtaken(key, original=original):
+                    before = original(key)
+                    backend.set(key, backend.encode({"status": "SUCCESS", "result": 1}))
+                    return before
+
+                with (
+                    mock.patch.object(owner, read, overtaken),
+                    mock.patch.object(backend, "_state_log_ttl", log_ttl),
+                ):
+                    backend.mark_as_retry(task_id, ValueError())
+                self.assertEqual(self.app.AsyncResult(task_id).state, "SUCCESS", task_id)
+
     def test_a_failure_reaches_the_caller(self):
         with self.assertRaisesRegex(ValueError, "on purpose"):
             self.task("fail").delay().get(PATIENCE)
