@@ -5,12 +5,15 @@ declare(strict_types=1);
 
 require __DIR__ . '/shop.php';
 
+// phpredis can reconnect between a request and its reply, and then waits for the whole read timeout.
+const TIMEOUT_SECONDS = 2.0;
+
 function connect(): Redis
 {
     foreach (sentinels() as ['host' => $host, 'port' => $port]) {
         $sentinel = version_compare(phpversion('redis'), '6', '<')
-            ? new RedisSentinel($host, $port)
-            : new RedisSentinel(['host' => $host, 'port' => $port]);
+            ? new RedisSentinel($host, $port, TIMEOUT_SECONDS, null, 0, TIMEOUT_SECONDS)
+            : new RedisSentinel(['host' => $host, 'port' => $port, 'readTimeout' => TIMEOUT_SECONDS]);
         try {
             $master = $sentinel->getMasterAddrByName('quorate');
         } catch (RedisException) {
@@ -18,7 +21,7 @@ function connect(): Redis
         }
         if ($master) {
             $client = new Redis();
-            $client->connect($master[0], (int) $master[1]);
+            $client->connect($master[0], (int) $master[1], TIMEOUT_SECONDS, null, 0, TIMEOUT_SECONDS);
             return $client;
         }
     }
