@@ -635,6 +635,7 @@ export class Client {
   task<Body, Result, Message>(task: Task<Body, Result, Message>): TaskClient<Body, Result, Message> {
     if (!this.#tasks.has(task)) {
       const client = new TaskClient(this.#core, task, {
+        client: this,
         publish: (message, options) => this.#publish(message, options, "always"),
         findJob: (name, options) => this.findJob(task.topic, name, options),
       });
@@ -953,11 +954,18 @@ export class Client {
     if (transaction.isEmpty) return [];
     const { values, setups } = this.#core;
     transaction.checkValues(values);
-    if (transaction.tasks.length > 0) {
-      isStrict = true;
-      options = await setups.within(setups.ensure(transaction.tasks), options);
-    }
-    return await this.#aroundPublish(transaction.publications, options, async (rewrite) => {
+    if (transaction.tasks.length === 0) return await this.#exec(transaction, isStrict, options);
+    const checks = setups.check(transaction.tasks);
+    if (checks.before) options = await setups.within(checks.before, options);
+    // The caller's limits end only this wait. A repair goes on, and warns if it fails.
+    const repaired = checks.beside && setups.within(checks.beside, options).catch(() => undefined);
+    const replies = await this.#exec(transaction, true, options);
+    await repaired;
+    return replies;
+  }
+
+  #exec(transaction: Transaction, isStrict: boolean, options: CallOptions): Promise<RawReply[]> {
+    return this.#aroundPublish(transaction.publications, options, async (rewrite) => {
       const request = transaction.request("session", undefined, rewrite, isStrict);
       return execReplies(await this.#send(request, options), isStrict);
     });

@@ -55,8 +55,9 @@ export interface ClientOptions {
   timeout?: number | undefined;
   /**
    * Gets the trouble that no caller learns of, such as a lost lock, the loss of a node that is in
-   * use, or the error of a job's handler. The default writes to `console.warn`, which also gets the
-   * warnings for which this one throws.
+   * use, or the error of a job's handler. The default writes to `console.warn`, or to `console.error`
+   * if an error makes a dead letter. The console also gets the warnings for which this one throws.
+   * For the outcome of a job, it runs in the `AsyncLocalStorage` context that hooks gave the handler.
    */
   onWarning?: ((message: string, cause?: unknown) => void) | undefined;
 }

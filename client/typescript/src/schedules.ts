@@ -14,7 +14,7 @@ import { itemsOf, type Sender } from "./cursor.js";
 import { isTransient, messageOf, UsageError } from "./errors.js";
 import { pause, unlessAborted } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
-import { baseOf, RESULT_HEADER } from "./jobs/format.js";
+import { baseOf, RESULT_HEADER, SCHEDULED_HEADER } from "./jobs/format.js";
 import { ackWords, giveBack, type Message, Source } from "./messages.js";
 import { keyState } from "./observers.js";
 import type { ScheduleOptions } from "./options.js";
@@ -204,7 +204,8 @@ export class Ticker {
     const planned = new Date(due).toISOString().replace("Z", "+00:00");
     const body = this.#body ?? (this.#isJson ? JSON.stringify(planned) : planned);
     if (this.#setup) await unlessAborted(async () => this.#setup?.ensure(), this.#signal);
-    transaction.ack(tick).publish(this.#topic, body, { unique: this.#unique, headers: this.#headers });
+    const headers = this.#headers && { ...this.#headers, [SCHEDULED_HEADER]: due };
+    transaction.ack(tick).publish(this.#topic, body, { unique: this.#unique, headers });
     return (await this.#advance(transaction, state.rule, Math.max(time, due))) ? undefined : tick;
   }
 

@@ -39,6 +39,7 @@ import type { RawReply, Word } from "./protocol/frames.js";
 import { Request, type Resend } from "./protocol/request.js";
 import { isSelect, nameIn } from "./protocol/routing.js";
 import { isFromLoop, refuseSurplusName } from "./surplus-names.js";
+import type { TaskUse } from "./tasks/setup.js";
 import {
   checkTask,
   storedMessage,
@@ -88,10 +89,10 @@ export class Transaction {
   /** @internal */
   publications: Publication[] = [];
   /**
-   * The commit first sets their topics up, and is strict if there is one.
+   * The commit sets their topics up, and is strict if there is one.
    * @internal
    */
-  tasks: Task[] = [];
+  tasks: TaskUse[] = [];
   /** @internal */
   onCommand: ((command: Word[] | undefined) => void) | undefined;
 
@@ -192,7 +193,7 @@ export class Transaction {
     checkTask(task);
     checkSubmit(options);
     const message = taskPublication(task, body, options, this.#warnings);
-    this.#add(message.words).tasks.push(task);
+    this.#add(message.words).tasks.push({ task, hasTtl: options.ttl !== undefined });
     return this.#notePublication(message);
   }
 
@@ -207,7 +208,7 @@ export class Transaction {
     checkSend(options);
     this.#add(
       sendWords(task.topic, job, storedMessage(task, message, this.#warnings), options.id),
-    ).tasks.push(task);
+    ).tasks.push({ task, hasTtl: false });
     return this;
   }
 

@@ -17,6 +17,7 @@ const RESULTS = new Set([
   "OutgoingMessage",
   "Reply",
   "Schedule",
+  "TaskJob",
   "Versioned",
   "VersionedHash",
 ]);

@@ -77,7 +77,12 @@ export function nodeTest(title, body) {
 /** `mode` is "pass", "slow" (1 MB/s), "drop-reply" (once, and the connection ends) or "silent". */
 async function startProxy(t, port) {
   const sockets = new Set();
-  const proxy = { mode: "pass", sent: "", cut: () => sockets.forEach((socket) => socket.destroy()) };
+  const proxy = {
+    mode: "pass",
+    sent: "",
+    packets: [],
+    cut: () => sockets.forEach((socket) => socket.destroy()),
+  };
   const listener = net.createServer((client) => {
     const node = net.connect(port, "127.0.0.1");
     for (const [socket, other] of [
@@ -93,6 +98,7 @@ async function startProxy(t, port) {
     }
     client.on("data", (data) => {
       proxy.sent += data.toString("latin1");
+      proxy.packets.push(data.toString("latin1"));
       if (proxy.mode !== "silent") node.write(data);
     });
     node.on("data", (data) => {

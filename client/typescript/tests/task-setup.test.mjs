@@ -49,14 +49,39 @@ nodeTest("each way to a job sets the topic up, also after QDEL", async ({ q, nam
 nodeTest("a schedule gives jobs of its task", async ({ q, name }) => {
   const tasks = q.task(defineTask(name, { keep }));
   void tasks
-    .worker((job) => job.data.day)
+    .worker((job) => [job.data.day, job.scheduledAt.getTime(), job.headers])
     .schedule("often", { every: 100, body: { day: 7 } })
     .run();
   const event = await poll("a job", async () => (await q.history(name).next()).value);
-  assert.deepEqual(
-    [await tasks.job(event.firstId).result(), event.headers],
-    [7, { "quorate-result": String(keep) }],
-  );
+  const [day, planned, headers] = await tasks.job(event.firstId).result();
+  assert.deepEqual([day, planned % 100, headers], [7, 0, { "quorate-result": String(keep) }]);
+  assert.deepEqual(event.headers, { ...headers, "quorate-scheduled": String(planned) });
+});
+
+nodeTest("only a first use and a ttl make a write wait for a check", async ({ name, open, proxy }) => {
+  const watched = await proxy();
+  const q = await open(watched.url);
+  const [one, two] = [1, 2].map((number) => defineTask(`${name}-${number}`, { keep }));
+  const both = (transaction, options) => transaction.submit(one, 1, options).submit(two, 1, options);
+  const firstPacket = async (write) => {
+    watched.packets.length = 0;
+    await write();
+    return watched.packets.map((packet) => packet.match(/QINFO|PUB/g)?.join(" ")).find(Boolean);
+  };
+  const commit = (options) => firstPacket(() => q.commit(both(new Transaction(), options)));
+  assert.equal(await commit(), "QINFO QINFO");
+  assert.equal(await commit(), "QINFO QINFO PUB PUB");
+  assert.equal(await commit({ ttl: keep }), "QINFO QINFO");
+  const parents = q.task(defineTask(name, { keep }));
+  const handle = await parents.submit(null);
+  void parents
+    .worker(async (job) => [
+      await firstPacket(() => job.spawn("plain", one, 1)),
+      await firstPacket(() => job.spawn("ttl", one, 1, { ttl: keep })),
+      await firstPacket(() => job.step("step", () => void both(job.transaction))),
+    ])
+    .run();
+  assert.deepEqual(await handle.result(), ["QINFO PUB", "QINFO", "QINFO QINFO PUB PUB"]);
 });
 
 nodeTest("callers share one set-up, and keep their own limits", async ({ name, open, proxy }) => {
@@ -88,7 +113,7 @@ nodeTest("an operator's settings stay, with one warning", async ({ q, name, warn
   }
 });
 
-nodeTest("a user without QSET gets the command to run", async ({ open }) => {
+nodeTest("a user without QSET gets the command to run", async ({ open, warnings }) => {
   const { url, caFile } = await startCluster(server(), { isSecure: true });
   const ops = await open(url, { caFile });
   const password = "a-long-password-for-this-test";
@@ -108,6 +133,11 @@ nodeTest("a user without QSET gets the command to run", async ({ open }) => {
   await ops.call("DEL", [`{shop}orders:result:${handle.id}`]);
   await ops.call("ACL", ["SETUSER", "shop", "-qhistory"]);
   await assert.rejects(handle.result(), { name: "AuthError", message: /qhistory/ });
+
+  await ops.call("QDEL", ["{shop}orders"]);
+  const [id] = await q.commit(new Transaction().submit(defineTask("{shop}orders", { keep }), 1));
+  assert.equal(await tasks.job(id).state(), "ready");
+  assert.match(warnings.at(-1)[0], /is not set up: .* run: QSET/);
 
   await ops.call("ACL", ["SETUSER", "sender", "on", `>${password}`, "%W~{shop}*", "+@write", "-qset"]);
   const sender = await open(url.replace(/ops:[^@]+/, `sender:${password}`), { caFile });

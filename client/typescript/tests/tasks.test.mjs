@@ -384,3 +384,32 @@ nodeTest("a step without a schema cannot store bytes", async ({ q, name }) => {
   await tasks.worker(async (job) => void (await job.step("read", () => Buffer.alloc(1)))).runUntilEmpty();
   await assert.rejects(handle.result(), /"read" must be JSON, not bytes/);
 });
+
+nodeTest("unique merges the jobs that have not started", async ({ q, name }) => {
+  const task = defineTask(name, { keep });
+  const tasks = q.task(task);
+  const first = await tasks.submit(1, { unique: "7" });
+  const second = await tasks.submit(2, { unique: "7" });
+  assert.deepEqual([first.duplicate, second.duplicate, second.id], [false, true, first.id]);
+  assert.deepEqual(await q.commit(new Transaction().submit(task, 3, { unique: "7" })), [first.id]);
+  await assert.rejects(tasks.submit(1, { unique: "7", name: "7" }), /name excludes unique; use/);
+  assert.throws(() => new Transaction().submit(task, 1, { unique: "7", name: "7" }), /name excludes/);
+  await tasks
+    .worker(async (job) => {
+      await assert.rejects(job.spawn("child", task, 1, { unique: "7" }), /use job.transaction.submit/);
+      return job.data;
+    })
+    .runUntilEmpty();
+  assert.equal(await second.result(), 1);
+  assert.equal((await tasks.submit(4, { unique: "7" })).duplicate, false);
+});
+
+nodeTest("a job has its client, and only a valid scheduled time", async ({ q, name }) => {
+  const tasks = q.task(defineTask(name, { keep }));
+  for (const time of ["1500", "", "-1", "1e3", "253402300800000"])
+    await q.publish(name, 1, { headers: { "quorate-scheduled": time } });
+  await tasks.submit(1, { headers: { "quorate-scheduled": 1500 } });
+  const times = [];
+  await tasks.worker((job) => times.push(job.client === q && job.scheduledAt)).runUntilEmpty();
+  assert.deepEqual(times, [new Date(1500), null, null, null, null, null]);
+});

@@ -29,6 +29,10 @@ export function warnOnConsole(message: string, cause?: unknown): void {
   console.warn("quorate: %s", message, ...(cause === undefined ? [] : [cause]));
 }
 
+function errorOnConsole(message: string, cause?: unknown): void {
+  console.error("quorate: %s", message, cause);
+}
+
 export class Transport {
   /** From now on, only requests that return a lock or a message are sent. */
   isClosing = false;
@@ -123,14 +127,15 @@ export class Transport {
 
   /**
    * Reports trouble that no caller learns of. The user's function runs outside of the protocol, and
-   * its failure does not end the process.
+   * its failure does not end the process. Only the console has a level for `isError`.
    */
-  warn(message: string, cause?: unknown): void {
-    const onWarning = this.#onWarning;
+  warn(message: string, cause?: unknown, isError = false): void {
+    const onConsole = isError ? errorOnConsole : warnOnConsole;
+    const onWarning = this.#onWarning === warnOnConsole ? onConsole : this.#onWarning;
     Promise.resolve()
       .then(() => onWarning(message, cause))
       .catch((failure) => {
-        warnOnConsole(message, cause);
+        onConsole(message, cause);
         warnOnConsole("onWarning has failed", failure);
       });
   }

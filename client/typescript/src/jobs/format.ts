@@ -11,6 +11,8 @@ import { tagOf, topicName } from "../protocol/routing.js";
 export const RESULT_HEADER = "quorate-result";
 /** Replaces the salt and the id in the idempotency keys of a child, which change when it is spawned again. */
 export const IDENTITY_HEADER = "quorate-identity";
+/** The time for which the schedule of a task has planned a job, in Unix milliseconds. */
+export const SCHEDULED_HEADER = "quorate-scheduled";
 /** The value of a signal that ends its wait as a timeout. */
 export const TIMED_OUT = "timeout:";
 export const LIFETIME_MS = 3_600_000;
@@ -21,6 +23,8 @@ export const EVENT_RESULT_BYTES_MAX = 65_536;
 export const PROGRESS_TIMEOUT_MS = 3000;
 
 const REASON_BYTES_MAX = 4096;
+// The end of the year 9999, which the dates of all languages can hold.
+const SCHEDULED_MAX_MS = 253_402_300_799_999;
 const GAP = "\n[...]\n";
 
 /** Returns the start of the names of a topic. It keeps the shard and a user's prefix. */
@@ -45,6 +49,11 @@ export function keyOf(topic: string, kind: "result" | "progress", firstId: numbe
 export function lifetimeOf(header: Buffer | undefined): number {
   const digits = header?.toString() ?? "";
   return (/^\d{1,15}$/.test(digits) && Number(digits)) || LIFETIME_MS;
+}
+
+export function scheduledTimeOf(header: Buffer | undefined): Date | null {
+  const digits = header?.toString() ?? "";
+  return /^\d{1,15}$/.test(digits) && Number(digits) <= SCHEDULED_MAX_MS ? new Date(Number(digits)) : null;
 }
 
 /** Returns `Type: message`, then the stack with its causes. A handler can throw anything. */

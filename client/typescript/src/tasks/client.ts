@@ -1,8 +1,8 @@
 // The calls of one task on one client.
 
 import { CALL, optionsCheck, text } from "../arguments.js";
+import type { Client } from "../client.js";
 import type { Core } from "../core.js";
-import { messageOf } from "../errors.js";
 import type { Publication, PublishReply } from "../messages.js";
 import type { CallOptions, JobId, PublishOptions, WorkerOptions } from "../options.js";
 import { type Handler, Worker } from "../worker/worker.js";
@@ -35,6 +35,7 @@ export interface TaskWorkerOptions extends Pick<
 
 /** The calls of `Client` on which a task is built. */
 interface TopicCalls {
+  readonly client: Client;
   publish(message: Publication, options: PublishOptions): Promise<PublishReply>;
   findJob(name: string, options?: CallOptions): Promise<{ id: number } | null>;
 }
@@ -55,13 +56,13 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
     this.#setup = core.setups.of(task);
   }
 
-  /** Stores a job. For a `name` that is known, it returns the earlier job, whose `duplicate` is true. */
+  /** Stores a job. For a known `name` or `unique`, it returns the earlier job, whose `duplicate` is true. */
   async submit(
     body: Input<Body>,
     options: TaskSubmitOptions & CallOptions = {},
   ): Promise<TaskHandle<Output<Result>, Input<Message>>> {
     checkSubmit(options);
-    const { setups, transport } = this.#core;
+    const { setups } = this.#core;
     const message = taskPublication(this.#task, body, options, this.#core.values);
     const before = this.#setup.ensureOnce();
     if (before) options = { ...options, ...(await setups.within(before, options)) };
@@ -71,7 +72,7 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
       if (again) await setups.within(again, options);
     } catch (error) {
       // The job is stored, so the call must succeed. Its worker sets the topic up before it runs.
-      transport.warn(`the topic ${JSON.stringify(this.#task.topic)} is not set up: ${messageOf(error)}`);
+      this.#setup.warnOfFailure(error);
     }
     return new TaskHandle(this.#core, this.#task, id, duplicate);
   }
@@ -104,7 +105,7 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
     return new Worker(this.#core, task.topic, handler as unknown as Handler, all, {
       task,
       setup: this.#setup,
-      newJob: (lease, delivery, values) => new TypedJob(lease, delivery, values, task),
+      newJob: (lease, delivery, values) => new TypedJob(lease, delivery, values, task, this.#calls.client),
     });
   }
 }

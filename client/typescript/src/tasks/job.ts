@@ -1,11 +1,13 @@
 // What the handler of a task gets: a `Job` whose values have types, and that has an inbox.
 
 import { checkFunction, flag, optionsCheck, text, timeLeft } from "../arguments.js";
-import { messageOf } from "../errors.js";
+import type { Client } from "../client.js";
+import { messageOf, UsageError } from "../errors.js";
 import { idempotencyKey } from "../idempotency-key.js";
+import { SCHEDULED_HEADER, scheduledTimeOf } from "../jobs/format.js";
 import type { ReceiveOptions } from "../options.js";
 import type { Values, Warnings } from "../values.js";
-import { Reject } from "../worker/errors.js";
+import { libraryReject } from "../worker/errors.js";
 import { type Child, Job, type JobDelivery, numbered, type Steps, timeoutWords } from "../worker/job.js";
 import type { JobLease } from "../worker/lease.js";
 import { checkTask, type Task, TASK_SPAWN_OPTIONS, taskPublication, type TaskSpawnOptions } from "./task.js";
@@ -31,6 +33,10 @@ export interface TaskJob<Body = unknown, Message = unknown> extends Omit<
   Job<Body>,
   "body" | "text" | "group" | "deadLetter" | "step" | "spawn" | "spawnMany"
 > {
+  /** The client that runs this job. */
+  readonly client: Client;
+  /** The time for which a schedule has planned this job, or null. It stays the same if the job runs late. */
+  readonly scheduledAt: Date | null;
   /** Like `Job.step`. The function returns the input of the schema, and each delivery gets its output. */
   step<S extends Schema>(
     name: string,
@@ -66,13 +72,23 @@ export class TypedJob extends Job {
   readonly #delivery: JobDelivery;
   readonly #task: Task;
   readonly #values: Values;
+  readonly #client: Client;
 
-  constructor(lease: JobLease, delivery: JobDelivery, values: Values, task: Task) {
+  constructor(lease: JobLease, delivery: JobDelivery, values: Values, task: Task, client: Client) {
     super(lease, delivery, values);
     this.#lease = lease;
     this.#delivery = delivery;
     this.#task = task;
     this.#values = values;
+    this.#client = client;
+  }
+
+  get client(): Client {
+    return this.#client;
+  }
+
+  get scheduledAt(): Date | null {
+    return scheduledTimeOf(this.#lease.row.headers?.[SCHEDULED_HEADER]);
   }
 
   override step<T>(name: string, work: () => T | PromiseLike<T>, options?: { returns?: Schema }): Promise<T> {
@@ -131,6 +147,11 @@ export class TypedJob extends Job {
     options: TaskSpawnOptions,
   ): Promise<Child<R>[]> {
     checkTask(task);
+    if ((options as { unique?: unknown } | null)?.unique !== undefined) {
+      throw new UsageError(
+        'the option "unique" is unknown here, because a child has one parent; use job.transaction.submit',
+      );
+    }
     checkSpawn(options);
     const tenant = options.tenant ?? this.tenant ?? undefined;
     const shared = { ...options, tenant, delay: timeLeft(options.delay), ttl: timeLeft(options.ttl) };
@@ -139,7 +160,7 @@ export class TypedJob extends Job {
       name,
       ...taskPublication(task, body, shared, this.#values, idempotencyKey(["child", identity, name])),
     }));
-    const ids = await steps.spawn(spawns, task);
+    const ids = await steps.spawn(spawns, { task, hasTtl: options.ttl !== undefined });
     return spawns.map(({ name }, at) => ({
       name,
       topic: task.topic,
@@ -159,7 +180,7 @@ export class TypedJob extends Job {
     try {
       return check();
     } catch (error) {
-      throw this.#delivery.fail(new Reject(messageOf(error)));
+      throw this.#delivery.fail(libraryReject(messageOf(error)));
     }
   }
 

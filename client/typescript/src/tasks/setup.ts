@@ -1,7 +1,7 @@
 // Gives the topic of a task the settings that its `keep` needs, and again after QDEL or a restore.
 //
 // Replies to PUB and deliveries show the topic's `retention`, so a change is noticed without a request.
-// Replies to spawns and transactions do not, so a check precedes each of them.
+// Replies to spawns and transactions do not, so a check goes along with each of them.
 
 import { AuthError, hasCode, lacksRoom, messageOf, UnavailableError } from "../errors.js";
 import { after, Bell, now } from "../io/time.js";
@@ -22,8 +22,25 @@ interface TopicSettings {
   retention?: number[];
 }
 
+/** A write to the topic of a task. */
+export interface TaskUse {
+  readonly task: Task;
+  /** Such a job could expire before a repair, and would then be dropped instead of becoming a dead letter. */
+  readonly hasTtl: boolean;
+}
+
+/** The running checks of the topics of one write. */
+export interface TopicChecks {
+  /** The write waits for this. */
+  readonly before?: Promise<unknown>;
+  /** The call waits for this after its write. It never rejects. */
+  readonly beside?: Promise<unknown>;
+}
+
 /** Each method returns nothing if it need not wait. */
 export class TopicSetup {
+  /** Whether a check has ever succeeded. */
+  wasChecked = false;
   readonly #transport: Transport;
   readonly #task: Task;
   #running: Promise<void> | undefined;
@@ -42,7 +59,7 @@ export class TopicSetup {
     return this.#retention || now() - this.#checkedAt < TRUSTED_MS ? undefined : this.ensure();
   }
 
-  /** Precedes a request whose reply has no `retention`. */
+  /** For a request whose reply has no `retention`. */
   ensure(): Promise<void> {
     return (this.#running ??= this.#check().finally(() => (this.#running = undefined)));
   }
@@ -56,6 +73,10 @@ export class TopicSetup {
     return this.ensureOnce();
   }
 
+  warnOfFailure(error: unknown): void {
+    this.#transport.warn(`the topic ${JSON.stringify(this.#task.topic)} is not set up: ${messageOf(error)}`);
+  }
+
   async #check(): Promise<void> {
     let settings = await this.#info();
     if (!settings.retention || !this.#suffices(settings)) {
@@ -64,6 +85,7 @@ export class TopicSetup {
     }
     this.#retention = settings.retention;
     this.#checkedAt = now();
+    this.wasChecked = true;
     const trouble = !this.#hasWarned && this.#troubleWithHistory(settings);
     if (!trouble) return;
     this.#hasWarned = true;
@@ -133,12 +155,28 @@ export class TopicSetups {
     return this.#setups.get(key)!;
   }
 
-  async ensure(tasks: readonly Task[]): Promise<void> {
-    for (const task of new Set(tasks)) await this.of(task).ensure();
+  /** Starts the checks of all topics at once. Only a first use and a job with a ttl delay the write. */
+  check(uses: readonly TaskUse[]): TopicChecks {
+    if (uses.length === 0) return {};
+    const delaysWrite = new Map<TopicSetup, boolean>();
+    for (const { task, hasTtl } of uses) {
+      const setup = this.of(task);
+      delaysWrite.set(setup, delaysWrite.get(setup) || hasTtl || !setup.wasChecked);
+    }
+    const before: Promise<void>[] = [];
+    const beside: Promise<void>[] = [];
+    for (const [setup, delays] of delaysWrite) {
+      if (delays) before.push(setup.ensure());
+      else beside.push(setup.ensure().catch((error) => setup.warnOfFailure(error)));
+    }
+    return {
+      before: before.length > 0 ? Promise.all(before) : undefined,
+      beside: beside.length > 0 ? Promise.all(beside) : undefined,
+    };
   }
 
   /** Callers share a set-up, so a caller's limits end only its own wait. Returns the limits that are left. */
-  async within(setUp: Promise<void>, options: CallOptions): Promise<CallOptions> {
+  async within(setUp: Promise<unknown>, options: CallOptions): Promise<CallOptions> {
     const { signal, timeout = this.#transport.timeout } = options;
     const deadline = after(timeout);
     const bell = new Bell();

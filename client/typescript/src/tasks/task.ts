@@ -3,7 +3,7 @@
 import { randomUUID } from "node:crypto";
 import { flag, jobId, optionsCheck, positiveMillis, text } from "../arguments.js";
 import { UsageError } from "../errors.js";
-import { checkBase, IDENTITY_HEADER, RESULT_HEADER } from "../jobs/format.js";
+import { checkBase, IDENTITY_HEADER, RESULT_HEADER, SCHEDULED_HEADER } from "../jobs/format.js";
 import { nameWord, publication, type Publication } from "../messages.js";
 import type { JobId, MessageOptions } from "../options.js";
 import type { Word } from "../protocol/frames.js";
@@ -12,7 +12,8 @@ import { checkSchema, checkStorable, fromStored, type Schema, toStored } from ".
 
 const KEEP_MAX_MS = 400 * 86_400_000;
 export const TASK_SPAWN_OPTIONS = ["tenant", "priority", "delay", "at", "ttl", "headers"] as const;
-export const TASK_SUBMIT_OPTIONS = ["name", "key", ...TASK_SPAWN_OPTIONS] as const;
+export const TASK_SUBMIT_OPTIONS = ["name", "unique", "key", ...TASK_SPAWN_OPTIONS] as const;
+const OWN_HEADERS = new Set<unknown>([RESULT_HEADER, IDENTITY_HEADER, SCHEDULED_HEADER]);
 
 const checkDefinition = optionsCheck<TaskOptions>("keep", "history", "body", "result", "message");
 // An exact client refuses a value instead of warning of it.
@@ -47,6 +48,11 @@ export interface TaskSpawnOptions extends Pick<MessageOptions, "priority" | "del
 export interface TaskSubmitOptions extends TaskSpawnOptions {
   /** A further job with this name is a duplicate while this one exists, and for `keep` after its end. */
   name?: string | undefined;
+  /**
+   * Debounces: while a job with this text waits for its first delivery, a further one is a duplicate.
+   * The first body and tenant stay. It excludes `name`.
+   */
+  unique?: string | undefined;
   /** Jobs with the same key run in order, one at a time. */
   key?: string | undefined;
 }
@@ -127,8 +133,13 @@ export function taskPublication(
   warnings: Warnings,
   identity?: string,
 ): Publication {
-  for (const name of ["name", "key", "tenant"] as const)
+  for (const name of ["name", "unique", "key", "tenant"] as const)
     if (options[name] !== undefined) text(name, options[name]);
+  if (options.name !== undefined && options.unique !== undefined) {
+    throw new UsageError(
+      "name excludes unique; use name to run a job once, or unique to merge the jobs that have not started",
+    );
+  }
   const { words, headers } = publication(
     task.topic,
     exactValues.body(task.toStored("body", body, warnings), true),
@@ -137,8 +148,7 @@ export function taskPublication(
   const given = words.splice(words.length - 3 * headers);
   const start = words.length;
   for (let at = 0; at < given.length; at += 3) {
-    if (given[at + 1] !== RESULT_HEADER && given[at + 1] !== IDENTITY_HEADER)
-      words.push(...given.slice(at, at + 3));
+    if (!OWN_HEADERS.has(given[at + 1])) words.push(...given.slice(at, at + 3));
   }
   words.push("HEADER", RESULT_HEADER, String(task.keep));
   if (identity) words.push("HEADER", IDENTITY_HEADER, identity);

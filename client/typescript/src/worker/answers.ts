@@ -74,14 +74,15 @@ export class Answers {
     const older = (): Promise<Request> => this.#nackAtLevel3(lease, nack);
     const request = await (needsLevel4 ? this.#transport.level.choose(4, newer, older) : older());
     if ((request.reply as { dropped?: number } | null)?.dropped) {
-      this.#transport.warn(
+      lease.log(
+        this.#transport,
         `${lease.label} will be dropped, because its ttl is over before it can run again; ` +
           'configureTopic with { onExpiry: "dead" } keeps such jobs as dead letters',
       );
     }
     // The cluster does not count the failure of a delivery that had ended, although the log has named it.
     const wasStale = !request.reply && !request.maybeApplied;
-    if (wasStale && !nack.keep) this.#transport.warn(`${lease.label} ${TOO_LATE}`);
+    if (wasStale && !nack.keep) lease.log(this.#transport, `${lease.label} ${TOO_LATE}`);
   }
 
   /** Level 3 has no BACKOFF, and shorter delays. */
@@ -92,7 +93,10 @@ export class Answers {
       const hasBackoff = (info?.reply as { backoff?: number[] } | null)?.backoff?.length;
       if (!hasBackoff) delay = doubledDelay(lease.row.failures ?? lease.attempt - 1, Math.random());
     } else if (hasLongDelay(nack)) {
-      this.#transport.warn(`${lease.label} is delayed by only 30 days; a longer delay needs feature level 4`);
+      lease.log(
+        this.#transport,
+        `${lease.label} is delayed by only 30 days; a longer delay needs feature level 4`,
+      );
       delay = LEVEL_3_DELAY_MS_MAX;
     }
     return await this.#send(nackWords(lease, { ...nack, delay }));

@@ -18,7 +18,7 @@ import { backoff } from "../protocol/connection.js";
 import type { RawReply, Word } from "../protocol/frames.js";
 import type { Request } from "../protocol/request.js";
 import { execReplies, type Transaction } from "../transaction.js";
-import { rejectionForShards, deferred, lost, outcomeFor, Reject } from "./errors.js";
+import { rejectionForShards, deferred, lost, outcomeFor, libraryReject } from "./errors.js";
 import type { JobLease } from "./lease.js";
 import type { JobLocks } from "./locks.js";
 import { warnOfDroppedMessages } from "./mistakes.js";
@@ -53,8 +53,9 @@ export class Committer {
   async commit(lease: JobLease, { transaction, locks, result, hasProgress }: Commit): Promise<Outcome> {
     const { transport, hooks, setups } = this.#core;
     const isStrict = this.#core.isStrict || transaction.tasks.length > 0;
+    const checks = setups.check(transaction.tasks);
     try {
-      if (transaction.tasks.length > 0) await setups.ensure(transaction.tasks);
+      if (checks.before) await checks.before;
     } catch (error) {
       if (hasCause(error, "needs_level")) return deferred("no_room", lease, error);
       return this.#afterRefusal(lease, error, 0, false);
@@ -90,13 +91,17 @@ export class Committer {
       for (const reply of replies) {
         if (reply instanceof RefusedError) {
           const advice = "connect with { strict: true }, so that such a job commits nothing and fails";
-          transport.warn(`${lease.label} is committed, but one command failed: ${reply.message}; ${advice}`);
+          lease.log(
+            transport,
+            `${lease.label} is committed, but one command failed: ${reply.message}; ${advice}`,
+          );
         }
       }
+      if (checks.beside) await checks.beside;
       return { kind: "committed" };
     } catch (error) {
       if (result && error instanceof TooLargeError) {
-        throw new Reject(`the result, together with job.transaction, is too large: ${error.message}`);
+        throw libraryReject(`the result, together with job.transaction, is too large: ${error.message}`);
       }
       if (attempts.length === 0) throw error;
       const maybeApplied = attempts.some((request) => request.maybeApplied);

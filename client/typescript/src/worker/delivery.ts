@@ -21,11 +21,12 @@ import {
   classify,
   decidingError,
   deferred,
+  diesOfError,
   encodeOrReject,
   failed,
   lost,
   outcomeFor,
-  Reject,
+  libraryReject,
   Suspended,
 } from "./errors.js";
 import { CallGuard, type GuardedDelivery, NOT_AWAITED } from "./guard.js";
@@ -79,6 +80,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     this.#worker = worker;
     this.job = worker.newJob?.(lease, this, worker.values) ?? new Job(lease, this, worker.values);
     lease.keep = worker.task?.keep;
+    lease.scope = worker.scope;
     lease.holder = this;
   }
 
@@ -167,7 +169,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     this.checkOpen();
     this.locks ??= new JobLocks(locks, (claim) =>
       shardCheck.check(claim, this.#lease.renewal()).catch((error) => {
-        throw task ? this.fail(new Reject(messageOf(error))) : error;
+        throw task ? this.fail(libraryReject(messageOf(error))) : error;
       }),
     );
     return this.locks.take(name, options, this.#lease.ttl);
@@ -250,7 +252,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     try {
       task?.checkResult(values);
     } catch (error) {
-      return new Reject(messageOf(error));
+      return libraryReject(messageOf(error));
     }
     try {
       const data = values.parse(this.job.body);
@@ -259,7 +261,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     } catch (error) {
       // During a deploy, another worker of a task may be able to read this body.
       if (task) return new TypeError(`this worker cannot read the body: ${messageOf(error)}`);
-      return new Reject(`the body is not JSON: ${messageOf(error)}`);
+      return libraryReject(`the body is not JSON: ${messageOf(error)}`);
     }
   }
 
@@ -267,8 +269,10 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     const { job } = this;
     const { handler, hooks } = this.#worker;
     const scope = new AsyncResource(JOB_SCOPE);
+    this.#lease.scope = scope;
     if (!hooks.handle) return scope.runInAsyncScope(handler, undefined, job);
     return scope.runInAsyncScope(hooks.handle, undefined, job, async () => {
+      this.#lease.scope = new AsyncResource(JOB_SCOPE);
       try {
         return await handler(job);
       } catch (error) {
@@ -282,8 +286,12 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   /** Hooks also see a job whose body is wrong, so that it has a trace. They cannot change its outcome. */
   async #showToHooks(rejection: Error): Promise<never> {
     const { scope, hooks } = this.#worker;
+    const next = (): Promise<never> => {
+      this.#lease.scope = new AsyncResource(JOB_SCOPE);
+      return Promise.reject(rejection);
+    };
     try {
-      await scope.runInAsyncScope(() => hooks.handle?.(this.job, () => Promise.reject(rejection)));
+      await scope.runInAsyncScope(() => hooks.handle?.(this.job, next));
     } catch {
       // This is the rejection itself, or the error of a hook that has read job.data.
     }
@@ -364,7 +372,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     try {
       if (task) value = task.toStored("result", value, values);
     } catch (error) {
-      throw new Reject(messageOf(error));
+      throw libraryReject(messageOf(error));
     }
     const result = storedResult(lease, encodeOrReject(values, value), resultsInHistory);
     if (result.isTooLargeForEvent && !task) mistakes.warnOfLargeResult(lease);
@@ -421,7 +429,10 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     if (this.#finished) return;
     this.#finished = outcome;
     const { transport, entryCache, supply } = this.#worker;
-    if (outcome.warning) transport.warn(...outcome.warning);
+    if (outcome.warning) {
+      const [message, cause] = outcome.warning;
+      this.#lease.log(transport, message, cause, diesOfError(this.#lease, outcome));
+    }
     if (this.#steps && (outcome.error === undefined || isFailure(outcome))) entryCache.take(this.#lease.id);
     if (this.#listeners) this.#callListeners(outcome);
     this.progress?.stop();

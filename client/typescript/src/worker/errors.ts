@@ -8,11 +8,11 @@ import { tagOf, topicName } from "../protocol/routing.js";
 import { InexactError, type Values } from "../values.js";
 import { type JobLease, REMOVED } from "./lease.js";
 import type { JobLocks } from "./locks.js";
-import { type Nack, nackFor, type Outcome, type OutcomeKind } from "./rules/outcome.js";
+import { failsForGood, type Nack, nackFor, type Outcome, type OutcomeKind } from "./rules/outcome.js";
 
 const DELAY_MS_MAX = 400 * 86_400_000;
 
-/** Throw it in a handler to let the job fail, and run again after `delay`. There is no warning. */
+/** Throw it in a handler to let the job fail, and run again after `delay`. Only the last is logged. */
 export class Retry extends Error {
   /** The name of the class. */
   override name = "Retry";
@@ -58,6 +58,24 @@ export class Suspended extends Error {
 
 keepNames({ Retry, Postpone, Reject, Suspended });
 
+// A subclass would change the type that handlers and traces see.
+const libraryRejects = new WeakSet<Reject>();
+
+/** Rejects a job for a mistake that the library has found, such as a wrong result. */
+export function libraryReject(reason: string): Reject {
+  const error = new Reject(reason);
+  Error.captureStackTrace(error, libraryReject);
+  libraryRejects.add(error);
+  return error;
+}
+
+/** Returns whether the job becomes a dead letter, other than by the application's own `Reject`. */
+export function diesOfError(lease: JobLease, outcome: Outcome): boolean {
+  if (lease.isDeadLetter || !failsForGood(outcome, lease.isLastAttempt)) return false;
+  const first = decidingError(outcome.error);
+  return !(first instanceof Reject) || libraryRejects.has(first);
+}
+
 /** Without this warning, a job that blocks the event loop would silently become a dead letter. */
 export const TOO_LATE =
   "ended too late, and may run again unless it was removed: " +
@@ -98,6 +116,8 @@ export function classify(lease: JobLease, thrown: unknown, locks?: JobLocks, adv
   if (locks?.lackedRoom(first)) return deferred("no_room", lease, first);
   if (first instanceof Retry) {
     const outcome = outcomeFor("retry", lease, error, { delay: first.delay, reason: describe(first) });
+    if (lease.isLastAttempt)
+      return { ...outcome, warning: [`${lease.label} failed in attempt ${lease.attempt}`, error] };
     return first.isCut ? { ...outcome, warning: [`${lease.label} is delayed by only 400 days`] } : outcome;
   }
   if (!rejects(first)) return failed(lease, error, describe(thrown), advice);
@@ -111,9 +131,9 @@ export function encodeOrReject(values: Values, value: unknown, step?: string): W
   try {
     return values.encode(step ? "step" : "result", value, step);
   } catch (error) {
-    if (error instanceof InexactError) throw new Reject(error.message);
+    if (error instanceof InexactError) throw libraryReject(error.message);
     const subject = step ? `the value of the step ${JSON.stringify(step)}` : "the result";
-    throw new Reject(`${subject} is neither JSON nor bytes: ${messageOf(error)}`);
+    throw libraryReject(`${subject} is neither JSON nor bytes: ${messageOf(error)}`);
   }
 }
 
@@ -121,7 +141,9 @@ export function encodeOrReject(values: Values, value: unknown, step?: string): W
 export function rejectionForShards({ keep, topic }: JobLease, error: unknown): Reject | undefined {
   if (keep === undefined || !hasCode(error, "CROSSSLOT")) return undefined;
   const tag = tagOf(topicName(topic)).toString();
-  return new Reject(`each name in job.transaction needs the tag {${tag}} of its task: ${messageOf(error)}`);
+  return libraryReject(
+    `each name in job.transaction needs the tag {${tag}} of its task: ${messageOf(error)}`,
+  );
 }
 
 function rejects(error: unknown): error is Error {

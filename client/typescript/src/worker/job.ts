@@ -12,12 +12,12 @@ import {
 } from "../arguments.js";
 import { refusalWith, UsageError } from "../errors.js";
 import { idempotencyKey } from "../idempotency-key.js";
-import { IDENTITY_HEADER, LIFETIME_MS } from "../jobs/format.js";
+import { IDENTITY_HEADER, LIFETIME_MS, SCHEDULED_HEADER } from "../jobs/format.js";
 import { Message, publication, type Publication, textsOf, withResult } from "../messages.js";
 import type { Fence, JobLockOptions, SpawnOptions, Value, WaitOptions } from "../options.js";
 import type { Word } from "../protocol/frames.js";
 import { isFromLoop, refuseSurplusName } from "../surplus-names.js";
-import type { Task } from "../tasks/task.js";
+import type { TaskUse } from "../tasks/setup.js";
 import type { Transaction } from "../transaction.js";
 import type { Values } from "../values.js";
 import { deferred } from "./errors.js";
@@ -57,7 +57,7 @@ export interface Steps {
     orClose: boolean,
     parse: (json: unknown) => unknown,
   ): Promise<unknown>;
-  spawn(spawns: Spawn[], task?: Task): Promise<number[]>;
+  spawn(spawns: Spawn[], use?: TaskUse): Promise<number[]>;
   join(names: string[]): Promise<void>;
   result(name: string): Promise<unknown>;
 }
@@ -146,6 +146,7 @@ export class Job<Body = unknown> extends Message {
     const headers = textsOf(this.#lease.row.headers);
     // A job that is published with these headers must not get the idempotency keys of this one.
     delete headers[IDENTITY_HEADER];
+    delete headers[SCHEDULED_HEADER];
     return headers;
   }
 

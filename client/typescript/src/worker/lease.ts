@@ -3,9 +3,11 @@
 // A lease is lost only when the cluster says so. It stands still during an outage, and a late commit
 // is refused anyway.
 
+import type { AsyncResource } from "node:async_hooks";
 import { JobLostError } from "../errors.js";
 import { idempotencyKey } from "../idempotency-key.js";
 import { now } from "../io/time.js";
+import type { Transport } from "../io/transport.js";
 import { IDENTITY_HEADER, keyOf, labelOf, LIFETIME_MS, lifetimeOf, RESULT_HEADER } from "../jobs/format.js";
 import { ENDED, Lease } from "../leases.js";
 import { extendWords, type Row, type Source } from "../messages.js";
@@ -36,6 +38,8 @@ export class JobLease extends Lease {
   /** The `keep` of its task, if the worker has one. */
   keep: number | undefined;
   holder: Holder | undefined;
+  /** The asynchronous context that the hooks have given to its handler. */
+  scope: AsyncResource | undefined;
 
   constructor(source: Source, row: Row, ttl: number, receivedAt: number) {
     super(ttl);
@@ -56,6 +60,12 @@ export class JobLease extends Lease {
 
   get isDeadLetter(): boolean {
     return this.row.topic !== undefined;
+  }
+
+  /** It is false if the cluster does not tell, as below feature level 3. */
+  get isLastAttempt(): boolean {
+    const { failures = 0, max_deliver } = this.row;
+    return failures + 1 >= (max_deliver || Infinity);
   }
 
   /** A dead letter keeps the header, but what its handler returns is not the result of the job. */
@@ -83,6 +93,13 @@ export class JobLease extends Lease {
   /** The cluster counts failures from 0 again when a job stores a step or a child. */
   forgetFailures(): void {
     this.row.failures = 0;
+  }
+
+  /** Logs in the context of the handler, so that an error tracker has the job's tags. */
+  log(transport: Transport, message: string, cause?: unknown, isError = false): void {
+    const write = (): void => transport.warn(message, cause, isError);
+    if (this.scope) this.scope.runInAsyncScope(write);
+    else write();
   }
 
   key(kind: "result" | "progress"): string {

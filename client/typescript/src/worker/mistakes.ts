@@ -13,14 +13,15 @@ function is(word: Word | undefined, ...names: string[]): boolean {
 /** A handler does not see the replies to its commit, so each lost message is logged. */
 export function warnOfDroppedMessages(
   transport: Transport,
-  { label }: JobLease,
+  lease: JobLease,
   transaction: Transaction,
   replies: unknown[],
 ): void {
   for (const [at, words] of transaction.commands.entries()) {
     if (replies[at] !== null || !is(words[0], "QSIGNAL") || !is(words[5], "INBOX")) continue;
-    transport.warn(
-      `${label} has committed, but its message for job ${String(words[2])} of ${JSON.stringify(String(words[1]))} is dropped, ` +
+    lease.log(
+      transport,
+      `${lease.label} has committed, but its message for job ${String(words[2])} of ${JSON.stringify(String(words[1]))} is dropped, ` +
         "because that job is gone or has closed its inbox. If the message must arrive, submit a job that sends it",
     );
   }

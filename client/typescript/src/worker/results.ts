@@ -2,7 +2,7 @@
 
 import { EVENT_RESULT_BYTES_MAX } from "../jobs/format.js";
 import type { Word } from "../protocol/frames.js";
-import { Reject } from "./errors.js";
+import { libraryReject } from "./errors.js";
 import type { JobLease } from "./lease.js";
 
 // The key for a longer result of a child is only a copy, which a full node drops. As ordinary keys,
@@ -25,7 +25,7 @@ export function storedResult(lease: JobLease, value: Word, isForEvent: boolean):
   const isChild = Boolean(lease.row.parent);
   // A larger result would commit the child, and still count as failed for its parent.
   if (isChild && bytes > CHILD_RESULT_BYTES_MAX)
-    throw new Reject(`the result has ${bytes} bytes, but that of a child may have only 1 MiB`);
+    throw libraryReject(`the result has ${bytes} bytes, but that of a child may have only 1 MiB`);
   const isTooLargeForEvent = isForEvent && bytes > EVENT_RESULT_BYTES_MAX;
   // One byte above the limit is enough for the event to say that the result was too large.
   const sent =

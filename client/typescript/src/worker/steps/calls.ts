@@ -6,8 +6,8 @@ import { StepFailedError, UsageError, WaitTimeoutError } from "../../errors.js";
 import { nextTurn } from "../../io/time.js";
 import { shorten, TIMED_OUT } from "../../jobs/format.js";
 import type { Word } from "../../protocol/frames.js";
-import type { Task } from "../../tasks/task.js";
-import { classify, decidingError, encodeOrReject, Reject } from "../errors.js";
+import type { TaskUse } from "../../tasks/setup.js";
+import { classify, decidingError, encodeOrReject, libraryReject } from "../errors.js";
 import { NOT_AWAITED } from "../guard.js";
 import type { Spawn, Steps } from "../job.js";
 import type { JobLease } from "../lease.js";
@@ -74,7 +74,7 @@ export class StepCalls implements Steps {
   /** Throws if the handler has returned while a call runs that may be no read. */
   checkReturn(): void {
     const advice = this.#unjudged.includes("wait") ? "deadline" : this.#overlap.atReturn();
-    if (advice) throw new Reject(ADVICE[advice]);
+    if (advice) throw libraryReject(ADVICE[advice]);
     if (this.#overlap.running || this.#unjudged.length > 0) throw new UsageError(NOT_AWAITED);
   }
 
@@ -181,9 +181,9 @@ export class StepCalls implements Steps {
     }
   }
 
-  async spawn(spawns: Spawn[], task?: Task): Promise<number[]> {
+  async spawn(spawns: Spawn[], use?: TaskUse): Promise<number[]> {
     const names = spawns.map(({ name }) => name);
-    await this.#call("spawn", names, () => this.#store.spawn(spawns, task));
+    await this.#call("spawn", names, () => this.#store.spawn(spawns, use));
     return names.map((name) => this.#store.child(name)!.id!);
   }
 
@@ -229,7 +229,7 @@ export class StepCalls implements Steps {
     const advice = this.#overlap.begin(kind);
     // A wait can be nested in a step only after the step's function has begun. Before, the two race.
     const isRace = kind === "wait" && this.#begunStep === undefined;
-    if (advice) throw this.#delivery.fail(new Reject(ADVICE[isRace ? "deadline" : advice]));
+    if (advice) throw this.#delivery.fail(libraryReject(ADVICE[isRace ? "deadline" : advice]));
     try {
       if (this.#failures.size > 0) this.#storingFailures = this.#storeFailures(this.#storingFailures);
       // Even without failures, this await lets the other calls of a `Promise.all` show their overlap.
@@ -248,18 +248,18 @@ export class StepCalls implements Steps {
       throw this.#delivery.suspend("the worker stops");
     if ((this.#lease.group ?? "default") !== "default" || this.#lease.isDeadLetter) {
       const fault = "neither dead letters nor other groups than default have steps; publish a job for this";
-      throw this.#delivery.fail(new Reject(fault));
+      throw this.#delivery.fail(libraryReject(fault));
     }
     this.#checkMayGoOn();
     const fault = this.#overlap.claim(names);
-    if (fault) throw this.#delivery.fail(new Reject(fault));
+    if (fault) throw this.#delivery.fail(libraryReject(fault));
   }
 
   #checkMayGoOn(): void {
     this.#delivery.checkOpen();
     if (!this.#delivery.locks?.holdsAny || this.#begunStep !== undefined) return;
     const fault = "the job holds a lock outside of its steps; call job.lock inside the step that needs it";
-    throw this.#delivery.fail(new Reject(fault));
+    throw this.#delivery.fail(libraryReject(fault));
   }
 
   /** Stores caught failures, or such a call could succeed later, after the handler has begun its undo. */
@@ -323,7 +323,7 @@ export class StepCalls implements Steps {
     try {
       if (this.#worker.task && ArrayBuffer.isView(value)) {
         const what = `the value of the step ${JSON.stringify(name)}`;
-        throw new Reject(`${what} must be JSON, not bytes; encode them as Base64`);
+        throw libraryReject(`${what} must be JSON, not bytes; encode them as Base64`);
       }
       return encodeOrReject(this.#worker.values, value, name);
     } catch (error) {

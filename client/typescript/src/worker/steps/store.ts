@@ -22,10 +22,10 @@ import { keyOf } from "../../jobs/format.js";
 import { receipt } from "../../messages.js";
 import type { RawReply, Word } from "../../protocol/frames.js";
 import { Request } from "../../protocol/request.js";
-import type { Task } from "../../tasks/task.js";
+import type { TaskUse } from "../../tasks/setup.js";
 import { execReplies, Transaction } from "../../transaction.js";
 import type { WorkerContext } from "../context.js";
-import { rejectionForShards, deferred, outcomeFor, Reject, Suspended } from "../errors.js";
+import { rejectionForShards, deferred, outcomeFor, libraryReject, Suspended } from "../errors.js";
 import type { Job, Spawn } from "../job.js";
 import type { JobLease } from "../lease.js";
 import type { JobLocks } from "../locks.js";
@@ -158,7 +158,8 @@ export class StepStore {
   async commit(name: string, stored: Word, transaction = new Transaction()): Promise<void> {
     const { locks } = this.#delivery;
     const ofLocks = locks?.commands() ?? [];
-    if (transaction.tasks.length > 0) await this.#setUp(transaction.tasks);
+    const checks = this.#worker.setups.check(transaction.tasks);
+    if (checks.before) await checks.before.catch((error) => this.#throwRefusal(error));
     let reply = 1;
     try {
       await this.#worker.hooks.around(transaction.publications, async (rewrite) => {
@@ -181,16 +182,19 @@ export class StepStore {
       reply = hasCause(error, "step_stored") ? STORED_BEFORE : DELIVERY_ENDED;
     }
     await this.#noteStep(name, stored, reply);
+    if (checks.beside) await checks.beside;
   }
 
   /** Publishes the children that are not stored yet. */
-  async spawn(spawns: Spawn[], task?: Task): Promise<void> {
+  async spawn(spawns: Spawn[], use?: TaskUse): Promise<void> {
     const missing = spawns.filter(({ name }) => !this.child(name));
     const fault = this.#limits.reserve(missing, this.#own, this.#known);
-    if (fault) throw this.#delivery.fail(new Reject(`no child is published: ${fault}`));
-    if (task) await this.#setUp([task]);
+    if (fault) throw this.#delivery.fail(libraryReject(`no child is published: ${fault}`));
+    const checks = this.#worker.setups.check(use ? [use] : []);
+    if (checks.before) await checks.before.catch((error) => this.#throwRefusal(error));
     // Requests that are under way together share commits.
     for (const batch of batchesOf(missing)) await Promise.all(batch.map((spawn) => this.#publish(spawn)));
+    if (checks.beside) await checks.beside;
   }
 
   /** Throws `Suspended` unless the awaited entries are closed. */
@@ -211,10 +215,6 @@ export class StepStore {
     if (stored) return this.store(name, stored as Buffer);
     const why = "its worker has stored no result, or that has expired";
     throw new JobGoneError(`the child ${JSON.stringify(name)} is done, but ${why}`, why);
-  }
-
-  #setUp(tasks: Task[]): Promise<void> {
-    return this.#worker.setups.ensure(tasks).catch((error) => this.#throwRefusal(error));
   }
 
   async #loadWithCache(): Promise<void> {
@@ -268,7 +268,7 @@ export class StepStore {
   #endUnlessRefused(error: unknown): void {
     if (lacksRoom(error) || hasCause(error, "needs_level"))
       throw this.#delivery.decide(deferred("no_room", this.#lease, error));
-    if (error instanceof TooLargeError) throw this.#delivery.fail(new Reject(messageOf(error)));
+    if (error instanceof TooLargeError) throw this.#delivery.fail(libraryReject(messageOf(error)));
     if ([ConflictError, UnavailableError, InDoubtError, ClosedError].some((type) => error instanceof type))
       throw this.#delivery.decide(outcomeFor("returned", this.#lease, error));
   }
@@ -276,8 +276,8 @@ export class StepStore {
   #throwRefusal(error: unknown): never {
     this.#endUnlessRefused(error);
     const advice = `a child needs the {tag} of its parent's topic: ${messageOf(error)}`;
-    if (hasCode(error, "CROSSSLOT")) throw this.#delivery.fail(new Reject(advice));
-    throw this.#delivery.fail(hasCause(error, "bad_syntax") ? new Reject(messageOf(error)) : error);
+    if (hasCode(error, "CROSSSLOT")) throw this.#delivery.fail(libraryReject(advice));
+    throw this.#delivery.fail(hasCause(error, "bad_syntax") ? libraryReject(messageOf(error)) : error);
   }
 
   #deliveryWords(): Word[] {
