@@ -13,6 +13,8 @@ as text, bytes or numbers, and are read as bytes. The package logs to the logger
 import sys as _sys
 
 from . import _jobs, _worker
+from ._app.app import App, AsyncApp
+from ._app.health import Health
 from ._arguments import Duration, Fence, Name, Value
 from ._async_client import AsyncClient
 from ._blocking import Client, JobHandle, Lock, TaskClient, TaskHandle, TaskWorker, Worker, connect
@@ -57,6 +59,8 @@ from ._worker.job import Child, Job, Postpone, Reject, Retry, Suspended
 from ._worker.worker import AsyncWorker
 
 __all__ = [
+    "App",
+    "AsyncApp",
     "AsyncClient",
     "AsyncJobHandle",
     "AsyncLock",
@@ -76,6 +80,7 @@ __all__ = [
     "Error",
     "Fence",
     "FencedError",
+    "Health",
     "Hook",
     "InDoubtError",
     "Job",

@@ -188,9 +188,14 @@ class AsyncClient:
         Without `strict`, the others take effect, and the reply to this one is a `RefusedError`.
         """
         check_values(transaction, self._core.values)
-        if transaction._tasks:
-            await self._core.setups.ensure(transaction._tasks, self._timeout)
-        return await self._commit(transaction, strict=self._core.is_strict or bool(transaction._tasks))
+        if not transaction._tasks:
+            return await self._commit(transaction, strict=self._core.is_strict)
+        checks = await self._core.setups.before_write(
+            transaction._tasks, transaction._commands, self._timeout
+        )
+        replies = await self._commit(transaction, strict=True)
+        await checks.finish()
+        return replies
 
     async def _commit(self, transaction: Transaction, *, strict: bool) -> list[Any]:
         if is_empty(transaction):

@@ -208,7 +208,7 @@ def _found(finding: Coroutine[Any, Any, AsyncJobHandle | None]) -> JobHandle | N
 
 
 @contextmanager
-def _entered(manager: AbstractAsyncContextManager[None]) -> Iterator[None]:
+def entered(manager: AbstractAsyncContextManager[None]) -> Iterator[None]:
     run(manager.__aenter__())
     try:
         yield
@@ -229,7 +229,7 @@ class Worker:
     schedule = _adapted(AsyncWorker.schedule, _same)
     run = _blocking(AsyncWorker.run)
     run_until_empty = _blocking(AsyncWorker.run_until_empty)
-    running = _adapted(AsyncWorker.running, _entered)
+    running = _adapted(AsyncWorker.running, entered)
     stop = _adapted(AsyncWorker.stop, _same)
 
 
@@ -302,7 +302,7 @@ class TaskWorker(Generic[Body, Result]):
 
     run = _blocking(AsyncTaskWorker.run)
     run_until_empty = _blocking(AsyncTaskWorker.run_until_empty)
-    running = _adapted(AsyncTaskWorker.running, _entered)
+    running = _adapted(AsyncTaskWorker.running, entered)
     stop = _adapted(AsyncTaskWorker.stop, _same)
 
 
@@ -349,7 +349,7 @@ class TaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
         def decorate(handler: Callable[[TaskJob[Body, Inbox]], Result]) -> TaskWorker[Body, Result]:
             if inspect.iscoroutinefunction(handler):
                 raise UsageError("an async function needs the worker of an AsyncClient")
-            worker = plain(lambda job: handler(TaskJob(task, job)))
+            worker = plain(lambda job: handler(TaskJob(task, job, self._client)))
             return TaskWorker(AsyncTaskWorker(task, handler, worker._inner))
 
         return decorate

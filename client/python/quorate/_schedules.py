@@ -20,7 +20,9 @@ from zoneinfo import ZoneInfo
 
 from ._arguments import Duration, millis, positive_seconds, shown
 from ._errors import ClosedError, Error, TooLargeError, UsageError, is_transient
+from ._io.multiplexer import Waits
 from ._io.transport import Transport
+from ._jobs.format import SCHEDULED_HEADER
 from ._messages import Message, Source, ack_words, nack_words
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
@@ -197,6 +199,7 @@ class Plan:
     overlap: bool = True
     is_json: bool = False
     headers: dict[str, int] | None = None
+    """Only the schedule of a task has these. Its jobs also get their planned time."""
 
     def __post_init__(self) -> None:
         if {tag_of(self.key), tag_of(topic_name(self.ticks))} != {tag_of(topic_name(self.topic))}:
@@ -219,12 +222,13 @@ class Plan:
 class Ticker:
     """Handles the ticks of one schedule in one worker."""
 
-    def __init__(self, transport: Transport, schedule: Plan, timeout: float) -> None:
+    def __init__(self, transport: Transport, schedule: Plan, timeout: float, waits: Waits) -> None:
+        self._waits = waits
         self._transport = transport
         self._schedule = schedule
         self._timeout = timeout
         self._source = Source(schedule.ticks, lease=_TICK_LEASE)
-        self._event = transport.runtime.event()
+        self._event = waits.event()
         self._fetch: Request | None = None
         self._tick: Message | None = None
         self._is_stopped = False
@@ -299,8 +303,9 @@ class Ticker:
         if self._schedule.is_json:
             due = json.dumps(due)
         unique = None if self._schedule.overlap else b"schedule:" + self._schedule.name
+        headers = self._schedule.headers and {**self._schedule.headers, SCHEDULED_HEADER: due_ms}
         transaction.ack(tick).publish(
-            self._schedule.topic, due if body is None else body, unique=unique, headers=self._schedule.headers
+            self._schedule.topic, due if body is None else body, unique=unique, headers=headers
         )
         return None if await self._advance(transaction, rule, max(now_ms, due_ms)) else tick
 
@@ -329,7 +334,7 @@ class Ticker:
         self._fetch = self._source.fetch(self._transport, 1, min(wait, _WAIT_MAX), self._timeout)
         if self._is_stopped:
             return None
-        return next(iter(self._source.messages(await self._transport.send(self._fetch, self._timeout))), None)
+        return next(iter(self._source.messages(await self._waits.send(self._fetch, self._timeout))), None)
 
     async def _advance(self, transaction: Transaction, rule: Rule, after_ms: int) -> bool:
         return await self._store(transaction, rule, next_time(rule, after_ms))
@@ -346,10 +351,10 @@ class Ticker:
     async def _commit(self, transaction: Transaction) -> bool:
         """Returns False if the key has changed. That makes a repetition safe without a session."""
         request = exec_request(transaction, Resend.READ).in_database_0()
-        return await self._transport.send(request, self._timeout) is not None
+        return await self._waits.send(request, self._timeout) is not None
 
     async def _send(self, words: list[bytes]) -> Any:
-        return await self._transport.send(Request(words, Resend.READ).in_database_0(), self._timeout)
+        return await self._waits.send(Request(words, Resend.READ).in_database_0(), self._timeout)
 
 
 def _parse(value: bytes | None) -> tuple[Rule | None, int]:

@@ -1,6 +1,7 @@
 """Runs the test vectors that the workers of all libraries share."""
 
 import json
+import math
 import unittest
 from collections.abc import Callable
 from types import SimpleNamespace
@@ -11,6 +12,7 @@ from quorate._worker.rules.outcome import Kind, Nack, Outcome, nack_for
 from quorate._worker.rules.overlap import Overlap
 from quorate._worker.rules.prefetch import Limits, Prefetch, fetch_count, limits_in
 from quorate._worker.rules.room import RoomWait
+from quorate._worker.rules.turns import Turns, has_rate_in
 
 from . import REPOSITORY
 
@@ -71,6 +73,20 @@ def call_prefetch(prefetch: Prefetch, method: str, arguments: Fields) -> object:
     return round(result * 1000) if isinstance(result, float) else result
 
 
+def call_turns(turns: Turns, method: str, arguments: Fields) -> object:
+    if method == "check_at":
+        return round(turns.check_at * 1000) if turns.check_at < math.inf else None
+    if method == "note_limits":
+        arguments = {"has_limit": False, "has_rate": False, "has_tenants": False} | arguments
+    if method == "note_reply":
+        arguments.setdefault("age", None)
+    for _ in range(arguments.pop("times", 1)):
+        result = call_rule(turns, method, arguments)
+    if method == "fetches":
+        return [{name: value for name, value in it._asdict().items() if value is not False} for it in result]
+    return result
+
+
 class WorkerRulesTest(unittest.TestCase):
     def check_calls(self, section: str, new: Callable[[Fields], object], call: Callable[..., Any]) -> None:
         for case in VECTORS[section]:
@@ -109,6 +125,13 @@ class WorkerRulesTest(unittest.TestCase):
 
     def test_room(self) -> None:
         self.check_calls("room", lambda case: RoomWait(case["lease"]), call_rule)
+
+    def test_turns(self) -> None:
+        self.check_calls("turns", lambda case: Turns(case["concurrency"], case["task_limits"]), call_turns)
+
+    def test_has_rate(self) -> None:
+        for case in VECTORS["has_rate"]:
+            self.assertEqual(has_rate_in(case["info"]), case["expect"], case["name"])
 
     def test_limits(self) -> None:
         for case in VECTORS["limits"]:

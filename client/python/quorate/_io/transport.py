@@ -52,6 +52,9 @@ class Transport:
         """True while it is under way. A signal handler that raises can cut its `on_done` short."""
         return self._channel_of(request) is not None
 
+    def event(self) -> Event:
+        return self.runtime.event()
+
     async def send(self, request: Request, timeout: float) -> Any:
         """Returns the reply. The time that the command may wait is added to `timeout`."""
         try:
@@ -75,6 +78,12 @@ class Transport:
             await self._wait_for_all(requests)
         finally:
             self._abandon_all(requests)
+
+    def send_early(self, request: Request, timeout: float) -> None:
+        """Sends a read, for which the caller may wait later with `Runtime.wait`."""
+        request.on_done = lambda _: None  # The channel then ends it at its deadline.
+        with self.runtime.mutex:
+            self._submit(request, timeout)
 
     def start(self, request: Request, timeout: float, on_done: Callable[[Request], None]) -> None:
         """Sends a request without waiting. `on_done` runs under the mutex, perhaps at once."""

@@ -16,6 +16,9 @@ from .._protocol.routing import prefix_beside, tag_of, topic_name
 
 RESULT_HEADER = "quorate-result"
 IDENTITY_HEADER = "quorate-identity"
+SCHEDULED_HEADER = "quorate-scheduled"
+OWN_HEADERS = frozenset({IDENTITY_HEADER, SCHEDULED_HEADER})
+"""These belong to one job. A copy would give another job its idempotency keys, or its time."""
 EVENT_RESULT_BYTES_MAX = 64 << 10
 TIMED_OUT = b"timeout:"
 """The value of a signal that ends its wait as a timeout."""

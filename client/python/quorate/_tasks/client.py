@@ -1,6 +1,5 @@
 """A task together with a client. The blocking `TaskClient` wraps the same code."""
 
-import logging
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Generic
 
@@ -22,8 +21,6 @@ if TYPE_CHECKING:
 # Kubernetes kills a process 30 s after SIGTERM, and a stop needs some time after its grace.
 GRACE = 20
 
-log = logging.getLogger("quorate")
-
 
 class AsyncTaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
     """Submits, finds and runs the jobs of one task. `AsyncClient.task` creates it."""
@@ -37,7 +34,8 @@ class AsyncTaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
     async def submit(self, body: Body, **options: "Unpack[JobOptions]") -> AsyncTaskHandle[Result, Inbox]:
         """Submits a job, and returns its handle. A wrong body raises `TypeError`.
 
-        With a `name`, a repeated call returns the first job, until `keep` after its end. The other
+        With a `name`, a repeated call returns the first job, until `keep` after its end. With
+        `unique` instead, it does so only until that job starts, which debounces a task. The other
         options are `key`, `tenant`, `priority`, `delay`, `at`, `ttl` and `headers` of `publish`.
         """
         words = [*only_command(Transaction().submit(self._task, body, **options)), b"FULL"]
@@ -51,7 +49,7 @@ class AsyncTaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
                 await setup.ensure(self._timeout, sent_at)
             except Error as error:
                 # An error would say that the job is not stored. Its worker sets the topic up too.
-                log.warning("the topic of the task %r is not set up yet: %s", self._task.topic, error)
+                setup.warn(error)
         return AsyncTaskHandle(self._core, self._timeout, self._task, reply["id"], bool(reply["duplicate"]))
 
     def job(self, id: int | str) -> AsyncTaskHandle[Result, Inbox]:
@@ -88,5 +86,5 @@ class AsyncTaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
         )
         task = self._task
         return lambda handler: AsyncTaskWorker(
-            task, handler, plain(lambda job: handler(AsyncTaskJob(task, job)))
+            task, handler, plain(lambda job: handler(AsyncTaskJob(task, job, self._client)))
         )

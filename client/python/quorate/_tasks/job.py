@@ -5,26 +5,32 @@ import math
 import shlex
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from .._arguments import Duration, Name, shown, word
 from .._errors import UsageError
-from .._jobs.format import IDENTITY_HEADER, child_identity
+from .._jobs.format import IDENTITY_HEADER, SCHEDULED_HEADER, child_identity
 from .._transaction import Transaction
 from .._values import InexactValueError
 from .._worker.delivery import Delivery
 from .._worker.errors import outcome_for
-from .._worker.job import Job, Reject, numbered, timeout_option
+from .._worker.job import Job, library_rejection, numbered, timeout_option
 from .task import Body, ChildOptions, Inbox, OptionalInbox, Task, check_task
 from .types import PLAIN, Codec, codec_of, codec_of_result
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+    from .._async_client import AsyncClient
+    from .._blocking import Client
+
 B = TypeVar("B")
 T = TypeVar("T")
 Call = Coroutine[Any, Any, T]
+
+_EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
 
 @dataclass(frozen=True)
@@ -49,7 +55,8 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
     data: Body
     """The body."""
 
-    def __init__(self, task: Task[Body, Any, Inbox], job: Job) -> None:
+    def __init__(self, task: Task[Body, Any, Inbox], job: Job, client: Any) -> None:
+        self.client = client
         self._task = task
         self._job = job
         self._delivery = cast(Delivery, job._calls)
@@ -78,6 +85,15 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
     def tenant(self) -> str | None:
         """The `tenant` of `submit`."""
         return _text(self._job.tenant)
+
+    @property
+    def scheduled_at(self) -> datetime | None:
+        """The time for which a schedule has planned this job, in UTC, however late it runs."""
+        text = self._delivery.lease.row["headers"].get(SCHEDULED_HEADER, b"")
+        try:
+            return _EPOCH + timedelta(milliseconds=int(text)) if text.isdigit() else None
+        except (OverflowError, ValueError):
+            return None
 
     @property
     def first_id(self) -> int:
@@ -165,7 +181,7 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         try:
             codec.check_type(what)
         except InexactValueError as error:
-            outcome = outcome_for("rejected", self._delivery.lease, Reject(str(error)))
+            outcome = outcome_for("rejected", self._delivery.lease, library_rejection(str(error)))
             raise self._delivery.decide(outcome) from None
 
     def _step(self, name: str, function: Callable[[], object], returns: object) -> object:
@@ -241,6 +257,9 @@ class TaskJob(TaskJobBase[Body, Inbox]):
     A stored value that does not fit its type fails the delivery, even if the handler catches that.
     """
 
+    client: "Client"
+    """The client that runs the job. Its writes are not part of the job's commit."""
+
     def step(self, name: str, function: Callable[[], T], *, returns: object = ...) -> T:
         """Calls a function and stores its value, as `Job.step` does. Later deliveries only read it.
 
@@ -278,6 +297,9 @@ class TaskJob(TaskJobBase[Body, Inbox]):
 
 class AsyncTaskJob(TaskJobBase[Body, Inbox]):
     """Like `TaskJob`, for an async handler. A test of a call without `await` raises an error."""
+
+    client: "AsyncClient"
+    """See `TaskJob.client`."""
 
     @overload
     def step(self, name: str, function: Callable[[], Awaitable[T]], *, returns: object = ...) -> Call[T]: ...

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from .._arguments import shown, word
-from .._errors import AuthError, RefusedError, UnavailableError, has_cause, lacking_level, lacks_room
+from .._errors import AuthError, Error, RefusedError, UnavailableError, has_cause, lacking_level, lacks_room
 from .._io.runtime import Event
 from .._io.transport import Transport
 from .._protocol.ports import clock
@@ -55,6 +55,22 @@ class TopicSetup:
                 raise UnavailableError(f"the topic {shown(self._needed.topic)!r} was not set up in time")
             await self._check_or_wait(until)
 
+    def ask(self, timeout: float) -> Request:
+        """Sends QINFO for `repair`, and does not wait."""
+        request = Request([b"QINFO", self._needed.topic], Resend.READ)
+        self._transport.send_early(request, timeout)
+        return request
+
+    async def repair(self, asked: Request, timeout: float) -> None:
+        if not asked.is_done:
+            await self._runtime.wait(asked)
+        info = asked.reply
+        if not (info and self._suffices(info) and ("retention" in info or self._seen is None)):
+            await self.ensure(timeout, clock())
+
+    def warn(self, error: Error) -> None:
+        log.warning("the topic of the task %r is not set up yet: %s", shown(self._needed.topic), error)
+
     async def _check_or_wait(self, until: float) -> None:
         own: list[Event] = []
         try:
@@ -72,7 +88,7 @@ class TopicSetup:
         """The last check counts meanwhile. Otherwise each new job would ask for another."""
         begun_at = clock()
         try:
-            # A read comes first, because each spawn causes a check, and QSET writes to the disks.
+            # A read comes first, because QSET writes to the disks.
             info = await self._info(until)
             if not (info and "retention" in info and self._suffices(info)):
                 info = await self._set(until)
@@ -138,6 +154,25 @@ class TopicSetup:
             log.warning("the task %r %s", shown(self._needed.topic), text)
 
 
+class TopicChecks:
+    """The reads that were sent beside one write."""
+
+    def __init__(self, asked: dict[TopicSetup, Request], timeout: float) -> None:
+        self._asked = asked
+        self._timeout = timeout
+
+    async def finish(self, *, raises: bool = False) -> None:
+        """After the write it only warns, because an error would say that nothing is stored."""
+        asked, self._asked = self._asked, {}
+        for setup, request in asked.items():
+            try:
+                await setup.repair(request, self._timeout)
+            except Error as error:
+                if raises:
+                    raise
+                setup.warn(error)
+
+
 class TopicSetups:
     """Those of one client."""
 
@@ -150,10 +185,19 @@ class TopicSetups:
             needed, TopicSetup(self._transport, needed)
         )
 
-    async def ensure(self, needs: Iterable[Retention], timeout: float) -> None:
+    async def before_write(
+        self, needs: Iterable[Retention], commands: Iterable[list[bytes]], timeout: float
+    ) -> TopicChecks:
         """Precedes a spawn or a transaction, whose reply would not show a QDEL."""
-        for needed in needs:
-            await self.of(needed).ensure(timeout, clock())
+        setups = [self.of(needed) for needed in needs]
+        checks = TopicChecks({setup: setup.ask(timeout) for setup in setups if setup.is_done}, timeout)
+        for setup in setups:
+            if not setup.is_done:
+                await setup.ensure(timeout)
+        # Without the settings, a job whose TTL ends would be dropped.
+        if any(b"TTL" in words[3:] for words in commands):
+            await checks.finish(raises=True)
+        return checks
 
 
 def _wake(events: list[Event]) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypedDict, TypeVar
 
 from .._arguments import Duration, Value, millis, positive_seconds, word
 from .._errors import UsageError
-from .._jobs.format import IDENTITY_HEADER, RESULT_HEADER, check_topic, job_id
+from .._jobs.format import OWN_HEADERS, RESULT_HEADER, check_topic, job_id
 from .types import codec_of
 
 Body = TypeVar("Body")
@@ -45,6 +45,7 @@ class ChildOptions(TypedDict, total=False):
 class JobOptions(ChildOptions, total=False):
     name: str | None
     key: str | None
+    unique: str | None
 
 
 class Retention(NamedTuple):
@@ -112,12 +113,17 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
         """Returns the options for `publish`."""
         for name, value in given.items():
             if name not in allowed:
-                raise TypeError(f"this call has no option {name!r}, only {', '.join(sorted(allowed))}")
-            if value is not None and name in ("name", "key", "tenant"):
+                advice = "; use job.transaction.submit for it" if name in JobOptions.__optional_keys__ else ""
+                raise TypeError(
+                    f"this call has no option {name!r}, only {', '.join(sorted(allowed))}{advice}"
+                )
+            if value is not None and name in ("name", "key", "tenant", "unique"):
                 text_word(name, value)
+        if given.get("name") is not None and given.get("unique") is not None:
+            raise UsageError("give either name, for a job that runs once, or unique, to merge waiting jobs")
         headers = {**(given.get("headers") or {}), RESULT_HEADER: self._retention.keep_ms}
-        # An identity in copied headers would give two jobs the same idempotency keys.
-        headers.pop(IDENTITY_HEADER, None)
+        for name in OWN_HEADERS:
+            headers.pop(name, None)
         return {**given, "headers": headers}
 
     def _stored_message(self, message: object) -> bytes:

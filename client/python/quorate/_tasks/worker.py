@@ -2,7 +2,6 @@
 
 import dataclasses
 import functools
-import logging
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Generic, TypeVar, cast
@@ -13,14 +12,14 @@ from .._jobs.format import RESULT_HEADER
 from .._worker.delivery import Delivery
 from .._worker.errors import outcome_for
 from .._worker.job import Job
+from .._worker.lease import JobLease
+from .._worker.rules.outcome import Outcome
 from .._worker.settings import TaskSettings
 from .._worker.worker import AsyncWorker
 from .setup import TopicSetup
 from .task import Body, Task
 
 T = TypeVar("T")
-
-log = logging.getLogger("quorate")
 
 
 class AsyncTaskWorker(Generic[Body, T]):
@@ -31,14 +30,14 @@ class AsyncTaskWorker(Generic[Body, T]):
         self._handler = handler
         self._inner = inner
         self._core, self._timeout = inner._settings.core, inner._settings.timeout
-        self._failures: list[BaseException] | None = None
-        """Only `run_until_empty` collects them."""
+        self._on_outcome: Callable[[JobLease, Outcome], None] | None = None
+        """Only `run_until_empty` sets it."""
         plain = inner._settings.handler
         self._call_handler, plain.function = plain.function, self._handle
         encode_result = functools.partial(task._result.to_stored, "the result")
         plain.results_in_history = task._retention.has_history
         plain.task = TaskSettings(
-            task._retention.keep_ms, encode_result, self._set_up_early, self._note_failure
+            task._retention.keep_ms, encode_result, self._set_up_early, self._note_outcome
         )
 
     def __call__(self, job: Any) -> T:
@@ -72,11 +71,17 @@ class AsyncTaskWorker(Generic[Body, T]):
         such as `Reject` and `Retry`, do not count.
         """
         await self._setup().ensure(self._timeout)
-        failures = self._failures = []
+        failures: list[BaseException] = []
+
+        def note_failure(_: JobLease, outcome: Outcome) -> None:
+            if outcome.error and outcome.kind == "failed":
+                failures.append(outcome.error)
+
+        self._on_outcome = note_failure
         try:
             await self._inner.run_until_empty()
         finally:
-            self._failures = None
+            self._on_outcome = None
         if failures and raise_errors:
             raise failures[0]
 
@@ -91,9 +96,9 @@ class AsyncTaskWorker(Generic[Body, T]):
     def _setup(self) -> TopicSetup:
         return self._core.setups.of(self._task._retention)
 
-    def _note_failure(self, error: BaseException) -> None:
-        if (failures := self._failures) is not None:
-            failures.append(error)
+    def _note_outcome(self, lease: JobLease, outcome: Outcome) -> None:
+        if listener := self._on_outcome:
+            listener(lease, outcome)
 
     async def _set_up_early(self) -> None:
         try:
@@ -101,7 +106,7 @@ class AsyncTaskWorker(Generic[Body, T]):
         except AuthError:
             raise
         except Error as error:
-            log.warning("the topic of the task %r is not set up yet: %s", self._task.topic, error)
+            self._setup().warn(error)
 
     async def _handle(self, job: Job) -> object:
         delivery, lease, setup = cast(Delivery, job._calls), job._lease, self._setup()

@@ -11,16 +11,18 @@ from .._arguments import shown, word
 from .._core import Core
 from .._errors import AuthError, ConflictError, Error, RefusedError, TooLargeError, has_cause, lacks_room
 from .._hooks import publish_with_hooks
+from .._io.multiplexer import Waits
 from .._jobs.format import EVENT_RESULT_BYTES_MAX, result_key
 from .._messages import ack_words
 from .._protocol.connection import backoff
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from .._protocol.routing import tag_of, topic_name
+from .._tasks.setup import TopicChecks
 from .._tasks.task import Retention
 from .._transaction import Transaction, exec_replies, exec_request, switch_to_database_0
 from .errors import in_doubt, lost, outcome_for
-from .job import Reject
+from .job import library_rejection
 from .lease import JobLease
 from .mistakes import Mistakes
 from .progress import expiry_after_commit
@@ -47,6 +49,7 @@ class Committer:
         is_stopping: Callable[[], bool],
         *,
         is_task: bool,
+        waits: Waits,
     ) -> None:
         self._core = core
         self._transport = core.transport
@@ -55,6 +58,7 @@ class Committer:
         self._mistakes = mistakes
         self._is_stopping = is_stopping
         self._is_task = is_task
+        self._waits = waits
 
     async def commit(
         self,
@@ -99,8 +103,7 @@ class Committer:
             return exec_replies(reply, strict=strict)[: len(final)]
 
         try:
-            if transaction._tasks:
-                await self.set_up(transaction._tasks)
+            checks = await self.set_up(transaction._tasks, commands) if transaction._tasks else None
         except Error as error:
             if isinstance(error, AuthError):
                 raise
@@ -118,7 +121,9 @@ class Committer:
                 # A user whose jobs have no progress need not have the right to its key.
                 return await self.commit(lease, transaction, result, variables, expires_progress=False)
             if result and isinstance(error, TooLargeError):
-                raise Reject(f"the result and the job's transaction are too large: {error}") from None
+                raise library_rejection(
+                    f"the result and the job's transaction are too large: {error}"
+                ) from None
             # The transaction may also answer another message.
             if not has_cause(error, "delivery_ended") or error.command != len(commands):
                 raise
@@ -129,6 +134,8 @@ class Committer:
             if not attempts:
                 raise  # A hook has failed. Without a failure, the job would run for ever.
             return in_doubt(lease, error)
+        if checks:
+            await checks.finish()
         self._mistakes.check_replies(lease, transaction._commands, replies)
         for reply in replies:
             if isinstance(reply, RefusedError):
@@ -136,8 +143,8 @@ class Committer:
                 log.error("%s is committed, but one command failed: %s; %s", lease.label, reply, advice)
         return Outcome("committed")
 
-    async def set_up(self, tasks: Iterable[Retention]) -> None:
-        await self._core.setups.ensure(tasks, self._timeout)
+    async def set_up(self, tasks: Iterable[Retention], commands: Iterable[list[bytes]]) -> TopicChecks:
+        return await self._core.setups.before_write(tasks, commands, self._timeout)
 
     def rejection_for_shards(self, lease: JobLease, error: Error) -> Outcome | None:
         """No retry helps a commit across shards. A plain worker still retries it, as released."""
@@ -145,7 +152,7 @@ class Committer:
             return None
         tag = shown(tag_of(topic_name(lease.message.topic)))
         advice = f"each key and topic that this job commits to needs the tag {{{tag}}}"
-        return outcome_for("rejected", lease, Reject(f"{advice}: {error}"))
+        return outcome_for("rejected", lease, library_rejection(f"{advice}: {error}"))
 
     def write(self, lease: JobLease, new_request: Callable[[], Request], check_open: Check) -> Awaitable[Any]:
         """Repeats a request of a step while it finds no room, or until `check_open` raises."""
@@ -169,7 +176,7 @@ class Committer:
 
     def _send(self, request: Request) -> Awaitable[Any]:
         request.reports_full_disk = True
-        return self._transport.send(request, self._timeout)
+        return self._waits.send(request, self._timeout)
 
     async def _with_copy(self, attempt: Callable[..., Awaitable[Any]], copy: list[bytes]) -> Any:
         """Commits without the copy of a result if that may be what the cluster refuses."""
@@ -196,7 +203,7 @@ class Committer:
                     raise
                 if not self._room.may_wait(error.cause, refused_since, clock()):
                     raise
-                await self._transport.runtime.event().wait(clock() + backoff(refusals))
+                await self._waits.event().wait(clock() + backoff(refusals))
                 if check_open:
                     check_open()
             else:

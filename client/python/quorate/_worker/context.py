@@ -1,7 +1,8 @@
 """What the deliveries of a running worker share."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
+from typing import NamedTuple
 
 from .._core import Core
 from .._io.transport import Transport
@@ -9,9 +10,16 @@ from .commits import Committer
 from .lease import JobLease
 from .locks import ShardCheck
 from .mistakes import Mistakes
+from .pending import PendingResults
 from .settings import Handler
 from .steps.cache import EntryCache
 from .supply import Supply
+
+
+class PendingCommits(NamedTuple):
+    results: PendingResults
+    committer: Committer
+    """It waits through `results`."""
 
 
 @dataclass(kw_only=True)
@@ -22,6 +30,8 @@ class WorkerContext:
     handler: Handler
     supply: Supply
     committer: Committer
+    pending: PendingCommits | None
+    """Only the workers of an app have this."""
     mistakes: Mistakes
     shard_check: ShardCheck
     wake: Callable[[], None]
@@ -32,4 +42,4 @@ class WorkerContext:
     """Answers for a handler that still runs, and gives its slot to the next job."""
     forget_handler: Callable[[JobLease], None]
     """Stops counting a handler that was given up, because it will never run again."""
-    entry_cache: EntryCache = field(default_factory=EntryCache)
+    entry_cache: EntryCache

@@ -1,7 +1,7 @@
 """One delivery, from the start of its handler to its answer.
 
 Invariant: each delivery ends in one call of `_finish`, which alone logs the outcome, reports it,
-and sends an ACK or NACK. Only `answer` and `give_up` call it, and the worker calls one of them.
+and sends an ACK or NACK. The worker calls either `answer` or `give_up`, which lead to it.
 """
 
 import asyncio
@@ -12,7 +12,7 @@ import math
 from contextvars import Context, copy_context
 from typing import Any
 
-from .._arguments import Name, word
+from .._arguments import Name, shown, word
 from .._errors import Error, UsageError, lacking_level
 from .._hooks import around_handle
 from .._io.runtime import is_cancellation
@@ -21,12 +21,14 @@ from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from .._transaction import HANDLER_HAS_ENDED, is_empty, transaction_with
 from .._values import EXACT
+from .commits import Committer
 from .context import WorkerContext
 from .countdown import Countdown
 from .errors import (
     STOPPED,
     OtherShardError,
     WrongHandlerError,
+    dies_of_error,
     kind_of,
     leaves,
     lost,
@@ -34,7 +36,7 @@ from .errors import (
     taken_away,
 )
 from .isolation import current_job
-from .job import NOT_PARSED, Job, Listener, LockOptions, Reject, Suspended, new_job
+from .job import NOT_PARSED, Job, Listener, LockOptions, Suspended, library_rejection, new_job
 from .lease import JobLease
 from .locks import JobLocks
 from .progress import Progress
@@ -130,6 +132,7 @@ class Delivery:
     async def answer(self) -> None:
         """Ends the delivery after its handler. Raises an error of it that must end the worker."""
         outcome, error, self._error = _INTERRUPTED, self._error, None
+        is_pending = False
         try:
             if self._steps:
                 await self._steps.settle_wait()
@@ -142,12 +145,15 @@ class Delivery:
                 outcome = await self.outcome_of(error)
             elif self._needs_only_ack():
                 outcome = _DONE
+            elif is_pending := self._try_commit_without_slot():
+                return
             else:
                 outcome = await self._commit()
             if self._progress and outcome.error:
                 await self._progress.keep()
         finally:
-            self._finish(outcome)
+            if not is_pending:
+                self._finish(outcome)
         if error is not None and any(map(_ends_worker, leaves(error))):
             raise error
 
@@ -282,7 +288,7 @@ class Delivery:
         """Says what an error of the handler, of a step or of the commit means for the job."""
         lease, first = self.lease, next(leaves(error))
         if isinstance(first, WrongHandlerError):
-            self._worker.fail(UsageError(*first.args))
+            self._worker.fail(UsageError(f"{first} (see the handler of {shown(lease.message.topic)!r})"))
             return outcome_for("returned", lease, first)
         if lease.told_loss:
             return lost(lease, lease.told_loss)
@@ -310,7 +316,7 @@ class Delivery:
             try:
                 self.data = from_json(job.body)
             except (ValueError, RecursionError) as error:
-                raise Reject(f"the body is not JSON: {error}") from None
+                raise library_rejection(f"the body is not JSON: {error}") from None
         try:
             value = await self._worker.handler.function(job)
         except Suspended:
@@ -338,6 +344,36 @@ class Delivery:
     def _needs_only_ack(self) -> bool:
         lease = self.lease
         return is_empty(self.transaction) and not (self._result or lease.loss or lease.is_overdue())
+
+    def _try_commit_without_slot(self) -> bool:
+        """Only a mere result may commit so. The next job could depend on other writes, or on locks.
+
+        A job that has failed before keeps its slot, or a crash of the next job could kill it.
+        """
+        lease, pending = self.lease, self._worker.pending
+        if not (pending and self._result and is_empty(self.transaction)):
+            return False
+        if lease.has_failed_before() or lease.loss or lease.is_overdue():
+            return False
+        if self._locks and self._locks.holds_any():
+            return False
+        size = len(self._result.stored) + len(lease.message.body)
+        if not pending.results.try_start(size, lambda: self._commit_pending(pending.committer)):
+            return False
+        with self._runtime.mutex:
+            self._worker.supply.free_slot(lease)
+        return True
+
+    async def _commit_pending(self, committer: Committer) -> None:
+        outcome = _INTERRUPTED
+        try:
+            outcome = await committer.commit(self.lease, self.transaction, self._result, self._hook_context)
+        except Exception as error:
+            outcome = outcome_for(kind_of(error), self.lease, error)
+        finally:
+            if self._progress and outcome.error:
+                self._progress.keep_in_background()
+            self._finish(outcome)
 
     async def _commit(self) -> Outcome:
         lease, worker = self.lease, self._worker
@@ -368,21 +404,30 @@ class Delivery:
                     outcome = taken_away(self.lease, STOPPED)
         self._outcome = outcome
         try:
-            if outcome.log_text:
-                traceback = outcome.error if outcome.logs_traceback else None
-                level = _LOG_LEVELS.get(outcome.kind, logging.WARNING)
-                log.log(level, "%s %s", self.lease.label, outcome.log_text, exc_info=traceback)
-            if outcome.error and outcome.kind == "failed" and (task := self._worker.handler.task):
-                task.on_failure(outcome.error)
+            if outcome.log_text or outcome.nack:
+                self._log(outcome)
+            if task := self._worker.handler.task:
+                task.on_outcome(self.lease, outcome)
             if self._listeners:
                 _call_listeners(self._listeners, outcome)
         finally:
             with self._runtime.mutex:
                 self._worker.supply.finish(self.lease, outcome.nack, ack=outcome.needs_ack)
                 if self._steps and (outcome.is_failure or not outcome.error):
-                    self._worker.entry_cache.take(self.lease.message.id)
+                    self._worker.entry_cache.take(self.lease.job_key)
                 if self._locks:
                     self._locks.release()
+
+    def _log(self, outcome: Outcome) -> None:
+        text, level = outcome.log_text, _LOG_LEVELS.get(outcome.kind, logging.WARNING)
+        traceback = outcome.error if outcome.logs_traceback else None
+        if dies_of_error(outcome, self.lease):
+            text = text or f"failed in attempt {self.lease.message.attempt}, which was its last"
+            level, traceback = logging.ERROR, outcome.error
+        if text:
+            # An error reporter reads the job's tags from the variables that the hooks have set.
+            context = copy_context() if self._hook_context is None else self._hook_context.copy()
+            context.run(log.log, level, "%s %s", self.lease.label, text, exc_info=traceback)
 
 
 def _call_listeners(listeners: list[Listener], outcome: Outcome) -> None:

@@ -24,6 +24,8 @@ class WrongHandlerError(UsageError):
 class OtherShardError(Reject):
     """The handler of a task has asked for a lock that can never fence its commit."""
 
+    _is_from_library = True
+
 
 def leaves(error: BaseException) -> Iterator[BaseException]:
     """Yields the error, or the errors within a group."""
@@ -61,6 +63,13 @@ def outcome_for(kind: Kind, lease: JobLease, error: BaseException, log_text: str
     is_dead_letter = message.topic.endswith(b".dlq") or lease.is_dead_letter()
     nack = nack_for(kind, reason, delay, message.attempt, is_dead_letter, random.SystemRandom().random())
     return Outcome(kind, error, nack, log_text, logs_traceback)
+
+
+def dies_of_error(outcome: Outcome, lease: JobLease) -> bool:
+    """True if the job becomes a dead letter, and the application has not asked for that."""
+    if isinstance(outcome.error, Reject) and not outcome.error._is_from_library:
+        return False
+    return outcome.fails_for_good(lease.row is not None and lease.is_last_attempt())
 
 
 def in_doubt(lease: JobLease, error: BaseException) -> Outcome:

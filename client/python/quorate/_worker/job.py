@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 from .._arguments import Duration, Name, Value, millis, shown, time_left, time_option, word
 from .._errors import UsageError
 from .._jobs import DeadLetter
-from .._jobs.format import IDENTITY_HEADER, RESULT_HEADER, check_topic, lifetime_ms, to_json
+from .._jobs.format import OWN_HEADERS, RESULT_HEADER, check_topic, lifetime_ms, to_json
 from .._messages import Message
 from .._transaction import Transaction, only_command
 from .lease import JobLease
@@ -115,9 +115,8 @@ class Job(Message):
     def headers(self) -> dict[str, bytes]:
         """The headers from the publisher and its hooks."""
         headers: dict[str, bytes] = self._lease.row["headers"] if self._lease.row else {}
-        if IDENTITY_HEADER in headers:
-            # A handler that passes its headers on would give its idempotency keys to another job.
-            return {name: value for name, value in headers.items() if name != IDENTITY_HEADER}
+        if not OWN_HEADERS.isdisjoint(headers):
+            return {name: value for name, value in headers.items() if name not in OWN_HEADERS}
         return headers
 
     @property
@@ -374,7 +373,10 @@ class Postpone(Exception):
 
 
 class Retry(Exception):
-    """Raise it in a handler to let the job fail, and run again after `delay`. Nothing is logged."""
+    """Raise it in a handler to let the job fail, and run again after `delay`.
+
+    Nothing is logged, unless this was the job's last attempt.
+    """
 
     def __init__(self, delay: Duration) -> None:
         self.delay = _checked_delay(delay)
@@ -383,6 +385,15 @@ class Retry(Exception):
 
 class Reject(Exception):
     """Raise it in a handler to make the job a dead letter at once. Its text is the reason."""
+
+    _is_from_library = False
+
+
+def library_rejection(reason: str) -> Reject:
+    """Unlike the application's own `Reject`, this one is an error for the log and for tests."""
+    rejection = Reject(reason)
+    rejection._is_from_library = True
+    return rejection
 
 
 class Suspended(BaseException):

@@ -26,10 +26,15 @@ class JobLease(Lease):
     announced_nack: Nack | None = None
     """The log and the listeners are told of this answer, so a stop must not send another one."""
     has_written_progress = False
+    _had_failures = False
 
     @property
     def label(self) -> str:
         return f"job {self.message.id} of {shown(self.message.topic)!r}"
+
+    @property
+    def job_key(self) -> tuple[bytes, int]:
+        return self.message.topic, self.message.id
 
     def tell_loss(self) -> bool:
         """Returns whether the job is lost, for a handler that asks."""
@@ -67,7 +72,11 @@ class JobLease(Lease):
 
     def forget_failures(self) -> None:
         """Follows the cluster, which resets the count of failures when a job stores a step."""
+        self._had_failures |= self.row["failures"] > 0
         self.row["failures"] = 0
+
+    def has_failed_before(self) -> bool:
+        return bool(self._had_failures or self.row["failures"])
 
     def delivery_words(self) -> list[bytes]:
         return [self.message.topic, receipt(self.message)]

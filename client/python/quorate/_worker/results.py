@@ -5,7 +5,7 @@ from typing import NamedTuple
 from .._jobs.format import EVENT_RESULT_BYTES_MAX, encode_value, lifetime_ms
 from .._jobs.reasons import message_of
 from .._values import InexactValueError, ValuePolicy
-from .job import Reject
+from .job import library_rejection
 from .lease import JobLease
 from .settings import Handler
 
@@ -40,12 +40,14 @@ def result_of(lease: JobLease, value: object, handler: Handler, values: ValuePol
         if not task:
             values.check("result", value)
     except InexactValueError as error:
-        raise Reject(str(error)) from None
+        raise library_rejection(str(error)) from None
     except Exception as error:
-        raise Reject(f"the result is neither JSON nor bytes: {message_of(error)}") from None
+        raise library_rejection(f"the result is neither JSON nor bytes: {message_of(error)}") from None
     is_for_parent = lease.has_detail("parent") and not lease.is_dead_letter()
     if is_for_parent and len(stored) > _CHILD_RESULT_BYTES_MAX:
-        raise Reject(f"the result has {len(stored)} bytes, but that of a child may have only 1 MiB")
+        raise library_rejection(
+            f"the result has {len(stored)} bytes, but that of a child may have only 1 MiB"
+        )
     lifetime = None
     if task:
         _, history_ms = lease.row.get("retention") or (0, 0)

@@ -1,4 +1,4 @@
-"""A worker during one call of `run`: its slots for handlers, their time limits, and its stop.
+"""A worker or an app during one call of `run`: its slots, their time limits, and its stop.
 
 A *slot* is a task or thread that runs one job after the other.
 
@@ -6,17 +6,21 @@ Invariant: whoever takes a delivery out of `_deliveries` ends it.
 """
 
 import asyncio
+import contextlib
 import contextvars
 import functools
+import logging
 import math
-from collections.abc import Callable, Coroutine, Iterable
-from typing import Any
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable, Coroutine
+from typing import Any, Protocol
 
-from .._messages import is_drained
+from .._errors import Error
+from .._io.runtime import Event
 from .._protocol.ports import clock
-from .._schedules import Plan, Ticker
+from .._schedules import Ticker
 from .commits import Committer
-from .context import WorkerContext
+from .context import PendingCommits, WorkerContext
 from .delivery import Delivery
 from .errors import (
     STOPPED,
@@ -27,105 +31,173 @@ from .isolation import in_context, traces_on
 from .lease import JobLease
 from .locks import ShardCheck
 from .mistakes import Mistakes
+from .pending import PendingResults
 from .rules.outcome import Outcome
 from .rules.room import RoomWait
 from .settings import WorkerSettings
+from .steps.cache import EntryCache
 from .supply import Supply
 
-# With more handlers that still run after they were given up, a worker replaces no further one.
-_OVERRUNS_MAX = 32
-_ASK_EMPTY_AFTER = 0.02
+# With more handlers that still run after they were given up, a run replaces no further one.
+OVERRUNS_MAX = 32
+ASK_EMPTY_AFTER = 0.02
+
+log = logging.getLogger("quorate")
 
 
-class WorkerRun:
+class Feed(Protocol):
+    """Where the slots get their jobs: the `Supply` of a worker, or the `SharedSlots` of an app."""
+
+    concurrency: int
+    is_stopping: bool
+
+    @property
+    def error(self) -> Error | None: ...
+
+    @property
+    def is_drained(self) -> bool: ...
+
+    def start(self) -> None: ...
+
+    def take(self, event: Event) -> JobLease | None: ...
+
+    def stop(self) -> None: ...
+
+    def abort(self) -> None: ...
+
+
+class Run(ABC):
+    _feed: Feed
+    _tickers: list[Ticker]
+
     def __init__(
         self,
         settings: WorkerSettings,
-        plans: Iterable[Plan],
+        concurrency: int,
         is_stop_requested: Callable[[], bool],
         *,
         until_empty: bool,
     ) -> None:
-        core, timeout = settings.core, settings.timeout
-        self._settings = settings
+        """`settings` gives the client and the grace, which all workers of a run share."""
+        self._concurrency = concurrency
+        self._timeout = settings.timeout
+        self._is_blocking = settings.handler.is_blocking
         self._is_stop_requested = is_stop_requested
         self._until_empty = until_empty
         self._grace = settings.grace
-        self._transport = core.transport
+        self._transport = settings.core.transport
         self.runtime = self._transport.runtime
         self.event = self.runtime.event()
         self._error: BaseException | None = None
         self._cancels: dict[object, Callable[[], object]] = {}
         self._variables = contextvars.copy_context()
+        self._contexts: dict[bytes, WorkerContext] = {}
+        """By topic."""
+        self._time_limit_min = math.inf
         self._slots: set[object] = set()
         self._deliveries: dict[object, Delivery] = {}
         """The running delivery of each slot."""
         self._overruns: set[JobLease] = set()
         """The jobs whose handlers still run after they were given up."""
-        self._tickers = [Ticker(self._transport, plan, timeout) for plan in plans]
         with self.runtime.mutex:
             self.runtime.background_users += 1
             self.runtime.attend()
-            self._supply = supply = Supply(core.keeper, settings, self.event.set)
+
+    def _add_worker(
+        self,
+        settings: WorkerSettings,
+        supply: Supply,
+        entry_cache: EntryCache,
+        pending: PendingResults | None,
+    ) -> None:
+        core, timeout = settings.core, settings.timeout
         is_task = settings.handler.task is not None
         mistakes = Mistakes()
-        room = RoomWait(0 if until_empty else settings.lease)
-        self._context = WorkerContext(
+        room = RoomWait(0 if self._until_empty else settings.lease)
+        new_committer = functools.partial(
+            Committer, core, timeout, room, mistakes, lambda: supply.is_stopping, is_task=is_task
+        )
+        self._time_limit_min = min(self._time_limit_min, settings.handler.time_limit)
+        self._contexts[settings.source.topic] = WorkerContext(
             core=core,
             transport=self._transport,
             timeout=timeout,
             handler=settings.handler,
             supply=supply,
-            committer=Committer(core, timeout, room, mistakes, lambda: supply.is_stopping, is_task=is_task),
+            committer=new_committer(waits=self._transport),
+            pending=PendingCommits(pending, new_committer(waits=pending)) if pending else None,
             mistakes=mistakes,
             shard_check=ShardCheck(self._transport, timeout, is_task=is_task),
             wake=self.event.set,
             fail=self._fail,
             give_up=self._give_up_looping_handler,
             forget_handler=self._forget_overrun,
+            entry_cache=entry_cache,
         )
 
     def stop(self, grace: float) -> None:
         with self.runtime.mutex:
             self._grace = grace
-            self._supply.stop()
+            self._feed.stop()
         self.event.set()
 
     async def until_stopped(self) -> None:
         try:
             # A thread may take a job at once, so the supply must listen for removals before.
             with self.runtime.mutex:
-                self._supply.start()
+                self._feed.start()
             self._fill_slots()
-            self._start_tickers()
-            if self._until_empty:
-                self._spawn(self._stop_when_empty, "quorate-until-empty", self)
-            elif task := self._settings.handler.task:
-                self._spawn(task.on_start, "quorate-set-up", self)
+            self._start_helpers()
             await self._supervise()
             await self._drain()
         finally:
             self._abort()
-        await self._transport.settle(clock() + min(self._settings.timeout, 3))
-        if error := self._error or self._supply.error:
+        await self._transport.settle(clock() + min(self._timeout, 3))
+        if error := self._error or self._feed.error:
             raise error
+
+    @contextlib.asynccontextmanager
+    async def in_background(self, label: str) -> AsyncIterator[None]:
+        errors: list[BaseException | None] = []
+        ended = self.runtime.event()
+
+        async def work() -> None:
+            try:
+                await self.until_stopped()
+                errors.append(None)
+            except BaseException as error:
+                if not isinstance(error, asyncio.CancelledError | GeneratorExit):
+                    log.error(
+                        "%s has ended: %s", label, error if isinstance(error, Exception) else repr(error)
+                    )
+                errors.append(error)
+            ended.set()
+
+        async def until_ended() -> None:
+            while not errors:
+                await ended.wait(math.inf)
+
+        self.runtime.spawn(work(), "quorate-worker")
+        try:
+            yield
+        finally:
+            self.stop(self._grace)
+            try:
+                await until_ended()
+            finally:
+                self.stop(0)
+        if errors[0]:
+            raise errors[0]
 
     # The course of a run
 
-    def _start_tickers(self) -> None:
-        for ticker in self._tickers:
-            self._spawn(ticker.run, "quorate-schedule", ticker)
-
-    async def _stop_when_empty(self) -> None:
-        pause, source, timeout = self.runtime.event(), self._settings.source, self._settings.timeout
-        while not self._supply.is_stopping:
-            if self._supply.is_idle and await is_drained(self._transport, source, timeout):
-                self.stop(self._grace)
-            await pause.wait(clock() + _ASK_EMPTY_AFTER)
+    @abstractmethod
+    def _start_helpers(self) -> None:
+        """Spawns what runs beside the slots, such as the schedules."""
 
     async def _supervise(self) -> None:
-        supply = self._supply
-        while not (self._is_stop_requested() or supply.is_stopping or self._error or supply.error):
+        feed = self._feed
+        while not (self._is_stop_requested() or feed.is_stopping or self._error or feed.error):
             await self.event.wait(self._end_late_jobs())
             self._fill_slots()
 
@@ -134,13 +206,13 @@ class WorkerRun:
         self._stop_taking_jobs()
         while clock() < (until := begun_at + self._grace):
             with self.runtime.mutex:
-                if self._supply.is_drained:
+                if self._feed.is_drained:
                     return
             await self.event.wait(min(until, self._end_late_jobs()))
 
     def _stop_taking_jobs(self) -> None:
         with self.runtime.mutex:
-            self._supply.stop()
+            self._feed.stop()
             for ticker in self._tickers:
                 ticker.stop()
 
@@ -151,7 +223,7 @@ class WorkerRun:
         finally:
             with self.runtime.mutex:
                 self.runtime.background_users -= 1
-                self._supply.abort()
+                self._feed.abort()
             for cancel in list(self._cancels.values()):
                 cancel()
 
@@ -181,17 +253,17 @@ class WorkerRun:
 
     def _fill_slots(self) -> None:
         with self.runtime.mutex:
-            count = self._settings.concurrency - max(len(self._overruns) - _OVERRUNS_MAX, 0)
-            self._supply.concurrency = count
+            count = self._concurrency - max(len(self._overruns) - OVERRUNS_MAX, 0)
+            self._feed.concurrency = count
         while len(self._slots) < count:
             self._slots.add(slot := object())
             self._spawn(functools.partial(self._serve, slot), "quorate-worker", slot)
 
     async def _serve(self, slot: object) -> None:
         """Runs jobs. A new task takes over if a handler may have kept this task to cancel it."""
-        runtime, supply, deliveries = self.runtime, self._supply, self._deliveries
+        runtime, feed, deliveries = self.runtime, self._feed, self._deliveries
         event, task_id = runtime.event(), runtime.task_id()
-        task = None if self._settings.handler.is_blocking else asyncio.current_task()
+        task = None if self._is_blocking else asyncio.current_task()
         delivery = deliveries.get(slot)
         while slot in self._slots or delivery:
             if delivery:
@@ -200,11 +272,13 @@ class WorkerRun:
                     return
                 await delivery.answer()
             with runtime.mutex:
-                if supply.is_stopping or self._is_stop_requested() or self._error:
+                if feed.is_stopping or self._is_stop_requested() or self._error:
                     return
                 delivery = None
-                if lease := supply.take(event):
-                    delivery = deliveries[slot] = Delivery(lease, self._context, task_id)
+                if lease := feed.take(event):
+                    delivery = deliveries[slot] = Delivery(
+                        lease, self._contexts[lease.message.topic], task_id
+                    )
             if not delivery:
                 await event.wait(math.inf)
                 continue
@@ -220,16 +294,16 @@ class WorkerRun:
 
     def _end_late_jobs(self) -> float:
         """Returns the earliest time at which another job can reach its limit."""
-        limit = self._settings.handler.time_limit
-        if limit == math.inf:
-            return limit
-        earliest = clock() + limit
+        if self._time_limit_min == math.inf:
+            return math.inf
+        earliest = clock() + self._time_limit_min
         for slot, delivery in self._deliveries.copy().items():
             with self.runtime.mutex:
                 deadline = delivery.deadline
             if clock() < deadline:
                 earliest = min(earliest, deadline)
                 continue
+            limit = self._contexts[delivery.lease.message.topic].handler.time_limit
             error = TimeoutError(f"the job has reached its time limit of {limit:g} s")
             overruns = f"{len(self._overruns)} earlier handlers still run after theirs"
             outcome = outcome_for("failed", delivery.lease, error, f"has reached its time limit; {overruns}")

@@ -5,9 +5,12 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from .._core import Core
+from .._errors import UsageError
 from .._locks import AsyncLock
 from .._messages import Source
 from .job import Job
+from .lease import JobLease
+from .rules.outcome import Outcome
 
 
 class TaskSettings(NamedTuple):
@@ -16,7 +19,7 @@ class TaskSettings(NamedTuple):
     keep_ms: int
     encode_result: Callable[[object], bytes]
     on_start: Callable[[], Coroutine[Any, Any, None]]
-    on_failure: Callable[[BaseException], None]
+    on_outcome: Callable[[JobLease, Outcome], None]
 
 
 @dataclass(kw_only=True)
@@ -43,3 +46,8 @@ class WorkerSettings:
     concurrency: int
     lease: float
     grace: float
+
+
+def check_concurrency(concurrency: object) -> None:
+    if isinstance(concurrency, bool) or not isinstance(concurrency, int) or concurrency < 1:
+        raise UsageError(f"concurrency must be 1 or more, not {concurrency!r}")

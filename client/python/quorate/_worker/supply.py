@@ -67,6 +67,8 @@ class Supply:
         self._ready_bytes = 0
         self._running: dict[JobLease, None] = {}
         """The oldest job comes first."""
+        self._committing: set[JobLease] = set()
+        """The jobs with pending results. They have no slot."""
         self._idle: dict[Event, None] = {}
         self._prefetch = Prefetch()
         self._fetch: Request | None = None
@@ -82,11 +84,15 @@ class Supply:
 
     @property
     def is_drained(self) -> bool:
-        return not (self._running or self._fetch or self._answers.unanswered)
+        return not (self._running or self._committing or self._fetch or self._answers.unanswered)
 
     @property
     def is_idle(self) -> bool:
-        return not (self._running or self._ready or self._answers.unanswered)
+        return not (self._running or self._committing or self._ready or self._answers.unanswered)
+
+    @property
+    def has_pending_results(self) -> bool:
+        return bool(self._committing)
 
     def start(self) -> None:
         self._transport.on_disconnect.append(self._return_unstarted)
@@ -95,44 +101,46 @@ class Supply:
 
     def take(self, event: Event) -> JobLease | None:
         """Returns the next job. If there is none, the event is set when there may be one."""
-        now = clock()
-        if self._ready and now >= self._ready[0][1] + self._lease:
-            self._return_unstarted()
-        if not self._find_next(now):
+        lease = self._take_next(clock())
+        if not lease:
             self._idle[event] = None
             self._fill()
             return None
         self._idle.pop(event, None)
-        row, received_at, _ = self._ready.popleft()
-        message = self._source.message(row)
-        self._ready_bytes -= len(message.body)
-        lease = JobLease(self._keeper, [], self._lease, received_at)
-        lease.message, lease.received_at, lease.begun_at = message, received_at, now
-        if isinstance(row, dict):
-            lease.row, lease.tenant = row, row.get("tenant")
-        self._running[lease] = None
-        self._keeper.keep(lease)
         # This test only saves time: with more ready jobs, `_fill` never fetches.
         if not self._fetch and len(self._ready) < self.concurrency + PREFETCH_MAX // 2:
             self._fill()
         return lease
 
     def has(self, lease: JobLease) -> bool:
-        return lease in self._running
+        return lease in self._running or lease in self._committing
+
+    def free_slot(self, lease: JobLease) -> None:
+        """The job stays leased until `finish`."""
+        if lease in self._running:
+            del self._running[lease]
+            self._committing.add(lease)
+            self._prefetch.note_end(lease.tenant, lease.begun_at, now := clock())
+            self._on_free_slot(lease, now)
 
     def finish(self, lease: JobLease, nack: Nack | None = None, *, ack: bool = False) -> None:
         """Ends a job with an ACK, with a NACK, or with nothing because it is committed."""
-        if lease not in self._running:
+        now = clock()
+        if has_slot := lease in self._running:
+            del self._running[lease]
+            self._prefetch.note_end(lease.tenant, lease.begun_at, now)
+        elif lease in self._committing:
+            self._committing.remove(lease)
+        else:
             return
-        del self._running[lease]
         self._keeper.end(lease, "the job has ended")
-        self._prefetch.note_end(lease.tenant, lease.begun_at, now := clock())
         if nack:
             self._answers.nack(lease.message, lease.row, nack)
         elif ack:
             # If the lease may be over, a FETCH before the ACK would deliver the job again.
             self._answers.ack(lease.message, now > lease.renew_at)
-        self._wake_held()
+        if has_slot:
+            self._on_free_slot(lease, now)
         self._note_progress()
 
     def stop(self) -> None:
@@ -148,7 +156,7 @@ class Supply:
     def abort(self) -> None:
         """Gives all jobs back, without a new failure. Their handlers can no longer commit."""
         self.stop()
-        for lease in list(self._running):
+        for lease in self._leases():
             self.finish(lease, lease.announced_nack or Nack(keep=True))
         if self._fetch:
             self._transport.abandon(self._fetch)
@@ -156,6 +164,29 @@ class Supply:
         if self._return_unstarted in self._transport.on_disconnect:
             self._transport.on_disconnect.remove(self._return_unstarted)
             self._transport.on_push.remove(self._on_push)
+
+    def _leases(self) -> list[JobLease]:
+        return [*self._running, *self._committing]
+
+    def _take_next(self, now: float) -> JobLease | None:
+        if self._ready and now >= self._ready[0][1] + self._lease:
+            self._return_unstarted()
+        if not self._find_next(now):
+            return None
+        row, received_at, _ = self._ready.popleft()
+        message = self._source.message(row)
+        self._ready_bytes -= len(message.body)
+        lease = JobLease(self._keeper, [], self._lease, received_at)
+        lease.message, lease.received_at, lease.begun_at = message, received_at, now
+        if isinstance(row, dict):
+            lease.row, lease.tenant = row, row.get("tenant")
+        self._running[lease] = None
+        self._keeper.keep(lease)
+        return lease
+
+    def _on_free_slot(self, lease: JobLease, now: float) -> None:
+        if self._is_held:
+            self._wake_held()
 
     def _note_progress(self) -> None:
         if self.is_stopping or self.error:
@@ -186,36 +217,51 @@ class Supply:
                 self._idle.popitem()[0].set()
 
     def _fill(self) -> None:
-        if self._fetch or self.is_stopping or self.error:
-            return
         now = clock()
-        if now < self._fetch_at:
-            self._alarm.set(self._fetch_at)
+        if not self._may_fetch(now):
             return
         if self._awaits_strict:
             self._fetch = strict_probe()
             self._transport.start(self._fetch, self._timeout, self._on_strict_probe)
             return
+        ahead = self._count_ahead(now)
+        block = _BLOCK_AHEAD_AMONG_TENANTS if ahead and self._prefetch.has_tenants else idle_block()
+        if request := self._new_fetch(self.concurrency - len(self._running), ahead, block):
+            self._start_fetch(request)
+
+    def _may_fetch(self, now: float) -> bool:
+        if self._fetch or self.is_stopping or self.error:
+            return False
+        if now < self._fetch_at:
+            self._alarm.set(self._fetch_at)
+        return now >= self._fetch_at
+
+    def _count_ahead(self, now: float) -> int:
         if self._prefetch.should_ask_limits(now, self._running):
-            info = Request([b"QINFO", self._source.topic], Resend.READ)
-            self._transport.start(info, self._timeout, self._on_limits)
-        free = self.concurrency - len(self._running)
-        ahead = self._prefetch.count(now, self._running)
+            self._ask_limits()
+        return self._prefetch.count(now, self._running)
+
+    def _new_fetch(self, free: int, ahead: int, block: float) -> Request | None:
         count = fetch_count(free, len(self._ready), ahead)
         unanswered = len(self._answers.acks) + self._answers.unanswered
         if not count or self._ready_bytes >= _PREFETCH_BYTES_MAX or unanswered >= ACK_IDS_MAX:
-            return
+            return None
         self._fetch_for_idle = max(free - len(self._ready), 0)
         self._fetch_level = next(filter(self._transport.level.may_reach, (5, 3)), 0)
         full, name = self._fetch_level >= 3, self._worker_name if self._fetch_level >= 5 else None
-        block = idle_block() if full else _BLOCK_WITHOUT_CANCEL
-        if ahead and self._prefetch.has_tenants:
-            block = _BLOCK_AHEAD_AMONG_TENANTS
-        self._fetch = self._source.fetch(self._transport, count, block, self._timeout, full=full, worker=name)
+        block = block if full else min(block, _BLOCK_WITHOUT_CANCEL)
+        return self._source.fetch(self._transport, count, block, self._timeout, full=full, worker=name)
+
+    def _start_fetch(self, request: Request) -> None:
+        self._fetch = request
         if self._prefetch.has_tenants:
             # The ACKs go first, or jobs that have ended would still count against their tenants.
             self._answers.send_acks()
-        self._transport.start(self._fetch, self._timeout, self._on_fetched)
+        self._transport.start(request, self._timeout, self._on_fetched)
+
+    def _ask_limits(self) -> None:
+        info = Request([b"QINFO", self._source.topic], Resend.READ)
+        self._transport.start(info, self._timeout, self._on_limits)
 
     def _on_limits(self, info: Request) -> None:
         limits = limits_in(info.reply or {}, self._source.group or b"default")
@@ -279,7 +325,7 @@ class Supply:
 
     def _adopt(self, message: Message) -> bool:
         """Gives a job to the handler that still runs it, and has blocked its lease's renewal."""
-        for lease in self._running:
+        for lease in self._leases():
             is_next = (lease.message.id, lease.message.attempt + 1) == (message.id, message.attempt)
             may_have_ended = lease.is_decided or lease.may_be_waiting or lease.loss
             if is_next and not may_have_ended and lease.is_overdue():
@@ -291,16 +337,20 @@ class Supply:
         if is_transient(error):
             log.warning("cannot fetch jobs of %r, and will try again: %s", shown(self._source.topic), error)
             self._fetch_at = clock() + _ERROR_PAUSE
+            self._alarm.set(self._fetch_at)
         else:
             self.error = error
 
     def _on_alarm(self) -> None:
         if self._ready and clock() >= self._ready[0][1] + self._unstarted_for:
-            self._return_unstarted()
+            self._end_wait_for_slot()
         if self._ready:
             self._alarm.set(self._ready[0][1] + self._unstarted_for)
         self._wake_held()
         self._fill()
+
+    def _end_wait_for_slot(self) -> None:
+        self._return_unstarted()
 
     def _return_unstarted(self) -> None:
         ready, self._ready, self._ready_bytes = self._ready, deque(), 0
@@ -318,7 +368,7 @@ class Supply:
         source = self._source
         if not isinstance(push, list) or push[:3] != [b"removed", source.topic, source.group or b"default"]:
             return
-        for lease in [lease for lease in self._running if lease.message.id == push[3]]:
+        for lease in [lease for lease in self._leases() if lease.message.id == push[3]]:
             self._keeper.lose(lease, "it was removed")
         for entry in [entry for entry in self._ready if source.message(entry[0]).id == push[3]]:
             self._ready.remove(entry)

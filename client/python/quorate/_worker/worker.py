@@ -1,24 +1,58 @@
 """Runs a handler for each job of a topic. The blocking `Worker` wraps the same code."""
 
 import contextlib
-import logging
 import math
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from typing import Any
 
 from .._arguments import Duration, Name, positive_seconds, seconds, shown, word
 from .._core import Core
 from .._errors import UsageError
 from .._jobs.format import to_json
-from .._messages import Source
-from .._schedules import Plan, make_rule
+from .._messages import Source, is_drained
+from .._protocol.ports import clock
+from .._schedules import Plan, Ticker, make_rule
 from .._transaction import strict_probe
 from .job import Job
-from .run import WorkerRun
-from .settings import Handler, WorkerSettings
+from .run import ASK_EMPTY_AFTER, Run
+from .settings import Handler, WorkerSettings, check_concurrency
+from .steps.cache import EntryCache
 from .stop_signals import stopping_on_signals
+from .supply import Supply
 
-log = logging.getLogger("quorate")
+
+class WorkerRun(Run):
+    _feed: Supply
+
+    def __init__(
+        self,
+        settings: WorkerSettings,
+        plans: Iterable[Plan],
+        is_stop_requested: Callable[[], bool],
+        *,
+        until_empty: bool,
+    ) -> None:
+        super().__init__(settings, settings.concurrency, is_stop_requested, until_empty=until_empty)
+        self._settings = settings
+        self._tickers = [Ticker(self._transport, plan, self._timeout, self._transport) for plan in plans]
+        with self.runtime.mutex:
+            self._feed = Supply(settings.core.keeper, settings, self.event.set)
+        self._add_worker(settings, self._feed, EntryCache(), None)
+
+    def _start_helpers(self) -> None:
+        for ticker in self._tickers:
+            self._spawn(ticker.run, "quorate-schedule", ticker)
+        if self._until_empty:
+            self._spawn(self._stop_when_empty, "quorate-until-empty", self)
+        elif task := self._settings.handler.task:
+            self._spawn(task.on_start, "quorate-set-up", self)
+
+    async def _stop_when_empty(self) -> None:
+        pause = self.runtime.event()
+        while not self._feed.is_stopping:
+            if self._feed.is_idle and await is_drained(self._transport, self._settings.source, self._timeout):
+                self.stop(self._grace)
+            await pause.wait(clock() + ASK_EMPTY_AFTER)
 
 
 class AsyncWorker:
@@ -40,8 +74,7 @@ class AsyncWorker:
         json: bool = False,
         results_in_history: bool = False,
     ) -> None:
-        if isinstance(concurrency, bool) or not isinstance(concurrency, int) or concurrency < 1:
-            raise UsageError(f"concurrency must be 1 or more, not {concurrency!r}")
+        check_concurrency(concurrency)
         lease = positive_seconds("lease", lease)
         limit = math.inf if time_limit is None else positive_seconds("time_limit", time_limit)
         self._settings = WorkerSettings(
@@ -126,35 +159,9 @@ class AsyncWorker:
         The end of the block stops it, as `stop` does. It handles no signal. An error that ends the
         worker is logged at once, and is raised at the end of the block.
         """
-        errors: list[BaseException | None] = []
-
-        async def work() -> None:
-            try:
-                await run.until_stopped()
-                errors.append(None)
-            except BaseException as error:
-                if isinstance(error, Exception):
-                    log.error("the worker of %r has ended: %s", shown(self._settings.source.topic), error)
-                errors.append(error)
-            ended.set()
-
-        async def until_ended() -> None:
-            while not errors:
-                await ended.wait(math.inf)
-
         with self._new_run() as run:
-            ended = run.runtime.event()
-            run.runtime.spawn(work(), "quorate-worker")
-            try:
+            async with run.in_background(f"the worker of {shown(self._settings.source.topic)!r}"):
                 yield
-            finally:
-                run.stop(self._settings.grace)
-                try:
-                    await until_ended()
-                finally:
-                    run.stop(0)
-        if errors[0]:
-            raise errors[0]
 
     @contextlib.contextmanager
     def _new_run(self, *, until_empty: bool = False) -> Iterator[WorkerRun]:

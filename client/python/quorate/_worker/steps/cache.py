@@ -11,6 +11,9 @@ _CACHE_BYTES_MAX = 32 << 20
 # About the memory of an entry without its name, value and topic.
 _STEP_BYTES, _OTHER_ENTRY_BYTES = 128, 320
 
+JobKey = tuple[bytes, int]
+"""The topic and the id. Two shards may use the same id."""
+
 
 class Entry(NamedTuple):
     """Any entry but a step."""
@@ -72,22 +75,22 @@ class KnownEntries(Entries):
 
 
 class EntryCache:
-    """What a worker knows of its jobs that wait, by their ids. All methods need the mutex."""
+    """What a worker or an app knows of its jobs that wait. All methods need the mutex."""
 
     def __init__(self) -> None:
         self.has_level_4 = False
         """Whether QSTEPS has succeeded once. Until then, it also runs for jobs without entries."""
-        self._jobs: OrderedDict[int, KnownEntries] = OrderedDict()
+        self._jobs: OrderedDict[JobKey, KnownEntries] = OrderedDict()
         """The least recently used comes first."""
         self._size_bytes = 0
 
-    def take(self, id: int) -> KnownEntries | None:
+    def take(self, id: JobKey) -> KnownEntries | None:
         """Removes a job."""
         if known := self._jobs.pop(id, None):
             self._size_bytes -= known.size_bytes
         return known
 
-    def put(self, id: int, known: KnownEntries) -> None:
+    def put(self, id: JobKey, known: KnownEntries) -> None:
         self.take(id)
         if known.size_bytes:
             self._jobs[id] = known

@@ -24,7 +24,7 @@ from ..._tasks.task import Retention
 from ..._transaction import is_empty
 from ..._values import InexactValueError
 from ..errors import outcome_for, suspended
-from ..job import Job, Reject, Suspended
+from ..job import Job, Suspended, library_rejection
 from ..lease import JobLease
 from ..locks import JobLocks
 from ..rules.decision import Decision
@@ -362,7 +362,7 @@ class StepCalls:
         self._failures[name] = reason
 
     def _reject(self, reason: str) -> BaseException:
-        return self._host.decide(outcome_for("rejected", self._lease, Reject(reason)))
+        return self._host.decide(outcome_for("rejected", self._lease, library_rejection(reason)))
 
     # Steps
 

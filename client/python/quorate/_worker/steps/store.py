@@ -27,7 +27,7 @@ from ..._tasks.task import Retention
 from ..._transaction import Transaction, exec_replies, exec_request
 from ..commits import Committer, repeatable
 from ..errors import in_doubt, outcome_for, suspended
-from ..job import Reject, Suspended
+from ..job import Suspended, library_rejection
 from ..lease import JobLease
 from ..rules.outcome import Outcome
 from .cache import Entries, EntryCache, KnownEntries
@@ -78,7 +78,7 @@ class StepStore(Entries):
         self.is_loaded = self._cache.has_level_4 = True
 
     async def _load_with_cache(self) -> None:
-        id, cache, mutex = self._lease.message.id, self._cache, self._runtime.mutex
+        id, cache, mutex = self._lease.job_key, self._cache, self._runtime.mutex
         with mutex:
             known = cache.take(id) or KnownEntries()
         reply = await self._list_entries(b"KNOWN", known.mark)
@@ -108,9 +108,10 @@ class StepStore(Entries):
             reply = await self._write(lambda: exec_request(transaction, Resend.REPEAT, final, strict=True))
             return exec_replies(reply, strict=True)
 
+        checks = None
         try:
             if transaction._tasks:
-                await self._committer.set_up(transaction._tasks)
+                checks = await self._committer.set_up(transaction._tasks, commands)
                 self._delivery.check_open()
             *replies, reply = await publish_with_hooks(hooks, commands, send)
             self._delivery.check_replies(commands, replies)
@@ -123,6 +124,8 @@ class StepStore(Entries):
             else:
                 raise
         await self._note_step(name, stored, reply)
+        if checks:
+            await checks.finish()
 
     async def spawn(
         self, publications: dict[bytes, list[bytes]], tasks: Sequence[Retention], hooks: Sequence[Hook]
@@ -133,16 +136,16 @@ class StepStore(Entries):
         self._spawned.update(new)
         # The cluster's own check is enough for one child, and keeps a loop of spawns linear.
         if len(new) > 1 and (limit := exceeded_limit(self, self._spawned, new)):
-            rejection = Reject(f"no child is published: {limit}")
+            rejection = library_rejection(f"no child is published: {limit}")
             raise self._delivery.decide(outcome_for("rejected", self._lease, rejection))
         try:
-            if tasks:
-                await self._committer.set_up(tasks)
+            checks = await self._committer.set_up(tasks, new.values())
         except Error as error:
             raise self._end_after(error) from None
         for batch in _batches(new):
             self._delivery.check_open()
             ids.update(zip(batch, await self._spawn_batch(batch, hooks), strict=True))
+        await checks.finish()
         return [ids[name] for name in publications]
 
     async def _spawn_batch(self, batch: dict[bytes, list[bytes]], hooks: Sequence[Hook]) -> list[int]:
@@ -222,7 +225,9 @@ class StepStore(Entries):
             return error  # A hook or `check_open` has raised it.
         advice = "a child needs the {tag} of its parent's topic: " if error.code == "CROSSSLOT" else ""
         if advice or has_cause(error, "bad_syntax"):
-            return self._delivery.decide(outcome_for("rejected", self._lease, Reject(f"{advice}{error}")))
+            return self._delivery.decide(
+                outcome_for("rejected", self._lease, library_rejection(f"{advice}{error}"))
+            )
         return self._delivery.decide(outcome_for("failed", self._lease, error))
 
     def _outcome_of_any_command(self, error: Error) -> Outcome | None:
@@ -233,7 +238,7 @@ class StepStore(Entries):
         if lacks_room(error) or has_cause(error, "needs_level"):
             return outcome_for("no_room", self._lease, error)
         if has_cause(error, "too_large"):
-            return outcome_for("rejected", self._lease, Reject(str(error)))
+            return outcome_for("rejected", self._lease, library_rejection(str(error)))
         return self._committer.rejection_for_shards(self._lease, error)
 
 

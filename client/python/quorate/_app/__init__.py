@@ -1,0 +1,1 @@
+"""Apps: the workers of many tasks, with shared slots and one stop."""
