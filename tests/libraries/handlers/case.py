@@ -53,6 +53,7 @@ class Plan(NamedTuple):
     concurrency: int = 1
     time_limit_ms: int = 0
     is_task: bool = False
+    in_app: bool = False
 
 
 class StoredEvent(NamedTuple):
@@ -95,7 +96,16 @@ class Case:
 
     def plans(self) -> list[Plan]:
         time_limit_ms = TIME_LIMIT_MS * self.program.has_time_limit
-        return [Plan(self.handler, self.topic, self.program.concurrency, time_limit_ms, self.program.is_task)]
+        return [
+            Plan(
+                self.handler,
+                self.topic,
+                self.program.concurrency,
+                time_limit_ms,
+                self.program.is_task,
+                self.program.in_app,
+            )
+        ]
 
     def named(self, event: str) -> list[Event]:
         return [each for each in self.events if each.event == event]

@@ -220,6 +220,7 @@ class Program:
     is_interrupted: bool = False
     """The process gets SIGTERM when the handler has begun, and a new one takes over."""
     is_task: bool = False
+    in_app: bool = False
     """The worker is that of a task, and the children are jobs of another task."""
 
 

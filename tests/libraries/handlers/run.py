@@ -68,6 +68,7 @@ def describe(library: Library, case: Case) -> str:
         f"a time limit of {TIME_LIMIT_MS} ms": program.has_time_limit,
         "a lock that is busy at first": program.is_lock_busy,
         "the worker of a task": program.is_task,
+        "an app": program.in_app,
         "no result": not program.wants_result,
     }
     lines = [f"With {', '.join(text for text, applies in settings.items() if applies)}:", ""]
@@ -130,6 +131,7 @@ def programs_for(library: Library, seeds: list[int] | None) -> dict[str, Program
         programs[f"seed_{seed}"] = program = generate(seed, library.dialect)
         if seed % _SEEDS_PER_TASK == 0:
             programs[f"task_{seed}"] = as_task(program, seed)
+    programs |= {f"app_{name}": replace(it, in_app=True) for name, it in programs.items() if it.is_task}
     if library.dialect.has_ownership:
         programs = {name: it for name, it in programs.items() if compiles(it.body)}
     if library.name not in WITH_PLAIN_STEPS:

@@ -19,7 +19,7 @@ from python_common import (
     note_finding,
     report,
     result_of,
-    worker_of,
+    workers_of,
 )
 
 
@@ -114,10 +114,11 @@ async def main() -> None:
     helpers: list[Callable[..., Any]] = [first_of, through_thread, child, stall, hang, cancel_after_delivery]
     plans = load({"asyncio": asyncio} | {helper.__name__: helper for helper in helpers})
     async with quorate.AsyncClient(strict=True) as q:
-        workers = [
-            worker_of(q, topic, **options)(child if handler is child else functools.partial(handle, handler))
+        plans = [
+            (child if handler is child else functools.partial(handle, handler), topic, options)
             for handler, topic, options in plans
         ]
+        workers = workers_of(q, plans)
         workers.append(q.worker(sys.argv[2])(functools.partial(tick_or_steer, q)))
         await asyncio.gather(*(worker.run() for worker in workers))
 

@@ -21,7 +21,7 @@ from python_common import (
     note_finding,
     report,
     result_of,
-    worker_of,
+    workers_of,
 )
 
 Work = Callable[[], object]
@@ -109,10 +109,11 @@ def main() -> None:
     helpers: list[Callable[..., Any]] = [in_thread, all_of, first_of, group_of, child, stall, hang]
     plans = load({"time": time} | {helper.__name__: helper for helper in helpers})
     with quorate.connect(strict=True) as q:
-        workers = [
-            worker_of(q, topic, **options)(child if handler is child else functools.partial(handle, handler))
+        plans = [
+            (child if handler is child else functools.partial(handle, handler), topic, options)
             for handler, topic, options in plans
         ]
+        workers = workers_of(q, plans)
         runs = [in_thread(worker.run) for worker in workers]
         q.worker(sys.argv[2])(functools.partial(tick_or_steer, q)).run()
         for worker, run in zip(workers, runs, strict=True):

@@ -2,6 +2,7 @@
 
 import concurrent.futures
 import faulthandler
+import functools
 import itertools
 import json
 import logging
@@ -11,6 +12,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import python_bugs
@@ -36,11 +38,25 @@ def task_of(topic: str) -> "quorate.Task[str, str, str]":
     return quorate.Task(topic, str, str, message=str, keep=3600)
 
 
-def worker_of(q: Any, topic: str, is_task: bool, **options: object) -> Any:
-    """Returns the decorator for a handler."""
-    if is_task:
-        return q.task(task_of(topic)).worker(grace=GRACE, **options)
-    return q.worker(topic, grace=GRACE, **options)
+def workers_of(q: Any, plans: list[tuple[Any, str, dict[str, Any]]]) -> list[Any]:
+    """Returns objects with `run` and `stop`. One of them may be an app."""
+    workers = []
+    app: Any = None
+    slots = 0
+    for handler, topic, options in plans:
+        is_task = options.pop("is_task")
+        if options.pop("in_app"):
+            app = app or (quorate.App() if isinstance(q, quorate.Client) else quorate.AsyncApp())
+            app.handler(task_of(topic), **options)(handler)
+            slots += options["concurrency"]
+        elif is_task:
+            workers.append(q.task(task_of(topic)).worker(grace=GRACE, **options)(handler))
+        else:
+            workers.append(q.worker(topic, grace=GRACE, **options)(handler))
+    if app:
+        run = functools.partial(app.run, q, concurrency=slots, grace=GRACE)
+        workers.append(SimpleNamespace(run=run, stop=app.stop))
+    return workers
 
 
 def report(event: str, job: quorate.Job | None = None, text: str = "", **details: object) -> None:
@@ -71,6 +87,7 @@ def load(helpers: dict[str, Any]) -> list[tuple[Any, str, dict[str, Any]]]:
                 "concurrency": it["concurrency"],
                 "time_limit": it["time_limit_ms"] / 1000 or None,
                 "is_task": it["is_task"],
+                "in_app": it["in_app"],
             },
         )
         for it in json.loads(sys.argv[3])

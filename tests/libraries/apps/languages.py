@@ -1,0 +1,27 @@
+"""All scenarios, for each library."""
+
+from . import life, results, slots
+
+_SCENARIOS = slots.Slots, life.Life, results.Results
+
+
+class Python(*_SCENARIOS):
+    language = "blocking"
+
+
+class Asyncio(*_SCENARIOS):
+    language = "asyncio"
+
+
+class TypeScript(*_SCENARIOS):
+    language = "typescript"
+
+
+class Go(*_SCENARIOS):
+    language = "go"
+
+
+class Rust(*_SCENARIOS):
+    language = "rust"
+    # Rust's standard library has no HTTP, and a handler cannot ignore that its future is dropped.
+    test_probes_over_http = test_abandoned_handlers_have_one_bound = None

@@ -1,0 +1,146 @@
+"""The program of Python. Its first argument is `blocking` or `asyncio`. See README.md."""
+
+import asyncio
+import contextlib
+import inspect
+import json
+import logging
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
+import quorate
+
+IS_BLOCKING = sys.argv[1] == "blocking"
+PLAN = json.loads(sys.argv[2])
+open_gates: set[str] = set()
+
+
+def report(event: str, **fields: object) -> None:
+    # One system call, so that the lines of threads do not mix.
+    os.write(1, json.dumps({"event": event, **fields}).encode() + b"\n")
+
+
+class LogReporter(logging.Handler):
+    def emit(self, record: logging.LogRecord) -> None:
+        report("log", level=record.levelname.lower(), text=record.getMessage()[:1000])
+
+
+def task_of(topic: str) -> quorate.Task[str, str]:
+    return quorate.Task(topic, str, str, keep=3600)
+
+
+async def value_of(call: Any) -> Any:
+    return await call if inspect.isawaitable(call) else call
+
+
+async def nap(seconds: float) -> None:
+    await value_of((time if IS_BLOCKING else asyncio).sleep(seconds))
+
+
+async def obey(job: Any, verb: str, argument: str = "", rest: str = "") -> str:
+    match verb:
+        case "nap":
+            await nap(int(argument) / 1000)
+        case "gate" | "stuck":
+            while argument not in open_gates:
+                with contextlib.suppress(*[asyncio.CancelledError] * (verb == "stuck")):
+                    await nap(0.02)
+        case "crash":
+            await nap(0.1)
+            os._exit(9)
+        case "raise":
+            raise ValueError("a planned failure")
+        case "reject":
+            raise quorate.Reject("a planned failure")
+        case "retry" | "flaky" if verb == "retry" or not job.failures:
+            raise quorate.Retry(0.001)
+        case "twice":
+            await value_of(job.step("same", lambda: 1))
+            await value_of(job.step("same", lambda: 2))
+        case "write":
+            job.transaction.increment(argument)
+        case "lock":
+            await value_of(job.lock(argument))
+        case "client":
+            await value_of(job.client.increment(argument))
+        case "large":
+            return "x" * int(argument)
+        case "spawn":
+            child = await value_of(job.spawn("child", task_of(argument), rest))
+            return await value_of(child.result())
+        case "follow":
+            job.transaction.submit(task_of(argument), rest, unique=rest)
+    return job.data
+
+
+async def handle(job: Any) -> str:
+    scheduled_at_ms = job.scheduled_at and round(job.scheduled_at.timestamp() * 1000)
+    details = {"attempt": job.attempt, "failures": job.failures, "scheduled_at_ms": scheduled_at_ms}
+    report("began", topic=job.topic, body=job.data, at_ms=time.time() * 1000, **details)
+    try:
+        return await obey(job, *job.data.split(" ", 2))
+    finally:
+        report("ended", topic=job.topic, body=job.data)
+
+
+def handle_blocking(job: Any) -> str:
+    try:
+        return handle(job).send(None)
+    except StopIteration as end:
+        return end.value
+
+
+def options_of(fields: dict[str, Any]) -> dict[str, Any]:
+    return {
+        name.removesuffix("_ms"): it / 1000 if name.endswith("_ms") else it for name, it in fields.items()
+    }
+
+
+def read_commands(health: Callable[[], quorate.Health]) -> None:
+    # A thread that waits in the buffered `sys.stdin` can abort the interpreter's exit.
+    with open(0, "rb", buffering=0, closefd=False) as commands:
+        for line in commands:
+            if line.startswith(b"open"):
+                open_gates.add(line.split()[1].decode())
+            else:
+                found = health()
+                report("health", alive=found.alive, ready=found.ready)
+
+
+def start(app: Any, client: Any, health: Callable[[], quorate.Health]) -> Any:
+    for options in map(options_of, PLAN.pop("tasks")):
+        task = task_of(options.pop("topic"))
+        if every := options.pop("every", None):
+            app.schedule(task, "tick", "pass", every=every)
+        app.handler(task, **options)(handle_blocking if IS_BLOCKING else handle)
+    threading.Thread(target=read_commands, args=[health], daemon=True).start()
+    run = app.run_until_empty if PLAN.pop("until_empty", False) else app.run
+    return run(client, **options_of(PLAN))
+
+
+async def run_asyncio() -> None:
+    app, loop = quorate.AsyncApp(), asyncio.get_running_loop()
+    async with quorate.AsyncClient() as q:
+        await start(app, q, lambda: asyncio.run_coroutine_threadsafe(app.health(), loop).result())
+
+
+def main() -> None:
+    logging.getLogger("quorate").addHandler(LogReporter())
+    try:
+        if IS_BLOCKING:
+            app = quorate.App()
+            start(app, quorate.Client(), app.health)
+        else:
+            asyncio.run(run_asyncio())
+    except Exception as error:
+        report("exit", error=repr(error))
+    else:
+        report("exit", error=None)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,77 @@
+"""What a scenario has: a node with four shards, a user with a prefix, and its programs."""
+
+import json
+import os
+import unittest
+from typing import Any, TypeVar
+
+from nodes import Cluster, fields, poll, release_ports
+from proxy import Proxy
+
+from .process import AppProcess
+
+P = TypeVar("P", bound=Proxy)
+
+
+class Stage(unittest.TestCase):
+    language: str
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.addClassCleanup(release_ports)
+        cls.cluster = Cluster(os.environ["QUORATE_SERVER"], size=1, shards=4, is_secure=True)
+        cls.addClassCleanup(cls.cluster.close)
+        cls.cluster.wait_for_tasks()
+
+    def setUp(self) -> None:
+        self.user = os.urandom(6).hex()
+        self.login = self.cluster.add_user(self.user, self.user)
+        self.address = self.cluster.nodes[0].address
+
+    def topics(self, count: int, tag: str = "") -> list[str]:
+        """Without a tag, they lie in several shards."""
+        return [f"{self.user}:{tag}{os.urandom(4).hex()}" for _ in range(count)]
+
+    def use_proxy(self, kind: type[P], *arguments: str) -> P:
+        """The programs that start from now on connect through it."""
+        proxy = kind(self.cluster.nodes[0].port, *arguments)
+        self.addCleanup(proxy.close)
+        self.address = proxy.address
+        return proxy
+
+    def start(self, *tasks: str | dict[str, Any], **plan: object) -> AppProcess:
+        plan["tasks"] = [{"topic": task} if isinstance(task, str) else task for task in tasks]
+        app = AppProcess(self.language, f"quorate://{self.login}{self.address}", plan)
+        self.addCleanup(app.kill)
+        return app
+
+    def start_idle(self, *tasks: str | dict[str, Any], **plan: object) -> AppProcess:
+        app = self.start(*tasks, **plan)
+        app.until_health(alive=True, ready=True)
+        for task in tasks:
+            self.until(task if isinstance(task, str) else task["topic"], waiting=1)
+        return app
+
+    def submit(self, topic: str, body: str, *options: object, count: int = 1) -> int:
+        """Returns the id of the last job."""
+        return [self.cluster.call("PUB", topic, json.dumps(body), *options) for _ in range(count)][-1]
+
+    def count(self, topic: str, field: str = "messages") -> int:
+        return fields(self.cluster.call("QINFO", topic) or []).get(field, 0)
+
+    def until(self, topic: str, **counts: int) -> None:
+        poll(
+            f"{topic} has {counts}", lambda: all(self.count(topic, name) == it for name, it in counts.items())
+        )
+
+    def until_done(self, *topics: str) -> None:
+        for topic in topics:
+            self.until(topic, messages=0)
+            self.assertEqual(self.count(f"{topic}.dlq"), 0)
+
+    def failures(self, topic: str) -> list[int]:
+        return [fields(job)["failures"] for job in self.cluster.call("PEEK", topic, "CURSOR", 0)[1]]
+
+    def let_time_pass(self, milliseconds: int) -> None:
+        """Only for a scenario in which something must not happen when a timer ends."""
+        self.cluster.call("GETV", "never", "AFTER", 0, "WAIT", milliseconds)
