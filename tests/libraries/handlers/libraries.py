@@ -91,6 +91,7 @@ def libraries_of(checkout: Path) -> dict[str, Library]:
         # The flags save time. They concern only the handlers, and not the library.
         flags = ["-buildvcs=false", "-gcflags=-N -l", "-ldflags=-s -w"]
         tags = f"v{version}" if has_tasks(checkout) else f"v{version},without_tasks"
+        tags += "" if (clients / "python" / "quorate" / "_app").is_dir() else ",without_apps"
         subprocess.run([*go, "build", *flags, f"-tags={tags}", "."], check=True)
         return [str(directory / "handlers")]
 
