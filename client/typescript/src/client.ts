@@ -118,7 +118,7 @@ import {
   Transaction,
 } from "./transaction.js";
 import { Values } from "./values.js";
-import { type Handler, Worker } from "./worker/worker.js";
+import { type Handler, settingsOf, Worker } from "./worker/worker.js";
 
 /** When a PUB gets the option FULL, which a cluster knows from feature level 4 on. */
 type Parser<T> = (item: RawReply) => T;
@@ -257,7 +257,7 @@ export class Client {
   }
 
   /**
-   * Stops the workers as `Worker.stop` does, releases the locks, and ends the connection. Calls
+   * Stops the apps and workers gracefully, releases the locks, and ends the connection. Calls
    * that wait for a lock, a message or a change throw `ClosedError`. The others have 5 s to finish.
    */
   close(): Promise<void>;
@@ -847,7 +847,7 @@ export class Client {
    */
   worker(topic: string, handler: Handler, options?: WorkerOptions): Worker;
   worker(topic: string, handler: Handler, options: WorkerOptions = {}): Worker<unknown> {
-    return new Worker(this.#core, topic, handler, options);
+    return new Worker(this.#core, settingsOf(topic, handler, options));
   }
 
   /** Returns the schedules of a topic, by name. It scans the keys. */

@@ -6,6 +6,8 @@
 /// <reference types="node" preserve="true" />
 /// <reference lib="esnext.disposable" preserve="true" />
 
+export { App, type AppHandlerOptions, type AppRunOptions, type AppRunUntilEmptyOptions } from "./app/app.js";
+export type { Health } from "./app/health.js";
 export type { Cause } from "./causes.js";
 export { Client, connect } from "./client.js";
 export {

@@ -5,7 +5,8 @@ import type { Client } from "../client.js";
 import type { Core } from "../core.js";
 import type { Publication, PublishReply } from "../messages.js";
 import type { CallOptions, JobId, PublishOptions, WorkerOptions } from "../options.js";
-import { type Handler, Worker } from "../worker/worker.js";
+import type { Settings } from "../worker/context.js";
+import { type Handler, settingsOf, Worker } from "../worker/worker.js";
 import { TaskHandle } from "./handle.js";
 import { type TaskJob, TypedJob } from "./job.js";
 import type { TopicSetup } from "./setup.js";
@@ -19,7 +20,7 @@ import {
 import type { Input, Output } from "./types.js";
 
 // With the time for the last answers, a stop then ends before Kubernetes kills the process after 30 s.
-const GRACE_MS = 20_000;
+export const GRACE_MS = 20_000;
 
 const checkSubmit = optionsCheck<TaskSubmitOptions & CallOptions>(...TASK_SUBMIT_OPTIONS, ...CALL);
 const checkWorker = optionsCheck<TaskWorkerOptions>("concurrency", "grace", "timeLimit", "lease", "detached");
@@ -93,19 +94,28 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
 
   /**
    * Returns a worker, which `run` starts. Its commits are strict and its values exact, whatever the
-   * options of the client. Each of its schedules needs a `body`.
+   * options of the client. Each of its schedules needs a `body`. Prefer an `App`, which runs many tasks.
    */
   worker(
     handler: (job: TaskJob<Output<Body>, Output<Message>>) => Input<Result> | PromiseLike<Input<Result>>,
     options: TaskWorkerOptions = {},
   ): Worker<Input<Body>> {
     checkWorker(options);
+    return new Worker(this.#core, this.bind(handler as unknown as Handler, options).settings);
+  }
+
+  /**
+   * Returns what a worker or an app needs to run this task.
+   * @internal
+   */
+  bind(handler: Handler, options: TaskWorkerOptions): { core: Core; settings: Settings } {
     const task = this.#task;
     const all = { ...options, grace: options.grace ?? GRACE_MS, json: true, resultsInHistory: task.history };
-    return new Worker(this.#core, task.topic, handler as unknown as Handler, all, {
+    const settings = settingsOf(task.topic, handler, all, {
       task,
       setup: this.#setup,
       newJob: (lease, delivery, values) => new TypedJob(lease, delivery, values, task, this.#calls.client),
     });
+    return { core: this.#core, settings };
   }
 }

@@ -22,6 +22,7 @@ import { rejectionForShards, deferred, lost, outcomeFor, libraryReject } from ".
 import type { JobLease } from "./lease.js";
 import type { JobLocks } from "./locks.js";
 import { warnOfDroppedMessages } from "./mistakes.js";
+import type { PendingResults } from "./pending.js";
 import { progressExpiry } from "./progress.js";
 import type { StoredResult } from "./results.js";
 import type { Outcome } from "./rules/outcome.js";
@@ -40,13 +41,21 @@ export class Committer {
   readonly #needsLevel: boolean;
   readonly #room: RoomWait;
   readonly #stop: AbortSignal;
+  readonly #pending: PendingResults | undefined;
 
   /** After `stop`, nothing waits for room. */
-  constructor(core: Core, room: RoomWait, stop: AbortSignal, resultsInHistory: boolean) {
+  constructor(
+    core: Core,
+    room: RoomWait,
+    stop: AbortSignal,
+    resultsInHistory: boolean,
+    pending?: PendingResults,
+  ) {
     this.#needsLevel = core.isStrict || resultsInHistory;
     this.#core = core;
     this.#room = room;
     this.#stop = stop;
+    this.#pending = pending;
   }
 
   /** Throws the errors that are failures of the job. A NACK after a commit changes nothing. */
@@ -148,6 +157,7 @@ export class Committer {
       } catch (error) {
         if (!this.#mayCommitLater(error, isStep) || this.#stop.aborted || lease.loss !== undefined)
           throw error;
+        this.#pending?.noteRefusal(lease);
         if (!this.#room.mayWait((error as RefusedError).cause, (refusedSince ??= now()), now())) throw error;
       }
       await pause(backoff(refusals), this.#stop);

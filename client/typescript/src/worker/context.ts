@@ -9,6 +9,8 @@ import type { Committer } from "./commits.js";
 import type { Job, JobDelivery } from "./job.js";
 import type { JobLease } from "./lease.js";
 import type { Mistakes } from "./mistakes.js";
+import type { PendingResults } from "./pending.js";
+import type { Outcome } from "./rules/outcome.js";
 import type { ShardCheck } from "./shard-check.js";
 import type { EntryCache } from "./steps/cache.js";
 import type { Supply, SupplySettings } from "./supply.js";
@@ -29,7 +31,19 @@ export interface Settings extends SupplySettings, TaskSettings {
   readonly grace: number;
 }
 
+/** What the deliveries of all tasks of an app share. */
+export interface AppContext {
+  readonly pending: PendingResults;
+  readonly entryCache: EntryCache;
+  /** Takes the end of a handler's time limit, or Infinity when the handler has ended or is given up. */
+  noteDeadline(lease: JobLease, deadline: number): void;
+  /** Counts the handlers that still run after they were given up. */
+  countOverrun(change: 1 | -1): void;
+  noteOutcome(lease: JobLease, outcome: Outcome): void;
+}
+
 export interface WorkerContext extends Core, Settings {
+  readonly app?: AppContext | undefined;
   /** The asynchronous context of the call of `Worker.run`. Each job gets a copy. */
   readonly scope: AsyncResource;
   readonly stopSignal: AbortSignal;

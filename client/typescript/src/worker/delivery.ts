@@ -106,6 +106,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       const verifying = this.#outcome() ? undefined : this.locks?.verify(decidingError(thrown));
       if (verifying) await verifying;
       this.#answer(this.#outcome() ?? this.#outcomeOf(thrown));
+    } finally {
+      if (this.#isGivenUp) this.#worker.app?.countOverrun(-1);
     }
   }
 
@@ -311,12 +313,17 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   #watchTimeLimit(): void {
+    const checkAfter = (duration: number): void => {
+      const deadline = now() + duration;
+      alarm.set(deadline);
+      this.#worker.app?.noteDeadline(this.#lease, deadline);
+    };
     const alarm = new TimerAlarm(() => {
       const left = this.#timeLeft();
-      if (left > 0) return alarm.set(now() + Math.max(left, this.locks?.isWaiting ? LIMIT_CHECK_MIN_MS : 0));
+      if (left > 0) return checkAfter(Math.max(left, this.locks?.isWaiting ? LIMIT_CHECK_MIN_MS : 0));
       this.#onTimeLimit();
     });
-    alarm.set(now() + this.#timeLeft());
+    checkAfter(this.#timeLeft());
     this.#limitAlarm = alarm;
   }
 
@@ -341,6 +348,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   #close(): void {
     this.#decision.close();
     this.#limitAlarm?.clear();
+    if (this.#limitAlarm) this.#worker.app?.noteDeadline(this.#lease, Infinity);
     this.#transaction?.seal();
   }
 
@@ -393,11 +401,26 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     const lease = this.#lease;
     if (this.progress?.writing) await this.progress.writing;
     if (isOverdue) await this.#worker.supply.endFetch();
-    if (lease.loss === undefined) return commit ? await this.#worker.committer.commit(lease, commit) : DONE;
+    if (lease.loss === undefined) {
+      if (!commit) return DONE;
+      const committing = this.#worker.committer.commit(lease, commit);
+      if (!isOverdue) this.#tryFreeSlot(commit);
+      return await committing;
+    }
     // A handler that was told of the loss may have returned without doing its work.
     if (commit || lease.hasSignal) throw lease.error(lease.loss);
     // A late ACK still counts until the job is delivered again.
     return { kind: "done", error: lease.error(lease.loss) };
+  }
+
+  /**
+   * In an app, a mere result commits without a slot. The next job could depend on other writes, or on
+   * locks. A job that has failed before keeps its slot, or a crash of the next job could kill it.
+   */
+  #tryFreeSlot({ transaction, locks, result }: Commit): void {
+    const { app, supply } = this.#worker;
+    if (!app || !result || !transaction.isEmpty || locks?.holdsAny || this.#lease.hasFailedBefore) return;
+    if (app.pending.tryAdd(this.#lease, result.bytes)) supply.freeSlot(this.#lease);
   }
 
   /** The cluster has ended the delivery at a QWAIT, so the answer for any other outcome would be stale. */
@@ -412,7 +435,10 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   /** Ends the delivery although its handler may still run. An earlier outcome stands. */
   #giveUp(why: string, outcome: Outcome): void {
-    this.#isGivenUp ||= !this.#decision.isClosed;
+    if (!this.#decision.isClosed) {
+      this.#isGivenUp = true;
+      this.#worker.app?.countOverrun(1);
+    }
     if (!this.#outcome()) this.#outcomeAtEnd = outcome;
     this.#close();
     this.#worker.keeper.end(this.#lease, why);
@@ -433,7 +459,9 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       const [message, cause] = outcome.warning;
       this.#lease.log(transport, message, cause, diesOfError(this.#lease, outcome));
     }
-    if (this.#steps && (outcome.error === undefined || isFailure(outcome))) entryCache.take(this.#lease.id);
+    if (this.#steps && (outcome.error === undefined || isFailure(outcome)))
+      entryCache.take(this.#lease.jobKey);
+    this.#worker.app?.noteOutcome(this.#lease, outcome);
     if (this.#listeners) this.#callListeners(outcome);
     this.progress?.stop();
     this.locks?.endWaits(this.#lease.error("it has ended"));

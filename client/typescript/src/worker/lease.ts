@@ -31,7 +31,10 @@ export class JobLease extends Lease {
   attempt: number;
   readonly tenant: string | undefined;
   readonly row: Row;
-  readonly receivedAt: number;
+  /** Whether the job had a failure when it arrived. */
+  readonly hasFailedBefore: boolean;
+  /** The start of its present wait for a slot. */
+  waitingSince: number;
   /** No handler was idle for this job when the worker asked for it. */
   isAhead = false;
   begunAt = 0;
@@ -50,12 +53,18 @@ export class JobLease extends Lease {
     // In Latin-1, two names that are not UTF-8 stay different.
     this.tenant = row.tenant?.toString("latin1");
     this.row = row;
-    this.receivedAt = receivedAt;
+    this.hasFailedBefore = row.failures !== 0;
+    this.waitingSince = receivedAt;
     this.restart(receivedAt);
   }
 
   get label(): string {
     return labelOf(this);
+  }
+
+  /** Jobs of two topics can have the same id. */
+  get jobKey(): string {
+    return `${this.id} ${this.topic}`;
   }
 
   get isDeadLetter(): boolean {

@@ -15,6 +15,7 @@ export interface StoredResult {
   readonly ackOptions: Word[];
   /** The SET of its key. With `isCopy`, the job may commit without it. */
   readonly set: Word[] | undefined;
+  readonly bytes: number;
   readonly isCopy: boolean;
   readonly isTooLargeForEvent: boolean;
 }
@@ -37,5 +38,5 @@ export function storedResult(lease: JobLease, value: Word, isForEvent: boolean):
   const ttl = lease.keep !== undefined && eventLifetime < lease.keep ? lease.keep : lease.resultTtl;
   // With several groups, NX lets the first result stay.
   const set = lease.hasResult ? ["SET", lease.key("result"), value, "PX", String(ttl), "NX"] : undefined;
-  return { ackOptions, set, isCopy: isChild && bytes > CHILD_KEY_BYTES_MAX, isTooLargeForEvent };
+  return { ackOptions, set, bytes, isCopy: isChild && bytes > CHILD_KEY_BYTES_MAX, isTooLargeForEvent };
 }

@@ -21,7 +21,23 @@ import { Supply } from "./supply.js";
 
 const REFUSED_PAUSE_MS = 1000;
 const LEVEL_WARNING_PAUSE_MS = 60_000;
-const EMPTY_CHECK_MS = 20;
+export const EMPTY_CHECK_MS = 20;
+
+type RunParts = Pick<WorkerContext, "supply" | "stopSignal" | "app"> & { room: RoomWait };
+
+export function newContext(core: Core, settings: Settings, { room, ...parts }: RunParts): WorkerContext {
+  return {
+    ...core,
+    ...settings,
+    ...parts,
+    scope: new AsyncResource(JOB_SCOPE),
+    committer: new Committer(core, room, parts.stopSignal, settings.resultsInHistory, parts.app?.pending),
+    shardCheck: new ShardCheck(core.transport, settings.source.topic),
+    entryCache: parts.app?.entryCache ?? new EntryCache(),
+    mistakes: new Mistakes(core.transport),
+    hasLevel4: false,
+  };
+}
 
 export class WorkerRun {
   readonly #core: Core;
@@ -95,18 +111,7 @@ export class WorkerRun {
       onError: (error) => this.#fail(error),
       onProgress: () => this.#bell.ring(),
     });
-    const context: WorkerContext = {
-      ...this.#core,
-      ...this.#settings,
-      scope: new AsyncResource(JOB_SCOPE),
-      stopSignal: this.stopSignal,
-      supply,
-      committer: new Committer(this.#core, room, this.stopSignal, this.#settings.resultsInHistory),
-      shardCheck: new ShardCheck(transport, this.#settings.source.topic),
-      entryCache: new EntryCache(),
-      mistakes: new Mistakes(transport),
-      hasLevel4: false,
-    };
+    const context = newContext(this.#core, this.#settings, { supply, stopSignal: this.stopSignal, room });
     return supply;
   }
 

@@ -3,6 +3,8 @@
 // A worker fetches one job for each idle handler, and as many ahead as `Prefetch` allows. A job that
 // then finds no handler goes back to the topic, so that it does not wait behind a slow one while
 // other workers are idle.
+//
+// The protected members are for the supplies of an app, which share their slots.
 
 import { hostname } from "node:os";
 import { isTransient, messageOf, RefusedError } from "../errors.js";
@@ -32,7 +34,7 @@ const BLOCK_AHEAD_AMONG_TENANTS_MS = 1000;
 const OVERDUE_PAUSE_MS = 100;
 const ERROR_PAUSE_MS = 1000;
 // Jobs begin for this long without a pause. Handlers that never wait must not delay answers and renewals.
-const TURN_MS = 10;
+export const TURN_MS = 10;
 // With the process id, the name of a worker then fits into its 128 bytes.
 const HOST_BYTES_MAX = 112;
 
@@ -42,7 +44,7 @@ export interface SupplySettings {
   readonly concurrency: number;
 }
 
-interface Consumer extends SupplySettings {
+export interface Consumer extends SupplySettings {
   /** Runs the job, and calls `finish` later. */
   start(lease: JobLease): void;
   /** No further job can be fetched. */
@@ -64,8 +66,10 @@ export class Supply {
     onPush: (push: RawReply) => void setImmediate(() => this.#onPush(push)),
   };
   readonly #name = `${Buffer.from(hostname()).toString("utf8", 0, HOST_BYTES_MAX)}:${process.pid}`;
-  readonly #ready = new Fifo<JobLease>();
+  protected readonly ready = new Fifo<JobLease>();
   readonly #running = new Set<JobLease>();
+  /** The jobs with pending results. */
+  readonly #committing = new Set<JobLease>();
   #readyBytes = 0;
   #turnEndsAt = 0;
   #isYielding = false;
@@ -82,7 +86,11 @@ export class Supply {
   }
 
   get isDrained(): boolean {
-    return this.#running.size === 0 && !this.#fetch && this.#answers.backlog === 0;
+    return this.isIdle && !this.#fetch;
+  }
+
+  get isIdle(): boolean {
+    return this.ready.length + this.#running.size + this.#committing.size + this.#answers.backlog === 0;
   }
 
   start(): void {
@@ -90,18 +98,30 @@ export class Supply {
     this.#advance();
   }
 
-  /** After an overdue job: ends the FETCH, which may have got the next delivery of this very job. */
+  /** Ends the FETCH. After an overdue job, that may have got the next delivery of this very job. */
   async endFetch(): Promise<void> {
     const request = this.#fetch;
     if (request) this.#transport.abandon(request);
     await request?.settled;
   }
 
+  /** Frees the slot of a job whose commit is submitted. The job stays leased until `finish`. */
+  freeSlot(lease: JobLease): void {
+    this.#committing.add(lease);
+    // The channel writes in an earlier tick. The next handler may block the event loop, or end the process.
+    process.nextTick(() => {
+      if (!this.#running.delete(lease)) return;
+      const time = now();
+      this.onFreeSlot(lease, time);
+      this.#advance(time);
+    });
+  }
+
   /** Frees the slot of a job, and answers. A NACK waits for `earlier`. */
   finish(lease: JobLease, { kind, nack }: Outcome, earlier?: Promise<void>, time = now()): void {
-    this.#running.delete(lease);
+    if (this.#running.delete(lease)) this.onFreeSlot(lease, time);
+    this.#committing.delete(lease);
     this.#keeper.drop(lease);
-    this.#prefetch.noteEnd(lease.tenant, lease.begunAt, time);
     if (kind === "done") this.#answers.ack(lease, time);
     else if (nack) this.#answers.nack(lease, nack, earlier);
     this.#advance(time);
@@ -112,43 +132,74 @@ export class Supply {
     this.#interrupt();
   }
 
+  /** Answers the jobs that have no pending result. */
+  returnRunningJobs(): void {
+    for (const lease of this.#running) if (!this.#committing.has(lease)) lease.holder?.returnAtStop();
+  }
+
   /** Answers all jobs now. Their handlers can no longer commit. */
   abort(): void {
-    for (const lease of this.#running) lease.holder?.returnAtStop();
+    this.returnRunningJobs();
+    for (const lease of this.#committing) lease.holder?.returnAtStop();
     if (this.#fetch) this.#transport.abandon(this.#fetch);
     this.#alarm.clear();
     this.#transport.listeners.delete(this.#listener);
   }
 
   #advance(time = now()): void {
-    if (this.#isStopping) return this.#consumer.onProgress();
-    while (this.#ready.length > 0 && this.#running.size < this.#consumer.concurrency) {
+    if (this.#isStopping) this.#consumer.onProgress();
+    else this.dispatch(time);
+  }
+
+  /** Starts the jobs for which slots are free, and fetches further ones. */
+  protected dispatch(time: number): void {
+    const { concurrency } = this.#consumer;
+    while (this.ready.length > 0 && this.#running.size < concurrency) {
       if (time > this.#turnEndsAt) {
         this.#yield();
         break;
       }
-      const lease = this.#ready.first!;
-      const heldUntil = lease.isAhead
-        ? this.#prefetch.heldUntil(lease.tenant, time, this.#running)
-        : undefined;
-      if (heldUntil !== undefined && time < heldUntil) {
-        this.#alarm.set(heldUntil);
-        break;
-      }
-      this.#ready.shift();
-      this.#readyBytes -= lease.row.body.length;
-      if (heldUntil !== undefined) {
-        this.#answers.nack(lease, { keep: true });
-        continue;
-      }
-      lease.begunAt = time;
-      this.#running.add(lease);
-      this.#keeper.keep(lease);
-      this.#consumer.start(lease);
-      if (this.#running.size < this.#consumer.concurrency) time = now();
+      if (!this.findNext(time)) break;
+      this.#consumer.start(this.takeNext(time));
+      if (this.#running.size < concurrency) time = now();
     }
-    if (!this.#fetch && !this.#isStopping) this.#fill(time);
+    this.fill(time, concurrency - this.#running.size);
   }
+
+  /** Returns whether the first ready job may begin. Those that a slow job holds go back first. */
+  protected findNext(time: number): boolean {
+    for (let lease = this.ready.first; lease; lease = this.ready.first) {
+      if (!lease.isAhead) return true;
+      const heldUntil = this.#prefetch.heldUntil(lease.tenant, time, this.#running);
+      if (heldUntil === undefined) return true;
+      if (time < heldUntil) {
+        this.#alarm.set(heldUntil);
+        return false;
+      }
+      this.ready.shift();
+      this.#readyBytes -= lease.row.body.length;
+      this.requeue(lease);
+    }
+    return false;
+  }
+
+  protected takeNext(time: number): JobLease {
+    const lease = this.ready.shift()!;
+    this.#readyBytes -= lease.row.body.length;
+    lease.begunAt = time;
+    this.#running.add(lease);
+    this.#keeper.keep(lease);
+    return lease;
+  }
+
+  protected onFreeSlot(lease: JobLease, time: number): void {
+    this.#prefetch.noteEnd(lease.tenant, lease.begunAt, time);
+  }
+
+  protected onLimits?(info: TopicInfo): void;
+
+  /** Is called once for each FETCH, with its first job if it has got any. */
+  protected onFetchEnd?(first: Row | undefined): void;
 
   #yield(): void {
     if (this.#isYielding) return;
@@ -160,28 +211,42 @@ export class Supply {
     });
   }
 
-  #fill(time: number): void {
-    if (time < this.#fetchAt) return this.#alarm.set(this.#fetchAt);
-    const free = this.#consumer.concurrency - this.#running.size;
-    if (this.#prefetch.shouldAskLimits(time, this.#running)) void this.#askLimits();
-    const count = fetchCount(free, this.#ready.length, this.#prefetch.count(time, this.#running));
-    if (count === 0 || this.#readyBytes >= PREFETCH_BYTES_MAX || this.#answers.backlog >= ACK_IDS_MAX) return;
+  /** Returns whether it has sent a FETCH. By default, that waits long. */
+  protected fill(time: number, free: number, mayPrefetch = true, blockMs?: number): boolean {
+    if (this.#fetch || this.#isStopping) return false;
+    if (time < this.#fetchAt) {
+      this.#alarm.set(this.#fetchAt);
+      return false;
+    }
+    if (mayPrefetch && this.#prefetch.shouldAskLimits(time, this.#running)) void this.askLimits();
+    const ahead = mayPrefetch ? this.#prefetch.count(time, this.#running) : 0;
+    const count = fetchCount(free, this.ready.length, ahead);
+    if (count === 0 || this.#readyBytes >= PREFETCH_BYTES_MAX || this.#answers.backlog >= ACK_IDS_MAX)
+      return false;
     // A FETCH would deliver an overdue job again, and so make its answer stale.
-    if (this.#answers.hasOverdueAck || this.#overdueJobs().length > 0)
-      return this.#alarm.set(time + OVERDUE_PAUSE_MS);
+    if (this.#answers.hasOverdueAck || this.#overdueJobs().length > 0) {
+      this.#alarm.set(time + OVERDUE_PAUSE_MS);
+      return false;
+    }
     // The ACKs go first, or jobs that have ended would still count against their tenants.
     if (this.#prefetch.hasTenants) void this.#answers.sendAcks();
-    void this.#fetchJobs(count, free - this.#ready.length);
+    void this.#fetchJobs(count, free - this.ready.length, blockMs);
+    return true;
   }
 
-  async #askLimits(): Promise<void> {
+  protected async askLimits(): Promise<void> {
     const { topic, group = "default" } = this.#consumer.source;
-    const limits = await this.#transport.send(new Request(["QINFO", topic], "read"), LIMITS_TIMEOUT_MS).then(
-      (info) => limitsIn((info ?? {}) as TopicInfo, group),
+    try {
+      const reply = await this.#transport.send(new Request(["QINFO", topic], "read"), LIMITS_TIMEOUT_MS);
+      const info = (reply ?? {}) as TopicInfo;
+      this.#prefetch.noteLimits(limitsIn(info, group), now());
+      this.onLimits?.(info);
+    } catch (error) {
       // A user without the right to QINFO may still fetch ahead.
-      (error) => ({ hasTenants: this.#prefetch.hasTenants, hasLimit: !(error instanceof RefusedError) }),
-    );
-    this.#prefetch.noteLimits(limits, now());
+      const isRefused = error instanceof RefusedError;
+      this.#prefetch.noteLimits({ hasTenants: this.#prefetch.hasTenants, hasLimit: !isRefused }, now());
+      if (isRefused) this.onLimits?.({});
+    }
   }
 
   #overdueJobs(): JobLease[] {
@@ -190,7 +255,7 @@ export class Supply {
   }
 
   /** `forIdle` is negative if more jobs are ready than handlers are idle. */
-  async #fetchJobs(count: number, forIdle: number): Promise<void> {
+  async #fetchJobs(count: number, forIdle: number, blockMs: number | undefined): Promise<void> {
     const { level } = this.#transport;
     const isFull = (this.#isFetchFull = level.mayReach(3));
     const isNamed = isFull && level.mayReach(5);
@@ -198,16 +263,18 @@ export class Supply {
     const request = this.#consumer.source.fetch(
       this.#transport,
       count,
-      count > forIdle && this.#prefetch.hasTenants ? BLOCK_AHEAD_AMONG_TENANTS_MS : idleBlock,
+      blockMs ?? (count > forIdle && this.#prefetch.hasTenants ? BLOCK_AHEAD_AMONG_TENANTS_MS : idleBlock),
       isNamed ? ["FULL", "WORKER", this.#name] : isFull ? ["FULL"] : [],
     );
+    let rows: Row[] = [];
     request.undo = (reply) => {
-      this.#admit(rowsOf(reply), forIdle);
+      rows = rowsOf(reply);
+      this.#admit(rows, forIdle);
       this.#yield();
     };
     this.#fetch = request;
     try {
-      const rows = rowsOf(await this.#transport.send(request));
+      rows = rowsOf(await this.#transport.send(request));
       if (!isFull && rows.length > 0) await this.#complete(rows);
       this.#admit(rows, forIdle);
     } catch (error) {
@@ -217,6 +284,7 @@ export class Supply {
       await request.settled;
     }
     this.#fetch = undefined;
+    this.onFetchEnd?.(rows[0]);
     this.#advance();
   }
 
@@ -248,10 +316,10 @@ export class Supply {
       if (previous?.holder?.takeNextDelivery()) continue;
       const received = new JobLease(source, row, lease, time);
       received.isAhead = index >= forIdle;
-      this.#ready.push(received);
+      this.ready.push(received);
       this.#readyBytes += row.body.length;
     }
-    if (this.#isStopping) this.#giveBack();
+    if (this.#isStopping) this.giveBack();
     else this.#alarm.set(this.#returnAt());
   }
 
@@ -263,25 +331,35 @@ export class Supply {
   }
 
   #returnAt(): number {
-    return (this.#ready.first?.receivedAt ?? Infinity) + Math.min(UNSTARTED_FOR_MS, this.#consumer.lease / 3);
+    return (
+      (this.ready.first?.waitingSince ?? Infinity) + Math.min(UNSTARTED_FOR_MS, this.#consumer.lease / 3)
+    );
   }
 
   #onAlarm(): void {
-    if (now() >= this.#returnAt()) this.#giveBack();
+    if (now() >= this.#returnAt()) this.endWaitForSlot();
     this.#alarm.set(this.#returnAt());
     this.#advance();
   }
 
   /** After a lost connection or at the stop, no job that waits here may begin. */
   #interrupt(): void {
-    this.#giveBack();
+    this.giveBack();
     if (!this.#isStopping || !this.#fetch) return;
     if (this.#isFetchFull || !this.#fetch.isSent) this.#transport.abandon(this.#fetch);
   }
 
-  #giveBack(): void {
+  protected endWaitForSlot(): void {
+    this.giveBack();
+  }
+
+  protected giveBack(): void {
     this.#readyBytes = 0;
-    for (const lease of this.#ready.drain()) this.#answers.nack(lease, { keep: true });
+    for (const lease of this.ready.drain()) this.requeue(lease);
+  }
+
+  protected requeue(lease: JobLease): void {
+    this.#answers.nack(lease, { keep: true });
   }
 
   #onPush(push: RawReply): void {
@@ -289,10 +367,11 @@ export class Supply {
     if (!Array.isArray(push)) return;
     const [kind, ofTopic, ofGroup, id] = push as [Buffer, Buffer, Buffer, number];
     if (String(kind) !== "removed" || String(ofTopic) !== topic || String(ofGroup) !== group) return;
-    for (const lease of this.#running) if (lease.id === id) this.#keeper.end(lease, REMOVED);
-    for (const lease of this.#ready.drain()) {
+    for (const lease of [...this.#running, ...this.#committing, ...this.ready.toArray()])
+      if (lease.id === id) this.#keeper.end(lease, REMOVED);
+    for (const lease of this.ready.drain()) {
       if (lease.id === id) this.#readyBytes -= lease.row.body.length;
-      else this.#ready.push(lease);
+      else this.ready.push(lease);
     }
     this.#advance();
   }

@@ -20,12 +20,43 @@ const checkWorker = optionsCheck<WorkerOptions>(
   "json",
   "resultsInHistory",
 );
-const checkSchedule = optionsCheck<ScheduleOptions<unknown>>("every", "cron", "timezone", "body", "overlap");
+/** @internal */
+export const checkSchedule = optionsCheck<ScheduleOptions<unknown>>(
+  "every",
+  "cron",
+  "timezone",
+  "body",
+  "overlap",
+);
 const checkRun = optionsCheck<{ signal?: unknown }>("signal");
 const checkStop = optionsCheck<{ grace?: unknown }>("grace");
 
 /** Does the work of a job. The worker awaits what it returns: the result of a submitted job. */
 export type Handler<Body = unknown> = (job: Job<Body>) => unknown;
+
+/** @internal */
+export function settingsOf(
+  topic: string,
+  handler: Handler,
+  options: WorkerOptions,
+  ofTask?: TaskSettings,
+): Settings {
+  checkFunction("the handler", handler);
+  checkWorker(options);
+  const lease = positiveMillis("lease", options.lease ?? 30_000);
+  const { timeLimit = Infinity } = options;
+  return {
+    handler,
+    lease,
+    isJson: Boolean(options.json),
+    resultsInHistory: flag("resultsInHistory", options.resultsInHistory),
+    grace: duration("grace", options.grace ?? 30_000),
+    timeLimit: timeLimit === Infinity ? timeLimit : positiveMillis("timeLimit", timeLimit),
+    source: new Source(topic, { ...options, lease }),
+    concurrency: count("concurrency", options.concurrency ?? 1),
+    ...ofTask,
+  };
+}
 
 /** Runs a handler for each job of a topic. `Client.worker` creates it, and `run` starts it. */
 export class Worker<Body = Value> {
@@ -35,23 +66,9 @@ export class Worker<Body = Value> {
   readonly #run: WorkerRun;
 
   /** @internal */
-  constructor(core: Core, topic: string, handler: Handler, options: WorkerOptions, ofTask?: TaskSettings) {
-    checkFunction("the handler", handler);
-    checkWorker(options);
-    const lease = positiveMillis("lease", options.lease ?? 30_000);
-    const { timeLimit = Infinity } = options;
+  constructor(core: Core, settings: Settings) {
     this.#core = core;
-    this.#settings = {
-      handler,
-      lease,
-      isJson: Boolean(options.json),
-      resultsInHistory: flag("resultsInHistory", options.resultsInHistory),
-      grace: duration("grace", options.grace ?? 30_000),
-      timeLimit: timeLimit === Infinity ? timeLimit : positiveMillis("timeLimit", timeLimit),
-      source: new Source(topic, { ...options, lease }),
-      concurrency: count("concurrency", options.concurrency ?? 1),
-      ...ofTask,
-    };
+    this.#settings = settings;
     this.#run = new WorkerRun(core, this.#settings);
   }
 

@@ -103,26 +103,26 @@ export class KnownEntries extends Entries {
   }
 }
 
-/** What a worker knows of its jobs that wait, by their ids. */
+/** What a worker or an app knows of its jobs that wait, by their `jobKey`. */
 export class EntryCache {
   /** Only tests change this limit. */
   static bytesMax = 32 << 20;
   /** The least recently used comes first. */
-  readonly #jobs = new Map<number, KnownEntries>();
+  readonly #jobs = new Map<string, KnownEntries>();
   #sizeBytes = 0;
 
   /** Removes a job. */
-  take(id: number): KnownEntries | undefined {
-    const known = this.#jobs.get(id);
-    this.#jobs.delete(id);
+  take(job: string): KnownEntries | undefined {
+    const known = this.#jobs.get(job);
+    this.#jobs.delete(job);
     this.#sizeBytes -= known?.sizeBytes ?? 0;
     return known;
   }
 
-  put(id: number, known: KnownEntries): void {
-    this.take(id);
+  put(job: string, known: KnownEntries): void {
+    this.take(job);
     if (known.sizeBytes === 0) return;
-    this.#jobs.set(id, known);
+    this.#jobs.set(job, known);
     this.#sizeBytes += known.sizeBytes;
     for (const oldest of this.#jobs.keys()) {
       if (this.#sizeBytes <= EntryCache.bytesMax) break;

@@ -218,11 +218,11 @@ export class StepStore {
   }
 
   async #loadWithCache(): Promise<void> {
-    const { id } = this.#lease;
-    const earlier = this.#worker.entryCache.take(id) ?? new KnownEntries();
+    const { jobKey } = this.#lease;
+    const earlier = this.#worker.entryCache.take(jobKey) ?? new KnownEntries();
     const reply = await this.#listEntries("KNOWN", earlier.mark);
     this.#known = earlier.after(reply, this.#own);
-    this.#worker.entryCache.put(id, this.#known);
+    this.#worker.entryCache.put(jobKey, this.#known);
   }
 
   async #listEntries(...options: Word[]): Promise<RawReply> {
