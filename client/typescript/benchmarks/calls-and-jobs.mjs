@@ -1,27 +1,22 @@
-// Measures this client beside ioredis, and its worker beside BullMQ's, in turn.
+// Measures this client beside ioredis, in turn, or the memory of a worker. results.mjs times jobs.
 //
-//   npm run build && npm install --no-save ioredis@6 bullmq@6
+//   npm run build && npm install --no-save ioredis@6
 //   node benchmarks/calls-and-jobs.mjs ../../target/release/quorate-server [--memory [--jobs N]]
 //
 // Calls: one client sends one call at a time to the leader of three nodes, which ioredis uses too.
-// Jobs: one worker process empties a queue of empty jobs. BullMQ's queue is in a redis-server with
-// `appendfsync always`. All figures are medians, and CPU is that of the client.
-// With --memory, one worker runs many jobs instead. That needs neither the packages nor redis.
+// All figures are medians, and CPU is that of the client.
+// With --memory, one worker runs many empty jobs instead. That does not need ioredis.
 
 import { randomUUID } from "node:crypto";
 import { createRequire } from "node:module";
-import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { connect } from "quorate";
 import { start, startCluster } from "../tests/nodes.mjs";
-import { leaderOf, median, printRow, startRedis } from "./support.mjs";
+import { leaderOf, median, printRow } from "./support.mjs";
 
 const MS_FOR_EACH_CALL = 10_000;
 const CALLS_IN_A_TURN = 5;
-const MS_FOR_JOBS = 50_000;
-const MS_FOR_EACH_WORKER = 3000;
-const ROUNDS_MAX = 3;
-const JOBS = { quorate: 40_000, bullmq: 10_000 };
+const MEMORY_STEPS = 10;
 const BATCH = 2000;
 const VALUE = "x".repeat(100);
 
@@ -69,86 +64,51 @@ async function measureCalls(port) {
   await Promise.all([q.close(), redis.quit()]);
 }
 
-async function fill(kind, port, queue, jobs) {
-  const client =
-    kind === "quorate"
-      ? await connect(`quorate://127.0.0.1:${port}`)
-      : new (require("bullmq").Queue)(queue, { connection: { host: "127.0.0.1", port } });
-  for (let rest = jobs; rest > 0; rest -= BATCH) {
-    const batch = Array(Math.min(BATCH, rest));
-    if (kind === "quorate") await client.publishMany(queue, batch.fill(""));
-    else await client.addBulk(batch.fill({ name: "empty", data: {}, opts: { removeOnComplete: true } }));
-  }
-  await client.close();
+// At its first job, and after each step, the worker prints its memory.
+const WORKER = `
+const [library, url, step] = process.argv.slice(1);
+let jobs = 0;
+async function handle() {
+  if (jobs++ % step !== 0) return;
+  gc();
+  console.log(JSON.stringify(process.memoryUsage()));
 }
-
-/** Fills a new queue, starts a worker, and yields its progress before and after each step. */
-async function* work(kind, port, concurrency, jobs, steps, flags = []) {
-  const [queue, step] = [randomUUID(), Math.ceil(jobs / steps)];
-  await fill(kind, port, queue, step * steps + 1);
-  const program = fileURLToPath(new URL("empty-jobs.mjs", import.meta.url));
-  const worker = start(process.execPath, [...flags, program, kind, port, queue, concurrency, step]);
-  try {
-    for (let line = 0; line <= steps; line++) yield JSON.parse(await worker.line());
-  } finally {
-    worker.kill("SIGKILL");
-    await worker.ended;
-  }
-}
-
-/** Returns the jobs per second, and the CPU microseconds for each. */
-async function rateOf(kind, port, concurrency) {
-  let first, last;
-  for await (last of work(kind, port, concurrency, JOBS[kind], 100)) {
-    first ??= last;
-    if (last.ms - first.ms > MS_FOR_EACH_WORKER) break;
-  }
-  const jobs = last.jobs - first.jobs;
-  return [(1000 * jobs) / (last.ms - first.ms), (last.cpuMicros - first.cpuMicros) / jobs];
-}
-
-async function measureJobs(port) {
-  const redisPort = await startRedis();
-  console.log(`\nJobs, beside BullMQ ${require("bullmq/package.json").version}. Goal: a ratio of at least 3`);
-  printRow("jobs/s, CPU in µs", "quorate", "CPU", "BullMQ", "CPU", "ratio");
-  const concurrencies = [1, 8, 100];
-  for (const concurrency of concurrencies) {
-    const [begunAt, rounds] = [performance.now(), []];
-    const hasTime = () =>
-      (performance.now() - begunAt) * (1 + 1 / rounds.length) < MS_FOR_JOBS / concurrencies.length;
-    do {
-      rounds.push([
-        ...(await rateOf("quorate", port, concurrency)),
-        ...(await rateOf("bullmq", redisPort, concurrency)),
-      ]);
-    } while (rounds.length < ROUNDS_MAX && hasTime());
-    const cells = [0, 1, 2, 3].map((column) => median(rounds.map((round) => round[column])));
-    printRow(`concurrency ${concurrency}`, ...cells, cells[0] / cells[2]);
-  }
-}
+new (require(library).Client)(url).worker("jobs", handle, { concurrency: 8 }).run();`;
 
 async function measureMemory(port, jobs) {
+  const url = `quorate://127.0.0.1:${port}`;
+  const step = Math.ceil(jobs / MEMORY_STEPS);
+  const q = await connect(url);
+  for (let rest = step * MEMORY_STEPS + 1; rest > 0; rest -= BATCH)
+    await q.publishMany("jobs", Array(Math.min(BATCH, rest)).fill(""));
+  await q.close();
+  const worker = start(process.execPath, [
+    "--expose-gc",
+    "-e",
+    WORKER,
+    require.resolve("quorate"),
+    url,
+    step,
+  ]);
   printRow("jobs", "RSS MiB", "heap MiB", "bytes MiB");
-  for await (const { jobs: done, memory } of work("quorate", port, 8, jobs, 10, ["--expose-gc"])) {
-    printRow(
-      String(done),
-      ...[memory.rss, memory.heapUsed, memory.arrayBuffers].map((bytes) => bytes / 2 ** 20),
-    );
+  for (let line = 0; line <= MEMORY_STEPS; line++) {
+    const { rss, heapUsed, arrayBuffers } = JSON.parse(await worker.line());
+    printRow(String(line * step), ...[rss, heapUsed, arrayBuffers].map((bytes) => bytes / 2 ** 20));
   }
+  worker.kill("SIGKILL");
 }
 
 const options = { memory: { type: "boolean" }, jobs: { type: "string", default: "1000000" } };
 const { values, positionals } = parseArgs({ options, allowPositionals: true });
 if (positionals.length !== 1) throw new Error("give the path of quorate-server");
 try {
-  if (!values.memory) for (const name of ["ioredis", "bullmq"]) require.resolve(name);
+  if (!values.memory) require.resolve("ioredis");
 } catch {
-  throw new Error("install the other libraries first: npm install --no-save ioredis@6 bullmq@6");
+  throw new Error("install ioredis first: npm install --no-save ioredis@6");
 }
 const leader = await leaderOf(await startCluster(positionals[0], { size: 3 }));
 if (values.memory) {
   await measureMemory(leader, Number(values.jobs));
 } else {
   await measureCalls(leader);
-  await measureJobs(leader);
 }
