@@ -13,7 +13,7 @@ const write = (name, content) => writeFileSync(`${cwd}/${name}`, content);
 
 const byImport = examples("js")[0];
 const body = byImport.slice(byImport.indexOf("\n"));
-const byRequire = `const { connect, defineTask } = require("quorate");\n(async () => {${body}})();\n`;
+const byRequire = `const { App, connect, defineTask } = require("quorate");\n(async () => {${body}})();\n`;
 
 const { stdout } = await run("npm", ["pack", "--ignore-scripts", `--pack-destination=${cwd}`], {
   cwd: PACKAGE,
@@ -52,9 +52,9 @@ test("import and require give the same classes, and cron names its package", asy
 test("the example of a test runs, without OpenTelemetry", async () => {
   write(
     "app.js",
-    `const { Client, defineTask } = require("quorate");
-    exports.images = new Client().task(defineTask("jobs", { keep: 1000 }));
-    exports.worker = exports.images.worker((job) => console.log(job.data));`,
+    `const { App, defineTask } = require("quorate");
+    exports.images = defineTask("jobs", { keep: 1000 });
+    exports.app = new App().handler(exports.images, (job) => console.log(job.data));`,
   );
   write("app.test.mjs", examples("js")[1]);
   const { stdout } = await run(process.execPath, ["app.test.mjs"], {
@@ -67,11 +67,11 @@ test("the example of a test runs, without OpenTelemetry", async () => {
 test("both kinds of module have strict types", async () => {
   const blocks = examples("ts").map((block, index) => `export async function example${index}() {\n${block}}`);
   const consumer = `
-    import { type Client, connect, defineTask, type SetOptions, Transaction, type Worker } from "quorate";
+    import { App, type Client, connect, defineTask, type SetOptions, Transaction } from "quorate";
     import { z } from "zod";
     import { startNode } from "quorate/testing";
     declare function instrument(client: Client): Client;
-    declare const q: Client, worker: Worker, parts: number[], signal: AbortSignal;
+    declare const q: Client, app: App, parts: number[], signal: AbortSignal;
     declare function render(part: number, options: { signal: AbortSignal }): Promise<string>;
     declare function pay(order: string, key: string): Promise<void>;
     declare function lead(options: SetOptions): Promise<void>;

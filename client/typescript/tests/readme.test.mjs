@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import typescript from "typescript";
-import { connect, defineTask, Transaction } from "quorate";
+import { App, connect, defineTask, Transaction } from "quorate";
 import { instrument } from "quorate/opentelemetry";
 import { z } from "zod";
 import { environment, poll, start, startCluster } from "./nodes.mjs";
@@ -10,8 +10,8 @@ import { examples, nodeTest, PACKAGE, server } from "./support.mjs";
 
 /** Node.js 20 has no `await using`, so the compiler replaces it, as it does for users. */
 function runExample(source, given) {
-  const names = { defineTask, z, ...given };
-  const wrapped = `async function example({ ${Object.keys(names)} }) {\n${source}\n}`;
+  const names = { App, app: new App(), defineTask, z, ...given };
+  const wrapped = `async function example({ ${Object.keys(names)} }) {{\n${source}\n}}`;
   const compiled = typescript.transpile(wrapped, { target: "es2022" });
   return new Function(`${compiled}; return example;`)()(names);
 }
@@ -115,13 +115,13 @@ nodeTest("the example of steps", async ({ q, warnings }) => {
   await ended;
 });
 
-nodeTest("the example of schedules", async ({ q, name }) => {
-  const worker = q.worker(name, () => {});
-  const ended = runExample(schedules, { worker });
-  const state = JSON.parse(await poll("the schedule", () => q.get(`${name}{${name}}:schedule:report`)));
+nodeTest("the example of schedules", async ({ q }) => {
+  const app = new App();
+  const ended = runExample(schedules, { app, q });
+  const state = JSON.parse(await poll("the schedule", () => q.get("chores{chores}:schedule:report")));
   const time = new Date(state.next).toLocaleTimeString("de", { timeZone: "Europe/Berlin" });
   assert.equal(time, "03:00:00");
-  await Promise.all([worker.stop(), ended]);
+  await Promise.all([app.stop(), ended]);
 });
 
 nodeTest("the example of an election", async ({ q }) => {

@@ -8,25 +8,25 @@ import { InDoubtError, UnavailableError } from "quorate";
 import { startNode } from "quorate/testing";
 
 process.env.QUORATE_URL = (await startNode()).url;
-const { app, q, reports, worker } = await import("./app.js");
-after(() => app.close());
+const { app, q, reports, web } = await import("./app.js");
+after(() => web.close());
 
 const exporter = new InMemorySpanExporter();
 new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register();
 
 async function order(text: string): Promise<string> {
-  const response = await app.inject().post("/reports").body({ text });
+  const response = await web.inject().post("/reports").body({ text });
   return `/reports/${response.json<{ id: number }>().id}`;
 }
 
 async function get(path: string): Promise<unknown> {
-  return (await app.inject(path)).json();
+  return (await web.inject(path)).json();
 }
 
 void test("a report has progress, a result and one trace", async () => {
   const path = await order("one two three");
   assert.deepEqual(await get(path), { state: "ready", progress: null, reason: null });
-  await worker.runUntilEmpty();
+  await app.runUntilEmpty(q);
   assert.deepEqual(await get(path), { state: "done", progress: { step: "counting" }, result: { words: 3 } });
   const [sent, handled] = exporter.getFinishedSpans();
   assert.equal(handled.parentSpanContext?.spanId, sent.spanContext().spanId);
@@ -34,17 +34,17 @@ void test("a report has progress, a result and one trace", async () => {
 
 void test("an empty text is rejected", async () => {
   const path = await order(" ");
-  await worker.runUntilEmpty();
+  await app.runUntilEmpty(q);
   assert.deepEqual(await get(path), { state: "dead", progress: null, reason: "the text is empty" });
 });
 
 void test("a repeated request gets the first job, whose result outlasts its key", async () => {
   const post = async (): Promise<number> => {
-    const request = app.inject().post("/reports").headers({ "idempotency-key": "once" });
+    const request = web.inject().post("/reports").headers({ "idempotency-key": "once" });
     return (await request.body({ text: "one" })).json<{ id: number }>().id;
   };
   const id = await post();
-  await worker.runUntilEmpty();
+  await app.runUntilEmpty(q);
   assert.deepEqual([await post(), (await q.findJob("reports", "once"))?.id], [id, id]);
   await q.delete(`reports{reports}:result:${id}`);
   assert.deepEqual(await get(`/reports/${id}`), {
@@ -56,8 +56,8 @@ void test("a repeated request gets the first job, whose result outlasts its key"
 
 void test("a report can be cancelled", async () => {
   const path = await order("never mind");
-  assert.deepEqual((await app.inject().delete(path)).json(), { cancelled: true });
-  await worker.runUntilEmpty();
+  assert.deepEqual((await web.inject().delete(path)).json(), { cancelled: true });
+  await app.runUntilEmpty(q);
   assert.deepEqual(await get(path), { state: "gone", progress: null, reason: null });
 });
 
@@ -65,7 +65,7 @@ void test("a caller whose wait ends learns where to ask", async (t) => {
   const job = await reports.submit({ text: "late" });
   const impatient = { id: job.id, result: () => job.result({ timeout: 50 }) };
   t.mock.method(reports, "submit", () => Promise.resolve(impatient));
-  const response = await app.inject().post("/reports?wait=true").body({ text: "late" });
+  const response = await web.inject().post("/reports?wait=true").body({ text: "late" });
   assert.equal(response.statusCode, 504);
   assert.deepEqual(response.json(), { detail: `ask /reports/${job.id} later` });
   assert(await job.cancel());
@@ -73,22 +73,22 @@ void test("a caller whose wait ends learns where to ask", async (t) => {
 
 void test("a text may have 8 MiB", async () => {
   const path = await order("a".repeat(8_000_000));
-  assert.deepEqual((await app.inject().delete(path)).json(), { cancelled: true });
+  assert.deepEqual((await web.inject().delete(path)).json(), { cancelled: true });
   const text = "a".repeat(9_000_000);
-  assert.equal((await app.inject().post("/reports").body({ text })).statusCode, 413);
+  assert.equal((await web.inject().post("/reports").body({ text })).statusCode, 413);
 });
 
 for (const Outage of [UnavailableError, InDoubtError])
   void test(`${Outage.name} is reported without the addresses of nodes`, async (t) => {
     t.mock.method(reports, "submit", () => Promise.reject(new Outage("db1:7411")));
-    const response = await app.inject().post("/reports").body({ text: "one" });
+    const response = await web.inject().post("/reports").body({ text: "one" });
     assert.equal(response.statusCode, 503);
     assert.deepEqual(response.json(), { detail: "the cluster does not answer" });
   });
 
 void test("wrong requests are refused", async () => {
-  assert.equal((await app.inject().post("/reports").body({})).statusCode, 400);
-  assert.equal((await app.inject("/reports/abc")).statusCode, 404);
+  assert.equal((await web.inject().post("/reports").body({})).statusCode, 400);
+  assert.equal((await web.inject("/reports/abc")).statusCode, 404);
 });
 
 void test(
@@ -115,16 +115,16 @@ void test(
 
 // This test is the last one, because it closes the service.
 void test("a service that closes answers its caller, and ends the connection", async (t) => {
-  const url = await app.listen({ host: "127.0.0.1", port: 0 });
-  t.after(() => app.server.closeAllConnections());
+  const url = await web.listen({ host: "127.0.0.1", port: 0 });
+  t.after(() => web.server.closeAllConnections());
   const waiting = new Promise<(report: unknown) => void>((resolve) => {
     t.mock.method(reports, "submit", () => Promise.resolve({ result: () => new Promise(resolve) }));
   });
   const headers = { "content-type": "application/json" };
   const answer = fetch(`${url}/reports?wait=true`, { method: "POST", headers, body: '{"text": "one"}' });
   const finish = await waiting;
-  const closed = app.close();
-  while (app.server.listening) await setImmediate();
+  const closed = web.close();
+  while (web.server.listening) await setImmediate();
   finish({ words: 1 });
   const response = await answer;
   assert.deepEqual(await response.json(), { words: 1 });

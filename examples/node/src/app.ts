@@ -1,7 +1,16 @@
 // A service that counts the words of texts in jobs.
 
 import Fastify from "fastify";
-import { Client, defineTask, InDoubtError, JobError, Reject, type TaskJob, UnavailableError } from "quorate";
+import {
+  App,
+  Client,
+  defineTask,
+  InDoubtError,
+  JobError,
+  Reject,
+  type TaskJob,
+  UnavailableError,
+} from "quorate";
 import { instrument } from "quorate/opentelemetry";
 
 type Order = { text: string };
@@ -15,17 +24,21 @@ async function countWords(job: TaskJob<Order>): Promise<Report> {
   return { words: job.data.text.trim().split(/\s+/).length };
 }
 
-export const app = Fastify({ bodyLimit: 8 * 2 ** 20 });
 export const q = instrument(new Client());
 // A caller may repeat its request, and read its result, until a day after the job has ended.
-export const reports = q.task(defineTask<Order, Report>("reports", { keep: 86_400_000 }));
-export const worker = reports.worker(countWords, { concurrency: 8 });
-worker.schedule("hourly", { every: 3_600_000, body: { text: "the hourly report" } });
-app.addHook("onReady", () => q.configureTopic("reports", { rate: [10, 1000] }));
-app.addHook("onClose", () => q.close());
+const task = defineTask<Order, Report>("reports", { keep: 86_400_000 });
+export const reports = q.task(task);
+
+export const app = new App();
+app.handler(task, countWords);
+app.schedule(task, "hourly", { every: 3_600_000, body: { text: "the hourly report" } });
+
+export const web = Fastify({ bodyLimit: 8 * 2 ** 20 });
+web.addHook("onReady", () => q.configureTopic("reports", { rate: [10, 1000] }));
+web.addHook("onClose", () => q.close());
 // Otherwise `close` waits for a caller that keeps its connection after the answer.
-app.addHook("onSend", async (_, reply) => {
-  if (!app.server.listening) reply.header("connection", "close");
+web.addHook("onSend", async (_, reply) => {
+  if (!web.server.listening) reply.header("connection", "close");
 });
 
 const schema = {
@@ -37,7 +50,7 @@ const schema = {
   },
 };
 
-app.post<Create>("/reports", { schema }, async (request, reply) => {
+web.post<Create>("/reports", { schema }, async (request, reply) => {
   const name = request.headers["idempotency-key"];
   const job = await reports.submit({ text: request.body.text }, { name });
   try {
@@ -48,18 +61,18 @@ app.post<Create>("/reports", { schema }, async (request, reply) => {
   }
 });
 
-app.get<ById>("/reports/:id(^\\d{1,18}$)", async (request) => {
+web.get<ById>("/reports/:id(^\\d{1,18}$)", async (request) => {
   const job = reports.job(request.params.id);
   const state = await job.state();
   if (state === "done") return { state, progress: await job.progress(), result: await job.result() };
   return { state, progress: await job.progress(), reason: summary((await job.info())?.reason) };
 });
 
-app.delete<ById>("/reports/:id(^\\d{1,18}$)", async (request) => ({
+web.delete<ById>("/reports/:id(^\\d{1,18}$)", async (request) => ({
   cancelled: await reports.job(request.params.id).cancel(),
 }));
 
-app.setErrorHandler((error, _, reply) => {
+web.setErrorHandler((error, _, reply) => {
   if (error instanceof JobError) return reply.code(422).send({ reason: summary(error.reason) });
   if (error instanceof UnavailableError || error instanceof InDoubtError) {
     console.error(error.message);

@@ -1,9 +1,9 @@
-// Runs the web server and the worker in one process, and prints their spans.
+// Runs the web server and the app in one process, and prints their spans.
 
 import { ConsoleSpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
-import { app, worker } from "./app.js";
+import { app, q, web } from "./app.js";
 
 new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(new ConsoleSpanExporter())] }).register();
-for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => void app.close());
-console.log(await app.listen({ host: "127.0.0.1", port: Number(process.env.PORT ?? 8000) }));
-await worker.run();
+for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => void web.close());
+console.log(await web.listen({ host: "127.0.0.1", port: Number(process.env.PORT ?? 8000) }));
+await app.run(q, { concurrency: 8 });

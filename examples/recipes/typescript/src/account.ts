@@ -1,7 +1,7 @@
 // An endless workflow: an account takes deposits for ever, and continues as a new job.
-// `keepAccount.run()` and `forward.run()` start the workers.
 
-import { Client, defineTask, JobGoneError } from "quorate";
+import { defineTask, JobGoneError } from "quorate";
+import { app, q } from "./app.js";
 import { services } from "./services.js";
 
 const DEPOSITS_PER_JOB = 100;
@@ -11,11 +11,10 @@ const keep = 7 * 86_400_000;
 export type Deposit = { account: string; id: string; cents: number };
 type Account = { name: string; generation: number; cents: number; recent_ids: string[]; backlog: Deposit[] };
 
-export const q = new Client();
 const accounts = defineTask<Account, number, Deposit>("{bank}accounts", { keep });
 export const deposits = defineTask<Deposit, void>("{bank}deposits", { keep });
 
-export const keepAccount = q.task(accounts).worker(async (job) => {
+app.handler(accounts, async (job) => {
   const account = job.data;
   const count = Math.max(DEPOSITS_PER_JOB, account.backlog.length);
   for (let n = 0; n < count; n++) {
@@ -60,4 +59,5 @@ export async function send(deposit: Deposit): Promise<void> {
   }
 }
 
-export const forward = q.task(deposits).worker((job) => send(job.data));
+// `send` can wait for an account's job. So run the app with a higher concurrency than this task has.
+app.handler(deposits, (job) => send(job.data), { concurrency: 1 });

@@ -1,7 +1,7 @@
 // A loop with a person's approval: revises a draft until a reviewer accepts it.
-// `writeArticle.run()` starts the worker.
 
-import { Client, defineTask } from "quorate";
+import { defineTask } from "quorate";
+import { app, q } from "./app.js";
 import { services } from "./services.js";
 
 const DAY = 86_400_000;
@@ -9,7 +9,7 @@ const DAY = 86_400_000;
 type Review = { approved: true } | { approved: false; feedback: string };
 
 const task = defineTask<string, string | null, Review>("articles", { keep: 7 * DAY });
-export const articles = new Client().task(task);
+export const articles = q.task(task);
 
 /** The round is the id, so a second answer to one draft cannot approve the next one. */
 export async function review(name: string, round: number, answer: Review): Promise<boolean> {
@@ -17,7 +17,7 @@ export async function review(name: string, round: number, answer: Review): Promi
   return article !== null && (await article.send(answer, { id: `round ${round}` }));
 }
 
-export const writeArticle = articles.worker(async (job) => {
+app.handler(task, async (job) => {
   let feedback = "";
   for (let round = 1; ; round++) {
     const draft = await job.step(`draft ${round}`, () => services.write(job.data, feedback));

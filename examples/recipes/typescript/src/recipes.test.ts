@@ -9,16 +9,17 @@ import type { Deposit } from "./account.js";
 import { services } from "./services.js";
 
 process.env.QUORATE_URL = (await startNode()).url;
-const { trips, bookTrip } = await import("./saga.js");
-const { subscriptions, bill } = await import("./subscription.js");
-const { articles, review, writeArticle } = await import("./approval.js");
-const { q, deposits, forward, keepAccount, send } = await import("./account.js");
+const { app, q } = await import("./app.js");
+const { trips } = await import("./saga.js");
+const { subscriptions } = await import("./subscription.js");
+const { articles, review } = await import("./approval.js");
+const { deposits, send } = await import("./account.js");
 
 const day = new Date("2027-05-01");
 
 void test("a trip is booked", async () => {
   const trip = await trips.submit({ day });
-  await bookTrip.runUntilEmpty();
+  await app.runUntilEmpty(q);
   assert.deepEqual(await trip.result(), ["car on 2027-05-01", "hotel on 2027-05-01", "flight on 2027-05-01"]);
 });
 
@@ -29,7 +30,7 @@ void test("a failed trip is compensated in reverse order", async (t) => {
     throw new Reject("no room is free");
   }, 1);
   const trip = await trips.submit({ day });
-  await bookTrip.runUntilEmpty();
+  await app.runUntilEmpty(q);
   const [car, hotel] = book.calls.map((call) => call.arguments[2]);
   const cancelled = cancel.calls.map((call) => call.arguments[0]);
   assert.deepEqual([await trip.result(), cancelled], [null, [hotel, car]]);
@@ -41,9 +42,9 @@ void test("a new price counts from the next month, and a cancellation refunds", 
   const handle = await subscriptions.submit({ customer: "ada", cents: 990, months: 12 });
   await handle.send({ cents: 1250 });
   await handle.timeOutReceive();
-  await bill.runUntilEmpty();
+  await app.runUntilEmpty(q);
   await handle.send("cancel");
-  await bill.runUntilEmpty();
+  await app.runUntilEmpty(q);
   const charged = charge.calls.map((call) => call.arguments[1]);
   const refunded = refund.calls.map((call) => call.arguments[0]);
   assert.deepEqual(charged, [990, 1250]);
@@ -53,7 +54,7 @@ void test("a new price counts from the next month, and a cancellation refunds", 
 void test("a subscription ends after its months", async () => {
   const handle = await subscriptions.submit({ customer: "ada", cents: 500, months: 1 });
   await handle.timeOutReceive();
-  await bill.runUntilEmpty();
+  await app.runUntilEmpty(q);
   assert.equal(await handle.result(), "ended");
 });
 
@@ -61,10 +62,10 @@ void test("a draft is revised until it is approved", async () => {
   const article = await articles.submit("tea", { name: "article:7" });
   assert(await review("article:7", 1, { approved: false, feedback: "Shorter." }));
   assert(!(await review("article:7", 1, { approved: true })));
-  await writeArticle.runUntilEmpty();
+  await app.runUntilEmpty(q);
   assert.equal((await article.info())?.waitsFor, "inbox");
   assert(await review("article:7", 2, { approved: true }));
-  await writeArticle.runUntilEmpty();
+  await app.runUntilEmpty(q);
   assert.equal(await article.result(), "A text about tea. Shorter.");
 });
 
@@ -72,22 +73,21 @@ void test("a draft without a review is not published", async (t) => {
   const publish = t.mock.method(services, "publish").mock;
   const article = await articles.submit("tea");
   await article.timeOutReceive();
-  await writeArticle.runUntilEmpty();
+  await app.runUntilEmpty(q);
   assert.deepEqual([await article.result(), publish.callCount()], [null, 0]);
 });
 
 void test("an account counts each deposit once while its jobs follow each other", async (t) => {
   const notify = t.mock.method(services, "notify", (_: string, cents: number) => {
-    if (cents > 1000) void keepAccount.stop();
+    if (cents > 1000) void app.stop();
   }).mock;
   const deposit = (n: number, cents = 1): Deposit => ({ account: "savings", id: String(n), cents });
-  const running = keepAccount.run();
+  const running = app.run(q, { concurrency: 2 });
   const sender = async (): Promise<void> => {
     for (let n = 0; n < 220; n++) await send(deposit(n));
   };
   await Promise.all([sender(), sender()]);
   await q.commit(new Transaction().submit(deposits, deposit(0)).submit(deposits, deposit(220, 1000)));
-  await forward.runUntilEmpty();
   await running;
   assert.deepEqual([notify.callCount(), notify.calls.at(-1)?.arguments[1]], [221, 1220]);
 });

@@ -1,14 +1,16 @@
-// A saga with compensation: books all parts of a trip, or none. `bookTrip.run()` starts the worker.
+// A saga with compensation: books all parts of a trip, or none.
 
-import { Client, defineTask, StepFailedError } from "quorate";
+import { defineTask, StepFailedError } from "quorate";
 import { z } from "zod";
+import { app, q } from "./app.js";
 import { services } from "./services.js";
 
 const body = z.object({ day: z.coerce.date<Date>() });
 const result = z.array(z.string()).nullable();
-export const trips = new Client().task(defineTask("trips", { body, result, keep: 7 * 86_400_000 }));
+const task = defineTask("trips", { body, result, keep: 7 * 86_400_000 });
+export const trips = q.task(task);
 
-export const bookTrip = trips.worker(async (job) => {
+app.handler(task, async (job) => {
   const tried = [];
   const bookings = [];
   try {

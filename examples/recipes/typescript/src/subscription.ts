@@ -1,7 +1,7 @@
 // A subscription: charges each month, takes changes of price, and refunds a cancelled month.
-// `bill.run()` starts the worker.
 
-import { Client, defineTask } from "quorate";
+import { defineTask } from "quorate";
+import { app, q } from "./app.js";
 import { services } from "./services.js";
 
 const MONTH = 30 * 86_400_000;
@@ -10,9 +10,9 @@ type Subscription = { customer: string; cents: number; months: number };
 type Change = { cents: number } | "cancel";
 
 const task = defineTask<Subscription, string, Change>("subscriptions", { keep: MONTH });
-export const subscriptions = new Client().task(task);
+export const subscriptions = q.task(task);
 
-export const bill = subscriptions.worker(async (job) => {
+app.handler(task, async (job) => {
   let { cents } = job.data;
   const start = await job.step("start", Date.now);
   for (let month = 1; month <= job.data.months; month++) {
