@@ -124,6 +124,14 @@ import { type Handler, settingsOf, Worker } from "./worker/worker.js";
 type Parser<T> = (item: RawReply) => T;
 type Full = "always" | "if known" | "never";
 
+// This member is declared here, so that imports run one way.
+declare module "./tasks/job.js" {
+  interface TaskJob {
+    /** The client that runs this job. */
+    readonly client: Client;
+  }
+}
+
 const CLIENT = ["ca", "caFile", "database", "strict", "exactValues", "timeout", "onWarning"] as const;
 const checkClient = optionsCheck<ClientOptions>(...CLIENT);
 const checkConnect = optionsCheck<ClientOptions & CallOptions>(...CLIENT, "signal");

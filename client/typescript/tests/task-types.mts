@@ -1,7 +1,7 @@
 // The compiler must accept this file, and so refuse each line below a ts-expect-error.
 // installation.mjs compiles it with the packed package.
 
-import { type Client, defineTask, type TaskJob, Transaction } from "quorate";
+import { App, type Client, defineTask, type Health, type TaskJob, Transaction } from "quorate";
 import { z } from "zod";
 
 declare const q: Client;
@@ -55,3 +55,23 @@ await handle.send("pause");
 new Transaction().submit(plain, {});
 // @ts-expect-error: the message in a transaction is wrong.
 new Transaction().send(plain, 1, "yes");
+
+const app = new App().handler(orders, fulfil, { concurrency: 2 });
+app.handler(plain, async (job) => (await job.client.get("key")) ?? job.data.count.toFixed());
+app.schedule(orders, "daily", { every: 1, body: { due } });
+await app.run(q, { only: [orders, plain, "topic"], healthAddress: process.env.HEALTH });
+export const health: Health = await app.health();
+// @ts-expect-error: the handler belongs to another task.
+app.handler(plain, fulfil);
+// @ts-expect-error: the handler returns another type.
+app.handler(plain, (job) => job.data.count);
+// @ts-expect-error: the handler may return nothing.
+app.handler(plain, (job) => job.name ?? undefined);
+// @ts-expect-error: not every job comes from a schedule.
+app.handler(plain, (job) => job.scheduledAt.toISOString());
+// @ts-expect-error: the body of a schedule lacks a field.
+app.schedule(plain, "daily", { every: 1, body: {} });
+// @ts-expect-error: a schedule needs a body.
+app.schedule(plain, "daily", { every: 1 });
+// @ts-expect-error: a child cannot be merged with another job.
+app.handler(plain, async (job) => (await job.spawn("child", plain, job.data, { unique: "7" })).name);

@@ -8,6 +8,7 @@ import { failsForGood, isFailure, nackFor } from "../dist/worker/rules/outcome.j
 import { Overlap } from "../dist/worker/rules/overlap.js";
 import { fetchCount, limitsIn, Prefetch } from "../dist/worker/rules/prefetch.js";
 import { RoomWait } from "../dist/worker/rules/room.js";
+import { hasRateIn, Turns } from "../dist/worker/rules/turns.js";
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8");
 const vectors = JSON.parse(read("../../../tests/data/worker_rules.json"));
@@ -25,7 +26,7 @@ function checkCalls(calls, methods) {
   for (const call of calls) {
     for (let time = 0; time < (call.times ?? 1); time++) {
       const result = methods[call.call]({ ...renamed(call), running: (call.running ?? []).map(renamed) });
-      if ("returns" in call) assert.equal(result ?? null, call.returns, JSON.stringify(call));
+      if ("returns" in call) assert.deepEqual(result ?? null, call.returns, JSON.stringify(call));
     }
   }
 }
@@ -71,6 +72,29 @@ const CHECKS = {
       held_until: ({ tenant, now, running }) => prefetch.heldUntil(tenant, now, running),
     });
   },
+  turns({ concurrency, task_limits, calls }) {
+    const turns = new Turns(concurrency, task_limits);
+    const asInVectors = ({ task, slots, listens, mayPrefetch }) => ({
+      task,
+      slots,
+      ...(listens && { listens }),
+      ...(mayPrefetch && { may_prefetch: true }),
+    });
+    checkCalls(calls, {
+      note_limits: ({ task, ...limits }) => turns.noteLimits(task, limits),
+      note_ready: ({ task, count }) => turns.noteReady(task, count),
+      note_request: ({ task, now }) => turns.noteRequest(task, now),
+      note_reply: ({ task, age, now }) => turns.noteReply(task, age ?? undefined, now),
+      note_requeue: ({ task }) => turns.noteRequeue(task),
+      note_start: ({ task, now }) => turns.noteStart(task, now),
+      note_end: ({ task, begunAt, now }) => turns.noteEnd(task, begunAt, now),
+      next_task: () => turns.nextTask(),
+      fetches: ({ now }) => turns.fetches(now).map(asInVectors),
+      withdrawals: ({ now }) => turns.withdrawals(now),
+      check_at: () => (turns.checkAt === Infinity ? null : turns.checkAt),
+    });
+  },
+  has_rate: ({ info, expect }) => assert.equal(hasRateIn(info), expect),
   limits: ({ info, group, expect }) => assert.deepEqual(limitsIn(info, group), renamed(expect)),
   fetch_count: ({ free, ready, ahead, expect }) => assert.equal(fetchCount(free, ready, ahead), expect),
   room({ lease_ms, calls }) {

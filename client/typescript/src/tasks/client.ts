@@ -1,7 +1,6 @@
 // The calls of one task on one client.
 
 import { CALL, optionsCheck, text } from "../arguments.js";
-import type { Client } from "../client.js";
 import type { Core } from "../core.js";
 import type { Publication, PublishReply } from "../messages.js";
 import type { CallOptions, JobId, PublishOptions, WorkerOptions } from "../options.js";
@@ -36,7 +35,7 @@ export interface TaskWorkerOptions extends Pick<
 
 /** The calls of `Client` on which a task is built. */
 interface TopicCalls {
-  readonly client: Client;
+  readonly client: TaskJob["client"];
   publish(message: Publication, options: PublishOptions): Promise<PublishReply>;
   findJob(name: string, options?: CallOptions): Promise<{ id: number } | null>;
 }

@@ -1,7 +1,6 @@
 // What the handler of a task gets: a `Job` whose values have types, and that has an inbox.
 
 import { checkFunction, flag, optionsCheck, text, timeLeft } from "../arguments.js";
-import type { Client } from "../client.js";
 import { messageOf, UsageError } from "../errors.js";
 import { idempotencyKey } from "../idempotency-key.js";
 import { SCHEDULED_HEADER, scheduledTimeOf } from "../jobs/format.js";
@@ -33,8 +32,6 @@ export interface TaskJob<Body = unknown, Message = unknown> extends Omit<
   Job<Body>,
   "body" | "text" | "group" | "deadLetter" | "step" | "spawn" | "spawnMany"
 > {
-  /** The client that runs this job. */
-  readonly client: Client;
   /** The time for which a schedule has planned this job, or null. It stays the same if the job runs late. */
   readonly scheduledAt: Date | null;
   /** Like `Job.step`. The function returns the input of the schema, and each delivery gets its output. */
@@ -72,9 +69,9 @@ export class TypedJob extends Job {
   readonly #delivery: JobDelivery;
   readonly #task: Task;
   readonly #values: Values;
-  readonly #client: Client;
+  readonly #client: TaskJob["client"];
 
-  constructor(lease: JobLease, delivery: JobDelivery, values: Values, task: Task, client: Client) {
+  constructor(lease: JobLease, delivery: JobDelivery, values: Values, task: Task, client: TaskJob["client"]) {
     super(lease, delivery, values);
     this.#lease = lease;
     this.#delivery = delivery;
@@ -83,7 +80,7 @@ export class TypedJob extends Job {
     this.#client = client;
   }
 
-  get client(): Client {
+  get client(): TaskJob["client"] {
     return this.#client;
   }
 

@@ -126,15 +126,29 @@ async function tickOrSteer(job) {
 
 const handlers = await import(pathToFileURL(programs));
 const q = await quorate.connect(undefined, { strict: true, onWarning: (text) => report("log", null, text) });
-const workers = JSON.parse(plans).map(({ handler, topic, concurrency, time_limit_ms, is_task }) => {
-  const options = { concurrency, timeLimit: time_limit_ms || Infinity, grace: GRACE_MS };
+const workers = [];
+// Released libraries have no apps.
+let app;
+let slots = 0;
+for (const { handler, topic, concurrency, time_limit_ms, is_task, in_app } of JSON.parse(plans)) {
+  const limits = { concurrency, timeLimit: time_limit_ms || Infinity };
+  const options = { ...limits, grace: GRACE_MS };
   const run = (job) => handle(handlers[handler], job, is_task ? job.data : job.text());
-  if (is_task) return q.task(taskOf(topic)).worker(run, options);
-  return q.worker(topic, handler === "child" ? child : run, options);
-});
+  if (in_app) {
+    (app ??= new quorate.App()).handler(taskOf(topic), run, limits);
+    slots += concurrency;
+  } else if (is_task) {
+    workers.push(q.task(taskOf(topic)).worker(run, options));
+  } else {
+    workers.push(q.worker(topic, handler === "child" ? child : run, options));
+  }
+}
 const stop = new AbortController();
 setMaxListeners(0, stop.signal);
 process.once("SIGTERM", () => stop.abort());
 workers.push(q.worker(clock, tickOrSteer));
-await Promise.all(workers.map((worker) => worker.run({ signal: stop.signal })));
+await Promise.all([
+  app?.run(q, { concurrency: slots, grace: GRACE_MS, signal: stop.signal }),
+  ...workers.map((worker) => worker.run({ signal: stop.signal })),
+]);
 await q.close();
