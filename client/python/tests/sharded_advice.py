@@ -3,21 +3,26 @@
 The cluster has five nodes and four shards, so ids repeat among topics, and some nodes lack shards.
 Senders repeat their requests, and the bank loses replies.
 
-It needs examples/fastapi/requirements.txt, and the built examples/node.
+It needs examples/shop/requirements.txt, and the built examples/node.
 """
 
 import atexit
 import collections
+import contextlib
 import functools
+import importlib
 import itertools
 import json
 import os
 import re
+import shutil
 import subprocess
+import sys
+import tempfile
 import threading
-import types
 import urllib.request
 from datetime import timedelta
+from pathlib import Path
 from unittest import mock
 
 from fastapi.testclient import TestClient
@@ -104,22 +109,28 @@ class PaymentsTest(ShardedTest):
         self.addCleanup(names["q"].close)
         return names
 
-    def load(self, path, tag="{shop}", **modules):
-        """Runs a file of examples/, with another tag in its names, and with these modules."""
-        source = (ROOT / "examples" / path).read_text().replace("{shop}", tag)
-        for name in modules:
-            source = source.replace(f"import {name}\n", "")
-        module = types.ModuleType("example")
-        vars(module).update(modules)
-        with mock.patch.dict(os.environ, QUORATE_URL=self.url):
-            exec(source, vars(module))
-        return module
+    def load_shop(self, tag="{shop}"):
+        """Imports a copy of the example, with another tag in its names and with the test's bank."""
+        name = f"shop_{os.urandom(4).hex()}"
+        with tempfile.TemporaryDirectory() as directory:
+            for file in shutil.copytree(ROOT / "examples/shop/shop", Path(directory, name)).glob("*.py"):
+                file.write_text(file.read_text().replace("{shop}", tag))
+            with (
+                mock.patch.dict(os.environ, QUORATE_URL=self.url),
+                mock.patch("sys.path", [directory, *sys.path]),
+                mock.patch("logging.basicConfig"),
+                mock.patch("sentry_sdk.init"),
+            ):
+                self.addCleanup(importlib.import_module(f"{name}.web").q.close)
+        shop = sys.modules[name]
+        shop.bank.charge, shop.bank.refund = self.bank.does("charge"), self.bank.does("refund")
+        shop.services.send_mail = mock.Mock()
+        return shop
 
-    def load_pipeline(self, tag="{shop}"):
-        bank = types.SimpleNamespace(charge=self.bank.does("charge"), refund=self.bank.does("refund"))
-        pipeline = self.load("orders/pipeline.py", tag, bank=bank)
-        self.addCleanup(pipeline.q.close)
-        return pipeline
+    def start_shop(self, shop):
+        stack = contextlib.ExitStack()
+        self.addCleanup(stack.close)
+        stack.enter_context(shop.app.running(shop.web.q, concurrency=4))
 
     def jobs_with_equal_ids(self, topics, body):
         """Leaves one job in each topic, of which at least two have the same id."""
@@ -143,10 +154,6 @@ class PaymentsTest(ShardedTest):
         poll("two jobs have the same id", catch_up)
         at_once(prepare, jobs)
         return jobs
-
-    def start_workers(self, *workers):
-        for worker in workers:
-            self.start_worker(worker)
 
     def finish(self, jobs):
         """Retries dead jobs until all are done, and returns their results."""
@@ -201,23 +208,28 @@ class PaymentsTest(ShardedTest):
         self.assertEqual([self.bodies(f"{tag}emails") for tag in TAGS], [['"done"']] * 4)
 
     def test_safety_of_the_keys_of_the_order_pipeline(self):
-        shops = [self.load_pipeline(tag) for tag in TAGS]
-        jobs = self.jobs_with_equal_ids([shop.ORDERS for shop in shops], {"number": 7, "items": ["tea"]})
+        shops = [self.load_shop(tag) for tag in TAGS]
+        jobs = self.jobs_with_equal_ids(
+            [shop.tasks.orders.topic for shop in shops], {"number": 7, "items": ["tea"]}
+        )
         for job, is_approved in zip(jobs, (True, True, False, False), strict=True):
             job.signal("approval", is_approved)
-        self.start_workers(*[worker for shop in shops for worker in (shop.orders, shop.prices)])
+        for shop in shops:
+            self.start_shop(shop)
         self.assertEqual(self.finish(jobs), ["shipped", "shipped", "refunded", "refunded"])
         self.assertEqual(self.bank.counts(), {"charge": 4, "refund": 2})
 
     def test_safety_of_a_repeated_order(self):
         self.forget_ids_at_once("{shop}orders")
-        shop = self.load_pipeline()
-        web = TestClient(self.load("orders/web.py", pipeline=shop).app)
+        shop = self.load_shop()
+        web = TestClient(shop.web.api)
 
         def place():
-            return self.q.job(shop.ORDERS, web.put("/orders/7", json={"items": ["tea"]}).json()["job"])
+            return self.q.job(
+                shop.tasks.orders.topic, web.put("/orders/7", json={"items": ["tea"]}).json()["job"]
+            )
 
-        self.start_workers(shop.orders, shop.prices)
+        self.start_shop(shop)
         jobs = [place()]
         poll("the order waits for its approval", lambda: jobs[0].info().waits_for == "signal")
         jobs.append(place())
@@ -226,7 +238,7 @@ class PaymentsTest(ShardedTest):
         self.finish(jobs)
         self.assertEqual((self.bank.counts(), place().id), ({"charge": 1}, jobs[0].id))
         self.assertEqual(self.q.get_hash("{shop}totals"), {"charges": b"1", "shipped_cents": b"450"})
-        self.assert_ids_last(shop.ORDERS, hours=7 * 24)
+        self.assert_ids_last(shop.tasks.orders.topic, hours=7 * 24)
 
     def test_safety_of_the_repeated_requests_in_the_guides(self):
         for page, heading, topic in (
@@ -245,20 +257,21 @@ class PaymentsTest(ShardedTest):
                 self.assertEqual(self.stored_messages(topic), 1)
                 self.assert_ids_last(topic, hours=24)
 
-    def check_repeated_report(self, post):
-        first, other, again = (post("/reports", key) for key in ("one", "other", "one"))
+    def check_repeated_report(self, post, path, topic, result):
+        first, other, again = (post(path, key) for key in ("one", "other", "one"))
         self.assertEqual((again, other == first), (first, False))
-        self.assertEqual(post("/reports?wait=true", "one"), {"words": 2})
-        self.assert_ids_last("reports", hours=1)
+        self.assertEqual(post(f"{path}?wait=true", "one"), result)
+        self.assert_ids_last(topic, hours=1)
 
     def test_safety_of_a_repeated_request_to_fastapi(self):
-        self.forget_ids_at_once("reports")
+        self.forget_ids_at_once("{shop}newsletters")
+        self.start_shop(shop := self.load_shop())
 
         def post(path, key):
             return web.post(path, json={"text": "a b"}, headers={"Idempotency-Key": key}).json()
 
-        with TestClient(self.load("fastapi/app.py").app) as web:
-            self.check_repeated_report(post)
+        with TestClient(shop.web.api) as web:
+            self.check_repeated_report(post, "/newsletters", "{shop}newsletters", {"letters": 0})
 
     def test_safety_of_a_repeated_request_to_node(self):
         self.forget_ids_at_once("reports")
@@ -277,4 +290,4 @@ class PaymentsTest(ShardedTest):
             with without_proxy.open(request, timeout=PATIENCE) as response:
                 return json.load(response)
 
-        self.check_repeated_report(post)
+        self.check_repeated_report(post, "/reports", "reports", {"words": 2})

@@ -1,9 +1,12 @@
-"""Runs 1,000 orders of examples/orders, while workers and nodes die and the code changes."""
+"""Runs 1,000 orders of examples/shop, while workers and nodes die and the code changes."""
 
 import itertools
+import re
+import shutil
 import signal
 import subprocess
 import sys
+import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -13,33 +16,57 @@ from stage import Stage
 
 _ROOT = Path(__file__).resolve().parents[3]
 _ORDERS = 1000
-_PYTHON = [sys.executable, "-B", "-c"]
-_EXAMPLE = (_ROOT / "examples" / "orders" / "pipeline.py").read_text()
-# In the totals, a lost step could hide a doubled one.
-_OLD = _EXAMPLE.replace('"{shop}totals"', '"{shop}order:" + str(job.data["number"])')
+_PYTHON = [sys.executable, "-Bu", "-c"]
+# Release 0.6.0 has no apps. Its example runs the same orders with a worker for each task.
+_UNPACK_OLD = 'source .ci/releases && unpack_release "$level_6" "$0" client/python/quorate examples/orders'
+_OLD = "import runpy; runpy.run_module('pipeline', run_name='__main__')"
+_NEW = """
+import quorate
+from shop import app, tasks
+app.run(quorate.Client(), concurrency=16, only=[tasks.orders, tasks.prices])
+"""
 _APPROVAL = "        if job.wait_for("
-_NEW = _OLD.replace(_APPROVAL, f'        job.step("screen", lambda: book(job, "screens"))\n{_APPROVAL}')
 # Of five orders, one has an unknown item, and one is declined.
 _SHOP = """
-import sys, pipeline
+import sys, quorate
+from shop import orders
+q = quorate.Client()
 for line in sys.stdin:
     verb, first, last = line.split()
     for number in range(int(first), int(last)):
         if verb == "place":
-            pipeline.place(number, ["tea", "cup" if number % 5 else "unicorn"])
+            orders.place(q, orders.Order(number, ["tea", "cup" if number % 5 else "unicorn"]))
         elif number % 5:
-            assert pipeline.decide(number, number % 5 > 1), number
+            assert orders.decide(q, number, number % 5 > 1), number
     print(flush=True)
 """
+
+
+def _edit(file: Path, old: str, new: str) -> None:
+    assert old in file.read_text(), f"{file} lacks {old}"
+    file.write_text(file.read_text().replace(old, new))
+
+
+def _copy_both_versions(directory: Path) -> None:
+    subprocess.run(["bash", "-c", _UNPACK_OLD, directory], cwd=_ROOT, check=True)
+    shutil.copytree(_ROOT / "examples" / "shop" / "shop", directory / "shop")
+    old, new = directory / "examples" / "orders" / "pipeline.py", directory / "shop" / "orders.py"
+    # In the totals, a lost step could hide a doubled one.
+    _edit(old, '"{shop}totals"', '"{shop}order:" + str(job.data["number"])')
+    _edit(new, '"{shop}totals"', '"{shop}order:" + str(job.data.number)')
+    _edit(new, _APPROVAL, f'        job.step("screen", lambda: book(job, "screens"))\n{_APPROVAL}')
 
 
 class Shop:
     def __init__(self, cluster: Cluster, cleanup: ExitStack, rust_driver: str | None) -> None:
         """With the driver of Rust, half of the workers are those of drivers/rust_orders.rs."""
         self._cluster, self._cleanup = cluster, cleanup
+        self._directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        _copy_both_versions(self._directory)
+        self._bank = cleanup.enter_context((self._directory / "bank").open("ab"))
         self._web = self._start(*_PYTHON, _SHOP)
-        # In this order, each language gets both signals.
-        self._rust_drivers = itertools.cycle([None, rust_driver, rust_driver, None])
+        # In this order, each language gets both signals, and an old Python runs beside a new one.
+        self._rust_drivers = itertools.cycle([rust_driver, None, None, rust_driver])
         self.workers = [self._start_worker(_OLD), self._start_worker(_OLD)]
 
     def _start_worker(self, source: str) -> "subprocess.Popen[bytes]":
@@ -48,21 +75,30 @@ class Shop:
         return self._start(*_PYTHON, source)
 
     def _start(self, *command: str) -> "subprocess.Popen[bytes]":
+        library = (self._directory if _OLD in command else _ROOT) / "client" / "python"
         settings = {
             "QUORATE_URL": "quorate://" + ",".join(node.address for node in self._cluster.nodes),
-            "PYTHONPATH": f"{_ROOT / 'client' / 'python'}:{_ROOT / 'examples' / 'orders'}",
+            "PYTHONPATH": f"{library}:{self._directory}:{self._directory / 'examples' / 'orders'}",
         }
         with (self._cluster.directory / "shop.log").open("ab") as log:
             process = subprocess.Popen(
                 command,
                 stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
+                stdout=subprocess.PIPE if _SHOP in command else self._bank,
                 stderr=log,
                 env=clean_environment() | settings,
             )
         self._cleanup.enter_context(process)
         self._cleanup.callback(process.kill)
         return process
+
+    def check_payments(self) -> None:
+        """The bank pays once for each key. Only the workers of Python call it."""
+        calls = re.findall(
+            r"((?:charging|refunding) .*?) with the key (.{36})", Path(self._bank.name).read_text()
+        )
+        assert calls, "the bank was never called"
+        assert len(set(calls)) == len(dict(calls)), "a payment has had two keys"
 
     def begin(self, verb: str, first: int, last: int) -> None:
         assert self._web.stdin
@@ -102,7 +138,6 @@ def _expected(number: int) -> dict[str, str]:
 
 
 def orders(stage: Stage) -> list[str]:
-    assert _NEW != _OLD != _EXAMPLE
     with ExitStack() as cleanup:
         shop = Shop(stage.cluster, cleanup, stage.clients.get(RUST_TASKS, [None])[0])
         shop.begin("place", 0, _ORDERS)
@@ -125,6 +160,7 @@ def orders(stage: Stage) -> list[str]:
         shop.finish()
         poll("all orders have ended", lambda: shop.messages("{shop}orders") == 0)
         assert (shop.messages("{shop}mails"), shop.messages("{shop}orders.dlq")) == (_ORDERS, 0)
+        shop.check_payments()
 
     def check(first: int) -> None:
         for number in range(first, first + 100):

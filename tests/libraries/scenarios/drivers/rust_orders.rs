@@ -1,4 +1,4 @@
-//! The workers of `examples/orders/pipeline.py` in Rust. `orders.py` runs both on the same jobs.
+//! The workers of `examples/shop/shop/orders.py` in Rust. `orders.py` runs both on the same jobs.
 
 use std::time::Duration;
 
