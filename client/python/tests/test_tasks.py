@@ -287,7 +287,7 @@ class SafetyTest(TaskTest):
             "400 days": lambda: self.declare(keep=401 * DAY),
             "above 0": lambda: self.declare(keep=0),
             "quorate.Task, not str": lambda: self.q.task(self.name),
-            "no option 'unique'": lambda: self.jobs.submit(1, unique="a"),
+            "no option 'id'": lambda: self.jobs.submit(1, id="a"),
             "name must be a str": lambda: self.jobs.submit(1, name=7),
             "no valid str": lambda: self.jobs.job(1).send(7),
             "cannot be None": lambda: self.q.task(self.declare(message=Any)).job(1).send(None),

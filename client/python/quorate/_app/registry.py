@@ -73,7 +73,7 @@ class Registry:
         limit = concurrency if handler.concurrency is None else handler.concurrency
         with _naming(f"the task {topic!r}"):
             decorate = client.task(handler.task).worker(concurrency=limit, grace=grace, **handler.options)
-        worker = decorate(handler.function)
+            worker = decorate(handler.function)
         for name, arguments in self._schedules.get(topic, {}).items():
             with _naming(f"the schedule {name!r} of the task {topic!r}"):
                 worker.schedule(name, **arguments)

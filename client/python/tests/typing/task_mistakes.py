@@ -46,6 +46,17 @@ def blocking(q: quorate.Client, order: Order) -> None:
     q.task(orders).worker()(wrong_result)  # type: ignore[arg-type]
     q.task(orders).worker()(wrong_body)  # type: ignore[arg-type]
 
+    app = quorate.App()
+
+    @app.handler(orders)
+    def in_app(job: quorate.TaskJob[Order]) -> int:
+        return job.client.increment("orders")
+
+    app.schedule(orders, "daily", "text", every=60)  # type: ignore[misc]
+    app.handler(orders)(wrong_result)  # type: ignore[arg-type]
+    app.handler(orders)(wrong_body)  # type: ignore[arg-type]
+    quorate.AsyncApp().handler(orders)(in_app)  # type: ignore[arg-type]
+
 
 async def with_asyncio(q: quorate.AsyncClient, order: Order) -> None:
     handle = await q.task(orders).submit(order)
