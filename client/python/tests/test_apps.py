@@ -70,6 +70,15 @@ class AppTest(TaskTest):
             app.health(), quorate.Health(alive=False, ready=False, reason="the app is not running")
         )
 
+    def test_an_early_stop_ends_run_but_not_a_test(self) -> None:
+        app, job = self.app_with(), self.jobs.submit(7)
+        app.stop()
+        app.run(self.q)
+        self.assertEqual(job.state(), "ready")
+        app.stop()
+        app.run_until_empty(self.q)
+        self.assertEqual(job.result(0), 7)
+
     def test_threads_grow_neither_with_tasks_nor_with_schedules(self) -> None:
         # These are more waiting requests than one connection allows.
         app, tasks, before = quorate.App(), [self.declare(str(n)) for n in range(520)], threading.enumerate()

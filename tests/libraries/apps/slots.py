@@ -74,6 +74,17 @@ class Slots(Stage):
         self.until_done(short)
         self.assertEqual([it["failures"] for it in app.wait_for("began", topic=short)], [0])
 
+    def test_a_slow_set_up_costs_no_time_limit(self) -> None:
+        (topic,) = self.topics(1)
+        self.submit(topic, "pass")
+        proxy = self.use_proxy(RefusingProxy, "ATLEAST", "BUSY", "busy")
+        app = self.start({"topic": topic, "time_limit_ms": 900})
+        poll("a refusal", lambda: proxy.refusals)
+        self.let_time_pass(1200)
+        self.assertEqual((app.health(), self.failures(topic)), ((True, False), [0]))
+        proxy.is_refusing = False
+        self.until_done(topic)
+
     def test_a_busy_process_leaves_jobs_to_an_idle_one_and_listens_again_later(self) -> None:
         long, early, late = topics = self.topics(3)
         busy = self.start_idle(*topics, concurrency=1)
@@ -125,7 +136,9 @@ class Slots(Stage):
 
     def test_a_task_without_replies_holds_no_slot_for_long(self) -> None:
         silent, other = self.topics(2)
-        proxy = self.use_proxy(RefusingProxy, "FETCH" + chr(len(silent)) + "\0\0\0" + silent, "BUSY", "busy")
+        # Rust sends no name of a command, but only its FETCH has FULL after the topic.
+        marker = f"{silent}\4\0\0\0FULL" if self.language == "rust" else f"FETCH{len(silent):c}\0\0\0{silent}"
+        proxy = self.use_proxy(RefusingProxy, marker, "BUSY", "busy")
         proxy.is_refusing = False
         self.submit(silent, "gate go", count=50)
         app = self.start(silent, other, concurrency=1)

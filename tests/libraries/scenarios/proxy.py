@@ -107,6 +107,8 @@ class Proxy:
 
 _HEADER_BYTES = 24
 _BYTES_OF_FLAGS = {1: 24, 2: 8, 4: 1}
+# Rust sends an opcode in place of the name of a command.
+_NAMES_OF_OPCODES = {17: ["FETCH"], 78: ["PING"], 130: ["READY"]}
 _ERROR_CODES = {"ERR": 0, "BUSY": 3, "OOM": 16}
 
 
@@ -161,7 +163,7 @@ class RecordingProxy(_FrameProxy):
 
     def _passes(self, client: socket.socket, frame: bytes) -> bool:
         at = _HEADER_BYTES + sum(size for flag, size in _BYTES_OF_FLAGS.items() if frame[3] & flag) + 4
-        words = []
+        words = [*_NAMES_OF_OPCODES.get(int.from_bytes(frame[16:18], "little"), [])]
         while at < len(frame):
             end = at + 4 + int.from_bytes(frame[at : at + 4], "little")
             words.append(frame[at + 4 : end].decode(errors="replace"))

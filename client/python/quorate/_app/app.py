@@ -88,10 +88,19 @@ class _AppBase:
 
     @contextlib.contextmanager
     def _new_run(
-        self, workers: _Workers, concurrency: int, health_address: str | None, *, until_empty: bool = False
+        self,
+        workers: _Workers,
+        concurrency: int,
+        health_address: str | None,
+        *,
+        until_empty: bool = False,
+        obeys_early_stop: bool = False,
     ) -> Iterator[AppRun]:
         if self._run:
             raise UsageError("the app is already running")
+        if not obeys_early_stop:
+            # After a `stop` at the end of one test, the next test would run no job.
+            self._is_stop_requested = False
         with contextlib.ExitStack() as stack:
             if health_address is not None:
                 probes = {"/livez": self._why_not_alive, "/readyz": self._readiness_probe()}
@@ -103,7 +112,10 @@ class _AppBase:
                 self._run, self._is_stop_requested = None, False
 
     async def _until_stopped(self, workers: _Workers, concurrency: int, health_address: str | None) -> None:
-        with stopping_on_signals(self.stop), self._new_run(workers, concurrency, health_address) as run:
+        with (
+            stopping_on_signals(self.stop),
+            self._new_run(workers, concurrency, health_address, obeys_early_stop=True) as run,
+        ):
             await run.until_stopped()
 
     async def _until_empty(self, workers: _Workers, concurrency: int, raise_errors: bool) -> None:

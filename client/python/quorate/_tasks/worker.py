@@ -113,7 +113,8 @@ class AsyncTaskWorker(Generic[Body, T]):
         if not setup.is_current(lease.row and lease.row.get("retention")):
             # If the job ended now, its name would be forgotten too early.
             try:
-                await setup.ensure(self._timeout, lease.received_at)
+                with delivery.without_time_limit():
+                    await setup.ensure(self._timeout, lease.received_at)
             except Error as error:
                 if isinstance(error, AuthError):
                     delivery.fail_worker(error)

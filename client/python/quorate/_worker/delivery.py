@@ -188,6 +188,9 @@ class Delivery:
     def fail_worker(self, error: BaseException) -> None:
         self._worker.fail(error)
 
+    def without_time_limit(self) -> contextlib.AbstractContextManager[None]:
+        return self._countdown.paused() if self._countdown else contextlib.nullcontext()
+
     def idempotency_key(self, label: bytes) -> str:
         lease, message = self.lease, self.lease.message
         if not lease.has_detail("salt"):
