@@ -61,6 +61,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   #isSuspended = false;
   /** The requests of steps that have no reply yet. */
   #requests = 0;
+  /** The wait for the set-up of the topic, which uses no time limit. */
+  #setUpMs = 0;
   #hasWarnedOfLoop = false;
   #hasWarnedOfLateCall = false;
 
@@ -90,6 +92,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       const setUp = this.#worker.setup?.compare(this.#lease.row.retention);
       if (setUp) {
         await setUp.catch((error) => this.decide(deferred("no_room", this.#lease, error)));
+        this.#setUpMs = now() - this.#lease.begunAt;
         this.checkOpen();
       }
       const rejection = this.#worker.isJson ? this.#parseBody() : undefined;
@@ -309,7 +312,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   /** A wait for a lock does not count: one dead holder would fail all jobs behind it. */
   #timeLeft(): number {
     const time = now();
-    return this.#lease.begunAt + this.#worker.timeLimit + (this.locks?.waitedUntil(time) ?? 0) - time;
+    const waited = this.#setUpMs + (this.locks?.waitedUntil(time) ?? 0);
+    return this.#lease.begunAt + this.#worker.timeLimit + waited - time;
   }
 
   #watchTimeLimit(): void {
