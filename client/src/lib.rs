@@ -117,6 +117,8 @@ mod elections;
 mod error;
 mod hashes;
 mod jobs;
+#[cfg(feature = "tasks")]
+mod join_all;
 mod kept_lock;
 mod keys;
 mod live_messages;

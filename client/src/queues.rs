@@ -21,13 +21,13 @@ use crate::transport::{Request, RetryPolicy};
 #[derive(Debug, Clone, Default)]
 pub struct Publish {
     id: Option<Bytes>,
-    unique: Option<Bytes>,
+    pub(crate) unique: Option<Bytes>,
     key: Option<Bytes>,
     tenant: Option<Bytes>,
     priority: Option<u8>,
     delay: Option<Duration>,
     at: Option<SystemTime>,
-    ttl: Option<Duration>,
+    pub(crate) ttl: Option<Duration>,
     fence: Option<(Bytes, u64)>,
     headers: BTreeMap<String, Bytes>,
 }

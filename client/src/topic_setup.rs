@@ -1,6 +1,7 @@
 //! Gives the topic of a task its settings, and again when QDEL or a restore has removed them.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use crate::arguments::millis;
 use crate::clock::now;
 use crate::decode::{Fields, bytes, list, number};
 use crate::error::Error;
+use crate::join_all::try_join_all;
 use crate::transport::{Request, RetryPolicy, Transport};
 
 /// A check counts this long for a topic that never shows its retention.
@@ -97,8 +99,29 @@ struct Settings {
 impl TopicSetup {
     /// Precedes a request whose reply goes to `compare`.
     pub(crate) async fn ensure_once(&self, transport: &Transport) -> Result<(), Error> {
-        let is_set_up = matches!(*self.last.lock(), Some(Check { result: Ok(_), .. }));
-        if is_set_up { Ok(()) } else { self.ensure(transport).await }
+        if self.is_set_up() { Ok(()) } else { self.ensure(transport).await }
+    }
+
+    fn is_set_up(&self) -> bool {
+        matches!(*self.last.lock(), Some(Check { result: Ok(_), .. }))
+    }
+
+    /// Runs beside a write whose reply has no retention. It cannot fail, because the write may have
+    /// taken effect. It shares no read, because a wait for its turn would add a round trip.
+    async fn repair(&self, transport: &Transport) -> Result<(), Infallible> {
+        let result = match self.read(transport).await {
+            Ok(Some(Settings { suffice: true, .. })) => Ok(()),
+            Ok(_) => self.ensure(transport).await,
+            Err(error) => Err(error),
+        };
+        if let Err(error) = result {
+            self.warn_of_failure(&error);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn warn_of_failure(&self, error: &Error) {
+        warn!(cause = ?error.to_string(), "cannot set up the task \"{}\"", self.task.topic.escape_ascii());
     }
 
     /// Sets the topic up again if a reply shows that its settings have changed.
@@ -116,7 +139,7 @@ impl TopicSetup {
         seen == last && now() - begun_at < CHECK_TRUSTED_FOR
     }
 
-    /// Precedes a request whose reply has no retention. Concurrent callers share a check.
+    /// Checks the settings now. Concurrent callers share a check.
     pub(crate) async fn ensure(&self, transport: &Transport) -> Result<(), Error> {
         let called_at = now();
         let _turn = timeout(TURN_TIMEOUT, self.turn.lock()).await;
@@ -134,7 +157,7 @@ impl TopicSetup {
         result.map(drop)
     }
 
-    /// Reads first, because each spawn causes a check, and QSET writes to the disks.
+    /// Reads first, because QSET writes to the disks.
     async fn set_up(&self, transport: &Transport) -> Result<Retention, Error> {
         let mut found = self.read(transport).await?;
         let suffice = found.as_ref().is_some_and(|settings| settings.suffice);
@@ -214,33 +237,55 @@ pub(crate) fn is_full(error: &Error) -> bool {
     [Cause::MemoryFull, Cause::DiskFull, Cause::ShardFull].into_iter().any(|cause| error.has_cause(cause))
 }
 
-/// What a transaction with commands of tasks needs before it is sent.
+/// The topics that a spawn, or a transaction with commands of tasks, must check.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Preparation {
-    setups: Vec<Arc<TopicSetup>>,
+    topics: Vec<UsedTopic>,
     /// Why a command could not be added.
     pub(crate) error: Option<Error>,
 }
 
+#[derive(Debug, Clone)]
+struct UsedTopic {
+    setup: Arc<TopicSetup>,
+    /// Until its repair, the topic would drop a job that expires.
+    has_job_with_ttl: bool,
+}
+
 impl Preparation {
-    pub(crate) fn add(&mut self, setup: Arc<TopicSetup>) {
-        if !self.setups.iter().any(|known| known.task == setup.task) {
-            self.setups.push(setup);
+    pub(crate) fn add(&mut self, setup: Arc<TopicSetup>, has_job_with_ttl: bool) {
+        match self.topics.iter_mut().find(|known| known.setup.task == setup.task) {
+            Some(known) => known.has_job_with_ttl |= has_job_with_ttl,
+            None => self.topics.push(UsedTopic { setup, has_job_with_ttl }),
         }
     }
 
     pub(crate) fn append(&mut self, other: Self) {
         self.error = self.error.take().or(other.error);
-        other.setups.into_iter().for_each(|setup| self.add(setup));
+        other.topics.into_iter().for_each(|topic| self.add(topic.setup, topic.has_job_with_ttl));
     }
 
-    pub(crate) async fn run(&self, transport: &Transport) -> Result<(), Error> {
+    /// Runs a write with the checks of its topics. After an error, the write has not started.
+    pub(crate) async fn around<T>(
+        &self,
+        transport: &Transport,
+        write: impl Future<Output = T> + Unpin,
+    ) -> Result<T, Error> {
         if let Some(error) = &self.error {
             return Err(error.clone());
         }
-        for setup in &self.setups {
-            setup.ensure(transport).await?;
+        let mut before = Vec::new();
+        let mut beside = Vec::new();
+        for UsedTopic { setup, has_job_with_ttl } in &self.topics {
+            if *has_job_with_ttl || !setup.is_set_up() {
+                before.push(setup.ensure(transport));
+            } else {
+                beside.push(setup.repair(transport));
+            }
         }
-        Ok(())
+        try_join_all(before).await?;
+        // A read that follows the write would wait for its commit.
+        let (Ok(()), result) = tokio::join!(biased; try_join_all(beside), write);
+        Ok(result)
     }
 }

@@ -246,9 +246,14 @@ impl Transaction {
     /// it contains an ACK, you can safely call `exec` again: if the first attempt took effect, then
     /// the message is already acknowledged, so the ACK aborts the second attempt.
     pub async fn exec(&self) -> Result<Option<Vec<Reply>>, Error> {
-        let transport = self.client.transport();
         #[cfg(feature = "tasks")]
-        self.preparation.run(transport).await?;
+        return self.preparation.around(self.client.transport(), std::pin::pin!(self.send_exec())).await?;
+        #[cfg(not(feature = "tasks"))]
+        self.send_exec().await
+    }
+
+    async fn send_exec(&self) -> Result<Option<Vec<Reply>>, Error> {
+        let transport = self.client.transport();
         let (shard, retry_policy) = self.shard_and_policy(transport.shards());
         // STRICT comes last, so that errors have the numbers of the program's commands.
         let strict = self.is_strict.then(|| vec![Bytes::from_static(b"STRICT")]);

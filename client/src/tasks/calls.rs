@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_protocol::limits::{DELAY_MAX, MANY_MAX};
 use quorate_protocol::op::DEFAULT_GROUP;
-use tracing::error;
+use tracing::warn;
 
 use super::context::JobContext;
 use super::error::{HandlerFailure, STORED_NOTE, TaskError};
@@ -16,7 +16,7 @@ use super::options::{Spawn, Submit};
 use super::steps::entries::{Kind, State};
 use super::steps::store::NewChild;
 use super::task;
-use crate::topic_setup::TopicSetup;
+use crate::topic_setup::{Preparation, TopicSetup};
 use crate::worker::rules::outcome::Outcome;
 
 /// A step that has begun. If it is dropped before its end, it has failed.
@@ -75,7 +75,7 @@ impl<'a> RunningStep<'a> {
 
     fn fail_for_good(&self, reason: &str) -> TaskError {
         let store = &self.job.store;
-        error!(step = ?self.name, cause = ?reason, "a step of {} has failed for good", store.lease.answer().label());
+        warn!(step = ?self.name, cause = ?reason, "a step of {} has failed for good", store.lease.answer().label());
         store.note_failure(self.name, reason);
         TaskError::StepFailed { name: self.name.into(), reason: reason.into() }
     }
@@ -203,10 +203,12 @@ impl JobContext {
         }
         if !children.is_empty() {
             self.begin_new_work().await?;
-            if let Err(error) = setup.ensure(self.client().transport()).await {
-                return Err(store.end_with(error).await);
+            let mut preparation = Preparation::default();
+            preparation.add(setup, options.publish.ttl.is_some());
+            match preparation.around(self.client().transport(), Box::pin(store.spawn(children))).await {
+                Ok(spawned) => spawned?,
+                Err(error) => return Err(store.end_with(error).await),
             }
-            store.spawn(children).await?;
         }
         claimed.keep();
         let ids = names.iter().map(|name| store.entry(Kind::Child, name).map(|child| child.id));

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tracing::warn;
 
 use super::error::TaskError;
 use super::handle::TaskHandle;
@@ -62,6 +61,7 @@ impl<B, R, M> TaskClient<B, R, M> {
         B: Serialize + DeserializeOwned,
     {
         task::check(&self.setup.task)?;
+        options.check()?;
         let name = options.name.clone();
         let args = options.args_with_body(&self.setup.task, body).map_err(TaskError::InvalidValue)?;
         let error = match publish(&self.client, &self.setup, args).await {
@@ -160,7 +160,7 @@ async fn publish(client: &Client, setup: &TopicSetup, mut args: Vec<Bytes>) -> R
     let mut fields = Fields::of(client.send("PUB", args, RetryPolicy::InSession).await?)?;
     // The job is stored, so the caller gets no error. A worker sets the topic up before it runs.
     if let Err(error) = setup.compare(client.transport(), Retention::take_from(&mut fields)).await {
-        warn!(cause = ?error.to_string(), "cannot set up the task \"{}\"", setup.task.topic.escape_ascii());
+        setup.warn_of_failure(&error);
     }
     Ok(Publication { id: number(fields.take("id"))?, is_duplicate: boolean(fields.take("duplicate"))? })
 }

@@ -135,7 +135,8 @@ impl JobLease {
         let HandlerFailure { reason, choice, refusal } = failure;
         let lock_error = refusal.filter(|error| self.job.state.is_lock_error(error));
         match (choice, lock_error) {
-            (Some(Choice::Reject), _) => Outcome::Rejected(reason),
+            (Some(Choice::Reject), _) => Outcome::RejectedByHandler(reason),
+            (Some(Choice::Fatal), _) => Outcome::Rejected(reason),
             (Some(Choice::Retry(delay)), _) => Outcome::Retry(delay, reason),
             (Some(Choice::Postpone(delay)), _) => Outcome::Postponed(delay),
             (_, Some(error)) if error.code() == Some(Code::Deadlock) => Outcome::LockLost(reason),

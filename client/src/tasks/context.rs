@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -87,6 +87,13 @@ impl JobContext {
         self.store.lease.row.full.age.unwrap_or_default()
     }
 
+    /// Returns the time for which a [`Schedule`](super::Schedule) has planned this job, however
+    /// late it runs. Other jobs have none.
+    #[must_use]
+    pub fn scheduled_at(&self) -> Option<SystemTime> {
+        self.store.lease.row.scheduled_at
+    }
+
     /// Returns the number of this delivery, from 1 on. Each wait begins a new delivery too.
     #[must_use]
     pub fn attempt(&self) -> u32 {
@@ -114,7 +121,7 @@ impl JobContext {
         lease.row.identity.idempotency_key(&lease.job.topic, DEFAULT_GROUP, label)
     }
 
-    /// Returns the client of the worker. Its writes take effect each time that the handler runs.
+    /// Returns the client that runs the job. Its writes take effect in each run of the handler.
     #[must_use]
     pub fn client(&self) -> &Client {
         self.store.lease.job.client()

@@ -136,7 +136,7 @@ impl WorkerContext {
         }
         span.record("outcome", outcome.kind());
         debug!(outcome = outcome.kind(), reason = outcome.failure(), "the delivery has ended");
-        answer.end(outcome).await
+        answer.end(outcome, job.is_last_attempt()).await
     }
 
     /// A correct program can do the same, so none of these is an error.

@@ -84,7 +84,7 @@ impl Display for TaskError {
     fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
         match self {
             Self::Client(error) => report_refusal(error),
-            Self::StepFailed { .. } | Self::WaitTimeout { .. } => report_choice(Choice::Reject),
+            Self::StepFailed { .. } | Self::WaitTimeout { .. } => report_choice(Choice::Fatal),
             Self::Suspended | Self::DeliveryFailed { .. } => report_choice(Choice::Decided),
             _ => {}
         }
@@ -120,6 +120,8 @@ impl From<Error> for TaskError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Choice {
     Reject,
+    /// Like `Reject`, for an error of this library.
+    Fatal,
     Retry(Duration),
     Postpone(Duration),
     /// A call has decided the outcome already.
@@ -252,6 +254,10 @@ impl HandlerFailure {
     pub(super) fn new(reason: String) -> Self {
         let reason = String::from_utf8_lossy(&cut_text(&Bytes::from(reason), REASON_BYTES_MAX)).into_owned();
         Self { reason, choice: None, refusal: None }
+    }
+
+    pub(super) fn fatal(reason: String) -> Self {
+        Self { choice: Some(Choice::Fatal), ..Self::new(reason) }
     }
 
     pub(super) fn of(error: &(dyn StdError + 'static)) -> Self {

@@ -2,6 +2,7 @@
 //! docs/coding/writing-a-library.md describes them.
 
 use std::fmt::Display;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use quorate_protocol::limits::NAME_MAX;
@@ -11,11 +12,24 @@ use crate::error::Error;
 
 pub(super) const RESULT_HEADER: &str = "quorate-result";
 pub(super) const IDENTITY_HEADER: &str = "quorate-identity";
+/// The time for which a schedule has planned its job, in Unix milliseconds.
+pub(super) const SCHEDULED_HEADER: &str = "quorate-scheduled";
+/// The end of the year 9999, which is the latest time in Python.
+const SCHEDULED_MS_MAX: u64 = 253_402_300_799_999;
 /// The value of a signal or a message that ends its wait as a timeout.
 pub(super) const TIMED_OUT: &str = "timeout:";
 /// Begins the value of a step that has failed for good.
 pub(super) const FAILED_PREFIX: &str = "error:";
 const NAMESPACE: Uuid = Uuid::from_u128(0x6f1d3c52_8a47_4b9e_9c15_2e7a0d5b84f3);
+
+/// Reads a `SCHEDULED_HEADER`, which any publisher can have written.
+pub(super) fn scheduled_time(header: &[u8]) -> Option<SystemTime> {
+    if !header.iter().all(u8::is_ascii_digit) {
+        return None;
+    }
+    let time_ms = str::from_utf8(header).ok()?.parse().ok().filter(|&ms| ms <= SCHEDULED_MS_MAX)?;
+    UNIX_EPOCH.checked_add(Duration::from_millis(time_ms))
+}
 
 /// Returns the part of a name that chooses its shard.
 pub(super) fn tag(name: &str) -> &str {

@@ -37,7 +37,8 @@ impl<R, M> TaskHandle<R, M> {
     }
 
     /// Returns true if this handle comes from a `submit` that has stored nothing, because the name
-    /// was in use. The handle then follows the earlier job, which may be done or cancelled.
+    /// was in use, or a [unique](super::Submit::unique) job was waiting. The handle then follows
+    /// the earlier job, which may be done or cancelled.
     #[must_use]
     pub fn is_duplicate(&self) -> bool {
         self.is_duplicate

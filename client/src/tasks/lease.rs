@@ -1,13 +1,13 @@
 //! What FETCH has said about a job, and what follows from that.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use quorate_protocol::limits::EVENT_RESULT_BYTES_MAX;
 use quorate_protocol::reply::Reply;
 
-use super::format::{IDENTITY_HEADER, Identity, RESULT_HEADER, beside};
+use super::format::{IDENTITY_HEADER, Identity, RESULT_HEADER, SCHEDULED_HEADER, beside, scheduled_time};
 use crate::arguments::millis;
 use crate::client::Client;
 use crate::decode::{Fields, bytes, number, optional};
@@ -28,6 +28,7 @@ pub(super) struct Fetched {
     pub(super) name: Option<String>,
     pub(super) key: Option<String>,
     pub(super) tenant: Option<String>,
+    pub(super) scheduled_at: Option<SystemTime>,
     pub(super) identity: Identity,
     pub(super) entries: u64,
     pub(super) is_child: bool,
@@ -49,6 +50,7 @@ impl Fetched {
             name: optional(fields.take("name"), bytes)?.as_ref().map(text),
             key: full.key.as_ref().map(text),
             tenant: full.tenant.as_ref().map(text),
+            scheduled_at: full.headers.remove(SCHEDULED_HEADER).as_deref().and_then(scheduled_time),
             full,
             identity,
             entries: optional(fields.take("steps"), number)?.unwrap_or(0),

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::format::{IDENTITY_HEADER, RESULT_HEADER};
+use super::format::{IDENTITY_HEADER, RESULT_HEADER, SCHEDULED_HEADER};
 use super::values::encode_body;
 use crate::arguments::{millis, option_bytes};
+use crate::error::Error;
 use crate::queues::Publish;
 use crate::topic_setup::Declaration;
 
@@ -23,6 +24,8 @@ pub struct Submit {
 
 /// Options of a child. It has no name, because its parent publishes it only once. It has no key,
 /// because it could then wait for its own parent. By default, it has the tenant of its parent.
+///
+/// A child cannot be [unique](Submit::unique). Submit such a job in the transaction of a step.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct Spawn {
@@ -61,8 +64,8 @@ macro_rules! shared_options {
         /// Adds a header, such as `traceparent`.
         pub fn header(self, name: impl Into<String>, value: impl Into<Bytes>) -> Self {
             let name = name.into();
-            // Copied from another job, it would give both the same idempotency keys.
-            if name == IDENTITY_HEADER {
+            // Copied from another job, they would give both the same idempotency keys and time.
+            if name == IDENTITY_HEADER || name == SCHEDULED_HEADER {
                 return self;
             }
             Self { publish: self.publish.header(name, value), ..self }
@@ -82,12 +85,28 @@ impl Submit {
         Self { name: Some(name.into().into()), ..self }
     }
 
+    /// Debounces jobs: while a job with the same text waits, this one is a duplicate, and is not
+    /// stored. While that job runs, one more is stored, and runs after it. The waiting job keeps
+    /// its body and tenant, so let the body be only an id. Such a job cannot have a name.
+    pub fn unique(self, text: impl Into<String>) -> Self {
+        Self { publish: self.publish.unique(text.into()), ..self }
+    }
+
     /// Orders jobs: those with the same key run one at a time, in the order of their submission.
     pub fn key(self, key: impl Into<String>) -> Self {
         Self { publish: self.publish.key(key.into()), ..self }
     }
 
     shared_options!();
+
+    pub(super) fn check(&self) -> Result<(), Error> {
+        if self.name.is_some() && self.publish.unique.is_some() {
+            let text = "a job cannot have both name and unique; use name to run it only once, or unique to \
+                        merge it with a job that still waits";
+            return Err(Error::Usage(text.into()));
+        }
+        Ok(())
+    }
 
     pub(super) fn args_with_body<B>(self, task: &Declaration, body: &B) -> Result<Vec<Bytes>, String>
     where

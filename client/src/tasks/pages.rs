@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_protocol::reply::Reply;
 
 use super::error::TaskError;
-use super::format::{IDENTITY_HEADER, RESULT_HEADER};
+use super::format::{IDENTITY_HEADER, RESULT_HEADER, SCHEDULED_HEADER};
 use crate::client::Client;
 use crate::decode::{bytes, headers, int, list, number, optional};
 use crate::error::Error;
@@ -85,7 +85,7 @@ pub(super) fn time(reply: Reply) -> Result<SystemTime, Error> {
 
 pub(super) fn headers_of_sender(reply: Reply) -> Result<BTreeMap<String, Bytes>, Error> {
     let mut all = optional(reply, headers)?.unwrap_or_default();
-    all.retain(|name, _| name != RESULT_HEADER && name != IDENTITY_HEADER);
+    all.retain(|name, _| ![RESULT_HEADER, IDENTITY_HEADER, SCHEDULED_HEADER].contains(&name.as_str()));
     Ok(all)
 }
 

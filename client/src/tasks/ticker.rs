@@ -13,7 +13,7 @@ use quorate_protocol::reply::Reply;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::format::{beside, check_beside};
+use super::format::{SCHEDULED_HEADER, beside, check_beside};
 use super::options::Submit;
 use super::schedules::{Rule, Schedule, Stored, own_time_ms};
 use crate::client::Client;
@@ -44,8 +44,8 @@ pub(super) struct Ticker {
     key: Bytes,
     ticks: Bytes,
     rule: Rule,
-    /// The PUB of each job.
-    job: Vec<Bytes>,
+    body: Bytes,
+    options: Submit,
     /// The version of the key at the beginning of this step.
     version: u64,
     is_installed: bool,
@@ -68,14 +68,15 @@ impl Ticker {
         check_beside(topic, "ticks", format_args!("{name}.dlq"))?;
         let mut options = Submit::default();
         if !schedule.allows_overlap {
-            options.publish = options.publish.unique(format!("schedule:{name}"));
+            options = options.unique(format!("schedule:{name}"));
         }
         Ok(Self {
             name: name.clone(),
             key: beside(topic, "schedule", name),
             ticks: beside(topic, "ticks", name),
             rule: schedule.rule()?,
-            job: [vec!["PUB".into()], options.args(&setup.task, body)].concat(),
+            body,
+            options,
             version: 0,
             is_installed: false,
             tick: None,
@@ -129,11 +130,17 @@ impl Ticker {
             return Ok(());
         }
         self.setup.ensure(self.client.transport()).await?;
-        let transaction = self.client.transaction().ack(tick).command(self.job.clone());
+        let transaction = self.client.transaction().ack(tick).command(self.job_command(stored.next_ms));
         if self.store(transaction, &self.rule, self.rule.next_ms(now_ms.max(stored.next_ms))?).await? {
             self.tick = None;
         }
         Ok(())
+    }
+
+    fn job_command(&self, due_ms: u64) -> Vec<Bytes> {
+        let mut options = self.options.clone();
+        options.publish = options.publish.header(SCHEDULED_HEADER, due_ms.to_string());
+        [vec!["PUB".into()], options.args(&self.setup.task, self.body.clone())].concat()
     }
 
     /// Watches another rule, and replaces it when its workers have left.

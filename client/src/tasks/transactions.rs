@@ -31,8 +31,9 @@ impl Transaction {
         B: Serialize + DeserializeOwned,
     {
         let task = task.declaration();
-        let args = options.args_with_body(&task, body);
-        self.add_for_task(task, "PUB", args)
+        let has_ttl = options.publish.ttl.is_some();
+        let args = options.check().and_then(|()| options.args_with_body(&task, body).map_err(Error::Usage));
+        self.add_for_task(task, has_ttl, "PUB", args)
     }
 
     /// Like [`TaskHandle::send`](super::TaskHandle::send). The reply is 1, or nil if the job is
@@ -72,19 +73,20 @@ impl Transaction {
 
     fn add_signal(self, task: Declaration, job_id: u64, args: Result<Vec<Bytes>, String>) -> Self {
         let args = args.map(|args| [id_args(task.topic.clone(), &[job_id]), args].concat());
-        self.add_for_task(task, "QSIGNAL", args)
+        self.add_for_task(task, false, "QSIGNAL", args.map_err(Error::Usage))
     }
 
     fn add_for_task(
         mut self,
         task: Declaration,
+        has_ttl: bool,
         verb: &'static str,
-        args: Result<Vec<Bytes>, String>,
+        args: Result<Vec<Bytes>, Error>,
     ) -> Self {
         self.is_strict = true;
-        match task::check(&task).and(args.map_err(Error::Usage)) {
+        match task::check(&task).and(args) {
             Ok(args) => {
-                self.preparation.add(self.client.setups().get(task));
+                self.preparation.add(self.client.setups().get(task), has_ttl);
                 self.command([Bytes::from(verb)].into_iter().chain(args))
             }
             Err(error) => {

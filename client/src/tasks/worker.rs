@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use super::client::TaskClient;
 use super::context::JobContext;
 use super::delivery::{Handler, WorkerContext};
-use super::error::{HandlerError, HandlerFailure, Reject, TaskError};
+use super::error::{HandlerError, HandlerFailure, TaskError};
 use super::job::TaskJob;
 use super::schedules::Schedule;
 use super::supply::{Consumer, Fetching};
@@ -41,8 +41,8 @@ const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 ///
 /// - The result of the handler commits together with the job and its transaction.
 /// - After an error or a panic, the job is retried with exponential backoff, and finally becomes a
-///   dead letter. [`Reject`], [`Retry`](super::Retry) and [`Postpone`](super::Postpone) choose
-///   other outcomes.
+///   dead letter. [`Reject`](super::Reject), [`Retry`](super::Retry) and
+///   [`Postpone`](super::Postpone) choose other outcomes.
 /// - The worker drops the future of a handler whose job was cancelled or is lost, at the time
 ///   limit, and at the end of the grace period.
 /// - Each delivery has a [`tracing`] span `job`, and each step that runs has a span `step`.
@@ -101,9 +101,8 @@ impl<B, R, M> TaskClient<B, R, M> {
                 let running =
                     running.map_err(|why| HandlerFailure::new(format!("cannot read the body: {why}")))?;
                 let result = running.await.map_err(|error| HandlerFailure::of(&*error.boxed()))?;
-                encode(&result).map_err(|why| {
-                    HandlerFailure::of(&Reject::new(format!("cannot store the result: {why}")))
-                })
+                encode(&result)
+                    .map_err(|why| HandlerFailure::fatal(format!("cannot store the result: {why}")))
             })
         });
         let settings = Settings {

@@ -68,16 +68,19 @@ impl<'a> Answer<'a> {
             }
             Err(error) => self.outcome_of_error(error, state, &locks).await,
         };
-        self.end(outcome).await
+        let is_last_attempt = self
+            .full
+            .is_some_and(|full| full.max_deliver.is_some_and(|max| full.failures.saturating_add(1) >= max));
+        self.end(outcome, is_last_attempt).await
     }
 
     /// Returns the job to its topic, without a failure.
     pub(crate) async fn release(&self) -> Result<(), Error> {
-        self.end(Outcome::Returned).await
+        self.end(Outcome::Returned, false).await
     }
 
     /// Logs the outcome, and sends its NACK.
-    pub(crate) async fn end(&self, outcome: Outcome) -> Result<(), Error> {
+    pub(crate) async fn end(&self, outcome: Outcome, is_last_attempt: bool) -> Result<(), Error> {
         match &outcome {
             Outcome::LockLost(cause) | Outcome::NoRoom(cause) => {
                 warn!(?cause, "{} will run again", self.label())
@@ -86,7 +89,11 @@ impl<'a> Answer<'a> {
                 Some(cause) => error!(?cause, "{} cannot be committed", self.label()),
                 None => error!(?cause, "{} has failed", self.label()),
             },
-            Outcome::Rejected(reason) => warn!(?reason, "{} is rejected", self.label()),
+            Outcome::Retry(_, cause) if is_last_attempt => {
+                error!(?cause, "{} has failed, and no retry is left", self.label());
+            }
+            Outcome::Rejected(reason) => error!(?reason, "{} is rejected", self.label()),
+            Outcome::RejectedByHandler(reason) => warn!(?reason, "{} is rejected", self.label()),
             _ => {}
         }
         let is_dead_letter =
@@ -122,7 +129,7 @@ impl<'a> Answer<'a> {
                 return Outcome::Retry(delay, format!("the handler has asked for a retry after {delay:?}"));
             }
             JobError::Postpone(delay) => return Outcome::Postponed(delay),
-            JobError::Reject(reason) => return Outcome::Rejected(reason),
+            JobError::Reject(reason) => return Outcome::RejectedByHandler(reason),
         };
         let cause = sources(&*error).map(ToString::to_string).collect::<Vec<_>>().join(": ");
         let refusal = sources(&*error).find_map(|error| error.downcast_ref::<Error>()).cloned();

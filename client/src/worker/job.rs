@@ -222,7 +222,8 @@ pub enum JobError {
     /// topic has none, the delay is about 1 s after the first failure, and doubles with each, up to
     /// 5 minutes.
     Failed(Box<dyn std::error::Error + Send + Sync>),
-    /// The job has failed, and runs again after this delay, at most 400 days. Nothing is logged.
+    /// The job has failed, and runs again after this delay, at most 400 days. Nothing is logged,
+    /// unless this was the last attempt.
     Retry(Duration),
     /// The job becomes a dead letter at once, with this reason. If it is a dead letter
     /// already, it has failed as with `Failed`.

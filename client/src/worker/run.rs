@@ -4,10 +4,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
-use tracing::warn;
+use tracing::{error, warn};
 
 use super::answer::Answer;
 use super::delivery::Deliveries;
@@ -47,7 +47,7 @@ impl<S: Supply> Run<S> {
                 biased;
                 () = &mut shutting_down => return Error::Closed,
                 Some(ended) = self.tasks.join_next() => {
-                    if let Ok(Err(error)) = ended {
+                    if let Err(error) = result_of(ended) {
                         return error;
                     }
                 }
@@ -78,7 +78,7 @@ impl<S: Supply> Run<S> {
                 let mut result = closed.unwrap_or(Err(Error::Timeout));
                 deliveries.unsubscribed.cancel();
                 while let Some(ended) = tasks.join_next().await {
-                    result = result.and(ended.unwrap_or(Ok(())));
+                    result = result.and(result_of(ended));
                 }
                 result
             };
@@ -97,6 +97,16 @@ impl<S: Supply> Run<S> {
             }
         }))
     }
+}
+
+/// A delivery can panic outside its handler, for example while it prints the handler's error.
+fn result_of(delivery: Result<Result<(), Error>, JoinError>) -> Result<(), Error> {
+    delivery.unwrap_or_else(|cause| {
+        if cause.is_panic() {
+            error!(cause = ?cause.to_string(), "a job was not answered, and returns at the end of its lease");
+        }
+        Ok(())
+    })
 }
 
 /// Ends the supply, and returns the jobs that have not begun.

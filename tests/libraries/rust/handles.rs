@@ -263,3 +263,24 @@ async fn a_family_that_is_too_large_for_one_request_is_cancelled_in_parts() -> R
     assert_eq!(call(&client, "QFIND texts root").await?, Reply::Nil);
     Ok(())
 }
+
+#[tokio::test]
+async fn a_unique_job_merges_only_with_one_that_waits_and_has_no_name() -> Result<()> {
+    let (_node, client) = start().await;
+    let texts = client.task(&TEXTS);
+    let unique = || Submit::default().unique("customer:7");
+    assert_error(texts.submit(&1, unique().name("a")).await, "both name and unique");
+    let named = client.transaction().submit(&TEXTS, &1, unique().name("a"));
+    assert_error(named.exec().await, "both name and unique");
+    assert_eq!(client.topics("*").await?, []);
+    for _ in 0..2 {
+        let first = texts.submit(&1, unique()).await?;
+        let second = texts.submit(&2, unique()).await?;
+        assert_eq!((first.is_duplicate(), second.is_duplicate(), second.id()), (false, true, first.id()));
+        client.transaction().submit(&TEXTS, &3, unique()).exec().await?;
+        assert_eq!(client.topics("texts").await?[0].1, 1);
+        work(&client, &TEXTS).await?;
+        assert_eq!(second.result().await?, "x");
+    }
+    Ok(())
+}

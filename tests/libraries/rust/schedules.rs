@@ -2,7 +2,7 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use quorate_client::tasks::{Schedule, Task, TaskError, TaskJob, TaskWorker};
+use quorate_client::tasks::{Schedule, Submit, Task, TaskError, TaskJob, TaskWorker};
 use quorate_client::testing::TestNode;
 use quorate_client::{Client, Connector, Fetch, Publish, Set};
 use serde_json::{Value, json};
@@ -163,4 +163,26 @@ async fn a_wrong_schedule_is_refused_before_anything_is_stored() {
     let result = soon(valid.schedule(Schedule::every("t", HOUR), &f64::NAN).run()).await;
     assert!(matches!(result, Err(TaskError::InvalidValue(_))), "{result:?}");
     assert_eq!(client.topics("*").await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn a_late_job_has_its_planned_time_and_other_jobs_have_none() {
+    const HEADER: &str = "quorate-scheduled";
+    let (_node, client) = start().await;
+    let reports = client.task(&REPORTS);
+    reports.submit(&0.0, Submit::default().header(HEADER, "7")).await.unwrap();
+    for header in ["", "soon", "-1", "+1", "1.5", "253402300800000", "99999999999999999999"] {
+        client.publish(REPORTS.topic(), "0", Publish::default().header(HEADER, header)).await.unwrap();
+    }
+    store(&client, json!({"every": 1000}), 5000).await;
+    let (sender, mut seen) = tokio::sync::mpsc::unbounded_channel();
+    let worker = reports
+        .worker(move |job, _| std::future::ready(sender.send((job.scheduled_at(), job.headers().len()))));
+    let check = async {
+        for _ in 0..8 {
+            assert_eq!(seen.recv().await, Some((None, 0)));
+        }
+        assert_eq!(seen.recv().await, Some((Some(UNIX_EPOCH + Duration::from_secs(5)), 0)));
+    };
+    worker.schedule(Schedule::every("s", CENTURY), &1.5).run_until(soon(check)).await.unwrap();
 }

@@ -108,6 +108,12 @@ async fn a_user_without_rights_learns_what_is_missing() -> Result<()> {
     let without_history = shop.task(&TEXTS.clone().without_history());
     assert_eq!(without_history.job(job.id()).state().await?, JobState::Gone);
     assert_error(without_history.job(job.id()).result().await, "has expired");
+
+    // The job is stored before the client learns that the settings are gone.
+    let logs = Logs::capture();
+    admin.delete_topic("texts").await?;
+    shop.transaction().submit(&TEXTS, &1, Submit::default()).exec().await?;
+    assert!(logs.text().contains(command));
     Ok(())
 }
 

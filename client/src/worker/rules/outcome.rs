@@ -25,7 +25,10 @@ pub(crate) enum Outcome {
     NoRoom(String),
     Retry(Duration, String),
     Failed(String),
+    /// The library has found a mistake, or the handler has not caught a failure for good.
     Rejected(String),
+    /// The application's own `Reject`, which is a decision and no error.
+    RejectedByHandler(String),
 }
 
 #[cfg(feature = "tasks")]
@@ -42,21 +45,25 @@ impl Outcome {
             Self::NoRoom(_) => "no_room",
             Self::Retry(..) => "retry",
             Self::Failed(_) => "failed",
-            Self::Rejected(_) => "rejected",
+            Self::Rejected(_) | Self::RejectedByHandler(_) => "rejected",
         }
     }
 
     /// Returns the reason, if the outcome counts toward a dead letter.
     pub(crate) fn failure(&self) -> Option<&str> {
         match self {
-            Self::Retry(_, reason) | Self::Failed(reason) | Self::Rejected(reason) => Some(reason),
+            Self::Retry(_, reason)
+            | Self::Failed(reason)
+            | Self::Rejected(reason)
+            | Self::RejectedByHandler(reason) => Some(reason),
             _ => None,
         }
     }
 
     /// Returns the reason, if the outcome would make the job a dead letter.
     pub(crate) fn final_failure(&self, is_last_attempt: bool) -> Option<&str> {
-        self.failure().filter(|_| is_last_attempt || matches!(self, Self::Rejected(_)))
+        self.failure()
+            .filter(|_| is_last_attempt || matches!(self, Self::Rejected(_) | Self::RejectedByHandler(_)))
     }
 }
 
@@ -74,9 +81,13 @@ pub(crate) fn nack_for(outcome: Outcome, attempt: u32, is_dead_letter: bool, ran
             nack.keep().delay(doubled_delay(attempt.saturating_sub(1), random)).reason(reason)
         }
         Outcome::Retry(delay, reason) => nack.delay(delay).reason(reason),
-        Outcome::Rejected(reason) if !is_dead_letter => nack.dead().reason(reason),
+        Outcome::Rejected(reason) | Outcome::RejectedByHandler(reason) if !is_dead_letter => {
+            nack.dead().reason(reason)
+        }
         // A dead letter cannot become one again.
-        Outcome::Failed(reason) | Outcome::Rejected(reason) => nack.backoff().reason(reason),
+        Outcome::Failed(reason) | Outcome::Rejected(reason) | Outcome::RejectedByHandler(reason) => {
+            nack.backoff().reason(reason)
+        }
     })
 }
 

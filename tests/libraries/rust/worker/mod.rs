@@ -2,11 +2,13 @@
 
 mod cancellation;
 mod children;
+mod deaths;
 mod errors;
 mod fixture;
 mod locks;
 mod plain;
 mod proxy;
+mod round_trips;
 mod runs;
 mod steps;
 mod values;
