@@ -90,6 +90,12 @@ impl Client {
         &self.connections.setups
     }
 
+    /// Returns an independent client of the same cluster, which connects in the background.
+    #[cfg(feature = "tasks")]
+    pub(crate) fn with_new_connection(&self) -> Self {
+        Self { connections: Arc::new(Connections::new(self.transport().start_another())), ..*self }
+    }
+
     pub(crate) fn place_for_waiting_read(&self) -> Place {
         self.connections.place()
     }

@@ -42,7 +42,7 @@
 //! | `tls` | connections to a secure cluster; needs a C compiler |
 //! | `cli`, the default | `tls` and the program `quorate`, which an application does not need |
 //!
-//! For background jobs, prefer `tasks` to [`Client::worker`].
+//! For background jobs, prefer `tasks::App` to [`Client::worker`].
 //!
 //! # Connections and retries
 //!
@@ -117,8 +117,6 @@ mod elections;
 mod error;
 mod hashes;
 mod jobs;
-#[cfg(feature = "tasks")]
-mod join_all;
 mod kept_lock;
 mod keys;
 mod live_messages;
@@ -130,6 +128,8 @@ mod message;
 mod observer;
 mod options;
 mod plain_locks;
+#[cfg(feature = "tasks")]
+mod polling;
 mod queues;
 mod raw_command;
 mod rejoin;

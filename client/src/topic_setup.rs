@@ -17,7 +17,7 @@ use crate::arguments::millis;
 use crate::clock::now;
 use crate::decode::{Fields, bytes, list, number};
 use crate::error::Error;
-use crate::join_all::try_join_all;
+use crate::polling::try_join_all;
 use crate::transport::{Request, RetryPolicy, Transport};
 
 /// A check counts this long for a topic that never shows its retention.

@@ -1,5 +1,7 @@
 //! Commits a job of a task with its result, and says what an error means for the job.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
 use quorate_protocol::cause::Cause;
 use quorate_protocol::limits::{ENTRY_VALUE_MAX, EVENT_RESULT_BYTES_MAX};
@@ -16,6 +18,7 @@ use crate::transaction::Transaction;
 use crate::transport::is_temporary;
 use crate::worker::answer::COMMIT_FAILED;
 use crate::worker::commits::{may_commit_later, releasing};
+use crate::worker::pending::PendingResult;
 use crate::worker::rules::outcome::Outcome;
 
 /// Above this size, the key with the result of a child is only a copy, which a full node drops. As
@@ -46,6 +49,7 @@ impl JobLease {
         locks: &mut [KeptLock],
         result: Bytes,
         has_progress: bool,
+        pending: Option<&PendingResult<'_>>,
     ) -> Outcome {
         // A larger one would commit the child, and still count as failed for its parent.
         if self.row.is_child && result.len() > ENTRY_VALUE_MAX {
@@ -76,14 +80,30 @@ impl JobLease {
         let whole =
             (!extras.is_empty()).then(|| extras.into_iter().fold(needed.clone(), Transaction::command));
         let exec = || async {
-            match whole.as_ref().unwrap_or(&needed).exec().await {
+            let result = match whole.as_ref().unwrap_or(&needed).exec().await {
                 Err(error) if whole.is_some() && may_refuse_extras(&error) => Box::pin(needed.exec()).await,
                 result => result,
+            };
+            if let (Some(pending), Err(error)) = (pending, &result)
+                && may_commit_later(self.client(), error)
+            {
+                pending.note_refusal();
             }
+            result
         };
         let result = self.deliveries.committer.until_room(self.client(), &self.job, || true, exec).await;
         warn_of_dropped_messages(&needed, &result);
         self.outcome_of_commit(result, handler_commands, locks).await
+    }
+
+    /// It ignores the replies, because only that of the commit says what has become of the job.
+    pub(super) async fn renew_during_commit(&self) -> Infallible {
+        let lease = self.deliveries.lease;
+        loop {
+            // The wait for a slot and the handler may each have used a third of the lease.
+            tokio::time::sleep(lease / 6).await;
+            _ = Box::pin(self.client().extend(&self.job, lease)).await;
+        }
     }
 
     fn ack_with(&self, result: &Bytes) -> Vec<Bytes> {

@@ -10,16 +10,20 @@ use tracing::{Instrument, Span, debug, field, info_span, warn};
 
 use super::context::JobContext;
 use super::error::{Choice, HandlerFailure, TaskError};
+use super::failures::Failures;
 use super::lease::{Fetched, JobLease};
 use super::steps::cache::EntryCache;
 use super::steps::store::StepStore;
 use super::supply::Slot;
 use crate::client::Client;
 use crate::error::Error;
+use crate::kept_lock::KeptLock;
+use crate::polling::started;
 use crate::topic_setup::TopicSetup;
 use crate::transaction::Transaction;
 use crate::worker::JobError;
 use crate::worker::delivery::{Deliveries, Handling};
+use crate::worker::pending::PendingResults;
 use crate::worker::rules::outcome::Outcome;
 
 /// The stored form of the handler's result, or its error.
@@ -28,13 +32,28 @@ pub(super) type HandlerEnd = Result<Bytes, HandlerFailure>;
 pub(super) type Handler =
     Arc<dyn Fn(JobContext) -> Pin<Box<dyn Future<Output = HandlerEnd> + Send>> + Send + Sync>;
 
-/// What the deliveries of one run share.
+/// What the deliveries of all tasks in one run share.
+pub(super) struct RunContext {
+    cache: Mutex<EntryCache>,
+    /// Only in an app.
+    pending: Option<PendingResults>,
+    /// Only in an app that a test runs.
+    pub(super) failures: Option<Mutex<Failures>>,
+}
+
+impl RunContext {
+    pub(super) fn new(pending: Option<PendingResults>, failures: Option<Mutex<Failures>>) -> Self {
+        Self { cache: Mutex::new(EntryCache::new()), pending, failures }
+    }
+}
+
+/// What the deliveries of one task in one run share.
 pub(super) struct WorkerContext {
     client: Client,
     deliveries: Arc<Deliveries>,
     setup: Arc<TopicSetup>,
     handler: Handler,
-    cache: Mutex<EntryCache>,
+    run: Arc<RunContext>,
     unsent_warning: Once,
     own_name_warning: Once,
 }
@@ -45,14 +64,14 @@ impl WorkerContext {
         deliveries: Arc<Deliveries>,
         setup: Arc<TopicSetup>,
         handler: Handler,
+        run: Arc<RunContext>,
     ) -> Self {
-        let cache = Mutex::new(EntryCache::new());
         Self {
             client,
             deliveries,
             setup,
             handler,
-            cache,
+            run,
             unsent_warning: Once::new(),
             own_name_warning: Once::new(),
         }
@@ -64,7 +83,7 @@ impl WorkerContext {
         row: Fetched,
         slot: Slot,
     ) -> impl Future<Output = Result<(), Error>> {
-        let known = self.cache.lock().take(row.full.id);
+        let known = self.run.cache.lock().take(&(row.full.topic.clone(), row.full.id));
         let plain = self.deliveries.job(self.client.clone(), &row.delivery());
         let lease = JobLease {
             row,
@@ -87,17 +106,14 @@ impl WorkerContext {
         let handler = run_handler(job.clone(), Arc::clone(&self.handler)).instrument(span.clone());
         let handling = self.deliveries.spawn_handler(&job.store.lease.job.state, handler);
         let own_span = span.clone();
-        async move {
-            let _slot = slot;
-            self.finish(&job, handling, &own_span).await
-        }
-        .instrument(span)
+        async move { self.finish(&job, handling, &mut Some(slot), &own_span).await }.instrument(span)
     }
 
     async fn finish(
         &self,
         job: &JobContext,
         handling: Handling<HandlerEnd>,
+        slot: &mut Option<Slot>,
         span: &Span,
     ) -> Result<(), Error> {
         let StepStore { lease, guard, .. } = &*job.store;
@@ -127,16 +143,48 @@ impl WorkerContext {
                 "the handler has returned while a step still runs; await each task that uses the job".into(),
             ),
             (None, Some(Ok(Ok(result)))) => {
-                Box::pin(lease.commit(transaction, &mut locks, result, job.progress.may_exist())).await
+                Box::pin(self.commit(job, transaction, &mut locks, result, slot)).await
             }
         };
         if outcome != Outcome::Committed && outcome.failure().is_none() {
-            self.cache.lock().put(lease.job.id, job.store.take_known());
+            self.run.cache.lock().put((lease.job.topic.clone(), lease.job.id), job.store.take_known());
             self.deliveries.before_release().await;
+        }
+        if let Some(failures) = &self.run.failures {
+            failures.lock().note(job, &outcome);
         }
         span.record("outcome", outcome.kind());
         debug!(outcome = outcome.kind(), reason = outcome.failure(), "the delivery has ended");
         answer.end(outcome, job.is_last_attempt()).await
+    }
+
+    /// In an app, frees the slot when the commit of a mere result is sent. The next job could
+    /// depend on other writes or on locks, and its crash could kill a job that has failed before.
+    async fn commit(
+        &self,
+        job: &JobContext,
+        transaction: Transaction,
+        locks: &mut [KeptLock],
+        result: Bytes,
+        slot: &mut Option<Slot>,
+    ) -> Outcome {
+        let lease = &job.store.lease;
+        let has_progress = job.progress.may_exist();
+        let Some(results) = &self.run.pending else {
+            return lease.commit(transaction, locks, result, has_progress, None).await;
+        };
+        let is_mere_result = transaction.is_empty() && locks.is_empty() && lease.row.full.failures == 0;
+        let pending =
+            if is_mere_result { results.try_add(result.len() + lease.job.body.len()) } else { None };
+        let commit = started(lease.commit(transaction, locks, result, has_progress, pending.as_ref()));
+        if pending.is_some() {
+            *slot = None;
+        }
+        tokio::select! {
+            biased;
+            outcome = commit => outcome,
+            never = lease.renew_during_commit() => match never {},
+        }
     }
 
     /// A correct program can do the same, so none of these is an error.

@@ -29,7 +29,7 @@ pub enum TaskError {
     Client(Error),
     /// A value does not fit its type, or JSON would change it. The text has the path of the field.
     InvalidValue(String),
-    /// The job of a handle is a dead letter.
+    /// The job of a handle, or one that a test has run, is a dead letter.
     #[non_exhaustive]
     JobFailed {
         /// The reason of its last failure.

@@ -6,7 +6,7 @@
 //! ```no_run
 //! use std::time::Duration;
 //! use quorate_client::Connector;
-//! use quorate_client::tasks::{Submit, Task, TaskError, TaskJob};
+//! use quorate_client::tasks::{App, Submit, Task, TaskError, TaskJob};
 //!
 //! const DAY: Duration = Duration::from_secs(86_400);
 //! // The types of the body, the result and the messages.
@@ -21,10 +21,11 @@
 //! }
 //!
 //! # async fn example() -> Result<(), TaskError> {
-//! let orders = Connector::from_env()?.connect().await?.task(&ORDERS);
-//! let order = orders.submit(&12, Submit::named("order:7")).await?;
+//! let client = Connector::from_env()?.connect().await?;
+//! let order = client.task(&ORDERS).submit(&12, Submit::named("order:7")).await?;
 //! order.send(&true).await?;
-//! orders.worker(book).concurrency(8).run_until(tokio::signal::ctrl_c()).await?;
+//! let app = App::new().handler(&ORDERS, book).concurrency(8);
+//! app.run_until(&client, tokio::signal::ctrl_c()).await?;
 //! # Ok(())
 //! # }
 //! ```
@@ -34,20 +35,23 @@
 //! | declare a kind of job | [`Task`] |
 //! | submit and search jobs, and limit tenants | [`TaskClient`] |
 //! | get a job's result, send it a message, or cancel it | [`TaskHandle`] |
-//! | run jobs | [`TaskWorker`], [`Schedule`] |
+//! | run jobs and schedules, and answer probes | [`App`], [`Schedule`], [`Health`] |
 //! | store steps, wait, and spawn children | [`TaskJob`] |
 //! | use transactions, locks, progress and idempotency keys | [`JobContext`] |
 //! | choose what follows an error | [`Reject`], [`Retry`], [`Postpone`] |
 
+mod app;
 mod calls;
 mod client;
 mod commits;
 #[cfg(doctest)]
 mod compile_errors;
+mod consumer;
 mod context;
 mod cron;
 mod delivery;
 mod error;
+mod failures;
 mod format;
 mod guard;
 mod handle;
@@ -60,6 +64,7 @@ mod options;
 mod pages;
 mod progress;
 mod raw_values;
+mod ready;
 mod schedules;
 mod signals;
 mod steps;
@@ -73,6 +78,7 @@ mod values;
 mod worker;
 
 pub use crate::jobs::JobState;
+pub use app::{App, HandlerOptions, Health};
 pub use client::TaskClient;
 pub use context::JobContext;
 pub use error::{BoxError, HandlerError, Postpone, Reject, Retry, TaskError};

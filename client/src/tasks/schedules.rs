@@ -24,7 +24,7 @@ const UTC: &str = "UTC";
 /// The last day of the year 9999.
 const LATEST_MS: u64 = 253_402_214_400_000;
 
-/// The times at which [`TaskWorker::schedule`](super::TaskWorker::schedule) submits a job.
+/// The times at which [`App::schedule`](super::App::schedule) submits a job.
 #[derive(Debug, Clone)]
 #[must_use]
 pub struct Schedule {

@@ -38,7 +38,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const IDLE_CHECKS_MAX: u32 = 3;
 
 pub(super) struct Ticker {
-    client: Client,
+    pub(super) client: Client,
     setup: Arc<TopicSetup>,
     name: String,
     key: Bytes,

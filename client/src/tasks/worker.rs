@@ -15,12 +15,13 @@ use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 
 use super::client::TaskClient;
+use super::consumer::Consumer;
 use super::context::JobContext;
-use super::delivery::{Handler, WorkerContext};
+use super::delivery::{Handler, RunContext, WorkerContext};
 use super::error::{HandlerError, HandlerFailure, TaskError};
 use super::job::TaskJob;
 use super::schedules::Schedule;
-use super::supply::{Consumer, Fetching};
+use super::supply::Fetching;
 use super::task::{self, Types};
 use super::ticker::Ticker;
 use super::values::{decode_body, encode, encode_body};
@@ -34,20 +35,13 @@ use crate::worker::run::Run;
 use crate::worker::strict::wait_for_level;
 
 /// It ends before Kubernetes kills the process, which it does after 30 s by default.
-const GRACE: Duration = Duration::from_secs(20);
-const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const GRACE: Duration = Duration::from_secs(20);
+pub(super) const EMPTY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs a handler for each job of a task. [`TaskClient::worker`] creates it.
+/// Runs a handler for each job of one task. [`TaskClient::worker`] creates it.
 ///
-/// - The result of the handler commits together with the job and its transaction.
-/// - After an error or a panic, the job is retried with exponential backoff, and finally becomes a
-///   dead letter. [`Reject`](super::Reject), [`Retry`](super::Retry) and
-///   [`Postpone`](super::Postpone) choose other outcomes.
-/// - The worker drops the future of a handler whose job was cancelled or is lost, at the time
-///   limit, and at the end of the grace period.
-/// - Each delivery has a [`tracing`] span `job`, and each step that runs has a span `step`.
-/// - Each handler is a tokio task. Move work that blocks to [`tokio::task::spawn_blocking`], so
-///   that the leases are extended in time.
+/// Prefer an [`App`](super::App), which runs any number of tasks. Its rules for handlers apply here
+/// too, except that each job keeps its slot until it has committed.
 #[must_use = "a worker does nothing until `run` or `run_until` is called"]
 pub struct TaskWorker<B> {
     settings: Settings,
@@ -55,34 +49,23 @@ pub struct TaskWorker<B> {
 }
 
 #[derive(Clone)]
-struct Settings {
-    client: Client,
-    setup: Arc<TopicSetup>,
-    handler: Handler,
-    concurrency: u32,
-    lease: Duration,
-    grace: Duration,
-    time_limit: Option<Duration>,
-    is_detached: bool,
-    waits_for_room: bool,
+pub(super) struct Settings {
+    pub(super) client: Client,
+    pub(super) setup: Arc<TopicSetup>,
+    pub(super) handler: Handler,
+    pub(super) concurrency: u32,
+    pub(super) lease: Duration,
+    pub(super) grace: Duration,
+    pub(super) time_limit: Option<Duration>,
+    pub(super) is_detached: bool,
+    pub(super) waits_for_room: bool,
     /// Each with its body, or with the reason why JSON cannot hold it.
-    schedules: Vec<(Schedule, Result<Bytes, String>)>,
+    pub(super) schedules: Vec<(Schedule, Result<Bytes, String>)>,
 }
 
 impl<B, R, M> TaskClient<B, R, M> {
-    /// Returns a worker that calls `handler` with each job and its body.
-    ///
-    /// ```no_run
-    /// # use quorate_client::tasks::{TaskClient, TaskError, TaskJob};
-    /// async fn count_words(_job: TaskJob, text: String) -> Result<usize, TaskError> {
-    ///     Ok(text.split_whitespace().count())
-    /// }
-    ///
-    /// # async fn example(texts: TaskClient<String, usize>) -> Result<(), TaskError> {
-    /// texts.worker(count_words).concurrency(8).run_until(tokio::signal::ctrl_c()).await?;
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// Returns a worker that calls `handler` with each job and its body. For a new program, prefer
+    /// an [`App`](super::App).
     pub fn worker<F, E, Kind>(
         &self,
         handler: impl Fn(TaskJob<M>, B) -> F + Send + Sync + 'static,
@@ -93,32 +76,31 @@ impl<B, R, M> TaskClient<B, R, M> {
         F: Future<Output = Result<R, E>> + Send + 'static,
         E: HandlerError<Kind>,
     {
-        let handler: Handler = Arc::new(move |job: JobContext| {
-            let running =
-                decode_body(&job.store.lease.job.body).map(|body| Box::pin(handler(TaskJob::new(job), body)));
-            Box::pin(async move {
-                // This is no rejection, because a newer worker may be able to read the body.
-                let running =
-                    running.map_err(|why| HandlerFailure::new(format!("cannot read the body: {why}")))?;
-                let result = running.await.map_err(|error| HandlerFailure::of(&*error.boxed()))?;
-                encode(&result)
-                    .map_err(|why| HandlerFailure::fatal(format!("cannot store the result: {why}")))
-            })
-        });
-        let settings = Settings {
-            client: self.client.clone(),
-            setup: Arc::clone(&self.setup),
-            handler,
-            concurrency: 1,
-            lease: Duration::from_millis(MESSAGE_LEASE),
-            grace: GRACE,
-            time_limit: None,
-            is_detached: false,
-            waits_for_room: true,
-            schedules: Vec::new(),
-        };
+        let settings = Settings::new(self.client.clone(), Arc::clone(&self.setup), without_types(handler));
         TaskWorker { settings, types: PhantomData }
     }
+}
+
+pub(super) fn without_types<B, R, M, F, E, Kind>(
+    handler: impl Fn(TaskJob<M>, B) -> F + Send + Sync + 'static,
+) -> Handler
+where
+    B: DeserializeOwned,
+    R: Serialize + DeserializeOwned,
+    F: Future<Output = Result<R, E>> + Send + 'static,
+    E: HandlerError<Kind>,
+{
+    Arc::new(move |job: JobContext| {
+        let running =
+            decode_body(&job.store.lease.job.body).map(|body| Box::pin(handler(TaskJob::new(job), body)));
+        Box::pin(async move {
+            // This is no rejection, because a newer worker may be able to read the body.
+            let running =
+                running.map_err(|why| HandlerFailure::new(format!("cannot read the body: {why}")))?;
+            let result = running.await.map_err(|error| HandlerFailure::of(&*error.boxed()))?;
+            encode(&result).map_err(|why| HandlerFailure::fatal(format!("cannot store the result: {why}")))
+        })
+    })
 }
 
 impl<B> TaskWorker<B> {
@@ -201,12 +183,10 @@ impl<B> TaskWorker<B> {
             stop.await;
             Ok(())
         });
-        let has_level =
-            wait_for_level(&settings.client, "worker", &settings.setup.task.topic, || settings.set_up());
         tokio::select! {
             biased;
             _ = &mut stop => return Ok(()),
-            result = settings.client.transport().until_shutdown(has_level) => result?,
+            result = settings.client.transport().until_shutdown(settings.wait_for_set_up()) => result?,
         }
         // The schedules end with this future, so they submit no job during the grace.
         let stop = async {
@@ -251,7 +231,22 @@ impl<B> TaskWorker<B> {
 }
 
 impl Settings {
-    fn check(&self) -> Result<(), Error> {
+    pub(super) fn new(client: Client, setup: Arc<TopicSetup>, handler: Handler) -> Self {
+        Self {
+            client,
+            setup,
+            handler,
+            concurrency: 1,
+            lease: Duration::from_millis(MESSAGE_LEASE),
+            grace: GRACE,
+            time_limit: None,
+            is_detached: false,
+            waits_for_room: true,
+            schedules: Vec::new(),
+        }
+    }
+
+    pub(super) fn check(&self) -> Result<(), Error> {
         if self.concurrency == 0 {
             return Err(Error::Usage("concurrency must be at least 1".into()));
         }
@@ -264,7 +259,7 @@ impl Settings {
         task::check(&self.setup.task)
     }
 
-    fn tickers(&self) -> Result<Vec<Ticker>, TaskError> {
+    pub(super) fn tickers(&self) -> Result<Vec<Ticker>, TaskError> {
         let mut tickers = Vec::new();
         for (at, (schedule, body)) in self.schedules.iter().enumerate() {
             let name = &schedule.name;
@@ -283,7 +278,7 @@ impl Settings {
         Ok(tickers)
     }
 
-    async fn set_up(&self) -> Result<(), Error> {
+    pub(super) async fn set_up(&self) -> Result<(), Error> {
         match self.setup.ensure(self.client.transport()).await {
             // Only workers can drain a full node. Each delivery tries the set-up again.
             Err(error) if is_full(&error) => Ok(()),
@@ -291,21 +286,38 @@ impl Settings {
         }
     }
 
-    async fn run_until(&self, stop: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+    /// Outlasts outages, and waits for feature level 6.
+    pub(super) async fn wait_for_set_up(&self) -> Result<(), Error> {
+        wait_for_level(&self.client, "worker", &self.setup.task.topic, || self.set_up()).await
+    }
+
+    pub(super) fn consumer(&self) -> Consumer {
+        Consumer::new(self.client.clone(), self.setup.task.topic.clone(), self.lease, self.is_detached)
+    }
+
+    pub(super) fn deliveries(&self, stops_with: Option<&Deliveries>) -> Deliveries {
         let mut strict = self.client.clone();
         strict.is_strict = true;
-        let deliveries = Arc::new(Deliveries::new(strict, self.lease, self.time_limit));
+        let mut deliveries = Deliveries::new(strict, self.lease, self.time_limit);
+        if let Some(other) = stops_with {
+            deliveries.stop_with(other);
+        }
         if !self.waits_for_room {
             deliveries.committer.never_wait();
         }
-        let consumer =
-            Consumer::new(self.client.clone(), self.setup.task.topic.clone(), self.lease, self.is_detached);
-        let mut run = Run::new(Arc::clone(&deliveries), Fetching::new(consumer, self.concurrency as usize));
+        deliveries
+    }
+
+    async fn run_until(&self, stop: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        let deliveries = Arc::new(self.deliveries(None));
+        let mut run =
+            Run::new(Arc::clone(&deliveries), Fetching::new(self.consumer(), self.concurrency as usize));
         let context = Arc::new(WorkerContext::new(
             self.client.clone(),
             deliveries,
             Arc::clone(&self.setup),
             Arc::clone(&self.handler),
+            Arc::new(RunContext::new(None, None)),
         ));
         let result = tokio::select! {
             biased;
@@ -316,7 +328,7 @@ impl Settings {
         result
     }
 
-    async fn has_work(&self) -> Result<bool, Error> {
+    pub(super) async fn has_work(&self) -> Result<bool, Error> {
         let topic = &self.setup.task.topic;
         let info = self.client.send("QINFO", vec![topic.clone()], RetryPolicy::Read).await?;
         let mut info = Fields::of(info).unwrap_or_default();

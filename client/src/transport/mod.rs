@@ -127,6 +127,8 @@ impl Transport {
             self.runtime.clone(),
             Arc::clone(&self.brake),
         );
+        // A write that comes before the connection must already choose the right session.
+        transport.multiplexer.set_shards(self.shards());
         let running = Arc::clone(&transport);
         self.runtime.spawn(async move {
             let Route { target, dialers, first_dialer } = &running.route;
@@ -197,6 +199,12 @@ impl Transport {
             results.push(running.next().await);
         }
         multi_shard_writes::combine(results)
+    }
+
+    /// Completes when a write must wait for the oldest request of its session, from this call on.
+    #[cfg(feature = "tasks")]
+    pub(crate) fn session_window_full(&self) -> impl Future<Output = ()> {
+        self.multiplexer.window_full.notified()
     }
 
     /// Changes the database of this connection and of all later ones.

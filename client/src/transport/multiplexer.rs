@@ -39,6 +39,8 @@ pub(super) struct Multiplexer {
     pending: Mutex<PendingRequests>,
     request_queued: Notify,
     seq_released: Notify,
+    /// A request waits for a sequence number.
+    pub(super) window_full: Notify,
     session_needed: Notify,
     /// The number of shards of the cluster. It is 1 until the first reply of SESSION OPEN contains
     /// the real number. `Client::connect` waits for this reply.
@@ -81,6 +83,7 @@ impl Multiplexer {
             pending: Mutex::default(),
             request_queued: Notify::new(),
             seq_released: Notify::new(),
+            window_full: Notify::new(),
             session_needed: Notify::new(),
             shards: AtomicU16::new(1),
             election_time: retry.min(ELECTION_TIME_MAX),
@@ -89,6 +92,10 @@ impl Multiplexer {
 
     pub(super) fn shards(&self) -> u16 {
         self.shards.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_shards(&self, shards: u16) {
+        self.shards.store(shards, Ordering::Relaxed);
     }
 
     /// Takes the next sequence number in the session of a shard. Waits while the session has
@@ -108,6 +115,7 @@ impl Multiplexer {
                 }
                 return Seq { multiplexer: self, shard, number };
             }
+            self.window_full.notify_waiters();
             released.await;
         }
     }
@@ -261,7 +269,7 @@ impl Multiplexer {
             match reply {
                 SessionReply::Open { id, shards } => {
                     if let Some(shards) = shards {
-                        self.shards.store(shards, Ordering::Relaxed);
+                        self.set_shards(shards);
                     }
                     self.pending.lock().session_opened(shard, id);
                     state.note_ready();

@@ -62,6 +62,14 @@ impl Deliveries {
         }
     }
 
+    /// Lets the `Run` of other deliveries stop these too.
+    #[cfg(feature = "tasks")]
+    pub(crate) fn stop_with(&mut self, other: &Self) {
+        self.cancelled = other.cancelled.clone();
+        self.unsubscribed = other.unsubscribed.clone();
+        self.committer = Committer::new(self.lease, other.unsubscribed.clone());
+    }
+
     /// Starts a plain handler. The returned future waits for it, and answers its message. An error
     /// ends the worker.
     pub(super) fn start<H, F>(

@@ -11,6 +11,8 @@ mod job;
 mod job_lock;
 mod lease;
 mod locks;
+#[cfg(feature = "tasks")]
+pub(crate) mod pending;
 pub(crate) mod rules;
 pub(crate) mod run;
 pub(crate) mod strict;

@@ -2,4 +2,5 @@
 
 pub mod bank;
 pub mod orders;
+pub mod probes;
 pub mod web;

@@ -1,8 +1,10 @@
-//! Runs the web server and a worker, until SIGTERM or Ctrl-C.
+//! Runs the web server and the app, until SIGTERM or Ctrl-C.
+
+use std::sync::Arc;
 
 use quorate_client::Connector;
 use shop::bank::Bank;
-use shop::{orders, web};
+use shop::{orders, probes, web};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -24,11 +26,12 @@ async fn main() -> anyhow::Result<()> {
         stop.cancel();
         anyhow::Ok(())
     };
-    let server =
-        axum::serve(listener, web::router(&client)).with_graceful_shutdown(stop.clone().cancelled_owned());
-    let worker = orders::worker(&client, Bank::default()).run_until(stop.cancelled());
-    // If the worker fails, for example without a permission, the whole service exits.
-    let result = tokio::try_join!(signals, async { Ok(server.await?) }, async { Ok(worker.await?) });
+    let app = Arc::new(orders::app(Bank::default()));
+    let router = web::router(&client).merge(probes::router(app.clone()));
+    let server = axum::serve(listener, router).with_graceful_shutdown(stop.clone().cancelled_owned());
+    let jobs = app.run_until(&client, stop.cancelled());
+    // If the app fails, for example without a permission, the whole service exits.
+    let result = tokio::try_join!(signals, async { Ok(server.await?) }, async { Ok(jobs.await?) });
     client.shutdown().await;
     result.map(drop)
 }

@@ -3,8 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use quorate_client::Client;
-use quorate_client::tasks::{Task, TaskError, TaskJob, TaskWorker};
+use quorate_client::tasks::{App, Task, TaskError, TaskJob};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -35,8 +34,8 @@ pub enum Outcome {
     Expired,
 }
 
-pub fn worker(client: &Client, bank: Bank) -> TaskWorker<Order> {
-    client.task(&ORDERS).worker(move |job, order| fulfil(job, order, bank.clone())).concurrency(8)
+pub fn app(bank: Bank) -> App {
+    App::new().handler(&ORDERS, move |job, order| fulfil(job, order, bank.clone())).concurrency(8)
 }
 
 async fn fulfil(mut job: TaskJob<Approval>, order: Order, bank: Bank) -> Result<Outcome, TaskError> {

@@ -1,5 +1,6 @@
 //! Sends requests to the service. Each test has a node of its own, with four shards.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -45,9 +46,9 @@ impl Shop {
         assert_eq!(self.request("POST", "/orders/7/approval", json!({"approved": approved})).await.0, 202);
     }
 
-    /// Runs a new worker until no job is ready, and returns what the service says about the order.
+    /// Runs a new app until no job is ready, and returns what the service says about the order.
     async fn work(&self) -> Value {
-        orders::worker(&self.client, self.bank.clone()).run_until_empty().await.unwrap();
+        orders::app(self.bank.clone()).run_until_empty(&self.client).await.unwrap();
         self.request("GET", "/orders/7", Value::Null).await.1
     }
 
@@ -80,7 +81,7 @@ async fn a_retry_after_a_lost_reply_pays_once() {
     shop.bank.lose_next_reply().await;
     shop.decide(true).await;
     // `run_until_empty` would not wait for the backoff.
-    orders::worker(&shop.client, shop.bank.clone()).run_until(shop.job().await.result()).await.unwrap();
+    orders::app(shop.bank.clone()).run_until(&shop.client, shop.job().await.result()).await.unwrap();
     shop.assert_paid_once().await;
 }
 
@@ -90,6 +91,8 @@ async fn a_retried_dead_letter_pays_once() {
     shop.client.task(&ORDERS).configure(TopicSettings::default().max_deliver(1)).await.unwrap();
     shop.bank.lose_next_reply().await;
     shop.decide(true).await;
+    let error = orders::app(shop.bank.clone()).run_until_empty(&shop.client).await.unwrap_err();
+    assert!(error.to_string().contains("the bank's reply was lost"));
     assert_eq!(shop.work().await, json!({"state": "failed"}));
     shop.order().await;
     shop.job().await.retry().await.unwrap();
@@ -127,4 +130,24 @@ async fn a_bad_request_creates_no_order() {
     assert_eq!(shop.request("PUT", "/orders/eight", json!({"cents": 1})).await.0, 400);
     assert_eq!(shop.request("POST", "/orders/8/approval", json!({"approved": true})).await.0, 404);
     assert_eq!(shop.request("GET", "/orders/8", Value::Null).await.0, 404);
+}
+
+#[tokio::test]
+async fn an_outage_fails_only_the_readiness_probe() {
+    let node = TestNode::start();
+    let client = node.client().await;
+    let app = Arc::new(orders::app(Bank::default()));
+    let probe = async |path| {
+        let request = Request::get(path).body(Body::empty()).unwrap();
+        shop::probes::router(app.clone()).oneshot(request).await.unwrap().status()
+    };
+    let checks = async {
+        while probe("/readyz").await != 200 {
+            tokio::task::yield_now().await;
+        }
+        drop(node);
+        assert_eq!([probe("/livez").await, probe("/readyz").await], [200, 503]);
+    };
+    tokio::time::timeout(Duration::from_secs(30), app.run_until(&client, checks)).await.unwrap().unwrap();
+    assert_eq!(probe("/livez").await, 503);
 }

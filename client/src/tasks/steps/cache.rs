@@ -25,8 +25,11 @@ impl Known {
     }
 }
 
+/// The topic and the id of a job. Jobs of two topics can have the same id.
+pub(crate) type JobKey = (Bytes, u64);
+
 pub(crate) struct EntryCache {
-    jobs: LruCache<u64, Known>,
+    jobs: LruCache<JobKey, Known>,
     size_bytes: usize,
 }
 
@@ -35,17 +38,17 @@ impl EntryCache {
         Self { jobs: LruCache::unbounded(), size_bytes: 0 }
     }
 
-    pub(crate) fn take(&mut self, job: u64) -> Known {
-        let known = self.jobs.pop(&job).unwrap_or_default();
+    pub(crate) fn take(&mut self, job: &JobKey) -> Known {
+        let known = self.jobs.pop(job).unwrap_or_default();
         self.size_bytes -= known.size_bytes();
         known
     }
 
-    pub(crate) fn put(&mut self, job: u64, known: Known) {
+    pub(crate) fn put(&mut self, job: JobKey, known: Known) {
         if known.entries.count() == 0 {
             return;
         }
-        self.take(job);
+        self.take(&job);
         self.size_bytes += known.size_bytes();
         self.jobs.put(job, known);
         while self.size_bytes > CACHE_BYTES_MAX
@@ -77,9 +80,9 @@ mod tests {
                     topic: None,
                 },
             );
-            cache.put(job, known);
+            cache.put((Bytes::new(), job), known);
         }
-        assert_eq!([1, 2, 3].map(|job| cache.take(job).entries.count()), [1, 0, 1]);
+        assert_eq!([1, 2, 3].map(|job| cache.take(&(Bytes::new(), job)).entries.count()), [1, 0, 1]);
         assert_eq!(cache.size_bytes, 0);
     }
 }

@@ -9,6 +9,8 @@ pub(crate) mod overlap;
 #[cfg(feature = "tasks")]
 pub(crate) mod prefetch;
 pub(super) mod room;
+#[cfg(feature = "tasks")]
+pub(crate) mod turns;
 
 #[cfg(all(test, feature = "tasks"))]
 mod tests;

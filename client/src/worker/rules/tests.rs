@@ -11,6 +11,7 @@ use super::outcome::{Outcome, nack_for};
 use super::overlap::Overlap;
 use super::prefetch::{Limits, Prefetch, RunningJob, fetch_count};
 use super::room::RoomWait;
+use super::turns::{Fetch, Turns, has_rate_in};
 use crate::decode::Fields;
 use crate::queues::Nack;
 
@@ -208,5 +209,64 @@ fn a_fetch_has_the_count_of_its_vector() {
         let [free, ready, ahead] =
             ["free", "ready", "ahead"].map(|name| case[name].as_u64().unwrap().try_into().unwrap());
         assert_eq!(fetch_count(free, ready, ahead), case["expect"], "{}", case["name"]);
+    }
+}
+
+fn count(value: &Value) -> usize {
+    value.as_u64().unwrap_or(0).try_into().unwrap()
+}
+
+#[test]
+fn tasks_take_turns_as_the_vectors_say() {
+    let start = crate::clock::now();
+    let time = |ms: &Value| start + millis(ms).unwrap_or_default();
+    let fetch = |given: &Value| Fetch {
+        task: count(&given["task"]),
+        slots: count(&given["slots"]),
+        listens: given["listens"] == true,
+        may_prefetch: given["may_prefetch"] == true,
+    };
+    for case in cases("turns") {
+        let name = &case["name"];
+        let mut turns =
+            Turns::new(count(&case["concurrency"]), items(&case["task_limits"]).iter().map(count));
+        for call in items(&case["calls"]) {
+            let task = count(&call["task"]);
+            let now = time(&call["now_ms"]);
+            for _ in 0..call["times"].as_u64().unwrap_or(1) {
+                match call["call"].as_str().unwrap() {
+                    "note_limits" => turns.note_limits(task, limits(call).unwrap(), call["has_rate"] == true),
+                    "note_ready" => turns.note_ready(task, count(&call["count"])),
+                    "note_request" => turns.note_request(task, now),
+                    "note_reply" => turns.note_reply(task, millis(&call["age_ms"]), now),
+                    "note_requeue" => turns.note_requeue(task),
+                    "note_start" => turns.note_start(task, now),
+                    "note_end" => turns.note_end(task, time(&call["begun_at_ms"]), now),
+                    "next_task" => check(&case, call, turns.next_task()),
+                    "withdrawals" => check(&case, call, turns.withdrawals(now)),
+                    "check_at" => {
+                        let found = turns.check_at().map(|time| time - start);
+                        assert_eq!(found, millis(&call["returns"]), "{name}: {call}");
+                    }
+                    "fetches" => {
+                        let wanted: Vec<_> = items(&call["returns"]).iter().map(fetch).collect();
+                        assert_eq!(turns.fetches(now), wanted, "{name}: {call}");
+                    }
+                    other => panic!("unknown call {other}"),
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_rate_is_read_as_the_vectors_say() {
+    for case in cases("has_rate") {
+        assert_eq!(
+            has_rate_in(Fields::of(reply(&case["info"])).unwrap()),
+            case["expect"],
+            "{}",
+            case["name"]
+        );
     }
 }

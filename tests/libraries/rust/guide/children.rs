@@ -3,7 +3,7 @@
 pub(super) const MAIN: fn() -> anyhow::Result<()> = main;
 
 use quorate_client::Connector;
-use quorate_client::tasks::{Submit, Task, TaskError, TaskJob};
+use quorate_client::tasks::{App, Submit, Task, TaskError, TaskJob};
 use std::time::Duration;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -31,11 +31,11 @@ async fn price(_job: TaskJob, item: String) -> Result<u64, TaskError> {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let client = Connector::from_env()?.connect().await?;
-    tokio::spawn(client.task(&QUOTES).worker(quote).run());
-    tokio::spawn(client.task(&PRICES).worker(price).concurrency(8).run());
+    let app = App::new().handler(&QUOTES, quote).handler(&PRICES, price).concurrency(8);
     let items = vec!["tea".into(), "cup".into()];
     let handle = client.task(&QUOTES).submit(&items, Submit::default()).await?;
     handle.send_with_id("request:1", &true).await?; // Deduplicated by its id.
+    app.run_until(&client, handle.result()).await?;
     println!("{}", handle.result().await?);
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 pub(super) const MAIN: fn() -> anyhow::Result<()> = main;
 
-use quorate_client::tasks::{Submit, Task, TaskJob};
+use quorate_client::tasks::{App, Submit, Task, TaskJob};
 use quorate_client::{Connector, Set};
 use std::time::Duration;
 
@@ -22,9 +22,8 @@ async fn book(job: TaskJob, amount: u64) -> anyhow::Result<()> {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let client = Connector::from_env()?.connect().await?;
-    let orders = client.task(&ORDERS);
-    orders.submit(&12, Submit::named("order:7")).await?; // Deduplicated: a rerun adds no job.
-    orders.worker(book).run_until(tokio::signal::ctrl_c()).await?;
+    client.task(&ORDERS).submit(&12, Submit::named("order:7")).await?; // Deduplicated: a rerun adds no job.
+    App::new().handler(&ORDERS, book).run_until(&client, tokio::signal::ctrl_c()).await?;
     client.shutdown().await;
     Ok(())
 }

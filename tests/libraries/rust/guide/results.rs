@@ -3,7 +3,7 @@
 pub(super) const MAIN: fn() -> anyhow::Result<()> = main;
 
 use quorate_client::Connector;
-use quorate_client::tasks::{Reject, Submit, Task, TaskError, TaskJob};
+use quorate_client::tasks::{App, Reject, Submit, Task, TaskError, TaskJob};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
@@ -21,8 +21,9 @@ async fn count(_job: TaskJob, text: String) -> anyhow::Result<Report> {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let reports = Connector::from_env()?.connect().await?.task(&REPORTS);
-    tokio::spawn(reports.worker(count).run()); // Usually in another process.
+    let client = Connector::from_env()?.connect().await?;
+    let reports = client.task(&REPORTS);
+    tokio::spawn(async move { App::new().handler(&REPORTS, count).run(&client).await });
     for text in ["one two", ""] {
         let handle = reports.submit(&text.to_owned(), Submit::default()).await?;
         match handle.result().await {

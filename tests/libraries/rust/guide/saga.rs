@@ -3,7 +3,7 @@
 pub(super) const MAIN: fn() -> anyhow::Result<()> = main;
 
 use quorate_client::Connector;
-use quorate_client::tasks::{Reject, Submit, Task, TaskError, TaskJob};
+use quorate_client::tasks::{App, Reject, Submit, Task, TaskError, TaskJob};
 use std::time::Duration;
 
 static TRIPS: Task<Vec<String>, bool> = Task::new("trips", Duration::from_secs(86_400));
@@ -35,9 +35,10 @@ async fn agency(action: &str, part: &str, _key: &str) -> anyhow::Result<()> {
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
-    let trips = Connector::from_env()?.connect().await?.task(&TRIPS);
-    tokio::spawn(trips.worker(book_trip).run());
-    let trip = trips.submit(&vec!["flight".into(), "hotel".into()], Submit::named("trip:7")).await?;
+    let client = Connector::from_env()?.connect().await?;
+    let parts = vec!["flight".into(), "hotel".into()];
+    let trip = client.task(&TRIPS).submit(&parts, Submit::named("trip:7")).await?;
+    App::new().handler(&TRIPS, book_trip).run_until(&client, trip.result()).await?;
     println!("booked: {}", trip.result().await?);
     Ok(())
 }

@@ -3,7 +3,7 @@
 pub(super) const MAIN: fn() -> anyhow::Result<()> = main;
 
 use quorate_client::Connector;
-use quorate_client::tasks::{Schedule, Task, TaskJob};
+use quorate_client::tasks::{App, HandlerOptions, Schedule, Task, TaskJob};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -25,13 +25,12 @@ async fn main() -> anyhow::Result<()> {
             _ = tokio::signal::ctrl_c() => {}
         }
     };
-    client
-        .task(&CLEANUPS)
-        .worker(clean)
-        .schedule(Schedule::every("often", Duration::from_secs(1)), &"carts".to_owned())
-        .schedule(Schedule::cron("nightly", "0 3 * * *").time_zone("Europe/Berlin"), &"logs".to_owned())
-        .run_until(stop)
-        .await?;
+    let nightly = Schedule::cron("nightly", "0 3 * * *").time_zone("Europe/Berlin");
+    let app = App::new()
+        .handler_with(&CLEANUPS, clean, HandlerOptions::default().time_limit(Duration::from_secs(60)))
+        .schedule(&CLEANUPS, Schedule::every("often", Duration::from_secs(1)), &"carts".to_owned())
+        .schedule(&CLEANUPS, nightly, &"logs".to_owned());
+    app.run_until(&client, stop).await?;
     client.shutdown().await;
     println!("stopped");
     Ok(())

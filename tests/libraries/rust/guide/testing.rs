@@ -1,6 +1,6 @@
 //! The program of the section "Tests".
 
-use quorate_client::tasks::{Submit, Task, TaskError, TaskJob};
+use quorate_client::tasks::{App, Submit, Task, TaskError, TaskJob};
 use quorate_client::testing::TestNode;
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ async fn review(mut job: TaskJob<bool>, amount: u64) -> Result<bool, TaskError> 
 #[tokio::test]
 async fn a_large_amount_is_declined_after_a_day() -> anyhow::Result<()> {
     let node = TestNode::start();
-    let reviews = node.client().await.task(&REVIEWS);
-    let handle = reviews.submit(&500, Submit::default()).await?;
+    let client = node.client().await;
+    let handle = client.task(&REVIEWS).submit(&500, Submit::default()).await?;
     handle.time_out_receive().await?; // The test does not wait for a day.
-    reviews.worker(review).run_until_empty().await?;
+    App::new().handler(&REVIEWS, review).run_until_empty(&client).await?;
     assert!(!handle.result().await?);
     Ok(())
 }

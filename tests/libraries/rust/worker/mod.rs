@@ -1,5 +1,6 @@
 //! Tests of handlers, and of the workers that run them.
 
+mod apps;
 mod cancellation;
 mod children;
 mod deaths;

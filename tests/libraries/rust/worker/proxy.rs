@@ -12,6 +12,8 @@ use tokio::sync::{Mutex, Notify};
 
 #[derive(Default)]
 pub(super) struct Proxy {
+    /// Those that are open.
+    pub(super) connections: AtomicUsize,
     pub(super) reply_bytes: AtomicUsize,
     /// No reply passes while a test holds this.
     pub(super) replies: Mutex<()>,
@@ -48,10 +50,13 @@ impl Proxy {
             }
             Ok(())
         };
-        tokio::select! {
+        self.connections.fetch_add(1, Ordering::Relaxed);
+        let result = tokio::select! {
             result = replies => result,
             result = tokio::io::copy(&mut from_client, &mut to_node) => result.map(drop),
             () = self.cut.notified() => Ok(()),
-        }
+        };
+        self.connections.fetch_sub(1, Ordering::Relaxed);
+        result
     }
 }

@@ -4,6 +4,8 @@
 //! The programs of other tests are subcommands, so that the gate links only one.
 #![allow(clippy::print_stdout, reason = "the events are the output of this program")]
 
+#[path = "../../apps/program.rs"]
+mod app;
 #[path = "../../values/relay.rs"]
 mod relay;
 mod rust_flows;
@@ -24,6 +26,7 @@ use quorate_client::{
 };
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::prelude::*;
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
@@ -229,7 +232,9 @@ fn number(digits: &[u8]) -> u64 {
 async fn main() -> Result<(), BoxError> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let outcomes = (arguments == ["tasks"]).then_some(rust_spans::Outcomes);
-    tracing_subscriber::fmt().with_writer(std::io::stderr).finish().with(outcomes).init();
+    let logs = arguments.first().is_some_and(|word| word == "app").then_some(app::LogReporter);
+    let stderr = logs.is_none().then(|| tracing_subscriber::fmt::layer().with_writer(std::io::stderr));
+    tracing_subscriber::registry().with(LevelFilter::INFO).with(stderr).with(outcomes).with(logs).init();
     let options = Options { retry: TIME_LIMIT, connect: TIME_LIMIT, ..Options::default() };
     let mut connector = Connector::from_env()?.options(options);
     if std::env::var_os("DRIVER_STRICT").is_some() {
@@ -242,8 +247,14 @@ async fn main() -> Result<(), BoxError> {
         ["orders", version] => rust_orders::run(&client, version == "new").await?,
         ["shop", task] => shop::work(&client, task).await?,
         ["shop", command, name] => println!("{}", shop::answer(&client, command, name).await?),
+        ["app", plan] => app::run(&client, plan).await?,
         ["relay"] => relay::run(&client).await?,
-        _ => return Err("usage: scenario-driver [tasks | orders VERSION | shop WORD [NAME] | relay]".into()),
+        _ => {
+            return Err(
+                "usage: scenario-driver [tasks | orders VERSION | shop WORD [NAME] | app PLAN | relay]"
+                    .into(),
+            );
+        }
     }
     client.shutdown().await;
     Ok(())

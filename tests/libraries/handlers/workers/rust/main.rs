@@ -9,7 +9,7 @@ mod program;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use quorate_client::tasks::Submit;
+use quorate_client::tasks::{App, HandlerOptions, Submit};
 use quorate_client::{Client, Connector, JobError, Transaction};
 use serde::Deserialize;
 use tokio::signal::unix::{SignalKind, signal};
@@ -28,6 +28,7 @@ struct Plan {
     topic: String,
     concurrency: u32,
     time_limit_ms: u64,
+    in_app: bool,
 }
 
 fn main() -> Result<()> {
@@ -51,15 +52,32 @@ fn main() -> Result<()> {
 async fn work(directory: &str, clock: &str, plans: Vec<Plan>) -> Result<()> {
     let client = Connector::from_env()?.connect().await?;
     let mut workers = JoinSet::new();
+    let mut app = App::new().grace(GRACE);
+    let mut app_slots = 0;
     for plan in plans {
         let json = std::fs::read_to_string(format!("{directory}/{}.json", plan.handler))?;
         let program: &Block = Box::leak(serde_json::from_str(&json)?);
-        let worker = client.task(&task_of(&plan.topic)).worker(move |job, body| handle(job, body, program));
+        let handler = move |job, body| handle(job, body, program);
+        if plan.in_app {
+            let mut options = HandlerOptions::default().concurrency(plan.concurrency);
+            if plan.time_limit_ms > 0 {
+                options = options.time_limit(Duration::from_millis(plan.time_limit_ms));
+            }
+            app = app.handler_with(&task_of(&plan.topic), handler, options);
+            app_slots += plan.concurrency;
+            continue;
+        }
+        let worker = client.task(&task_of(&plan.topic)).worker(handler);
         let mut worker = worker.concurrency(plan.concurrency).grace(GRACE);
         if plan.time_limit_ms > 0 {
             worker = worker.time_limit(Duration::from_millis(plan.time_limit_ms));
         }
         workers.spawn(worker.run_until(sigterm()?));
+    }
+    if app_slots > 0 {
+        let client = client.clone();
+        let stop = sigterm()?;
+        workers.spawn(async move { app.concurrency(app_slots).run_until(&client, stop).await });
     }
     let ticks = client.worker(clock.to_owned()).run_until(sigterm()?, tick_or_steer);
     workers.spawn(async { Ok(ticks.await?) });

@@ -1,0 +1,140 @@
+//! Sends the FETCHes of one task.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
+
+use bytes::Bytes;
+use quorate_protocol::limits::WORKER_NAME_MAX;
+use quorate_protocol::op::{DEFAULT_GROUP, cut_text};
+use quorate_protocol::reply::Reply;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::lease::Fetched;
+use crate::arguments::{flag, millis, option, option_bytes};
+use crate::client::Client;
+use crate::clock::{now, wall_time};
+use crate::decode::{Fields, list, optional};
+use crate::error::Error;
+use crate::topic_setup::is_full;
+use crate::transport::{Delivery, Request, RetryPolicy};
+use crate::worker::answer::Answer;
+use crate::worker::rules::prefetch::Limits;
+
+/// After the runtime was blocked, late commits get this time before the next FETCH.
+const LATE_COMMIT_PAUSE: Duration = Duration::from_millis(100);
+const FULL_NODE_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Clone)]
+pub(super) struct Consumer {
+    pub(super) client: Client,
+    topic: Bytes,
+    pub(super) lease: Duration,
+    pub(super) is_detached: bool,
+    /// What leases and events show of this process.
+    name: Bytes,
+    /// The number of the connection that has got CLIENT REMOVALS, or 0.
+    told_connection: Arc<AtomicU64>,
+    /// Withdraws the FETCH.
+    pub(super) stop: CancellationToken,
+}
+
+impl Consumer {
+    pub(super) fn new(client: Client, topic: Bytes, lease: Duration, is_detached: bool) -> Self {
+        let pid = format!(":{}", std::process::id());
+        let host = Bytes::from(gethostname::gethostname().to_string_lossy().into_owned());
+        let name = [&cut_text(&host, WORKER_NAME_MAX - pid.len())[..], pid.as_bytes()].concat().into();
+        Self {
+            client,
+            topic,
+            lease,
+            is_detached,
+            name,
+            told_connection: Arc::default(),
+            stop: CancellationToken::new(),
+        }
+    }
+
+    /// Returns no jobs after an error that may pass.
+    pub(super) async fn fetch(self, count: usize, block: Duration) -> Result<Vec<Fetched>, Error> {
+        let Self { client, topic, stop, .. } = &self;
+        let connection = client.connections();
+        if self.told_connection.load(Ordering::Relaxed) != connection {
+            // After an error, the worker learns of a removal at its next renewal.
+            let removals = client.send("CLIENT", vec!["REMOVALS".into(), "ON".into()], RetryPolicy::Never);
+            if stop.run_until_cancelled(removals).await.is_some() {
+                self.told_connection.store(connection, Ordering::Relaxed);
+            }
+        }
+        if stop.is_cancelled() {
+            return Ok(Vec::new());
+        }
+        let mut args = vec![topic.clone(), "FULL".into()];
+        option(&mut args, "COUNT", Some(count));
+        option(&mut args, "BLOCK", Some(millis(block)));
+        option(&mut args, "LEASE", Some(millis(self.lease)));
+        option_bytes(&mut args, "WORKER", Some(self.name.clone()));
+        flag(&mut args, "DETACHED", self.is_detached);
+        // Detached jobs stay leased if their reply is lost, so only a session gets them back.
+        let policy = if self.is_detached { RetryPolicy::InSession } else { RetryPolicy::Never };
+        let window_full = client.transport().session_window_full();
+        let withdrawal = async {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                // Otherwise the client's writes would wait until this FETCH ends.
+                () = window_full, if self.is_detached => {}
+            }
+        };
+        let request = Request { wait: block, ..Request::new("FETCH", args, policy) };
+        match client.send_until(request, withdrawal).await {
+            Ok(reply) => {
+                let jobs = optional(reply, |rows| list(rows, |row| Fetched::decode(topic.clone(), row)))?;
+                return Ok(jobs.unwrap_or_default());
+            }
+            Err(_) if stop.is_cancelled() => {}
+            Err(error) if is_full(&error) => _ = stop.run_until_cancelled(sleep(FULL_NODE_PAUSE)).await,
+            Err(error) => client.transport().outlast(error).await?,
+        }
+        // The FETCH may have ended with its connection, before the next one has a number.
+        self.told_connection.store(0, Ordering::Relaxed);
+        Ok(Vec::new())
+    }
+
+    /// A handler that blocks the runtime lets its lease end. Its late commit counts only if no
+    /// FETCH has taken the job again. So this one ends before the lease, or follows the commit.
+    pub(super) async fn fetch_beside_slow_jobs(
+        self,
+        count: usize,
+        block: Duration,
+    ) -> Result<Vec<Fetched>, Error> {
+        let renewal_interval = self.lease / 3;
+        let called_at = now();
+        tokio::task::yield_now().await;
+        if now() - called_at > renewal_interval {
+            sleep(LATE_COMMIT_PAUSE).await;
+        }
+        self.fetch(count, block.min(renewal_interval)).await
+    }
+
+    pub(super) async fn info(self) -> Option<Reply> {
+        self.client.send("QINFO", vec![self.topic], RetryPolicy::Read).await.ok()
+    }
+
+    pub(super) async fn limits(self) -> Option<Limits> {
+        Some(Limits::of(Fields::of(self.info().await?).unwrap_or_default(), DEFAULT_GROUP))
+    }
+
+    pub(super) fn give_back(&self, delivery: Delivery) {
+        let client = self.client.clone();
+        // After an error, the job returns at the end of its lease.
+        self.client.transport().clean_up(async move { _ = Answer::new(&client, &delivery).release().await });
+    }
+}
+
+/// Each FETCH that times out costs the cluster writes to its disks. So it waits for about ten
+/// minutes, and ends at a whole minute, where those of all workers share these writes.
+pub(super) fn idle_block() -> Duration {
+    let time = wall_time().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Duration::from_secs(600) - Duration::new(time.as_secs() % 60, time.subsec_nanos())
+}

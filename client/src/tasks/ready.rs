@@ -1,0 +1,137 @@
+//! The fetched jobs of one task that wait for a slot.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::consumer::Consumer;
+use super::lease::Fetched;
+use crate::transport::Delivery;
+use crate::worker::rules::prefetch::{Prefetch, RunningJob, fetch_count};
+
+const READY_BYTES_MAX: usize = 16 << 20;
+const READY_FOR_MAX: Duration = Duration::from_secs(1);
+
+struct Ready {
+    job: Fetched,
+    received_at: Instant,
+    connection: u64,
+    /// No slot was free for the job when the worker asked.
+    is_ahead: bool,
+}
+
+pub(super) struct ReadyJobs {
+    pub(super) consumer: Consumer,
+    pub(super) prefetch: Prefetch,
+    jobs: VecDeque<Ready>,
+    size_bytes: usize,
+    /// So many jobs of the last FETCH are for free slots.
+    fetched_for_slots: usize,
+}
+
+/// Which jobs go back to their topic if they find no slot in time.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Requeue {
+    All,
+    Prefetched,
+}
+
+impl ReadyJobs {
+    pub(super) fn new(consumer: Consumer) -> Self {
+        Self {
+            consumer,
+            prefetch: Prefetch::default(),
+            jobs: VecDeque::new(),
+            size_bytes: 0,
+            fetched_for_slots: 0,
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.jobs.is_empty()
+    }
+
+    pub(super) fn deliveries(&self) -> Vec<Delivery> {
+        self.jobs.iter().map(|ready| ready.job.delivery()).collect()
+    }
+
+    /// Returns the COUNT of the FETCH that the caller must send now, or 0.
+    pub(super) fn plan_fetch(&mut self, slots: usize, ahead: usize) -> usize {
+        self.fetched_for_slots = slots.saturating_sub(self.jobs.len());
+        if self.size_bytes >= READY_BYTES_MAX { 0 } else { fetch_count(slots, self.jobs.len(), ahead) }
+    }
+
+    pub(super) fn admit(&mut self, jobs: Vec<Fetched>, received_at: Instant) {
+        let connection = self.consumer.client.connections();
+        for (at, job) in jobs.into_iter().enumerate() {
+            self.size_bytes += job.full.body.len();
+            // QINFO shows no tenants if it comes between their jobs.
+            self.prefetch.has_tenants |= job.full.tenant.is_some();
+            self.jobs.push_back(Ready {
+                job,
+                received_at,
+                connection,
+                is_ahead: at >= self.fetched_for_slots,
+            });
+        }
+    }
+
+    /// Discards the first jobs while they must not start. Returns whether it has requeued any.
+    pub(super) fn discard_stale(&mut self, requeue: Requeue, now: Instant) -> bool {
+        let mut has_requeued = false;
+        while let Some(next) = self.jobs.front() {
+            let Consumer { client, lease, is_detached, .. } = &self.consumer;
+            let has_deadline = next.is_ahead || requeue == Requeue::All;
+            let is_late = has_deadline && now - next.received_at > READY_FOR_MAX.min(*lease / 3);
+            let is_lost = !is_detached && next.connection != client.connections();
+            if is_late || is_lost || self.held_until(now).is_some_and(|until| until <= now) {
+                self.consumer.give_back(next.job.delivery());
+                has_requeued = true;
+            } else if !client.transport().subscribers.removals.contains(&next.job.full) {
+                break;
+            }
+            self.pop();
+        }
+        has_requeued
+    }
+
+    pub(super) fn requeue_all(&mut self) {
+        while let Some(job) = self.pop() {
+            self.consumer.give_back(job.delivery());
+        }
+    }
+
+    /// Returns the number of jobs, or 0 while the first waits for another job of its tenant.
+    pub(super) fn startable(&self, now: Instant) -> usize {
+        if self.held_until(now).is_some() { 0 } else { self.jobs.len() }
+    }
+
+    /// Follows `discard_stale`. The numbers of the slots must rise.
+    pub(super) fn start(&mut self, slot: u64, begun_at: Instant) -> Option<Fetched> {
+        if self.startable(begun_at) == 0 {
+            return None;
+        }
+        let job = self.pop()?;
+        self.prefetch.running.insert(slot, RunningJob { tenant: job.full.tenant.clone(), begun_at });
+        Some(job)
+    }
+
+    /// Returns when the job in this slot has started.
+    pub(super) fn note_end(&mut self, slot: u64, now: Instant) -> Option<Instant> {
+        let job = self.prefetch.running.remove(&slot)?;
+        self.prefetch.note_end(&job, now);
+        Some(job.begun_at)
+    }
+
+    fn held_until(&self, now: Instant) -> Option<Instant> {
+        let next = self.jobs.front().filter(|next| next.is_ahead)?;
+        self.prefetch.held_until(next.job.full.tenant.as_deref(), now)
+    }
+
+    fn pop(&mut self) -> Option<Fetched> {
+        let job = self.jobs.pop_front()?.job;
+        self.size_bytes -= job.full.body.len();
+        Some(job)
+    }
+}
