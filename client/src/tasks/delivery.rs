@@ -177,13 +177,17 @@ impl WorkerContext {
         let pending =
             if is_mere_result { results.try_add(result.len() + lease.job.body.len()) } else { None };
         let commit = started(lease.commit(transaction, locks, result, has_progress, pending.as_ref()));
-        if pending.is_some() {
-            *slot = None;
-        }
+        let free_slot = async {
+            if pending.is_some() {
+                // If the next FETCH came first, this job would still count against its tenant.
+                lease.client().transport().wait_for_session(&lease.job.topic).await;
+                *slot = None;
+            }
+        };
         tokio::select! {
             biased;
             outcome = commit => outcome,
-            never = lease.renew_during_commit() => match never {},
+            ((), never) = async { tokio::join!(free_slot, lease.renew_during_commit()) } => match never {},
         }
     }
 

@@ -207,6 +207,13 @@ impl Transport {
         self.multiplexer.window_full.notified()
     }
 
+    /// Waits while the writes to a topic are held back for their session. Requests without a
+    /// session overtake them meanwhile.
+    #[cfg(feature = "tasks")]
+    pub(crate) async fn wait_for_session(&self, topic: &[u8]) {
+        self.multiplexer.wait_for_session(quorate_protocol::op::shard_of(topic, self.shards())).await;
+    }
+
     /// Changes the database of this connection and of all later ones.
     pub(crate) async fn select(&self, database: u8) -> Result<(), Error> {
         self.state.set_database(database);

@@ -42,6 +42,7 @@ pub(super) struct Multiplexer {
     /// A request waits for a sequence number.
     pub(super) window_full: Notify,
     session_needed: Notify,
+    session_opened: Notify,
     /// The number of shards of the cluster. It is 1 until the first reply of SESSION OPEN contains
     /// the real number. `Client::connect` waits for this reply.
     shards: AtomicU16,
@@ -85,6 +86,7 @@ impl Multiplexer {
             seq_released: Notify::new(),
             window_full: Notify::new(),
             session_needed: Notify::new(),
+            session_opened: Notify::new(),
             shards: AtomicU16::new(1),
             election_time: retry.min(ELECTION_TIME_MAX),
         }
@@ -96,6 +98,17 @@ impl Multiplexer {
 
     pub(super) fn set_shards(&self, shards: u16) {
         self.shards.store(shards, Ordering::Relaxed);
+    }
+
+    #[cfg(feature = "tasks")]
+    pub(super) async fn wait_for_session(&self, shard: ShardId) {
+        loop {
+            let opened = self.session_opened.notified();
+            if self.pending.lock().session(shard).is_open() {
+                return;
+            }
+            opened.await;
+        }
     }
 
     /// Takes the next sequence number in the session of a shard. Waits while the session has
@@ -272,6 +285,7 @@ impl Multiplexer {
                         self.set_shards(shards);
                     }
                     self.pending.lock().session_opened(shard, id);
+                    self.session_opened.notify_waiters();
                     state.note_ready();
                     self.request_queued.notify_one();
                 }
