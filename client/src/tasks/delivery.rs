@@ -221,7 +221,8 @@ impl WorkerContext {
 async fn run_handler(job: JobContext, handler: Handler) -> Result<HandlerEnd, JobError> {
     let StepStore { lease, guard, .. } = &*job.store;
     // Without its settings, the topic would forget the name of this job too early.
-    if let Err(error) = lease.setup.compare(lease.client().transport(), lease.row.retention).await {
+    let set_up = lease.setup.compare(lease.client().transport(), lease.row.retention);
+    if let Err(error) = lease.job.state.without_time_limit(set_up).await {
         return Ok(Err(guard.decide(Outcome::NoRoom(error.to_string())).into()));
     }
     let end = tokio::select! {

@@ -72,6 +72,15 @@ impl SharedState {
         now() - *self.counted_since.lock()
     }
 
+    #[cfg(feature = "tasks")]
+    pub(crate) async fn without_time_limit<T>(&self, work: impl Future<Output = T>) -> T {
+        let _turn = self.turn_to_wait.lock().await;
+        let started_at = now();
+        let output = work.await;
+        *self.counted_since.lock() += now() - started_at;
+        output
+    }
+
     /// Returns whether `Job::lock` has failed with this error.
     pub(crate) fn is_lock_error(&self, error: &Error) -> bool {
         self.locks.lock().last_error.as_ref() == Some(error)

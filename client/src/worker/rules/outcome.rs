@@ -26,6 +26,7 @@ pub(crate) enum Outcome {
     Retry(Duration, String),
     Failed(String),
     /// The library has found a mistake, or the handler has not caught a failure for good.
+    #[cfg_attr(not(feature = "tasks"), allow(dead_code, reason = "only tasks have such rejections"))]
     Rejected(String),
     /// The application's own `Reject`, which is a decision and no error.
     RejectedByHandler(String),
