@@ -13,12 +13,13 @@ import (
 )
 
 const (
-	resultHeader   = "quorate-result"
-	identityHeader = "quorate-identity"
-	resultTTL      = time.Hour
-	keyBytesMax    = 1024
-	timedOut       = "timeout:" // The value of a signal that ends its wait as a timeout.
-	failedPrefix   = "error:"   // Begins the value of a step that has failed for good.
+	resultHeader    = "quorate-result"
+	identityHeader  = "quorate-identity"
+	scheduledHeader = "quorate-scheduled"
+	resultTTL       = time.Hour
+	keyBytesMax     = 1024
+	timedOut        = "timeout:" // The value of a signal that ends its wait as a timeout.
+	failedPrefix    = "error:"   // Begins the value of a step that has failed for good.
 
 	eventResultBytesMax  = 64 << 10
 	idempotencyNamespace = "\x6f\x1d\x3c\x52\x8a\x47\x4b\x9e\x9c\x15\x2e\x7a\x0d\x5b\x84\xf3"
@@ -52,6 +53,17 @@ func lifetimeMsIn(headers map[string]string) int64 {
 		return int64(ms)
 	}
 	return resultTTL.Milliseconds()
+}
+
+// scheduledTimeIn returns the zero time if the header is missing or unreadable.
+func scheduledTimeIn(headers map[string]string) time.Time {
+	const year10000Ms = 253_402_300_800_000
+	if text, isSet := headers[scheduledHeader]; isSet {
+		if ms, err := strconv.ParseUint(text, 10, 64); err == nil && ms < year10000Ms {
+			return time.UnixMilli(int64(ms)).UTC()
+		}
+	}
+	return time.Time{}
 }
 
 func headersIn(row wire.Map) map[string]string {

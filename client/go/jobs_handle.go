@@ -36,7 +36,7 @@ func (t *Task[T, R]) Submit(ctx context.Context, body T, options *PublishOptions
 			h.id, h.isDuplicate, h.isDuplicateKnown = p.ID, p.Duplicate, err == nil
 			return err
 		}
-		if o.ID == "" && o.Unique == "" {
+		if t.task != nil || o.ID == "" && o.Unique == "" {
 			return withFull()
 		}
 		return t.client.level4.choose(withFull, func() (err error) {

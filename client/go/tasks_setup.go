@@ -47,13 +47,8 @@ type setupCheck struct {
 // ensureOnce precedes a request whose reply goes to compare.
 func (s *topicSetup) ensureOnce(ctx context.Context) error { return s.checkSince(ctx, time.Time{}) }
 
-// ensure precedes a request whose reply has no retention. For a plain topic, s is nil.
-func (s *topicSetup) ensure(ctx context.Context) error {
-	if s == nil {
-		return nil
-	}
-	return s.checkSince(ctx, time.Now())
-}
+// ensure checks the topic now, for a request whose reply has no retention.
+func (s *topicSetup) ensure(ctx context.Context) error { return s.checkSince(ctx, time.Now()) }
 
 // compare sets the topic up again if a reply shows that it has changed.
 func (s *topicSetup) compare(ctx context.Context, reply wire.Map) error {
@@ -174,14 +169,43 @@ func (s *topicSetup) publish(ctx context.Context, words []string) (any, error) {
 	}
 	// The job is stored, so the caller gets no error. Its worker sets the topic up before the job can end.
 	if err := s.compare(ctx, reply); err != nil {
-		s.client.log().Warn("quorate: cannot set up the topic of a task", "topic", s.topic, "error", err)
+		s.warnNotSetUp(ctx, err)
 	}
 	return reply, nil
 }
 
-// ensureFor is ensure within a handler, or else job is nil. A refusal that passes is no failure of the job.
-func (s *topicSetup) ensureFor(ctx context.Context, job *Delivery) error {
-	err := s.ensure(ctx)
+func (s *topicSetup) warnNotSetUp(ctx context.Context, err error) {
+	s.client.log().WarnContext(ctx, "quorate: cannot set up the topic of a task", "topic", s.topic, "error", err)
+}
+
+// checkDuringWrite checks and repairs topics while the caller writes to them, which saves a round trip.
+// A failure is only logged, because the write may have taken effect.
+func checkDuringWrite(ctx context.Context, tasks ...*topicSetup) (wait func()) {
+	if len(tasks) == 0 {
+		return func() {}
+	}
+	var checks group
+	for _, s := range tasks {
+		checks.start(func() {
+			if err := s.ensure(ctx); err != nil && ctx.Err() == nil {
+				s.warnNotSetUp(ctx, err)
+			}
+		})
+	}
+	return func() { <-checks.finish() }
+}
+
+// ensureFor precedes a spawn or a transaction. For a plain topic, s is nil, and outside a handler, job is nil.
+// A refusal that passes is no failure of the job.
+func (s *topicSetup) ensureFor(ctx context.Context, job *Delivery, hasTTL bool) (err error) {
+	switch {
+	case s == nil:
+		return nil
+	case hasTTL: // The new job could expire before a repair, and would then be dropped.
+		err = s.ensure(ctx)
+	default:
+		err = s.ensureOnce(ctx)
+	}
 	if job != nil && ctx.Err() == nil && (isTransient(err) || mayCommitLater(err, true)) {
 		return job.guard.decide(withoutRoom(err))
 	}

@@ -36,7 +36,7 @@ type TaskDefinition[T, R any] struct {
 //   - [Handle.Cancel] and [Handle.Retry] include the children, also the dead ones.
 //   - The default Grace of a worker is 20 s, which ends before Kubernetes kills the process.
 //
-// Its jobs have no ID, Unique or ResultTTL, and its workers no Group. With wrong options, each call that
+// Its jobs have no ID or ResultTTL, and its workers no Group. With wrong options, each call that
 // publishes or works returns [ErrInvalid].
 func DefineTask[T, R any](topic string, options TaskOptions) TaskDefinition[T, R] {
 	return TaskDefinition[T, R]{topic, options}
@@ -74,8 +74,8 @@ func (d declaration) check() error {
 }
 
 func (d declaration) publishOptions(o PublishOptions) (PublishOptions, error) {
-	if o.ID != "" || o.Unique != "" || o.ResultTTL != 0 {
-		return o, invalid("a job of the task %q can have no ID, Unique or ResultTTL; use Name and TaskOptions.Keep", d.topic)
+	if o.ID != "" || o.ResultTTL != 0 {
+		return o, invalid("a job of the task %q can have no ID or ResultTTL; use Name and TaskOptions.Keep", d.topic)
 	}
 	o.ResultTTL = d.keep // For workers that do not know the task.
 	return o, d.check()
@@ -90,8 +90,9 @@ func (d declaration) workOptions(o WorkOptions) (WorkOptions, error) {
 	return o, cmp.Or(d.check(), checkResults(d.topic))
 }
 
-// SubmitTx is like [Topic.PublishTx], for a job whose result is stored. A task of [DefineTask] first sets
-// its topic up, and makes the transaction strict.
+// SubmitTx is like [Topic.PublishTx], for a job whose result is stored. A task of [DefineTask] makes the
+// transaction strict. It sets its topic up now if this is its first use or the job has a TTL, and otherwise
+// during the commit.
 func (t *Task[T, R]) SubmitTx(ctx context.Context, tx *Tx, body T, options *PublishOptions) error {
 	o := t.withResult(orZero(options))
 	return t.PublishTx(ctx, tx, body, &o)

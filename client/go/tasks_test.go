@@ -38,13 +38,36 @@ func onSharedNode(t *testing.T) (*quorate.Client, *output) {
 // newTopic returns a name that no other test has, also with -count.
 func newTopic(t *testing.T) string { return fmt.Sprintf("{%s}%d", t.Name(), time.Now().UnixNano()) }
 
+// inJob runs the handler for one new job of a plain topic.
+func inJob(t *testing.T, q *quorate.Client, name string, handler func(context.Context, intJob) error) {
+	topic := quorate.NewTopic[int](q, name)
+	must(topic.Publish(ctx, 1, nil))
+	is(t, topic.Work(ctx, handler, untilEmpty), nil)
+}
+
 func TestEachWayToAJobSetsTheTopicUpAlsoAfterItsDeletionAtLevel6(t *testing.T) {
 	q, _ := onSharedNode(t)
 	type task = *quorate.Task[int, string]
 	for name, way := range map[string]func(*testing.T, task, string){
-		"submit":      func(_ *testing.T, it task, _ string) { must(it.Submit(ctx, 1, nil)) },
-		"publish":     func(_ *testing.T, it task, _ string) { must(it.Publish(ctx, 1, nil)) },
-		"transaction": func(t *testing.T, it task, _ string) { is(t, it.SubmitTx(ctx, new(quorate.Tx), 1, nil), nil) },
+		"submit":  func(_ *testing.T, it task, _ string) { must(it.Submit(ctx, 1, nil)) },
+		"publish": func(_ *testing.T, it task, _ string) { must(it.Publish(ctx, 1, nil)) },
+		"transaction": func(t *testing.T, it task, _ string) {
+			var tx quorate.Tx
+			is(t, it.SubmitTx(ctx, &tx, 1, nil), nil)
+			must(q.Commit(ctx, &tx))
+		},
+		"before a commit with a TTL": func(t *testing.T, it task, _ string) {
+			is(t, it.SubmitTx(ctx, new(quorate.Tx), 1, &quorate.PublishOptions{TTL: day}), nil)
+		},
+		"commit of a job": func(t *testing.T, it task, topic string) {
+			inJob(t, q, topic+"parents", func(ctx context.Context, job intJob) error { return it.SubmitTx(ctx, job.Tx(), 1, nil) })
+		},
+		"commit of a step": func(t *testing.T, it task, topic string) {
+			inJob(t, q, topic+"parents", func(ctx context.Context, job intJob) error {
+				submit := func(ctx context.Context) (any, error) { return nil, it.SubmitTx(ctx, job.Tx(), 1, nil) }
+				return errOf(quorate.Step(ctx, job.Delivery, "a", submit))
+			})
+		},
 		"delivery": func(t *testing.T, it task, topic string) {
 			id := must(quorate.NewTopic[int](q, topic).Publish(ctx, 1, nil))
 			is(t, it.Work(ctx, repeatX, untilEmpty), nil)
@@ -92,7 +115,7 @@ func TestATaskRefusesWrongOptionsAndValuesAtLevel6(t *testing.T) {
 	is(t, errOf(withoutKeep.Submit(ctx, 1, nil)), quorate.ErrInvalid, "Keep")
 	is(t, withoutKeep.Work(ctx, repeatX, nil), quorate.ErrInvalid, "Keep")
 	task := quorate.DefineTask[int, string](newTopic(t), quorate.TaskOptions{Keep: day, Message: ""}).On(q)
-	for _, options := range []quorate.PublishOptions{{ID: "a"}, {Unique: "a"}, {ResultTTL: day}} {
+	for _, options := range []quorate.PublishOptions{{ID: "a"}, {ResultTTL: day}} {
 		is(t, errOf(task.Submit(ctx, 1, &options)), quorate.ErrInvalid, "use Name")
 	}
 	is(t, task.Work(ctx, repeatX, &quorate.WorkOptions{Group: "audit"}), quorate.ErrInvalid, "no Group")
@@ -436,4 +459,92 @@ func TestAnOpenChildDoesNotHoldProgressBackAtLevel6(t *testing.T) {
 		return seen, nil
 	}, untilEmpty), nil)
 	equal(t, must(handle.Result(ctx)), 7)
+}
+
+func TestUniqueMergesTheJobsOfATaskThatHaveNotStartedAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	topic := newTopic(t)
+	task := quorate.DefineTask[int, string](topic, forADay).On(q)
+	unique := &quorate.PublishOptions{Unique: "customer:7"}
+	first := must(task.Submit(ctx, 1, unique))
+	second := must(task.Submit(ctx, 2, unique))
+	equal(t, []string{fmt.Sprint(first.Duplicate()), fmt.Sprint(second.Duplicate())}, []string{"false true", "true true"})
+	var tx quorate.Tx
+	is(t, task.SubmitTx(ctx, &tx, 3, unique), nil)
+	equal(t, must(q.Commit(ctx, &tx)), []any{first.ID()})
+	is(t, task.Work(ctx, repeatX, untilEmpty), nil)
+	equal(t, must(second.Result(ctx)), "x")
+	equal(t, fmt.Sprint(must(task.Submit(ctx, 4, unique)).Duplicate()), "false true")
+
+	is(t, errOf(task.Submit(ctx, 1, &quorate.PublishOptions{Name: "a", Unique: "b"})), quorate.ErrInvalid, "Name excludes")
+	var refusal error
+	inJob(t, q, topic+"parents", func(ctx context.Context, job intJob) error {
+		_, refusal = task.Spawn(ctx, job.Delivery, "a", 1, unique)
+		return nil
+	})
+	is(t, refusal, quorate.ErrInvalid, "use SubmitTx")
+}
+
+func TestAJobHasItsClientAndItsScheduledTimeAtLevel6(t *testing.T) {
+	q, _ := onSharedNode(t)
+	topic := newTopic(t)
+	task := quorate.DefineTask[int, any](topic, forADay).On(q)
+	jobs := make(chan intJob, 1000)
+	handler := func(_ context.Context, job intJob) (any, error) { jobs <- job; return nil, nil }
+	for header, want := range map[string]time.Time{"1500": time.UnixMilli(1500).UTC(), "soon": {}, "-1": {}, "253402300800000": {}} {
+		options := &quorate.PublishOptions{Headers: map[string]string{"quorate-scheduled": header}}
+		must(quorate.NewTopic[int](q, topic).Publish(ctx, 1, options))
+		must(task.Submit(ctx, 2, options))
+		is(t, task.Work(ctx, handler, untilEmpty), nil)
+		job := <-jobs
+		equal(t, []any{job.ScheduledAt, len(job.Headers), job.Client() == q}, []any{want, 0, true})
+		equal(t, (<-jobs).ScheduledAt, time.Time{})
+	}
+	options := &quorate.WorkOptions{Schedules: []quorate.Schedule{{Name: "often", Every: 200 * time.Millisecond, Body: 2}}}
+	background(t, func(ctx context.Context) error { return task.Work(ctx, handler, options) })
+	planned := (<-jobs).ScheduledAt
+	equal(t, []any{planned.UnixMilli() % 200, time.Since(planned).Abs() < patience}, []any{int64(0), true})
+}
+
+func TestATransactionAndASpawnWaitForNoReplyBeforeTheirWriteAtLevel6(t *testing.T) {
+	q, direct, p := withProxy(t, nil)
+	task := quorate.DefineTask[int, string]("jobs", forADay).On(q)
+	must(task.Submit(ctx, 1, nil))
+	withoutReplies := func(write func() error) {
+		before := field(direct, "QINFO", "jobs", "messages")
+		written := make(chan error, 1)
+		func() {
+			p.replies.Lock()
+			defer p.replies.Unlock()
+			go func() { written <- write() }()
+			eventually(t, func() bool { return field(direct, "QINFO", "jobs", "messages") > before })
+		}()
+		is(t, <-written, nil)
+	}
+	withoutReplies(func() error {
+		var tx quorate.Tx
+		return errors.Join(task.SubmitTx(ctx, &tx, 1, nil), errOf(q.Commit(ctx, &tx)))
+	})
+	inJob(t, q, "parents", func(ctx context.Context, job intJob) error {
+		must(task.Spawn(ctx, job.Delivery, "loads the steps", 1, nil))
+		withoutReplies(func() error { return errOf(task.Spawn(ctx, job.Delivery, "a", 1, nil)) })
+		return nil
+	})
+}
+
+func TestACommitOnlyWarnsIfItCannotRepairItsTopicAtLevel6(t *testing.T) {
+	t.Parallel()
+	_, url, options := startSecureNode(t)
+	ops, log := connect(t, url, options), new(output)
+	must(ops.Do(ctx, "ACL", "SETUSER", "shop", "on", ">a-long-password-too", "~jobs*", "+@all", "-qset"))
+	options.Logger = slog.New(slog.NewTextHandler(log, nil))
+	q := connect(t, regexp.MustCompile("ops:[^@]+").ReplaceAllString(url, "shop:a-long-password-too"), options)
+	task := quorate.DefineTask[int, string]("jobs", forADay)
+	must(task.On(ops).Submit(ctx, 1, nil))
+	must(task.On(q).Submit(ctx, 1, nil))
+	must(ops.Do(ctx, "QDEL", "jobs"))
+	var tx quorate.Tx
+	is(t, task.On(q).SubmitTx(ctx, &tx, 1, nil), nil)
+	must(q.Commit(ctx, &tx))
+	equal(t, []any{log.count("cannot set up"), field(ops, "QINFO", "jobs", "messages")}, []any{1, int64(1)})
 }

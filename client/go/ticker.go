@@ -97,7 +97,7 @@ func (k *ticker) step(ctx context.Context) error {
 			if err := k.task.ensure(ctx); err != nil {
 				return err
 			}
-			job = append(job, "HEADER", resultHeader, millis(k.task.keep))
+			job = append(job, "HEADER", resultHeader, millis(k.task.keep), "HEADER", scheduledHeader, decimal(stored.Next))
 		}
 		tx.add(with(job, k.NoOverlap, "UNIQUE", "schedule:"+k.Name)...)
 		err = k.advance(ctx, tx, stored.Rule, max(now, stored.Next))

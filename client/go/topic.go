@@ -36,7 +36,7 @@ type PublishOptions struct {
 	// ID is like Name, but its Dedup time begins at once, and so can end while the job still exists.
 	// For both, [Topic.PublishFull] and [Handle.Duplicate] tell the caller of a repetition.
 	ID string
-	// Unique merges the job into one with the same text that has not begun.
+	// Unique merges the job into one with the same text that has not begun. That job keeps its body and tenant.
 	Unique string
 	// Key makes jobs with the same key run one at a time, in their order.
 	Key string
@@ -126,11 +126,13 @@ func (t *Topic[T]) PublishTx(ctx context.Context, tx *Tx, body T, options *Publi
 		return errNilTx
 	}
 	err := t.publish(ctx, body, orZero(options), func(ctx context.Context, words []string) error {
-		tx.addCommand(txCommand{words: words, isOfTask: t.task != nil})
-		if !tx.noteTask(t.task) {
-			return nil
+		command := txCommand{words: words, isOfTask: t.task != nil}
+		checksNow := orZero(options).TTL != 0 && tx.noteTask(t.task)
+		if !checksNow {
+			command.toCheck = t.task
 		}
-		return t.task.ensureFor(ctx, tx.job)
+		tx.addCommand(command)
+		return t.task.ensureFor(ctx, tx.job, checksNow)
 	})
 	tx.fail(err)
 	return err
@@ -177,6 +179,7 @@ func (t *Topic[T]) outgoing(body T, o PublishOptions) (_ outgoing, err error) {
 	maps.Copy(headers, o.Headers)
 	if t.task != nil { // An identity in copied headers would give two jobs the same idempotency keys.
 		delete(headers, identityHeader)
+		delete(headers, scheduledHeader)
 	}
 	if o.ResultTTL < 0 {
 		return outgoing{}, invalid("ResultTTL is negative")

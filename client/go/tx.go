@@ -24,7 +24,7 @@ type Tx struct {
 	job      *Delivery // It is nil unless the worker commits the transaction.
 }
 
-// noteTask reports whether this is the first job of the task, so that many jobs need only one set-up.
+// noteTask reports whether this is the first job with a TTL of the task, so that many jobs need only one set-up.
 func (tx *Tx) noteTask(task *topicSetup) bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
@@ -39,6 +39,18 @@ type txCommand struct {
 	words    []string
 	signal   *signalValue // If it is set, it follows the words.
 	isOfTask bool
+	toCheck  *topicSetup // If it is set, the commit checks the settings of this topic.
+}
+
+func (tx *Tx) topicsToCheck() (tasks []*topicSetup) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	for _, command := range tx.commands {
+		if command.toCheck != nil && !slices.Contains(tasks, command.toCheck) {
+			tasks = append(tasks, command.toCheck)
+		}
+	}
+	return tasks
 }
 
 var errNilTx = invalid("the transaction is nil; pass new(quorate.Tx)")
@@ -126,6 +138,7 @@ func (tx *Tx) setAside() (restore func()) {
 		defer tx.mu.Unlock()
 		tx.watched, other.watched = other.watched, tx.watched
 		tx.commands, other.commands = other.commands, tx.commands
+		tx.tasks, other.tasks = other.tasks, tx.tasks
 		tx.err, other.err = other.err, tx.err
 	}
 	swap()
@@ -231,6 +244,7 @@ func (c *Client) Commit(ctx context.Context, tx *Tx) ([]any, error) {
 	if r.resend = inSession; r.name == "" {
 		r.resend = never
 	}
+	defer checkDuringWrite(ctx, tx.topicsToCheck()...)()
 	return c.execForProgram(ctx, r, tx.isStrict(c))
 }
 

@@ -99,12 +99,12 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 			if t.task != nil || o.RetryWrongShape && json.Valid(body) {
 				return "", err
 			}
-			return "", Reject(err)
+			return "", rejection(err)
 		}
 		wantsResult := d.lease.hasResult() || o.ResultsInHistory && !d.lease.isDeadLetter()
 		if wantsResult {
 			if err := checkType[R](t.codec(), subject{use: asResult}); err != nil {
-				return "", Reject(fmt.Errorf("cannot encode the result: %w", err))
+				return "", rejection(fmt.Errorf("cannot encode the result: %w", err))
 			}
 		}
 		result, err := handler(ctx, job)
@@ -116,11 +116,11 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 		}
 		stored, err := encodeResult(t.codec(), subject{use: asResult}, result)
 		if err != nil {
-			return "", Reject(fmt.Errorf("cannot encode the result: %w", err))
+			return "", rejection(fmt.Errorf("cannot encode the result: %w", err))
 		}
 		// A larger one would commit the child, and still count as failed for its parent.
 		if len(stored) > 1<<20 && d.lease.isChild() {
-			return "", Reject(fmt.Errorf("the result has %d bytes, but that of a child may have only 1 MiB", len(stored)))
+			return "", rejection(fmt.Errorf("the result has %d bytes, but that of a child may have only 1 MiB", len(stored)))
 		}
 		if len(stored) > eventResultBytesMax && o.ResultsInHistory && t.task == nil {
 			w.warnOnce("a result is too large for the history, which keeps up to 65536 bytes", "job", d.ID, "bytes", len(stored))

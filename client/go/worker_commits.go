@@ -49,6 +49,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 	if err != nil {
 		return err
 	}
+	defer checkDuringWrite(context.Background(), tx.topicsToCheck()...)()
 	isStrict := tx.isStrict(c.client)
 	needsLevel := isStrict || c.resultsInHistory
 	exec := func(ctx context.Context, r *request) (any, error) { return c.withCopy(ctx, r, setCopy, isStrict) }
@@ -68,7 +69,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		}
 		return notCommitted(errDeliveryEnded)
 	case errors.Is(err, ErrTooLarge) && result != "":
-		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
+		return rejection(fmt.Errorf("the result and the job's transaction are too large: %w", err))
 	case mayCommitLater(err, needsLevel) && l.ctx.Err() != nil:
 		return notCommitted(context.Cause(l.ctx))
 	case mayCommitLater(err, needsLevel):
@@ -79,7 +80,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 	tx.checkPublished(replies)
 	for _, reply := range wire.As[[]any](replies) {
 		if failure, ok := reply.(error); ok {
-			l.log().Error("quorate: a job is committed, but one of its commands has failed; "+
+			l.log().ErrorContext(l.logContext(), "quorate: a job is committed, but one of its commands has failed; "+
 				"set Options.Strict, so that such a job fails and commits nothing", "error", failure)
 		}
 	}

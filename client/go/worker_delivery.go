@@ -41,6 +41,8 @@ func startDelivery(w *workerContext, m message, now time.Time) *Delivery {
 	// A handler that passes its headers on must not give two jobs the same idempotency keys.
 	l.identity = d.Headers[identityHeader]
 	delete(d.Headers, identityHeader)
+	d.ScheduledAt = scheduledTimeIn(d.Headers)
+	delete(d.Headers, scheduledHeader)
 	if w.task != nil && m.row.Int("steps") > 0 && !l.isDeadLetter() {
 		d.replay = &replay{joined: map[string]bool{}}
 	}
@@ -89,6 +91,7 @@ func (d *Delivery) runHandler(body []byte) {
 	}()
 	var result string
 	err := aroundHandle(d.lease.ctx, w.client.options.Hooks, d, func(ctx context.Context) (err error) {
+		d.lease.fromHooks.Store(&ctx)
 		result, err = d.callHandler(ctx, body)
 		return err
 	})
@@ -164,15 +167,17 @@ func (d *Delivery) finish(o rules.Outcome) {
 	if d.steps.Load() != nil && (o.Err == nil || o.IsFailure()) {
 		d.worker.entryCache.take(l.presentID())
 	}
-	if o.IsFailure() {
-		l.log().ErrorContext(l.ctx, "quorate: a job has failed", "error", o.Err)
+	if d.isError(o) {
+		l.log().ErrorContext(l.logContext(), "quorate: a job has failed", "error", o.Err)
+	} else if o.IsFailure() {
+		l.log().WarnContext(l.logContext(), "quorate: a job has failed", "error", o.Err)
 	} else if o.Warning != "" {
-		l.log().Warn("quorate: "+o.Warning, "error", o.Err)
+		l.log().WarnContext(l.logContext(), "quorate: "+o.Warning, "error", o.Err)
 	}
 	if nack := rules.NackFor(o, d.Attempt, o.IsFailure() && l.isAmongDeadLetters(), rand.Float64()); nack != nil {
 		d.progress.keep(context.Background())
 		if err := l.client.nack(l.source, l.row, *nack); err != nil {
-			l.log().Warn("quorate: cannot return a job, so it waits for the end of its lease", "error", err)
+			l.log().WarnContext(l.logContext(), "quorate: cannot return a job, so it waits for the end of its lease", "error", err)
 		}
 	}
 	l.end(nil)
@@ -189,9 +194,9 @@ func (d *Delivery) wake(chosen error) {
 	d.worker.woken.Store(d.ID, nil)
 	_, err := d.worker.client.send(context.Background(), cleanup("QRETRY", d.Topic, decimal(d.ID)))
 	if err != nil {
-		d.lease.log().Warn("quorate: a job waits, although its handler has a mistake", "error", chosen)
+		d.lease.log().WarnContext(d.lease.logContext(), "quorate: a job waits, although its handler has a mistake", "error", chosen)
 	} else {
-		d.lease.log().Warn("quorate: a job will run again, because its handler went on while a wait began", "error", chosen)
+		d.lease.log().WarnContext(d.lease.logContext(), "quorate: a job will run again, because its handler went on while a wait began", "error", chosen)
 	}
 }
 
@@ -209,13 +214,24 @@ func (d *Delivery) report(err error) {
 	}
 }
 
+// callListener uses another goroutine. Otherwise a runtime.Goexit, as in t.Fatal, would leave the job
+// without an answer, and its slot taken for ever.
 func (d *Delivery) callListener(listener func(error), err error) {
-	defer func() {
-		if cause := recover(); cause != nil {
-			d.lease.log().Error("quorate: a function of OnOutcome has panicked", "panic", cause)
-		}
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		hasReturned := false
+		defer func() {
+			if cause := recover(); cause != nil {
+				d.lease.log().ErrorContext(d.lease.logContext(), "quorate: a function of OnOutcome has panicked", "panic", cause)
+			} else if !hasReturned {
+				d.lease.log().ErrorContext(d.lease.logContext(), "quorate: a function of OnOutcome has called runtime.Goexit")
+			}
+		}()
+		listener(err)
+		hasReturned = true
 	}()
-	listener(err)
+	<-ended
 }
 
 // forgetFailures does what the cluster does when a job stores an entry.
@@ -245,7 +261,7 @@ func (d *Delivery) admit() error {
 	}
 	switch count := d.refusals.Add(1); {
 	case count == refusalsMax:
-		d.lease.log().Error("quorate: the handler of a job goes on after its delivery has ended; " +
+		d.lease.log().ErrorContext(d.lease.logContext(), "quorate: the handler of a job goes on after its delivery has ended; "+
 			"a loop probably catches every error. Return ErrSuspended and the errors of steps")
 		d.giveUp(handlerEnd{err: err, loss: fmt.Errorf("%w: %w", ErrJobLost, contextCause{err}), loops: true})
 	case count >= endlessRefusals:

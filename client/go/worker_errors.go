@@ -35,8 +35,11 @@ func RetryAfter(delay time.Duration, reason error) error {
 
 // Reject returns an error for a handler: the job becomes a dead letter at once.
 func Reject(reason error) error {
-	return outcome(rules.Rejected, cmp.Or(reason, errors.New("the handler has rejected the job")))
+	return &rules.Outcome{Kind: rules.Rejected, Err: cmp.Or(reason, errors.New("the handler has rejected the job")), IsIntended: true}
 }
+
+// rejection is the library's own Reject: the job dies of an error.
+func rejection(reason error) error { return outcome(rules.Rejected, reason) }
 
 func outcome(kind rules.Kind, err error) *rules.Outcome { return &rules.Outcome{Kind: kind, Err: err} }
 
@@ -78,6 +81,16 @@ func (d *Delivery) outcomeOf(err error) rules.Outcome {
 		o.Reason = reasonOf(err)
 	}
 	return o
+}
+
+// isError reports whether the job has failed with an unexpected error, or dies without the application's Reject.
+func (d *Delivery) isError(o rules.Outcome) bool {
+	if o.Kind == rules.Retry {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		return d.LastAttempt
+	}
+	return o.IsFailure() && !o.IsIntended
 }
 
 func reasonOf(err error) string {

@@ -30,7 +30,7 @@ func (g *callGuard) decide(outcome error) error {
 }
 
 func (g *callGuard) reject(format string, args ...any) error {
-	return g.decide(Reject(fmt.Errorf(format, args...)))
+	return g.decide(rejection(fmt.Errorf(format, args...)))
 }
 
 // overrule suspends the job because of what the cluster has done.

@@ -33,6 +33,9 @@ type Delivery struct {
 	Age         time.Duration // From the publication to the delivery.
 	Headers     map[string]string
 	DeadLetter  *DeadLetter // It is nil unless the job is one.
+	// ScheduledAt is the time, in UTC, for which the [Schedule] of a task has planned the job. It is zero
+	// for other jobs.
+	ScheduledAt time.Time
 
 	worker       *workerContext
 	lease        jobLease
@@ -67,6 +70,9 @@ type jobKey struct{}
 func jobIn(ctx context.Context) *Delivery { return wire.As[*Delivery](ctx.Value(jobKey{})) }
 
 var errNoWorker = invalid("the job comes from no worker; in a test, use quoratetest and WorkOptions.UntilEmpty")
+
+// Client returns the client that runs the job, so that a handler needs no global one.
+func (d *Delivery) Client() *Client { return d.lease.client }
 
 // Tx returns the transaction that commits with the job if the handler returns nil. The handler may
 // run twice, but the transaction takes effect once. After a conflict with a watched key, or at a

@@ -2,8 +2,10 @@ package quorate
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"log/slog"
+	"sync/atomic"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
@@ -14,11 +16,12 @@ var errDeliveryEnded = fmt.Errorf("%w: it was removed, or its lease has ended", 
 type jobLease struct {
 	lease
 	source
-	row      wire.Map
-	headers  map[string]string
-	receipt  string
-	task     *topicSetup // It is nil for a plain topic.
-	identity string      // The header that a task gives to its child, or "".
+	row       wire.Map
+	headers   map[string]string
+	receipt   string
+	task      *topicSetup                     // It is nil for a plain topic.
+	identity  string                          // The header that a task gives to its child, or "".
+	fromHooks atomic.Pointer[context.Context] // What the hooks have given the handler.
 }
 
 func (l *jobLease) codec() codec { return codec{l.client, l.task != nil} }
@@ -54,7 +57,7 @@ func (l *jobLease) rejectionForShards(err error) error {
 	if err == nil || l.task == nil || codeOf(err) != "CROSSSLOT" {
 		return nil
 	}
-	return Reject(fmt.Errorf("%w; put {%s} into each name of the job's transaction", err, wire.Tag(l.topic)))
+	return rejection(fmt.Errorf("%w; put {%s} into each name of the job's transaction", err, wire.Tag(l.topic)))
 }
 
 func (l *jobLease) isDeadLetter() bool { return l.row.Get("max_deliver") == nil }
@@ -88,3 +91,6 @@ func (l *jobLease) extend() []string { return l.command("EXTEND", l.receipt, "LE
 func (l *jobLease) log() *slog.Logger {
 	return l.client.log().With("topic", l.topic, "job", l.row.Int("first_id"), "attempt", l.row.Int("attempt"))
 }
+
+// logContext has the values that the hooks have added, such as the job's tags for an error tracker.
+func (l *jobLease) logContext() context.Context { return *cmp.Or(l.fromHooks.Load(), &l.ctx) }

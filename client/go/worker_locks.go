@@ -41,7 +41,7 @@ func (j *jobLocks) take(ctx context.Context, q lockRequest, tx *Tx, guard *callG
 		return held, nil
 	}
 	if err := j.checkShard(ctx, q.name); j.lease.task != nil && errors.Is(err, ErrInvalid) {
-		return nil, guard.decide(Reject(err))
+		return nil, guard.decide(rejection(err))
 	} else if err != nil {
 		return nil, err
 	}

@@ -7,7 +7,7 @@ import "cmp"
 // warnIfLate reports the first use of a job after its commit, which would be lost silently.
 func (d *Delivery) warnIfLate(what string) {
 	if d.hasSucceeded.CompareAndSwap(true, false) {
-		d.lease.log().Warn("quorate: " + what + " came after the handler had returned, and has no effect; " +
+		d.lease.log().WarnContext(d.lease.logContext(), "quorate: "+what+" came after the handler had returned, and has no effect; "+
 			"wait for each goroutine that uses the job")
 	}
 }
@@ -35,6 +35,6 @@ func (d *Delivery) checkOwnName(topic string, id int64) {
 
 // warnOfDroppedMessage logs each loss, because a handler does not see the replies to its commit.
 func (d *Delivery) warnOfDroppedMessage(topic, id string) {
-	d.lease.log().Warn("quorate: a job has committed, but its message is dropped, because the receiver is gone or has "+
+	d.lease.log().WarnContext(d.lease.logContext(), "quorate: a job has committed, but its message is dropped, because the receiver is gone or has "+
 		"closed its inbox. If the message must arrive, submit a job that sends it", "message_for", topic, "receiver", id)
 }

@@ -74,7 +74,7 @@ func WaitFor[R any](ctx context.Context, job *Delivery, name string, timeout tim
 		if s.store.has(rules.Step, name) {
 			note = storedNote
 		}
-		return nil, Reject(fmt.Errorf("%w: %q%s", ErrWaitTimeout, name, note))
+		return nil, rejection(fmt.Errorf("%w: %q%s", ErrWaitTimeout, name, note))
 	})
 }
 
@@ -108,9 +108,12 @@ func (t *Task[T, R]) spawn(ctx context.Context, parent *Delivery, names []string
 	err = parent.callSteps(ctx, rules.Spawn, names, func(s *stepCalls) error {
 		o = t.withResult(o)
 		o.Tenant = cmp.Or(o.Tenant, parent.Tenant)
-		err := s.spawn(ctx, t.client, t.task, names, func(at int) (outgoing, error) {
+		err := s.spawn(ctx, t.client, t.task, o.TTL != 0, names, func(at int) (outgoing, error) {
 			if o.Name != "" {
 				return outgoing{}, s.guard.reject("the child %q has the option Name; leave it out, because Spawn publishes a child once", names[at])
+			}
+			if o.Unique != "" && t.task != nil {
+				return outgoing{}, invalid("the child %q has the option Unique; leave it out, or use SubmitTx for a job that is no child", names[at])
 			}
 			message, err := t.outgoing(bodies[at], o)
 			if err != nil || parent.lease.task == nil {

@@ -36,7 +36,7 @@ var adviceTexts = map[rules.Advice]string{
 }
 
 func overlapError(advice rules.Advice) error {
-	return Reject(errors.New("steps, waits and joins run one at a time; do not nest them, and wait for each: " + adviceTexts[advice]))
+	return rejection(errors.New("steps, waits and joins run one at a time; do not nest them, and wait for each: " + adviceTexts[advice]))
 }
 
 // stepCalls runs the steps, waits, spawns and joins of one delivery, by docs/coding/writing-a-library.md.
@@ -94,7 +94,7 @@ func (d *Delivery) stepCalls() *stepCalls {
 func (s *stepCalls) call(ctx context.Context, kind rules.CallKind, names []string, run func(*stepCalls) error) (err error) {
 	if kind != rules.Join { // The names of children belong to their spawns.
 		if s.guard.withOverlap(func(o *rules.Overlap) { err = o.Claim(names) }); err != nil {
-			return s.guard.decide(Reject(err))
+			return s.guard.decide(rejection(err))
 		}
 		defer func() {
 			if kind != rules.Step && isCancellation(ctx, err) {
@@ -154,10 +154,10 @@ func (s *stepCalls) step(ctx context.Context, name string, work func(context.Con
 		o.IsProvisional = ctx.Err() == context.Canceled && isCancellation(ctx, err)
 		return nil, s.guard.decide(&o)
 	}
-	d.lease.log().ErrorContext(ctx, "quorate: a step has failed for good", "step", name, "error", err)
+	d.lease.log().WarnContext(ctx, "quorate: a step has failed for good", "step", name, "error", err)
 	s.store.noteFailure(name, o.Reason)
 	if wasCancelled {
-		return nil, Reject(fmt.Errorf("%w: %q has failed: %w", ErrStepFailed, name, err))
+		return nil, rejection(fmt.Errorf("%w: %q has failed: %w", ErrStepFailed, name, err))
 	}
 	return nil, stepFailure(name, o.Reason)
 }
@@ -195,7 +195,7 @@ func (s *stepCalls) tryStep(ctx context.Context, name string, work func(context.
 }
 
 func stepFailure(name, reason string) error {
-	return Reject(fmt.Errorf("%w: %q has failed: %s", ErrStepFailed, name, reason))
+	return rejection(fmt.Errorf("%w: %q has failed: %s", ErrStepFailed, name, reason))
 }
 
 func (s *stepCalls) valueOfStep(name string) ([]byte, error) {
@@ -280,7 +280,7 @@ type pendingSpawn struct {
 
 // spawn publishes the children that are not stored yet. They pass the hooks of c.
 func (s *stepCalls) spawn(
-	ctx context.Context, c *Client, task *topicSetup, names []string, encode func(at int) (outgoing, error),
+	ctx context.Context, c *Client, task *topicSetup, hasTTL bool, names []string, encode func(at int) (outgoing, error),
 ) error {
 	if s.store.hasAll(rules.Spawn, names) {
 		return nil
@@ -298,7 +298,7 @@ func (s *stepCalls) spawn(
 			spawns = append(spawns, pendingSpawn{message, name})
 		}
 	}
-	if err := task.ensureFor(ctx, s.job); isCancellation(ctx, err) {
+	if err := task.ensureFor(ctx, s.job, hasTTL); isCancellation(ctx, err) {
 		return err
 	} else if err != nil {
 		return s.guard.decide(err)
@@ -306,6 +306,9 @@ func (s *stepCalls) spawn(
 	defer s.store.unreserve(spawns)
 	if err := s.store.reserve(spawns); err != nil {
 		return err
+	}
+	if task != nil && !hasTTL {
+		defer checkDuringWrite(ctx, task)()
 	}
 	for len(spawns) > 0 {
 		count := 0

@@ -208,6 +208,7 @@ func (s *stepStore) commit(ctx context.Context, tx *Tx, name, stored string) err
 	if err != nil {
 		return err
 	}
+	defer checkDuringWrite(ctx, tx.topicsToCheck()...)()
 	reply, err := s.write(ctx, late, r)
 	tx.checkPublished(reply)
 	switch cause, command := causeOf(err); {
@@ -243,7 +244,7 @@ func (s *stepStore) reserve(children []pendingSpawn) error {
 	}
 	refuse := func(format string, args ...any) error {
 		text := "no child is published: " + fmt.Sprintf(format, args...)
-		return s.guard.decide(Reject(&ServerError{Code: "TOOBIG", Message: text, Cause: CauseTooLarge}))
+		return s.guard.decide(rejection(&ServerError{Code: "TOOBIG", Message: text, Cause: CauseTooLarge}))
 	}
 	for _, child := range children {
 		if size := len(child.words[2]); size > bodyBytesMax {

@@ -30,6 +30,7 @@ type Outcome struct {
 	Reason        string
 	Warning       string // For the log, if the outcome is no failure.
 	IsProvisional bool   // A step was cancelled or has panicked. The error of the handler tells more.
+	IsIntended    bool   // For Rejected: the application has chosen it, and not the library.
 }
 
 func (o *Outcome) Error() string { return o.Err.Error() }
