@@ -2,8 +2,8 @@
 //
 // A [Client] changes to another node when its node fails, and each write still takes effect once.
 // It has keys, hashes, transactions ([Tx]), locks ([Lock]) and elections. A [Topic] has typed jobs,
-// and a [Task] also has their results. The cluster needs feature level 3. Calls and options that
-// need a higher level say so.
+// and a [Task] also has their results. An [App] runs the handlers of many tasks. The cluster needs
+// feature level 3. Calls and options that need a higher level say so.
 //
 // Each pointer to options may be nil, and a zero field selects its default. Later versions add
 // fields to structs, so name the fields that you set.

@@ -86,16 +86,22 @@ func ExampleClient_Commit() {
 	// Output: [OK 1] <nil>
 }
 
-func ExampleTask() {
+func ExampleApp() {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 
-	words := quorate.DefineTask[string, int]("words", quorate.TaskOptions{Keep: time.Hour}).On(q)
-	go words.Work(ctx, func(ctx context.Context, job *quorate.Job[string]) (int, error) {
+	words := quorate.DefineTask[string, int]("words", quorate.TaskOptions{Keep: time.Hour})
+	app := quorate.NewApp() // Needs no connection, so any package can add to it.
+	quorate.AddHandler(app, words, func(ctx context.Context, job *quorate.Job[string]) (int, error) {
 		return len(strings.Fields(job.Body)), nil
-	}, nil)
+	}, &quorate.HandlerOptions{TimeLimit: time.Minute})
+	go func() {
+		if err := app.Run(ctx, q, nil); err != nil {
+			log.Fatal(err)
+		}
+	}()
 
-	handle, err := words.Submit(ctx, "one two", nil) // In any process.
+	handle, err := words.On(q).Submit(ctx, "one two", nil) // In any process.
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -125,22 +131,24 @@ func ExampleTopic_RemoveWith() {
 
 func ExampleTopic_History() {
 	const week = 7 * 24 * time.Hour // The sender of the webhook retries for a week.
-	orders := quorate.DefineTask[string, any]("orders", quorate.TaskOptions{Keep: week}).On(q)
+	orders := quorate.DefineTask[string, any]("orders", quorate.TaskOptions{Keep: week})
 	for range 2 { // The repetition stores nothing.
-		if _, err := orders.Submit(ctx, "tea", &quorate.PublishOptions{Name: "order:17", Tenant: "acme"}); err != nil {
+		if _, err := orders.On(q).Submit(ctx, "tea", &quorate.PublishOptions{Name: "order:17", Tenant: "acme"}); err != nil {
 			log.Fatal(err)
 		}
 	}
-	if err := orders.Work(ctx, charge, &quorate.WorkOptions{UntilEmpty: true}); err != nil {
+	app := quorate.NewApp()
+	quorate.AddHandler(app, orders, charge, nil)
+	if err := app.RunUntilEmpty(ctx, q, nil); err != nil {
 		log.Fatal(err)
 	}
 
-	handle, err := orders.Find(ctx, "order:17") // Or ErrNotFound.
+	handle, err := orders.On(q).Find(ctx, "order:17") // Or ErrNotFound.
 	if err != nil {
 		log.Fatal(err)
 	}
 	fmt.Println(handle.State(ctx))
-	for event, err := range orders.History(ctx, quorate.HistoryFilter{Tenant: "acme"}) { // The newest first.
+	for event, err := range orders.On(q).History(ctx, quorate.HistoryFilter{Tenant: "acme"}) { // The newest first.
 		if err != nil {
 			log.Fatal(err)
 		}
@@ -187,13 +195,12 @@ func ExampleSchedule() {
 		return nil, nil
 	}
 
-	chores := quorate.DefineTask[string, any]("chores", quorate.TaskOptions{Keep: time.Hour}).On(q)
-	err := chores.Work(ctx, handler, &quorate.WorkOptions{
-		Schedules: []quorate.Schedule{
-			{Name: "poll", Every: time.Second, Body: "poll", NoOverlap: true},
-			{Name: "report", Cron: "0 3 * * *", TimeZone: "Europe/Berlin", Body: "report"},
-		},
-	})
+	chores := quorate.DefineTask[string, any]("chores", quorate.TaskOptions{Keep: time.Hour})
+	app := quorate.NewApp()
+	quorate.AddHandler(app, chores, handler, nil)
+	quorate.AddSchedule(app, chores, quorate.Schedule{Name: "poll", Every: time.Second, Body: "poll", NoOverlap: true})
+	quorate.AddSchedule(app, chores, quorate.Schedule{Name: "report", Cron: "0 3 * * *", TimeZone: "Europe/Berlin", Body: "report"})
+	err := app.Run(ctx, q, nil)
 	fmt.Println(err)
 	// Output: <nil>
 }

@@ -47,6 +47,8 @@ type request struct {
 	isRenewal   bool
 	// The BUSY of a full disk is final, because the sender decides how long it waits for room.
 	reportsFullDisk bool
+	// If it is set, it is called when an attempt has its place in the order of its connection.
+	onQueued func()
 
 	// These are set by send.
 	mayHaveRun bool // An attempt has an unknown outcome.
@@ -249,6 +251,9 @@ func (c *Client) attempt(ctx context.Context, r *request, cn *conn) (reply any, 
 		repeat = timer.C
 	}
 	x := cn.begin(frame)
+	if r.onQueued != nil {
+		r.onQueued()
+	}
 	if !c.wait(ctx, r, x.done, repeat) {
 		isSent := !cn.retract(x)
 		if c.interruption(ctx, r) == nil {

@@ -9,6 +9,8 @@ import (
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
+const taskGrace = 20 * time.Second
+
 // TaskOptions are the options of [DefineTask].
 type TaskOptions struct {
 	// Keep is required, and at most 400 days. For this long after the end of a job, its Name refuses
@@ -85,7 +87,7 @@ func (d declaration) workOptions(o WorkOptions) (WorkOptions, error) {
 	if o.Group != "" {
 		return o, invalid("a worker of the task %q can have no Group; use NewTopic for further groups", d.topic)
 	}
-	o.Grace = cmp.Or(o.Grace, 20*time.Second)
+	o.Grace = cmp.Or(o.Grace, taskGrace)
 	o.ResultsInHistory = d.hasHistory
 	return o, cmp.Or(d.check(), checkResults(d.topic))
 }

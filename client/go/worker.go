@@ -65,28 +65,38 @@ func (t *Topic[T]) Work(ctx context.Context, handler func(context.Context, *Job[
 
 // Work is like [Topic.Work]. The result of a submitted job commits with it. One that cannot be
 // encoded, or has more than about 8 MiB, makes the job a dead letter at once.
+//
+// For tasks of [DefineTask], prefer an [App], which runs many with one limit and one stop.
 func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Job[T]) (R, error), options *WorkOptions) error {
-	o := orZero(options)
+	w, err := t.newWorker(handler, orZero(options))
+	if err != nil {
+		return err
+	}
+	return (&workerRun{workerContext: w}).untilStopped(ctx)
+}
+
+// newWorker checks the options, and sends nothing.
+func (t *Task[T, R]) newWorker(handler func(context.Context, *Job[T]) (R, error), o WorkOptions) (*workerContext, error) {
 	if t.task != nil {
 		var err error
 		if o, err = t.task.workOptions(o); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	o.Concurrency, o.Lease, o.Grace = cmp.Or(o.Concurrency, 1), cmp.Or(o.Lease, 30*time.Second), cmp.Or(o.Grace, 30*time.Second)
 	switch {
 	case handler == nil:
-		return invalid("the handler is nil")
+		return nil, invalid("the handler is nil")
 	case o.Concurrency < 0:
-		return invalid("Concurrency is negative")
+		return nil, invalid("Concurrency is negative")
 	case o.Lease < time.Millisecond, o.TimeLimit != 0 && o.TimeLimit < time.Millisecond:
-		return invalid("Lease or TimeLimit is below 1 ms; give a time such as 30*time.Second")
+		return nil, invalid("Lease or TimeLimit is below 1 ms; give a time such as 30*time.Second")
 	}
 	tickers, err := t.tickers(o.Schedules)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	w := &workerContext{client: t.client, task: t.task, source: source{t.name, o.Group}, WorkOptions: o, values: context.WithoutCancel(ctx)}
+	w := &workerContext{client: t.client, task: t.task, source: source{t.name, o.Group}, WorkOptions: o, tickers: tickers}
 	w.handler = func(ctx context.Context, d *Delivery, body []byte) (string, error) {
 		if t.task != nil { // Without its settings, the topic would forget the name of this job too early.
 			if err := t.task.compare(ctx, d.lease.row); err != nil {
@@ -127,5 +137,5 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 		}
 		return stored, nil
 	}
-	return (&workerRun{workerContext: w}).untilStopped(ctx, tickers)
+	return w, nil
 }

@@ -3,6 +3,7 @@ package quorate
 import (
 	"context"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/rules"
@@ -29,17 +30,23 @@ func (a *answers) sendAcks(isUrgent bool) {
 	if count == 0 || a.sent > 0 && !isUrgent {
 		return
 	}
-	r := cleanup(a.command("ACK", a.unsent[:count]...)...)
+	receipts := slices.Clone(a.unsent[:count])
 	a.unsent, a.sent = append(a.unsent[:0], a.unsent[count:]...), a.sent+count
 	a.requests.start(func() {
 		defer func() { a.acked <- count }()
-		if settled, err := asCount(a.client.send(context.Background(), r)); err != nil {
-			a.client.log().Warn("quorate: jobs may run again", "topic", a.topic, "count", count, "error", err)
-		} else if settled < count && !r.mayHaveRun {
-			const text = "quorate: jobs were acknowledged too late: they were removed, or their leases had ended"
-			a.client.log().Warn(text, "topic", a.topic, "count", count-settled)
-		}
+		a.acknowledge(receipts)
 	})
+}
+
+func (c consumer) acknowledge(receipts []string) {
+	r := cleanup(c.command("ACK", receipts...)...)
+	count := len(receipts)
+	if settled, err := asCount(c.client.send(context.Background(), r)); err != nil {
+		c.client.log().Warn("quorate: jobs may run again", "topic", c.topic, "count", count, "error", err)
+	} else if settled < count && !r.mayHaveRun {
+		const text = "quorate: jobs were acknowledged too late: they were removed, or their leases had ended"
+		c.client.log().Warn(text, "topic", c.topic, "count", count-settled)
+	}
 }
 
 func nackWords(to source, row any, n rules.Nack) []string {

@@ -28,7 +28,8 @@ type committer struct {
 }
 
 // commit needs no session, because the ACK aborts a repetition. The lease is renewed meanwhile.
-func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress bool) error {
+// If the job keeps its slot, pending is nil.
+func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress bool, pending *pendingResult) error {
 	var setCopy []string
 	further := [][]string{c.ackWith(l, result)}
 	if result != "" && (!c.resultsInHistory || l.hasResult()) {
@@ -52,7 +53,16 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 	defer checkDuringWrite(context.Background(), tx.topicsToCheck()...)()
 	isStrict := tx.isStrict(c.client)
 	needsLevel := isStrict || c.resultsInHistory
-	exec := func(ctx context.Context, r *request) (any, error) { return c.withCopy(ctx, r, setCopy, isStrict) }
+	if pending != nil {
+		r.onQueued = pending.freeSlot
+	}
+	exec := func(ctx context.Context, r *request) (any, error) {
+		replies, err := c.withCopy(ctx, r, setCopy, isStrict)
+		if pending != nil && mayCommitLater(err, needsLevel) {
+			pending.noteRefusal()
+		}
+		return replies, err
+	}
 	replies, err := c.untilRoom(context.Background(), l, r, needsLevel, l.ctx.Err, exec)
 	switch cause, command := causeOf(err); {
 	case l.rejectionForShards(err) != nil:
@@ -61,7 +71,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		return outcome(rules.Returned, err)
 	// A worker that reports no progress needs no right to that key.
 	case expiresProgress && codeOf(err) == "NOPERM":
-		return c.commit(l, tx, result, false)
+		return c.commit(l, tx, result, false, pending)
 	// The handler's own commands may answer another message, so only a refusal of the ACK counts.
 	case cause == CauseDeliveryEnded && command > tx.commandCount():
 		if r.mayHaveRun {

@@ -3,6 +3,8 @@ package quorate
 import (
 	"context"
 	"sync"
+
+	"github.com/quorate/quorate/client/go/internal/rules"
 )
 
 // workerContext is what the deliveries of a running worker share.
@@ -16,11 +18,23 @@ type workerContext struct {
 	handler    func(context.Context, *Delivery, []byte) (string, error)
 	report     func(slotEvent)
 	stopping   <-chan struct{}
-	requests   group // The goroutines that talk to the cluster. A stop waits for them.
+	requests   *group // The goroutines that talk to the cluster. A stop waits for them.
 	committer  committer
-	entryCache entryCache
-	woken      sync.Map // The ids of the jobs that Delivery.wake has made ready.
-	warned     sync.Map // The texts of warnOnce.
+	entryCache *entryCache
+	tickers    []*ticker
+	pending    *pendingResults                // It is nil outside an app.
+	onOutcome  func(*Delivery, rules.Outcome) // It may be nil.
+	woken      sync.Map                       // The ids of the jobs that Delivery.wake has made ready.
+	warned     sync.Map                       // The texts of warnOnce.
+}
+
+// joinRun takes a context that ends at the stop, and what all workers of the run share.
+func (w *workerContext) joinRun(ctx context.Context, requests *group, cache *entryCache) {
+	w.values = context.WithoutCancel(ctx)
+	w.stopping = ctx.Done()
+	w.requests = requests
+	w.entryCache = cache
+	w.committer = committer{client: w.client, stopping: w.stopping, resultsInHistory: w.ResultsInHistory}
 }
 
 // warnOnce reports a mistake in the handler's code, which each job would repeat.

@@ -113,6 +113,11 @@ func (d *Delivery) callHandler(ctx context.Context, body []byte) (string, error)
 // giveUp answers for a handler that still runs.
 func (d *Delivery) giveUp(end handlerEnd) { d.worker.requests.start(func() { d.answer(end) }) }
 
+func (d *Delivery) giveUpAfterGrace() {
+	loss := fmt.Errorf("%w: its worker has stopped", ErrJobLost)
+	d.giveUp(handlerEnd{err: outcome(rules.Returned, loss), loss: loss})
+}
+
 // answer is the only function that chooses the outcome of a delivery. Only its first call does so.
 func (d *Delivery) answer(end handlerEnd) {
 	isGivenUp := end.loss != nil
@@ -145,7 +150,11 @@ func (d *Delivery) answer(end handlerEnd) {
 		d.hasSucceeded.Store(true)
 		if end.result != "" || d.tx.length() != 0 {
 			o.Kind = rules.Committed
-			err = d.worker.committer.commit(&d.lease, &d.tx, end.result, end.result != "" && d.progress.mayExist())
+			pending := d.tryCommitWithoutSlot(end.result)
+			if pending != nil {
+				defer pending.end()
+			}
+			err = d.worker.committer.commit(&d.lease, &d.tx, end.result, end.result != "" && d.progress.mayExist(), pending)
 		}
 	}
 	if d.report(err); err != nil {
@@ -161,11 +170,25 @@ func (d *Delivery) answer(end handlerEnd) {
 	d.worker.report(slotEvent{job: d, isOver: true, needsAck: o.Kind == rules.Done, isOverrun: isGivenUp && !end.loops})
 }
 
+// tryCommitWithoutSlot returns nil unless the job of an app has a mere result. The next job could depend on other
+// writes, or on locks. A job that has failed before keeps its slot too, or a crash of the next job could kill it.
+func (d *Delivery) tryCommitWithoutSlot(result string) *pendingResult {
+	w := d.worker
+	if w.pending == nil || d.tx.length() != 0 || len(d.locks.held()) > 0 || d.lease.row.Int("failures") > 0 {
+		return nil
+	}
+	sizeBytes := len(result) + len(message{row: d.lease.row}.body())
+	return w.pending.tryStart(sizeBytes, func() { w.report(slotEvent{job: d, isPending: true}) })
+}
+
 // finish logs the outcome, sends its NACK, and releases what the delivery holds.
 func (d *Delivery) finish(o rules.Outcome) {
 	l := &d.lease
 	if d.steps.Load() != nil && (o.Err == nil || o.IsFailure()) {
-		d.worker.entryCache.take(l.presentID())
+		d.worker.entryCache.take(jobRef{l.topic, l.presentID()})
+	}
+	if d.worker.onOutcome != nil {
+		d.worker.onOutcome(d, o)
 	}
 	if d.isError(o) {
 		l.log().ErrorContext(l.logContext(), "quorate: a job has failed", "error", o.Err)

@@ -2,7 +2,6 @@ package quorate
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"slices"
 	"sync"
@@ -16,42 +15,58 @@ import (
 // Beyond this many handlers that go on after their jobs, each takes a slot, so that they cannot pile up.
 const overrunsMax = 32
 
+const askEmptyEvery = 20 * time.Millisecond
+
+// overruns are the handlers that go on after their jobs.
+type overruns map[*Delivery]struct{}
+
+func (o overruns) note(event slotEvent) {
+	switch d := event.job; {
+	case d.hasReturned.Load():
+		delete(o, d)
+	case event.isOverrun:
+		if o[d] = struct{}{}; len(o) == overrunsMax+1 {
+			d.lease.client.log().Warn("quorate: many handlers still run after the end of their context", "topic", d.lease.topic)
+		}
+	}
+}
+
+func (o overruns) takenSlots() int { return max(len(o)-overrunsMax, 0) }
+
 // A workerRun is one call of Work. The goroutine of dispatch owns its slots, supply and answers.
 type workerRun struct {
 	*workerContext
 	supply   supply
 	answers  answers
 	running  map[*Delivery]rules.Job
-	overruns map[*Delivery]struct{} // The handlers that go on after their jobs.
+	overruns overruns
 	cancel   context.CancelFunc
 	failure  atomic.Pointer[error] // The first error that has stopped the worker.
 }
 
-// A slotEvent says that a job is over, or else that a handler has returned after its job.
+// A slotEvent says that a job is over or has a pending result, or else that a handler has returned after its job.
 type slotEvent struct {
 	job       *Delivery
 	isOver    bool
+	isPending bool
 	needsAck  bool
 	isOverrun bool // The handler goes on, and may never end.
 }
 
-func (w *workerRun) untilStopped(ctx context.Context, tickers []*ticker) error {
+func (w *workerRun) untilStopped(ctx context.Context) error {
 	ctx, w.cancel = context.WithCancel(ctx)
 	defer w.cancel()
-	w.stopping = ctx.Done()
-	w.running, w.overruns = map[*Delivery]rules.Job{}, map[*Delivery]struct{}{}
-	w.committer = committer{client: w.client, stopping: w.stopping, resultsInHistory: w.ResultsInHistory}
-	from := consumer{w.source, w.client, &w.requests}
-	w.answers = answers{consumer: from, acked: make(chan int)}
-	w.supply = supply{consumer: from, lease: w.Lease, isDetached: w.Detached, stop: w.stop, countMax: rules.IDsMax}
-	w.supply.prefetch.Running = maps.Values(w.running)
+	w.joinRun(ctx, new(group), new(entryCache))
+	w.running, w.overruns = map[*Delivery]rules.Job{}, overruns{}
+	w.supply = newSupply(w.workerContext, maps.Values(w.running), w.stop)
+	w.answers = answers{consumer: w.supply.consumer, acked: make(chan int)}
 	drained := make(chan struct{})
 	answered := make(chan struct{})
 	started := w.client.work.start(func() {
 		if !w.UntilEmpty {
 			w.committer.room.Lease = w.Lease
-			for _, ticker := range tickers {
-				w.requests.start(func() { w.stop(ticker.run(ctx, &w.requests)) })
+			for _, ticker := range w.tickers {
+				w.requests.start(func() { w.stop(ticker.run(ctx, w.requests)) })
 			}
 		}
 		if err := w.waitForLevel(ctx); err != nil {
@@ -117,6 +132,7 @@ func (w *workerRun) dispatch(ctx context.Context, drained func()) {
 				w.note(<-events, now)
 			}
 		case messages := <-w.supply.fetched:
+			w.supply.fetched = nil
 			w.supply.admit(messages)
 		case <-removals.arrived:
 			w.dropRemoved(removals.take())
@@ -133,9 +149,8 @@ func (w *workerRun) dispatch(ctx context.Context, drained func()) {
 			w.stop(ErrClosed)
 			closing, stop, grace = nil, nil, time.After(0)
 		case <-grace:
-			loss := fmt.Errorf("%w: its worker has stopped", ErrJobLost)
 			for d := range w.running {
-				d.giveUp(handlerEnd{err: outcome(rules.Returned, loss), loss: loss})
+				d.giveUpAfterGrace()
 			}
 			drained()
 		}
@@ -144,7 +159,7 @@ func (w *workerRun) dispatch(ctx context.Context, drained func()) {
 
 func (w *workerRun) startJobs(ctx context.Context) {
 	now := time.Now()
-	free := max(w.Concurrency-len(w.running)-max(len(w.overruns)-overrunsMax, 0), 0)
+	free := max(w.Concurrency-len(w.running)-w.overruns.takenSlots(), 0)
 	for ; w.supply.hasNext(free > 0, now); free-- {
 		m, begunAt := w.supply.take(), time.Now()
 		w.running[startDelivery(w.workerContext, m, begunAt)] = rules.Job{Tenant: m.tenant, BegunAt: begunAt}
@@ -163,14 +178,8 @@ func (w *workerRun) dropRemoved(receipts []string) {
 
 func (w *workerRun) note(event slotEvent, now time.Time) {
 	d := event.job
-	if !event.isOver {
-		delete(w.overruns, d)
+	if w.overruns.note(event); !event.isOver {
 		return
-	}
-	if event.isOverrun && !d.hasReturned.Load() {
-		if w.overruns[d] = struct{}{}; len(w.overruns) == overrunsMax+1 {
-			w.client.log().Warn("quorate: many handlers still run after the end of their context", "topic", w.topic)
-		}
 	}
 	if event.needsAck {
 		w.answers.ack(d.lease.receipt)
@@ -213,23 +222,28 @@ func (w *workerRun) waitForLevel(ctx context.Context) error {
 
 func (w *workerRun) waitUntilEmpty(ctx context.Context) error {
 	for {
-		info, err := call[wire.Map](ctx, w.client, read("QINFO", w.topic))
-		// For a group that does not exist, FETCH has the error.
-		name := w.groupName()
-		hasWork := name != "default"
-		for _, row := range wire.As[[]any](info.Get("groups")) {
-			if g := wire.As[wire.Map](row); g.Text("group") == name {
-				hasWork = g.Int("unacknowledged") > 0 || g.Int("paused") == 0 && g.Int("ready") > w.pausedJobs(ctx, info)
-			}
-		}
-		if err != nil || !hasWork || !sleep(ctx, 20*time.Millisecond) {
+		if hasWork, err := w.hasWork(ctx); err != nil || !hasWork || !sleep(ctx, askEmptyEvery) {
 			return err
 		}
 	}
 }
 
+// hasWork reports whether the group has a leased job, or one that could run now.
+func (w *workerContext) hasWork(ctx context.Context) (bool, error) {
+	info, err := call[wire.Map](ctx, w.client, read("QINFO", w.topic))
+	// For a group that does not exist, FETCH has the error.
+	name := w.groupName()
+	hasWork := name != "default"
+	for _, row := range wire.As[[]any](info.Get("groups")) {
+		if g := wire.As[wire.Map](row); g.Text("group") == name {
+			hasWork = g.Int("unacknowledged") > 0 || g.Int("paused") == 0 && g.Int("ready") > w.pausedJobs(ctx, info)
+		}
+	}
+	return hasWork, err
+}
+
 // pausedJobs counts the ready jobs of paused tenants.
-func (w *workerRun) pausedJobs(ctx context.Context, info wire.Map) (count int64) {
+func (w *workerContext) pausedJobs(ctx context.Context, info wire.Map) (count int64) {
 	if info.Int("paused_tenants") == 0 {
 		return 0
 	}

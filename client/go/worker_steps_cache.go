@@ -83,22 +83,28 @@ func (e *entries) get(kind, name string) *JobEntry {
 
 func newEntries() *entries { return &entries{byName: map[[2]string]*JobEntry{}} }
 
+// A jobRef names a job among those of all topics.
+type jobRef struct {
+	topic string
+	id    int64
+}
+
 // knownEntries are the closed entries of one job, which QSTEPS with KNOWN need not send again.
 type knownEntries struct {
-	jobID     int64
+	job       jobRef
 	mark      string
 	sizeBytes int
 	entries   *entries // The handler of an earlier delivery may still read them.
 }
 
-func newKnownEntries(jobID int64) *knownEntries {
-	return &knownEntries{jobID: jobID, mark: "0", entries: newEntries()}
+func newKnownEntries(job jobRef) *knownEntries {
+	return &knownEntries{job: job, mark: "0", entries: newEntries()}
 }
 
 // after takes the reply to QSTEPS with k.mark. It returns what is known then, and the rows of open entries.
 func (k *knownEntries) after(reply wire.Map) (known *knownEntries, open []any) {
 	if known = k; reply.Int("skipped") == 0 {
-		known = newKnownEntries(k.jobID)
+		known = newKnownEntries(k.job)
 	}
 	known.mark = reply.Text("mark")
 	for _, row := range wire.As[[]any](reply.Get("entries")) {
@@ -115,28 +121,28 @@ func (k *knownEntries) after(reply wire.Map) (known *knownEntries, open []any) {
 	return known, open
 }
 
-// entryCache has what a worker knows of its jobs that wait.
+// entryCache has what a worker or an app knows of its jobs that wait.
 type entryCache struct {
 	mu        sync.Mutex
-	jobs      map[int64]*list.Element
+	jobs      map[jobRef]*list.Element
 	byUse     list.List // Of *knownEntries. The least recently used comes first.
 	sizeBytes int
 	bytesMax  int // Only tests set it.
 }
 
 // take removes a job. It returns nil if that is unknown.
-func (c *entryCache) take(jobID int64) *knownEntries {
+func (c *entryCache) take(job jobRef) *knownEntries {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.takeLocked(jobID)
+	return c.takeLocked(job)
 }
 
-func (c *entryCache) takeLocked(jobID int64) *knownEntries {
-	element := c.jobs[jobID]
+func (c *entryCache) takeLocked(job jobRef) *knownEntries {
+	element := c.jobs[job]
 	if element == nil {
 		return nil
 	}
-	delete(c.jobs, jobID)
+	delete(c.jobs, job)
 	known := c.byUse.Remove(element).(*knownEntries)
 	c.sizeBytes -= known.sizeBytes
 	return known
@@ -145,15 +151,15 @@ func (c *entryCache) takeLocked(jobID int64) *knownEntries {
 func (c *entryCache) put(known *knownEntries) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.takeLocked(known.jobID); known.sizeBytes == 0 {
+	if c.takeLocked(known.job); known.sizeBytes == 0 {
 		return
 	}
 	if c.jobs == nil {
-		c.jobs = map[int64]*list.Element{}
+		c.jobs = map[jobRef]*list.Element{}
 	}
-	c.jobs[known.jobID] = c.byUse.PushBack(known)
+	c.jobs[known.job] = c.byUse.PushBack(known)
 	c.sizeBytes += known.sizeBytes
 	for c.sizeBytes > cmp.Or(c.bytesMax, cacheBytesMax) {
-		c.takeLocked(c.byUse.Front().Value.(*knownEntries).jobID)
+		c.takeLocked(c.byUse.Front().Value.(*knownEntries).job)
 	}
 }

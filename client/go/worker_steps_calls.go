@@ -82,7 +82,7 @@ func (d *Delivery) callSteps(ctx context.Context, kind rules.CallKind, names []s
 func (d *Delivery) stepCalls() *stepCalls {
 	if w := d.worker; d.steps.Load() == nil {
 		store := &stepStore{
-			lease: &d.lease, guard: &d.guard, committer: &w.committer, cache: &w.entryCache,
+			lease: &d.lease, guard: &d.guard, committer: &w.committer, cache: w.entryCache,
 			onStored: d.forgetFailures, entries: newEntries(),
 		}
 		d.guard.withOverlap(func(o *rules.Overlap) { o.ExpectedNames = d.lease.row.Int("steps") })

@@ -125,7 +125,8 @@ func (s *stepStore) readEntries(ctx context.Context, usesCache bool) error {
 	words := []string{"QSTEPS", s.lease.topic, decimal(id)}
 	var known *knownEntries
 	if usesCache {
-		known = cmp.Or(s.cache.take(id), newKnownEntries(id))
+		job := jobRef{s.lease.topic, id}
+		known = cmp.Or(s.cache.take(job), newKnownEntries(job))
 		words = append(words, "KNOWN", known.mark)
 	}
 	reply, err := s.send(ctx, nil, words...)

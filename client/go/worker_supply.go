@@ -2,6 +2,7 @@ package quorate
 
 import (
 	"context"
+	"iter"
 	"os"
 	"slices"
 	"strings"
@@ -25,17 +26,31 @@ const (
 // no slot soon go back, so that they do not wait behind a slow job while other workers are idle.
 type supply struct {
 	consumer
-	lease        time.Duration
-	isDetached   bool
-	stop         func(error) // Stops the worker.
-	ready        []message
-	readyBytes   int
-	countMax     int      // The limit for the next FETCH.
-	removed      []string // Receipts. The news of a removal may come just before the job itself.
-	prefetch     rules.Prefetch
+	lease      time.Duration
+	isDetached bool
+	stop       func(error) // Stops the worker.
+	ready      []message
+	readyBytes int
+	countMax   int      // The limit for the next FETCH.
+	removed    []string // Receipts. The news of a removal may come just before the job itself.
+	prefetch   rules.Prefetch
+	isFetching bool
+
+	// An app does not use the fields below.
 	fetchesAhead bool               // The last FETCH has asked for jobs ahead.
 	fetched      chan []message     // It is nil unless a FETCH is under way.
 	limits       chan *rules.Limits // The same for QINFO. Each channel that is not nil slows the select of dispatch.
+}
+
+func newSupply(w *workerContext, running iter.Seq[rules.Job], stop func(error)) supply {
+	return supply{
+		consumer:   consumer{w.source, w.client, w.requests},
+		lease:      w.Lease,
+		isDetached: w.Detached,
+		stop:       stop,
+		countMax:   rules.IDsMax,
+		prefetch:   rules.Prefetch{Running: running},
+	}
 }
 
 type message struct {
@@ -48,11 +63,14 @@ type message struct {
 
 func (m message) body() []byte { return wire.As[[]byte](m.row.Get("body")) }
 
+// waitMax is how long a job may wait for a slot.
+func (s *supply) waitMax() time.Duration { return min(time.Second, s.lease/3) }
+
 // hasNext reports whether a job may begin now. It gives back those that have waited too long.
 func (s *supply) hasNext(hasSlot bool, now time.Time) bool {
 	for len(s.ready) > 0 {
 		m := s.ready[0]
-		isStale := now.Sub(m.receivedAt) > min(time.Second, s.lease/3) || !s.isDetached && !m.fetch.conn.isAlive()
+		isStale := now.Sub(m.receivedAt) > s.waitMax() || !s.isDetached && !m.fetch.conn.isAlive()
 		if !isStale {
 			if !hasSlot || !m.isAhead {
 				return hasSlot
@@ -86,9 +104,12 @@ func (s *supply) fill(ctx context.Context, free int, acks *answers, now time.Tim
 	if s.prefetch.ShouldAskLimits(now) {
 		limits := make(chan *rules.Limits, 1)
 		s.limits = limits
-		s.requests.start(func() { limits <- s.askLimits(ctx) })
+		s.requests.start(func() {
+			found, _ := s.readLimits(ctx)
+			limits <- found
+		})
 	}
-	if s.fetched != nil || s.readyBytes >= prefetchBytesMax || len(acks.unsent) >= rules.IDsMax {
+	if s.isFetching || len(acks.unsent) >= rules.IDsMax {
 		return
 	}
 	if s.prefetch.HasTenants {
@@ -96,18 +117,33 @@ func (s *supply) fill(ctx context.Context, free int, acks *answers, now time.Tim
 		free = max(free-len(acks.unsent)-acks.sent, 0)
 	}
 	ahead := s.prefetch.Count(now)
-	count := min(rules.FetchCount(free, len(s.ready), ahead), s.countMax)
-	if count == 0 {
-		return
+	block := time.Second // After jobs ahead, later ones may be slow, or have a limit.
+	if ahead == 0 {
+		block = idleBlock(now)
 	}
-	block := time.Until(now.Add(idleBlockMax).Truncate(time.Minute))
-	if ahead > 0 {
-		block = time.Second // Later jobs may be slow, or have a limit.
+	if fetch := s.newFetch(free, ahead, block); fetch != nil {
+		fetched := make(chan []message, 1)
+		s.fetched, s.fetchesAhead = fetched, ahead > 0
+		s.requests.start(func() { fetched <- fetch(ctx) })
+	}
+}
+
+func idleBlock(now time.Time) time.Duration {
+	return now.Add(idleBlockMax).Truncate(time.Minute).Sub(now)
+}
+
+// newFetch returns nil if enough jobs are ready. Otherwise the caller runs the function, and passes its result to admit.
+func (s *supply) newFetch(free, ahead int, block time.Duration) func(context.Context) []message {
+	count := min(rules.FetchCount(free, len(s.ready), ahead), s.countMax)
+	if count == 0 || s.readyBytes >= prefetchBytesMax {
+		return nil
 	}
 	words := s.command("FETCH", "COUNT", decimal(count), "BLOCK", millis(block), "LEASE", millis(s.lease), "FULL")
-	fetched, forFreeSlots := make(chan []message, 1), free-len(s.ready)
-	s.fetched, s.fetchesAhead = fetched, ahead > 0
-	s.requests.start(func() { fetched <- s.fetchMessages(ctx, with(words, s.isDetached, "DETACHED"), forFreeSlots) })
+	forFreeSlots := free - len(s.ready)
+	s.isFetching = true
+	return func(ctx context.Context) []message {
+		return s.fetchMessages(ctx, with(words, s.isDetached, "DETACHED"), forFreeSlots)
+	}
 }
 
 // workerName is what leases and events show of this process.
@@ -122,15 +158,19 @@ func (s *supply) fetchMessages(ctx context.Context, words []string, forFreeSlots
 	var reply any
 	send := func(words []string) (err error) {
 		r = &request{words: words, lane: jobLane, waits: true}
-		reply, err = s.fetch(ctx, r)
+		reply, err = s.client.send(ctx, r)
 		return err
 	}
 	err := s.client.level5.choose(
 		func() error { return send(append(words, "WORKER", workerName())) },
 		func() error { return send(words) },
 	)
-	if err != nil && !s.client.outlast(ctx, err, "fetch jobs", s.topic) {
+	if err != nil && !s.client.outlast(ctx, err, "fetch jobs", s.topic) && ctx.Err() == nil {
 		s.stop(err)
+	}
+	if r.abandoned != nil { // Jobs can still arrive after the cancellation.
+		reply, _ = r.lateReply()
+		r.arrivedAt = r.abandoned.arrivedAt
 	}
 	rows, now := wire.As[[]any](reply), time.Now()
 	messages := make([]message, len(rows))
@@ -142,7 +182,7 @@ func (s *supply) fetchMessages(ctx context.Context, words []string, forFreeSlots
 }
 
 func (s *supply) admit(messages []message) {
-	s.fetched, s.ready = nil, append(s.ready, messages...)
+	s.isFetching, s.ready = false, append(s.ready, messages...)
 	for _, m := range messages {
 		s.readyBytes += len(m.body())
 		// QINFO shows no tenants if it comes between their jobs.
@@ -160,7 +200,7 @@ func (s *supply) admit(messages []message) {
 }
 
 func (s *supply) dropRemoved(receipts []string) {
-	if s.fetched != nil {
+	if s.isFetching {
 		s.removed = append(s.removed[max(len(s.removed)-rules.IDsMax, 0):], receipts...)
 	}
 	s.ready = slices.DeleteFunc(s.ready, func(m message) bool {
@@ -172,28 +212,47 @@ func (s *supply) dropRemoved(receipts []string) {
 	})
 }
 
-func (s *supply) askLimits(ctx context.Context) *rules.Limits {
+func (s *supply) readLimits(ctx context.Context) (limits *rules.Limits, hasRate bool) {
 	info, err := call[wire.Map](ctx, s.client, &request{words: []string{"QINFO", s.topic}, lane: leaseLane})
 	if err != nil {
-		return nil
+		return nil, false
 	}
-	return rules.LimitsIn(info, s.groupName())
+	return rules.LimitsIn(info, s.groupName()), rules.HasRateIn(info)
 }
 
 // removals passes the news of removed jobs (CLIENT REMOVALS) to the workers of a client.
-type removals struct{ inboxes sync.Map }
+type removals struct{ listeners sync.Map }
+
+type removalListener struct {
+	source
+	notify func(receipt string) // It runs in the reader of a connection, so it must not wait for a reply.
+}
+
+func (r *removals) listenWith(from source, notify func(receipt string)) (leave func()) {
+	listener := &removalListener{from, notify}
+	r.listeners.Store(listener, nil)
+	return func() { r.listeners.Delete(listener) }
+}
 
 type removalInbox struct {
-	source
 	arrived  chan struct{}
 	mu       sync.Mutex
 	receipts []string
 }
 
 func (r *removals) listen(from source) (inbox *removalInbox, leave func()) {
-	inbox = &removalInbox{source: from, arrived: make(chan struct{}, 1)}
-	r.inboxes.Store(inbox, nil)
-	return inbox, func() { r.inboxes.Delete(inbox) }
+	inbox = &removalInbox{arrived: make(chan struct{}, 1)}
+	return inbox, r.listenWith(from, inbox.put)
+}
+
+func (inbox *removalInbox) put(receipt string) {
+	inbox.mu.Lock()
+	inbox.receipts = append(inbox.receipts, receipt)
+	inbox.mu.Unlock()
+	select {
+	case inbox.arrived <- struct{}{}:
+	default:
+	}
 }
 
 // take returns id@attempt of each job that was removed since the last call.
@@ -209,15 +268,9 @@ func (r *removals) onPush(push any) {
 	if len(words) < 5 || wire.Text(words[0]) != "removed" {
 		return
 	}
-	for key := range r.inboxes.Range {
-		if inbox := key.(*removalInbox); inbox.topic == wire.Text(words[1]) && inbox.groupName() == wire.Text(words[2]) {
-			inbox.mu.Lock()
-			inbox.receipts = append(inbox.receipts, receiptOf(words[3:]))
-			inbox.mu.Unlock()
-			select {
-			case inbox.arrived <- struct{}{}:
-			default:
-			}
+	for key := range r.listeners.Range {
+		if to := key.(*removalListener); to.topic == wire.Text(words[1]) && to.groupName() == wire.Text(words[2]) {
+			to.notify(receiptOf(words[3:]))
 		}
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"reflect"
 	"slices"
@@ -199,6 +200,61 @@ func TestRoom(t *testing.T) {
 		checkCalls(t, vector, map[string]func(fields) any{
 			"may_wait":     func(f fields) any { return r.MayWait(f.text("cause"), f.time("since_ms"), f.time("now_ms")) },
 			"note_success": func(fields) any { r.NoteSuccess(); return nil },
+		})
+	})
+}
+
+func TestHasRate(t *testing.T) {
+	eachCase(t, "has_rate", func(t *testing.T, f fields) {
+		equal(t, HasRateIn(asReply(f["info"]).(wire.Map)), f.flag("expect"))
+	})
+}
+
+// asFields leaves out what is false, as the vectors do.
+func asFields(fetches []Fetch) (all []fields) {
+	for _, it := range fetches {
+		f := fields{"task": it.Task, "slots": it.Slots, "listens": it.Listens, "may_prefetch": it.MayPrefetch}
+		maps.DeleteFunc(f, func(_ string, value any) bool { return value == false })
+		all = append(all, f)
+	}
+	return all
+}
+
+func TestTurns(t *testing.T) {
+	eachCase(t, "turns", func(t *testing.T, vector fields) {
+		var limits []int
+		for _, limit := range vector.list("task_limits") {
+			limits = append(limits, int(limit.(float64)))
+		}
+		turns := NewTurns(vector.number("concurrency"), limits)
+		checkCalls(t, vector, map[string]func(fields) any{
+			"note_limits":  func(f fields) any { turns.NoteLimits(f.number("task"), *f.limits(), f.flag("has_rate")); return nil },
+			"note_ready":   func(f fields) any { turns.NoteReady(f.number("task"), f.number("count")); return nil },
+			"note_request": func(f fields) any { turns.NoteRequest(f.number("task"), f.time("now_ms")); return nil },
+			"note_requeue": func(f fields) any { turns.NoteRequeue(f.number("task")); return nil },
+			"note_start":   func(f fields) any { turns.NoteStart(f.number("task"), f.time("now_ms")); return nil },
+			"fetches":      func(f fields) any { return asFields(turns.Fetches(f.time("now_ms"))) },
+			"withdrawals":  func(f fields) any { return turns.Withdrawals(f.time("now_ms")) },
+			"note_end": func(f fields) any {
+				turns.NoteEnd(f.number("task"), f.time("begun_at_ms"), f.time("now_ms"))
+				return nil
+			},
+			"note_reply": func(f fields) any {
+				turns.NoteReply(f.number("task"), f["age_ms"] != nil, f.duration("age_ms"), f.time("now_ms"))
+				return nil
+			},
+			"next_task": func(fields) any {
+				if number, isFound := turns.NextTask(); isFound {
+					return number
+				}
+				return ""
+			},
+			"check_at": func(fields) any {
+				if turns.CheckAt.IsZero() {
+					return ""
+				}
+				return turns.CheckAt.UnixMilli()
+			},
 		})
 	})
 }

@@ -35,6 +35,7 @@ type plan struct {
 	Concurrency int    `json:"concurrency"`
 	TimeLimitMS int    `json:"time_limit_ms"`
 	IsTask      bool   `json:"is_task"`
+	InApp       bool   `json:"in_app"`
 }
 
 type event struct {
@@ -122,7 +123,12 @@ func main() {
 	check(err)
 	defer client.Close()
 	var workers sync.WaitGroup
+	var inApp []plan
 	for _, p := range plans {
+		if p.InApp {
+			inApp = append(inApp, p)
+			continue
+		}
 		limit := time.Duration(p.TimeLimitMS) * time.Millisecond
 		options := &quorate.WorkOptions{Concurrency: p.Concurrency, TimeLimit: limit, Grace: grace}
 		workers.Add(1)
@@ -133,6 +139,13 @@ func main() {
 				return
 			}
 			check(quorate.NewTask[[]byte, string](client, p.Topic).Work(ctx, p.handle, options))
+		}()
+	}
+	if len(inApp) > 0 {
+		workers.Add(1)
+		go func() {
+			defer workers.Done()
+			check(runApp(ctx, inApp))
 		}()
 	}
 	check(quorate.NewTopic[[]byte](client, os.Args[1]).Work(ctx, tickOrSteer, nil))

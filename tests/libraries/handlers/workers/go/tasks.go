@@ -11,9 +11,11 @@ import (
 	quorate "github.com/quorate/quorate/client/go"
 )
 
-func taskOf(topic string) *quorate.Task[string, string] {
-	return quorate.DefineTask[string, string](topic, quorate.TaskOptions{Keep: time.Hour}).On(client)
+func definitionOf(topic string) quorate.TaskDefinition[string, string] {
+	return quorate.DefineTask[string, string](topic, quorate.TaskOptions{Keep: time.Hour})
 }
+
+func taskOf(topic string) *quorate.Task[string, string] { return definitionOf(topic).On(client) }
 
 // receive expects a message exactly if it has no timeout.
 func receive(ctx context.Context, job *quorate.Delivery, name string, timeout time.Duration) error {

@@ -1,0 +1,203 @@
+package quorate
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quorate/quorate/client/go/internal/rules"
+)
+
+// An appRun is an app during one call of Run: the set-up of its topics, its schedules, and its stop.
+type appRun struct {
+	RunOptions
+	client     *Client
+	workers    []*workerContext
+	slots      *sharedSlots
+	requests   group           // Of all workers.
+	ctx        context.Context // Ends at the stop.
+	cancel     context.CancelFunc
+	failure    atomic.Pointer[error]  // The first error that has stopped the app.
+	setUpFault atomic.Pointer[string] // It is nil when all topics are set up.
+}
+
+func newAppRun(ctx context.Context, client *Client, workers []*workerContext, o RunOptions) *appRun {
+	r := &appRun{RunOptions: o, client: client, workers: workers}
+	r.ctx, r.cancel = context.WithCancel(ctx)
+	fault := "the topics are not set up yet"
+	r.setUpFault.Store(&fault)
+	cache := new(entryCache)
+	pending := new(pendingResults)
+	for _, w := range workers {
+		w.joinRun(r.ctx, &r.requests, cache)
+		w.pending = pending
+	}
+	r.slots = newSharedSlots(r.ctx, workers, o.Concurrency, r.stop)
+	return r
+}
+
+// stop drops an error that comes after the stop, because that is only its consequence.
+func (r *appRun) stop(err error) {
+	if err != nil && r.ctx.Err() == nil {
+		r.failure.CompareAndSwap(nil, &err)
+	}
+	r.cancel()
+}
+
+func (r *appRun) untilStopped() error {
+	return r.work(func() {
+		// Jobs need not wait for the set-up, because each delivery checks its own topic.
+		r.requests.start(func() {
+			if err := r.setUp(r.setUpWithRetries); err != nil {
+				r.stop(err)
+			}
+		})
+		for _, w := range r.workers {
+			w.committer.room.Lease = w.Lease
+			for _, ticker := range w.tickers {
+				r.requests.start(func() { r.stop(inTask(w.topic, ticker.run(r.ctx, &r.requests))) })
+			}
+		}
+	})
+}
+
+func (r *appRun) untilEmpty() error {
+	if err := r.setUp(func(w *workerContext) error { return w.task.ensure(r.ctx) }); err != nil {
+		return err
+	}
+	var failed jobErrors
+	if !r.IgnoreJobErrors {
+		for _, w := range r.workers {
+			w.onOutcome = failed.note
+		}
+	}
+	waited := make(chan error, 1)
+	err := r.work(func() {
+		r.requests.start(func() {
+			err := r.waitUntilEmpty()
+			r.stop(err)
+			waited <- err
+		})
+	})
+	if err != nil {
+		return err
+	}
+	return cmp.Or(<-waited, failed.first())
+}
+
+// work returns after the stop, when all jobs are answered.
+func (r *appRun) work(startHelpers func()) error {
+	drained := make(chan struct{})
+	answered := make(chan struct{})
+	isStarted := r.client.work.start(func() {
+		startHelpers()
+		stopListening := r.slots.start()
+		if !await(r.client.open, r.ctx.Done()) {
+			r.stop(ErrClosed)
+		}
+		grace, cancel := context.WithTimeout(r.client.open, r.Grace)
+		defer cancel()
+		r.slots.drain(grace)
+		close(drained)
+		<-r.requests.finish()
+		stopListening()
+		close(answered)
+	})
+	if !isStarted {
+		return ErrClosed
+	}
+	<-drained
+	select {
+	case <-answered:
+	case <-time.After(closeWithin): // In an outage, the last answers go on in the background.
+	}
+	return orZero(r.failure.Load())
+}
+
+func (r *appRun) setUp(setUpTopic func(*workerContext) error) error {
+	for _, w := range r.workers {
+		if err := setUpTopic(w); lacksRoom(err) {
+			w.task.warnNotSetUp(r.ctx, err) // A deploy must go on, because its workers may drain the node.
+		} else if err != nil {
+			return inTask(w.topic, err)
+		}
+	}
+	r.setUpFault.Store(nil)
+	return nil
+}
+
+func (r *appRun) setUpWithRetries(w *workerContext) error {
+	for hasWarned := false; ; hasWarned = true {
+		err := w.task.ensure(r.ctx)
+		mayPass := isTransient(err) || hasCause(err, CauseNeedsLevel)
+		if !mayPass || lacksRoom(err) || r.ctx.Err() != nil {
+			return err
+		}
+		fault := fmt.Sprintf("the topic of the task %q is not set up yet: %s", w.topic, detail(err))
+		r.setUpFault.Store(&fault)
+		if !hasWarned {
+			w.task.warnNotSetUp(r.ctx, err)
+		}
+		sleep(r.ctx, time.Second)
+	}
+}
+
+func (r *appRun) waitUntilEmpty() error {
+	for {
+		if isEmpty, err := r.isEmpty(); isEmpty || err != nil {
+			return err
+		}
+		if !sleep(r.ctx, askEmptyEvery) {
+			return contextError(r.ctx)
+		}
+	}
+}
+
+func (r *appRun) isEmpty() (bool, error) {
+	before := r.slots.activity()
+	if !before.isIdle {
+		return false, nil
+	}
+	for _, w := range r.workers {
+		if hasWork, err := w.hasWork(r.ctx); hasWork || err != nil {
+			return false, inTask(w.topic, err)
+		}
+	}
+	// A job that runs during the pass may add work to a task that was checked before.
+	return r.slots.activity() == before, nil
+}
+
+// jobErrors has the jobs whose latest delivery has ended with an error, the oldest first.
+type jobErrors struct {
+	mu     sync.Mutex
+	failed []jobError
+}
+
+type jobError struct {
+	job jobRef
+	err error
+}
+
+func (e *jobErrors) note(d *Delivery, o rules.Outcome) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	job := jobRef{d.lease.topic, d.lease.row.Int("first_id")}
+	e.failed = slices.DeleteFunc(e.failed, func(earlier jobError) bool { return earlier.job == job })
+	if d.isError(o) {
+		e.failed = append(e.failed, jobError{job, o.Err})
+	}
+}
+
+func (e *jobErrors) first() error {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if len(e.failed) == 0 {
+		return nil
+	}
+	first := e.failed[0]
+	return fmt.Errorf("quorate: the job %d of the task %q has failed: %w", first.job.id, first.job.topic, first.err)
+}

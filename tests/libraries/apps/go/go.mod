@@ -1,0 +1,7 @@
+module app
+
+go 1.23
+
+require github.com/quorate/quorate/client/go v0.0.0
+
+replace github.com/quorate/quorate/client/go => ../../../../client/go

@@ -1,0 +1,183 @@
+// The program of ../README.md.
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"os"
+	"os/signal"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	quorate "github.com/quorate/quorate/client/go"
+)
+
+type plan struct {
+	Concurrency   int      `json:"concurrency"`
+	GraceMS       int      `json:"grace_ms"`
+	Only          []string `json:"only"`
+	HealthAddress string   `json:"health_address"`
+	UntilEmpty    bool     `json:"until_empty"`
+	Tasks         []struct {
+		Topic       string `json:"topic"`
+		Concurrency int    `json:"concurrency"`
+		TimeLimitMS int    `json:"time_limit_ms"`
+		LeaseMS     int    `json:"lease_ms"`
+		EveryMS     int    `json:"every_ms"`
+	} `json:"tasks"`
+}
+
+type fields = map[string]any
+
+var (
+	gates      sync.Map
+	errPlanned = errors.New("a planned failure")
+)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func millis(count int) time.Duration { return time.Duration(count) * time.Millisecond }
+
+func report(event string, details fields) {
+	details["event"] = event
+	must(os.Stdout.Write(append(must(json.Marshal(details)), '\n')))
+}
+
+type logReporter struct{}
+
+func (logReporter) Write(line []byte) (int, error) {
+	level := "warning"
+	if strings.Contains(string(line), " level=ERROR ") {
+		level = "error"
+	}
+	report("log", fields{"level": level, "text": string(line)})
+	return len(line), nil
+}
+
+// gate returns a channel that is closed when the gate opens.
+func gate(name string) chan struct{} {
+	opened, _ := gates.LoadOrStore(name, make(chan struct{}))
+	return opened.(chan struct{})
+}
+
+func taskOf(topic string) quorate.TaskDefinition[string, string] {
+	return quorate.DefineTask[string, string](topic, quorate.TaskOptions{Keep: time.Hour})
+}
+
+func obey(ctx context.Context, job *quorate.Job[string]) (_ string, err error) {
+	verb, rest, _ := strings.Cut(job.Body, " ")
+	argument, rest, _ := strings.Cut(rest, " ")
+	switch verb {
+	case "nap":
+		time.Sleep(millis(must(strconv.Atoi(argument))))
+	case "gate":
+		select {
+		case <-gate(argument):
+		case <-ctx.Done():
+			err = context.Cause(ctx)
+		}
+	case "stuck":
+		<-gate(argument)
+	case "crash":
+		time.Sleep(millis(100))
+		os.Exit(9)
+	case "raise":
+		err = errPlanned
+	case "reject":
+		err = quorate.Reject(errPlanned)
+	case "retry", "flaky":
+		if verb == "retry" || job.Failures == 0 {
+			err = quorate.RetryAfter(time.Millisecond, nil)
+		}
+	case "twice":
+		for range 2 {
+			_, err = quorate.Step(ctx, job.Delivery, "same", func(context.Context) (int, error) { return 1, nil })
+		}
+	case "write":
+		job.Tx().Increment(argument, 1)
+	case "lock":
+		_, err = job.Lock(ctx, argument)
+	case "client":
+		_, err = job.Client().Increment(ctx, argument, 1)
+	case "large":
+		return strings.Repeat("x", must(strconv.Atoi(argument))), nil
+	case "spawn":
+		child, err := taskOf(argument).On(job.Client()).Spawn(ctx, job.Delivery, "child", rest, nil)
+		if err != nil {
+			return "", err
+		}
+		return child.Result(ctx)
+	case "follow":
+		err = taskOf(argument).On(job.Client()).SubmitTx(ctx, job.Tx(), rest, &quorate.PublishOptions{Unique: rest})
+	}
+	return job.Body, err
+}
+
+func handle(ctx context.Context, job *quorate.Job[string]) (string, error) {
+	var scheduledAtMS any
+	if !job.ScheduledAt.IsZero() {
+		scheduledAtMS = job.ScheduledAt.UnixMilli()
+	}
+	report("began", fields{
+		"topic": job.Topic, "body": job.Body, "attempt": job.Attempt, "failures": job.Failures,
+		"scheduled_at_ms": scheduledAtMS, "at_ms": float64(time.Now().UnixMicro()) / 1000,
+	})
+	defer report("ended", fields{"topic": job.Topic, "body": job.Body})
+	return obey(ctx, job)
+}
+
+func readCommands(app *quorate.App) {
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		if name, opens := strings.CutPrefix(lines.Text(), "open "); opens {
+			close(gate(name))
+		} else {
+			health := app.Health(context.Background())
+			report("health", fields{"alive": health.Alive, "ready": health.Ready})
+		}
+	}
+}
+
+func run(ctx context.Context) error {
+	var p plan
+	if err := json.Unmarshal([]byte(os.Args[len(os.Args)-1]), &p); err != nil {
+		return err
+	}
+	app := quorate.NewApp()
+	for _, t := range p.Tasks {
+		options := &quorate.HandlerOptions{Concurrency: t.Concurrency, TimeLimit: millis(t.TimeLimitMS), Lease: millis(t.LeaseMS)}
+		quorate.AddHandler(app, taskOf(t.Topic), handle, options)
+		if t.EveryMS != 0 {
+			quorate.AddSchedule(app, taskOf(t.Topic), quorate.Schedule{Name: "tick", Every: millis(t.EveryMS), Body: "pass"})
+		}
+	}
+	go readCommands(app)
+	logger := slog.New(slog.NewTextHandler(logReporter{}, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	// The client stays open, because Close would finish what the app has left unanswered.
+	q := must(quorate.New("", &quorate.Options{Logger: logger}))
+	options := &quorate.RunOptions{Concurrency: p.Concurrency, Only: p.Only, Grace: millis(p.GraceMS), HealthAddress: p.HealthAddress}
+	if p.UntilEmpty {
+		return app.RunUntilEmpty(ctx, q, options)
+	}
+	return app.Run(ctx, q, options)
+}
+
+func main() {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	var text any
+	if err := run(ctx); err != nil {
+		text = err.Error()
+	}
+	report("exit", fields{"error": text})
+}
