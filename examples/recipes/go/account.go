@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"time"
 
 	quorate "github.com/quorate/quorate/client/go"
 )
@@ -35,14 +36,8 @@ var (
 	Deposits = quorate.DefineTask[Deposit, struct{}]("{bank}deposits", quorate.TaskOptions{Keep: 7 * day})
 )
 
-// Bank has an endless workflow: an account takes deposits for ever, and continues as a new job.
-type Bank struct {
-	Services
-	Client *quorate.Client
-}
-
-// KeepAccount is the handler of Accounts.
-func (b Bank) KeepAccount(ctx context.Context, job *quorate.Job[Account]) (_ int, err error) {
+// KeepAccount is an endless workflow: an account takes deposits for ever, and continues as a new job.
+func (h Handlers) KeepAccount(ctx context.Context, job *quorate.Job[Account]) (_ int, err error) {
 	account := job.Body
 	for n := range max(depositsPerJob, len(account.Backlog)) {
 		var deposit Deposit
@@ -57,7 +52,7 @@ func (b Bank) KeepAccount(ctx context.Context, job *quorate.Job[Account]) (_ int
 		account.RecentIDs = append(account.RecentIDs, deposit.ID)
 		account.Cents += deposit.Cents
 		_, err = quorate.Step(ctx, job.Delivery, fmt.Sprint("notify ", n), func(ctx context.Context) (bool, error) {
-			return true, b.Notify(ctx, account.Name, account.Cents, account.Name+":"+deposit.ID)
+			return true, h.Notify(ctx, account.Name, account.Cents, account.Name+":"+deposit.ID)
 		})
 		if err != nil {
 			return 0, err
@@ -81,14 +76,14 @@ func (b Bank) KeepAccount(ctx context.Context, job *quorate.Job[Account]) (_ int
 	generation := strconv.Itoa(account.Generation)
 	job.Tx().Set("{bank}generation:"+account.Name, []byte(generation), nil)
 	successor := &quorate.PublishOptions{Name: account.Name + ":" + generation}
-	return account.Cents, Accounts.On(b.Client).SubmitTx(ctx, job.Tx(), account, successor)
+	return account.Cents, Accounts.On(job.Client()).SubmitTx(ctx, job.Tx(), account, successor)
 }
 
 // Send returns nil when a job of the account has accepted the deposit.
-func (b Bank) Send(ctx context.Context, deposit Deposit) error {
-	accounts := Accounts.On(b.Client)
+func Send(ctx context.Context, q *quorate.Client, deposit Deposit) error {
+	accounts := Accounts.On(q)
 	for {
-		generation, err := b.Client.Get(ctx, "{bank}generation:"+deposit.Account)
+		generation, err := q.Get(ctx, "{bank}generation:"+deposit.Account)
 		name := deposit.Account + ":" + cmp.Or(string(generation), "0")
 		if errors.Is(err, quorate.ErrNotFound) {
 			// JSON has null for a nil slice, which a worker in another language would refuse.
@@ -114,6 +109,13 @@ func (b Bank) Send(ctx context.Context, deposit Deposit) error {
 }
 
 // Forward is the handler of Deposits.
-func (b Bank) Forward(ctx context.Context, job *quorate.Job[Deposit]) (struct{}, error) {
-	return struct{}{}, b.Send(ctx, job.Body)
+func Forward(ctx context.Context, job *quorate.Job[Deposit]) (struct{}, error) {
+	// Send may wait for the account's job, which may need the slot of this handler.
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	err := Send(ctx, job.Client(), job.Body)
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = quorate.Postpone(time.Second)
+	}
+	return struct{}{}, err
 }

@@ -24,16 +24,16 @@ func SendReview(ctx context.Context, q *quorate.Client, name string, round int, 
 }
 
 // WriteArticle revises a draft until a person approves it. It returns "" if nobody answers.
-func (a App) WriteArticle(ctx context.Context, job *quorate.Job[string]) (string, error) {
+func (h Handlers) WriteArticle(ctx context.Context, job *quorate.Job[string]) (string, error) {
 	feedback := ""
 	for round := 1; ; round++ {
 		draft, err := quorate.Step(ctx, job.Delivery, fmt.Sprint("draft ", round), func(ctx context.Context) (string, error) {
-			return a.Write(ctx, job.Body, feedback)
+			return h.Write(ctx, job.Body, feedback)
 		})
 		if err != nil {
 			return "", err
 		}
-		ask := func(key string) (any, error) { return nil, a.AskForReview(ctx, draft, round, key) }
+		ask := func(key string) (any, error) { return nil, h.AskForReview(ctx, draft, round, key) }
 		if _, err := once(ctx, job.Delivery, fmt.Sprint("ask ", round), ask); err != nil {
 			return "", err
 		}
@@ -42,7 +42,7 @@ func (a App) WriteArticle(ctx context.Context, job *quorate.Job[string]) (string
 			return "", err
 		}
 		if answer.Approved {
-			return once(ctx, job.Delivery, "publish", func(key string) (string, error) { return draft, a.Publish(ctx, draft, key) })
+			return once(ctx, job.Delivery, "publish", func(key string) (string, error) { return draft, h.Publish(ctx, draft, key) })
 		}
 		feedback = answer.Feedback
 	}

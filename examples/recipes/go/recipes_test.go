@@ -14,10 +14,7 @@ import (
 	"github.com/quorate/quorate/client/go/quoratetest"
 )
 
-var (
-	ctx        = context.Background()
-	untilEmpty = &quorate.WorkOptions{UntilEmpty: true}
-)
+var ctx = context.Background()
 
 // fake records its calls, and refuses one of them.
 type fake struct {
@@ -83,10 +80,11 @@ func equal[T any](t *testing.T, got, want T) {
 }
 
 func TestATripIsBookedOrCompensatedInReverseOrder(t *testing.T) {
-	trips := Trips.On(quoratetest.Client(t))
+	q := quoratetest.Client(t)
+	trips := Trips.On(q)
 	book := func(services *fake) []string {
 		trip := must(trips.Submit(ctx, Trip{time.Date(2027, 5, 1, 0, 0, 0, 0, time.UTC)}, nil))
-		equal(t, trips.Work(ctx, App{services}.BookTrip, untilEmpty), nil)
+		equal(t, NewApp(services).RunUntilEmpty(ctx, q, nil), nil)
 		return must(trip.Result(ctx))
 	}
 	equal(t, book(newFake("")), []string{"car in May", "hotel in May", "flight in May"})
@@ -96,19 +94,20 @@ func TestATripIsBookedOrCompensatedInReverseOrder(t *testing.T) {
 }
 
 func TestANewPriceCountsFromTheNextMonthAndACancellationRefunds(t *testing.T) {
-	subscriptions, services := Subscriptions.On(quoratetest.Client(t)), newFake("")
+	q := quoratetest.Client(t)
+	subscriptions, services := Subscriptions.On(q), newFake("")
 	handle := must(subscriptions.Submit(ctx, Subscription{"ada", 990, 12}, nil))
 	must(handle.Send(ctx, Change{Cents: 1250}, nil))
 	equal(t, handle.TimeOutReceive(ctx), nil)
-	equal(t, subscriptions.Work(ctx, App{services}.Bill, untilEmpty), nil)
+	equal(t, NewApp(services).RunUntilEmpty(ctx, q, nil), nil)
 	must(handle.Send(ctx, Change{Cancel: true}, nil))
-	equal(t, subscriptions.Work(ctx, App{services}.Bill, untilEmpty), nil)
+	equal(t, NewApp(services).RunUntilEmpty(ctx, q, nil), nil)
 	equal(t, services.calls, []string{"charge 990", "charge 1250", "refund 1250"})
 	equal(t, must(handle.Result(ctx)), "cancelled")
 
 	handle = must(subscriptions.Submit(ctx, Subscription{"bob", 500, 1}, nil))
 	equal(t, handle.TimeOutReceive(ctx), nil)
-	equal(t, subscriptions.Work(ctx, App{services}.Bill, untilEmpty), nil)
+	equal(t, NewApp(services).RunUntilEmpty(ctx, q, nil), nil)
 	equal(t, must(handle.Result(ctx)), "ended")
 }
 
@@ -120,31 +119,33 @@ func TestOnlyAnApprovedDraftIsPublished(t *testing.T) {
 	article := must(articles.Submit(ctx, "tea", &quorate.PublishOptions{Name: "article:7"}))
 	equal(t, must(SendReview(ctx, q, "article:7", 1, Review{Feedback: ", green"})), true)
 	equal(t, must(SendReview(ctx, q, "article:7", 1, Review{Approved: true})), false)
-	equal(t, articles.Work(ctx, App{services}.WriteArticle, untilEmpty), nil)
+	equal(t, NewApp(services).RunUntilEmpty(ctx, q, nil), nil)
 	must(SendReview(ctx, q, "article:7", 2, Review{Approved: true}))
-	equal(t, articles.Work(ctx, App{services}.WriteArticle, untilEmpty), nil)
+	equal(t, NewApp(services).RunUntilEmpty(ctx, q, nil), nil)
 	equal(t, services.calls, []string{"ask milk", "ask tea", "ask tea, green", "publish tea, green"})
 	equal(t, []string{must(ignored.Result(ctx)), must(article.Result(ctx))}, []string{"", "tea, green"})
 }
 
 func TestAnAccountCountsEachDepositOnceWhileItsJobsFollowEachOther(t *testing.T) {
 	q, services := quoratetest.Client(t), newFake("")
-	bank := Bank{services, q}
+	app := NewApp(services)
 	working, stop := context.WithCancel(ctx)
 	defer stop()
 	ended := make(chan error)
-	go func() { ended <- Accounts.On(q).Work(working, bank.KeepAccount, nil) }()
+	go func() { ended <- app.Run(working, q, nil) }()
 	for n := range 440 {
-		equal(t, bank.Send(ctx, Deposit{"savings", fmt.Sprint(n / 2), 1}), nil)
+		equal(t, Send(ctx, q, Deposit{"savings", fmt.Sprint(n / 2), 1}), nil)
 	}
 	var tx quorate.Tx
 	for _, id := range []string{"0", "last"} {
 		equal(t, Deposits.On(q).SubmitTx(ctx, &tx, Deposit{"savings", id, 1}, nil), nil)
 	}
-	must(q.Commit(ctx, &tx))
-	equal(t, Deposits.On(q).Work(ctx, bank.Forward, untilEmpty), nil)
+	forwards := must(q.Commit(ctx, &tx))
+	for _, id := range forwards {
+		must(Deposits.On(q).Handle(id.(int64)).Result(ctx))
+	}
 	stop()
 	equal(t, <-ended, nil)
-	equal(t, Accounts.On(q).Work(ctx, bank.KeepAccount, untilEmpty), nil)
+	equal(t, app.RunUntilEmpty(ctx, q, nil), nil)
 	equal(t, []any{len(services.byKey), services.calls[len(services.calls)-1]}, []any{221, "balance 221"})
 }

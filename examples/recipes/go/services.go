@@ -1,6 +1,6 @@
-// Package recipes has four durable workflows. A program starts the worker of one like this:
+// Package recipes has four durable workflows. A program runs them like this:
 //
-//	err := recipes.Trips.On(q).Work(ctx, recipes.App{Services: services}.BookTrip, nil)
+//	err := recipes.NewApp(services).Run(ctx, q, &quorate.RunOptions{Concurrency: 8})
 package recipes
 
 import (
@@ -25,8 +25,20 @@ type Services interface {
 	Notify(ctx context.Context, account string, cents int, key string) error
 }
 
-// App has the handlers.
-type App struct{ Services }
+// Handlers gives the handlers their services.
+type Handlers struct{ Services }
+
+// NewApp returns an app with all workflows.
+func NewApp(services Services) *quorate.App {
+	h := Handlers{services}
+	app := quorate.NewApp()
+	quorate.AddHandler(app, Trips, h.BookTrip, nil)
+	quorate.AddHandler(app, Subscriptions, h.Bill, nil)
+	quorate.AddHandler(app, Articles, h.WriteArticle, nil)
+	quorate.AddHandler(app, Accounts, h.KeepAccount, nil)
+	quorate.AddHandler(app, Deposits, Forward, nil)
+	return app
+}
 
 // once runs a call to another system as a step, with the idempotency key for the step's name.
 func once[R any](ctx context.Context, job *quorate.Delivery, name string, call func(key string) (R, error)) (R, error) {

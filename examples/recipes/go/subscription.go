@@ -25,7 +25,7 @@ var Subscriptions = quorate.DefineTask[Subscription, string]("subscriptions",
 	quorate.TaskOptions{Keep: 30 * day, Message: Change{}})
 
 // Bill charges each month, takes changes of price, and refunds a cancelled month.
-func (a App) Bill(ctx context.Context, job *quorate.Job[Subscription]) (string, error) {
+func (h Handlers) Bill(ctx context.Context, job *quorate.Job[Subscription]) (string, error) {
 	cents := job.Body.Cents
 	due, err := quorate.Step(ctx, job.Delivery, "start", func(context.Context) (time.Time, error) { return time.Now(), nil })
 	if err != nil {
@@ -33,7 +33,7 @@ func (a App) Bill(ctx context.Context, job *quorate.Job[Subscription]) (string, 
 	}
 	for month := 1; month <= job.Body.Months; month++ {
 		payment, err := once(ctx, job.Delivery, fmt.Sprint("charge ", month), func(key string) (string, error) {
-			return a.Charge(ctx, job.Body.Customer, cents, key)
+			return h.Charge(ctx, job.Body.Customer, cents, key)
 		})
 		if err != nil {
 			return "", err
@@ -50,7 +50,7 @@ func (a App) Bill(ctx context.Context, job *quorate.Job[Subscription]) (string, 
 			}
 			if change.Cancel {
 				return once(ctx, job.Delivery, "refund", func(key string) (string, error) {
-					return "cancelled", a.Refund(ctx, payment, key)
+					return "cancelled", h.Refund(ctx, payment, key)
 				})
 			}
 			cents = change.Cents
