@@ -2,6 +2,8 @@
 //
 // Each measurement starts its own servers on loopback, and the systems take turns. Quorate and etcd
 // have three nodes. Redis has one, with appendfsync always.
+//
+// Each job has a random name and a result, and is kept for a week. Quorate runs it in an app.
 package main
 
 import (
@@ -23,7 +25,7 @@ func main() {
 		compare("lock cycles/s, one lock for all", "etcd", quorateLocks(1), etcdLocks(1))
 	}
 	if strings.Contains(*parts, "jobs") {
-		compare("jobs/s, published;jobs/s, handled;jobs/s, both in turn", "asynq", quorateJobs, asynqJobs)
+		compare("jobs/s, submitted;jobs/s, drained;jobs/s, one at a time until its result", "asynq", quorateJobs, asynqJobs)
 	}
 	if strings.Contains(*parts, "memory") {
 		measurement(quorateMemory).run()

@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"flag"
+	"fmt"
+	"math/rand/v2"
 	"net"
 	"os"
 	"os/exec"
@@ -12,9 +14,11 @@ import (
 	"time"
 )
 
+const keep = 7 * 24 * time.Hour
+
 var (
 	goroutines = flag.Int("goroutines", 64, "callers, and handlers")
-	duration   = flag.Duration("time", 5*time.Second, "of a turn with locks")
+	duration   = flag.Duration("time", 5*time.Second, "of a turn with locks, or with one job at a time")
 	jobs       = flag.Int("jobs", 100_000, "of a turn with jobs")
 	dataDir    = flag.String("data-dir", os.TempDir(), "a directory on the disk to measure")
 
@@ -84,21 +88,41 @@ func cycleRate(cycle func(goroutine int)) (perSecond []float64) {
 	return perSecond
 }
 
-// jobRates publishes jobs one by one. Then work calls handle for each, and returns when all are
-// acknowledged.
-func jobRates(publish func(), work func(handle func(), handled context.Context)) []float64 {
-	published := rate(func(step int) bool { return step <= *jobs }, func(int) { publish() })
-	handled, finish := context.WithCancel(ctx)
-	defer finish()
+// A jobSystem runs jobs that do nothing but return a result.
+type jobSystem struct {
+	// submit returns a function that waits for the job's result.
+	submit func(name string) (awaitResult func())
+	// start starts a worker that calls handle for each job.
+	start func(handle func()) (stop func())
+	// isDrained reports whether all handled jobs are committed.
+	isDrained func() bool
+}
+
+func randomName() string { return fmt.Sprintf("order:%016x", rand.Uint64()) }
+
+// rates returns the jobs per second for the submit, the drain, and the way of single jobs through an idle worker.
+func (s jobSystem) rates() []float64 {
+	submitted := rate(func(step int) bool { return step <= *jobs }, func(int) { s.submit(randomName()) })
+
+	handled := make(chan struct{})
 	var count atomic.Int64
 	begunAt := time.Now()
-	work(func() {
+	stop := s.start(func() {
 		if int(count.Add(1)) == *jobs {
-			finish()
+			close(handled)
 		}
-	}, handled)
-	worked := float64(*jobs) / time.Since(begunAt).Seconds()
-	return []float64{published, worked, 1 / (1/published + 1/worked)}
+	})
+	defer stop()
+	<-handled
+	waitUntil(s.isDrained)
+	drained := float64(*jobs) / time.Since(begunAt).Seconds()
+
+	results := 0
+	for begunAt = time.Now(); time.Since(begunAt) < *duration; results++ {
+		awaitResult := s.submit(randomName())
+		awaitResult()
+	}
+	return []float64{submitted, drained, float64(results) / time.Since(begunAt).Seconds()}
 }
 
 func waitUntil(holds func() bool) {

@@ -32,6 +32,10 @@ func startQuorate(s *servers) (q *quorate.Client, stop func()) {
 		node.Close()
 	}
 	q = must(quorate.Connect(ctx, "quorate://"+strings.Join(a[:3], ","), nil))
+	waitUntil(func() bool { // A new cluster needs a moment to reach the feature level of tasks.
+		_, err := q.Do(ctx, "QSET", task.Topic(), "DEDUP", 1, "ATLEAST")
+		return err == nil
+	})
 	if *profile != "" {
 		check(pprof.StartCPUProfile(must(os.Create(*profile))))
 	}
@@ -49,36 +53,56 @@ func quorateLocks(names int) measurement {
 	}
 }
 
-func work(until context.Context, topic *quorate.Topic[[]byte], handle func()) {
-	check(topic.Work(until, func(context.Context, *quorate.Job[[]byte]) error {
+var task = quorate.DefineTask[int, int]("jobs", quorate.TaskOptions{Keep: keep})
+
+func submit(q *quorate.Client, name string) *quorate.Handle[int] {
+	return must(task.On(q).Submit(ctx, 1, &quorate.PublishOptions{Name: name}))
+}
+
+func work(until context.Context, q *quorate.Client, handle func()) {
+	app := quorate.NewApp()
+	quorate.AddHandler(app, task, func(_ context.Context, job *quorate.Job[int]) (int, error) {
 		handle()
-		return nil
-	}, &quorate.WorkOptions{Concurrency: *goroutines}))
+		return job.Body, nil
+	}, nil)
+	check(app.Run(until, q, &quorate.RunOptions{Concurrency: *goroutines}))
 }
 
 func quorateJobs(s *servers) []float64 {
 	q, stop := startQuorate(s)
 	defer stop()
-	topic := quorate.NewTopic[[]byte](q, "jobs")
-	return jobRates(func() { must(topic.Publish(ctx, nil, nil)) }, func(handle func(), handled context.Context) {
-		work(handled, topic, handle)
-		for info := range topic.Jobs(ctx, "") {
-			panic(fmt.Sprint("a job is left: ", info))
-		}
-	})
+	return jobSystem{
+		submit: func(name string) func() {
+			handle := submit(q, name)
+			return func() { must(handle.Result(ctx)) }
+		},
+		start: func(handle func()) func() {
+			running, cancel := context.WithCancel(ctx)
+			stopped := make(chan struct{})
+			go func() {
+				defer close(stopped)
+				work(running, q, handle)
+			}()
+			return func() {
+				cancel()
+				<-stopped
+			}
+		},
+		isDrained: func() bool { return must(q.Do(ctx, "QINFO", task.Topic())).(map[string]any)["messages"] == int64(0) },
+	}.rates()
 }
 
 func quorateMemory(s *servers) []float64 {
 	q, stop := startQuorate(s)
 	defer stop()
-	topic, published := quorate.NewTopic[[]byte](q, "jobs"), make(chan float64)
+	published := make(chan float64)
 	go func() {
-		published <- rate(func(step int) bool { return step <= *memoryJobs }, func(int) { must(topic.Publish(ctx, nil, nil)) })
+		published <- rate(func(step int) bool { return step <= *memoryJobs }, func(int) { submit(q, randomName()) })
 	}()
 	handled, finish := context.WithCancel(ctx)
 	defer finish()
 	var count atomic.Int64
-	work(handled, topic, func() {
+	work(handled, q, func() {
 		done := int(count.Add(1))
 		if done%max(*memoryJobs/5, 1) == 0 {
 			var memory runtime.MemStats

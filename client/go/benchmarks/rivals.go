@@ -5,6 +5,7 @@ import (
 	"flag"
 	"fmt"
 	"net"
+	"time"
 
 	"github.com/hibiken/asynq"
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -50,16 +51,28 @@ func asynqJobs(s *servers) []float64 {
 	client, inspector := asynq.NewClient(options), asynq.NewInspector(options)
 	defer client.Close()
 	defer inspector.Close()
-	worker := asynq.NewServer(options, asynq.Config{Concurrency: *goroutines, LogLevel: asynq.ErrorLevel})
-	defer worker.Shutdown()
-	return jobRates(func() { must(client.Enqueue(asynq.NewTask("empty", nil))) }, func(handle func(), handled context.Context) {
-		check(worker.Start(asynq.HandlerFunc(func(context.Context, *asynq.Task) error {
-			handle()
-			return nil
-		})))
-		<-handled.Done()
-		waitUntil(func() bool { return len(must(inspector.ListActiveTasks("default"))) == 0 })
-	})
+	// asynq polls for jobs, by default once a second, and has no call that waits for a result.
+	const pollEvery = time.Millisecond
+	worker := asynq.NewServer(options, asynq.Config{Concurrency: *goroutines, LogLevel: asynq.ErrorLevel, TaskCheckInterval: pollEvery})
+	return jobSystem{
+		submit: func(name string) func() {
+			must(client.Enqueue(asynq.NewTask("jobs", []byte("1")), asynq.TaskID(name), asynq.Retention(keep)))
+			return func() {
+				for must(inspector.GetTaskInfo("default", name)).State != asynq.TaskStateCompleted {
+					time.Sleep(pollEvery)
+				}
+			}
+		},
+		start: func(handle func()) func() {
+			check(worker.Start(asynq.HandlerFunc(func(_ context.Context, job *asynq.Task) error {
+				handle()
+				_, err := job.ResultWriter().Write(job.Payload())
+				return err
+			})))
+			return worker.Shutdown
+		},
+		isDrained: func() bool { return len(must(inspector.ListActiveTasks("default"))) == 0 },
+	}.rates()
 }
 
 func waitForListeners(addresses ...string) {

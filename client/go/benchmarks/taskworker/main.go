@@ -19,17 +19,18 @@ func main() {
 		log.Fatal("usage: taskworker ADDRESS TOPIC JOBS CONCURRENCY")
 	}
 	jobs := must(strconv.ParseInt(os.Args[3], 10, 64))
-	options := &quorate.WorkOptions{Concurrency: must(strconv.Atoi(os.Args[4]))}
+	options := &quorate.RunOptions{Concurrency: must(strconv.Atoi(os.Args[4]))}
 	q := must(quorate.Connect(context.Background(), "quorate://"+os.Args[1], nil))
 	defer q.Close()
-	task := quorate.DefineTask[int, int](os.Args[2], quorate.TaskOptions{Keep: time.Hour}).On(q)
+	task := quorate.DefineTask[int, int](os.Args[2], quorate.TaskOptions{Keep: time.Hour})
 
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	var handled atomic.Int64
 	begunAt := time.Now()
 	cpuBefore := cpuTime()
-	check(task.Work(ctx, func(ctx context.Context, job *quorate.Job[int]) (sum int, err error) {
+	app := quorate.NewApp()
+	quorate.AddHandler(app, task, func(ctx context.Context, job *quorate.Job[int]) (sum int, err error) {
 		for step := range job.Body {
 			sum += must(quorate.Step(ctx, job.Delivery, "step "+strconv.Itoa(step),
 				func(context.Context) (int, error) { return 1, nil }))
@@ -38,7 +39,8 @@ func main() {
 			stop()
 		}
 		return sum, nil
-	}, options))
+	}, nil)
+	check(app.Run(ctx, q, options))
 	fmt.Println(time.Since(begunAt).Seconds(), (cpuTime() - cpuBefore).Seconds())
 }
 
