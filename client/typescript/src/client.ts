@@ -118,11 +118,19 @@ import {
   Transaction,
 } from "./transaction.js";
 import { Values } from "./values.js";
-import { type Handler, Worker } from "./worker/worker.js";
+import { type Handler, settingsOf, Worker } from "./worker/worker.js";
 
 /** When a PUB gets the option FULL, which a cluster knows from feature level 4 on. */
 type Parser<T> = (item: RawReply) => T;
 type Full = "always" | "if known" | "never";
+
+// This member is declared here, so that imports run one way.
+declare module "./tasks/job.js" {
+  interface TaskJob {
+    /** The client that runs this job. */
+    readonly client: Client;
+  }
+}
 
 const CLIENT = ["ca", "caFile", "database", "strict", "exactValues", "timeout", "onWarning"] as const;
 const checkClient = optionsCheck<ClientOptions>(...CLIENT);
@@ -257,7 +265,7 @@ export class Client {
   }
 
   /**
-   * Stops the workers as `Worker.stop` does, releases the locks, and ends the connection. Calls
+   * Stops the apps and workers gracefully, releases the locks, and ends the connection. Calls
    * that wait for a lock, a message or a change throw `ClosedError`. The others have 5 s to finish.
    */
   close(): Promise<void>;
@@ -635,6 +643,7 @@ export class Client {
   task<Body, Result, Message>(task: Task<Body, Result, Message>): TaskClient<Body, Result, Message> {
     if (!this.#tasks.has(task)) {
       const client = new TaskClient(this.#core, task, {
+        client: this,
         publish: (message, options) => this.#publish(message, options, "always"),
         findJob: (name, options) => this.findJob(task.topic, name, options),
       });
@@ -846,7 +855,7 @@ export class Client {
    */
   worker(topic: string, handler: Handler, options?: WorkerOptions): Worker;
   worker(topic: string, handler: Handler, options: WorkerOptions = {}): Worker<unknown> {
-    return new Worker(this.#core, topic, handler, options);
+    return new Worker(this.#core, settingsOf(topic, handler, options));
   }
 
   /** Returns the schedules of a topic, by name. It scans the keys. */
@@ -953,11 +962,18 @@ export class Client {
     if (transaction.isEmpty) return [];
     const { values, setups } = this.#core;
     transaction.checkValues(values);
-    if (transaction.tasks.length > 0) {
-      isStrict = true;
-      options = await setups.within(setups.ensure(transaction.tasks), options);
-    }
-    return await this.#aroundPublish(transaction.publications, options, async (rewrite) => {
+    if (transaction.tasks.length === 0) return await this.#exec(transaction, isStrict, options);
+    const checks = setups.check(transaction.tasks);
+    if (checks.before) options = await setups.within(checks.before, options);
+    // The caller's limits end only this wait. A repair goes on, and warns if it fails.
+    const repaired = checks.beside && setups.within(checks.beside, options).catch(() => undefined);
+    const replies = await this.#exec(transaction, true, options);
+    await repaired;
+    return replies;
+  }
+
+  #exec(transaction: Transaction, isStrict: boolean, options: CallOptions): Promise<RawReply[]> {
+    return this.#aroundPublish(transaction.publications, options, async (rewrite) => {
       const request = transaction.request("session", undefined, rewrite, isStrict);
       return execReplies(await this.#send(request, options), isStrict);
     });

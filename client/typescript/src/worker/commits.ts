@@ -18,10 +18,11 @@ import { backoff } from "../protocol/connection.js";
 import type { RawReply, Word } from "../protocol/frames.js";
 import type { Request } from "../protocol/request.js";
 import { execReplies, type Transaction } from "../transaction.js";
-import { rejectionForShards, deferred, lost, outcomeFor, Reject } from "./errors.js";
+import { rejectionForShards, deferred, lost, outcomeFor, libraryReject } from "./errors.js";
 import type { JobLease } from "./lease.js";
 import type { JobLocks } from "./locks.js";
 import { warnOfDroppedMessages } from "./mistakes.js";
+import type { PendingResults } from "./pending.js";
 import { progressExpiry } from "./progress.js";
 import type { StoredResult } from "./results.js";
 import type { Outcome } from "./rules/outcome.js";
@@ -40,21 +41,30 @@ export class Committer {
   readonly #needsLevel: boolean;
   readonly #room: RoomWait;
   readonly #stop: AbortSignal;
+  readonly #pending: PendingResults | undefined;
 
   /** After `stop`, nothing waits for room. */
-  constructor(core: Core, room: RoomWait, stop: AbortSignal, resultsInHistory: boolean) {
+  constructor(
+    core: Core,
+    room: RoomWait,
+    stop: AbortSignal,
+    resultsInHistory: boolean,
+    pending?: PendingResults,
+  ) {
     this.#needsLevel = core.isStrict || resultsInHistory;
     this.#core = core;
     this.#room = room;
     this.#stop = stop;
+    this.#pending = pending;
   }
 
   /** Throws the errors that are failures of the job. A NACK after a commit changes nothing. */
   async commit(lease: JobLease, { transaction, locks, result, hasProgress }: Commit): Promise<Outcome> {
     const { transport, hooks, setups } = this.#core;
     const isStrict = this.#core.isStrict || transaction.tasks.length > 0;
+    const checks = setups.check(transaction.tasks);
     try {
-      if (transaction.tasks.length > 0) await setups.ensure(transaction.tasks);
+      if (checks.before) await checks.before;
     } catch (error) {
       if (hasCause(error, "needs_level")) return deferred("no_room", lease, error);
       return this.#afterRefusal(lease, error, 0, false);
@@ -90,13 +100,17 @@ export class Committer {
       for (const reply of replies) {
         if (reply instanceof RefusedError) {
           const advice = "connect with { strict: true }, so that such a job commits nothing and fails";
-          transport.warn(`${lease.label} is committed, but one command failed: ${reply.message}; ${advice}`);
+          lease.log(
+            transport,
+            `${lease.label} is committed, but one command failed: ${reply.message}; ${advice}`,
+          );
         }
       }
+      if (checks.beside) await checks.beside;
       return { kind: "committed" };
     } catch (error) {
       if (result && error instanceof TooLargeError) {
-        throw new Reject(`the result, together with job.transaction, is too large: ${error.message}`);
+        throw libraryReject(`the result, together with job.transaction, is too large: ${error.message}`);
       }
       if (attempts.length === 0) throw error;
       const maybeApplied = attempts.some((request) => request.maybeApplied);
@@ -143,6 +157,7 @@ export class Committer {
       } catch (error) {
         if (!this.#mayCommitLater(error, isStep) || this.#stop.aborted || lease.loss !== undefined)
           throw error;
+        this.#pending?.noteRefusal(lease);
         if (!this.#room.mayWait((error as RefusedError).cause, (refusedSince ??= now()), now())) throw error;
       }
       await pause(backoff(refusals), this.#stop);

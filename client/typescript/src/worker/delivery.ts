@@ -21,11 +21,12 @@ import {
   classify,
   decidingError,
   deferred,
+  diesOfError,
   encodeOrReject,
   failed,
   lost,
   outcomeFor,
-  Reject,
+  libraryReject,
   Suspended,
 } from "./errors.js";
 import { CallGuard, type GuardedDelivery, NOT_AWAITED } from "./guard.js";
@@ -60,6 +61,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   #isSuspended = false;
   /** The requests of steps that have no reply yet. */
   #requests = 0;
+  /** The wait for the set-up of the topic, which uses no time limit. */
+  #setUpMs = 0;
   #hasWarnedOfLoop = false;
   #hasWarnedOfLateCall = false;
 
@@ -79,6 +82,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     this.#worker = worker;
     this.job = worker.newJob?.(lease, this, worker.values) ?? new Job(lease, this, worker.values);
     lease.keep = worker.task?.keep;
+    lease.scope = worker.scope;
     lease.holder = this;
   }
 
@@ -88,6 +92,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       const setUp = this.#worker.setup?.compare(this.#lease.row.retention);
       if (setUp) {
         await setUp.catch((error) => this.decide(deferred("no_room", this.#lease, error)));
+        this.#setUpMs = now() - this.#lease.begunAt;
         this.checkOpen();
       }
       const rejection = this.#worker.isJson ? this.#parseBody() : undefined;
@@ -104,6 +109,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       const verifying = this.#outcome() ? undefined : this.locks?.verify(decidingError(thrown));
       if (verifying) await verifying;
       this.#answer(this.#outcome() ?? this.#outcomeOf(thrown));
+    } finally {
+      if (this.#isGivenUp) this.#worker.app?.countOverrun(-1);
     }
   }
 
@@ -167,7 +174,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     this.checkOpen();
     this.locks ??= new JobLocks(locks, (claim) =>
       shardCheck.check(claim, this.#lease.renewal()).catch((error) => {
-        throw task ? this.fail(new Reject(messageOf(error))) : error;
+        throw task ? this.fail(libraryReject(messageOf(error))) : error;
       }),
     );
     return this.locks.take(name, options, this.#lease.ttl);
@@ -250,7 +257,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     try {
       task?.checkResult(values);
     } catch (error) {
-      return new Reject(messageOf(error));
+      return libraryReject(messageOf(error));
     }
     try {
       const data = values.parse(this.job.body);
@@ -259,7 +266,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     } catch (error) {
       // During a deploy, another worker of a task may be able to read this body.
       if (task) return new TypeError(`this worker cannot read the body: ${messageOf(error)}`);
-      return new Reject(`the body is not JSON: ${messageOf(error)}`);
+      return libraryReject(`the body is not JSON: ${messageOf(error)}`);
     }
   }
 
@@ -267,8 +274,10 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     const { job } = this;
     const { handler, hooks } = this.#worker;
     const scope = new AsyncResource(JOB_SCOPE);
+    this.#lease.scope = scope;
     if (!hooks.handle) return scope.runInAsyncScope(handler, undefined, job);
     return scope.runInAsyncScope(hooks.handle, undefined, job, async () => {
+      this.#lease.scope = new AsyncResource(JOB_SCOPE);
       try {
         return await handler(job);
       } catch (error) {
@@ -282,8 +291,12 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   /** Hooks also see a job whose body is wrong, so that it has a trace. They cannot change its outcome. */
   async #showToHooks(rejection: Error): Promise<never> {
     const { scope, hooks } = this.#worker;
+    const next = (): Promise<never> => {
+      this.#lease.scope = new AsyncResource(JOB_SCOPE);
+      return Promise.reject(rejection);
+    };
     try {
-      await scope.runInAsyncScope(() => hooks.handle?.(this.job, () => Promise.reject(rejection)));
+      await scope.runInAsyncScope(() => hooks.handle?.(this.job, next));
     } catch {
       // This is the rejection itself, or the error of a hook that has read job.data.
     }
@@ -299,16 +312,22 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   /** A wait for a lock does not count: one dead holder would fail all jobs behind it. */
   #timeLeft(): number {
     const time = now();
-    return this.#lease.begunAt + this.#worker.timeLimit + (this.locks?.waitedUntil(time) ?? 0) - time;
+    const waited = this.#setUpMs + (this.locks?.waitedUntil(time) ?? 0);
+    return this.#lease.begunAt + this.#worker.timeLimit + waited - time;
   }
 
   #watchTimeLimit(): void {
+    const checkAfter = (duration: number): void => {
+      const deadline = now() + duration;
+      alarm.set(deadline);
+      this.#worker.app?.noteDeadline(this.#lease, deadline);
+    };
     const alarm = new TimerAlarm(() => {
       const left = this.#timeLeft();
-      if (left > 0) return alarm.set(now() + Math.max(left, this.locks?.isWaiting ? LIMIT_CHECK_MIN_MS : 0));
+      if (left > 0) return checkAfter(Math.max(left, this.locks?.isWaiting ? LIMIT_CHECK_MIN_MS : 0));
       this.#onTimeLimit();
     });
-    alarm.set(now() + this.#timeLeft());
+    checkAfter(this.#timeLeft());
     this.#limitAlarm = alarm;
   }
 
@@ -333,6 +352,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   #close(): void {
     this.#decision.close();
     this.#limitAlarm?.clear();
+    if (this.#limitAlarm) this.#worker.app?.noteDeadline(this.#lease, Infinity);
     this.#transaction?.seal();
   }
 
@@ -364,7 +384,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     try {
       if (task) value = task.toStored("result", value, values);
     } catch (error) {
-      throw new Reject(messageOf(error));
+      throw libraryReject(messageOf(error));
     }
     const result = storedResult(lease, encodeOrReject(values, value), resultsInHistory);
     if (result.isTooLargeForEvent && !task) mistakes.warnOfLargeResult(lease);
@@ -385,11 +405,26 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     const lease = this.#lease;
     if (this.progress?.writing) await this.progress.writing;
     if (isOverdue) await this.#worker.supply.endFetch();
-    if (lease.loss === undefined) return commit ? await this.#worker.committer.commit(lease, commit) : DONE;
+    if (lease.loss === undefined) {
+      if (!commit) return DONE;
+      const committing = this.#worker.committer.commit(lease, commit);
+      if (!isOverdue) this.#tryFreeSlot(commit);
+      return await committing;
+    }
     // A handler that was told of the loss may have returned without doing its work.
     if (commit || lease.hasSignal) throw lease.error(lease.loss);
     // A late ACK still counts until the job is delivered again.
     return { kind: "done", error: lease.error(lease.loss) };
+  }
+
+  /**
+   * In an app, a mere result commits without a slot. The next job could depend on other writes, or on
+   * locks. A job that has failed before keeps its slot, or a crash of the next job could kill it.
+   */
+  #tryFreeSlot({ transaction, locks, result }: Commit): void {
+    const { app, supply } = this.#worker;
+    if (!app || !result || !transaction.isEmpty || locks?.holdsAny || this.#lease.hasFailedBefore) return;
+    if (app.pending.tryAdd(this.#lease, result.bytes)) supply.freeSlot(this.#lease);
   }
 
   /** The cluster has ended the delivery at a QWAIT, so the answer for any other outcome would be stale. */
@@ -404,7 +439,10 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   /** Ends the delivery although its handler may still run. An earlier outcome stands. */
   #giveUp(why: string, outcome: Outcome): void {
-    this.#isGivenUp ||= !this.#decision.isClosed;
+    if (!this.#decision.isClosed) {
+      this.#isGivenUp = true;
+      this.#worker.app?.countOverrun(1);
+    }
     if (!this.#outcome()) this.#outcomeAtEnd = outcome;
     this.#close();
     this.#worker.keeper.end(this.#lease, why);
@@ -421,8 +459,13 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     if (this.#finished) return;
     this.#finished = outcome;
     const { transport, entryCache, supply } = this.#worker;
-    if (outcome.warning) transport.warn(...outcome.warning);
-    if (this.#steps && (outcome.error === undefined || isFailure(outcome))) entryCache.take(this.#lease.id);
+    if (outcome.warning) {
+      const [message, cause] = outcome.warning;
+      this.#lease.log(transport, message, cause, diesOfError(this.#lease, outcome));
+    }
+    if (this.#steps && (outcome.error === undefined || isFailure(outcome)))
+      entryCache.take(this.#lease.jobKey);
+    this.#worker.app?.noteOutcome(this.#lease, outcome);
     if (this.#listeners) this.#callListeners(outcome);
     this.progress?.stop();
     this.locks?.endWaits(this.#lease.error("it has ended"));
