@@ -28,7 +28,8 @@ type committer struct {
 }
 
 // commit needs no session, because the ACK aborts a repetition. The lease is renewed meanwhile.
-func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress bool) error {
+// If the job keeps its slot, pending is nil.
+func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress bool, pending *pendingResult) error {
 	var setCopy []string
 	further := [][]string{c.ackWith(l, result)}
 	if result != "" && (!c.resultsInHistory || l.hasResult()) {
@@ -49,9 +50,19 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 	if err != nil {
 		return err
 	}
+	defer checkDuringWrite(context.Background(), tx.topicsToCheck()...)()
 	isStrict := tx.isStrict(c.client)
 	needsLevel := isStrict || c.resultsInHistory
-	exec := func(ctx context.Context, r *request) (any, error) { return c.withCopy(ctx, r, setCopy, isStrict) }
+	if pending != nil {
+		r.onQueued = pending.freeSlot
+	}
+	exec := func(ctx context.Context, r *request) (any, error) {
+		replies, err := c.withCopy(ctx, r, setCopy, isStrict)
+		if pending != nil && mayCommitLater(err, needsLevel) {
+			pending.noteRefusal()
+		}
+		return replies, err
+	}
 	replies, err := c.untilRoom(context.Background(), l, r, needsLevel, l.ctx.Err, exec)
 	switch cause, command := causeOf(err); {
 	case l.rejectionForShards(err) != nil:
@@ -60,7 +71,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		return outcome(rules.Returned, err)
 	// A worker that reports no progress needs no right to that key.
 	case expiresProgress && codeOf(err) == "NOPERM":
-		return c.commit(l, tx, result, false)
+		return c.commit(l, tx, result, false, pending)
 	// The handler's own commands may answer another message, so only a refusal of the ACK counts.
 	case cause == CauseDeliveryEnded && command > tx.commandCount():
 		if r.mayHaveRun {
@@ -68,7 +79,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		}
 		return notCommitted(errDeliveryEnded)
 	case errors.Is(err, ErrTooLarge) && result != "":
-		return Reject(fmt.Errorf("the result and the job's transaction are too large: %w", err))
+		return rejection(fmt.Errorf("the result and the job's transaction are too large: %w", err))
 	case mayCommitLater(err, needsLevel) && l.ctx.Err() != nil:
 		return notCommitted(context.Cause(l.ctx))
 	case mayCommitLater(err, needsLevel):
@@ -79,7 +90,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 	tx.checkPublished(replies)
 	for _, reply := range wire.As[[]any](replies) {
 		if failure, ok := reply.(error); ok {
-			l.log().Error("quorate: a job is committed, but one of its commands has failed; "+
+			l.log().ErrorContext(l.logContext(), "quorate: a job is committed, but one of its commands has failed; "+
 				"set Options.Strict, so that such a job fails and commits nothing", "error", failure)
 		}
 	}
