@@ -99,7 +99,10 @@ func (t *Task[T, R]) newWorker(handler func(context.Context, *Job[T]) (R, error)
 	w := &workerContext{client: t.client, task: t.task, source: source{t.name, o.Group}, WorkOptions: o, tickers: tickers}
 	w.handler = func(ctx context.Context, d *Delivery, body []byte) (string, error) {
 		if t.task != nil { // Without its settings, the topic would forget the name of this job too early.
-			if err := t.task.compare(ctx, d.lease.row); err != nil {
+			d.limit.pause()
+			err := t.task.compare(ctx, d.lease.row)
+			d.limit.resume()
+			if err != nil {
 				return "", withoutRoom(err)
 			}
 		}
