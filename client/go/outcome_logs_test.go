@@ -61,11 +61,7 @@ func TestAJobThatDiesOfAnErrorIsLoggedOnceInTheContextOfItsHooksAtLevel6(t *test
 		stop := background(t, func(ctx context.Context) error { return task.Work(ctx, handler, nil) })
 		is(t, errOf(handle.Result(ctx)), quorate.ErrJobFailed)
 		is(t, stop(), nil)
-		errorRecords := 1
-		if name == "own rejection" {
-			errorRecords = 0
-		}
-		equal(t, []any{name, log.count("level=ERROR"), log.count(`a job has failed" error=`)}, []any{name, errorRecords, 1})
+		equal(t, []any{name, log.count("level=ERROR"), log.count(`a job has failed" error=`)}, []any{name, 1, 1})
 		equal(t, log.count("tag=of-the-job"), log.count("level="))
 	}
 }

@@ -190,7 +190,8 @@ func (d *Delivery) finish(o rules.Outcome) {
 	if d.worker.onOutcome != nil {
 		d.worker.onOutcome(d, o)
 	}
-	if d.isError(o) {
+	// A single worker logs each failure as an error, and alerts may rely on that.
+	if isInApp := d.worker.pending != nil; d.isError(o) || (o.IsFailure() && !isInApp) {
 		l.log().ErrorContext(l.logContext(), "quorate: a job has failed", "error", o.Err)
 	} else if o.IsFailure() {
 		l.log().WarnContext(l.logContext(), "quorate: a job has failed", "error", o.Err)
