@@ -75,7 +75,19 @@ func TestWaitsThatOverlapMakeADeadLetterAtLevel4(t *testing.T) {
 				return race(func() error { return waitFor(ctx, j, "approval") }, func() error { return j.Sleep(ctx, "deadline", time.Hour) })
 			}, &quorate.WorkOptions{Concurrency: 4})
 		})
-		eventually(t, func() bool { return len(reasonsOfTheDead(topic)) == jobs })
+		waits := map[int64]int{} // A job that the worker is about to wake must not be retried after its death.
+		eventually(t, func() bool {
+			// The handler's own wait is not held back. On a busy machine, the other goroutine can start
+			// after its reply, which is no overlap. Such a job gets another try.
+			if name == "beside the handler" {
+				for _, id := range collect(topic.Jobs(ctx, quorate.JobDelayed), func(info quorate.JobInfo) int64 { return info.ID }) {
+					if waits[id]++; waits[id]%50 == 0 {
+						must(topic.Retry(ctx, id))
+					}
+				}
+			}
+			return len(reasonsOfTheDead(topic)) == jobs
+		})
 		is(t, stop(), nil)
 		for _, reason := range reasonsOfTheDead(topic) {
 			says(t, errors.New(reason), "WaitFor[T](ctx, job.Delivery, name, timeout)")
