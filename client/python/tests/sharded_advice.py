@@ -127,10 +127,13 @@ class PaymentsTest(ShardedTest):
         shop.services.send_mail = mock.Mock()
         return shop
 
-    def start_shop(self, shop):
+    def start_app(self, app, q, **options):
         stack = contextlib.ExitStack()
         self.addCleanup(stack.close)
-        stack.enter_context(shop.app.running(shop.web.q, concurrency=4))
+        stack.enter_context(app.running(q, **options))
+
+    def start_shop(self, shop):
+        self.start_app(shop.app, shop.web.q, concurrency=4)
 
     def jobs_with_equal_ids(self, topics, body):
         """Leaves one job in each topic, of which at least two have the same id."""
@@ -169,14 +172,14 @@ class PaymentsTest(ShardedTest):
 
     def run_in_each_shard(self, page, heading, body="", **functions):
         """Copies the task of a guide to a topic in each shard, and runs one job on each."""
-        source = re.sub(r"(?m)^(q\.task|worker\.run)\(.*", "", self.example(page, heading))
+        source = re.sub(r"(?m)^(q\.task|app\.run)\(.*", "", self.example(page, heading))
         copies = [re.sub(r'Task\("(\{\w+\})?', f'Task("{tag}', source) for tag in TAGS]
         jobs = self.jobs_with_equal_ids([re.search(r'Task\("(.*?)"', copy)[1] for copy in copies], body)
         at_once(lambda job: job.signal("cooling off"), jobs)
         for copy in copies:
             names = self.run_source(copy)
             names.update(functions)
-            self.start_worker(names["worker"])
+            self.start_app(names["app"], names["q"])
         self.finish(jobs)
 
     def forget_ids_at_once(self, topic):
@@ -251,7 +254,7 @@ class PaymentsTest(ShardedTest):
             with self.subTest(heading):
                 self.forget_ids_at_once(topic)
                 # Without its worker, each job stays in the topic.
-                source = self.example(page, heading).replace("worker.run()", "")
+                source = self.example(page, heading).replace("app.run(q)", "")
                 for _ in range(2):
                     self.run_source(source)
                 self.assertEqual(self.stored_messages(topic), 1)

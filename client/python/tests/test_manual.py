@@ -23,7 +23,7 @@ class ManualTest(PageTest):
         example = re.sub(r'quorate://[^"?]+', self.url, self.examples.pop("Try it"))
         # The second run repeats the order of the first, and then finds another one.
         for revenue in b"12", b"17":
-            program = self.start_program(example.replace("\nworker.run()", "\nprint('sent')\nworker.run()"))
+            program = self.start_program(example.replace("\napp.run(q)", "\nprint('sent')\napp.run(q)"))
             self.assertEqual(next_line(program), "sent")
             if revenue == b"17":
                 self.q.publish("{shop}orders", 5, json=True)

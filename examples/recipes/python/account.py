@@ -29,11 +29,12 @@ class Account:
 
 
 q = quorate.Client()
+app = quorate.App()
 accounts = quorate.Task("{bank}accounts", Account, int, message=Deposit, keep=timedelta(days=7))
 deposits = quorate.Task("{bank}deposits", Deposit, None, keep=timedelta(days=7))
 
 
-@q.task(accounts).worker()
+@app.handler(accounts)
 def keep_account(job: quorate.TaskJob[Account, Deposit]) -> int:
     account = job.data
     for n in range(max(DEPOSITS_PER_JOB, len(account.backlog))):
@@ -58,7 +59,7 @@ def keep_account(job: quorate.TaskJob[Account, Deposit]) -> int:
     return account.cents
 
 
-def send(deposit: Deposit) -> None:
+def send(deposit: Deposit, timeout: float = 60) -> None:
     while True:
         generation = int(q.get(f"{{bank}}generation:{deposit.account}") or 0)
         name = f"{deposit.account}:{generation}"
@@ -71,14 +72,16 @@ def send(deposit: Deposit) -> None:
             handle.send(deposit, id=deposit.id)
             return
         except quorate.JobGoneError:
-            handle.result(timeout=60)  # The result commits together with the successor.
+            handle.result(timeout)  # The result commits together with the successor.
 
 
-@q.task(deposits).worker()
+@app.handler(deposits)
 def forward(job: quorate.TaskJob[Deposit]) -> None:
-    send(job.data)
+    try:
+        send(job.data, timeout=1)
+    except TimeoutError:
+        raise quorate.Postpone(1) from None  # The account's job may need this slot.
 
 
 if __name__ == "__main__":
-    with keep_account.running():
-        forward.run()
+    app.run(q, concurrency=4)

@@ -16,16 +16,17 @@ class Review:
 
 
 q = quorate.Client()
-articles = q.task(quorate.Task("articles", str, str | None, message=Review, keep=timedelta(days=7)))
+app = quorate.App()
+articles = quorate.Task("articles", str, str | None, message=Review, keep=timedelta(days=7))
 
 
 def review(name: str, round: int, answer: Review) -> bool:
     """The round is the id, so a second answer to one draft cannot approve the next one."""
-    article = articles.find_job(name)
+    article = q.task(articles).find_job(name)
     return article is not None and article.send(answer, id=f"round {round}")
 
 
-@articles.worker()
+@app.handler(articles)
 def write_article(job: quorate.TaskJob[str, Review]) -> str | None:
     feedback = ""
     for round in itertools.count(1):
@@ -43,4 +44,4 @@ def write_article(job: quorate.TaskJob[str, Review]) -> str | None:
 
 
 if __name__ == "__main__":
-    write_article.run()
+    app.run(q)

@@ -13,11 +13,11 @@ class Trip:
     day: date
 
 
-q = quorate.Client()
-trips = q.task(quorate.Task("trips", Trip, list[str] | None, keep=timedelta(days=7)))
+app = quorate.App()
+trips = quorate.Task("trips", Trip, list[str] | None, keep=timedelta(days=7))
 
 
-@trips.worker()
+@app.handler(trips)
 def book_trip(job: quorate.TaskJob[Trip]) -> list[str] | None:
     keys, bookings = {}, []
     try:
@@ -33,4 +33,4 @@ def book_trip(job: quorate.TaskJob[Trip]) -> list[str] | None:
 
 
 if __name__ == "__main__":
-    book_trip.run()
+    app.run(quorate.Client())

@@ -23,12 +23,11 @@ class Subscription:
 
 Change = Decimal | Literal["cancel"]
 
-q = quorate.Client()
-task = quorate.Task("subscriptions", Subscription, str, message=Change, keep=timedelta(days=30))
-subscriptions = q.task(task)
+app = quorate.App()
+subscriptions = quorate.Task("subscriptions", Subscription, str, message=Change, keep=timedelta(days=30))
 
 
-@subscriptions.worker()
+@app.handler(subscriptions)
 def bill(job: quorate.TaskJob[Subscription, Change]) -> str:
     price, start = job.data.price, job.step("start", time.time)
     for month in range(1, job.data.months + 1):
@@ -47,4 +46,4 @@ def bill(job: quorate.TaskJob[Subscription, Change]) -> str:
 
 
 if __name__ == "__main__":
-    bill.run()
+    app.run(quorate.Client())

@@ -12,14 +12,14 @@ import pytest
 import account
 import quorate
 import services
-from account import Deposit, keep_account, q, send
+from account import Deposit, app, q, send
 from quorate.testing import Node
 
 DYING_WORKER = """
 import os, account, quorate
 account.DEPOSITS_PER_JOB = 2
 quorate.Transaction.set = lambda *_: os._exit(9)
-account.keep_account.run()
+account.app.run(account.q)
 """
 
 
@@ -40,7 +40,7 @@ def balances(node, monkeypatch):
 
 
 def test_no_deposit_is_lost_while_jobs_follow_each_other(balances):
-    with keep_account.running(), ThreadPoolExecutor(4) as senders:
+    with app.running(q), ThreadPoolExecutor(4) as senders:
         list(senders.map(send, [Deposit("busy", str(n // 2), 1) for n in range(400)]))
         send(Deposit("busy", "last", 1000))
         assert balances(201) == [*range(1, 201), 1200]
@@ -50,7 +50,7 @@ def test_the_successor_knows_a_deposit_whose_reply_was_lost(balances):
     for ids in ("abc", "acd"):
         for id in ids:
             send(Deposit("repeated", id, 10 ** "abcd".index(id)))
-        keep_account.run_until_empty()
+        app.run_until_empty(q)
     assert balances(4) == [1, 11, 111, 1111]
 
 
@@ -66,5 +66,8 @@ def test_a_worker_dies_between_the_close_and_the_commit(node, balances):
         closed.send(Deposit("crashed", "d", 10), id="d")
 
     q.commit(quorate.Transaction().submit(account.deposits, Deposit("crashed", "d", 10)))
-    with account.forward.running(), keep_account.running():
+    # The deposit must give up the only slot, which the account's job needs.
+    app.run_until_empty(q, only=[account.deposits])
+    assert [info.failures for info in q.jobs(account.deposits.topic)] == [0]
+    with app.running(q):
         assert balances(2) == [3, 13]

@@ -103,10 +103,10 @@ class SendJobs(Helpers):
         self.until_done(worker, "images")
         worker.stop()
 
-    @runs("jobs#get-a-result", "workers#return-a-result")
+    @runs("jobs#get-a-result", "workers#start-a-worker")
     def test_a_result(self, submit, work):
         bad = self.q.submit("reports", "no JSON")
-        worker = self.start(work)
+        worker = self.start(work, as_shown=False)
         self.finish(submit)
         self.assertEqual(self.result(worker, self.submit("reports", " a  b c")), 3)
         worker.until("the wrong body has failed", lambda: bad.info().failures)
@@ -232,12 +232,13 @@ class RunJobs(Helpers):
     def test_the_test_of_an_application(self, example):
         self.finish(example)
 
-    @runs("deploys#the-settings")
+    @runs("production#liveness-and-readiness-probes")
     def test_a_deploy(self, example):
         unknown = self.submit("{shop}orders", {"customer_id": "acme"})
         worker = self.start(example)
         self.result(worker, self.submit("{shop}orders", {"customer": "acme"}))
         worker.until("a failure", lambda: unknown.info().failures)
+        worker.until("the probes", lambda: self.probe("/livez") == self.probe("/readyz") == 200)
         worker.stop()
         self.assertIn(unknown.state(), ("delayed", "ready"))
         self.assertEqual(self.q.get_hash("{shop}counts"), {"acme": b"1"})

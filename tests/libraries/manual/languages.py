@@ -44,9 +44,10 @@ _GO_LIBRARY = "github.com/quorate/quorate/client/go"
 _GO_STANDARD = "cmp context errors fmt log os os/signal slices strconv strings sync syscall testing time"
 
 
-def _with_nodes_from(variable: str, source: str) -> str:
-    """Replaces the addresses in the URL. It drops `prefer`, because the tests choose the node."""
-    return re.sub(r'"quorate://127[^"?]*(\?prefer=leader)?', lambda _: f'{variable} + "', source)
+def _with_test_addresses(lookup: str, source: str) -> str:
+    """`lookup` reads the variable `{}`. The URL loses `prefer`, because the tests choose the node."""
+    source = source.replace('":8080"', lookup.format("HEALTH_ADDRESS"))
+    return re.sub(r'"quorate://127[^"?]*(\?prefer=leader)?', lookup.format("QUORATE_URL") + ' + "', source)
 
 
 def _frame(example: Example, language: str) -> str:
@@ -95,7 +96,7 @@ def build_python(directory: Path) -> Commands:
         for test in re.findall(r"def (test_\w+)\(quorate_node\)", source):
             source += f"import quorate.testing\nwith quorate.testing.Node() as node: {test}(node)\n"
         path = directory / f"{_file_name(example.name)}.py"
-        path.write_text("import os\n" + _with_nodes_from('os.environ["QUORATE_URL"]', source))
+        path.write_text("import os\n" + _with_test_addresses('os.environ["{}"]', source))
         commands[example.name] = [sys.executable, "-u", str(path)]
     return commands
 
@@ -116,7 +117,7 @@ def build_typescript(directory: Path) -> Commands:
             source = f'const {local} = (...args: unknown[]) => call("{name}", ...args);\n{source}'
         path = directory / f"{_file_name(example.name)}.mts"
         path.write_text(
-            'import { call } from "./call.mjs";\n' + _with_nodes_from("process.env.QUORATE_URL", source)
+            'import { call } from "./call.mjs";\n' + _with_test_addresses("process.env.{}", source)
         )
         commands[example.name] = ["node", str(path.with_suffix(".mjs"))]
     options = {"strict": True, "noUncheckedIndexedAccess": True, "skipLibCheck": True}
@@ -162,7 +163,7 @@ def build_go(directory: Path) -> Commands:
         (directory / package).mkdir()
         for file, text in ("example.go", whole), ("added.go", _go_file(added)):
             text = text.replace("package main", f"package {package}").replace("func main()", "func Main()")
-            text = _with_nodes_from('os.Getenv("QUORATE_URL")', text.replace("const url", "var url"))
+            text = _with_test_addresses('os.Getenv("{}")', text.replace("const url", "var url"))
             (directory / package / file).write_text(text)
     imports = "".join(f'import "examples/{package}"\n' for package in packages.values())
     cases = "".join(f'case "{package}": {package}.Main()\n' for package in packages.values())

@@ -1,6 +1,8 @@
 """What a test of an example has: nodes, a client, programs, and the functions that they call."""
 
 import binascii
+import contextlib
+import http.client
 import json
 import os
 import re
@@ -22,6 +24,7 @@ from nodes import (
     ReplyError,
     clean_environment,
     fields,
+    free_port,
     in_thread,
     poll,
     release_ports,
@@ -140,6 +143,7 @@ class Stage(unittest.TestCase):
         self.addCleanup(self.cluster.close)
         poll("the newest feature level", self._has_newest_level)
         self._nodes = list(self.cluster.nodes)
+        self._health_address = f"127.0.0.1:{free_port()}"
         self.q = quorate.connect(self._url(), strict=True)
         self.addCleanup(self.q.close)
 
@@ -157,6 +161,7 @@ class Stage(unittest.TestCase):
     ) -> Program:
         """With `as_shown`, it must have printed what the page shows when the test ends."""
         variables = clean_environment() | {"QUORATE_URL": self._url(), "QUORATE_SERVER_BINARY": self._server}
+        variables["HEALTH_ADDRESS"] = self._health_address
         if functions:
             outside = _Outside(functions)
             in_thread(lambda: outside.serve_forever(0.02))
@@ -211,6 +216,12 @@ class Stage(unittest.TestCase):
 
         run(Path(self._server).with_name("quorate"), f"--server={node.address}", "snapshot", "save", backup)
         return restore
+
+    def probe(self, path: str) -> int:
+        """Returns the HTTP status from the app that has a health address."""
+        with contextlib.closing(http.client.HTTPConnection(self._health_address, timeout=PATIENCE)) as app:
+            app.request("GET", path)
+            return app.getresponse().status
 
     def info(self, topic: str) -> dict[str, Any]:
         return dict(self.q.call("QINFO", topic) or {"messages": 0})
