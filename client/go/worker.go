@@ -65,28 +65,38 @@ func (t *Topic[T]) Work(ctx context.Context, handler func(context.Context, *Job[
 
 // Work is like [Topic.Work]. The result of a submitted job commits with it. One that cannot be
 // encoded, or has more than about 8 MiB, makes the job a dead letter at once.
+//
+// For tasks of [DefineTask], prefer an [App], which runs many with one limit and one stop.
 func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Job[T]) (R, error), options *WorkOptions) error {
-	o := orZero(options)
+	w, err := t.newWorker(handler, orZero(options))
+	if err != nil {
+		return err
+	}
+	return (&workerRun{workerContext: w}).untilStopped(ctx)
+}
+
+// newWorker checks the options, and sends nothing.
+func (t *Task[T, R]) newWorker(handler func(context.Context, *Job[T]) (R, error), o WorkOptions) (*workerContext, error) {
 	if t.task != nil {
 		var err error
 		if o, err = t.task.workOptions(o); err != nil {
-			return err
+			return nil, err
 		}
 	}
 	o.Concurrency, o.Lease, o.Grace = cmp.Or(o.Concurrency, 1), cmp.Or(o.Lease, 30*time.Second), cmp.Or(o.Grace, 30*time.Second)
 	switch {
 	case handler == nil:
-		return invalid("the handler is nil")
+		return nil, invalid("the handler is nil")
 	case o.Concurrency < 0:
-		return invalid("Concurrency is negative")
+		return nil, invalid("Concurrency is negative")
 	case o.Lease < time.Millisecond, o.TimeLimit != 0 && o.TimeLimit < time.Millisecond:
-		return invalid("Lease or TimeLimit is below 1 ms; give a time such as 30*time.Second")
+		return nil, invalid("Lease or TimeLimit is below 1 ms; give a time such as 30*time.Second")
 	}
 	tickers, err := t.tickers(o.Schedules)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	w := &workerContext{client: t.client, task: t.task, source: source{t.name, o.Group}, WorkOptions: o, values: context.WithoutCancel(ctx)}
+	w := &workerContext{client: t.client, task: t.task, source: source{t.name, o.Group}, WorkOptions: o, tickers: tickers}
 	w.handler = func(ctx context.Context, d *Delivery, body []byte) (string, error) {
 		if t.task != nil { // Without its settings, the topic would forget the name of this job too early.
 			if err := t.task.compare(ctx, d.lease.row); err != nil {
@@ -99,12 +109,12 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 			if t.task != nil || o.RetryWrongShape && json.Valid(body) {
 				return "", err
 			}
-			return "", Reject(err)
+			return "", rejection(err)
 		}
 		wantsResult := d.lease.hasResult() || o.ResultsInHistory && !d.lease.isDeadLetter()
 		if wantsResult {
 			if err := checkType[R](t.codec(), subject{use: asResult}); err != nil {
-				return "", Reject(fmt.Errorf("cannot encode the result: %w", err))
+				return "", rejection(fmt.Errorf("cannot encode the result: %w", err))
 			}
 		}
 		result, err := handler(ctx, job)
@@ -116,16 +126,16 @@ func (t *Task[T, R]) Work(ctx context.Context, handler func(context.Context, *Jo
 		}
 		stored, err := encodeResult(t.codec(), subject{use: asResult}, result)
 		if err != nil {
-			return "", Reject(fmt.Errorf("cannot encode the result: %w", err))
+			return "", rejection(fmt.Errorf("cannot encode the result: %w", err))
 		}
 		// A larger one would commit the child, and still count as failed for its parent.
 		if len(stored) > 1<<20 && d.lease.isChild() {
-			return "", Reject(fmt.Errorf("the result has %d bytes, but that of a child may have only 1 MiB", len(stored)))
+			return "", rejection(fmt.Errorf("the result has %d bytes, but that of a child may have only 1 MiB", len(stored)))
 		}
 		if len(stored) > eventResultBytesMax && o.ResultsInHistory && t.task == nil {
 			w.warnOnce("a result is too large for the history, which keeps up to 65536 bytes", "job", d.ID, "bytes", len(stored))
 		}
 		return stored, nil
 	}
-	return (&workerRun{workerContext: w}).untilStopped(ctx, tickers)
+	return w, nil
 }

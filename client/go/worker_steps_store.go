@@ -125,7 +125,8 @@ func (s *stepStore) readEntries(ctx context.Context, usesCache bool) error {
 	words := []string{"QSTEPS", s.lease.topic, decimal(id)}
 	var known *knownEntries
 	if usesCache {
-		known = cmp.Or(s.cache.take(id), newKnownEntries(id))
+		job := jobRef{s.lease.topic, id}
+		known = cmp.Or(s.cache.take(job), newKnownEntries(job))
 		words = append(words, "KNOWN", known.mark)
 	}
 	reply, err := s.send(ctx, nil, words...)
@@ -208,6 +209,7 @@ func (s *stepStore) commit(ctx context.Context, tx *Tx, name, stored string) err
 	if err != nil {
 		return err
 	}
+	defer checkDuringWrite(ctx, tx.topicsToCheck()...)()
 	reply, err := s.write(ctx, late, r)
 	tx.checkPublished(reply)
 	switch cause, command := causeOf(err); {
@@ -243,7 +245,7 @@ func (s *stepStore) reserve(children []pendingSpawn) error {
 	}
 	refuse := func(format string, args ...any) error {
 		text := "no child is published: " + fmt.Sprintf(format, args...)
-		return s.guard.decide(Reject(&ServerError{Code: "TOOBIG", Message: text, Cause: CauseTooLarge}))
+		return s.guard.decide(rejection(&ServerError{Code: "TOOBIG", Message: text, Cause: CauseTooLarge}))
 	}
 	for _, child := range children {
 		if size := len(child.words[2]); size > bodyBytesMax {

@@ -2,10 +2,10 @@
 
 import { CALL, optionsCheck, text } from "../arguments.js";
 import type { Core } from "../core.js";
-import { messageOf } from "../errors.js";
 import type { Publication, PublishReply } from "../messages.js";
 import type { CallOptions, JobId, PublishOptions, WorkerOptions } from "../options.js";
-import { type Handler, Worker } from "../worker/worker.js";
+import type { Settings } from "../worker/context.js";
+import { type Handler, settingsOf, Worker } from "../worker/worker.js";
 import { TaskHandle } from "./handle.js";
 import { type TaskJob, TypedJob } from "./job.js";
 import type { TopicSetup } from "./setup.js";
@@ -19,7 +19,7 @@ import {
 import type { Input, Output } from "./types.js";
 
 // With the time for the last answers, a stop then ends before Kubernetes kills the process after 30 s.
-const GRACE_MS = 20_000;
+export const GRACE_MS = 20_000;
 
 const checkSubmit = optionsCheck<TaskSubmitOptions & CallOptions>(...TASK_SUBMIT_OPTIONS, ...CALL);
 const checkWorker = optionsCheck<TaskWorkerOptions>("concurrency", "grace", "timeLimit", "lease", "detached");
@@ -35,6 +35,7 @@ export interface TaskWorkerOptions extends Pick<
 
 /** The calls of `Client` on which a task is built. */
 interface TopicCalls {
+  readonly client: TaskJob["client"];
   publish(message: Publication, options: PublishOptions): Promise<PublishReply>;
   findJob(name: string, options?: CallOptions): Promise<{ id: number } | null>;
 }
@@ -55,13 +56,13 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
     this.#setup = core.setups.of(task);
   }
 
-  /** Stores a job. For a `name` that is known, it returns the earlier job, whose `duplicate` is true. */
+  /** Stores a job. For a known `name` or `unique`, it returns the earlier job, whose `duplicate` is true. */
   async submit(
     body: Input<Body>,
     options: TaskSubmitOptions & CallOptions = {},
   ): Promise<TaskHandle<Output<Result>, Input<Message>>> {
     checkSubmit(options);
-    const { setups, transport } = this.#core;
+    const { setups } = this.#core;
     const message = taskPublication(this.#task, body, options, this.#core.values);
     const before = this.#setup.ensureOnce();
     if (before) options = { ...options, ...(await setups.within(before, options)) };
@@ -71,7 +72,7 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
       if (again) await setups.within(again, options);
     } catch (error) {
       // The job is stored, so the call must succeed. Its worker sets the topic up before it runs.
-      transport.warn(`the topic ${JSON.stringify(this.#task.topic)} is not set up: ${messageOf(error)}`);
+      this.#setup.warnOfFailure(error);
     }
     return new TaskHandle(this.#core, this.#task, id, duplicate);
   }
@@ -92,19 +93,28 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
 
   /**
    * Returns a worker, which `run` starts. Its commits are strict and its values exact, whatever the
-   * options of the client. Each of its schedules needs a `body`.
+   * options of the client. Each of its schedules needs a `body`. Prefer an `App`, which runs many tasks.
    */
   worker(
     handler: (job: TaskJob<Output<Body>, Output<Message>>) => Input<Result> | PromiseLike<Input<Result>>,
     options: TaskWorkerOptions = {},
   ): Worker<Input<Body>> {
     checkWorker(options);
+    return new Worker(this.#core, this.bind(handler as unknown as Handler, options).settings);
+  }
+
+  /**
+   * Returns what a worker or an app needs to run this task.
+   * @internal
+   */
+  bind(handler: Handler, options: TaskWorkerOptions): { core: Core; settings: Settings } {
     const task = this.#task;
     const all = { ...options, grace: options.grace ?? GRACE_MS, json: true, resultsInHistory: task.history };
-    return new Worker(this.#core, task.topic, handler as unknown as Handler, all, {
+    const settings = settingsOf(task.topic, handler, all, {
       task,
       setup: this.#setup,
-      newJob: (lease, delivery, values) => new TypedJob(lease, delivery, values, task),
+      newJob: (lease, delivery, values) => new TypedJob(lease, delivery, values, task, this.#calls.client),
     });
+    return { core: this.#core, settings };
   }
 }
