@@ -106,7 +106,8 @@ class PaymentsTest(ShardedTest):
     def run_source(self, source, **names):
         names = {"q": self.q, "quorate": quorate, "timedelta": timedelta, "print": lambda *_: None} | names
         exec(source, names)
-        self.addCleanup(names["q"].close)
+        if names["q"] is not self.q:
+            self.addCleanup(names["q"].close)
         return names
 
     def load_shop(self, tag="{shop}"):

@@ -45,7 +45,7 @@ _GO_STANDARD = "cmp context errors fmt log os os/signal slices strconv strings s
 
 
 def _with_test_addresses(lookup: str, source: str) -> str:
-    """`lookup` reads the variable `{}`. The URL loses `prefer`, because the tests choose the node."""
+    """`lookup` reads the variable `{}`. The URL loses `prefer`, because tests choose the node."""
     source = source.replace('":8080"', lookup.format("HEALTH_ADDRESS"))
     return re.sub(r'"quorate://127[^"?]*(\?prefer=leader)?', lookup.format("QUORATE_URL") + ' + "', source)
 
@@ -128,8 +128,8 @@ def build_typescript(directory: Path) -> Commands:
 
 
 def _go_file(code: str) -> str:
-    """Adds the imports that an editor would."""
-    bare = re.sub(r'//.*|"[^"\n]*"', "", code)
+    """Adds the imports that an editor would, and that of `_with_test_addresses`."""
+    bare = re.sub(r'//.*|"[^"\n]*"', "", code.replace('":8080"', "os.Getenv"))
     paths = [*_GO_STANDARD.split(), "examples/outside"]
     imports = [f'"{path}"' for path in paths if re.search(rf"\b{path.split('/')[-1]}\.[A-Z]", bare)]
     imports += [f'quorate "{_GO_LIBRARY}"'] if "quorate." in bare else []
