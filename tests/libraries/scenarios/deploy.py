@@ -1,4 +1,4 @@
-"""A deploy under load, with the settings of docs/coding/deploys.md."""
+"""A deploy under load, with the settings of docs/coding/production.md."""
 
 import json
 import threading
