@@ -232,6 +232,12 @@ class RunJobs(Helpers):
     def test_the_test_of_an_application(self, example):
         self.finish(example)
 
+    @runs("production#bulk-submits")
+    def test_a_repeated_bulk_submit_adds_no_job(self, bulk):
+        for _ in range(2):
+            self.finish(bulk)
+            self.assertEqual(self.q.call("QINFO", "imports")["messages"], 3000)
+
     @runs("production#liveness-and-readiness-probes")
     def test_a_deploy(self, example):
         unknown = self.submit("{shop}orders", {"customer_id": "acme"})

@@ -1,6 +1,6 @@
 // An endless workflow: an account takes deposits for ever, and continues as a new job.
 
-import { defineTask, JobGoneError } from "quorate";
+import { defineTask, JobGoneError, Postpone, UnavailableError } from "quorate";
 import { app, q } from "./app.js";
 import { services } from "./services.js";
 
@@ -39,7 +39,7 @@ app.handler(accounts, async (job) => {
   return account.cents;
 });
 
-export async function send(deposit: Deposit): Promise<void> {
+export async function send(deposit: Deposit, timeout = 60_000): Promise<void> {
   for (;;) {
     const generation = Number((await q.get(`{bank}generation:${deposit.account}`)) ?? 0);
     const name = `${deposit.account}:${generation}`;
@@ -54,10 +54,13 @@ export async function send(deposit: Deposit): Promise<void> {
       return;
     } catch (error) {
       if (!(error instanceof JobGoneError)) throw error;
-      await handle.result({ timeout: 60_000 }); // The result commits together with the successor.
+      await handle.result({ timeout }); // The result commits together with the successor.
     }
   }
 }
 
-// `send` can wait for an account's job. So run the app with a higher concurrency than this task has.
-app.handler(deposits, (job) => send(job.data), { concurrency: 1 });
+app.handler(deposits, (job) =>
+  send(job.data, 1000).catch((error) => {
+    throw error instanceof UnavailableError ? new Postpone(1000) : error; // The account's job may need this slot.
+  }),
+);
