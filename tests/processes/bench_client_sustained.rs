@@ -74,6 +74,23 @@ fn a_run_without_enough_snapshots_reports_its_figures_and_fails() {
     assert_eq!(first_run(&output.out, "Quorate")["timed_out"], true);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn steal_time_is_reported_for_the_run_and_its_slowest_intervals() {
+    let cluster = Cluster::start(1);
+    let output = run(&mut bench(&cluster, "sustained --fill 0 --rate 100 --seconds 2"), "");
+    let results = first_run(&output.out, "Quorate");
+    let intervals = results["intervals"].as_array().expect("a list");
+    let sum: f64 = intervals.iter().map(|one| one["steal_ms"].as_f64().expect("a number")).sum();
+    assert_eq!(results["steal_ms"], sum, "{results}");
+    let max_us = intervals.iter().filter_map(|one| one["max_us"].as_f64()).reduce(f64::max);
+    assert_eq!(results["slowest_intervals"][0]["max_us"].as_f64(), max_us, "{results}");
+    for slow in results["slowest_intervals"].as_array().expect("a list") {
+        let same = intervals.iter().find(|one| one["end_seconds"] == slow["end_seconds"]);
+        assert_eq!(slow["steal_ms"], same.expect("an interval")["steal_ms"], "{results}");
+    }
+}
+
 #[test]
 fn ctrl_c_removes_the_fill() {
     let cluster = Cluster::start(1);

@@ -8,6 +8,7 @@ mod options;
 #[cfg(feature = "compare")]
 mod peers;
 mod results;
+mod steal;
 mod trial;
 mod watch;
 

@@ -1,5 +1,6 @@
 //! The results of `sustained` as a table, as JSON and as a diagram.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::{iter, slice};
 
@@ -8,11 +9,24 @@ use serde_json::{Value, json};
 
 use super::history::{NodeFigures, NodeHistory, Snapshot, elections, fewest_snapshots};
 use super::options::SustainedOptions;
+use super::steal::{CpuTicks, steal_ms, steal_percent};
 use crate::output::{self, shows_tables, write_file, write_json};
 use crate::plot::{Timeline, timelines_to_svg};
 use crate::recorder::{Point, Run};
 use crate::report::{self, Figures, figure, float, number};
 use crate::workload::{Workload, value_name};
+
+const SLOWEST_INTERVALS: usize = 5;
+
+/// One of the intervals with the highest latency.
+#[derive(Serialize)]
+struct SlowInterval {
+    end_seconds: f64,
+    max_us: f64,
+    steal_ms: Option<f64>,
+    /// Of the interval before, in which the slowest operation may have started.
+    steal_before_ms: Option<f64>,
+}
 
 /// One run of one system.
 #[derive(Serialize)]
@@ -31,6 +45,9 @@ pub(super) struct Measured {
     /// The mean of the nodes.
     node_bytes_per_op: Option<f64>,
     nodes: Vec<NodeFigures>,
+    steal_ms: Option<f64>,
+    steal_percent: Option<f64>,
+    slowest_intervals: Vec<SlowInterval>,
     intervals: Vec<Value>,
 }
 
@@ -40,11 +57,13 @@ impl Measured {
         run: Run,
         workload: &Workload,
         histories: &[NodeHistory],
+        cpu_ticks: &[Option<CpuTicks>],
         timed_out: bool,
     ) -> Self {
         let nodes: Vec<NodeFigures> = histories.iter().map(NodeHistory::figures).collect();
         let server_cpu_us_per_op = nodes.iter().map(|node| node.cpu_us_per_op).sum();
         let bytes_per_op: Option<f64> = nodes.iter().map(|node| node.written_bytes_per_op).sum();
+        let steals_ms: Vec<_> = cpu_ticks.windows(2).map(steal_ms).collect();
         Self {
             system,
             figures: Figures { server_cpu_us_per_op, ..Figures::new(&run, workload.series()) },
@@ -53,13 +72,16 @@ impl Measured {
             snapshots: fewest_snapshots(histories),
             node_bytes_per_op: bytes_per_op.map(|bytes| bytes / nodes.len() as f64),
             nodes,
-            intervals: run.points.iter().map(interval).collect(),
+            steal_ms: steal_ms(cpu_ticks),
+            steal_percent: steal_percent(cpu_ticks),
+            slowest_intervals: slowest_intervals(&run.points, &steals_ms),
+            intervals: iter::zip(&run.points, steals_ms).map(|(point, ms)| interval(point, ms)).collect(),
             run,
         }
     }
 
     /// The heading and the text of each row of the table.
-    fn column(&self) -> [(&'static str, String); 16] {
+    fn column(&self) -> [(&'static str, String); 18] {
         let latency = &self.figures.latencies[0];
         let millis = |us: Option<f64>| figure(us.map(|us| us / 1000.0));
         let ratio = |us: Option<f64>| figure(us.zip(latency.p50_us).map(|(us, median_us)| us / median_us));
@@ -81,6 +103,8 @@ impl Measured {
             ("node B/op", figure(self.node_bytes_per_op)),
             ("snapshot cycles in both", count(cycles.filter(|cycles| *cycles > 0))),
             ("device B/op", figure(self.figures.device_bytes_per_op)),
+            ("steal ms", figure(self.steal_ms)),
+            ("steal %", figure(self.steal_percent)),
         ]
     }
 
@@ -95,7 +119,7 @@ fn count(count: Option<impl ToString>) -> String {
     count.map_or_else(|| "-".to_owned(), |count| count.to_string())
 }
 
-fn interval(point: &Point) -> Value {
+fn interval(point: &Point, steal_ms: Option<f64>) -> Value {
     let micros = |ns| (point.operations > 0).then(|| float(ns) / 1000.0);
     json!({
         "end_seconds": point.at,
@@ -103,7 +127,37 @@ fn interval(point: &Point) -> Value {
         "p50_us": micros(point.p50_ns),
         "p99_us": micros(point.p99_ns),
         "max_us": micros(point.max_ns),
+        "steal_ms": steal_ms,
     })
+}
+
+/// `steals_ms` has one item for each point.
+fn slowest_intervals(points: &[Point], steals_ms: &[Option<f64>]) -> Vec<SlowInterval> {
+    let mut slowest: Vec<_> = points.iter().enumerate().filter(|(_, point)| point.operations > 0).collect();
+    slowest.sort_by_key(|(_, point)| Reverse(point.max_ns));
+    let describe = |(index, point): (usize, &Point)| SlowInterval {
+        end_seconds: point.at,
+        max_us: float(point.max_ns) / 1000.0,
+        steal_ms: steals_ms[index],
+        steal_before_ms: index.checked_sub(1).and_then(|before| steals_ms[before]),
+    };
+    slowest.into_iter().take(SLOWEST_INTERVALS).map(describe).collect()
+}
+
+fn slowest_table(runs: &[Measured]) -> String {
+    let mut table = report::table(&["slowest intervals", "end s", "max ms", "steal ms", "steal before ms"]);
+    for run in runs {
+        for slow in &run.slowest_intervals {
+            table.add_row([
+                run.system.to_owned(),
+                number(slow.end_seconds),
+                number(slow.max_us / 1000.0),
+                figure(slow.steal_ms),
+                figure(slow.steal_before_ms),
+            ]);
+        }
+    }
+    table.to_string()
 }
 
 /// Creates a table with one column for each run. `runs` must not be empty.
@@ -122,7 +176,7 @@ pub(super) fn write(options: &SustainedOptions, runs: &[Measured]) -> Result<(),
         return Ok(());
     }
     if shows_tables(options.json.as_deref()) {
-        output::print(&format!("{}\n\n{}", options.summary(), table(runs)))?;
+        output::print(&format!("{}\n\n{}\n\n{}", options.summary(), table(runs), slowest_table(runs)))?;
     }
     let load = options.load();
     let mut by_system: BTreeMap<&str, Vec<&Measured>> = BTreeMap::new();

@@ -85,6 +85,13 @@ impl Trial<'_> {
         let mut watch = Watch::new(cluster, &self.running, self.awaited_snapshots())?;
         let run =
             measure_and_watch(self.system, loaded, &workload, &self.load(), |progress| watch.note(progress))?;
-        Ok(Measured::new(self.system, run, &workload, watch.nodes(), watch.lacks_snapshots()))
+        Ok(Measured::new(
+            self.system,
+            run,
+            &workload,
+            watch.nodes(),
+            watch.cpu_ticks(),
+            watch.lacks_snapshots(),
+        ))
     }
 }

@@ -6,6 +6,7 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use super::history::{NodeHistory, Sample, fewest_snapshots};
+use super::steal::CpuTicks;
 use crate::load_generator::Progress;
 use crate::resource_usage::Usage;
 use crate::runtime::new_runtime;
@@ -25,6 +26,7 @@ pub(super) struct Watch<T: Target> {
     runtime: Runtime,
     pids: Vec<u32>,
     nodes: Vec<NodeHistory>,
+    cpu_ticks: Vec<Option<CpuTicks>>,
     operations: u64,
     awaited_snapshots: Option<usize>,
     end_seconds: Option<f64>,
@@ -43,6 +45,7 @@ impl<T: Target> Watch<T> {
             runtime: new_runtime()?,
             pids: running.pids.clone(),
             nodes: running.servers.iter().map(|_| NodeHistory::default()).collect(),
+            cpu_ticks: Vec::new(),
             operations: 0,
             awaited_snapshots,
             end_seconds: None,
@@ -72,7 +75,13 @@ impl<T: Target> Watch<T> {
         &self.nodes
     }
 
+    /// One sample from the start of the run, and one from the end of each interval.
+    pub(super) fn cpu_ticks(&self) -> &[Option<CpuTicks>] {
+        &self.cpu_ticks
+    }
+
     fn sample(&mut self, seconds: f64) {
+        self.cpu_ticks.push(CpuTicks::now());
         for node in 0..self.nodes.len() {
             let replicas = self.ask(node).unwrap_or_default();
             let usage = self.pids.get(node).and_then(|pid| Usage::of_process(*pid).ok());
