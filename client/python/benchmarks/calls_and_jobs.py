@@ -1,11 +1,13 @@
-"""Measures this client beside redis-py, and its worker beside Celery's, in turn.
+"""Measures this client beside redis-py, and its apps beside Celery's worker, in turn.
 
     pip install 'celery[redis]'
     python3 benchmarks/calls_and_jobs.py ../../target/release/quorate-server
 
 Calls: one client sends one call at a time to the leader of three nodes, which redis-py uses too.
-Jobs: one worker process empties a queue of empty jobs, one at a time. Celery's queue is in a
-redis-server with `appendfsync always`. All figures are medians, and CPU is that of the client.
+Jobs: each is empty, and has a name and a result that stay for a week; in Quorate also a history.
+One blocking sender submits them, and one worker process drains them, both one at a time. Then the
+sender waits for the result of one job at a time. Celery's queue and results are in a redis-server
+with `appendfsync always`. All figures are medians, and CPU is that of the client or the worker.
 """
 
 import argparse
@@ -21,7 +23,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from statistics import median
 from typing import Any, NamedTuple
 
-from empty_jobs import celery_app
+from empty_jobs import celery_app, task_of
 from servers import running, start_cluster, start_redis
 
 import quorate
@@ -30,11 +32,16 @@ SECONDS_FOR_EACH_CALL = 5
 CALLS_IN_A_TURN = 50
 SECONDS_FOR_JOBS = 40
 ROUNDS_MAX = 5
-JOBS = {"celery": 1000, "blocking": 20_000, "asyncio": 20_000}
-BATCH = 4000
+SINGLE_SUBMITS = 500
+JOBS = {"celery": SINGLE_SUBMITS, "blocking": 5000, "asyncio": 5000}
+ROUND_TRIPS = 100
+RESULT_TIMEOUT_SECONDS = 60
+BATCH = 1000
 VALUE = bytes(100)
 
 Call = Callable[[], Awaitable[object]]
+# Submits a job with this body, and returns the function that waits for its result.
+Submit = Callable[[int], Callable[..., object]]
 
 
 class Progress(NamedTuple):
@@ -44,6 +51,15 @@ class Progress(NamedTuple):
     seconds: float
     cpu_seconds: float
     memory_bytes: float
+
+
+class Figures(NamedTuple):
+    """One round of one kind of worker."""
+
+    submits_per_second: float
+    jobs_per_second: float
+    job_cpu_micros: float
+    result_ms: float
 
 
 async def compare_calls(title: str, ours: Call, theirs: Call) -> None:
@@ -119,56 +135,102 @@ async def measure_calls(address: str) -> None:
         await compare_asyncio_calls(aq, r)
 
 
-def fill(kind: str, url: str, queue: str, jobs: int) -> None:
-    """Publishes empty jobs."""
+@contextlib.contextmanager
+def sender(kind: str, url: str, queue: str) -> Iterator[Submit]:
+    """Gives each job a random name, as Celery does by default."""
     if kind == "celery":
         with celery_app(url) as app:
-            for _ in range(jobs):
-                app.send_task("count", queue=queue, ignore_result=True)
-        return
+            yield lambda body: app.send_task("count", [body], queue=queue).get
+    else:
+        with quorate.connect(url) as q:
+            task = q.task(task_of(queue))
+            yield lambda body: task.submit(body, name=str(uuid.uuid4())).result
+
+
+def fill(url: str, queue: str, jobs: int) -> None:
+    """Submits jobs to Quorate in batches."""
+    task = task_of(queue)
     with quorate.connect(url) as q:
         for done in range(0, jobs, BATCH):
-            q.publish_many(queue, [b""] * min(BATCH, jobs - done))
+            batch = quorate.Transaction()
+            for body in range(done, min(done + BATCH, jobs)):
+                batch.submit(task, body, name=str(uuid.uuid4()))
+            q.commit(batch)
 
 
-def work(kind: str, url: str, jobs: int, steps: int) -> Iterator[Progress]:
-    """Fills a new queue, starts a worker, and yields its progress before and after each step."""
-    queue = uuid.uuid4().hex
-    fill(kind, url, queue, jobs + 1)
-    command = [sys.executable, "empty_jobs.py", kind, url, queue, str(jobs // steps)]
-    with running(command, subprocess.PIPE, PYTHONWARNINGS="ignore") as worker:
-        for _ in range(steps + 1):
-            line = worker.stdout and worker.stdout.readline()
+@contextlib.contextmanager
+def worker(kind: str, url: str, queue: str, step: int) -> Iterator[Callable[[], Progress]]:
+    """Runs a worker, and yields the function that waits for its next line."""
+    command = [sys.executable, "empty_jobs.py", kind, url, queue, str(step)]
+    with running(command, subprocess.PIPE, PYTHONWARNINGS="ignore") as process:
+
+        def next_progress() -> Progress:
+            line = process.stdout and process.stdout.readline()
             if not line:
                 sys.exit(f"the {kind} worker has ended")
-            yield Progress(*map(float, line.split()))
+            return Progress(*map(float, line.split()))
+
+        yield next_progress
+
+
+def seconds_to_result(submit: Submit, body: int) -> float:
+    """Submits a job, and checks its result."""
+    started_at = time.monotonic()
+    if (result := submit(body)(timeout=RESULT_TIMEOUT_SECONDS)) != body:
+        sys.exit(f"expected the result {body}, got {result!r}")
+    return time.monotonic() - started_at
+
+
+def measure_round(kind: str, url: str) -> Figures:
+    """The first job is not timed, because it opens the connections."""
+    queue = uuid.uuid4().hex
+    jobs = JOBS[kind]
+    if kind != "celery":
+        fill(url, queue, jobs - SINGLE_SUBMITS)
+    with sender(kind, url, queue) as submit:
+        last_result = submit(0)
+        started_at = time.monotonic()
+        for body in range(SINGLE_SUBMITS):
+            last_result = submit(body)
+        submit_rate = SINGLE_SUBMITS / (time.monotonic() - started_at)
+        with worker(kind, url, queue, jobs) as next_progress:
+            first = next_progress()
+            last = next_progress()
+            # When the last handler has run, the results of many jobs may still be pending.
+            last_result(timeout=RESULT_TIMEOUT_SECONDS)
+            drain_rate = jobs / (time.monotonic() - first.seconds)
+            seconds = median(seconds_to_result(submit, body) for body in range(ROUND_TRIPS))
+    cpu_seconds = (last.cpu_seconds - first.cpu_seconds) / jobs
+    return Figures(submit_rate, drain_rate, cpu_seconds * 1e6, seconds * 1000)
 
 
 def measure_jobs(url: str, redis_url: str) -> None:
-    """Runs as many rounds as fit into the time, and prints a row for each kind of worker."""
-    rates: dict[str, list[float]] = {kind: [] for kind in JOBS}
-    cpu_times: dict[str, list[float]] = {kind: [] for kind in JOBS}
+    """Runs as many rounds as fit into the time, and prints a row for each figure."""
+    figures: dict[str, list[Figures]] = {kind: [] for kind in JOBS}
     begun_at = time.monotonic()
     for rounds in range(1, ROUNDS_MAX + 1):
-        for kind, jobs in JOBS.items():
-            first, last = work(kind, redis_url if kind == "celery" else url, jobs, 1)
-            rates[kind].append(jobs / (last.seconds - first.seconds))
-            cpu_times[kind].append((last.cpu_seconds - first.cpu_seconds) / jobs)
+        for kind in JOBS:
+            figures[kind].append(measure_round(kind, redis_url if kind == "celery" else url))
         if (time.monotonic() - begun_at) * (rounds + 1) / rounds > SECONDS_FOR_JOBS:
             break
-    print(f"\nJobs, in {rounds} rounds. Goal: a ratio of at least 3")
-    print(f"{'worker':22}{'jobs/s':>10}{'CPU in microseconds':>26}{'ratio':>8}")
-    for kind in JOBS:
-        rate, title = median(rates[kind]), "Celery on redis" if kind == "celery" else f"quorate, {kind}"
-        ratio = rate / median(rates["celery"])
-        print(f"{title:22}{rate:10.0f}{median(cpu_times[kind]) * 1e6:26.1f}{ratio:8.1f}")
+    print(f"\nJobs, in {rounds} rounds. A ratio is the app's figure divided by Celery's")
+    print(f"{'':26}{'Celery':>10}{'App':>10}{'ratio':>8}{'AsyncApp':>10}{'ratio':>8}")
+    titles = "submit, jobs/s", "drain, jobs/s", "drain, CPU in microseconds", "submit to result, ms"
+    for index, title in enumerate(titles):
+        theirs, *ours = (median(one[index] for one in figures[kind]) for kind in JOBS)
+        cells = "".join(f"{value:10.1f}{value / theirs:8.2f}" for value in ours)
+        print(f"{title:26}{theirs:10.1f}{cells}")
 
 
 def measure_memory(url: str, jobs: int) -> None:
-    """Prints the resident memory of each kind of worker after each tenth of the jobs."""
+    """Prints the resident memory of each kind of app after each tenth of the jobs."""
     for kind in ("blocking", "asyncio"):
-        for progress in work(kind, url, jobs, 10):
-            print(f"{kind:10}{progress.jobs:10.0f} jobs{progress.memory_bytes / 2**20:8.1f} MiB", flush=True)
+        queue = uuid.uuid4().hex
+        fill(url, queue, jobs + 1)
+        with worker(kind, url, queue, jobs // 10) as next_progress:
+            for _ in range(11):
+                now = next_progress()
+                print(f"{kind:10}{now.jobs:10.0f} jobs{now.memory_bytes / 2**20:8.1f} MiB", flush=True)
 
 
 def main() -> None:
