@@ -13,9 +13,9 @@
 # shellcheck disable=SC2317 # the parts are called by their names
 set -euo pipefail
 
-default_parts=(sustained three-nodes many-clients redis tls slow-links sentinel restate python typescript go
-    threads memory finished-jobs backlog)
-parts=("${default_parts[@]}" rust bursts celery results prefer-leader steps full-node tenants callers history crowds
+default_parts=(sustained three-nodes many-clients redis redis-loads tls slow-links sentinel restate python
+    typescript results go apps threads memory finished-jobs backlog)
+parts=("${default_parts[@]}" rust bursts celery prefer-leader steps full-node tenants callers history crowds
     heavy-writer worker-memory large-backlog)
 
 fail() {
@@ -71,6 +71,13 @@ part_redis() {
     compare one-node 2 set-alone set --nodes 1 --connections 64 --peers redis
 }
 
+part_redis-loads() {
+    # GET comes first, while the cache has room.
+    local loads=(redis-{get,session,mix,set,lock,limiter} --peers valkey)
+    compare redis-loads 2 "${loads[@]}"
+    compare redis-loads-follower 2 "${loads[@]}" --follower
+}
+
 part_many-clients() { compare many-clients 2 set lock --clients 1024 --peers etcd,redis; }
 
 part_tls() { compare tls 2 set get --tls --connections 64 --peers redis; }
@@ -97,6 +104,8 @@ part_restate() {
 }
 
 part_python() { python calls_and_jobs; }
+
+part_apps() { python many_tasks; }
 
 part_prefer-leader() { python prefer_leader; }
 

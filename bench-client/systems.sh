@@ -19,7 +19,7 @@
 # Systems: quorate (3 nodes), quorate-sharded (the same with 16 shards), quorate-baseline (another
 # build), etcd (3 nodes), nats (3 nodes), rabbitmq (3 nodes), redis and valkey (they sync every
 # write), redis-cache and valkey-cache (they write no files), memcached, replication (3 nodes of the
-# floor of a replicated write).
+# floor of a replicated write), valkey-replicated (a primary and 2 replicas, which all sync).
 #
 # The system quorate-secure is 3 nodes with a secret and the user `bench`. To log in as this user,
 # run `. DIRECTORY/data/quorate-secure.env` in the shell that starts bench-client.
@@ -34,7 +34,7 @@
 #   BENCH_TLS              if `yes`, redis and valkey use TLS, with DIRECTORY/data/redis.crt
 #   BENCH_CLIENT           the bench-client of `report` and of replication
 #                          (default: target/release/bench-client)
-#   BASE_PORT              the first of 70 ports to use (default: 17400)
+#   BASE_PORT              the first of 73 ports to use (default: 17400)
 #   OWNER_PID              the systems stop when this process has ended
 set -euo pipefail
 
@@ -274,9 +274,9 @@ CONFIG
         fail "the nodes of RabbitMQ have not formed one cluster: see the logs in $directory"
 }
 
-# run_redis NAME PORT APPENDONLY: starts redis or Valkey, by the first word of NAME.
+# run_redis NAME PORT APPENDONLY [FLAG…]: starts redis or Valkey, by the first word of NAME.
 run_redis() {
-    local name="$1" port="$2" server="${1%-cache}-server" files="$directory/data/redis" listen
+    local name="$1" port="$2" server="${1%%-*}-server" files="$directory/data/redis" listen
     if [ "$server" = valkey-server ] && ! command -v "$server" >/dev/null; then
         echo "systems.sh: Valkey is left out: run 'bench-client/systems.sh install'" >&2
         return
@@ -294,7 +294,7 @@ run_redis() {
     fi
     mkdir "$directory/data/$name"
     run "$name" "$server" "${listen[@]}" --bind 127.0.0.1 --dir "$directory/data/$name" --save "" \
-        --appendonly "$3" --appendfsync always --maxclients 12000
+        --appendonly "$3" --appendfsync always --maxclients 12000 "${@:4}"
     ports+=" $port"
 }
 
@@ -312,6 +312,21 @@ start_valkey() {
 
 start_valkey-cache() {
     run_redis valkey-cache $((base_port + 44)) no
+}
+
+start_valkey-replicated() {
+    local first=$((base_port + 70)) id synced
+    # With a limit, a replica that lags during a fill would be disconnected.
+    run_redis valkey-replicated1 "$first" yes --repl-diskless-sync-delay 0 --client-output-buffer-limit replica 0 0 0
+    [ -n "$ports" ] || return 0
+    wait_for_port 127.0.0.1 "$first"
+    for id in 2 3; do run_redis "valkey-replicated$id" $((first + id - 1)) yes --replicaof 127.0.0.1 "$first"; done
+    synced="$(
+        exec 3<>"/dev/tcp/127.0.0.1/$first"
+        printf '%s\r\n' 'SET bench:ready 1 PX 1' 'WAITAOF 1 2 30000' QUIT >&3
+        tr -d '\r\n' <&3
+    )"
+    [[ "$synced" == *:1:2* ]] || fail "the replicas of Valkey do not sync ($synced): see the logs in $directory"
 }
 
 start_memcached() {

@@ -82,6 +82,11 @@ impl KeyChooser {
         }
     }
 
+    #[cfg(feature = "compare")]
+    pub(crate) fn with_seed(self, seed: u64) -> Self {
+        Self { random: SmallRng::seed_from_u64(seed), ..self }
+    }
+
     pub(crate) fn next(&mut self) -> usize {
         if let Some((key, step)) = &mut self.sequence {
             let chosen = *key;

@@ -21,6 +21,8 @@ mod probe;
 mod progress;
 mod quorate;
 mod recorder;
+#[cfg(feature = "compare")]
+mod redis_load;
 mod report;
 mod resource_usage;
 mod resp;

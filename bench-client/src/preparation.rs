@@ -45,6 +45,8 @@ pub(crate) async fn prepare<T: Target>(
         | Workload::Lock { .. }
         | Workload::Live(_)
         | Workload::Script { .. } => Ok(()),
+        #[cfg(feature = "compare")]
+        Workload::Redis(_) => Ok(()),
         Workload::Publish { .. } => session.create_topic(&shared.name).await,
         Workload::Cycle { value_bytes, backlog } | Workload::Flow { value_bytes, backlog, .. } => {
             session.create_topic(&shared.name).await?;
@@ -159,6 +161,8 @@ pub(crate) async fn clean_up<T: Target>(
             for_all_keys(target, names, &[], None).await
         }
         Workload::Connect | Workload::Lock { .. } | Workload::Live(_) => Ok(()),
+        #[cfg(feature = "compare")]
+        Workload::Redis(_) => Ok(()),
         Workload::Publish { .. } | Workload::Cycle { .. } | Workload::Flow { .. } => {
             session.remove_topic(&shared.name).await
         }

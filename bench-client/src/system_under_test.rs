@@ -5,6 +5,8 @@
 //! counts the results.
 
 use bytes::Bytes;
+#[cfg(feature = "compare")]
+use quorate_protocol::reply::Reply;
 use quorate_security::Dialer;
 
 /// Result of one operation.
@@ -153,6 +155,12 @@ pub(crate) trait Session {
         _done: impl FnMut(Outcome, usize),
     ) -> Result<(), Disconnected> {
         Err(missing("live messages"))
+    }
+
+    /// Sends a Redis command. A write is durable when this returns.
+    #[cfg(feature = "compare")]
+    async fn call(&mut self, _command: &'static str, _args: &[Bytes]) -> Result<Reply, Disconnected> {
+        Err(missing("Redis commands"))
     }
 
     /// Runs a Lua script that increments a key.

@@ -12,6 +12,8 @@ use crate::clock::now_ns;
 use crate::key_distribution::{Distribution, KeyChooser, KeyNames};
 use crate::live::Live;
 use crate::message::{age_ns, stamped};
+#[cfg(feature = "compare")]
+use crate::redis_load::RedisLoad;
 use crate::system_under_test::{Disconnected, KeyRequest, LockMode, Outcome, Session, Target};
 
 /// The pause before a client tries again to acquire a lock that another client holds.
@@ -62,6 +64,9 @@ pub(crate) enum Workload {
     Live(Live),
     /// Each client runs a script that increments a key.
     Script { names: KeyNames },
+    /// Clients act as a Redis application. Its keys stay from one measurement to the next.
+    #[cfg(feature = "compare")]
+    Redis(RedisLoad),
 }
 
 /// A series of latencies that a workload records, such as those of all reads.
@@ -81,6 +86,8 @@ impl Series {
     const HAND_OVER: Self = Self::detail("hand-over");
     const PUBLISH: Self = Self::operation("publish");
     const SCRIPT: Self = Self::operation("script");
+    #[cfg(feature = "compare")]
+    const REDIS: Self = Self::operation("operation");
     const CYCLE: Self = Self::operation("publish+fetch+ack");
     const DELIVERY: Self = Self::operation("delivery");
     const PUBLISH_BATCH: Self = Self::detail("publish");
@@ -114,6 +121,8 @@ impl fmt::Display for Workload {
                 write_pipeline(f, *pipeline)
             }
             Self::Script { names } => write!(f, "EVAL with INCR, keys: {}", names.count()),
+            #[cfg(feature = "compare")]
+            Self::Redis(load) => write!(f, "{load}"),
             Self::Connect => write!(f, "connect, log in and PING"),
             Self::Lock { pattern } => write!(f, "LOCK and UNLOCK, {}", value_name(*pattern)),
             Self::Publish { pipeline, value_bytes } => {
@@ -154,6 +163,8 @@ impl Workload {
             Self::Cycle { .. } => &[Series::CYCLE],
             Self::Flow { .. } | Self::Live(_) => &[Series::DELIVERY, Series::PUBLISH_BATCH],
             Self::Script { .. } => &[Series::SCRIPT],
+            #[cfg(feature = "compare")]
+            Self::Redis(_) => &[Series::REDIS],
         }
     }
 
@@ -164,6 +175,8 @@ impl Workload {
             Self::Flow { batch, .. } => *batch,
             Self::Live(live) => live.deliveries(),
             Self::Connect | Self::Lock { .. } | Self::Cycle { .. } | Self::Script { .. } => 1,
+            #[cfg(feature = "compare")]
+            Self::Redis(_) => 1,
         }
     }
 
@@ -230,6 +243,8 @@ impl Workload {
             }
             Self::Flow { batch, .. } => consume(session, client, *batch).await,
             Self::Live(live) => live.publish(session, client).await,
+            #[cfg(feature = "compare")]
+            Self::Redis(load) => load.run(session, client).await,
             Self::Script { names } => {
                 let mut keys = KeyChooser::new(Distribution::Uniform, names.count(), client.index, 1);
                 while let Some(start) = client.next().await {

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use quorate_security::{Dialer, Target};
 
@@ -14,14 +15,23 @@ use super::redis::Redis;
 use super::system::System;
 use crate::encoding::Protocol;
 use crate::failover::Cluster;
+use crate::interrupt::unless_interrupted;
 use crate::load_generator::Load;
+use crate::output::note;
+use crate::preparation::for_all_keys;
 use crate::progress::measure;
 use crate::quorate::Quorate;
 use crate::recorder::Run;
+use crate::redis_load::{KEYS, VALUE};
+use crate::resource_usage::Usage;
 use crate::runtime::new_runtime;
 use crate::system_launcher::{Running, Setup, Systems};
 use crate::system_under_test::Disconnected;
 use crate::workload::Workload;
+
+/// Servers are idle if they together use less CPU time than this in a second.
+const IDLE_CPU_US: u64 = 50_000;
+const IDLE_WAIT_MAX_SECONDS: u32 = 30;
 
 /// How the clients reach a system.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +42,8 @@ pub(super) struct Access {
     /// The number of connections that the clients share. `None`: each client has its own.
     pub(super) connections: Option<usize>,
     pub(super) uses_leader: bool,
+    /// True if a Redis load goes to a follower of Quorate, and not to its leader.
+    pub(super) uses_follower: bool,
 }
 
 impl Access {
@@ -104,6 +116,26 @@ impl Contender {
         Ok(servers)
     }
 
+    /// Writes the keys of the Redis loads. Then it waits until the servers are idle, because their
+    /// snapshots would take CPU time from the first round.
+    pub(super) fn fill(&self) -> Result<(), String> {
+        note(&format!("{}: writing {} keys\n", self.system.name(), KEYS.count()));
+        let leader = Redis::new(self.servers()?[0].clone(), self.dialer.clone(), None);
+        new_runtime()?.block_on(unless_interrupted(async {
+            for_all_keys(&leader, &KEYS, &[], Some(VALUE.clone()))
+                .await
+                .map_err(|Disconnected(reason)| reason)?;
+            for _ in 0..IDLE_WAIT_MAX_SECONDS {
+                let before = Usage::of(&self.running.pids)?;
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                if Usage::of(&self.running.pids)?.since(before).cpu_us < IDLE_CPU_US {
+                    break;
+                }
+            }
+            Ok(())
+        }))
+    }
+
     /// Measures a workload once.
     pub(super) fn measure(&self, workload: &Workload, load: &Load) -> Result<Run, String> {
         let (servers, access) = (self.servers()?, self.access);
@@ -111,6 +143,14 @@ impl Contender {
         let (name, dialer, connections) = (self.system.name(), self.dialer.clone(), access.connections);
         let of_library = access.connection_count();
         match self.system {
+            System::ValkeyReplicated => {
+                let primary = Redis::new(servers[0].clone(), dialer, connections).awaiting_replica();
+                measure(name, &primary, workload, load)
+            }
+            _ if matches!(workload, Workload::Redis(_)) => {
+                let node = servers[usize::from(access.uses_follower)].clone();
+                measure(name, &Redis::new(node, dialer, connections), workload, load)
+            }
             System::Quorate | System::QuorateSecure | System::QuorateSharded | System::QuorateBaseline => {
                 measure(name, &Quorate::new(servers, dialer, access.protocol, connections), workload, load)
             }

@@ -3,7 +3,7 @@
 //!
 //! Each comparison starts only the systems that it needs, because idle systems would take CPU time
 //! from the measured ones. RabbitMQ starts so slowly that a comparison with it leaves its systems
-//! to the next one, if that needs the same.
+//! to the next one, if that needs the same. So do the Redis loads, which share a million keys.
 //!
 //! The systems are measured in turn, in several rounds. The ratio between two systems is computed
 //! for each round and not only once for all, because other work on the machine changes its speed
@@ -55,12 +55,12 @@ const ATTEMPTS: u32 = 150;
 /// Options of `compare`.
 #[derive(Debug, Args)]
 pub(crate) struct CompareOptions {
-    /// What is compared; everything by default. RabbitMQ, and Valkey beside each redis, take part
-    /// if they are installed
+    /// What is compared; by default everything except redis-*. RabbitMQ, and Valkey beside each
+    /// redis, take part if they are installed
     #[arg(value_enum)]
     comparisons: Vec<Comparison>,
     /// Encoding of requests to Quorate; redis gets the same requests if it is RESP. Not for script,
-    /// set-library-alone and set-library
+    /// set-library-alone, set-library and redis-*
     #[arg(long, value_enum, default_value_t = Protocol::Resp)]
     protocol: Protocol,
     /// Operations per second, the same for all systems, to compare their latency. By default, each
@@ -71,9 +71,12 @@ pub(crate) struct CompareOptions {
     /// 64, each client has its own
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     connections: u16,
-    /// Clients in the comparisons that have 64, to find the number at which each system does best
+    /// Clients in the comparisons that have 64 or 48, to find the number at which each system does best
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     clients: Option<u16>,
+    /// In redis-*, connect to a follower of Quorate instead of its leader
+    #[arg(long, requires = "comparisons")]
+    follower: bool,
     /// Nodes of Quorate. One node promises the same as redis, and is not compared with clusters
     #[arg(long, default_value = "3", value_parser = PossibleValuesParser::new(["1", "3"]).try_map(|nodes| nodes.parse::<u8>()))]
     nodes: u8,
@@ -112,12 +115,18 @@ impl CompareOptions {
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
+        if self.follower && self.nodes == 1 {
+            return Err("one node has no follower: omit --follower or --nodes".to_owned());
+        }
         for &comparison in &self.comparisons {
             let name = value_name(comparison);
             if !self.allows(comparison) {
                 return Err(format!(
                     "{name} has clusters of its own: measure it without --nodes, --tls and --baseline"
                 ));
+            }
+            if self.follower && !comparison.is_redis_load() {
+                return Err(format!("--follower is only for redis-*: measure {name} without it"));
             }
             if !self.has_wanted_peer(comparison) {
                 return Err(format!("--peers selects no system for {name} in this setup: omit --peers"));
@@ -128,8 +137,8 @@ impl CompareOptions {
 
     fn plan(&self, comparison: Comparison) -> Plan {
         let mut plan = comparison.plan(&self.setup(), &self.peers);
-        if plan.clients == MANY_CLIENTS {
-            plan.clients = self.clients.map_or(MANY_CLIENTS, usize::from);
+        if plan.clients == MANY_CLIENTS || comparison.is_redis_load() {
+            plan.clients = self.clients.map_or(plan.clients, usize::from);
         }
         plan
     }
@@ -138,13 +147,14 @@ impl CompareOptions {
         let (clients, connections) = (plan.clients_of(system), usize::from(self.connections));
         Access {
             protocol: match plan.workload {
-                Workload::Script { .. } => Protocol::Resp,
+                Workload::Script { .. } | Workload::Redis(_) => Protocol::Resp,
                 _ if plan.is_library => Protocol::Library,
                 _ => self.protocol,
             },
             clients,
             connections: (plan.shares_connections_to(system) && clients > connections).then_some(connections),
             uses_leader: plan.uses_leader,
+            uses_follower: self.follower,
         }
     }
 }
@@ -153,6 +163,8 @@ impl CompareOptions {
 struct KeptSystems {
     ids: Vec<&'static str>,
     systems: Systems,
+    /// True if they have the keys of the Redis loads.
+    is_filled: bool,
 }
 
 /// Runs the comparisons that the user has chosen, and prints the result of each as soon as it is
@@ -161,11 +173,15 @@ struct KeptSystems {
 /// # Errors
 /// When a system does not start or does not serve, or a file cannot be written.
 pub(crate) fn run(options: &CompareOptions) -> Result<(), String> {
-    let chosen = &options.comparisons;
-    let comparisons = if chosen.is_empty() { Comparison::value_variants() } else { &chosen[..] };
+    let mut comparisons = options.comparisons.clone();
+    if comparisons.is_empty() {
+        comparisons.extend(Comparison::value_variants().iter().filter(|one| !one.is_redis_load()));
+    }
+    // Another comparison between the Redis loads would stop their systems, or run beside their keys.
+    comparisons.sort_by_key(|comparison| comparison.is_redis_load());
     let (json, svg) = (options.runs.json.as_deref(), options.runs.svg.as_deref());
     let (mut all, mut kept) = (Map::new(), None);
-    for &comparison in comparisons {
+    for &comparison in &comparisons {
         if !options.allows(comparison) || !options.has_wanted_peer(comparison) {
             continue;
         }
@@ -222,7 +238,9 @@ fn compare(
     let contenders = measure_in_turn(&plan, options, &load, kept)?;
 
     let protocol = value_name(access.protocol);
-    let workload = format!("{}, {}, Quorate over {protocol}", plan.workload, report::clients(plan.clients));
+    let place = if options.follower { " on a follower" } else { "" };
+    let workload =
+        format!("{}, {}, Quorate over {protocol}{place}", plan.workload, report::clients(plan.clients));
     if let Some(path) = svg {
         write_file(path, &plot(&workload, &contenders).to_svg()?)?;
     }
@@ -262,6 +280,7 @@ fn compare(
         "clients_by_system": clients_by_system,
         "connections": connections,
         "protocol": protocol,
+        "follower": options.follower,
         "runs": systems,
     });
     Ok((text, json))
@@ -278,6 +297,7 @@ fn measure_in_turn(
     let ids: Vec<&str> = plan.systems.iter().filter_map(|system| system.id()).collect();
     // Other systems stop here, so that their ports are free.
     let same = kept.take().filter(|kept| kept.ids == ids);
+    let mut is_filled = same.as_ref().is_some_and(|kept| kept.is_filled);
     let started = match same {
         Some(kept) => kept.systems,
         None => Systems::start(setup, &ids)?,
@@ -291,13 +311,19 @@ fn measure_in_turn(
         }
     }
     contenders.iter().try_for_each(|contender| wait_until_ready(contender, &plan.trial, load))?;
+    if !is_filled && matches!(plan.workload, Workload::Redis(load) if load.needs_keys()) {
+        // Valkey comes first, because it rewrites its log in child processes, which `fill` does not await.
+        contenders.iter().rev().try_for_each(Contender::fill)?;
+        is_filled = true;
+    }
     for _ in 0..options.runs.runs {
         for contender in &mut contenders {
             contender.runs.push(contender.measure(&plan.workload, load)?);
         }
     }
-    if contenders.iter().any(|contender| contender.system == System::RabbitMq) {
-        *kept = Some(KeptSystems { ids, systems: started });
+    let has_rabbitmq = contenders.iter().any(|contender| contender.system == System::RabbitMq);
+    if has_rabbitmq || is_filled {
+        *kept = Some(KeptSystems { ids, systems: started, is_filled });
     }
     Ok(contenders)
 }

@@ -7,6 +7,7 @@ use clap::ValueEnum;
 use super::system::System;
 use crate::key_distribution::{Distribution, KeyNames};
 use crate::live::Live;
+use crate::redis_load::RedisLoad;
 use crate::system_launcher::Setup;
 use crate::workload::{LockPattern, Workload};
 
@@ -20,6 +21,7 @@ const COLD_WARMUP: Duration = Duration::from_secs(10);
 const VALUE_BYTES: usize = 128;
 /// The default of `--clients`.
 pub(super) const MANY_CLIENTS: usize = 64;
+const REDIS_LOAD_CLIENTS: usize = 48;
 /// In `set-library`, etcd gets so many times the clients of Quorate, because it needs more of them
 /// to come near its highest rate.
 const ETCD_CLIENTS_FACTOR: usize = 4;
@@ -63,6 +65,18 @@ pub(super) enum Comparison {
     SetShards,
     /// From the death of the leader to the next write: Quorate and etcd
     Failover,
+    /// SET of a million keys of 256 B by 48 clients: Quorate, and Valkey with two replicas
+    RedisSet,
+    /// Like redis-set, with locks: SET NX, and a script that unlocks
+    RedisLock,
+    /// Like redis-set, with the script of a rate limiter; Zipf
+    RedisLimiter,
+    /// Like redis-set, with GET of random keys
+    RedisGet,
+    /// Like redis-set, with 95 % GET; Zipf
+    RedisMix,
+    /// Like redis-set, with web sessions: GET, and then EXPIRE
+    RedisSession,
 }
 
 pub(super) struct Plan {
@@ -116,6 +130,18 @@ impl Comparison {
         matches!(self, Self::SetShards | Self::Failover)
     }
 
+    pub(super) fn is_redis_load(self) -> bool {
+        matches!(
+            self,
+            Self::RedisSet
+                | Self::RedisLock
+                | Self::RedisLimiter
+                | Self::RedisGet
+                | Self::RedisMix
+                | Self::RedisSession
+        )
+    }
+
     /// Returns the workload, the number of clients, and the systems beside Quorate.
     fn load(self) -> (Workload, usize, &'static [System]) {
         use System::{
@@ -127,6 +153,7 @@ impl Comparison {
         let live = |subscribers, patterns| {
             Workload::Live(Live { subscribers, patterns, pipeline: 200, value_bytes: 16 })
         };
+        let redis = |load| (Workload::Redis(load), REDIS_LOAD_CLIENTS, &[System::ValkeyReplicated][..]);
         match self {
             Self::SetAlone => (set, 1, &[Etcd, Redis, Valkey, Replication, Disk, Network]),
             Self::Set => (set, MANY_CLIENTS, &[Etcd, Redis, Valkey, Replication, Network]),
@@ -150,6 +177,12 @@ impl Comparison {
             Self::LivePatterns => (live(1, 5000), 1, &[RedisCache, ValkeyCache]),
             Self::Script => (Workload::Script { names: KeyNames::new(1) }, MANY_CLIENTS, &[Redis, Valkey]),
             Self::SetShards | Self::Failover => (set, MANY_CLIENTS, &[]),
+            Self::RedisSet => redis(RedisLoad::Set),
+            Self::RedisLock => redis(RedisLoad::Lock),
+            Self::RedisLimiter => redis(RedisLoad::Limiter),
+            Self::RedisGet => redis(RedisLoad::Get),
+            Self::RedisMix => redis(RedisLoad::Mix),
+            Self::RedisSession => redis(RedisLoad::Session),
         }
     }
 

@@ -29,12 +29,18 @@ static PROCESS_ID: LazyLock<u64> = LazyLock::new(now_ns);
 pub(crate) struct Redis {
     server: String,
     connector: Connector,
+    /// True if `call` waits until a replica has synced a write too.
+    awaits_replica: bool,
 }
 
 impl Redis {
     /// All clients together use `connections` connections; each has its own if this is `None`.
     pub(crate) fn new(server: String, dialer: Dialer, connections: Option<usize>) -> Self {
-        Self { server, connector: Connector::new(dialer, Protocol::Resp, connections) }
+        Self { server, connector: Connector::new(dialer, Protocol::Resp, connections), awaits_replica: false }
+    }
+
+    pub(crate) fn awaiting_replica(self) -> Self {
+        Self { awaits_replica: true, ..self }
     }
 }
 
@@ -42,7 +48,7 @@ impl Target for Redis {
     type Session = RedisSession;
 
     fn for_runtime(&self) -> Self {
-        Self { server: self.server.clone(), connector: self.connector.renewed() }
+        Self { connector: self.connector.renewed(), ..self.clone() }
     }
 
     fn resp_servers(&self) -> Option<RespServers> {
@@ -52,12 +58,13 @@ impl Target for Redis {
     async fn connect(&self, client: usize) -> Result<RedisSession, Disconnected> {
         let connection = self.connector.connect(std::slice::from_ref(&self.server), client).await?;
         let name = format!("{:x}:{client}", *PROCESS_ID).into();
-        Ok(RedisSession { connection, name, fetched: Vec::new() })
+        Ok(RedisSession { connection, awaits_replica: self.awaits_replica, name, fetched: Vec::new() })
     }
 }
 
 pub(crate) struct RedisSession {
     connection: Connection,
+    awaits_replica: bool,
     /// The name under which this client holds locks and consumes messages.
     name: Bytes,
     /// The ids of the messages that were fetched last.
@@ -144,6 +151,22 @@ impl Session for RedisSession {
         done: impl FnMut(Outcome, usize),
     ) -> Result<(), Disconnected> {
         publish_live(&mut self.connection, &[channel.clone(), message.clone()], count, done).await
+    }
+
+    async fn call(&mut self, command: &'static str, args: &[Bytes]) -> Result<Reply, Disconnected> {
+        self.connection.push(verb(command), args);
+        if self.awaits_replica && !matches!(command, "GET" | "SCRIPT") {
+            // Without a timeout, each reply that is no error confirms both syncs.
+            self.connection.push(verb("WAITAOF"), &words(["1", "1", "0"]));
+        }
+        let mut answer = Reply::Nil;
+        let keep = |index, reply: Reply| {
+            if index == 0 || reply.failure().is_some() {
+                answer = reply;
+            }
+        };
+        self.connection.exchange(keep).await?;
+        Ok(answer)
     }
 
     async fn increment_by_script(&mut self, key: Bytes) -> Result<Outcome, Disconnected> {

@@ -20,6 +20,7 @@ pub(super) enum System {
     RedisCache,
     Valkey,
     ValkeyCache,
+    ValkeyReplicated,
     Memcached,
     /// The floor of a replicated write.
     Replication,
@@ -45,6 +46,7 @@ impl System {
             Self::RedisCache => "redis-cache",
             Self::Valkey => "valkey",
             Self::ValkeyCache => "valkey-cache",
+            Self::ValkeyReplicated => "valkey-replicated",
             Self::Memcached => "memcached",
             Self::Replication => "replication",
             Self::Disk | Self::Network => return None,
@@ -61,7 +63,7 @@ impl System {
             Self::Nats => "JetStream",
             Self::RabbitMq => "RabbitMQ",
             Self::Redis | Self::RedisCache => "redis",
-            Self::Valkey | Self::ValkeyCache => "Valkey",
+            Self::Valkey | Self::ValkeyCache | Self::ValkeyReplicated => "Valkey",
             Self::Memcached => "memcached",
             Self::Replication => "replication",
             Self::Disk => "disk",
@@ -75,18 +77,21 @@ impl System {
 
     /// Returns true if `names`, the values of `--peers`, include this system.
     pub(super) fn is_among(self, names: &[String]) -> bool {
-        self.id().is_some_and(|id| names.iter().any(|name| name == id.trim_end_matches("-cache")))
+        let program = self.id().and_then(|id| id.split('-').next());
+        names.iter().any(|name| Some(name.as_str()) == program)
     }
 
     /// Returns true if `systems.sh` goes on without this system when it is not installed.
     pub(super) fn is_optional(self) -> bool {
-        matches!(self, Self::RabbitMq | Self::Valkey | Self::ValkeyCache)
+        matches!(self, Self::RabbitMq | Self::Valkey | Self::ValkeyCache | Self::ValkeyReplicated)
     }
 
     /// Returns true if it is fair to measure this system beside a Quorate with this setup.
     pub(super) fn is_peer_in(self, setup: &Setup<'_>) -> bool {
         match self {
-            Self::Etcd | Self::Nats | Self::RabbitMq | Self::Replication => setup.nodes > 1 && !setup.has_tls,
+            Self::Etcd | Self::Nats | Self::RabbitMq | Self::Replication | Self::ValkeyReplicated => {
+                setup.nodes > 1 && !setup.has_tls
+            }
             Self::Memcached => !setup.has_tls,
             _ => true,
         }
@@ -115,6 +120,9 @@ impl System {
                 "3 nodes; a message is synced on 2 of them before its confirmation; an ACK gets no answer"
             }
             Self::Redis | Self::Valkey => ONE_DISK,
+            Self::ValkeyReplicated => {
+                "a primary, which gets all requests, and 2 replicas; all sync, and WAITAOF 1 1 follows each write"
+            }
             Self::RedisCache | Self::ValkeyCache => "1 process; everything is lost when it ends",
             Self::Memcached => "1 process with one thread, like redis; everything is lost when it ends",
             Self::Replication => {
