@@ -19,7 +19,8 @@
 //!   adds evicted and too large keys to a list for the engine.
 //!
 //! To cache a key costs several times as much as to read it from the leader. So a full cache asks
-//! mainly for keys that miss twice within a short time (`note_miss`).
+//! mainly for keys that miss twice within a short time (`note_miss`). A leader does so early,
+//! because its misses are cheap.
 //!
 //! Subtlety: a lookup reads the end of the lease before the generation. A new lease is written in
 //! the opposite order: first an end of 0, then the new generation, then the new end. So a lookup
@@ -36,13 +37,13 @@ use quorate_engine::hash::FieldIndex;
 use quorate_engine::{INLINE_VALUE_MAX, hash};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::{CACHE_MEMORY, MANY_MAX, SHARDS, VALUES_MAX};
-use quorate_protocol::op::{HashQuery, Op};
+use quorate_protocol::op::{HashQuery, Op, shard_of_key};
 use quorate_protocol::reply::Reply;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 // This import begins with `super::` instead of `crate::`, because the tests compile this file a
 // second time, with another `sync_primitives` module.
-use super::sync_primitives::{AtomicU64, Mutex, Ordering};
+use super::sync_primitives::{AtomicBool, AtomicU64, Mutex, Ordering};
 
 /// The cache is divided into this number of stripes. Each has its own mutex, so that connections on
 /// different threads rarely wait for each other.
@@ -58,6 +59,8 @@ const RECENT_MISSES: (usize, usize) = (16, 1 << 14);
 /// A full cache also takes one of this many other keys. So it adopts even keys whose misses are far
 /// apart, if its present keys are not read any more.
 const MISSES_PER_SAMPLE: u64 = 64;
+/// A stripe with this many keys takes further ones of the node's own shards as if it were full.
+const LEADER_KEYS_PER_STRIPE: usize = 256;
 /// A hash with more fields gets an index.
 const UNINDEXED_FIELDS_MAX: usize = 128;
 
@@ -74,6 +77,8 @@ pub enum Seen<'a> {
 struct CacheLease {
     generation: AtomicU64,
     until: AtomicU64,
+    /// True if this node leads the shard. It only steers which keys are cached, so it may be old.
+    is_leader: AtomicBool,
 }
 
 /// A hash with many fields. Its first reader builds the index, and not the engine.
@@ -239,7 +244,7 @@ struct Stripe {
     was_read: Vec<bool>,
     /// The cost of the key that was stored last. The stripe is full if it has no room for another.
     last_cost: usize,
-    /// Parts of the hashes of keys that have missed while the stripe was full.
+    /// Parts of the hashes of keys that have missed while the stripe was selective.
     recent_misses: Vec<u16>,
 }
 
@@ -421,17 +426,30 @@ impl ReadCache {
         if self.needs_no_copy(&mut stripe, key, now) {
             return false;
         }
-        if stripe.has_room(self.stripe_max) {
+        if self.takes_at_first_miss(&stripe, key) {
             return true;
         }
         let (last, tag) = stripe.recent_miss(key);
         std::mem::replace(last, tag) == tag || stripe.misses.is_multiple_of(MISSES_PER_SAMPLE)
     }
 
-    /// Returns true if the cache is off, or would have to evict another key for this one.
+    /// Returns true if the cache is off, or would take this key only after several misses.
     #[must_use]
-    pub fn lacks_room_for(&self, key: &[u8]) -> bool {
-        self.stripe_max == 0 || !self.stripe(key).lock().has_room(self.stripe_max)
+    pub fn is_selective_for(&self, key: &[u8]) -> bool {
+        self.stripe_max == 0 || !self.takes_at_first_miss(&self.stripe(key).lock(), key)
+    }
+
+    fn takes_at_first_miss(&self, stripe: &Stripe, key: &[u8]) -> bool {
+        let is_leader =
+            || self.leases[shard_of_key(key, self.shards()).slot()].is_leader.load(Ordering::Relaxed);
+        stripe.has_room(self.stripe_max) && (stripe.keys.len() < LEADER_KEYS_PER_STRIPE || !is_leader())
+    }
+
+    /// Notes which shards this node leads.
+    pub fn set_led_shards(&self, led: &[ShardId]) {
+        for (shard, lease) in (0..).zip(&self.leases) {
+            lease.is_leader.store(led.contains(&ShardId(shard)), Ordering::Relaxed);
+        }
     }
 
     /// Returns true if the cache is on, and has no valid copy of the key. Notes no miss.
@@ -445,7 +463,7 @@ impl ReadCache {
     pub fn wants(&self, key: &[u8], now: u64) -> bool {
         let mut stripe = self.stripe(key).lock();
         let (last, tag) = stripe.recent_miss(key);
-        (*last == tag || stripe.has_room(self.stripe_max)) && !self.needs_no_copy(&mut stripe, key, now)
+        (*last == tag || self.takes_at_first_miss(&stripe, key)) && !self.needs_no_copy(&mut stripe, key, now)
     }
 
     /// Returns true if the cache is off, or has a valid copy. That copy then counts as used.

@@ -1,5 +1,5 @@
 //! Answers GET, MGET, EXISTS and the reads of hashes from the node's cache, without a request to
-//! the engine. If the cache is full, a leader also answers a GET from its state.
+//! the engine. If the cache has many keys, a leader also answers a GET from its state.
 
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
@@ -124,7 +124,7 @@ pub(super) fn answer_gets(
 }
 
 /// Returns true if `write_value` has taken the value of a key that the cache lacks. While the cache
-/// has room, a miss takes the usual way, on which its reply fills the cache.
+/// takes every key, a miss takes the usual way, on which its reply fills the cache.
 fn answer_from_state(
     shared: &Shared,
     key: &[u8],
@@ -132,7 +132,7 @@ fn answer_from_state(
     wanted: &mut Vec<Bytes>,
     write_value: impl FnOnce(Option<&[u8]>) -> bool,
 ) -> bool {
-    if !shared.read_cache.lacks_room_for(key) {
+    if !shared.read_cache.is_selective_for(key) {
         return false;
     }
     let reply = shared.engine.read(&Op::Get(Bytes::copy_from_slice(key)));

@@ -22,6 +22,7 @@ use std::time::Duration;
 use std::vec::Drain;
 
 use bytes::Bytes;
+use quorate_engine::consensus::Role;
 use quorate_engine::effect::{Effect, Effects, Input, Now, PageLoad, TICK};
 use quorate_engine::engine::Engine;
 use quorate_engine::journal::{Entry, File, JournalSize, Persist};
@@ -253,7 +254,13 @@ impl Drop for Turns {
 fn maintain(now: u64, engine: &Engine, shared: &Shared) {
     shared.logins.tick(now);
     shared.read_cache.drop_old_generations();
-    *shared.counts.lock() = engine.metrics();
+    let counts = engine.metrics();
+    let leadership = (counts.leads, counts.led);
+    let earlier = std::mem::replace(&mut *shared.counts.lock(), counts);
+    if leadership != (earlier.leads, earlier.led) {
+        let led = engine.report().into_iter().filter(|report| report.role == Role::Leader);
+        shared.read_cache.set_led_shards(&Vec::from_iter(led.map(|report| report.shard)));
+    }
     *shared.health.lock() = engine.health(now);
 }
 

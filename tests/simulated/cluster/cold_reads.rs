@@ -87,6 +87,29 @@ fn a_full_cache_adopts_keys_that_are_read_again_and_ignores_most_others() {
 }
 
 #[test]
+fn a_leader_with_many_copies_adopts_only_keys_that_are_read_again_and_a_follower_all() {
+    let mut cluster = ThreadCluster::start(Setup::new(3, 1));
+    cluster.wait_for_preferred_leaders();
+    let mut hits_of_second_reads = Vec::new();
+    for node in 1..=3 {
+        let client = cluster.connect(node);
+        let mut hits = |first: usize| {
+            let before = cluster.metric(node, "quorate_cache_hits_total");
+            cluster.ask(client, &gets(first..first + 500));
+            cluster.run_for(2 * TICK);
+            cluster.metric(node, "quorate_cache_hits_total") - before
+        };
+        for first in (0..=22_000).step_by(500) {
+            assert_eq!(hits(first), 0);
+        }
+        hits_of_second_reads.push(hits(22_000));
+        assert!(hits(22_000) > 450, "node {node} has not adopted keys that have missed twice");
+    }
+    hits_of_second_reads.sort_unstable();
+    assert!(matches!(hits_of_second_reads[..], [..50, 500, 500]), "{hits_of_second_reads:?}");
+}
+
+#[test]
 fn a_cache_with_room_reads_each_new_key_once() {
     let mut cluster = ThreadCluster::start(Setup::new(1, 1));
     let client = cluster.connect(1);
