@@ -18,15 +18,16 @@ const (
 // to. Except for onRemoval and renew, its methods run within sharedSlots.update.
 type taskSupply struct {
 	supply
-	slots       *sharedSlots
-	number      int
-	worker      *workerContext
-	running     map[*Delivery]rules.Job // The deliveries that have a slot.
-	deliveries  map[*Delivery]struct{}  // Also those with a pending result.
-	cancelFetch context.CancelFunc
-	hasRate     bool
-	hasTimer    bool // A timer will call reportReady.
-	askLimitsAt time.Time
+	slots        *sharedSlots
+	number       int
+	worker       *workerContext
+	running      map[*Delivery]rules.Job // The deliveries that have a slot.
+	deliveries   map[*Delivery]struct{}  // Also those with a pending result.
+	cancelFetch  context.CancelFunc
+	rateInterval time.Duration
+	fetchedAt    time.Time
+	hasTimer     bool // A timer will call reportReady.
+	askLimitsAt  time.Time
 }
 
 func newTaskSupply(slots *sharedSlots, number int, w *workerContext, stop func(error)) *taskSupply {
@@ -64,6 +65,7 @@ func (s *taskSupply) send(fetch rules.Fetch, now time.Time) {
 func (s *taskSupply) noteReply(messages []message, now time.Time) {
 	var age time.Duration
 	if len(messages) > 0 {
+		s.fetchedAt = now
 		age = fromMillis(messages[0].row.Int("age"))
 	}
 	s.slots.turns.NoteReply(s.number, len(messages) > 0, age, now)
@@ -81,12 +83,12 @@ func (s *taskSupply) noteReply(messages []message, now time.Time) {
 
 func (s *taskSupply) askLimits() {
 	s.requests.start(func() {
-		limits, hasRate := s.readLimits(s.slots.ctx)
+		limits, rateInterval := s.readLimits(s.slots.ctx)
 		s.slots.update(func(now time.Time) {
 			s.prefetch.NoteLimits(limits, now)
 			if limits != nil {
-				s.hasRate = hasRate
-				s.slots.turns.NoteLimits(s.number, *limits, hasRate)
+				s.rateInterval = rateInterval
+				s.slots.turns.NoteLimits(s.number, *limits, rateInterval > 0)
 			}
 		})
 	})
@@ -117,7 +119,7 @@ func (s *taskSupply) freeSlot(d *Delivery, now time.Time) {
 
 // reportReady requeues the jobs that have waited too long, and reports whether another one may begin.
 func (s *taskSupply) reportReady(now time.Time) bool {
-	if s.hasRate {
+	if now.Sub(s.fetchedAt) < s.rateInterval {
 		s.keepWaiting(now)
 	}
 	before := len(s.ready)
@@ -141,7 +143,7 @@ func (s *taskSupply) onTimer(now time.Time) {
 	s.reportReady(now)
 }
 
-// keepWaiting renews the jobs of a task with a rate. Requeued, they would wait for the rate again, perhaps for ever.
+// keepWaiting renews the jobs of a task with a rate. A requeue costs one interval of it, so they stay for as long.
 func (s *taskSupply) keepWaiting(now time.Time) {
 	for at, m := range s.ready {
 		if waited := now.Sub(m.receivedAt); !m.isAhead && waited > s.waitMax() && waited < s.lease {

@@ -212,12 +212,12 @@ func (s *supply) dropRemoved(receipts []string) {
 	})
 }
 
-func (s *supply) readLimits(ctx context.Context) (limits *rules.Limits, hasRate bool) {
+func (s *supply) readLimits(ctx context.Context) (limits *rules.Limits, rateInterval time.Duration) {
 	info, err := call[wire.Map](ctx, s.client, &request{words: []string{"QINFO", s.topic}, lane: leaseLane})
 	if err != nil {
-		return nil, false
+		return nil, 0
 	}
-	return rules.LimitsIn(info, s.groupName()), rules.HasRateIn(info)
+	return rules.LimitsIn(info, s.groupName()), rules.RateIntervalIn(info)
 }
 
 // removals passes the news of removed jobs (CLIENT REMOVALS) to the workers of a client.

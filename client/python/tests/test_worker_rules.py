@@ -12,7 +12,7 @@ from quorate._worker.rules.outcome import Kind, Nack, Outcome, nack_for
 from quorate._worker.rules.overlap import Overlap
 from quorate._worker.rules.prefetch import Limits, Prefetch, fetch_count, limits_in
 from quorate._worker.rules.room import RoomWait
-from quorate._worker.rules.turns import Turns, has_rate_in
+from quorate._worker.rules.turns import Turns, rate_interval_in
 
 from . import REPOSITORY
 
@@ -129,9 +129,9 @@ class WorkerRulesTest(unittest.TestCase):
     def test_turns(self) -> None:
         self.check_calls("turns", lambda case: Turns(case["concurrency"], case["task_limits"]), call_turns)
 
-    def test_has_rate(self) -> None:
-        for case in VECTORS["has_rate"]:
-            self.assertEqual(has_rate_in(case["info"]), case["expect"], case["name"])
+    def test_rate_interval(self) -> None:
+        for case in VECTORS["rate_interval"]:
+            self.assertEqual(rate_interval_in(case["info"]), case["expect"], case["name"])
 
     def test_limits(self) -> None:
         for case in VECTORS["limits"]:

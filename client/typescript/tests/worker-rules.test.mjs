@@ -8,7 +8,7 @@ import { failsForGood, isFailure, nackFor } from "../dist/worker/rules/outcome.j
 import { Overlap } from "../dist/worker/rules/overlap.js";
 import { fetchCount, limitsIn, Prefetch } from "../dist/worker/rules/prefetch.js";
 import { RoomWait } from "../dist/worker/rules/room.js";
-import { hasRateIn, Turns } from "../dist/worker/rules/turns.js";
+import { rateIntervalIn, Turns } from "../dist/worker/rules/turns.js";
 
 const read = (path) => readFileSync(new URL(path, import.meta.url), "utf8");
 const vectors = JSON.parse(read("../../../tests/data/worker_rules.json"));
@@ -94,7 +94,7 @@ const CHECKS = {
       check_at: () => (turns.checkAt === Infinity ? null : turns.checkAt),
     });
   },
-  has_rate: ({ info, expect }) => assert.equal(hasRateIn(info), expect),
+  rate_interval: ({ info, expect_ms }) => assert.equal(rateIntervalIn(info), expect_ms),
   limits: ({ info, group, expect }) => assert.deepEqual(limitsIn(info, group), renamed(expect)),
   fetch_count: ({ free, ready, ahead, expect }) => assert.equal(fetchCount(free, ready, ahead), expect),
   room({ lease_ms, calls }) {

@@ -113,6 +113,14 @@ class Slots(Stage):
             self.until(topic, messages=1)
         self.assertEqual([(it["attempt"], it["failures"]) for it in app.wait_for("began", 2)], [(1, 0)] * 2)
 
+    def test_a_job_with_a_rate_goes_to_an_idle_process_after_one_interval(self) -> None:
+        topics = self.topics(2, "{one}")
+        for topic in topics:
+            self.cluster.call("QSET", topic, "RATE", 2400, 3_600_000)
+            self.submit(topic, "gate never")
+        self.start(*topics, concurrency=1).wait_for("began")
+        self.start(*topics).wait_for("began", failures=0)
+
     def test_max_leased_and_keys_hold(self) -> None:
         limited, keyed = self.topics(2)
         self.cluster.call("QSET", limited, "MAXLEASED", 2)

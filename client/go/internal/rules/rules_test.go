@@ -204,9 +204,9 @@ func TestRoom(t *testing.T) {
 	})
 }
 
-func TestHasRate(t *testing.T) {
-	eachCase(t, "has_rate", func(t *testing.T, f fields) {
-		equal(t, HasRateIn(asReply(f["info"]).(wire.Map)), f.flag("expect"))
+func TestRateInterval(t *testing.T) {
+	eachCase(t, "rate_interval", func(t *testing.T, f fields) {
+		equal(t, int(RateIntervalIn(asReply(f["info"]).(wire.Map)).Milliseconds()), f.number("expect_ms"))
 	})
 }
 

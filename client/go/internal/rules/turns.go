@@ -19,9 +19,22 @@ const (
 	endsPerPace      = 10
 )
 
-// HasRateIn reads a reply to QINFO.
-func HasRateIn(info wire.Map) bool {
-	return info.Get("rate") != nil || info.Get("tenant_rate") != nil || info.Int("tenants_with_rate") > 0
+// QINFO does not show the rates of single tenants.
+const unknownRateInterval = 10 * time.Second
+
+// RateIntervalIn reads the mean time between two deliveries from a reply to QINFO, or 0 without a rate.
+func RateIntervalIn(info wire.Map) (interval time.Duration) {
+	if info.Int("tenants_with_rate") > 0 {
+		interval = unknownRateInterval
+	}
+	for _, name := range []string{"rate", "tenant_rate"} {
+		if rate := wire.As[[]any](info.Get(name)); len(rate) == 2 {
+			count := max(wire.As[int64](rate[0]), 1)
+			periodMs := wire.As[int64](rate[1])
+			interval = max(interval, time.Duration((periodMs+count-1)/count)*time.Millisecond)
+		}
+	}
+	return interval
 }
 
 // Fetch is a request that an app should send.

@@ -13,7 +13,7 @@ from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from .._worker.lease import JobLease
 from .._worker.rules.prefetch import limits_in
-from .._worker.rules.turns import Fetch, Turns, has_rate_in
+from .._worker.rules.turns import Fetch, Turns, rate_interval_in
 from .._worker.settings import WorkerSettings
 from .._worker.supply import Supply
 
@@ -39,7 +39,8 @@ class TaskSupply(Supply):
         self._host = host
         self._turns = host.turns
         self._awaits_strict = False
-        self._has_rate = False
+        self._rate_interval = 0.0
+        self._fetched_at = 0.0
         self._is_withdrawn = False
         self._ask_limits_at = -math.inf
 
@@ -87,8 +88,10 @@ class TaskSupply(Supply):
         super()._on_limits(info)
         if not (info.error and is_transient(info.error)):
             limits = limits_in(info.reply or {}, b"default")
-            self._has_rate = has_rate_in(info.reply or {})
-            self._turns.note_limits(self._number, limits.has_limit, self._has_rate, limits.has_tenants)
+            self._rate_interval = rate_interval_in(info.reply or {})
+            self._turns.note_limits(
+                self._number, limits.has_limit, self._rate_interval > 0, limits.has_tenants
+            )
 
     def _on_fetch_error(self, error: Error) -> None:
         if not (self._is_withdrawn and is_transient(error)):
@@ -97,6 +100,8 @@ class TaskSupply(Supply):
     def _admit(self, rows: list[Any], received_at: float) -> None:
         age = rows[0]["age"] / 1000 if rows and isinstance(rows[0], dict) else None
         self._turns.note_reply(self._number, age, received_at)
+        if rows:
+            self._fetched_at = received_at
         super()._admit(rows, received_at)
         if rows and received_at >= self._ask_limits_at:
             self._ask_limits_at = received_at + _ASK_LIMITS_AFTER
@@ -107,11 +112,11 @@ class TaskSupply(Supply):
         super()._give_back(row)
 
     def _end_wait_for_slot(self) -> None:
-        """A job with a rate stays. Requeued, it would wait for the rate again, perhaps for ever."""
-        if not self._has_rate or any(is_ahead for _, _, is_ahead in self._ready):
+        """A requeue costs a job one interval of its rate. So the job stays for as long."""
+        now = clock()
+        if now >= self._fetched_at + self._rate_interval or any(is_ahead for _, _, is_ahead in self._ready):
             self._return_unstarted()
             return
-        now = clock()
         rows = [row for row, _, _ in self._ready]
         self._ready = deque((row, now, False) for row in rows)
         for message in self._source.messages(rows):

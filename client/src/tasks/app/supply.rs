@@ -17,7 +17,7 @@ use crate::tasks::ready::{ReadyJobs, Requeue};
 use crate::transport::Delivery;
 use crate::worker::answer::Answer;
 use crate::worker::rules::prefetch::Limits;
-use crate::worker::rules::turns::{Fetch, Turns, has_rate_in};
+use crate::worker::rules::turns::{Fetch, Turns, rate_interval_in};
 
 /// Without BLOCK, a FETCH whose reply is in doubt would count a failure.
 const BLOCK_IN_TURN: Duration = Duration::from_millis(1);
@@ -43,7 +43,8 @@ pub(super) struct TaskSupply {
     ready: ReadyJobs,
     is_set_up: bool,
     is_fetching: bool,
-    has_rate: bool,
+    rate_interval: Duration,
+    fetched_at: Instant,
     ask_limits_at: Instant,
     /// For the ready jobs of a task with a rate.
     renew_at: Instant,
@@ -57,7 +58,8 @@ impl TaskSupply {
             ready: ReadyJobs::new(consumer),
             is_set_up: false,
             is_fetching: false,
-            has_rate: false,
+            rate_interval: Duration::ZERO,
+            fetched_at: now,
             ask_limits_at: now,
             renew_at: now,
             is_renewing: false,
@@ -133,9 +135,9 @@ impl TaskSupply {
             Event::Info(None) => self.ready.prefetch.note_limits(None, now),
             Event::Info(Some(info)) => {
                 let limits = Limits::of(Fields::of(info.clone()).unwrap_or_default(), DEFAULT_GROUP);
-                self.has_rate = has_rate_in(Fields::of(info).unwrap_or_default());
+                self.rate_interval = rate_interval_in(Fields::of(info).unwrap_or_default());
                 self.ready.prefetch.note_limits(Some(limits), now);
-                host.turns.note_limits(self.number, limits, self.has_rate);
+                host.turns.note_limits(self.number, limits, !self.rate_interval.is_zero());
             }
             Event::Renewed { is_lost } => {
                 self.is_renewing = false;
@@ -150,12 +152,13 @@ impl TaskSupply {
 
     /// Requeues or renews the jobs that have waited long, and reports the others.
     pub(super) fn check_ready(&mut self, host: &mut Host, now: Instant) {
-        // Requeued, a job with a rate would wait for the rate again, perhaps for ever.
-        let requeue = if self.has_rate { Requeue::Prefetched } else { Requeue::All };
+        // A requeue costs a job one interval of its rate. So the job stays for as long.
+        let keeps_jobs = now - self.fetched_at < self.rate_interval;
+        let requeue = if keeps_jobs { Requeue::Prefetched } else { Requeue::All };
         if self.ready.discard_stale(requeue, now) {
             host.turns.note_requeue(self.number);
         }
-        if self.has_rate && self.has_jobs() && now >= self.renew_at && !self.is_renewing {
+        if keeps_jobs && self.has_jobs() && now >= self.renew_at && !self.is_renewing {
             self.renew(host, now);
         }
         host.turns.note_ready(self.number, self.ready.startable(now));
@@ -175,6 +178,9 @@ impl TaskSupply {
 
     fn admit(&mut self, host: &mut Host, jobs: Vec<Fetched>, now: Instant) {
         host.turns.note_reply(self.number, jobs.first().and_then(|job| job.full.age), now);
+        if !jobs.is_empty() {
+            self.fetched_at = now;
+        }
         if !jobs.is_empty() && now >= self.ask_limits_at {
             self.ask_limits_at = now + ASK_LIMITS_AFTER;
             self.ask_limits(host);

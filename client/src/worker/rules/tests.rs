@@ -11,7 +11,7 @@ use super::outcome::{Outcome, nack_for};
 use super::overlap::Overlap;
 use super::prefetch::{Limits, Prefetch, RunningJob, fetch_count};
 use super::room::RoomWait;
-use super::turns::{Fetch, Turns, has_rate_in};
+use super::turns::{Fetch, Turns, rate_interval_in};
 use crate::decode::Fields;
 use crate::queues::Nack;
 
@@ -261,10 +261,10 @@ fn tasks_take_turns_as_the_vectors_say() {
 
 #[test]
 fn a_rate_is_read_as_the_vectors_say() {
-    for case in cases("has_rate") {
+    for case in cases("rate_interval") {
         assert_eq!(
-            has_rate_in(Fields::of(reply(&case["info"])).unwrap()),
-            case["expect"],
+            Some(rate_interval_in(Fields::of(reply(&case["info"])).unwrap())),
+            millis(&case["expect_ms"]),
             "{}",
             case["name"]
         );

@@ -26,11 +26,22 @@ const TURN_EXPIRES_AFTER: Duration = Duration::from_secs(1);
 const BRIEF_JOB: Duration = Duration::from_millis(250);
 const PACE_PERIOD: Duration = Duration::from_secs(1);
 const ENDS_PER_PACE: usize = 10;
+/// QINFO does not show the rates of single tenants.
+const UNKNOWN_RATE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Reads the reply to QINFO.
-pub(crate) fn has_rate_in(mut info: Fields) -> bool {
-    let names = ["rate", "tenant_rate", "tenants_with_rate"];
-    names.into_iter().any(|name| !matches!(info.take(name), Reply::Nil | Reply::Int(0)))
+/// Reads the mean time between two deliveries from the reply to QINFO, or 0 without a rate.
+pub(crate) fn rate_interval_in(mut info: Fields) -> Duration {
+    let has_unknown_rate = matches!(info.take("tenants_with_rate"), Reply::Int(1..));
+    let mut interval = if has_unknown_rate { UNKNOWN_RATE_INTERVAL } else { Duration::ZERO };
+    for name in ["rate", "tenant_rate"] {
+        if let Reply::Array(rate) = info.take(name)
+            && let [Reply::Int(count @ 1..), Reply::Int(period_ms)] = rate[..]
+        {
+            let interval_ms = period_ms.unsigned_abs().div_ceil(count.unsigned_abs());
+            interval = interval.max(Duration::from_millis(interval_ms));
+        }
+    }
+    interval
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

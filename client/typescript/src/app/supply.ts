@@ -6,7 +6,7 @@ import type { LeaseKeeper } from "../leases.js";
 import type { Row } from "../messages.js";
 import type { JobLease } from "../worker/lease.js";
 import { limitsIn, type TopicInfo } from "../worker/rules/prefetch.js";
-import { type Fetch, hasRateIn, type Turns } from "../worker/rules/turns.js";
+import { type Fetch, rateIntervalIn, type Turns } from "../worker/rules/turns.js";
 import { type Consumer, Supply } from "../worker/supply.js";
 
 // Without BLOCK, a FETCH whose reply is in doubt would count a failure.
@@ -24,7 +24,8 @@ export class TaskSupply extends Supply {
   readonly #number: number;
   readonly #host: SupplyHost;
   #hasStarted = false;
-  #hasRate = false;
+  #rateIntervalMs = 0;
+  #fetchedAt = 0;
   #askLimitsAt = 0;
 
   constructor({ transport, keeper }: Core, consumer: Consumer, number: number, host: SupplyHost) {
@@ -68,14 +69,18 @@ export class TaskSupply extends Supply {
   }
 
   protected override onLimits(info: TopicInfo): void {
-    this.#hasRate = hasRateIn(info);
-    this.#host.turns.noteLimits(this.#number, { ...limitsIn(info, "default"), hasRate: this.#hasRate });
+    this.#rateIntervalMs = rateIntervalIn(info);
+    this.#host.turns.noteLimits(this.#number, {
+      ...limitsIn(info, "default"),
+      hasRate: this.#rateIntervalMs > 0,
+    });
   }
 
   protected override onFetchEnd(first: Row | undefined): void {
     const time = now();
     // Only a job from before an upgrade has no age.
     this.#host.turns.noteReply(this.#number, first && (first.age ?? Infinity), time);
+    if (first) this.#fetchedAt = time;
     if (!first || time < this.#askLimitsAt) return;
     this.#askLimitsAt = time + ASK_LIMITS_AFTER_MS;
     void this.askLimits();
@@ -87,10 +92,11 @@ export class TaskSupply extends Supply {
     super.requeue(lease);
   }
 
-  /** A job with a rate stays. Requeued, it would wait for the rate again, perhaps for ever. */
+  /** A requeue costs a job one interval of its rate. So the job stays for as long. */
   protected override endWaitForSlot(): void {
     const leases = this.ready.toArray();
-    if (!this.#hasRate || leases.some((it) => it.isAhead || it.loss !== undefined)) return this.giveBack();
+    const isLate = now() >= this.#fetchedAt + this.#rateIntervalMs;
+    if (isLate || leases.some((it) => it.isAhead || it.loss !== undefined)) return this.giveBack();
     for (const lease of leases) {
       lease.waitingSince = now();
       this.#keeper.keep(lease);

@@ -22,15 +22,19 @@ _WITHDRAW_AFTER = 1.0
 _WITHDRAW_LIMITED_AFTER = 0.05
 # Slots wait no longer for a FETCH, whose shard may be down.
 _TURN_EXPIRES_AFTER = 1.0
+# QINFO does not show the rates of single tenants.
+_UNKNOWN_RATE_INTERVAL = 10.0
 _BRIEF_JOB = 0.25
 _PACE_PERIOD = 1.0
 _ENDS_PER_PACE = 10
 _PLACE_IN_LINE = attrgetter("running", "last_start")
 
 
-def has_rate_in(info: dict[str, Any]) -> bool:
-    """Reads the reply to QINFO."""
-    return any(map(info.get, ("rate", "tenant_rate", "tenants_with_rate")))
+def rate_interval_in(info: dict[str, Any]) -> float:
+    """Reads the mean time between two deliveries from the reply to QINFO, or 0 without a rate."""
+    rates = filter(None, map(info.get, ("rate", "tenant_rate")))
+    intervals = [math.ceil(period_ms / count) / 1000 for count, period_ms in rates]
+    return float(max([*intervals, _UNKNOWN_RATE_INTERVAL if info.get("tenants_with_rate") else 0]))
 
 
 class Fetch(NamedTuple):

@@ -24,6 +24,8 @@ const TOPIC_LIMITS = ["rate", "maxleased", "tenant_rate", "tenant_maxleased"] as
 
 /** The fields of QINFO that matter here. */
 export interface TopicInfo extends Partial<Record<(typeof TOPIC_LIMITS)[number], unknown>> {
+  rate?: [count: number, periodMs: number] | null;
+  tenant_rate?: [count: number, periodMs: number] | null;
   tenants?: number;
   tenants_with_rate?: number;
   groups?: { group: Buffer; tenants_with_maxleased?: number }[];

@@ -17,6 +17,8 @@ const WITHDRAW_AFTER_MS = 1000;
 const WITHDRAW_LIMITED_AFTER_MS = 50;
 // Slots wait no longer for a FETCH, whose shard may be down.
 const TURN_EXPIRES_AFTER_MS = 1000;
+// QINFO does not show the rates of single tenants.
+const UNKNOWN_RATE_INTERVAL_MS = 10_000;
 const BRIEF_JOB_MS = 250;
 const PACE_PERIOD_MS = 1000;
 const ENDS_PER_PACE = 10;
@@ -248,8 +250,10 @@ export class Turns {
   }
 }
 
-export function hasRateIn(info: TopicInfo): boolean {
-  return Boolean(info.rate || info.tenant_rate || info.tenants_with_rate);
+/** Returns the mean time between two deliveries, or 0 without a rate. */
+export function rateIntervalIn(info: TopicInfo): number {
+  const intervals = [info.rate, info.tenant_rate].map((rate) => (rate ? Math.ceil(rate[1] / rate[0]) : 0));
+  return Math.max(...intervals, info.tenants_with_rate ? UNKNOWN_RATE_INTERVAL_MS : 0);
 }
 
 /** Gives each free slot to the first task that then has the fewest, and can use another. */
