@@ -9,7 +9,8 @@ import (
 )
 
 const (
-	withdrawAfter = time.Second
+	// Well before a waiting job is requeued, or the next busy process would keep it as long again.
+	withdrawAfter = 500 * time.Millisecond
 	// Not 0, or each quick job that takes the last slot would cost a CANCEL and a FETCH.
 	withdrawLimitedAfter = 50 * time.Millisecond
 	// Slots wait no longer for a FETCH, whose shard may be down.

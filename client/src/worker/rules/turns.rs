@@ -18,7 +18,8 @@ use tokio::time::Instant;
 use super::prefetch::Limits;
 use crate::decode::Fields;
 
-const WITHDRAW_AFTER: Duration = Duration::from_secs(1);
+/// Well before a waiting job is requeued, or the next busy process would keep it as long again.
+const WITHDRAW_AFTER: Duration = Duration::from_millis(500);
 /// Not 0, or each quick job that takes the last slot would cost a CANCEL and a FETCH.
 const WITHDRAW_LIMITED_AFTER: Duration = Duration::from_millis(50);
 /// Slots wait no longer for a FETCH, whose shard may be down.

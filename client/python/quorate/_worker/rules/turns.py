@@ -17,7 +17,8 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, NamedTuple
 
-_WITHDRAW_AFTER = 1.0
+# Well before a waiting job is requeued, or the next busy process would keep it as long again.
+_WITHDRAW_AFTER = 0.5
 # Not 0, or each quick job that takes the last slot would cost a CANCEL and a FETCH.
 _WITHDRAW_LIMITED_AFTER = 0.05
 # Slots wait no longer for a FETCH, whose shard may be down.

@@ -12,7 +12,8 @@
 import { Fifo } from "../../protocol/fifo.js";
 import type { TopicInfo } from "./prefetch.js";
 
-const WITHDRAW_AFTER_MS = 1000;
+// Well before a waiting job is requeued, or the next busy process would keep it as long again.
+const WITHDRAW_AFTER_MS = 500;
 // Not 0, or each quick job that takes the last slot would cost a CANCEL and a FETCH.
 const WITHDRAW_LIMITED_AFTER_MS = 50;
 // Slots wait no longer for a FETCH, whose shard may be down.
