@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use quorate_client::Client;
-use quorate_client::tasks::{JobFilter, Submit, Task, TaskClient, TaskJob};
+use quorate_client::tasks::{App, JobFilter, Submit, Task, TaskClient, TaskJob};
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 
@@ -44,7 +44,9 @@ pub async fn work(turn: &Turn, memory_interval_jobs: Option<u32>) -> Result<()> 
     static HANDLED: AtomicU32 = AtomicU32::new(0);
     static STOP: Notify = Notify::const_new();
     let jobs = turn.jobs;
-    let worker = connect(turn).await?.worker(move |mut job: TaskJob, steps: u32| async move {
+    let client = Client::connect([&turn.address]).await?;
+    let task: Task<u32, u32> = Task::with_topic(&turn.topic, KEEP);
+    let app = App::new().handler(&task, move |mut job: TaskJob, steps: u32| async move {
         let mut sum = 0;
         for step in 0..steps {
             sum += job.step(format!("step {step}"), async |_| Ok(1_u32)).await?;
@@ -58,7 +60,7 @@ pub async fn work(turn: &Turn, memory_interval_jobs: Option<u32>) -> Result<()> 
         }
         anyhow::Ok(sum)
     });
-    Ok(print_times(worker.concurrency(turn.concurrency).run_until(STOP.notified())).await?)
+    Ok(print_times(app.concurrency(turn.concurrency).run_until(&client, STOP.notified())).await?)
 }
 
 fn resident_memory() -> Result<String> {
