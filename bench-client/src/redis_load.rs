@@ -1,4 +1,5 @@
-//! The loads of typical Redis applications. Each system gets the same Redis commands, one at a time.
+//! The loads of typical Redis applications. Each system gets the same Redis commands, one at a
+//! time.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -67,7 +68,8 @@ impl RedisLoad {
             Self::Limiter | Self::Mix => Distribution::Zipf,
             _ => Distribution::Uniform,
         };
-        // With a fixed seed, each round would read the keys that the round before has put into the cache.
+        // With a fixed seed, each round would read the keys that the round before has put into the
+        // cache.
         let mut keys = KeyChooser::new(distribution, KEY_COUNT, 0, 1).with_seed(now_ns());
         let owner = Bytes::from(client.index.to_string());
         while let Some(start) = client.next().await {

@@ -71,7 +71,8 @@ pub(crate) struct CompareOptions {
     /// 64, each client has its own
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     connections: u16,
-    /// Clients in the comparisons that have 64 or 48, to find the number at which each system does best
+    /// Clients in the comparisons that have 64 or 48, to find the number at which each system does
+    /// best
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     clients: Option<u16>,
     /// In redis-*, connect to a follower of Quorate instead of its leader
@@ -177,7 +178,8 @@ pub(crate) fn run(options: &CompareOptions) -> Result<(), String> {
     if comparisons.is_empty() {
         comparisons.extend(Comparison::value_variants().iter().filter(|one| !one.is_redis_load()));
     }
-    // Another comparison between the Redis loads would stop their systems, or run beside their keys.
+    // Another comparison between the Redis loads would stop their systems, or run beside their
+    // keys.
     comparisons.sort_by_key(|comparison| comparison.is_redis_load());
     let (json, svg) = (options.runs.json.as_deref(), options.runs.svg.as_deref());
     let (mut all, mut kept) = (Map::new(), None);
@@ -312,7 +314,8 @@ fn measure_in_turn(
     }
     contenders.iter().try_for_each(|contender| wait_until_ready(contender, &plan.trial, load))?;
     if !is_filled && matches!(plan.workload, Workload::Redis(load) if load.needs_keys()) {
-        // Valkey comes first, because it rewrites its log in child processes, which `fill` does not await.
+        // Valkey comes first, because it rewrites its log in child processes, which `fill` does not
+        // await.
         contenders.iter().rev().try_for_each(Contender::fill)?;
         is_filled = true;
     }

@@ -67,7 +67,9 @@ def test_an_order_without_an_approval_is_refunded(q, place):
 
 def test_sentry_gets_one_report_of_a_dead_job_with_its_tags(q, monkeypatch):
     reports = []
-    monkeypatch.setitem(sentry_sdk.get_client().options, "before_send", lambda event, _: reports.append(event))
+    monkeypatch.setitem(
+        sentry_sdk.get_client().options, "before_send", lambda event, _: reports.append(event)
+    )
     job = q.task(tasks.prices).submit("tea")
     with mock.patch.dict("shop.orders.CENTS", tea="cheap"), pytest.raises(quorate.Reject, match="the result"):
         app.run_until_empty(q)

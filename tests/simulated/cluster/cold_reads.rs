@@ -94,10 +94,10 @@ fn a_leader_with_many_copies_adopts_only_keys_that_are_read_again_and_a_follower
     for node in 1..=3 {
         let client = cluster.connect(node);
         let mut hits = |first: usize| {
-            let before = cluster.metric(node, "quorate_cache_hits_total");
+            let before: u64 = cluster.metric(node, "quorate_cache_hits_total");
             cluster.ask(client, &gets(first..first + 500));
             cluster.run_for(2 * TICK);
-            cluster.metric(node, "quorate_cache_hits_total") - before
+            cluster.metric::<u64>(node, "quorate_cache_hits_total") - before
         };
         for first in (0..=22_000).step_by(500) {
             assert_eq!(hits(first), 0);
