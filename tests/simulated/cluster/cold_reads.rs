@@ -88,7 +88,7 @@ fn a_full_cache_adopts_keys_that_are_read_again_and_ignores_most_others() {
 
 #[test]
 fn a_leader_with_many_copies_adopts_only_keys_that_are_read_again_and_a_follower_all() {
-    let mut cluster = ThreadCluster::start(Setup::new(3, 1));
+    let mut cluster = ThreadCluster::start(Setup { cache_bytes: 256 << 20, ..Setup::new(3, 1) });
     cluster.wait_for_preferred_leaders();
     let mut hits_of_second_reads = Vec::new();
     for node in 1..=3 {

@@ -213,7 +213,7 @@ fn a_fetch_has_the_count_of_its_vector() {
 }
 
 fn count(value: &Value) -> usize {
-    value.as_u64().unwrap_or(0).try_into().unwrap()
+    value.as_u64().unwrap_or(0).try_into().expect("the counts are small")
 }
 
 #[test]
