@@ -55,7 +55,7 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
     data: Body
     """The body."""
 
-    def __init__(self, task: Task[Body, Any, Inbox], job: Job, client: Any) -> None:
+    def __init__(self, task: Task[Body, Any, Inbox], job: Job, client: Any = None) -> None:
         self.client = client
         self._task = task
         self._job = job
