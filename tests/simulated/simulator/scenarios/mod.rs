@@ -100,6 +100,7 @@ pub(crate) fn run(world: &mut World, text: &str, keep: usize) {
     for ((property, scenario), stream) in chosen {
         let mut cluster = Cluster::new(world.plan.for_scenario(), Rng::new(world.plan.seed, stream), keep);
         let result = scenario(&mut cluster);
+        world.trace.count(world.time, &[cluster.world.trace.hash()]);
         world.checks.deletion_paths.append(&mut cluster.world.checks.deletion_paths);
         if let Some(violation) = cluster.world.checks.violation {
             world.fail(violation.property, format!("in the scenario {property:?}: {}", violation.text));

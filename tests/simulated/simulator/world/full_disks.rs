@@ -57,6 +57,7 @@ impl World {
         let client = world.add_auditor();
         let mut disks = SmallDisks { world, sizes: (0..count).map(size).collect(), client, rng };
         let verdict = disks.fill().and_then(|()| disks.empty());
+        self.trace.count(self.time, &[disks.world.trace.hash()]);
         if let Some(violation) = disks.world.checks.violation.take() {
             self.fail(violation.property, format!("with small disks: {}", violation.text));
         } else if let Err(text) = verdict {
