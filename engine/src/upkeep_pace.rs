@@ -2,7 +2,7 @@
 //!
 //! This upkeep earns credit with the time, and with each byte of the log. So it keeps up with any
 //! load: while a snapshot is written, its pace lets the log grow by only an eighth of its size.
-//! Urgent upkeep needs no credit (`engine/upkeep_rules.rs`).
+//! Urgent upkeep needs no credit (`engine/snapshot_scheduler.rs`).
 //!
 //! Invariant: a turn writes at most one slice, also of urgent upkeep.
 

@@ -9,11 +9,11 @@ use quorate_protocol::peer::SnapshotFrame;
 use quorate_protocol::resources::NodeMemory;
 
 use super::disk_space::DiskSpace;
-use super::fetch_memory::window_bytes;
 use super::local_shards::{LocalShards, incarnation_of};
 use super::resources::postponement_warning;
+use crate::capacity::admission::storage::{PIECE, fetch_window_bytes};
 use crate::effect::{Effect, Effects};
-use crate::shard::{PIECE, Shard, snapshot_gone};
+use crate::shard::{Shard, snapshot_gone};
 use crate::upkeep_pace::UpkeepPace;
 
 /// In one turn, all shards together load about this much of the snapshots that they fetch.
@@ -53,11 +53,11 @@ impl BackgroundWork {
             fx.extend(shard.take_missing_entry().map(|from| Effect::ReadLog { shard: id, from }));
             fx.extend(shard.take_wanted_maps().into_iter().map(Effect::Map));
             fx.extend(shard.new_cold_file().map(Effect::BypassCache));
-            let has_space = disk.has_space_for(shard.message_bytes() as u64);
+            let has_space = disk.get().has_space_for(shard.message_bytes() as u64);
             has_finished_file |= shard.write_messages(has_space, pace);
             fx.extend(shard.take_page_loads().into_iter().map(Effect::LoadPages));
             if shard.fetches() {
-                shard.set_fetch_window(now, window_bytes(memory, fetch_position, fetching as u64));
+                shard.set_fetch_window(now, fetch_window_bytes(memory, fetch_position, fetching as u64));
                 fetch_position += 1;
             }
             shard.load_rows(now, &mut self.load_budget_bytes);

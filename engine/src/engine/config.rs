@@ -10,11 +10,12 @@ use quorate_protocol::members::SharedSettings;
 use quorate_protocol::placement::Zone;
 
 use super::founding_check::InitialQuorum;
+use crate::capacity::usage::MemoryLimit;
 use crate::deliberate_bugs::ActiveBug;
 use crate::flow_control::WINDOW_BYTES_MIN;
 use crate::journal::SEGMENT_SIZE;
 use crate::sentinel::SentinelConfig;
-use crate::shard::{MemoryLimit, ReplicaConfig};
+use crate::shard::ReplicaConfig;
 use crate::snapshot::LoadCounter;
 use crate::timing::ELECTION_TIMEOUT;
 use crate::turn_budget::TURN_WORK;

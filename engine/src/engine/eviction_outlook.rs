@@ -1,20 +1,15 @@
-//! Decides whether keys are evicted for a full node. All shards share the memory of a node, so no
-//! leader can decide this from its own keys.
+//! Measures what leaders must know to evict keys for a full node. All shards share the memory of a
+//! node, so no leader can decide this from its own keys.
 //!
-//! Invariants:
-//! - Keys are evicted for a node only while that can free its margin. A node that is full of
-//!   messages or locks would otherwise lose all its keys, and still be full.
-//! - Without a write that waits for memory, they are evicted only after a refusal.
+//! Invariant: without a write that waits for memory, keys are evicted only after a refusal.
 
 use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::resources::{EvictionReport, NodeMemory};
 
 use super::local_shards::LocalShards;
-use crate::shard::{Room, Shard, margin_bytes, signed};
+use crate::capacity::thresholds::BACKGROUND_EVICTION_US;
+use crate::shard::Shard;
 
-/// A refusal lets leaders evict for this time, which is enough for all slices of the
-/// `EvictionController`.
-const BACKGROUND_EVICTION_US: u64 = 5_000_000;
 /// The server reports each change of the memory within this time.
 const MEASUREMENT_US: u64 = 1_000_000;
 
@@ -60,10 +55,4 @@ impl EvictionOutlook {
             wants_background_eviction: now < self.background_until_us,
         };
     }
-}
-
-/// Returns true if the eviction of all evictable keys would leave `margin_bytes` free on a node.
-pub(super) fn eviction_helps(memory: NodeMemory, evictable_bytes: u64) -> bool {
-    Room::of_memory(memory).spare_bytes.saturating_add(signed(evictable_bytes))
-        >= signed(margin_bytes(memory))
 }

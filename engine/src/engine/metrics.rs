@@ -8,7 +8,8 @@ use quorate_protocol::limits::DATABASES;
 
 use super::catch_up::CatchUp;
 use super::health::StopRisk;
-use crate::shard::{Shard, Shortage};
+use crate::capacity::usage::Shortage;
+use crate::shard::Shard;
 use crate::state::activity::Activity;
 use crate::usage::Usage;
 

@@ -1,82 +1,53 @@
 //! The disk space and the memory of this node and of the other replicas of its shards.
 //!
-//! The server measures both, and replicas report them to each other. From the reports, this module
-//! computes what each shard may admit (`shard/room.rs`).
-//!
-//! Invariants:
-//! - A follower with a full disk stores no commands while its shard commits without it. Otherwise
-//!   it uses its reserve, and the leader admits only commands that need little. `may_store`
-//!   has the exact rule.
-//! - A node that does not report any more, or catches up, limits its shards by its capacity alone
-//!   (`reported_memory.rs`). So a node that fails during a shortage does not prolong it.
+//! The server measures both, and replicas report them to each other. This module collects the
+//! figures, and tells each shard what `capacity/` concludes from them.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
-use alloc::vec::Vec;
-use core::cmp::Reverse;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::id::{NodeId, Replica, ShardId};
+use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{HistorySize, LinkFrame, RaftMessage};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::resources::{
-    EvictionReport, HistoryDiskReport, NodeMemory, ResourceReport, RoomReport,
-};
+use quorate_protocol::resources::{HistoryDiskReport, NodeMemory, ResourceReport, RoomReport};
 use quorate_protocol::wire::Added;
 
 use super::config::Config;
-use super::disk_space::{DiskSpace, gain_of_fetch, ignores_entries};
-use super::eviction_outlook::{EvictionOutlook, eviction_helps};
-use super::fetch_memory::lacks_room_for_two_states;
+use super::disk_space::DiskSpace;
+use super::eviction_outlook::EvictionOutlook;
 use super::local_shards::{LocalShards, nodes_of};
 use super::peer_reports::PeerReports;
-use super::reported_memory::{ReportedMemory, after_growth, expected_bytes, is_capacity_alone, with_use};
+use super::reported_memory::ReportedMemory;
 use super::shared_settings::MemberSettings;
 use super::upkeep_rules::log_max_bytes;
+use crate::capacity::admission::storage::{
+    SnapshotWork, backlog_max_bytes, ignores_entries, while_fetching, while_writing,
+};
+use crate::capacity::reclaim::files::{gain_of_fetch, growth_until_snapshot};
+use crate::capacity::replicas::Replicas;
+use crate::capacity::thresholds::REPORT_VALID_US;
+use crate::capacity::usage::peer_memory::{MemoryWithData, expected_memory, is_capacity_alone};
+use crate::capacity::usage::{DiskRoom, NodeState, ShardResources, Shortage, signed};
 use crate::consensus::SNAPSHOT;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, Side};
 use crate::journal::Meta;
-use crate::shard::{HistoryRoom, Room, Shard, ShardResources, Shortage, margin_bytes, signed};
+use crate::shard::Shard;
 
 /// A node repeats its report after this number of ticks.
 pub(super) const RESOURCE_REPORT_TICKS: u64 = 24;
-const REPORT_VALID_US: u64 = 2_000_000;
 /// After the first report, those of all other running nodes arrive within this time.
 const REPORTS_DUE_US: u64 = 1_000_000;
-/// A follower may hold this many bytes of log entries, unless its memory is exhausted.
-const BACKLOG_MIN_BYTES: u64 = 12 << 20;
 /// A node logs that its memory has room again when this has been so for this time.
 const MEMORY_CALM_US: u64 = 10_000_000;
-
-/// What is known of the resources of one node.
-#[derive(Debug, Clone, Copy)]
-struct NodeState {
-    memory: NodeMemory,
-    eviction: EvictionReport,
-    /// Whether the disk is full, and `DiskSpace::spare_bytes`. `None` if the node does not report.
-    disk: Option<(bool, i64)>,
-    history_bytes: u64,
-    history_disk: HistoryDiskReport,
-    /// See `ignores_entries`.
-    ignores_entries: bool,
-}
-
-impl NodeState {
-    /// `None` if the node does not report.
-    fn history_room(&self, reserve_bytes: u64) -> Option<HistoryRoom> {
-        let HistoryDiskReport { expected_bytes, growth_bytes, history_bytes } = self.history_disk;
-        let room =
-            HistoryRoom::of_disk(self.disk?.1.saturating_add(expected_bytes), reserve_bytes, history_bytes);
-        Some(HistoryRoom { growth_bytes: signed(growth_bytes), ..room })
-    }
-}
 
 /// Sums over the replicas on this node.
 #[derive(Debug, Default)]
 struct Totals {
+    memory_bytes: u64,
     step_bytes: u64,
     histories: HistorySize,
     stored_bytes: u64,
@@ -156,11 +127,10 @@ impl Resources {
     }
 
     fn own_state(&self) -> NodeState {
-        let disk = Some((self.disk.is_full(), self.disk.spare_bytes()));
         NodeState {
             memory: self.memory,
             eviction: self.outlook.report(),
-            disk,
+            disk: Some(self.disk.get().room),
             history_bytes: self.totals.histories.memory_bytes,
             history_disk: self.history_disk(),
             ignores_entries: self.ignores_entries(),
@@ -168,21 +138,18 @@ impl Resources {
     }
 
     fn ignores_entries(&self) -> bool {
-        let history_bytes = self.totals.histories.disk_bytes;
-        ignores_entries(
-            self.disk.is_full(),
-            self.disk.spare_bytes(),
-            self.disk.reserve_bytes(),
-            history_bytes,
-        )
+        ignores_entries(self.disk.get().room, self.disk.get().reserve_bytes, self.totals.histories.disk_bytes)
     }
 
     fn history_disk(&self) -> HistoryDiskReport {
+        let log_max_bytes = log_max_bytes(self.log_floor_bytes, self.totals.snapshot_bytes);
         HistoryDiskReport {
             expected_bytes: self.totals.expected_disk_bytes,
-            growth_bytes: self
-                .disk
-                .growth_until_snapshot(log_max_bytes(self.log_floor_bytes, self.totals.snapshot_bytes)),
+            growth_bytes: growth_until_snapshot(
+                self.disk.own_log_bytes(),
+                log_max_bytes,
+                self.disk.get().reserve_bytes,
+            ),
             history_bytes: self.totals.histories.disk_bytes,
         }
     }
@@ -194,20 +161,21 @@ impl Resources {
             (Some(room), ..) => room.disk_spare_bytes,
             (None, false, _) => i64::MAX,
             (None, true, Some(true)) => 0,
-            (None, true, _) => -signed(self.disk.reserve_bytes()),
+            (None, true, _) => -signed(self.disk.get().reserve_bytes),
         };
+        let disk = valid.map(|report| DiskRoom { is_full: report.is_disk_full, spare_bytes });
         let measured = valid.filter(|report| !is_capacity_alone(report.memory));
         NodeState {
             memory: self.memory_of(report, valid.is_some(), shards),
             eviction: measured.and_then(|report| *report.eviction).unwrap_or(self.outlook.report()),
-            disk: valid.map(|report| (report.is_disk_full, spare_bytes)),
+            disk,
             history_bytes: measured
                 .and_then(|report| *report.room)
                 .map_or(self.totals.histories.memory_bytes, |room| room.history_bytes),
             history_disk: report.history_disk.unwrap_or(self.history_disk()),
-            ignores_entries: valid.is_some_and(|report| {
+            ignores_entries: disk.is_some_and(|room| {
                 let history_bytes = report.history_disk.map_or(0, |disk| disk.history_bytes);
-                ignores_entries(report.is_disk_full, spare_bytes, self.disk.reserve_bytes(), history_bytes)
+                ignores_entries(room, self.disk.get().reserve_bytes, history_bytes)
             }),
         }
     }
@@ -219,44 +187,23 @@ impl Resources {
             then = then.saturating_add(*bytes);
             now = now.saturating_add(shards.get(*id).map_or(*bytes, |own| own.footprint().memory_bytes));
         }
-        let measured = Some(report.memory).filter(|memory| !is_capacity_alone(*memory));
-        let measured = measured.map(|memory| after_growth(memory, now.saturating_sub(then)));
-        if is_valid && let Some(memory) = measured {
-            return memory;
-        }
-        let own_bytes = shards.values().map(|shard| shard.footprint().memory_bytes).sum();
-        let expected = with_use(report.memory.capacity_bytes, expected_bytes(now, self.memory, own_bytes));
-        match measured {
-            Some(last) if last.free_bytes > expected.free_bytes => {
-                with_use(last.capacity_bytes, last.capacity_bytes.saturating_sub(last.free_bytes))
-            }
-            _ => expected,
-        }
+        let reported = MemoryWithData { memory: report.memory, estimated_bytes: then };
+        let own = MemoryWithData { memory: self.memory, estimated_bytes: self.totals.memory_bytes };
+        expected_memory(reported, is_valid, now, own)
     }
 
     /// Returns true if the other nodes must not wait for the next regular report.
     pub(super) fn has_news(&self) -> bool {
-        let Some(NodeState { memory, eviction, disk: Some((was_full, spare_bytes)), .. }) = self.reported
-        else {
-            return true;
-        };
-        was_full != self.disk.is_full()
-            || spare_bytes.abs_diff(self.disk.spare_bytes())
-                > spare_bytes.max(0).unsigned_abs() / 8 + self.disk.reserve_bytes() / 32
-            || eviction.wants_background_eviction != self.outlook.report().wants_background_eviction
-            || memory.is_exhausted != self.memory.is_exhausted
-            || memory.free_bytes.abs_diff(self.memory.free_bytes) > memory.free_bytes / 8
-            || memory.excess_bytes.unwrap_or(0).abs_diff(self.memory.excess_bytes.unwrap_or(0))
-                > margin_bytes(memory) / 16
+        self.reported
+            .is_none_or(|reported| self.own_state().differs_much(&reported, self.disk.get().reserve_bytes))
     }
 
     /// Returns true if a follower gets entries faster than it stores and applies them, and has no
     /// memory for more. The leader sends ignored entries again.
     fn has_long_backlog(&self, shard: &Shard) -> bool {
         let consensus = shard.consensus();
-        let max =
-            if self.memory.is_exhausted { 0 } else { (self.memory.free_bytes / 8).max(BACKLOG_MIN_BYTES) };
-        consensus.log_bytes() as u64 > max && (!consensus.is_synced() || shard.is_applying())
+        consensus.log_bytes() as u64 > backlog_max_bytes(self.memory)
+            && (!consensus.is_synced() || shard.is_applying())
     }
 
     /// Returns true if the local replica may process this message of its leader.
@@ -311,6 +258,7 @@ impl Resources {
             self.totals.histories.memory_bytes += size.memory_bytes;
             self.totals.histories.disk_bytes += size.disk_bytes;
             let footprint = shard.footprint();
+            self.totals.memory_bytes += footprint.memory_bytes;
             self.totals.snapshot_bytes += shard.snapshot_size();
             self.totals.stored_bytes += footprint.stored_bytes;
             self.totals.expected_disk_bytes += signed(footprint.deleted_bytes());
@@ -318,7 +266,7 @@ impl Resources {
                 self.totals.expected_disk_bytes += gain_of_fetch(
                     shard.unfetched_message_bytes(),
                     footprint.stored_bytes,
-                    self.disk.reserve_bytes(),
+                    self.disk.get().reserve_bytes,
                 );
             }
         }
@@ -340,46 +288,29 @@ impl Resources {
         shard: &Shard,
         states: &BTreeMap<NodeId, NodeState>,
     ) -> ShardResources {
-        let (conf, leader) = (shard.consensus().conf(), shard.consensus().leader());
-        let nodes =
-            || conf.voters.iter().chain(&conf.outgoing).chain(&conf.learners).map(|replica| replica.node);
-        let known = || nodes().filter_map(|node| Some((node, *states.get(&node)?)));
-        let disk_of = |node: NodeId| states.get(&node)?.disk;
-        let is_full = |node: &NodeId| disk_of(*node).is_some_and(|(is_full, _)| is_full);
-        let voter_sets = || [&conf.voters, &conf.outgoing].into_iter().filter(|voters| !voters.is_empty());
+        let conf = shard.consensus().conf();
+        let replicas = Replicas { conf, leader: shard.consensus().leader(), states };
         let needs_full_replicas = if level.has(LevelChange::ResourcesReported) {
-            let has_space = |voter: &&Replica| disk_of(voter.node).is_some_and(|(is_full, _)| !is_full);
-            voter_sets().any(|voters| 2 * voters.iter().filter(has_space).count() <= voters.len())
+            !replicas.has_majority_with_space()
         } else {
             // A leader with a full disk keeps its role only if no other node can take it.
-            leader.is_some_and(|leader| peers.avoids_leadership(leader))
+            replicas.leader.is_some_and(|leader| peers.avoids_leadership(leader))
         };
-        let full_replica = nodes().find(is_full);
-        let full_disk = leader.filter(is_full).or(full_replica.filter(|_| needs_full_replicas));
-        let of_majority = |voters: &Vec<Replica>| {
-            let mut spare: Vec<i64> =
-                voters.iter().filter_map(|voter| Some(disk_of(voter.node)?.1)).collect();
-            spare.sort_unstable();
-            spare.get(spare.len().saturating_sub(voters.len() / 2 + 1)).copied()
-        };
-        let spare_bytes = voter_sets().filter_map(of_majority).fold(self.disk.spare_bytes(), i64::min);
-        // A disk stays full until it has a margin.
-        let spare_bytes = if full_disk.is_some() { spare_bytes.min(0) } else { spare_bytes.max(1) };
-        let fullest = known().min_by_key(|(_, NodeState { memory, .. })| {
-            (!memory.is_exhausted, memory.free_bytes, Reverse(memory.excess_bytes.unwrap_or(u64::MAX)))
-        });
-        let (fullest_node, fullest) = fullest.unwrap_or((self.me, self.own_state()));
+        let full_disk = replicas.full_disk(needs_full_replicas);
+        let disk = replicas.disk_for_writes(self.disk.get(), full_disk.is_some());
+        let own = self.own_state();
+        let (fullest_node, fullest) = replicas.with_least_memory().unwrap_or((self.me, own));
         ShardResources {
             full_disk,
-            needs_snapshot_for_room: known().any(|(_, it)| it.ignores_entries),
+            needs_snapshot_for_room: replicas.any_ignores_entries(),
             has_room_for_log: self.disk.has_room_for_log(self.totals.stored_bytes)
                 || self.bug.is(Bug::MissedLogUnlimited),
             needs_full_replicas,
-            disk: Room::of_disk(spare_bytes, self.disk.reserve_bytes(), !self.disk.has_space_for(0)),
+            disk,
             fullest_node,
             memory: fullest.memory,
             evictable_bytes: fullest.eviction.evictable_bytes,
-            eviction_helps: known().all(|(_, it)| eviction_helps(it.memory, it.eviction.evictable_bytes)),
+            eviction_helps: replicas.eviction_helps_all(),
             wants_background_eviction: states.values().any(|it| it.eviction.wants_background_eviction),
             key_limit: settings.key_limit(),
             awaits_settings: settings.are_awaited(level, &conf.voters),
@@ -387,34 +318,8 @@ impl Resources {
             node_step_bytes: self.totals.step_bytes,
             key_bytes: [shard.resources().key_bytes[1], shard.store().bytes()],
             history_memory_bytes: fullest.history_bytes,
-            history_disk: self.history_room(shard, spare_bytes, known().map(|(_, state)| state)),
+            history_disk: replicas.disk_for_histories(disk, &own, shard.history_size().disk_bytes, self.bug),
         }
-    }
-
-    /// The disk for which the histories of a shard give way. Its commits have `spare_bytes`.
-    fn history_room(
-        &self,
-        shard: &Shard,
-        spare_bytes: i64,
-        replicas: impl Iterator<Item = NodeState>,
-    ) -> HistoryRoom {
-        let (reserve_bytes, own) = (self.disk.reserve_bytes(), self.history_disk());
-        let needed = HistoryRoom::of_disk(
-            spare_bytes.saturating_add(own.expected_bytes.max(0)),
-            reserve_bytes,
-            own.history_bytes,
-        );
-        let rooms = replicas.filter_map(|state| state.history_room(reserve_bytes)).map(|room| HistoryRoom {
-            // A new replica has no events yet, but will get those of this one.
-            history_bytes: room.history_bytes.max(shard.history_size().disk_bytes),
-            spare_bytes: if self.bug.is(Bug::FutileEventDrops) {
-                room.spare_bytes.max(0)
-            } else {
-                room.spare_bytes
-            },
-            ..room
-        });
-        needed.or_fuller(rooms.filter(|_| !self.bug.is(Bug::HistoryFillsMinority)))
     }
 
     pub(super) fn log_memory_shortage(&mut self, now: u64, fx: &mut Effects) {
@@ -431,29 +336,38 @@ impl Resources {
 
     /// Ends the work on snapshots for which the node has no disk space or no memory.
     pub(super) fn make_room(&self, now: u64, meta: &Meta, shards: &mut LocalShards, fx: &mut Effects) {
-        let Self { disk, memory, .. } = self;
         for (id, shard) in shards.iter_mut() {
             let mut warn = |what| fx.push(postponement_warning(what, id));
-            if shard.is_writing() && disk.is_critical() {
-                shard.postpone_writing(now, Some(Shortage::Disk(self.me)));
-                warn("disk space to write");
+            if shard.is_writing() {
+                match while_writing(
+                    self.disk.get(),
+                    self.memory,
+                    shard.applied() < shard.consensus().commit(),
+                ) {
+                    SnapshotWork::Continue | SnapshotWork::DropOldState => {}
+                    SnapshotWork::StopForDisk => {
+                        shard.postpone_writing(now, Some(Shortage::Disk(self.me)));
+                        warn("disk space to write");
+                    }
+                    SnapshotWork::StopForMemory => {
+                        shard.postpone_writing(now, Some(Shortage::Memory(self.me)));
+                        warn("memory to write");
+                    }
+                }
             }
-            // A snapshot keeps replaced values, and no leader can refuse committed writes.
-            if shard.is_writing() && memory.is_exhausted && shard.applied() < shard.consensus().commit() {
-                shard.postpone_writing(now, Some(Shortage::Memory(self.me)));
-                warn("memory to write");
-            }
-            if !shard.fetches() {
-                continue;
-            }
-            if !disk.has_space_for(0) {
-                shard.postpone_fetching(now);
-                warn("disk space to fetch");
-            } else if lacks_room_for_two_states(*memory) {
-                shard.drop_state(meta);
-                if self.reported_memory.stays_exhausted() {
-                    shard.postpone_fetching(now);
-                    warn("memory to load");
+            if shard.fetches() {
+                match while_fetching(self.disk.get(), self.memory, self.reported_memory.stays_exhausted()) {
+                    SnapshotWork::Continue => {}
+                    SnapshotWork::DropOldState => shard.drop_state(meta),
+                    SnapshotWork::StopForDisk => {
+                        shard.postpone_fetching(now);
+                        warn("disk space to fetch");
+                    }
+                    SnapshotWork::StopForMemory => {
+                        shard.drop_state(meta);
+                        shard.postpone_fetching(now);
+                        warn("memory to load");
+                    }
                 }
             }
         }
@@ -470,11 +384,11 @@ impl Resources {
         let (memory, replica_bytes) = self.reported_memory.report(self.memory, shards);
         self.reported = Some(self.own_state());
         let (is_measured, disk_spare_bytes) =
-            (level.has(LevelChange::ShortagesMeasured), self.disk.spare_bytes());
+            (level.has(LevelChange::ShortagesMeasured), self.disk.get().room.spare_bytes);
         let report = ResourceReport {
             eviction: Added(is_measured.then_some(self.outlook.report())),
             has_space_for_jobs: Added(
-                is_measured.then_some(disk_spare_bytes >= -signed(self.disk.reserve_bytes() / 2)),
+                is_measured.then_some(disk_spare_bytes >= -signed(self.disk.get().reserve_bytes / 2)),
             ),
             room: Added(level.has(LevelChange::JobsWaitForRoom).then_some(RoomReport {
                 disk_spare_bytes,

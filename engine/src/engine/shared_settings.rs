@@ -14,9 +14,9 @@ use quorate_protocol::id::{NodeId, Replica};
 use quorate_protocol::members::{MemberList, SharedSettings};
 use quorate_protocol::peer::Work;
 
+use crate::capacity::usage::MemoryLimit;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level};
-use crate::shard::MemoryLimit;
 
 /// Returns the value of one setting as an operator writes it; `None` if it has no effect.
 type Show = fn(&SharedSettings) -> Option<String>;

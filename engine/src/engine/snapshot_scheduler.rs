@@ -18,10 +18,13 @@ use super::config::{Config, LOG_FLOOR_BYTES};
 use super::disk_space::DiskSpace;
 use super::local_shards::LocalShards;
 use super::snapshot_commands::SnapshotCommands;
-use super::upkeep_rules::{LogLimits, is_disk_short, is_memory_short, paced_bytes};
+use super::upkeep_rules::{LogLimits, paced_bytes};
+use crate::capacity::reclaim::files::{
+    Shrinkage, is_disk_short, is_memory_short, log_max_bytes_when_full, room_for_log_bytes, shrinkage,
+};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{BLOCK, Entry, Recovered};
-use crate::shard::{LogSize, Shard, signed};
+use crate::shard::{LogSize, Shard};
 use crate::shard_set::ShardSet;
 use crate::upkeep_pace::UpkeepPace;
 
@@ -30,9 +33,6 @@ use crate::upkeep_pace::UpkeepPace;
 /// more than twice the size of the snapshot with its messages. The follower is then too slow to
 /// catch up.
 const DELAYED_LOG_MIN_BYTES: u64 = 1 << 30;
-
-/// A shard writes a snapshot this long after much of its data was deleted.
-const SHRINK_DELAY_US: u64 = 4_000_000;
 
 pub(super) struct SnapshotScheduler {
     floor_bytes: u64,
@@ -127,7 +127,7 @@ impl SnapshotScheduler {
     fn needs_room(&self, shards: &LocalShards, disk: &DiskSpace, memory: NodeMemory) -> bool {
         let unwritten_bytes = shards.values().map(Shard::unwritten_snapshot_bytes).sum();
         is_memory_short(memory, self.paced_from_bytes.unwrap_or(0))
-            || is_disk_short(disk.spare_bytes(), disk.reserve_bytes(), unwritten_bytes)
+            || is_disk_short(disk.get(), unwritten_bytes)
             || shards.values().any(Shard::has_overdue_messages)
     }
 
@@ -161,17 +161,12 @@ impl SnapshotScheduler {
 
     /// Returns the shards whose files contain much deleted data.
     fn shrunk_shards(&self, now: u64, shards: &mut LocalShards, disk: &DiskSpace) -> ShardSet {
-        // Events of histories are dropped before the disk is full, to prevent that.
-        let is_full = disk.is_full() || disk.spare_bytes() < signed(disk.reserve_bytes() / 2);
         let least_bytes = self.floor_bytes / 4 / u64::from(self.shard_count);
         let mut shrunk = ShardSet::default();
         for (id, shard) in shards.iter_mut() {
             let footprint = shard.footprint();
-            let (bytes, delay_us) = if is_full {
-                (least_bytes / 4 + footprint.snapshot_bytes / 16, SHRINK_DELAY_US / 8)
-            } else {
-                (least_bytes + footprint.stored_bytes / 4, SHRINK_DELAY_US)
-            };
+            let Shrinkage { bytes, delay_us } =
+                shrinkage(disk.get(), least_bytes, footprint.snapshot_bytes, footprint.stored_bytes);
             shrunk.set(id, shard.has_shrunk(now, bytes, delay_us) && !self.bug.is(Bug::DeletedDataKept));
         }
         shrunk
@@ -189,27 +184,16 @@ impl SnapshotScheduler {
         let live: u64 = shards.values().map(Shard::snapshot_size).sum();
         let reports = shards.values().filter_map(Shard::snapshot_report);
         let fetched: u64 = reports.map(|report| report.bytes).sum();
-        let mut room_bytes =
-            u64::try_from(disk.spare_bytes()).unwrap_or(0).saturating_sub(disk.reserve_bytes());
-        if is_memory_short(memory, 0) {
-            // A start needs memory for each entry that it replays.
-            room_bytes = room_bytes.min(live / 8);
-        }
         let limits = LogLimits {
             floor_bytes: floor,
             snapshot_bytes: live,
             journal_bytes: disk.own_log_bytes(),
-            room_bytes,
+            room_bytes: room_for_log_bytes(disk.get(), memory, live),
         };
         // On a full disk, a snapshot is due early, because the journal files that it replaces can
         // then be deleted.
         let has_space = !disk.is_full();
-        let full_disk_max_bytes = if disk.spare_bytes() > -signed(disk.reserve_bytes() / 4) {
-            (live / 2).clamp(floor / 16, floor)
-        } else {
-            // The log of jobs that have long ended would take the space of those that must end.
-            floor / 16
-        };
+        let full_disk_max_bytes = log_max_bytes_when_full(disk.get(), floor, live);
         // Bytes that this node has written since the oldest entry of this shard. Each shard is
         // judged by its own oldest entry: if another shard has older entries but cannot take a
         // snapshot (for example, because they are not committed), then a new snapshot of this shard

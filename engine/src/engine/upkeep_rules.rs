@@ -1,9 +1,7 @@
-//! When a log is long enough for a snapshot, and when a node lacks the room to pace its upkeep.
+//! When a log is long enough for a snapshot.
 
-use quorate_protocol::resources::NodeMemory;
-
-use crate::shard::{LogSize, signed};
-use crate::upkeep_pace::{BYTES_PER_LOG_BYTE, UNPACED_BYTES};
+use crate::shard::LogSize;
+use crate::upkeep_pace::UNPACED_BYTES;
 
 /// The size of the log at which a snapshot is due on a node that has little room, but is not full.
 pub(super) fn log_max_bytes(floor_bytes: u64, snapshot_bytes: u64) -> u64 {
@@ -49,19 +47,6 @@ impl LogLimits {
     }
 }
 
-/// A snapshot keeps each value that is replaced meanwhile, and a short command can replace a long
-/// value. So the memory is also short if it fills fast: `free_before_bytes` were free when the
-/// snapshot began.
-pub(super) fn is_memory_short(memory: NodeMemory, free_before_bytes: u64) -> bool {
-    let free_before_bytes = free_before_bytes.min(memory.capacity_bytes);
-    memory.free_bytes <= memory.capacity_bytes / 8 || memory.free_bytes < free_before_bytes / 4 * 3
-}
-
-/// The disk must hold the log that is written during paced snapshots of `unwritten_bytes`.
-pub(super) fn is_disk_short(spare_bytes: i64, reserve_bytes: u64, unwritten_bytes: u64) -> bool {
-    spare_bytes < signed(reserve_bytes + unwritten_bytes / BYTES_PER_LOG_BYTE)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -97,22 +82,5 @@ mod tests {
         };
         let is_due = |mib: u64| limits.are_exceeded(LogSize { disk_bytes: mib << 20, entry_bytes: 0 }, 0);
         assert_eq!([1, 599, 700].map(is_due), [false, false, true]);
-    }
-
-    #[test]
-    fn memory_is_short_if_little_is_free_or_much_has_gone() {
-        let memory = |free_bytes| NodeMemory { capacity_bytes: 800, free_bytes, ..NodeMemory::UNLIMITED };
-        assert!(is_memory_short(memory(100), 0));
-        assert!(!is_memory_short(memory(101), 0));
-        assert!(!is_memory_short(memory(300), 400));
-        assert!(is_memory_short(memory(299), 400));
-        assert!(!is_memory_short(NodeMemory::UNLIMITED, u64::MAX));
-    }
-
-    #[test]
-    fn the_disk_is_short_if_the_log_of_a_paced_snapshot_might_fill_it() {
-        assert!(!is_disk_short(180, 80, 800));
-        assert!(is_disk_short(179, 80, 800));
-        assert!(is_disk_short(-1, 0, 0));
     }
 }

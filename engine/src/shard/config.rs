@@ -1,10 +1,8 @@
 //! The settings of a replica.
 
-use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::id::ShardId;
-use quorate_protocol::limits::STORE_MAX;
-use quorate_protocol::members::SharedSettings;
 
+use crate::capacity::usage::MemoryLimit;
 use crate::deliberate_bugs::ActiveBug;
 use crate::snapshot::LoadCounter;
 
@@ -31,30 +29,4 @@ pub(crate) struct ReplicaConfig {
     pub quorum_reads: bool,
     pub load_counter: LoadCounter,
     pub bug: ActiveBug,
-}
-
-/// The memory limit of the keys of a shard.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct MemoryLimit {
-    /// The limit in bytes.
-    pub max: u64,
-    /// The databases whose least recently used keys are evicted when the limit is reached.
-    pub evictable: DatabaseSet,
-}
-
-impl MemoryLimit {
-    pub(crate) fn of_shard(settings: SharedSettings, shard_count: u16) -> Self {
-        let max = (settings.store_max_bytes / u64::from(shard_count.max(1))).min(STORE_MAX);
-        Self { max, evictable: settings.evictable }
-    }
-
-    pub(crate) fn evicts(self) -> bool {
-        !self.evictable.is_empty()
-    }
-}
-
-impl Default for MemoryLimit {
-    fn default() -> Self {
-        Self { max: STORE_MAX, evictable: DatabaseSet::default() }
-    }
 }

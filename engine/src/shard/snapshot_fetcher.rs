@@ -19,6 +19,7 @@ use quorate_protocol::wire::Malformed;
 use super::file_queue::{FileQueue, Synced};
 use super::message_files::MessageFiles;
 use super::snapshot_writer::POSTPONEMENT_US;
+use crate::capacity::admission::storage::{PIECE, WINDOW_BYTES};
 use crate::consensus::Consensus;
 use crate::deferred_drop::DeferredDrop;
 use crate::journal::{File, Io, Meta};
@@ -28,10 +29,6 @@ use crate::state::State;
 use crate::state::queues::{FileNumber, MappedChunk};
 use crate::timing::Timing;
 
-/// A snapshot is transferred in pieces of this size, in bytes.
-pub(crate) const PIECE: u64 = 1 << 20;
-/// The largest window of a replica.
-pub(crate) const WINDOW_BYTES: u64 = 8 * PIECE;
 /// If the sender has sent no piece to this node for this time, the replica requests the missing
 /// pieces again. They are lost only if a connection fails, and one may take seconds on a slow link.
 const PIECE_RETRY_US: u64 = 100 * TICK;

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::file_queue::{FileQueue, Synced};
 use super::log_size::LogSize;
-use super::shortage::Shortage;
+use crate::capacity::usage::Shortage;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{File, Io};
 use crate::shard_time::TICK;

@@ -9,9 +9,9 @@ use quorate_protocol::peer::{RaftMessage, ReplicaDigest};
 
 use super::Shard;
 use super::footprint::Footprint;
-use super::leader::Leader;
+use super::leader::{Leader, describe_stuck_topic};
 use super::metrics::ShardCounters;
-use super::shortage::{ShardResources, describe_stuck_topic};
+use crate::capacity::usage::ShardResources;
 use crate::consensus::{Consensus, Role, SNAPSHOT};
 use crate::journal::COMMANDS;
 use crate::state::keys::Keys;

@@ -19,7 +19,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{NodeId, Term};
-use quorate_protocol::limits::{CLIENTS_MAX_AT_LEVEL_3, IN_FLIGHT_BYTES_MAX};
+use quorate_protocol::limits::IN_FLIGHT_BYTES_MAX;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{ForwardedRequest, Response, Work};
 use quorate_protocol::reply::{Code, Reply};
@@ -29,7 +29,6 @@ use super::backfills::fits_with_backfills;
 use super::blocked::{BlockedRequests, Stage};
 use super::context::Context;
 use super::eviction::Eviction;
-use super::growth::Growth;
 use super::invalidation::Invalidations;
 use super::job_holder::JobHolder;
 use super::memory::{Fits, MemoryBudget};
@@ -38,13 +37,14 @@ use super::proposals::{HEAVY_WEIGHT, Proposals};
 use super::reads::Reads;
 use super::request::{ConnKey, LeaderConn, Request, Write};
 use super::reservations::Reservations;
-use super::spare_keys::skip_without_room;
+use super::spare_keys::{choose_spare_keys, skip_without_room};
 use super::weights;
+use crate::capacity::admission::commands::{fits_on_full_disk, may_open_session};
+use crate::capacity::delivery::failures_max;
+use crate::capacity::usage::{Growth, ShardResources, Shortage};
 use crate::deliberate_bugs::Bug;
 use crate::shard::config::ReplicaConfig;
 use crate::shard::output::PendingOutput;
-use crate::shard::room::{Verdict, verdict};
-use crate::shard::shortage::{ShardResources, Shortage};
 use crate::state::keys::forecast::pending_values::PendingValues;
 
 /// The parts of the leader to which admission passes requests.
@@ -145,8 +145,8 @@ impl Admission {
             None => Demand::Little,
             Some(_) => op.demand(),
         };
-        let fill = cx.disk_room(pending).fill(share.unwrap_or(ReserveShare::None), 0, 0);
-        if work.is_read() || verdict(fill, demand, false) == Verdict::Accept {
+        let share = share.unwrap_or(ReserveShare::None);
+        if work.is_read() || fits_on_full_disk(cx.usage(pending).disk_room(), demand, share) {
             return Ok(());
         }
         self.jobs.note_refused(cx.now, op);
@@ -210,7 +210,7 @@ impl Admission {
             let fits = |pending| self.memory.fits(cx, pending, down.invalidations, (conn, &write.logged));
             match fits_with_backfills(cx, down.proposals.growth(), &write.logged, fits) {
                 Fits::Yes(growth) => claim(&mut write, growth, down),
-                Fits::Later(_) => {
+                Fits::Later { .. } => {
                     self.memory.waiting.push_back(conn);
                     self.blocked.block(conn, write, Stage::FindMemory);
                     return Flow::Blocked;
@@ -236,12 +236,12 @@ impl Admission {
             claim(&mut write, Growth::exactly(-bytes.cast_signed()), down);
             self.eviction.note_admitted(cx.me(), write.logged.requester.conn);
         }
-        if matches!(write.logged.work.op(), Some(Op::Nack(nack)) if *nack.returns_max != cx.resources.returns_max())
+        if matches!(write.logged.work.op(), Some(Op::Nack(nack)) if *nack.returns_max != failures_max(cx.resources))
             && cx.applied.state.level().has(LevelChange::FailuresSlowFullNodes)
         {
             write.logged.work.change(|work| {
                 if let Work::Op(Op::Nack(nack)) = work {
-                    nack.returns_max.0 = cx.resources.returns_max();
+                    nack.returns_max.0 = failures_max(cx.resources);
                 }
             });
         }
@@ -309,7 +309,7 @@ impl Admission {
                 self.memory.waiting.front().and_then(|&conn| Some((conn, self.blocked.first_write(conn)?)));
             let needed = match first.map(|first| self.memory.fits(cx, pending, down.invalidations, first)) {
                 None => 0,
-                Some(Fits::Later(needed)) => needed,
+                Some(Fits::Later { needed_bytes }) => needed_bytes,
                 Some(Fits::Yes(growth)) => {
                     self.end_memory_wait(cx, down, Ok(growth));
                     continue;
@@ -319,7 +319,10 @@ impl Admission {
                     continue;
                 }
             };
-            let excess = self.memory.eviction.bytes_to_evict(cx, pending, first.map(|_| needed));
+            if !cx.resources.key_limit.evicts() {
+                return;
+            }
+            let excess = self.memory.reclaiming.key_bytes_to_evict(&cx.usage(pending), first.map(|_| needed));
             if !self.eviction.can_choose(excess) {
                 return;
             }
@@ -384,16 +387,28 @@ impl Admission {
             self.evict_spare_keys(cx, down);
         }
         if is_tick && !cx.config.bug.is(Bug::HistoryKeptOnFullNode) {
-            self.memory.eviction.history.drop_events(cx, down.proposals);
+            self.drop_events(cx, down.proposals);
         }
         self.jobs.update(cx, is_tick, down.proposals);
+    }
+
+    /// `Work::DropEvents` names a size, so it may be repeated.
+    fn drop_events(&mut self, cx: &Context<'_>, proposals: &mut Proposals) {
+        let own = cx.applied.state.history_size();
+        if let Some(kept) = self.memory.reclaiming.events.size_to_keep(&cx.usage(proposals.growth()), own) {
+            proposals.push(LeaderConn::Eviction.write(cx.me(), Work::DropEvents(kept)));
+        }
     }
 
     fn evict_spare_keys(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
         let conn = LeaderConn::SpareKeys.id(cx.me()).into();
         if !self.blocked.is_blocked(conn)
-            && let Some(eviction) =
-                self.memory.spare_keys.choose(cx, down.proposals.growth(), down.invalidations)
+            && let Some(eviction) = choose_spare_keys(
+                cx,
+                down.proposals.growth(),
+                down.invalidations,
+                &mut self.memory.reclaiming,
+            )
         {
             self.admit(cx, down, conn, Request::Write(LeaderConn::SpareKeys.write(cx.me(), eviction)));
         }
@@ -427,7 +442,11 @@ impl Admission {
     }
 
     pub(super) fn set_resources(&mut self, resources: &ShardResources, proposals: &Proposals) {
-        self.memory.set_resources(resources, proposals.growth());
+        self.memory.reclaiming.keys.note_measured(
+            resources,
+            proposals.growth(),
+            !self.memory.waiting.is_empty(),
+        );
     }
 
     pub(super) fn forget_conn(&mut self, conn: ConnKey) {
@@ -450,12 +469,9 @@ fn keeps_sessions(work: &Work) -> bool {
     matches!(work, Work::OpenSession(_) | Work::Renew(_) | Work::ReportClients(_))
 }
 
-/// A full node still opens as many client sessions as level 3, because workers may need one for
-/// their jobs. Further sessions need free memory.
 fn check_session_memory(cx: &Context<'_>, work: &Work) -> Result<(), Reply> {
     let is_refused = matches!(work, Work::OpenClient | Work::OpenUserClient(_))
-        && cx.resources.memory.free_bytes == 0
-        && cx.applied.state.client_session_count() >= CLIENTS_MAX_AT_LEVEL_3
+        && !may_open_session(cx.resources.memory, cx.applied.state.client_session_count())
         && cx.applied.state.level().has(LevelChange::ClientSessionsRaised);
     if !is_refused {
         return Ok(());

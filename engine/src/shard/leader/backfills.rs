@@ -5,8 +5,8 @@ use quorate_protocol::peer::SharedWork;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::context::Context;
-use super::growth::Growth;
 use super::memory::Fits;
+use crate::capacity::usage::Growth;
 use crate::state::command_batch::Logged;
 
 /// The memory of a copied row with its indexes.

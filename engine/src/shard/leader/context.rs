@@ -2,14 +2,12 @@
 
 use quorate_protocol::id::{DeliveryKey, NodeId};
 
-use super::growth::Growth;
+use crate::capacity::usage::{Growth, ShardResources, ShardUsage, signed};
 use crate::consensus::Consensus;
 use crate::shard::applied_state::AppliedState;
 use crate::shard::config::ReplicaConfig;
 use crate::shard::metrics::ShardCounters;
 use crate::shard::output::PendingOutput;
-use crate::shard::room::{Room, signed};
-use crate::shard::shortage::ShardResources;
 use crate::state::queues::BegunJob;
 
 /// A leader can read the state, but change it only through the log.
@@ -37,27 +35,21 @@ impl Context<'_> {
 
     /// Returns true if no refusal and no eviction is near.
     pub(super) fn has_ample_memory(&self) -> bool {
-        self.applied.state.keys.bytes() <= self.resources.key_limit.max / 4 * 3
-            && !self.resources.lacks_room()
+        self.resources.is_ample(self.key_bytes())
     }
 
-    /// The memory that the fullest node has when the `pending` commands are applied.
-    pub(super) fn memory_room(&self, pending: Growth) -> Room {
-        Room::of_memory(self.resources.memory).after(pending.certain_bytes() + self.unmeasured_step_bytes())
-    }
-
-    pub(super) fn disk_room(&self, pending: Growth) -> Room {
-        self.resources.disk.after(pending.others + self.unmeasured_step_bytes())
-    }
-
-    /// Workers can store steps faster than nodes measure their resources.
-    fn unmeasured_step_bytes(&self) -> i64 {
-        signed(self.applied.state.queues.step_bytes().saturating_sub(self.resources.step_bytes[0]))
-    }
-
-    /// The growth of the keys that the last measurement may not include.
-    pub(super) fn unmeasured_key_bytes(&self) -> i64 {
-        signed(self.applied.state.keys.bytes().saturating_sub(self.resources.key_bytes[0]))
+    pub(super) fn usage(&self, pending: Growth) -> ShardUsage<'_> {
+        let state = &self.applied.state;
+        ShardUsage {
+            now: self.now,
+            nodes: self.resources,
+            pending,
+            key_bytes: state.keys.bytes(),
+            durable_key_bytes: state.keys.bytes_outside(self.resources.key_limit.evictable),
+            job_key_bytes: state.keys.spare_bytes(),
+            step_bytes: state.queues.step_bytes(),
+            is_writing_snapshot: self.is_writing_snapshot,
+        }
     }
 
     pub(super) fn begun_job(&self, key: DeliveryKey) -> Option<BegunJob> {

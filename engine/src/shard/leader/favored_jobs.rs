@@ -14,7 +14,7 @@ use quorate_protocol::id::DeliveryKey;
 use quorate_protocol::resources::JobHold;
 
 use super::context::Context;
-use crate::shard::room::{RESERVE_PARTS, reserve_bytes};
+use crate::capacity::delivery::passing_bytes;
 use crate::state::queues::{BegunJob, FAVORED_MAX, JobActivity};
 
 /// A wait is long if it has lasted for the first time, and does not end within the second.
@@ -86,9 +86,7 @@ impl FavoredJobs {
         let least_bytes = *self
             .least_step_bytes
             .insert(self.least_step_bytes.map_or(step_bytes, |least| least.min(step_bytes)));
-        let reserve_bytes = reserve_bytes(cx.resources.memory).min(cx.resources.disk.reserve_bytes);
-        let may_pass =
-            has_room_for_all && step_bytes - least_bytes < (reserve_bytes / RESERVE_PARTS).unsigned_abs();
+        let may_pass = has_room_for_all && step_bytes - least_bytes < passing_bytes(cx.resources);
         let count = if has_room_for_all { FAVORED_MAX } else { 1 };
 
         // A running job that finds no room keeps its handler from all others.

@@ -21,10 +21,12 @@ use quorate_protocol::reply::Reply;
 use super::context::Context;
 use super::request::{ConnKey, Read};
 use crate::cache::directory::{Directory, WriteId};
+use crate::capacity::admission::commands::may_cache_keys;
+use crate::capacity::usage::MemoryLimit;
 use crate::deliberate_bugs::Bug;
 use crate::hash::Hash;
 use crate::shard::applied_state::AppliedState;
-use crate::shard::config::{MemoryLimit, ReplicaConfig};
+use crate::shard::config::ReplicaConfig;
 use crate::shard_time::over_at;
 
 /// A node may cache a key that can be evicted for this time. After that, it must read the
@@ -212,7 +214,7 @@ impl Invalidations {
 
     /// Returns the epoch of the cache lease that a read claims or requests.
     fn epoch_for(&mut self, cx: &Context<'_>, time: GrantTime, read: &Read) -> Option<u64> {
-        let claim = read.lease_claim.filter(|_| cx.resources.has_memory_for_caching())?;
+        let claim = read.lease_claim.filter(|_| may_cache_keys(cx.resources.memory))?;
         let conn = read.requester.conn;
         self.directory.epoch_for(time.now, time.leader_lease_until, (conn.node, conn.boot()), claim)
     }

@@ -1,15 +1,9 @@
-//! Decides which jobs run while memory or disk space is short, and logs that as a `JobHold`.
+//! Watches the jobs while room is short, and logs the limits of `capacity/delivery.rs` as a
+//! `JobHold`.
 //!
-//! A job with steps keeps its memory until it ends, and nobody knows how much more it will need. So
-//! near the limit, jobs that have begun come before new ones, and a group gets only as many at a
-//! time as there is room for. When there is none, only a few run (`favored_jobs.rs`).
-//!
-//! Invariants:
-//! - At most one change of the hold is proposed and not applied.
-//! - No job is held back for ever: when no job has moved for `STALL_US`, each group gets one.
+//! Invariant: at most one change of the hold is proposed and not applied.
 
 use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::Work;
@@ -17,19 +11,15 @@ use quorate_protocol::resources::{JobHold, ReserveShare};
 
 use super::context::Context;
 use super::favored_jobs::FavoredJobs;
-use super::growth::Growth;
 use super::proposals::Proposals;
 use super::request::LeaderConn;
 use super::stuck_topic::StuckTopic;
+use crate::capacity::delivery::{JobLimits, JobRoom, Jobs};
 use crate::deliberate_bugs::Bug;
-use crate::shard::room::{Room, margin_bytes, signed};
 use crate::state::queues::{JobActivity, UNDER_WAY_MAX};
 
-const STALL_US: u64 = 2_000_000;
 /// A group without consumers and leases has workers for this time after a FETCH.
 const POLLED_US: u64 = 10_000_000;
-/// The new jobs that a group gets at a time after a stall.
-const AFTER_STALL_MAX: u32 = 4;
 
 #[derive(Debug, Default)]
 pub(super) struct JobHolder {
@@ -88,12 +78,15 @@ impl JobHolder {
         {
             return;
         }
-        let (logged, room) = (state.queues.view().job_hold.get(), JobRoom::of(cx, proposals.growth()));
+        let logged = state.queues.view().job_hold.get();
+        let room = JobRoom::of(&cx.usage(proposals.growth()));
         if is_tick {
             self.examine(cx, room, logged);
         }
-        if self.proposed.take_if(|proposed| proposed.as_ref() == logged).is_none() && self.proposed.is_some()
-        {
+        if self.proposed.as_ref().is_some_and(|proposed| proposed.as_ref() == logged) {
+            self.proposed = None;
+        }
+        if self.proposed.is_some() {
             return;
         }
         let hold = self
@@ -108,13 +101,9 @@ impl JobHolder {
 
     /// Does what would cost too much in each turn.
     fn examine(&mut self, cx: &mut Context<'_>, room: JobRoom, logged: Option<&JobHold>) {
-        // The limit is near when the jobs could not double, so a few small ones are held only on a
-        // full node. With the fifth quarter, the hold does not end with each job.
-        let near_bytes = signed(cx.resources.node_step_bytes.min(cx.resources.memory.capacity_bytes / 4));
-        let near_bytes = if logged.is_some() { near_bytes / 4 * 5 } else { near_bytes };
         let has_jobs =
             logged.is_some() || cx.applied.state.queues.step_bytes() > 0 || self.stuck.has_refused();
-        if !has_jobs || room.bytes_for(ReserveShare::None) > near_bytes {
+        if !has_jobs || !room.needs_hold(logged.is_some()) {
             self.shortage = None;
             self.stuck = StuckTopic::default();
             return;
@@ -139,19 +128,15 @@ impl JobShortage {
             self.polled_us.contains_key(&group)
         });
         self.has_ready = jobs.iter().any(|job| job.activity == JobActivity::Ready);
-        if self.jobs_for(cx, room.bytes_for(ReserveShare::BegunJob)) > 0 {
+        if room.fitting_jobs(ReserveShare::BegunJob, self.job_bytes(cx)) > 0 {
             self.favored = FavoredJobs::default();
         } else {
             self.favored.update(cx, jobs, room.bytes_for(ReserveShare::FavoredJob) > 0);
         }
     }
 
-    /// The number of jobs that may run at a time in this room. It is a power of two, so that the
-    /// hold seldom changes.
-    fn jobs_for(&self, cx: &Context<'_>, room_bytes: i64) -> u32 {
-        let job_bytes = cx.applied.state.queues.view().steps.mean_job_bytes().max(self.command_bytes);
-        let jobs = u32::try_from(room_bytes.unsigned_abs() / (2 * job_bytes).max(1)).unwrap_or(u32::MAX);
-        jobs.checked_ilog2().map_or(0, |bits| 1 << bits.min(16))
+    fn job_bytes(&self, cx: &Context<'_>) -> u64 {
+        cx.applied.state.queues.view().steps.mean_job_bytes().max(self.command_bytes)
     }
 
     fn hold(&mut self, cx: &Context<'_>, room: JobRoom) -> JobHold {
@@ -159,46 +144,17 @@ impl JobShortage {
         if core::mem::replace(&mut self.step_bytes, queues.step_bytes()) != self.step_bytes {
             self.moved_us = cx.now;
         }
-        let is_stalled = cx.now >= self.moved_us + STALL_US && !self.favored.has_due_job(cx);
-        let begun_max = self.jobs_for(cx, room.bytes_for(ReserveShare::BegunJob)).max(is_stalled.into());
-        let new_room = self.jobs_for(cx, room.bytes_for(ReserveShare::NewJob));
-        let running = u32::try_from(queues.view().deliveries.leased_begun_jobs()).unwrap_or(u32::MAX);
-        // A new job may need no room at all, or send the signal for which the others wait.
-        let new_max = match (self.has_ready, is_stalled) {
-            _ if cx.config.bug.is(Bug::NewJobsAlwaysHeld) => 0,
-            (true, false) => 0,
-            (true, true) => new_room.clamp(1, AFTER_STALL_MAX),
-            (false, _) if running < new_room / 2 => new_room,
-            (false, _) => u32::from(is_stalled || running == 0 || running < new_room),
-        };
-        let under_way_max =
-            if cx.config.bug.is(Bug::NewJobsAlwaysHeld) { 0 } else { new_room.min(UNDER_WAY_MAX) };
-        let favored: Vec<_> = self.favored.keys().collect();
-        JobHold { begun_max, new_max, under_way_max, favored, stuck_topic: None }
-    }
-}
-
-/// The room for the steps of jobs, which need both memory and disk space.
-#[derive(Clone, Copy)]
-struct JobRoom {
-    memory: Room,
-    disk: Room,
-}
-
-impl JobRoom {
-    fn of(cx: &Context<'_>, pending: Growth) -> Self {
-        // Events make way for steps, and a refused step makes the leaders evict keys.
-        let history_bytes =
-            cx.resources.history_memory_bytes.saturating_sub(margin_bytes(cx.resources.memory));
-        let evictable_bytes = if cx.resources.can_evict() { signed(cx.resources.evictable_bytes) } else { 0 };
-        Self {
-            memory: cx.memory_room(pending).after(-evictable_bytes - signed(history_bytes)),
-            disk: cx.disk_room(pending),
+        let JobLimits { begun_max, new_max, fitting_new } = room.limits(Jobs {
+            job_bytes: self.job_bytes(cx),
+            running: u32::try_from(queues.view().deliveries.leased_begun_jobs()).unwrap_or(u32::MAX),
+            has_ready: self.has_ready,
+            has_due: self.favored.has_due_job(cx),
+            unmoved_us: cx.now.saturating_sub(self.moved_us),
+        });
+        let hold = JobHold { begun_max, favored: self.favored.keys().collect(), ..JobHold::default() };
+        if cx.config.bug.is(Bug::NewJobsAlwaysHeld) {
+            return hold;
         }
-    }
-
-    /// A step takes disk space twice: in the log, and in the next snapshot.
-    fn bytes_for(self, share: ReserveShare) -> i64 {
-        self.memory.bytes_for(share).min(self.disk.bytes_for(share) / 2)
+        JobHold { new_max, under_way_max: fitting_new.min(UNDER_WAY_MAX), ..hold }
     }
 }

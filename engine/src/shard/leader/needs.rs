@@ -4,38 +4,35 @@ use quorate_protocol::op::{Op, Summary};
 use quorate_protocol::resources::{Demand, ReserveShare};
 
 use super::context::Context;
-use super::growth::Growth;
 use super::invalidation::Invalidations;
+use crate::capacity::admission::commands::{Need, Place, share_of_lock};
+use crate::capacity::usage::{Growth, signed};
 use crate::deliberate_bugs::Bug;
-use crate::shard::room::{RESERVE_PARTS, reserve_bytes, signed};
 use crate::state::ordered_table::ROW_MEMORY_BYTES;
 
-#[derive(Clone, Copy)]
-pub(super) struct Need {
-    pub growth: Growth,
-    /// What the write adds to the keys if they stay as they are. It is never negative.
-    pub bytes: i64,
-    /// The same while a snapshot keeps the old values.
-    pub written_bytes: i64,
-    /// False if a write in progress may change the effect of this one.
-    pub is_settled: bool,
-}
-
-impl Need {
-    /// Looks at the keys of a write. `bounded` is its `bounded_growth`.
-    pub(super) fn of(
-        cx: &Context<'_>,
-        pending: Growth,
-        invalidations: &Invalidations,
-        op: &Op,
-        bounded: Growth,
-    ) -> Self {
-        let writes_keys = bounded.estimates > 0;
-        let (growth, bytes) = if writes_keys { present_growth(cx, pending, op) } else { (bounded, 0) };
-        let is_settled = !writes_keys || op.keys().into_iter().all(|key| invalidations.is_open(key));
-        let growth = if is_settled { growth } else { Growth::between(bytes, bounded.most) };
-        let written_bytes = bytes.max(signed(op.weight() as u64));
-        Self { growth: growth.with_others(bounded.others), bytes: bytes.max(0), written_bytes, is_settled }
+/// Looks at the keys of a write. `bounded` is its `bounded_growth`.
+pub(super) fn need_of(
+    cx: &Context<'_>,
+    pending: Growth,
+    invalidations: &Invalidations,
+    op: &Op,
+    bounded: Growth,
+    place: Place,
+) -> Need {
+    let writes_keys = bounded.estimates > 0;
+    let (growth, bytes) = if writes_keys { present_growth(cx, pending, op) } else { (bounded, 0) };
+    let is_settled = !writes_keys || op.keys().into_iter().all(|key| invalidations.is_open(key));
+    let growth = if is_settled { growth } else { Growth::between(bytes, bounded.most) };
+    Need {
+        demand: op.demand(),
+        share: reserve_share(cx, op),
+        advances_job: op.advances_job(),
+        command_bytes: signed(op.weight() as u64),
+        bound_bytes: bounded.most,
+        bytes: bytes.max(0),
+        growth: growth.with_others(bounded.others),
+        is_settled,
+        place,
     }
 }
 
@@ -87,16 +84,12 @@ fn other_bytes(cx: &Context<'_>, op: &Op, summary: &Summary) -> i64 {
 pub(super) fn reserve_share(cx: &Context<'_>, op: &Op) -> Option<ReserveShare> {
     let (state, bug) = (&cx.applied.state, cx.config.bug);
     let queues = state.queues.view();
-    // A leader cannot tell for which job a lock is. So while jobs wait for room, a few locks are
-    // granted as if the oldest job needed them.
-    let has_few_locks = || {
-        signed(state.locks.len() as u64 * ROW_MEMORY_BYTES)
-            < reserve_bytes(cx.resources.memory) / RESERVE_PARTS
-    };
     let share = match op {
         Op::Lock(_) if bug.is(Bug::FullNodeRefusesLocks) => ReserveShare::None,
-        Op::Lock(_) if queues.job_hold.get().is_some() && has_few_locks() => ReserveShare::OldestJob,
-        Op::Lock(_) => ReserveShare::Lock,
+        Op::Lock(_) => {
+            let lock_bytes = state.locks.len() as u64 * ROW_MEMORY_BYTES;
+            share_of_lock(cx.resources.memory, queues.job_hold.get().is_some(), lock_bytes)
+        }
         Op::Multi(_) if op.advances_job() => {
             let shares =
                 op.commands().iter().map(|op| queues.reserve_share(op).unwrap_or(ReserveShare::Result));

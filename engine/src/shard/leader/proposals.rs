@@ -21,10 +21,10 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Wire;
 
 use super::context::Context;
-use super::growth::Growth;
 use super::request::Write;
 use super::time_entries::TimeEntries;
 use super::weights::TURN_WEIGHT;
+use crate::capacity::usage::Growth;
 use crate::consensus::Consensus;
 use crate::deliberate_bugs::Bug;
 use crate::flow_control::{WINDOW_BYTES_MIN, Window};

@@ -5,7 +5,7 @@ use core::ops::RangeInclusive;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
 use quorate_protocol::peer::{ForwardedRequest, Principal, Response, SharedWork, Work};
 
-use super::growth::Growth;
+use crate::capacity::usage::Growth;
 use crate::shard::output::PendingOutput;
 use crate::state::command_batch::Logged;
 use crate::state::outcome::Requester;

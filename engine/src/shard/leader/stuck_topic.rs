@@ -1,10 +1,12 @@
 //! Notices that no job of a topic can end for lack of room, so that only an operator can help.
 
+use alloc::format;
+use alloc::string::String;
 use bytes::Bytes;
 use quorate_protocol::op::Op;
 
 use super::context::Context;
-use crate::shard::shortage::describe_stuck_topic;
+use crate::capacity::usage::Shortage;
 
 /// A topic is stuck when its jobs have got nothing but refusals for this time.
 const STUCK_AFTER_US: u64 = 10_000_000;
@@ -21,6 +23,16 @@ struct Refusals {
 
 #[derive(Debug, Default)]
 pub(super) struct StuckTopic(Option<Refusals>);
+
+/// For the log and for STATUS.
+pub(in crate::shard) fn describe_stuck_topic(shortage: Shortage, topic: &[u8]) -> String {
+    let resource = if matches!(shortage, Shortage::Disk(_)) { "disk space" } else { "memory" };
+    format!(
+        "{shortage}, and no job of the topic '{}' can end; remove some jobs that have begun (quorate job remove) \
+         or other data, or give the node more {resource}",
+        topic.escape_ascii()
+    )
+}
 
 /// The topic of the job whose handler has sent this command.
 fn topic_of(op: &Op) -> Option<&Bytes> {

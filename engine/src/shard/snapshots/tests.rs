@@ -6,10 +6,11 @@ use quorate_protocol::id::{Boot, ClusterId, Identity, Replica, ShardId};
 use quorate_protocol::limits::IN_FLIGHT_MAX;
 use quorate_protocol::peer::RaftMessage;
 
+use crate::capacity::usage::MemoryLimit;
 use crate::consensus::SNAPSHOT;
 use crate::deliberate_bugs::ActiveBug;
 use crate::journal::{Configuration, HardState, Meta};
-use crate::shard::{MemoryLimit, ReplicaConfig};
+use crate::shard::ReplicaConfig;
 use crate::snapshot::Writer;
 use crate::state::State;
 

@@ -3,7 +3,10 @@
 //! Events go as soon as a resource has less than its margin left, but only if they take enough to
 //! end the shortage. Otherwise the histories stop growing when a quarter of the margin is left.
 
+use quorate_protocol::resources::NodeMemory;
+
 use super::room::signed;
+use crate::capacity::thresholds::{SHORTAGE_PARTS, disk_margin_bytes, event_margin_bytes};
 
 /// What a node has left of one resource, and what its histories take of it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,16 +24,24 @@ impl HistoryRoom {
 
     /// `spare_bytes` is the space before the reserve, with what the node is about to free.
     pub(crate) fn of_disk(spare_bytes: i64, reserve_bytes: u64, history_bytes: u64) -> Self {
-        Self { spare_bytes, margin_bytes: signed(reserve_bytes / 2), growth_bytes: 0, history_bytes }
+        Self {
+            spare_bytes,
+            margin_bytes: signed(disk_margin_bytes(reserve_bytes)),
+            growth_bytes: 0,
+            history_bytes,
+        }
+    }
+
+    pub(crate) fn of_memory(spare_bytes: i64, memory: NodeMemory, history_bytes: u64) -> Self {
+        Self { spare_bytes, margin_bytes: signed(event_margin_bytes(memory)), growth_bytes: 0, history_bytes }
     }
 
     fn lowest_bytes(self) -> i64 {
         self.spare_bytes.saturating_sub(self.growth_bytes)
     }
 
-    /// A small history stays, because the shortage would be back at once.
     fn droppable_bytes(self) -> i64 {
-        (signed(self.history_bytes) - self.margin_bytes / 4).max(0)
+        (signed(self.history_bytes) - self.margin_bytes / signed(SHORTAGE_PARTS)).max(0)
     }
 
     /// Returns true if a write of `needed_bytes` fits when the histories have given way.
@@ -39,7 +50,7 @@ impl HistoryRoom {
     }
 
     /// What the histories must give up, so that the margin stays after a write of `needed_bytes`.
-    pub(super) fn dropped_bytes(self, needed_bytes: i64) -> i64 {
+    pub(crate) fn dropped_bytes(self, needed_bytes: i64) -> i64 {
         let missing_bytes =
             self.margin_bytes.saturating_add(needed_bytes).saturating_sub(self.lowest_bytes());
         if self.can_fit(needed_bytes) { missing_bytes.clamp(0, self.droppable_bytes()) } else { 0 }
@@ -50,8 +61,8 @@ impl HistoryRoom {
         self.droppable_bytes() > 0 && self.can_fit(0)
     }
 
-    pub(super) fn stops_growth(self) -> bool {
-        self.lowest_bytes() < self.margin_bytes / 4
+    pub(crate) fn stops_growth(self) -> bool {
+        self.lowest_bytes() < self.margin_bytes / signed(SHORTAGE_PARTS)
     }
 
     /// The fullest of the `replicas` that events can help. `self` is the room of the disks that the

@@ -1,22 +1,42 @@
 //! What a replica knows of the disk space and the memory of the nodes of its shard.
 
-use alloc::format;
-use alloc::string::String;
 use core::fmt;
 
+use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::id::NodeId;
+use quorate_protocol::limits::STORE_MAX;
+use quorate_protocol::members::SharedSettings;
 use quorate_protocol::resources::NodeMemory;
 
-use super::config::MemoryLimit;
 use super::history_room::HistoryRoom;
-use super::room::{Room, margin_bytes, reserve_bytes};
+use super::room::{Room, signed};
+use crate::capacity::thresholds::{JOB_MARGIN_PARTS, SHORTAGE_PARTS, ample_key_bytes, key_margin_bytes};
 
-/// Nodes may cache further keys while one part in this many of the memory is free. So caches never
-/// take the last memory from writes.
-const CACHING_FREE_PARTS: u64 = 32;
-/// The memory of a failed job with a long reason.
-const RETURNED_JOB_BYTES: i64 = 1300;
-const RETURNS_MIN: u32 = 8;
+/// The memory limit of the keys of a shard.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct MemoryLimit {
+    /// The limit in bytes.
+    pub max: u64,
+    /// The databases whose least recently used keys are evicted when the limit is reached.
+    pub evictable: DatabaseSet,
+}
+
+impl MemoryLimit {
+    pub(crate) fn of_shard(settings: SharedSettings, shard_count: u16) -> Self {
+        let max = (settings.store_max_bytes / u64::from(shard_count.max(1))).min(STORE_MAX);
+        Self { max, evictable: settings.evictable }
+    }
+
+    pub(crate) fn evicts(self) -> bool {
+        !self.evictable.is_empty()
+    }
+}
+
+impl Default for MemoryLimit {
+    fn default() -> Self {
+        Self { max: STORE_MAX, evictable: DatabaseSet::default() }
+    }
+}
 
 /// Why a shard refuses writes that add data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,17 +56,7 @@ impl fmt::Display for Shortage {
     }
 }
 
-/// For the log and for STATUS.
-pub(super) fn describe_stuck_topic(shortage: Shortage, topic: &[u8]) -> String {
-    let resource = if matches!(shortage, Shortage::Disk(_)) { "disk space" } else { "memory" };
-    format!(
-        "{shortage}, and no job of the topic '{}' can end; remove some jobs that have begun (quorate job remove) \
-         or other data, or give the node more {resource}",
-        topic.escape_ascii()
-    )
-}
-
-/// The resources of the nodes that hold a shard (`engine/resources.rs`).
+/// The resources of the nodes that hold a shard (`capacity/replicas.rs`).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ShardResources {
     /// A node with a full disk, if it leads the shard or no majority has space.
@@ -113,26 +123,28 @@ impl ShardResources {
         self.full_disk.map(Shortage::Disk).or(full_memory)
     }
 
-    /// Returns true if the fullest node has at most a quarter of `margin_bytes` free. A shortage
-    /// lasts until it has more.
+    /// Returns true if the fullest node is full, or has not recovered from that.
     pub(crate) fn lacks_room(&self) -> bool {
-        self.memory.free_bytes <= margin_bytes(self.memory) / 4
+        self.memory.free_bytes <= key_margin_bytes(self.memory) / SHORTAGE_PARTS
     }
 
     /// Returns true if keys may be evicted for a node.
-    pub(super) fn can_evict(&self) -> bool {
+    pub(crate) fn can_evict(&self) -> bool {
         self.key_limit.evicts() && self.eviction_helps
     }
 
-    /// Returns `Nack::returns_max`. These jobs take a small part of the reserve, so that locks and
-    /// results still fit after several groups have failed.
-    pub(super) fn returns_max(&self) -> Option<u32> {
-        let jobs = reserve_bytes(self.memory) / 64 / RETURNED_JOB_BYTES;
-        self.lacks_room().then(|| u32::try_from(jobs).unwrap_or(u32::MAX).max(RETURNS_MIN))
+    /// Returns true if no refusal and no eviction is near for a shard with `key_bytes`.
+    pub(crate) fn is_ample(&self, key_bytes: i64) -> bool {
+        key_bytes <= ample_key_bytes(signed(self.key_limit.max)) && !self.lacks_room()
     }
 
-    /// Returns true if nodes may cache further keys.
-    pub(super) fn has_memory_for_caching(&self) -> bool {
-        self.memory.free_bytes > self.memory.capacity_bytes / CACHING_FREE_PARTS
+    /// The memory that eviction keeps free on the fullest node.
+    pub(crate) fn kept_free_bytes(&self) -> i64 {
+        if self.key_limit.evicts() { signed(key_margin_bytes(self.memory)) } else { 0 }
+    }
+
+    /// Jobs are held back when less than this is free.
+    pub(crate) fn job_margin_bytes(&self) -> i64 {
+        signed(self.node_step_bytes.min(self.memory.capacity_bytes / JOB_MARGIN_PARTS))
     }
 }

@@ -3,7 +3,7 @@
 /// The bytes by which commands increase the memory of a replica. They are negative if the commands
 /// release memory.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Growth {
+pub(crate) struct Growth {
     /// The most by which the keys grow. It is exact if there are no `estimates`.
     pub most: i64,
     /// The growth of the keys if the commands only release memory.
@@ -15,30 +15,30 @@ pub(super) struct Growth {
 }
 
 impl Growth {
-    pub(super) fn exactly(bytes: i64) -> Self {
+    pub(crate) fn exactly(bytes: i64) -> Self {
         Self { most: bytes, released: bytes.min(0), estimates: 0, others: 0 }
     }
 
     /// The growth by a command that may also have no effect.
-    pub(super) fn between(least: i64, most: i64) -> Self {
+    pub(crate) fn between(least: i64, most: i64) -> Self {
         Self { most: most.max(0), released: least.min(0), estimates: 1, others: 0 }
     }
 
-    pub(super) fn with_others(self, others: i64) -> Self {
+    pub(crate) fn with_others(self, others: i64) -> Self {
         Self { others, ..self }
     }
 
     /// The least by which the keys grow. An uncertain command may undo what others have added.
-    pub(super) fn least(self) -> i64 {
+    pub(crate) fn least(self) -> i64 {
         if self.estimates == 0 { self.most } else { self.released }
     }
 
     /// What the commands certainly add.
-    pub(super) fn certain_bytes(self) -> i64 {
+    pub(crate) fn certain_bytes(self) -> i64 {
         self.least().max(0) + self.others
     }
 
-    pub(super) fn plus(self, other: Self) -> Self {
+    pub(crate) fn plus(self, other: Self) -> Self {
         Self {
             most: self.most + other.most,
             released: self.released + other.released,
@@ -47,7 +47,7 @@ impl Growth {
         }
     }
 
-    pub(super) fn minus(self, other: Self) -> Self {
+    pub(crate) fn minus(self, other: Self) -> Self {
         Self {
             most: self.most - other.most,
             released: self.released - other.released,

@@ -1,0 +1,112 @@
+//! Decides which of the nodes with a replica limits a shard.
+//!
+//! | resource | limited by | reason |
+//! |---|---|---|
+//! | memory | the fullest node | a follower cannot refuse a committed command |
+//! | disk, for writes | the leader, and a majority | a full follower can ignore entries |
+//! | disk, for histories | the fullest node that they can help | it must stay able to take over |
+
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use quorate_protocol::id::{NodeId, Replica};
+
+use super::reclaim::eviction_helps;
+use super::usage::{Disk, DiskRoom, HistoryRoom, NodeState, Room};
+use crate::deliberate_bugs::{ActiveBug, Bug};
+use crate::persistent_types::Configuration;
+
+/// The replicas of one shard.
+#[derive(Clone, Copy)]
+pub(crate) struct Replicas<'a> {
+    pub conf: &'a Configuration,
+    pub leader: Option<NodeId>,
+    /// This node, and all that have ever reported to it.
+    pub states: &'a BTreeMap<NodeId, NodeState>,
+}
+
+impl Replicas<'_> {
+    fn nodes(self) -> impl Iterator<Item = NodeId> {
+        let Configuration { voters, outgoing, learners, .. } = self.conf;
+        voters.iter().chain(outgoing).chain(learners).map(|replica| replica.node)
+    }
+
+    fn known(self) -> impl Iterator<Item = (NodeId, NodeState)> {
+        self.nodes().filter_map(move |node| Some((node, *self.states.get(&node)?)))
+    }
+
+    /// During a change of the voters, the old and the new ones each need a majority.
+    fn voter_sets(&self) -> impl Iterator<Item = &Vec<Replica>> {
+        [&self.conf.voters, &self.conf.outgoing].into_iter().filter(|voters| !voters.is_empty())
+    }
+
+    fn disk_of(self, node: NodeId) -> Option<DiskRoom> {
+        self.states.get(&node)?.disk
+    }
+
+    pub(crate) fn with_least_memory(self) -> Option<(NodeId, NodeState)> {
+        self.known().min_by_key(|(_, NodeState { memory, .. })| {
+            (!memory.is_exhausted, memory.free_bytes, Reverse(memory.excess_bytes.unwrap_or(u64::MAX)))
+        })
+    }
+
+    pub(crate) fn eviction_helps_all(self) -> bool {
+        self.known().all(|(_, node)| eviction_helps(node.memory, node.eviction.evictable_bytes))
+    }
+
+    pub(crate) fn any_ignores_entries(self) -> bool {
+        self.known().any(|(_, node)| node.ignores_entries)
+    }
+
+    /// Returns true if the shard can commit without the nodes that are full or silent.
+    pub(crate) fn has_majority_with_space(self) -> bool {
+        let has_space = |voter: &&Replica| self.disk_of(voter.node).is_some_and(|disk| !disk.is_full);
+        self.voter_sets().all(|voters| 2 * voters.iter().filter(has_space).count() > voters.len())
+    }
+
+    /// A node with a full disk, if the shard cannot commit without it.
+    pub(crate) fn full_disk(self, needs_full_replicas: bool) -> Option<NodeId> {
+        let is_full = |node: &NodeId| self.disk_of(*node).is_some_and(|disk| disk.is_full);
+        let full_replica = if needs_full_replicas { self.nodes().find(is_full) } else { None };
+        self.leader.filter(is_full).or(full_replica)
+    }
+
+    /// The space that the `own` disk and a majority have. `is_full` is true with a `full_disk`.
+    pub(crate) fn disk_for_writes(self, own: Disk, is_full: bool) -> Room {
+        let of_majority = |voters: &Vec<Replica>| {
+            let disks = voters.iter().filter_map(|voter| self.disk_of(voter.node));
+            let mut spare: Vec<i64> = disks.map(|disk| disk.spare_bytes).collect();
+            spare.sort_unstable();
+            spare.get(spare.len().saturating_sub(voters.len() / 2 + 1)).copied()
+        };
+        let spare_bytes = self.voter_sets().filter_map(of_majority).fold(own.room.spare_bytes, i64::min);
+        // A disk stays full until it has a margin.
+        let spare_bytes = if is_full { spare_bytes.min(0) } else { spare_bytes.max(1) };
+        Room::of_disk(spare_bytes, own.reserve_bytes, !own.has_space_for(0))
+    }
+
+    /// The disk for which the histories give way. Those of this shard have `history_bytes`.
+    pub(crate) fn disk_for_histories(
+        self,
+        for_writes: Room,
+        own: &NodeState,
+        history_bytes: u64,
+        bug: ActiveBug,
+    ) -> HistoryRoom {
+        let reserve_bytes = for_writes.reserve_bytes.unsigned_abs();
+        let spare_bytes = for_writes.spare_bytes.saturating_add(own.history_disk.expected_bytes.max(0));
+        let needed = HistoryRoom::of_disk(spare_bytes, reserve_bytes, own.history_disk.history_bytes);
+        if bug.is(Bug::HistoryFillsMinority) {
+            return needed;
+        }
+        let least_bytes = if bug.is(Bug::FutileEventDrops) { 0 } else { i64::MIN };
+        let rooms = self.known().filter_map(|(_, node)| node.history_room(reserve_bytes));
+        needed.or_fuller(rooms.map(|room| HistoryRoom {
+            // A new replica has no events yet, but will get those of this one.
+            history_bytes: room.history_bytes.max(history_bytes),
+            spare_bytes: room.spare_bytes.max(least_bytes),
+            ..room
+        }))
+    }
+}

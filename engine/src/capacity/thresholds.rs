@@ -1,0 +1,136 @@
+//! Each reserve, margin and delay of the rules, with its reason. All of them are tuning.
+//!
+//! A name that ends in `_PARTS` is a divisor: `X_PARTS = 8` means an eighth.
+
+use quorate_protocol::resources::{NodeMemory, ReserveShare};
+
+// --- The reserves ---
+
+/// A third of the capacity, unless that is large (`server/src/memory/gauge.rs`). The reserve of the
+/// disk is `Config::disk_reserve`.
+pub(super) fn memory_reserve_bytes(memory: NodeMemory) -> u64 {
+    (memory.capacity_bytes / 3).min((256 << 20) + memory.capacity_bytes / 15)
+}
+
+pub(super) const RESERVE_PARTS: i64 = 32;
+
+/// A command may use a reserve until this many of its `RESERVE_PARTS` are used.
+pub(super) struct UsableParts {
+    pub memory: i64,
+    pub disk: i64,
+}
+
+/// The closer a command brings a job to its end, the more it may use.
+pub(super) fn usable_parts(share: ReserveShare) -> UsableParts {
+    match share {
+        ReserveShare::None => UsableParts { memory: 0, disk: 0 },
+        ReserveShare::NewJob => UsableParts { memory: 4, disk: 8 },
+        ReserveShare::Lock => UsableParts { memory: 4, disk: 16 },
+        ReserveShare::BegunJob => UsableParts { memory: 6, disk: 12 },
+        ReserveShare::DeliveredJob => UsableParts { memory: 7, disk: 14 },
+        ReserveShare::Result => UsableParts { memory: 8, disk: 16 },
+        ReserveShare::FavoredJob => UsableParts { memory: 10, disk: 20 },
+        ReserveShare::OldestJob => UsableParts { memory: 14, disk: 24 },
+    }
+}
+
+/// The end of the disk reserve is for votes, deletions, and the snapshot that follows them.
+pub(super) const DISK_FLOOR_PARTS: u64 = 16;
+/// A full follower may use this part of its reserve for the entries that drop events.
+pub(super) const FULL_FOLLOWER_PARTS: u64 = 2;
+
+/// What a full disk must free to recover, so that its state does not change with every write. A
+/// small disk may never have more than the node can free by deleting its `stored_bytes`.
+pub(super) fn disk_recovery_bytes(reserve_bytes: u64, stored_bytes: u64) -> u64 {
+    stored_bytes.clamp(reserve_bytes / DISK_FLOOR_PARTS, reserve_bytes / 5 * 2)
+}
+
+// --- The margins: data gives way when less than this is left before the reserve ---
+
+pub(super) fn job_key_margin_bytes(memory: NodeMemory) -> u64 {
+    key_margin_bytes(memory) / 2 * 3
+}
+
+pub(super) fn event_margin_bytes(memory: NodeMemory) -> u64 {
+    key_margin_bytes(memory) / 4 * 5
+}
+
+/// Eviction keeps this much free for locks and messages.
+pub(super) fn key_margin_bytes(memory: NodeMemory) -> u64 {
+    memory.capacity_bytes / 16
+}
+
+/// For the files whose removal loses no data.
+pub(super) fn file_margin_bytes(disk_reserve_bytes: u64) -> u64 {
+    disk_reserve_bytes
+}
+
+/// For the keys of finished jobs, and for events.
+pub(super) fn disk_margin_bytes(disk_reserve_bytes: u64) -> u64 {
+    disk_reserve_bytes / 2
+}
+
+/// A shortage lasts until more than this part of a margin is free. Events of that size stay,
+/// because the shortage would be back at once.
+pub(super) const SHORTAGE_PARTS: u64 = 4;
+
+// --- Admission ---
+
+/// Below this, the keys are far from their limit, and a write needs no exact size.
+pub(super) fn ample_key_bytes(limit_bytes: i64) -> i64 {
+    limit_bytes / 4 * 3
+}
+
+/// The same for a node, while the writes in progress take less than this part of its free memory.
+pub(super) const AMPLE_MEMORY_PARTS: i64 = 8;
+/// The worst case may exceed the limit of the keys by this part, if eviction would correct that or
+/// a write seems to need nothing. Otherwise a full shard would take the writes of a key one by one.
+pub(super) const KEY_TOLERANCE_PARTS: i64 = 64;
+/// The memory of a node is not measured more exactly than this.
+pub(super) const NODE_TOLERANCE_BYTES: i64 = 1 << 20;
+/// A write up to this size that adds nothing pauses only for a node whose memory is exhausted.
+pub(super) const SHORT_WRITE_BYTES: i64 = 4 << 10;
+/// Nodes cache further keys only while this part of the memory is free, which is left to writes.
+pub(super) const CACHING_FREE_PARTS: u64 = 32;
+/// The unapplied entries of a follower may take this part of its free memory, or the minimum.
+pub(super) const BACKLOG_PARTS: u64 = 8;
+pub(super) const BACKLOG_MIN_BYTES: u64 = 12 << 20;
+/// The pieces of fetched snapshots take this part of the capacity. The sender needs as much, and on
+/// a full node that is half of the share of the reserve that LOCK has.
+pub(super) const FETCH_WINDOW_PARTS: u64 = 48;
+
+// --- The pace of reclaiming: nodes measure late, so too much would go without it ---
+
+/// Background eviction takes this part of the evictable keys in each `SLICE_US`.
+pub(super) const SLICE_PARTS: u64 = 32;
+/// Nodes measure freed memory within this time.
+pub(super) const SLICE_US: u64 = 100_000;
+/// Files go only after a snapshot.
+pub(super) const DISK_SLICE_US: u64 = 10_000_000;
+/// The regular report of each node arrives within this time.
+pub(super) const REPORTED_WITHIN_US: u64 = 500_000;
+/// After this time, the report of a silent node no longer counts.
+pub(crate) const REPORT_VALID_US: u64 = 2_000_000;
+/// Writes wait this long for evicted memory, which is well below the timeouts of clients.
+pub(super) const PAUSE_MAX_US: u64 = 2_000_000;
+/// A refusal lets leaders evict for this time, which is enough for all slices.
+pub(crate) const BACKGROUND_EVICTION_US: u64 = 5_000_000;
+/// A snapshot follows this long after a large deletion, so that a long one causes few snapshots.
+pub(super) const SHRINK_DELAY_US: u64 = 4_000_000;
+/// Snapshots are not paced while only this part of the memory is free.
+pub(super) const UNPACED_MEMORY_PARTS: u64 = 8;
+
+// --- Jobs ---
+
+/// Jobs are held back when their steps could not double, but not while this part of the capacity is
+/// free.
+pub(super) const JOB_MARGIN_PARTS: u64 = 4;
+/// When no job has moved for this time, each group gets up to `AFTER_STALL_MAX` new ones.
+pub(super) const STALL_US: u64 = 2_000_000;
+pub(super) const AFTER_STALL_MAX: u32 = 4;
+/// The failed jobs of a group take this part of the reserve before it is slowed down. So locks and
+/// results still fit after several groups have failed.
+pub(super) const FAILED_JOB_PARTS: u64 = 64;
+pub(super) const FAILED_JOBS_MIN: u32 = 8;
+/// The memory of a failed job with a long reason.
+pub(super) const FAILED_JOB_BYTES: u64 = 1300;
