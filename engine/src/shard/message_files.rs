@@ -77,8 +77,8 @@ pub(super) struct MessageFiles {
     is_loading: bool,
     /// True if a snapshot that is due has waited for a file. It then starts no further one.
     has_delayed_snapshot: bool,
-    /// The message file of a snapshot that this replica fetches from another node.
-    fetched: Option<FileNumber>,
+    /// The message files of a snapshot that this replica fetches from another node.
+    fetched: BTreeSet<FileNumber>,
     /// The parts (chunks) of message files that the newest snapshot names, in the order of their
     /// messages.
     snapshot: Vec<MappedChunk>,
@@ -116,18 +116,19 @@ impl MessageFiles {
         self.work = Work::Writing(file);
     }
 
-    /// Returns the number for the message file of a snapshot that this replica fetches.
-    pub(super) fn begin_fetch(&mut self) -> FileNumber {
+    /// Returns the number for a further message file of a snapshot that this replica fetches.
+    pub(super) fn add_fetched(&mut self) -> FileNumber {
         let file = self.next_file();
-        self.fetched = Some(file);
+        self.fetched.insert(file);
         file
     }
 
-    /// Removes the message file of a fetched snapshot that the replica gives up.
+    /// Removes the message files of a fetched snapshot that the replica gives up.
     pub(super) fn cancel_fetch(&mut self, queue: &mut FileQueue) {
-        if let Some(file) = self.fetched.take() {
-            self.lengths.remove(&file);
-            queue.push(Io::Remove { file: File::Messages(self.shard, file) });
+        for file in take(&mut self.fetched) {
+            if self.lengths.remove(&file).is_some_and(|length| length > 0) {
+                queue.push(Io::Remove { file: File::Messages(self.shard, file) });
+            }
         }
     }
 
@@ -242,7 +243,7 @@ impl MessageFiles {
     /// of this snapshot are needed.
     pub(super) fn install_snapshot(&mut self, state: &State) {
         self.work = Work::Idle;
-        self.fetched = None;
+        self.fetched.clear();
         self.has_delayed_snapshot = false;
         self.next_snapshot = Vec::new();
         self.set_snapshot(state.queues.store().chunks(), state);
@@ -254,7 +255,8 @@ impl MessageFiles {
         named.dedup();
         let mut needed = BTreeSet::from_iter(named);
         needed.extend(state.queues.store().files());
-        needed.extend(self.unfinished().into_iter().chain(self.fetched));
+        needed.extend(self.unfinished());
+        needed.extend(&self.fetched);
         let unneeded: Vec<FileNumber> =
             self.lengths.keys().copied().filter(|file| !needed.contains(file)).collect();
         for file in unneeded {
@@ -297,6 +299,10 @@ impl MessageFiles {
         self.work == Work::Syncing(file)
     }
 
+    pub(super) fn usual_file_bytes(&self) -> u64 {
+        self.memory_max_bytes as u64
+    }
+
     fn file_limit(&self) -> u64 {
         (FILE_LIMIT * self.memory_max_bytes) as u64
     }
@@ -323,7 +329,7 @@ impl MessageFiles {
         self.check_next_chunk();
         match self.work {
             Work::Idle if may_begin && !state.queues.store().is_being_scanned() => {
-                // The file of a fetched or restored snapshot can be far larger than the memory.
+                // The file that is being reclaimed can be far larger than the memory.
                 if state.queues.store().memory_bytes() > self.memory_max_bytes {
                     self.begin_file();
                 } else if !self.is_loading && pace.has_credit() {
@@ -484,7 +490,7 @@ mod tests {
         };
         let mut files = MessageFiles {
             lengths: [(1, 10), (2, 10), (3, 10), (4, 10)].into(),
-            fetched: Some(4),
+            fetched: [4].into(),
             snapshot: vec![chunk(1)],
             next_snapshot: vec![chunk(2)],
             ..MessageFiles::default()

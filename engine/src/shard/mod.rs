@@ -16,6 +16,7 @@ mod checkpoints;
 mod cold_messages;
 mod config;
 mod dropped_state;
+mod fetched_messages;
 mod file_queue;
 mod footprint;
 mod leader;

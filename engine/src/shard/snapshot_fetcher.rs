@@ -13,9 +13,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::peer::{RaftMessage, SnapshotAt, SnapshotFrame, SnapshotPiece};
-use quorate_protocol::snapshot_chunks::MessageChunks;
 use quorate_protocol::wire::Malformed;
 
+use super::fetched_messages::FetchedMessages;
 use super::file_queue::{FileQueue, Synced};
 use super::message_files::MessageFiles;
 use super::snapshot_writer::POSTPONEMENT_US;
@@ -26,7 +26,7 @@ use crate::journal::{File, Io, Meta};
 use crate::shard_time::TICK;
 use crate::snapshot::{Header, Loader};
 use crate::state::State;
-use crate::state::queues::{FileNumber, MappedChunk};
+use crate::state::queues::FileNumber;
 use crate::timing::Timing;
 
 /// If the sender has sent no piece to this node for this time, the replica requests the missing
@@ -54,11 +54,8 @@ pub(super) struct Storage<'a> {
 enum Part {
     /// The snapshot file.
     State,
-    /// The messages that the snapshot file names, with their total length. They are written to a
-    /// new message file.
-    Messages { file: FileNumber, length: u64 },
-    /// All messages are in the message file, which is being mapped into memory and then loaded.
-    Loading { file: FileNumber, chunks: Option<MessageChunks> },
+    /// The messages that the snapshot file names.
+    Messages(FetchedMessages),
     /// Everything is loaded. The snapshot file is being synced.
     Complete,
 }
@@ -85,22 +82,22 @@ impl Fetch {
     }
 
     fn lacks_data(&self) -> bool {
-        match self.part {
+        match &self.part {
             Part::State => true,
-            Part::Messages { length, .. } => self.received < length,
-            Part::Loading { .. } | Part::Complete => false,
+            Part::Messages(messages) => self.received < messages.length(),
+            Part::Complete => false,
         }
     }
 
     fn is_at_messages(&self) -> bool {
-        matches!(self.part, Part::Messages { .. } | Part::Loading { .. })
+        matches!(self.part, Part::Messages(_))
     }
 
     fn has_data_to_load(&self) -> bool {
         match &self.part {
             Part::State => self.loader.has_work(),
-            Part::Loading { chunks, .. } => chunks.is_some(),
-            Part::Messages { .. } | Part::Complete => false,
+            Part::Messages(messages) => messages.has_data_to_load(),
+            Part::Complete => false,
         }
     }
 
@@ -110,21 +107,22 @@ impl Fetch {
 
     /// Loads data until `budget` is used up. Returns true when the whole snapshot is loaded.
     fn load(&mut self, message_files: &mut MessageFiles, budget: &mut usize) -> Result<bool, Malformed> {
-        if let Part::Loading { file, chunks: Some(chunks) } = &mut self.part {
-            return load_chunks(*file, chunks, self.loader.state(), budget);
+        if let Part::Messages(messages) = &mut self.part {
+            return messages.load(self.loader.state(), budget);
         }
         if !self.loader.work(budget)? {
             return Ok(false);
         }
         self.file_bytes = self.received;
-        let length = self.loader.state().queues.store().missing_bytes();
-        if length > 0 {
-            self.part = Part::Messages { file: message_files.begin_fetch(), length };
+        let has_messages = self.loader.state().queues.store().lacks_chunks();
+        if has_messages {
+            self.part =
+                Part::Messages(FetchedMessages::new(self.offer.shard, self.loader.state(), message_files));
             self.received = 0;
             self.requested = 0;
             self.early.clear();
         }
-        Ok(length == 0)
+        Ok(!has_messages)
     }
 }
 
@@ -166,8 +164,7 @@ impl SnapshotFetcher {
         let Fetch { part, file_bytes, received, .. } = self.fetch.as_ref()?;
         match part {
             Part::State => Some((*received, None)),
-            Part::Messages { length, .. } => Some((file_bytes + received, Some(file_bytes + length))),
-            Part::Loading { .. } => Some((file_bytes + received, Some(file_bytes + received))),
+            Part::Messages(messages) => Some((file_bytes + received, Some(file_bytes + messages.length()))),
             Part::Complete => None,
         }
     }
@@ -178,8 +175,8 @@ impl SnapshotFetcher {
 
     pub(super) fn unfetched_message_bytes(&self) -> u64 {
         match &self.fetch {
-            Some(Fetch { part: Part::Messages { length, .. }, received, .. }) => {
-                length.saturating_sub(*received)
+            Some(Fetch { part: Part::Messages(messages), received, .. }) => {
+                messages.length().saturating_sub(*received)
             }
             _ => 0,
         }
@@ -241,7 +238,7 @@ impl SnapshotFetcher {
             fetch.waiting_since_us = now;
             return;
         }
-        let end = if let Part::Messages { length, .. } = fetch.part { length } else { u64::MAX };
+        let end = if let Part::Messages(messages) = &fetch.part { messages.length() } else { u64::MAX };
         while fetch.requested < (fetch.received + window).min(end) {
             let at = fetch.at(self.shard, fetch.requested);
             if !fetch.early.contains_key(&at.offset) {
@@ -289,16 +286,8 @@ impl SnapshotFetcher {
         }
         fetch.waiting_since_us = now;
         fetch.received += bytes.len() as u64;
-        if let Part::Messages { file: number, length } = fetch.part {
-            storage.message_files.add_length(number, bytes.len());
-            let file = File::Messages(self.shard, number);
-            let write = Io::Write { file, offset, bytes };
-            if fetch.received < length {
-                storage.queue.push(write);
-            } else {
-                fetch.part = Part::Loading { file: number, chunks: None };
-                storage.queue.push_sync(Synced::Messages(number), vec![write, Io::Sync { file }]);
-            }
+        if let Part::Messages(messages) = &fetch.part {
+            messages.write(offset, bytes, storage.message_files, storage.queue);
         } else {
             fetch.loader.take(bytes.clone());
             storage.queue.push(Io::Write { file: File::Snapshot(self.shard, index), offset, bytes });
@@ -314,13 +303,15 @@ impl SnapshotFetcher {
         storage: &mut Storage<'_>,
     ) {
         let Some(fetch) = &mut self.fetch else { return };
-        let Part::Loading { file, chunks } = &mut fetch.part else { return };
+        let Part::Messages(messages) = &mut fetch.part else { return };
         match bytes {
-            Some(bytes) if *file == mapped => {
-                *chunks = Some(MessageChunks::new(self.shard, bytes));
+            // The file belongs to an earlier fetch.
+            _ if !messages.has_file(mapped) => {}
+            Some(bytes) => {
+                messages.set_mapping(mapped, &bytes);
                 fetch.waiting_since_us = now;
             }
-            _ => self.cancel(storage),
+            None => self.cancel(storage),
         }
     }
 
@@ -418,22 +409,4 @@ impl SnapshotFetcher {
             accepted.state.discard(deferred);
         }
     }
-}
-
-/// Loads chunks of messages until `budget` is used up. Returns true when no chunk is left.
-fn load_chunks(
-    file: FileNumber,
-    chunks: &mut MessageChunks,
-    state: &mut State,
-    budget: &mut usize,
-) -> Result<bool, Malformed> {
-    while *budget > 0 {
-        let Some(chunk) = chunks.next() else {
-            let lacks_chunks = state.queues.store().lacks_chunks();
-            return if lacks_chunks { Err(Malformed("messages are missing")) } else { Ok(true) };
-        };
-        *budget = budget.saturating_sub(chunk.payload.len());
-        state.queues.load_chunk(MappedChunk::new(file, chunk))?;
-    }
-    Ok(false)
 }

@@ -22,6 +22,7 @@ use quorate_engine::state::State;
 use quorate_protocol::backup::format_utc;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
+use quorate_protocol::snapshot_chunks::MessageChunks;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::backup_reader::{Backup, load};
@@ -33,6 +34,10 @@ use crate::storage::{OpenError, RestoreTarget};
 
 /// Queue messages are copied in pieces of this size.
 const PIECE_BYTES: usize = 1 << 20;
+/// They are cut into files of about this size, because a node frees only whole files. Each file
+/// takes a mapping, so a very large shard gets longer ones.
+const FILE_BYTES: u64 = 16 << 20;
+const FILES_MAX: u64 = 1024;
 /// The clocks of two machines may differ by this much without a warning.
 const CLOCK_TOLERANCE_MS: u64 = 1000;
 const LARGE_IDS: &str = "warning: some IDs will exceed 2^53; clients that store numbers as doubles, as in JavaScript, must keep them as text";
@@ -142,14 +147,24 @@ fn write_shard(
     if let Some(why) = writer.defect() {
         return Err(format!("the restored shard {} would not load ({why}); report this as a bug", shard.0));
     }
-    if !messages.is_empty() {
-        let mut messages = messages
+    for (file, number) in message_files(shard, messages.clone()).zip(1..) {
+        let mut pieces = file
             .chunks(PIECE_BYTES)
             .inspect(|piece| progress::note_written(piece.len()))
             .map(Bytes::copy_from_slice);
-        length += directory.write(Name::Messages(shard, 1), || messages.next()).map_err(failed)?;
+        length += directory.write(Name::Messages(shard, number), || pieces.next()).map_err(failed)?;
     }
     Ok(length)
+}
+
+/// Cuts a sequence of chunks into the contents of files.
+fn message_files(shard: ShardId, mut rest: Bytes) -> impl Iterator<Item = Bytes> {
+    let file_bytes = FILE_BYTES.max(rest.len() as u64 / FILES_MAX);
+    std::iter::from_fn(move || {
+        let next = MessageChunks::new(shard, rest.clone()).find(|chunk| chunk.offset >= file_bytes);
+        let length = next.and_then(|chunk| usize::try_from(chunk.offset).ok()).unwrap_or(rest.len());
+        (length > 0).then(|| rest.split_to(length))
+    })
 }
 
 fn check_shards(wanted: Option<u16>, saved: u16) -> Result<(), String> {

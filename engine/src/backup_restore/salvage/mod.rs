@@ -171,7 +171,7 @@ impl<'a> Directory<'a> {
         )
         .map_err(|why| undecodable(why.0))?;
         if state.queues.store().lacks_chunks() {
-            let bytes = state.queues.store().missing_bytes();
+            let bytes: u64 = state.queues.store().missing_lengths().sum();
             losses.push(format!(
                 "the messages in {bytes} bytes of message files, which are damaged or missing"
             ));

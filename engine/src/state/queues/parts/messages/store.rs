@@ -608,9 +608,9 @@ impl MessageStore {
         self.chunks.rows.range(..).map(|(_, chunk)| chunk.mapped.clone()).collect()
     }
 
-    /// The length of all chunks to which the loaded snapshot refers and that are not loaded yet.
-    pub(crate) fn missing_bytes(&self) -> u64 {
-        self.chunks.missing.values().map(|chunk_row| FRAME as u64 + u64::from(chunk_row.length)).sum()
+    /// The length of each chunk to which the loaded snapshot refers and that is not loaded yet.
+    pub(crate) fn missing_lengths(&self) -> impl Iterator<Item = u64> {
+        self.chunks.missing.values().map(|chunk_row| FRAME as u64 + u64::from(chunk_row.length))
     }
 
     /// The IDs of all messages, in order.
