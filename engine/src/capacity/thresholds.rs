@@ -74,6 +74,17 @@ pub(super) fn disk_margin_bytes(disk_reserve_bytes: u64) -> u64 {
 /// because the shortage would be back at once.
 pub(super) const SHORTAGE_PARTS: u64 = 4;
 
+// --- Message files ---
+
+/// A file is nearly empty if only this part of it is live. Its compaction costs almost nothing.
+pub(super) const NEARLY_EMPTY_PARTS: u64 = 16;
+/// Deleted messages may always take this part of what the live ones take. That bounds the bytes
+/// that compaction writes for each byte that it frees.
+pub(super) const DELETED_MESSAGE_PARTS: u64 = 16;
+/// Compaction stops this part of the reserve before it would fill the disk. On a disk that is full
+/// already, it may use as much of the reserve.
+pub(super) const COMPACTION_PARTS: u64 = 4;
+
 // --- Admission ---
 
 /// Below this, the keys are far from their limit, and a write needs no exact size.

@@ -13,11 +13,11 @@ use crate::shard::Shard;
 /// The server removes a replaced snapshot, and measures the disk again, within this time.
 const REMOVAL_US: u64 = 1_000_000;
 
-/// A replaced snapshot counts as free space until its removal is measured. Otherwise the disk would
-/// need room for three snapshots in that moment.
+/// A replaced file counts as free space until its removal is measured. Otherwise the disk would
+/// need room for three snapshots in that moment, and events would go for it.
 #[derive(Debug, Default)]
 struct Removals {
-    /// The last sum of `Shard::replaced_snapshot_bytes`.
+    /// The last sum of `Shard::removed_file_bytes`.
     replaced_bytes: u64,
     pending_bytes: u64,
     free_before_bytes: u64,
@@ -122,7 +122,7 @@ impl DiskSpace {
 
     /// Decides whether the disk is full, and logs a change.
     pub(super) fn update(&mut self, now: u64, shards: &LocalShards, fx: &mut Effects) {
-        let replaced_bytes = shards.values().map(Shard::replaced_snapshot_bytes).sum();
+        let replaced_bytes = shards.values().map(Shard::removed_file_bytes).sum();
         let free_bytes = self.disk.free_bytes.saturating_add(self.removals.update(
             now,
             replaced_bytes,

@@ -26,6 +26,7 @@ use super::upkeep_rules::log_max_bytes;
 use crate::capacity::admission::storage::{
     SnapshotWork, backlog_max_bytes, ignores_entries, while_fetching, while_writing,
 };
+use crate::capacity::reclaim::compaction::{compactable_bytes, compaction_room};
 use crate::capacity::reclaim::files::{gain_of_fetch, growth_until_snapshot};
 use crate::capacity::replicas::Replicas;
 use crate::capacity::thresholds::REPORT_VALID_US;
@@ -261,7 +262,9 @@ impl Resources {
             self.totals.memory_bytes += footprint.memory_bytes;
             self.totals.snapshot_bytes += shard.snapshot_size();
             self.totals.stored_bytes += footprint.stored_bytes;
-            self.totals.expected_disk_bytes += signed(footprint.deleted_bytes());
+            self.totals.expected_disk_bytes += signed(
+                footprint.deleted_bytes() + compactable_bytes(footprint.files, shard.resources().compaction),
+            );
             if shard.awaits_snapshot() {
                 self.totals.expected_disk_bytes += gain_of_fetch(
                     shard.unfetched_message_bytes(),
@@ -306,6 +309,7 @@ impl Resources {
             has_room_for_log: self.disk.has_room_for_log(self.totals.stored_bytes)
                 || self.bug.is(Bug::MissedLogUnlimited),
             needs_full_replicas,
+            compaction: compaction_room(self.disk.get(), own.history_disk.growth_bytes),
             disk,
             fullest_node,
             memory: fullest.memory,

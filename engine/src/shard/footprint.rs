@@ -8,6 +8,7 @@ use quorate_protocol::limits::STORE_ROW;
 
 use super::applied_state::AppliedState;
 use super::message_files::MessageFiles;
+use crate::capacity::usage::MessageFileUsage;
 use crate::state::ordered_table::{ORDINARY_ROW_BYTES, ROW_MEMORY_BYTES};
 use crate::state::queues::HASHED_ID;
 
@@ -23,14 +24,16 @@ const TOPIC_MEMORY_BYTES: u64 = 1536;
 /// The estimated size of a replica's state.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Footprint {
-    /// The applied index and the bytes of the messages in memory for which the estimate holds.
-    measured_at: (Index, usize),
+    /// The estimate holds for this applied index, size of the messages in memory, and size of the
+    /// removed files.
+    measured_at: (Index, usize, u64),
     /// The memory of the state, without the bodies of messages, which move to files.
     pub memory_bytes: u64,
     /// The disk space that a new snapshot needs, with the messages that are not in files.
     pub snapshot_bytes: u64,
     /// `snapshot_bytes` and the message files that are in use.
     pub stored_bytes: u64,
+    pub files: MessageFileUsage,
     /// The highest `stored_bytes` since the newest snapshot began. The files contain about as much.
     peak_bytes: u64,
     /// The time since which `has_shrunk` finds much deleted data.
@@ -53,7 +56,7 @@ impl Footprint {
     pub(super) fn measure(&mut self, applied: &mut AppliedState, message_files: &MessageFiles) {
         let state = &mut applied.state;
         let message_bytes = message_files.memory_bytes(state);
-        let measured_at = (applied.index, message_bytes);
+        let measured_at = (applied.index, message_bytes, message_files.removed_bytes());
         if measured_at != self.measured_at {
             let (rows, excess_bytes) = state.row_totals();
             let (keys, key_bytes) = (state.keys.len() as u64, state.keys.bytes());
@@ -72,15 +75,16 @@ impl Footprint {
                 + other_rows * ORDINARY_ROW_BYTES
                 + excess_bytes
                 + message_bytes as u64;
-            let stored_bytes = snapshot_bytes + message_files.used_bytes(state);
-            *self = Self { measured_at, memory_bytes, snapshot_bytes, stored_bytes, ..*self };
+            let files = message_files.usage(state);
+            let stored_bytes = snapshot_bytes + files.live_bytes + files.deleted_bytes;
+            *self = Self { measured_at, memory_bytes, snapshot_bytes, stored_bytes, files, ..*self };
         }
         self.raise_peak(self.stored_bytes);
     }
 
-    /// The disk space that a snapshot would free.
+    /// The disk space that a snapshot would free. A history of constant size frees files too.
     pub(crate) fn deleted_bytes(&self) -> u64 {
-        self.peak_bytes.saturating_sub(self.stored_bytes)
+        self.peak_bytes.saturating_sub(self.stored_bytes).max(self.files.unused_bytes)
     }
 
     /// Returns true if a snapshot would have freed more than `bytes` at each call for `delay_us`.

@@ -31,6 +31,8 @@ use quorate_protocol::snapshot_chunks::has_sound_messages;
 use super::config::ReplicaConfig;
 use super::file_queue::{FileQueue, Synced};
 use super::output::PendingOutput;
+use crate::capacity::reclaim::compaction::compaction;
+use crate::capacity::usage::{CompactionRoom, MessageFile, MessageFileUsage};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{File, FilePart, Io};
 use crate::page_load::Purpose;
@@ -39,9 +41,7 @@ use crate::state::queues::{FileNumber, MappedChunk};
 use crate::upkeep_pace::UpkeepPace;
 
 /// When a message file is this many times as long as `Config::message_memory`, the next messages go
-/// to a new file. The same length limits the wasted space: if the deleted messages in all files
-/// take up this much more space than the others, the messages of the emptiest file move back to
-/// memory. Then this file can be removed.
+/// to a new file.
 const FILE_LIMIT: usize = 2;
 /// When a snapshot is due, the messages in memory first move to a file if they need more than a
 /// quarter of `Config::message_memory`.
@@ -73,6 +73,8 @@ pub(super) struct MessageFiles {
     /// The number of the newest message file. Numbers are not used again while the node runs.
     last: FileNumber,
     work: Work,
+    /// The room of the node, while a file should be compacted.
+    compaction: Option<CompactionRoom>,
     /// True while the server loads the chunk that moves back to memory next.
     is_loading: bool,
     /// True if a snapshot that is due has waited for a file. It then starts no further one.
@@ -91,6 +93,9 @@ pub(super) struct MessageFiles {
     next_snapshot: Vec<MappedChunk>,
     /// Message files that can be removed when the present replica record is on stable storage.
     unneeded: Vec<FileNumber>,
+    unneeded_bytes: u64,
+    /// The length of all files that `take_unneeded` has returned.
+    removed_bytes: u64,
     damage: Option<String>,
 }
 
@@ -260,7 +265,7 @@ impl MessageFiles {
         let unneeded: Vec<FileNumber> =
             self.lengths.keys().copied().filter(|file| !needed.contains(file)).collect();
         for file in unneeded {
-            self.lengths.remove(&file);
+            self.unneeded_bytes += self.lengths.remove(&file).unwrap_or(0);
             self.unneeded.push(file);
         }
     }
@@ -271,7 +276,7 @@ impl MessageFiles {
         self.work != Work::Idle
             || self.unchecked.is_some()
             || state.queues.store().memory_bytes() > self.memory_max_bytes
-            || state.queues.store().has_garbage(self.file_limit())
+            || self.compaction.is_some()
     }
 
     /// Returns true while the messages of the newest snapshot are checked for damage.
@@ -285,10 +290,42 @@ impl MessageFiles {
         state.queues.store().memory_bytes() + usize::try_from(buffered).expect("the buffers are in memory")
     }
 
-    /// The length of the mapped message files that contain messages which are not deleted.
-    pub(super) fn used_bytes(&self, state: &State) -> u64 {
-        let mapped = state.queues.store().files().filter(|file| Some(*file) != self.unfinished());
-        mapped.filter_map(|file| self.lengths.get(&file)).sum()
+    /// Leaves out the files that are being written or fetched.
+    pub(super) fn usage(&self, state: &State) -> MessageFileUsage {
+        let mut usage = MessageFileUsage {
+            unused_bytes: self.unneeded_bytes,
+            file_max_bytes: self.file_limit(),
+            ..MessageFileUsage::default()
+        };
+        for (&number, &length) in &self.lengths {
+            if Some(number) == self.unfinished() || self.fetched.contains(&number) {
+                continue;
+            }
+            match state.queues.store().live_bytes_in(number) {
+                Some(live_bytes) => usage.add(MessageFile {
+                    number,
+                    live_bytes,
+                    deleted_bytes: length.saturating_sub(live_bytes),
+                }),
+                None => usage.unused_bytes += length,
+            }
+        }
+        usage
+    }
+
+    /// Starts or stops the compaction. Returns the file to compact.
+    pub(super) fn plan_compaction(
+        &mut self,
+        usage: MessageFileUsage,
+        room: CompactionRoom,
+    ) -> Option<FileNumber> {
+        let is_due = compaction(usage, room).is_some() && !self.bug.is(Bug::DeletedMessagesKept);
+        self.compaction = is_due.then_some(room);
+        usage.emptiest.filter(|_| is_due).map(|file| file.number)
+    }
+
+    pub(super) fn removed_bytes(&self) -> u64 {
+        self.removed_bytes
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -349,10 +386,12 @@ impl MessageFiles {
         false
     }
 
-    /// Moves a chunk of a file that is mostly unused back to memory, or has it loaded first.
+    /// Moves a chunk of the emptiest file back to memory, or has it loaded first.
     fn reclaim(&mut self, state: &mut State, output: &mut PendingOutput, pace: &mut UpkeepPace) {
+        let Some(room) = self.compaction else { return };
+        let Some(file) = self.plan_compaction(self.usage(state), room) else { return };
         let store = state.queues.store_mut();
-        let Some(chunk) = store.next_reclaimed(self.file_limit()) else { return };
+        let Some(chunk) = store.first_chunk_in(file) else { return };
         let ids = store.ids_in_chunk(chunk);
         self.is_loading = ids.iter().any(|id| store.is_cold(*id));
         if self.is_loading {
@@ -441,6 +480,7 @@ impl MessageFiles {
     /// its new record in the manifest is on the disk, because the old one names a snapshot that
     /// needs them.
     pub(super) fn take_unneeded(&mut self) -> Vec<File> {
+        self.removed_bytes += take(&mut self.unneeded_bytes);
         take(&mut self.unneeded).into_iter().map(|file| File::Messages(self.shard, file)).collect()
     }
 

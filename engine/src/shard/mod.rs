@@ -307,6 +307,7 @@ impl Shard {
         fetcher.tick(now, applied, timing, &mut storage);
         self.watch_dropped_state(now);
         self.footprint.measure(&mut self.applied, &self.message_files);
+        self.message_files.plan_compaction(self.footprint.files, self.resources.compaction);
         self.age_pages(now);
         self.watch_activity(now);
     }

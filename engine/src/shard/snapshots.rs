@@ -37,10 +37,10 @@ impl Shard {
         self.newest.file_bytes()
     }
 
-    /// A sum that rises by the size of each snapshot file just before it is removed.
+    /// A sum that rises by the size of each snapshot or message file just before it is removed.
     #[must_use]
-    pub(crate) fn replaced_snapshot_bytes(&self) -> u64 {
-        self.newest.replaced_bytes()
+    pub(crate) fn removed_file_bytes(&self) -> u64 {
+        self.newest.replaced_bytes() + self.message_files.removed_bytes()
     }
 
     #[must_use]

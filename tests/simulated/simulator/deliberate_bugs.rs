@@ -232,6 +232,7 @@ impl Plan {
             | Bug::JobKeyNeverEnds
             | Bug::BoundKeyCachedForever
             | Bug::SpareKeysKept
+            | Bug::DeletedMessagesKept
             | Bug::ColdEntryApplied
             | Bug::ColdReadAnswered
             | Bug::MissedLogDropped

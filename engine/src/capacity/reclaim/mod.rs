@@ -1,11 +1,12 @@
 //! What gives way when room is short, in which order, and how much.
 //!
-//! Each node first frees the files that hold no data (`files.rs`). Then the leaders drop data, in
-//! the order of `ORDER`. An earlier kind has a larger margin (`thresholds.rs`), so the same order
-//! holds when no write waits.
+//! Each node first frees the space that holds no data (`files.rs`, `compaction.rs`). Then the
+//! leaders drop data, in the order of `ORDER`. An earlier kind has a larger margin
+//! (`thresholds.rs`), so the same order holds when no write waits.
 //!
 //! Invariant: data goes for a write only if that lets the write fit.
 
+pub(crate) mod compaction;
 mod events;
 pub(crate) mod files;
 mod job_keys;

@@ -9,6 +9,7 @@ use quorate_protocol::members::SharedSettings;
 use quorate_protocol::resources::NodeMemory;
 
 use super::history_room::HistoryRoom;
+use super::message_files::CompactionRoom;
 use super::room::{Room, signed};
 use crate::capacity::thresholds::{JOB_MARGIN_PARTS, SHORTAGE_PARTS, ample_key_bytes, key_margin_bytes};
 
@@ -65,6 +66,7 @@ pub(crate) struct ShardResources {
     pub needs_snapshot_for_room: bool,
     /// True if this node may keep entries that its snapshots have replaced.
     pub has_room_for_log: bool,
+    pub compaction: CompactionRoom,
     /// True if replicas with a full disk must store entries, because the shard commits none without
     /// them.
     pub needs_full_replicas: bool,
@@ -101,6 +103,7 @@ impl ShardResources {
             full_disk: None,
             needs_snapshot_for_room: false,
             has_room_for_log: true,
+            compaction: CompactionRoom::AMPLE,
             needs_full_replicas: false,
             disk: Room::of_disk(i64::MAX, 0, false),
             fullest_node: node,

@@ -23,6 +23,7 @@ pub(crate) mod handovers;
 pub(crate) mod inbox;
 pub(crate) mod job_keys;
 mod late_founder;
+pub(crate) mod mixed_files;
 pub(crate) mod paced_snapshots;
 mod raised_retention;
 pub(crate) mod reopened_receive;
@@ -45,7 +46,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 40] = [
+const PROPERTIES: [(&str, Scenario); 41] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -86,6 +87,7 @@ const PROPERTIES: [(&str, Scenario); 40] = [
     (endless_workflow::PROPERTY, endless_workflow::run),
     (full_job::PROPERTY, full_job::run),
     (reopened_receive::PROPERTY, reopened_receive::run),
+    (mixed_files::PROPERTY, mixed_files::run),
 ];
 
 #[must_use]

@@ -36,7 +36,7 @@ fn messages_in_files_behave_like_messages_in_memory() {
     assert_eq!(q.send(1, "FETCH jobs"), format!("1) {} 1 m3", ids[3]));
     assert_eq!(q.send(1, &format!("ACK jobs {}", ids[3])), "1");
     q.event(|queues, _, _| {
-        let chunk = queues.store().next_reclaimed(0).expect("most messages in the file are deleted");
+        let chunk = queues.store().first_chunk_in(1).expect("the file has messages");
         queues.store_mut().reclaim(chunk);
     });
     assert_eq!(q.state.store().files().count(), 0, "the others have moved back to memory");

@@ -225,9 +225,6 @@ struct Chunks {
     /// yet.
     digest: u64,
     files: BTreeMap<FileNumber, FileUse>,
-    /// The sums of `FileUse::total` and `FileUse::live` over all files, which each turn needs.
-    total_bytes: u64,
-    live_bytes: u64,
     /// The number of messages in all loaded chunks, without the deleted ones.
     live: usize,
     /// The rows of the chunks that are not written to the present snapshot yet. They are in
@@ -267,13 +264,10 @@ impl FileRow {
     }
 }
 
-/// How much of a message file is in use: the number of chunks that have messages, the bytes of all
-/// chunks, and the bytes of the messages that are not deleted. When most messages are deleted, the
-/// others move back to memory, so that the file can be removed.
+/// The chunks of a file that have messages, and the bytes of the messages that are not deleted.
 #[derive(Debug, Clone, Copy, Default)]
 struct FileUse {
     chunks: usize,
-    total: u64,
     live: u64,
 }
 
@@ -352,11 +346,7 @@ impl Chunks {
     fn insert(&mut self, chunk: Chunk) {
         let file = self.files.entry(chunk.mapped.place.file).or_default();
         file.chunks += 1;
-        file.total += chunk.mapped.place.length;
-        self.total_bytes += chunk.mapped.place.length;
-        let live_bytes = chunk.live_bytes();
-        file.live += live_bytes;
-        self.live_bytes += live_bytes;
+        file.live += chunk.live_bytes();
         self.digest = self.digest.wrapping_add(chunk.digest);
         self.live += chunk.live;
         let before = self.rows.insert(chunk.rows[0].id, chunk);
@@ -368,11 +358,8 @@ impl Chunks {
         let file = self.files.get_mut(&chunk.mapped.place.file).expect("every chunk belongs to a file");
         file.chunks -= 1;
         self.live -= chunk.live;
-        let live_bytes = chunk.live_bytes();
-        file.live -= live_bytes;
-        self.live_bytes -= live_bytes;
+        file.live -= chunk.live_bytes();
         if file.chunks == 0 {
-            self.total_bytes -= file.total;
             self.files.remove(&chunk.mapped.place.file);
         }
         self.digest = self.digest.wrapping_sub(chunk.digest);
@@ -385,9 +372,7 @@ impl Chunks {
         let chunk = self.rows.get_mut(&first).expect("the chunk was just seen");
         let Some(at) = chunk.find(id) else { return false };
         let file = self.files.get_mut(&chunk.mapped.place.file).expect("every chunk belongs to a file");
-        let bytes = chunk.row(at).len() as u64;
-        file.live -= bytes;
-        self.live_bytes -= bytes;
+        file.live -= chunk.row(at).len() as u64;
         let row = &mut chunk.rows[at];
         row.payload_bytes = FileRow::DELETED;
         chunk.live -= 1;
@@ -560,21 +545,13 @@ impl MessageStore {
         Ok(live.map(|(row, message)| (row.id, message)).collect())
     }
 
-    /// Returns true if the deleted messages in the message files use over `max` bytes more than the
-    /// messages that are not deleted.
-    pub(crate) fn has_garbage(&self, max: u64) -> bool {
-        let Chunks { total_bytes, live_bytes, .. } = self.chunks;
-        total_bytes - live_bytes > max + live_bytes
+    /// What the live messages of a file take there. `None` if it has none.
+    pub(crate) fn live_bytes_in(&self, file: FileNumber) -> Option<u64> {
+        self.chunks.files.get(&file).map(|file| file.live + (file.chunks * FRAME) as u64)
     }
 
-    /// If `has_garbage`: the ID by which `reclaim` finds a chunk of the file with the largest part
-    /// of deleted messages. When all its chunks are reclaimed, this file can be removed.
-    pub(crate) fn next_reclaimed(&self, garbage_max: u64) -> Option<u64> {
-        if !self.has_garbage(garbage_max) {
-            return None;
-        }
-        let (&file, _) =
-            self.chunks.files.iter().min_by_key(|(_, file)| file.live * 1024 / file.total.max(1))?;
+    /// The ID by which `reclaim` finds a chunk of this file.
+    pub(crate) fn first_chunk_in(&self, file: FileNumber) -> Option<u64> {
         self.chunks.rows.range(..).find(|(_, chunk)| chunk.mapped.place.file == file).map(|(&first, _)| first)
     }
 

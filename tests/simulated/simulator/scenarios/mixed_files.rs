@@ -1,0 +1,48 @@
+//! A history outgrows the disk of the leader, and messages that stay lie between its events. So no
+//! file becomes empty. The disk must never be full, and the history must keep most of its room.
+
+use quorate_protocol::id::ShardId;
+
+use super::cluster::{Cluster, REPORT_US};
+use crate::check::violation::CheckResult;
+use crate::replies::{field, number};
+
+pub(crate) const PROPERTY: &str = "dropped events free their files";
+
+const SHARD: ShardId = ShardId(1);
+const RESERVE_BYTES: u64 = 1 << 20;
+const DISK_BYTES: u64 = 7 << 19;
+/// What the disk holds beside its reserve, the margin of the histories, and the log.
+const ROOM_BYTES: u64 = 3 << 19;
+const BODY_BYTES: usize = 10_000;
+const JOBS_PER_ROUND: usize = 3;
+const ROUNDS: usize = 110;
+
+pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
+    let mut plan = cluster.world.plan.for_large_data();
+    plan.disk_reserve = Some(RESERVE_BYTES);
+    cluster.replace_plan(plan);
+    cluster.wait_for_preferred_leaders()?;
+    let small = cluster.leader(SHARD).ok_or("the shard has no leader")?;
+    cluster.small_disk = Some((small, DISK_BYTES));
+    let topic = cluster.new_name(SHARD);
+    cluster.ask(&format!("QSET {topic} HISTORY 100000 3600000"))?;
+
+    let kept_bytes = cluster.rng.pick(&[10, 1000, 7000]);
+    let mut lines = vec![format!("PUB {topic} {}", "m".repeat(BODY_BYTES)); JOBS_PER_ROUND];
+    lines.push(format!("PUB {topic}-kept {}", "k".repeat(kept_bytes)));
+    for round in 0..ROUNDS {
+        let ids = cluster.pipeline(lines.clone())?;
+        let ids: Vec<String> = ids[..JOBS_PER_ROUND].iter().map(|id| number(id).to_string()).collect();
+        cluster.pipeline(vec![format!("QREMOVE {topic} {}", ids.join(" "))])?;
+        cluster.run_for(REPORT_US / 10)?;
+        if cluster.world.nodes[small].engine.as_ref().is_some_and(|engine| engine.metrics().is_disk_full) {
+            return Err(format!("the disk is full in round {round}"));
+        }
+    }
+    let events = number(field(&cluster.ask(&format!("QINFO {topic}"))?, "events"));
+    if events * (BODY_BYTES as u64) + ((ROUNDS * kept_bytes) as u64) < ROOM_BYTES / 4 * 3 {
+        return Err(format!("only {events} events are left"));
+    }
+    Ok(())
+}
