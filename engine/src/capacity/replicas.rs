@@ -105,6 +105,7 @@ impl Replicas<'_> {
         needed.or_fuller(rooms.map(|room| HistoryRoom {
             // A new replica has no events yet, but will get those of this one.
             history_bytes: room.history_bytes.max(history_bytes),
+            unreceived_bytes: history_bytes.saturating_sub(room.history_bytes),
             spare_bytes: room.spare_bytes.max(least_bytes),
             ..room
         }))

@@ -116,8 +116,8 @@ pub(super) const FETCH_WINDOW_PARTS: u64 = 48;
 pub(super) const SLICE_PARTS: u64 = 32;
 /// Nodes measure freed memory within this time.
 pub(super) const SLICE_US: u64 = 100_000;
-/// Files go only after a snapshot.
-pub(super) const DISK_SLICE_US: u64 = 10_000_000;
+/// A node that ignores entries or fetches a snapshot may need this long to drop its events.
+pub(super) const DISK_DROP_US: u64 = 10_000_000;
 /// The regular report of each node arrives within this time.
 pub(super) const REPORTED_WITHIN_US: u64 = 500_000;
 /// After this time, the report of a silent node no longer counts.

@@ -16,24 +16,31 @@ pub(crate) struct HistoryRoom {
     /// What the node will need beside the margin, before dropped events free anything.
     pub growth_bytes: i64,
     pub history_bytes: u64,
+    /// The part of `history_bytes` that the node has yet to receive.
+    pub unreceived_bytes: u64,
 }
 
 impl HistoryRoom {
-    pub(crate) const AMPLE: Self =
-        Self { spare_bytes: i64::MAX, margin_bytes: 0, growth_bytes: 0, history_bytes: 0 };
+    pub(crate) const AMPLE: Self = Self {
+        spare_bytes: i64::MAX,
+        margin_bytes: 0,
+        growth_bytes: 0,
+        history_bytes: 0,
+        unreceived_bytes: 0,
+    };
 
     /// `spare_bytes` is the space before the reserve, with what the node is about to free.
     pub(crate) fn of_disk(spare_bytes: i64, reserve_bytes: u64, history_bytes: u64) -> Self {
         Self {
             spare_bytes,
             margin_bytes: signed(disk_margin_bytes(reserve_bytes)),
-            growth_bytes: 0,
             history_bytes,
+            ..Self::AMPLE
         }
     }
 
     pub(crate) fn of_memory(spare_bytes: i64, memory: NodeMemory, history_bytes: u64) -> Self {
-        Self { spare_bytes, margin_bytes: signed(event_margin_bytes(memory)), growth_bytes: 0, history_bytes }
+        Self { spare_bytes, margin_bytes: signed(event_margin_bytes(memory)), history_bytes, ..Self::AMPLE }
     }
 
     fn lowest_bytes(self) -> i64 {
