@@ -70,6 +70,9 @@ pub(super) fn disk_margin_bytes(disk_reserve_bytes: u64) -> u64 {
     disk_reserve_bytes / 2
 }
 
+/// The keys of finished jobs may take this part of the room that they share with a cache.
+pub(super) const JOB_KEY_CACHE_PARTS: u64 = 4;
+
 /// A shortage lasts until more than this part of a margin is free. Events of that size stay,
 /// because the shortage would be back at once.
 pub(super) const SHORTAGE_PARTS: u64 = 4;

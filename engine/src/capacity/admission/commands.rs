@@ -134,15 +134,17 @@ fn by_nodes(usage: &ShardUsage<'_>, need: &Need, reclaiming: &Reclaiming, bug: A
         return Decision::Accept;
     }
     let missing_bytes = room.after(need.written_bytes() + usage.nodes.kept_free_bytes()).missing_bytes();
+    let events_help = usage.history_memory().dropped_bytes(need.written_bytes()) > 0;
+    let evicts = verdict == Verdict::Evict && !events_help;
     for kind in ORDER {
         match kind {
-            Kind::JobKeys if reclaiming.job_keys.can_free(usage, missing_bytes) => {
+            Kind::JobKeys if reclaiming.job_keys.can_free(usage, missing_bytes, evicts) => {
                 return Decision::Reclaim(kind, signed(missing_bytes));
             }
-            Kind::Events if usage.history_memory().dropped_bytes(need.written_bytes()) > 0 => {
+            Kind::Events if events_help => {
                 return Decision::Reclaim(kind, need.written_bytes());
             }
-            Kind::Keys if verdict == Verdict::Evict => return Decision::Reclaim(kind, need.bytes),
+            Kind::Keys if evicts => return Decision::Reclaim(kind, need.bytes),
             Kind::JobKeys | Kind::Events | Kind::Keys => {}
         }
     }
@@ -160,12 +162,16 @@ fn by_key_limit(usage: &ShardUsage<'_>, need: &Need, reclaiming: &Reclaiming) ->
     let limit_bytes = reclaiming.keys.limit_bytes(usage.nodes);
     let excess_bytes = reclaiming.keys.excess_bytes(usage, need.bytes);
     if need.is_settled && excess_bytes > 0 {
-        let can_evict = evicts && usage.least_durable_bytes() + need.bytes <= limit_bytes;
+        let durable_excess_bytes = usage.least_durable_bytes() + need.bytes - limit_bytes;
+        let can_evict = evicts && durable_excess_bytes <= 0;
         // Events do not count toward this limit.
-        return if reclaiming.job_keys.can_free(usage, excess_bytes) {
+        return if reclaiming.job_keys.can_free(usage, excess_bytes, can_evict) {
             Decision::Reclaim(Kind::JobKeys, signed(excess_bytes))
         } else if can_evict {
             Decision::Reclaim(Kind::Keys, need.bytes)
+        } else if evicts && reclaiming.job_keys.can_free(usage, durable_excess_bytes.unsigned_abs(), false) {
+            // Neither kind suffices alone.
+            Decision::Reclaim(Kind::JobKeys, durable_excess_bytes)
         } else {
             Decision::Refuse(limit_refusal(reclaiming))
         };

@@ -3,8 +3,14 @@
 //! The rule: they take no more room than is still free. So they shrink while other data grows, and
 //! are gone before an event is dropped, a job is held back or a write is refused. Each shard
 //! follows this rule alone, and a late measurement cannot add up.
+//!
+//! A cache fills all room by design. So a part of its keys counts as free.
 
-use crate::capacity::thresholds::{REPORTED_WITHIN_US, disk_margin_bytes, job_key_margin_bytes};
+use quorate_protocol::database::Database;
+
+use crate::capacity::thresholds::{
+    JOB_KEY_CACHE_PARTS, REPORTED_WITHIN_US, disk_margin_bytes, job_key_margin_bytes,
+};
 use crate::capacity::usage::{ShardUsage, signed};
 
 /// A key needs disk space in the log and in two snapshots.
@@ -13,12 +19,39 @@ const COPIES_ON_DISK: i64 = 3;
 /// The most that the keys of finished jobs may take.
 pub(crate) fn job_key_bytes_max(usage: &ShardUsage<'_>) -> u64 {
     let nodes = usage.nodes;
-    let memory = usage.memory_room().after(signed(job_key_margin_bytes(nodes.memory)));
-    let disk = usage.disk_room().after(signed(disk_margin_bytes(nodes.disk.reserve_bytes.unsigned_abs())));
     let on_nodes_bytes =
-        memory.spare_bytes.min(disk.spare_bytes / COPIES_ON_DISK).saturating_sub(nodes.job_margin_bytes());
+        memory_bytes(usage).min(disk_bytes(usage) / COPIES_ON_DISK).saturating_sub(nodes.job_margin_bytes());
     let below_limit_bytes = signed(nodes.key_limit.max) - signed(usage.key_bytes);
-    on_nodes_bytes.min(below_limit_bytes).max(0).unsigned_abs()
+    on_nodes_bytes.min(below_limit_bytes.max(signed(cache_share_bytes(usage)))).max(0).unsigned_abs()
+}
+
+fn memory_bytes(usage: &ShardUsage<'_>) -> i64 {
+    let free_bytes = usage.memory_room().after(signed(job_key_margin_bytes(usage.nodes.memory))).spare_bytes;
+    // For the memory of a node, events would go before the cache.
+    let cache_goes_next = usage.nodes.can_evict() && !usage.history_memory().can_make_room();
+    if cache_goes_next && !usage.nodes.wants_background_eviction {
+        free_bytes.max(signed(cache_share_bytes(usage)))
+    } else {
+        free_bytes
+    }
+}
+
+fn disk_bytes(usage: &ShardUsage<'_>) -> i64 {
+    let margin_bytes = disk_margin_bytes(usage.nodes.disk.reserve_bytes.unsigned_abs());
+    let free_bytes = usage.disk_room().after(signed(margin_bytes)).spare_bytes;
+    // Events also go for the disk of a single follower.
+    let history = usage.nodes.history_disk;
+    if history.can_make_room() { free_bytes.min(history.free_bytes()) } else { free_bytes }
+}
+
+/// What the keys of finished jobs may take from evictable keys. The libraries keep them in database
+/// 0. If that is evictable too, it may hold data of more value, so they take nothing.
+fn cache_share_bytes(usage: &ShardUsage<'_>) -> u64 {
+    let cache_bytes = usage.key_bytes - usage.durable_key_bytes;
+    if usage.nodes.key_limit.evictable.contains(Database::FIRST) {
+        return 0;
+    }
+    cache_bytes / (JOB_KEY_CACHE_PARTS - 1)
 }
 
 #[derive(Debug, Default)]
@@ -31,8 +64,11 @@ pub(crate) struct JobKeyEviction {
 }
 
 impl JobKeyEviction {
-    pub(crate) fn can_free(&self, usage: &ShardUsage<'_>, bytes: u64) -> bool {
-        (1..=usage.job_key_bytes + self.unreported_bytes).contains(&bytes)
+    /// Returns true if these keys make room for a write that lacks `bytes`. They keep their share
+    /// of a cache if the write `evicts` otherwise.
+    pub(crate) fn can_free(&self, usage: &ShardUsage<'_>, bytes: u64, evicts: bool) -> bool {
+        let keeps_share = evicts && (1..=cache_share_bytes(usage)).contains(&usage.job_key_bytes);
+        !keeps_share && (1..=usage.job_key_bytes + self.unreported_bytes).contains(&bytes)
     }
 
     pub(crate) fn want(&mut self, bytes: u64) {

@@ -43,6 +43,11 @@ impl HistoryRoom {
         Self { spare_bytes, margin_bytes: signed(event_margin_bytes(memory)), history_bytes, ..Self::AMPLE }
     }
 
+    /// What other data may take before an event goes.
+    pub(crate) fn free_bytes(self) -> i64 {
+        self.lowest_bytes().saturating_sub(self.margin_bytes)
+    }
+
     fn lowest_bytes(self) -> i64 {
         self.spare_bytes.saturating_sub(self.growth_bytes)
     }
