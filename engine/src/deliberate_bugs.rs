@@ -612,6 +612,8 @@ bugs! {
     BoundKeyCachedForever,
     /// The keys of ended jobs stay while their room is needed.
     SpareKeysKept,
+    /// A learner that does not fit takes its snapshot, although the shard does not need it.
+    SmallLearnerLimits,
     /// A message file stays as long as any of its messages.
     DeletedMessagesKept,
     /// Jobs go to the consumers on a node that the leader does not reach.

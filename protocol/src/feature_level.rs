@@ -232,6 +232,9 @@ pub enum LevelChange {
     MessagesReceivable,
     /// QREOPEN exists.
     WaitsReopened,
+    /// The offer of a snapshot has its `SnapshotNeeds`. A node leaves a new replica out of its
+    /// `ResourceReport` until it takes the snapshot.
+    SnapshotsAwaitRoom,
 }
 
 impl LevelChange {
@@ -327,7 +330,10 @@ impl LevelChange {
             | Self::DeadChildrenRemoved
             | Self::RetentionRaised
             | Self::Inboxes => FeatureLevel(6),
-            Self::InboxesClosed | Self::MessagesReceivable | Self::WaitsReopened => FeatureLevel(7),
+            Self::InboxesClosed
+            | Self::MessagesReceivable
+            | Self::WaitsReopened
+            | Self::SnapshotsAwaitRoom => FeatureLevel(7),
         }
     }
 }

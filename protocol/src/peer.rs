@@ -254,7 +254,8 @@ wire_struct! {
         pub extra_lockout_us: u64,
         /// In ReadIndex messages: identifies the request that a response belongs to. In a vote
         /// request: marks an election that was forced by a leadership transfer. In a request for
-        /// pre-votes: the rank of the sender, which earlier releases neither send nor read.
+        /// pre-votes: the rank of the sender, which earlier releases neither send nor read. In the
+        /// offer of a snapshot: `SnapshotNeeds`, from `LevelChange::SnapshotsAwaitRoom` on.
         pub context: Bytes,
         /// In a message from the leader (heartbeat, append, offer of a snapshot): the leader's
         /// clock when it sent the message, in microseconds. In a message from a follower: the

@@ -128,6 +128,34 @@ wire_struct! {
 }
 
 wire_struct! {
+    /// What a replica needs for the snapshot that its leader offers.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct SnapshotNeeds {
+        /// The size of the snapshot with its messages.
+        pub disk_bytes: u64,
+        /// The same without the messages. Each later snapshot needs as much.
+        pub file_bytes: u64,
+        /// The size of the state, as in `ResourceReport::replica_bytes`.
+        pub estimated_bytes: u64,
+        /// The memory that the state takes on the leader.
+        pub memory_bytes: u64,
+        /// Present if the shard can do without the replica.
+        pub voters: Option<VoterRoom>,
+    }
+}
+
+wire_struct! {
+    /// The least room that any voter of a shard has.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct VoterRoom {
+        /// The capacity of the node, minus the estimated size of its replicas.
+        pub memory_bytes: i64,
+        /// The disk space before the reserve.
+        pub disk_bytes: i64,
+    }
+}
+
+wire_struct! {
     /// Limits the deliveries of a shard while memory or disk space is short. It concerns each group
     /// that has jobs which have begun: children, and delivered jobs with steps.
     #[derive(Debug, Clone, PartialEq, Eq, Default)]

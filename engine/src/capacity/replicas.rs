@@ -5,21 +5,27 @@
 //! | memory | the fullest node | a follower cannot refuse a committed command |
 //! | disk, for writes | the leader, and a majority | a full follower can ignore entries |
 //! | disk, for histories | the fullest node that they can help | it must stay able to take over |
+//!
+//! A learner counts only once its node reports it (`admission/offers.rs`).
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-use quorate_protocol::id::{NodeId, Replica};
+use quorate_protocol::id::{NodeId, Replica, ShardId};
+use quorate_protocol::limits::REPLICAS;
+use quorate_protocol::resources::VoterRoom;
 
 use super::reclaim::eviction_helps;
-use super::usage::{Disk, DiskRoom, HistoryRoom, NodeState, Room};
+use super::thresholds::VOTER_LOST_US;
+use super::usage::{Disk, DiskRoom, HistoryRoom, NodeState, Room, signed};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::persistent_types::Configuration;
 
 /// The replicas of one shard.
 #[derive(Clone, Copy)]
 pub(crate) struct Replicas<'a> {
+    pub shard: ShardId,
     pub conf: &'a Configuration,
     pub leader: Option<NodeId>,
     /// This node, and all that have ever reported to it.
@@ -29,7 +35,10 @@ pub(crate) struct Replicas<'a> {
 impl Replicas<'_> {
     fn nodes(self) -> impl Iterator<Item = NodeId> {
         let Configuration { voters, outgoing, learners, .. } = self.conf;
-        voters.iter().chain(outgoing).chain(learners).map(|replica| replica.node)
+        let is_reported = move |learner: &&Replica| {
+            self.states.get(&learner.node).is_some_and(|node| node.shards.contains(self.shard))
+        };
+        voters.iter().chain(outgoing).chain(learners.iter().filter(is_reported)).map(|replica| replica.node)
     }
 
     fn known(self) -> impl Iterator<Item = (NodeId, NodeState)> {
@@ -49,6 +58,20 @@ impl Replicas<'_> {
         self.known().min_by_key(|(_, NodeState { memory, .. })| {
             (!memory.is_exhausted, memory.free_bytes, Reverse(memory.excess_bytes.unwrap_or(u64::MAX)))
         })
+    }
+
+    /// Returns `None` if the shard needs its learners, because too few voters work. A node without
+    /// a report has been silent for the `uptime_us` of this one.
+    pub(crate) fn voter_room(self, uptime_us: u64) -> Option<VoterRoom> {
+        let voters = || self.conf.voters.iter().map(|voter| self.states.get(&voter.node));
+        let working = voters().filter(|node| node.map_or(uptime_us, |node| node.silent_us) < VOTER_LOST_US);
+        if working.count() < REPLICAS {
+            return None;
+        }
+        let memory =
+            voters().flatten().map(|node| signed(node.memory.capacity_bytes) - signed(node.estimated_bytes));
+        let disks = voters().flatten().filter_map(|node| Some(node.disk?.spare_bytes));
+        Some(VoterRoom { memory_bytes: memory.min()?, disk_bytes: disks.min()? })
     }
 
     pub(crate) fn eviction_helps_all(self) -> bool {

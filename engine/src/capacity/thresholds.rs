@@ -112,6 +112,13 @@ pub(super) const BACKLOG_MIN_BYTES: u64 = 12 << 20;
 /// The pieces of fetched snapshots take this part of the capacity. The sender needs as much, and on
 /// a full node that is half of the share of the reserve that LOCK has.
 pub(super) const FETCH_WINDOW_PARTS: u64 = 48;
+/// A new replica may leave its node this much less room than the voters have, because equal nodes
+/// differ a little: a part of the capacity, and a part of the disk reserve.
+pub(super) const EQUAL_MEMORY_PARTS: u64 = 32;
+pub(super) const EQUAL_DISK_PARTS: u64 = 4;
+/// A voter counts as working until it has been silent for this time. Otherwise each restart would
+/// let a replica in that does not fit.
+pub(super) const VOTER_LOST_US: u64 = 30_000_000;
 
 // --- The pace of reclaiming: nodes measure late, so too much would go without it ---
 

@@ -59,7 +59,12 @@ impl Consensus {
 
     /// On the leader: returns the index of the last entry that all replicas have.
     fn replicated(&self) -> Option<Index> {
-        let progress = self.raw.raft.prs().iter().map(|(_, progress)| progress.matched);
+        // A learner that has nothing yet may wait for room for ever.
+        let replicas = self.raw.raft.prs();
+        let served = replicas
+            .iter()
+            .filter(|(id, progress)| progress.matched > 0 || !replicas.conf().learners().contains(id));
+        let progress = served.map(|(_, progress)| progress.matched);
         if self.leads() { progress.min() } else { None }
     }
 

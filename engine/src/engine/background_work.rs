@@ -8,9 +8,8 @@ use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::peer::SnapshotFrame;
 use quorate_protocol::resources::NodeMemory;
 
-use super::disk_space::DiskSpace;
+use super::disk_space::{DiskSpace, postponement_warning};
 use super::local_shards::{LocalShards, incarnation_of};
-use super::resources::postponement_warning;
 use crate::capacity::admission::storage::{PIECE, fetch_window_bytes};
 use crate::effect::{Effect, Effects};
 use crate::shard::{Shard, snapshot_gone};

@@ -2,6 +2,8 @@
 
 use alloc::format;
 
+use quorate_protocol::id::ShardId;
+
 use super::local_shards::LocalShards;
 use crate::capacity::admission::storage::{may_begin_snapshot, needed_free_bytes};
 use crate::capacity::reclaim::files::may_keep_log;
@@ -150,6 +152,13 @@ impl DiskSpace {
             _ => {}
         }
     }
+}
+
+/// Returns the warning that a snapshot was given up. `what` names the resource and the work.
+pub(super) fn postponement_warning(what: &str, shard: ShardId) -> Effect {
+    let line =
+        format!("this node has too little {what} a snapshot of shard {}; it tries again later", shard.0);
+    Effect::Log(Level::Warn, line)
 }
 
 #[cfg(test)]

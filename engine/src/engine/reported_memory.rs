@@ -16,7 +16,9 @@ use quorate_protocol::id::ShardId;
 use quorate_protocol::resources::NodeMemory;
 
 use super::local_shards::LocalShards;
-use crate::capacity::usage::peer_memory::{allocated_bytes, has_few_other_uses, with_use};
+use crate::capacity::usage::peer_memory::{
+    MemoryWithData, after_growth, allocated_bytes, has_few_other_uses, with_use,
+};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard::Shard;
 
@@ -80,6 +82,13 @@ impl ReportedMemory {
     /// Returns true if the node has been exhausted for so long that no load can succeed.
     pub(super) fn stays_exhausted(&self) -> bool {
         self.stays_exhausted
+    }
+
+    /// The memory of this node without the snapshots that it is loading.
+    pub(super) fn without_loads(&self, shards: &LocalShards) -> MemoryWithData {
+        let estimated_bytes: u64 = present_bytes(shards).map(|(_, bytes)| bytes).sum();
+        let growth_bytes = estimated_bytes.saturating_sub(self.replica_bytes.values().sum());
+        MemoryWithData { memory: after_growth(self.before_load, growth_bytes), estimated_bytes }
     }
 
     pub(super) fn report(&self, measured: NodeMemory, shards: &LocalShards) -> Measurement {

@@ -3,14 +3,16 @@
 //! The server measures both, and replicas report them to each other. This module collects the
 //! figures, and tells each shard what `capacity/` concludes from them.
 
+mod storage;
+
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::id::{NodeId, ShardId};
+use quorate_protocol::id::NodeId;
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::members::MemberList;
-use quorate_protocol::peer::{HistorySize, LinkFrame, RaftMessage};
+use quorate_protocol::peer::{HistorySize, LinkFrame};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::resources::{HistoryDiskReport, NodeMemory, ResourceReport, RoomReport};
 use quorate_protocol::wire::Added;
@@ -22,21 +24,19 @@ use super::local_shards::{LocalShards, nodes_of};
 use super::peer_reports::PeerReports;
 use super::reported_memory::ReportedMemory;
 use super::shared_settings::MemberSettings;
+use super::snapshot_offers::SnapshotOffers;
 use super::upkeep_rules::log_max_bytes;
-use crate::capacity::admission::storage::{
-    SnapshotWork, backlog_max_bytes, ignores_entries, while_fetching, while_writing,
-};
+use crate::capacity::admission::storage::ignores_entries;
 use crate::capacity::reclaim::compaction::{compactable_bytes, compaction_room};
 use crate::capacity::reclaim::files::{gain_of_fetch, growth_until_snapshot};
 use crate::capacity::replicas::Replicas;
 use crate::capacity::thresholds::REPORT_VALID_US;
 use crate::capacity::usage::peer_memory::{MemoryWithData, expected_memory, is_capacity_alone};
 use crate::capacity::usage::{DiskRoom, NodeState, ShardResources, Shortage, signed};
-use crate::consensus::SNAPSHOT;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, Side};
-use crate::journal::Meta;
 use crate::shard::Shard;
+use crate::shard_set::ShardSet;
 
 /// A node repeats its report after this number of ticks.
 pub(super) const RESOURCE_REPORT_TICKS: u64 = 24;
@@ -48,6 +48,8 @@ const MEMORY_CALM_US: u64 = 10_000_000;
 /// Sums over the replicas on this node.
 #[derive(Debug, Default)]
 struct Totals {
+    /// The shards for which this node sets memory aside.
+    shards: ShardSet,
     memory_bytes: u64,
     step_bytes: u64,
     histories: HistorySize,
@@ -61,12 +63,14 @@ struct Totals {
 #[derive(Debug)]
 pub(super) struct Resources {
     me: NodeId,
+    started_us: u64,
     disk: DiskSpace,
     memory: NodeMemory,
     reported_memory: ReportedMemory,
     /// If the log says that the memory is full: the last time at which it was.
     memory_full_at_us: Option<u64>,
     outlook: EvictionOutlook,
+    offers: SnapshotOffers,
     totals: Totals,
     log_floor_bytes: u64,
     bug: ActiveBug,
@@ -80,14 +84,16 @@ pub(super) struct Resources {
 }
 
 impl Resources {
-    pub(super) fn new(me: NodeId, config: &Config) -> Self {
+    pub(super) fn new(now: u64, me: NodeId, config: &Config) -> Self {
         Self {
             me,
+            started_us: now,
             disk: DiskSpace::new(config.disk_reserve),
             memory: NodeMemory::UNLIMITED,
             reported_memory: ReportedMemory::new(config.bug),
             memory_full_at_us: None,
             outlook: EvictionOutlook::default(),
+            offers: SnapshotOffers::default(),
             totals: Totals::default(),
             log_floor_bytes: config.log_floor,
             bug: config.bug,
@@ -130,6 +136,9 @@ impl Resources {
     fn own_state(&self) -> NodeState {
         NodeState {
             memory: self.memory,
+            shards: self.totals.shards,
+            estimated_bytes: self.totals.memory_bytes,
+            silent_us: 0,
             eviction: self.outlook.report(),
             disk: Some(self.disk.get().room),
             history_bytes: self.totals.histories.memory_bytes,
@@ -168,6 +177,14 @@ impl Resources {
         let measured = valid.filter(|report| !is_capacity_alone(report.memory));
         NodeState {
             memory: self.memory_of(report, valid.is_some(), shards),
+            shards: report
+                .replica_bytes
+                .iter()
+                .map(|(id, _)| *id)
+                .filter(|id| shards.get(*id).is_some())
+                .collect(),
+            estimated_bytes: report.replica_bytes.iter().fold(0, |sum, (_, bytes)| bytes.saturating_add(sum)),
+            silent_us: age_us,
             eviction: measured.and_then(|report| *report.eviction).unwrap_or(self.outlook.report()),
             disk,
             history_bytes: measured
@@ -197,29 +214,6 @@ impl Resources {
     pub(super) fn has_news(&self) -> bool {
         self.reported
             .is_none_or(|reported| self.own_state().differs_much(&reported, self.disk.get().reserve_bytes))
-    }
-
-    /// Returns true if a follower gets entries faster than it stores and applies them, and has no
-    /// memory for more. The leader sends ignored entries again.
-    fn has_long_backlog(&self, shard: &Shard) -> bool {
-        let consensus = shard.consensus();
-        consensus.log_bytes() as u64 > backlog_max_bytes(self.memory)
-            && (!consensus.is_synced() || shard.is_applying())
-    }
-
-    /// Returns true if the local replica may process this message of its leader.
-    pub(super) fn may_store(&mut self, shard: &Shard, message: &RaftMessage) -> bool {
-        if !shard.would_write(message) {
-            return true;
-        }
-        if !self.disk.is_full() {
-            return !self.has_long_backlog(shard);
-        }
-        let is_informed = self.reports_due_us.is_none() || self.bug.is(Bug::ReportsNotAwaited);
-        let is_needed = is_informed && shard.resources().needs_full_replicas;
-        // The leader's snapshot may be much smaller than the files that it replaces.
-        let is_useful = message.kind == SNAPSHOT || is_needed || !self.ignores_entries();
-        is_useful && self.disk.take_credit(message.weight() as u64)
     }
 
     /// Returns an error for SUBSCRIBE and related commands if this node has no memory for them.
@@ -252,47 +246,57 @@ impl Resources {
         };
         self.disk.update(now, shards, fx);
         self.outlook.update(now, shards, settings.key_limit().evictable);
-        self.totals = Totals { expected_disk_bytes: signed(self.disk.kept_log_bytes()), ..Totals::default() };
-        for shard in shards.values() {
-            let size = shard.history_size();
-            self.totals.step_bytes += shard.step_bytes();
-            self.totals.histories.memory_bytes += size.memory_bytes;
-            self.totals.histories.disk_bytes += size.disk_bytes;
-            let footprint = shard.footprint();
-            self.totals.memory_bytes += footprint.memory_bytes;
-            self.totals.snapshot_bytes += shard.snapshot_size();
-            self.totals.stored_bytes += footprint.stored_bytes;
-            self.totals.expected_disk_bytes += signed(
-                footprint.deleted_bytes() + compactable_bytes(footprint.files, shard.resources().compaction),
-            );
-            if shard.awaits_snapshot() {
-                self.totals.expected_disk_bytes += gain_of_fetch(
-                    shard.unfetched_message_bytes(),
-                    footprint.stored_bytes,
-                    self.disk.get().reserve_bytes,
-                );
-            }
-        }
+        self.offers.forget_old(now, shards);
+        self.totals = self.sum_up(level, shards);
         let others = self
             .reports
             .iter()
             .map(|(&node, (at_us, report))| (node, self.state_of(report, now - at_us, shards)));
         let states: BTreeMap<NodeId, NodeState> = others.chain([(self.me, self.own_state())]).collect();
-        for (_, shard) in shards.iter_mut() {
-            shard.set_resources(self.resources_of(level, peers, settings, shard, &states));
+        for (id, shard) in shards.iter_mut() {
+            let consensus = shard.consensus();
+            let replicas =
+                Replicas { shard: id, conf: consensus.conf(), leader: consensus.leader(), states: &states };
+            shard.set_resources(self.resources_of(now, level, peers, settings, shard, replicas));
         }
+    }
+
+    fn sum_up(&self, level: FeatureLevel, shards: &LocalShards) -> Totals {
+        let mut totals =
+            Totals { expected_disk_bytes: signed(self.disk.kept_log_bytes()), ..Totals::default() };
+        for (id, shard) in shards.iter() {
+            let has_state = shard.applied() > 0 || shard.awaits_snapshot();
+            let may_wait = level.has(LevelChange::SnapshotsAwaitRoom) && !self.offers.is_binding(id);
+            totals.shards.set(id, has_state || !may_wait);
+            let size = shard.history_size();
+            totals.step_bytes += shard.step_bytes();
+            totals.histories.memory_bytes += size.memory_bytes;
+            totals.histories.disk_bytes += size.disk_bytes;
+            let footprint = shard.footprint();
+            totals.memory_bytes += footprint.memory_bytes;
+            totals.snapshot_bytes += shard.snapshot_size();
+            totals.stored_bytes += footprint.stored_bytes;
+            let compactable_bytes = compactable_bytes(footprint.files, shard.resources().compaction);
+            totals.expected_disk_bytes += signed(footprint.deleted_bytes() + compactable_bytes);
+            let unfetched_bytes = shard.awaits_snapshot().then(|| shard.unfetched_message_bytes());
+            if let Some(bytes) = unfetched_bytes.or(self.offers.awaited_bytes(id)) {
+                let gain_bytes = gain_of_fetch(bytes, footprint.stored_bytes, self.disk.get().reserve_bytes);
+                totals.expected_disk_bytes = totals.expected_disk_bytes.saturating_add(gain_bytes);
+            }
+        }
+        totals
     }
 
     fn resources_of(
         &self,
+        now: u64,
         level: FeatureLevel,
         peers: &PeerReports,
         settings: &MemberSettings,
         shard: &Shard,
-        states: &BTreeMap<NodeId, NodeState>,
+        replicas: Replicas<'_>,
     ) -> ShardResources {
-        let conf = shard.consensus().conf();
-        let replicas = Replicas { conf, leader: shard.consensus().leader(), states };
+        let Replicas { conf, states, .. } = replicas;
         let needs_full_replicas = if level.has(LevelChange::ResourcesReported) {
             !replicas.has_majority_with_space()
         } else {
@@ -311,6 +315,7 @@ impl Resources {
             needs_full_replicas,
             compaction: compaction_room(self.disk.get(), own.history_disk.growth_bytes),
             disk,
+            voter_room: replicas.voter_room(now.saturating_sub(self.started_us)),
             fullest_node,
             memory: fullest.memory,
             evictable_bytes: fullest.eviction.evictable_bytes,
@@ -338,45 +343,6 @@ impl Resources {
         }
     }
 
-    /// Ends the work on snapshots for which the node has no disk space or no memory.
-    pub(super) fn make_room(&self, now: u64, meta: &Meta, shards: &mut LocalShards, fx: &mut Effects) {
-        for (id, shard) in shards.iter_mut() {
-            let mut warn = |what| fx.push(postponement_warning(what, id));
-            if shard.is_writing() {
-                match while_writing(
-                    self.disk.get(),
-                    self.memory,
-                    shard.applied() < shard.consensus().commit(),
-                ) {
-                    SnapshotWork::Continue | SnapshotWork::DropOldState => {}
-                    SnapshotWork::StopForDisk => {
-                        shard.postpone_writing(now, Some(Shortage::Disk(self.me)));
-                        warn("disk space to write");
-                    }
-                    SnapshotWork::StopForMemory => {
-                        shard.postpone_writing(now, Some(Shortage::Memory(self.me)));
-                        warn("memory to write");
-                    }
-                }
-            }
-            if shard.fetches() {
-                match while_fetching(self.disk.get(), self.memory, self.reported_memory.stays_exhausted()) {
-                    SnapshotWork::Continue => {}
-                    SnapshotWork::DropOldState => shard.drop_state(meta),
-                    SnapshotWork::StopForDisk => {
-                        shard.postpone_fetching(now);
-                        warn("disk space to fetch");
-                    }
-                    SnapshotWork::StopForMemory => {
-                        shard.drop_state(meta);
-                        shard.postpone_fetching(now);
-                        warn("memory to load");
-                    }
-                }
-            }
-        }
-    }
-
     /// Reports the resources of this node to the nodes with which it shares a shard.
     pub(super) fn send_report(
         &mut self,
@@ -385,7 +351,8 @@ impl Resources {
         members: &MemberList,
         fx: &mut Effects,
     ) {
-        let (memory, replica_bytes) = self.reported_memory.report(self.memory, shards);
+        let (memory, mut replica_bytes) = self.reported_memory.report(self.memory, shards);
+        replica_bytes.retain(|(id, _)| self.totals.shards.contains(*id));
         self.reported = Some(self.own_state());
         let (is_measured, disk_spare_bytes) =
             (level.has(LevelChange::ShortagesMeasured), self.disk.get().room.spare_bytes);
@@ -410,11 +377,4 @@ impl Resources {
             fx.push(Effect::Link { peer, side: Side::Opener, frame: LinkFrame::Resources(report.clone()) });
         }
     }
-}
-
-/// Returns the warning that a snapshot was given up. `what` names the resource and the work.
-pub(super) fn postponement_warning(what: &str, shard: ShardId) -> Effect {
-    let line =
-        format!("this node has too little {what} a snapshot of shard {}; it tries again later", shard.0);
-    Effect::Log(Level::Warn, line)
 }

@@ -12,7 +12,7 @@ use quorate_protocol::peer::{LedShard, LinkFrame, RaftFrame};
 use super::Engine;
 use super::local_shards::{incarnation_of, nodes_of};
 use super::outgoing_messages::{send_live_messages, send_raft_messages};
-use crate::consensus::APPLY_BYTES;
+use crate::consensus::{APPLY_BYTES, SNAPSHOT};
 use crate::effect::{Effect, Effects, Side};
 use crate::shard::Shard;
 use crate::shard_set::ShardSet;
@@ -130,6 +130,11 @@ impl Engine {
         {
             has_progress = true;
             *applied_bytes += progress.applied_bytes;
+            for offer in progress.messages.iter_mut().chain(&mut progress.after_persist) {
+                if offer.kind == SNAPSHOT {
+                    self.resources.describe_offer(shard, offer);
+                }
+            }
             for message in progress.messages.drain(..) {
                 self.outgoing.add_raft_message(now, shard, message);
             }

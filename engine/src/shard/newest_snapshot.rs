@@ -3,7 +3,7 @@
 //! Invariant: while a follower fetches the newest snapshot, or the log entries after it, the leader
 //! writes no new snapshot. This delay ends if the log becomes very long (`DELAYED_LOG_MIN`).
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use quorate_protocol::id::{Index, NodeId, Term};
 
 use super::log_size::LogSize;
@@ -42,6 +42,11 @@ pub(super) struct NewestSnapshot {
     /// The nodes that fetch a snapshot from here, with the time of their last request for a piece.
     /// Before the first request: the time at which the leader noticed that they need a snapshot.
     fetchers: BTreeMap<NodeId, u64>,
+    /// The nodes that have requested a piece of this snapshot.
+    requesters: BTreeSet<NodeId>,
+    /// When an offer to any other node has last timed out. Such a node may wait for room for ever,
+    /// so it delays no snapshot.
+    ignored_us: BTreeMap<NodeId, u64>,
     /// When a client last read a piece, unless this piece has completed its copy.
     copied_us: Option<u64>,
 }
@@ -52,6 +57,7 @@ impl NewestSnapshot {
         self.time_ms = time_ms;
         self.oldest_entry = oldest_entry;
         self.copied_us = None;
+        self.requesters.clear();
     }
 
     pub(super) fn file_bytes(&self) -> u64 {
@@ -88,10 +94,16 @@ impl NewestSnapshot {
 
     pub(super) fn note_fetched(&mut self, now: u64, by: NodeId) {
         self.fetchers.insert(by, now);
+        self.requesters.insert(by);
+        self.ignored_us.remove(&by);
     }
 
     pub(super) fn is_fetched(&self) -> bool {
-        !self.fetchers.is_empty()
+        self.fetchers.keys().any(|node| !self.is_ignored_by(*node))
+    }
+
+    pub(super) fn is_ignored_by(&self, node: NodeId) -> bool {
+        self.ignored_us.contains_key(&node)
     }
 
     /// Called when a client reads the piece at `offset`.
@@ -109,8 +121,12 @@ impl NewestSnapshot {
         self.fetchers.retain(|node, _| followers.iter().any(|follower| follower.node == *node));
         followers
             .retain(|follower| now > *self.fetchers.entry(follower.node).or_insert(now) + OFFER_RETRY_US);
+        self.ignored_us.retain(|_, at_us| now < *at_us + 2 * OFFER_RETRY_US);
         for silent in followers {
             self.fetchers.remove(&silent.node);
+            if !self.requesters.contains(&silent.node) {
+                self.ignored_us.insert(silent.node, now);
+            }
             consensus.offer_again(silent);
         }
     }

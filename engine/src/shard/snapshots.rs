@@ -96,7 +96,10 @@ impl Shard {
     /// delete.
     #[must_use]
     pub(crate) fn is_snapshot_needed(&self, now: u64) -> bool {
-        self.newest.is_fetched() || self.consensus.has_follower_far_behind(now) || self.newest.is_copied(now)
+        let is_awaited = |node| !self.newest.is_ignored_by(node);
+        self.newest.is_fetched()
+            || self.consensus.has_follower_far_behind(now, is_awaited)
+            || self.newest.is_copied(now)
     }
 
     #[must_use]

@@ -232,6 +232,7 @@ impl Plan {
             | Bug::JobKeyNeverEnds
             | Bug::BoundKeyCachedForever
             | Bug::SpareKeysKept
+            | Bug::SmallLearnerLimits
             | Bug::DeletedMessagesKept
             | Bug::ColdEntryApplied
             | Bug::ColdReadAnswered

@@ -5,6 +5,7 @@ use quorate_protocol::resources::{EvictionReport, HistoryDiskReport, NodeMemory}
 use super::history_room::HistoryRoom;
 use super::room::signed;
 use crate::capacity::thresholds::{DISK_FLOOR_PARTS, key_margin_bytes};
+use crate::shard_set::ShardSet;
 
 /// What a node reports of its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +42,11 @@ impl Disk {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NodeState {
     pub memory: NodeMemory,
+    /// The shards for which it has set memory aside, and the estimated size of these replicas.
+    pub shards: ShardSet,
+    pub estimated_bytes: u64,
+    /// The time since its last report.
+    pub silent_us: u64,
     pub eviction: EvictionReport,
     /// `None` if the node does not report.
     pub disk: Option<DiskRoom>,

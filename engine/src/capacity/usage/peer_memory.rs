@@ -41,7 +41,7 @@ pub(crate) fn is_capacity_alone(reported: NodeMemory) -> bool {
 }
 
 /// Returns the memory that a node will have when its replicas have grown by an estimated size.
-fn after_growth(reported: NodeMemory, estimated_bytes: u64) -> NodeMemory {
+pub(crate) fn after_growth(reported: NodeMemory, estimated_bytes: u64) -> NodeMemory {
     let growth_bytes = allocated_bytes(estimated_bytes);
     let beyond_free = growth_bytes.saturating_sub(reported.free_bytes);
     let excess_bytes = Added(reported.excess_bytes.map(|bytes| bytes.saturating_add(beyond_free)));

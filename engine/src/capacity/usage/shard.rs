@@ -6,7 +6,7 @@ use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::STORE_MAX;
 use quorate_protocol::members::SharedSettings;
-use quorate_protocol::resources::NodeMemory;
+use quorate_protocol::resources::{NodeMemory, VoterRoom};
 
 use super::history_room::HistoryRoom;
 use super::message_files::CompactionRoom;
@@ -72,6 +72,8 @@ pub(crate) struct ShardResources {
     pub needs_full_replicas: bool,
     /// The space that the local disk and a majority have.
     pub disk: Room,
+    /// `None` if the shard needs its learners.
+    pub voter_room: Option<VoterRoom>,
     /// The node with the least free memory, its memory, and its evictable keys.
     pub fullest_node: NodeId,
     pub memory: NodeMemory,
@@ -106,6 +108,7 @@ impl ShardResources {
             compaction: CompactionRoom::AMPLE,
             needs_full_replicas: false,
             disk: Room::of_disk(i64::MAX, 0, false),
+            voter_room: None,
             fullest_node: node,
             memory: NodeMemory::UNLIMITED,
             evictable_bytes: 0,

@@ -30,6 +30,7 @@ pub(crate) mod reopened_receive;
 pub(crate) mod returning_node;
 pub(crate) mod sentinels;
 pub(crate) mod slow_disks;
+pub(crate) mod small_learner;
 pub(crate) mod small_replica;
 mod step_commits;
 mod step_waits;
@@ -46,7 +47,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 41] = [
+const PROPERTIES: [(&str, Scenario); 42] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -88,6 +89,7 @@ const PROPERTIES: [(&str, Scenario); 41] = [
     (full_job::PROPERTY, full_job::run),
     (reopened_receive::PROPERTY, reopened_receive::run),
     (mixed_files::PROPERTY, mixed_files::run),
+    (small_learner::PROPERTY, small_learner::run),
 ];
 
 #[must_use]

@@ -1,0 +1,76 @@
+//! Decides whether a node fetches the snapshot that a leader offers, or waits for room.
+//!
+//! Each snapshot must fit on the disk. A replica that its shard can do without must also cost the
+//! shard nothing: the node keeps its margins with it, or has as much room as the fullest voter.
+
+use quorate_protocol::resources::SnapshotNeeds;
+
+use crate::capacity::thresholds::{
+    EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, disk_margin_bytes, event_margin_bytes,
+};
+use crate::capacity::usage::peer_memory::MemoryWithData;
+use crate::capacity::usage::{Disk, Room, signed};
+
+/// The node that gets an offer.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Receiver {
+    /// Its memory without the snapshots that it is loading.
+    pub own: MemoryWithData,
+    pub disk: Disk,
+    /// What it will write before its next snapshots, if it takes the offer.
+    pub growth_bytes: u64,
+    /// The space that `disk` sets aside for the next snapshot of the largest replica.
+    pub next_snapshot_bytes: u64,
+    pub fetching: Fetching,
+}
+
+/// The sums over the other snapshots that a node is fetching.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Fetching {
+    pub unfetched_bytes: u64,
+    pub estimated_bytes: u64,
+    pub memory_bytes: u64,
+}
+
+/// The bytes for which a replica waits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Lack {
+    Memory(u64),
+    Disk(u64),
+}
+
+/// Returns `None` if the node fetches the snapshot.
+pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
+    let Receiver { own, disk, growth_bytes, next_snapshot_bytes, fetching } = *node;
+    let fetched_bytes = needs.disk_bytes.saturating_add(fetching.unfetched_bytes);
+    let mut disk_bytes = fetched_bytes.saturating_add(disk.floor_bytes()).saturating_sub(disk.free_bytes);
+    if let Some(voters) = needs.voters {
+        let taken_bytes = needs.memory_bytes.saturating_add(fetching.memory_bytes);
+        let with_margin = Room::of_memory(own.memory)
+            .after(signed(taken_bytes))
+            .after(signed(event_margin_bytes(own.memory)));
+        let estimated_bytes = needs
+            .estimated_bytes
+            .saturating_add(own.estimated_bytes)
+            .saturating_add(fetching.estimated_bytes);
+        let tolerance_bytes = signed(own.memory.capacity_bytes / EQUAL_MEMORY_PARTS);
+        let below_voters_bytes = shortfall(
+            signed(own.memory.capacity_bytes) - signed(estimated_bytes),
+            voters.memory_bytes.saturating_sub(tolerance_bytes),
+        );
+        if let bytes @ 1.. = with_margin.missing_bytes().min(below_voters_bytes) {
+            return Some(Lack::Memory(bytes));
+        }
+        let set_aside_bytes = needs.file_bytes.saturating_sub(next_snapshot_bytes);
+        let spare_bytes =
+            disk.room.spare_bytes.saturating_sub(signed(fetched_bytes.saturating_add(set_aside_bytes)));
+        let margin_bytes = signed(disk_margin_bytes(disk.reserve_bytes).saturating_add(growth_bytes));
+        let as_voters_bytes = voters.disk_bytes.saturating_sub(signed(disk.reserve_bytes / EQUAL_DISK_PARTS));
+        disk_bytes = disk_bytes.max(shortfall(spare_bytes, margin_bytes.min(as_voters_bytes)));
+    }
+    (disk_bytes > 0).then_some(Lack::Disk(disk_bytes))
+}
+
+fn shortfall(present_bytes: i64, wanted_bytes: i64) -> u64 {
+    wanted_bytes.saturating_sub(present_bytes).max(0).unsigned_abs()
+}

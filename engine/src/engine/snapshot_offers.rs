@@ -1,0 +1,69 @@
+//! The snapshots that leaders offer to this node, and the replicas that wait for room for theirs.
+//! `capacity/admission/offers.rs` decides.
+//!
+//! A replica waits by ignoring the offer, which its leader repeats every few seconds.
+
+use alloc::collections::BTreeMap;
+
+use quorate_protocol::id::{Index, ShardId};
+use quorate_protocol::resources::SnapshotNeeds;
+
+use super::local_shards::LocalShards;
+use crate::capacity::admission::offers::{Fetching, Lack};
+
+/// An offer that is neither fetched nor repeated within this time is forgotten.
+const OFFER_VALID_US: u64 = 10_000_000;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Offer {
+    pub at_us: u64,
+    pub index: Index,
+    pub needs: SnapshotNeeds,
+    pub lack: Option<Lack>,
+}
+
+/// The newest offer for each replica that has not installed its snapshot.
+#[derive(Debug, Default)]
+pub(super) struct SnapshotOffers(BTreeMap<ShardId, Offer>);
+
+impl SnapshotOffers {
+    pub(super) fn insert(&mut self, id: ShardId, offer: Offer) {
+        self.0.insert(id, offer);
+    }
+
+    pub(super) fn forget_old(&mut self, now: u64, shards: &LocalShards) {
+        self.0.retain(|id, offer| {
+            let Some(shard) = shards.get(*id) else { return false };
+            shard.applied() < offer.index && (shard.awaits_snapshot() || now < offer.at_us + OFFER_VALID_US)
+        });
+    }
+
+    pub(super) fn fetching(&self, shards: &LocalShards) -> Fetching {
+        let mut sum = Fetching::default();
+        for (id, Offer { needs, .. }) in &self.0 {
+            let Some(shard) = shards.get(*id).filter(|shard| shard.awaits_snapshot()) else { continue };
+            let unfetched_bytes =
+                shard.fetch_progress().map_or(0, |(bytes, _)| needs.disk_bytes.saturating_sub(bytes));
+            sum.unfetched_bytes = sum.unfetched_bytes.saturating_add(unfetched_bytes);
+            sum.estimated_bytes = sum.estimated_bytes.saturating_add(needs.estimated_bytes);
+            sum.memory_bytes = sum.memory_bytes.saturating_add(needs.memory_bytes);
+        }
+        sum
+    }
+
+    /// Returns true if the shard must make room for the snapshot: the replica takes it, or the
+    /// shard needs the replica.
+    pub(super) fn is_binding(&self, id: ShardId) -> bool {
+        self.0.get(&id).is_some_and(|offer| offer.lack.is_none() || offer.needs.voters.is_none())
+    }
+
+    /// The size of the snapshot, if a replica waits although its shard needs it.
+    pub(super) fn awaited_bytes(&self, id: ShardId) -> Option<u64> {
+        let offer = self.0.get(&id)?;
+        (offer.lack.is_some() && self.is_binding(id)).then_some(offer.needs.disk_bytes)
+    }
+
+    pub(super) fn waiting(&self) -> impl Iterator<Item = (ShardId, Lack)> {
+        self.0.iter().filter_map(|(id, offer)| Some((*id, offer.lack?)))
+    }
+}

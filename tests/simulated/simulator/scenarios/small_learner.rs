@@ -1,0 +1,70 @@
+//! A node joins whose memory or disk is too small for a shard. While three voters work, it fetches
+//! nothing, and costs no event and no write, also across a restart of the leader. It gets its
+//! replica when it has room, or when the shard has lost a voter and the events have given way.
+
+use quorate_engine::consensus::Role;
+use quorate_protocol::id::ShardId;
+
+use super::cluster::{Cluster, RECOVERY_US, REPORT_US};
+use crate::check::violation::CheckResult;
+use crate::parts::event::Event;
+use crate::replies::{elements, field, number};
+
+pub(crate) const PROPERTY: &str = "a learner that does not fit waits";
+
+const NEW: usize = 3;
+const RESERVE_BYTES: u64 = 1 << 20;
+const EVENTS: usize = 600;
+const BODY_BYTES: usize = 2000;
+/// Each holds about half of the events.
+const MEMORY_BYTES: u64 = 64 << 10;
+const DISK_BYTES: u64 = 19 << 17;
+
+pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
+    let mut plan = cluster.world.plan.for_large_data();
+    plan.disk_reserve = Some(RESERVE_BYTES);
+    plan.shards = 1;
+    plan.spares = 1;
+    cluster.replace_plan(plan);
+    cluster.wait_for_preferred_leaders()?;
+    cluster.ask_at(Some(0), "QSET jobs HISTORY 100000 3600000")?;
+    let publish = vec![format!("PUB jobs {}", "m".repeat(BODY_BYTES)); EVENTS / 10].join("; ");
+    for _ in 0..10 {
+        let ids = cluster.ask_at(Some(0), &publish)?;
+        let ids: Vec<String> = elements(&ids).iter().map(|id| number(id).to_string()).collect();
+        cluster.ask_at(Some(0), &format!("QREMOVE jobs {}", ids.join(" ")))?;
+    }
+    (0..NEW).try_for_each(|at| cluster.write_snapshots(at))?;
+    cluster.run_for(REPORT_US)?;
+
+    if cluster.rng.chance(500) {
+        cluster.capacity_bytes = MEMORY_BYTES;
+        cluster.small_node = Some((NEW, 0));
+    } else {
+        cluster.small_disk = Some((NEW, DISK_BYTES));
+    }
+    cluster.ask_at(Some(0), "MEMBER JOIN 4 peer-4:1")?;
+    cluster.world.nodes[NEW].member = Some(0);
+    cluster.world.schedule(cluster.world.time + 1, Event::Start { node: NEW });
+    cluster.run_for(RECOVERY_US / 2)?;
+    cluster.restart(0, 3 * REPORT_US);
+    cluster.run_for(RECOVERY_US)?;
+    cluster.pipeline(vec!["PUB other m".into()])?;
+    let events = number(field(&cluster.ask("QINFO jobs")?, "events"));
+    let fetched_bytes = cluster.world.nodes[NEW].fetched_bytes;
+    if events != EVENTS as u64 || fetched_bytes > 0 || votes(cluster) {
+        return Err(format!("the learner has fetched {fetched_bytes} bytes, and {events} events are left"));
+    }
+
+    if cluster.rng.chance(500) {
+        cluster.capacity_bytes = 1 << 30;
+        cluster.small_disk = Some((NEW, 1 << 30));
+    } else {
+        cluster.world.crash(2, false, false);
+    }
+    cluster.wait_until("the new node votes", 8 * RECOVERY_US, votes)
+}
+
+fn votes(cluster: &Cluster) -> bool {
+    cluster.world.reports_of(NEW).any(|report| report.shard == ShardId::FIRST && report.role != Role::Learner)
+}
