@@ -11,6 +11,7 @@
 //! - Code asks for a change by its name (`FeatureLevel::has`), never for a number.
 //! - A released level never changes.
 
+use crate::limits::{STORE_MAX, STORE_MAX_AT_LEVEL_6};
 use crate::{wire_newtype, wire_struct};
 
 wire_newtype! {
@@ -235,6 +236,8 @@ pub enum LevelChange {
     /// The offer of a snapshot has its `SnapshotNeeds`. A node leaves a new replica out of its
     /// `ResourceReport` until it takes the snapshot.
     SnapshotsAwaitRoom,
+    /// The keys of a shard may take `STORE_MAX`, not only `STORE_MAX_AT_LEVEL_6`.
+    KeyLimitRaised,
 }
 
 impl LevelChange {
@@ -333,7 +336,8 @@ impl LevelChange {
             Self::InboxesClosed
             | Self::MessagesReceivable
             | Self::WaitsReopened
-            | Self::SnapshotsAwaitRoom => FeatureLevel(7),
+            | Self::SnapshotsAwaitRoom
+            | Self::KeyLimitRaised => FeatureLevel(7),
         }
     }
 }
@@ -348,6 +352,12 @@ impl FeatureLevel {
     #[must_use]
     pub const fn has(self, change: LevelChange) -> bool {
         self.0 >= change.level().0
+    }
+
+    /// The most that the keys of one shard may take, whatever `store-max-memory` says.
+    #[must_use]
+    pub const fn store_max_bytes(self) -> u64 {
+        if self.has(LevelChange::KeyLimitRaised) { STORE_MAX } else { STORE_MAX_AT_LEVEL_6 }
     }
 
     /// Returns true if this release knows the rules and formats of the level.

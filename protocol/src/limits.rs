@@ -334,7 +334,9 @@ pub const LEVEL_3_DEDUPE_MAX: usize = 1 << 20;
 
 /// The maximum memory for the keys of one shard. If it is used up, writes get the error `-OOM`. The
 /// option `store-max-memory` can set a lower limit.
-pub const STORE_MAX: u64 = 16 << 30;
+pub const STORE_MAX: u64 = 1 << 40;
+/// `STORE_MAX` before `LevelChange::KeyLimitRaised`.
+pub const STORE_MAX_AT_LEVEL_6: u64 = 16 << 30;
 /// The default of the option `store-max-memory`, which limits the memory for the keys of all shards
 /// together.
 pub const STORE_MEMORY: u64 = 16 << 30;

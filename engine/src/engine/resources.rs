@@ -321,7 +321,7 @@ impl Resources {
             evictable_bytes: fullest.eviction.evictable_bytes,
             eviction_helps: replicas.eviction_helps_all(),
             wants_background_eviction: states.values().any(|it| it.eviction.wants_background_eviction),
-            key_limit: settings.key_limit(),
+            key_limit: settings.key_limit().at_level(shard.level()),
             awaits_settings: settings.are_awaited(level, &conf.voters),
             step_bytes: [shard.resources().step_bytes[1], shard.step_bytes()],
             node_step_bytes: self.totals.step_bytes,

@@ -22,7 +22,7 @@ use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::LogPos;
-use quorate_protocol::limits::{MULTI_WORK_MAX, STORE_MAX, VALUES_MAX};
+use quorate_protocol::limits::{MULTI_WORK_MAX, VALUES_MAX};
 use quorate_protocol::op::{Multi, Op, abort_text};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::{key_read, key_write};
@@ -189,15 +189,16 @@ impl State {
             }
         }
         let work = forecast.as_ref().map(|forecast| MULTI_WORK_MAX - forecast.work);
+        let max_bytes = ctx.level.store_max_bytes();
         let (has_room, reply_bytes) = match forecast {
             Some(Forecast { peak_bytes, reply_bytes, .. }) => {
-                (self.keys.bytes().saturating_add_signed(peak_bytes) <= STORE_MAX, reply_bytes)
+                (self.keys.bytes().saturating_add_signed(peak_bytes) <= max_bytes, reply_bytes)
             }
             None => self.keys.level_2_estimates(commands, ctx.time),
         };
         if !has_room {
             return Err(format!(
-                "nothing was done: the keys of this shard would exceed {STORE_MAX} bytes; delete some first"
+                "nothing was done: the keys of this shard would exceed {max_bytes} bytes; delete some first"
             ));
         }
         VALUES_MAX.checked_sub(reply_bytes).map(|bytes| FetchBudget { bytes, work }).ok_or_else(|| {

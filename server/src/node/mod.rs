@@ -282,7 +282,18 @@ fn shared_state(
     shared
 }
 
+fn warn_of_unusable_key_memory(config: &Config, shards: u16) {
+    let level = config.levels().allowed;
+    if config.store_memory / u64::from(shards.max(1)) > level.store_max_bytes() {
+        tracing::warn!(
+            "--store-max-memory does not take full effect: at feature level {level}, a shard holds at most {} GiB of keys",
+            level.store_max_bytes() >> 30
+        );
+    }
+}
+
 fn engine_config(config: &Config, recovered: &Recovered) -> Result<EngineConfig, String> {
+    warn_of_unusable_key_memory(config, recovered.meta.shards);
     let defaults = EngineConfig::new(recovered.meta.cluster.0, config.advertise.clone());
     let parts = 32 * u64::from(recovered.meta.shards);
     Ok(EngineConfig {

@@ -7,7 +7,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX, STORE_MAX, VALUE_MAX};
+use quorate_protocol::limits::{INTEGER_BYTES_MAX, NUMBER_BYTES_MAX, STORE_MAX_AT_LEVEL_6, VALUE_MAX};
 use quorate_protocol::op::{Change, FencedSet, MSet, Op, When};
 
 use super::write::bit_place;
@@ -15,13 +15,13 @@ use super::{Keys, Row};
 use crate::numbers::{decimal, parse_integer};
 
 impl Keys {
-    /// Returns whether the keys stay within `STORE_MAX`, and the size of the values in the replies.
+    /// Returns whether the keys stay within their limit, and the size of the values in the replies.
     pub(crate) fn level_2_estimates(&self, commands: &[Op], time: u64) -> (bool, usize) {
         (self.has_room(commands, time), self.estimated_reply_bytes(commands, time))
     }
 
     fn has_room(&self, commands: &[Op], time: u64) -> bool {
-        let mut room = STORE_MAX.cast_signed() - self.bytes().cast_signed();
+        let mut room = STORE_MAX_AT_LEVEL_6.cast_signed() - self.bytes().cast_signed();
         let growth: u64 = commands.iter().map(|op| self.growth_by(op, time)).sum();
         growth.cast_signed() <= room
             || self.memory_changes(commands, time).into_iter().all(|change| {

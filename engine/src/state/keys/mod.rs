@@ -41,7 +41,7 @@ use bytes::Bytes;
 use core::ops::Range;
 use quorate_protocol::database::{self, Database};
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::limits::{STORE_MAX, STORE_ROW};
+use quorate_protocol::limits::STORE_ROW;
 use quorate_protocol::long_keys;
 use quorate_protocol::op::{FencedSet, HashChange, JobSet, Moment, Op};
 use quorate_protocol::reply::{Code, Reply};
@@ -377,13 +377,14 @@ impl Keys {
     }
 
     fn check_capacity(&self, growth: u64) -> Result<(), Reply> {
-        if self.bytes() + growth <= STORE_MAX {
+        let max_bytes = self.level.store_max_bytes();
+        if self.bytes() + growth <= max_bytes {
             return Ok(());
         }
         // The leader checks this limit before it proposes a command. But a new leader may not have
         // applied all earlier log entries at that time, so the limit is checked again here.
         let text =
-            format!("the keys of this shard use all {STORE_MAX} bytes; delete some, or let them expire");
+            format!("the keys of this shard use all {max_bytes} bytes; delete some, or let them expire");
         Err(Reply::error(Code::Err, text))
     }
 
