@@ -318,6 +318,36 @@ tests:
           - { labels: '{instance="bad"}', value: 1 }
           - { labels: '{instance="keys"}', value: 1 }
 
+  - name: QuorateCapacityLow
+    interval: 10s
+    input_series:
+      - series: quorate_capacity_warning{cause="history", job="any", instance="bad"}
+        values: 0 1x10
+      - series: quorate_capacity_warning{cause="history", job="any", instance="well"}
+        values: 0 1 1 0x8
+    alert_rule_test:
+      - { eval_time: 30s, alertname: QuorateCapacityLow, exp_alerts: [] }
+    promql_expr_test:
+      - eval_time: 40s
+        expr: count by (instance) (ALERTS{alertname="QuorateCapacityLow", alertstate="firing"})
+        exp_samples:
+          - { labels: '{instance="bad"}', value: 1 }
+
+  - name: QuorateEventsDropped
+    interval: 10s
+    input_series:
+      - series: quorate_dropped_total{cause="history_room", job="any", instance="bad"}
+        values: 7 7 8x5
+      - series: quorate_dropped_total{cause="history_limit", job="any", instance="well"}
+        values: 7 7 8x5
+    alert_rule_test:
+      - { eval_time: 10s, alertname: QuorateEventsDropped, exp_alerts: [] }
+    promql_expr_test:
+      - eval_time: 20s
+        expr: count by (instance) (ALERTS{alertname="QuorateEventsDropped", alertstate="firing"})
+        exp_samples:
+          - { labels: '{instance="bad"}', value: 1 }
+
   - name: QuorateLockStuck
     interval: 10s
     input_series:

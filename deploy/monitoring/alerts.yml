@@ -144,6 +144,21 @@ groups:
           summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the memory at which it refuses new data.'
           runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quoratememorynearlyfull
 
+      - alert: QuorateCapacityLow
+        expr: quorate_capacity_warning > 0
+        for: 30s
+        labels: { severity: warning }
+        annotations:
+          summary: '{{ $labels.instance }} is low on room ({{ $labels.cause }}); quorate status says what to do.'
+          runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quoratecapacitylow
+
+      - alert: QuorateEventsDropped
+        expr: increase(quorate_dropped_total{cause="history_room"}[5m]) > 0
+        labels: { severity: warning }
+        annotations:
+          summary: 'History events were dropped early, because a node is low on memory or disk space.'
+          runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quorateeventsdropped
+
       - alert: QuorateLockStuck
         expr: quorate_lock_longest_wait_seconds > 30
         labels: { severity: warning }

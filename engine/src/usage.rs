@@ -309,7 +309,7 @@ pub(crate) fn share(bytes: u64, part: u64, whole: u64) -> u64 {
     u64::try_from(exact).unwrap_or(bytes).min(bytes)
 }
 
-struct Size(u64);
+pub(crate) struct Size(pub u64);
 
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

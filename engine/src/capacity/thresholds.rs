@@ -141,6 +141,15 @@ pub(super) const SHRINK_DELAY_US: u64 = 4_000_000;
 /// Snapshots are not paced while only this part of the memory is free.
 pub(super) const UNPACED_MEMORY_PARTS: u64 = 8;
 
+// --- Warnings ---
+
+/// A node warns when its histories have room only for their margin and this part of their size.
+pub(super) const HISTORY_WARNING_PARTS: u64 = 8;
+/// It warns when less than this part of the limit of the keys is left.
+pub(super) const KEY_WARNING_PARTS: u64 = 10;
+/// A loss is shown for this time, because data goes in short bursts.
+pub(crate) const LOSS_SHOWN_US: u64 = 60_000_000;
+
 // --- Jobs ---
 
 /// Jobs are held back when their steps could not double, but not while this part of the capacity is

@@ -6,6 +6,7 @@
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::DATABASES;
 
+use super::capacity_warnings::CapacityCause;
 use super::catch_up::CatchUp;
 use super::health::StopRisk;
 use crate::capacity::usage::Shortage;
@@ -29,6 +30,8 @@ pub struct Counts {
     pub shortage: Option<Shortage>,
     /// True if the node's disk has no space for new data.
     pub is_disk_full: bool,
+    /// True for each of `CapacityCause::LABELS` of which the node warns.
+    pub capacity_warnings: [bool; CapacityCause::LABELS.len()],
     /// The memory that the node may still fill, in bytes.
     pub free_memory: u64,
     /// The cluster's feature level, as far as the node knows.

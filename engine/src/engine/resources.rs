@@ -9,7 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::id::NodeId;
+use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{HistorySize, LinkFrame};
@@ -26,13 +26,15 @@ use super::reported_memory::ReportedMemory;
 use super::shared_settings::MemberSettings;
 use super::snapshot_offers::SnapshotOffers;
 use super::upkeep_rules::log_max_bytes;
+use crate::capacity::admission::offers::Lack;
 use crate::capacity::admission::storage::ignores_entries;
 use crate::capacity::reclaim::compaction::{compactable_bytes, compaction_room};
 use crate::capacity::reclaim::files::{gain_of_fetch, growth_until_snapshot};
 use crate::capacity::replicas::Replicas;
+use crate::capacity::risks::{HistoryRisk, history_risk};
 use crate::capacity::thresholds::REPORT_VALID_US;
 use crate::capacity::usage::peer_memory::{MemoryWithData, expected_memory, is_capacity_alone};
-use crate::capacity::usage::{DiskRoom, NodeState, ShardResources, Shortage, signed};
+use crate::capacity::usage::{DiskRoom, HistoryRoom, NodeState, Room, ShardResources, Shortage, signed};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, Side};
 use crate::shard::Shard;
@@ -329,6 +331,23 @@ impl Resources {
             history_memory_bytes: fullest.history_bytes,
             history_disk: replicas.disk_for_histories(disk, &own, shard.history_size().disk_bytes, self.bug),
         }
+    }
+
+    /// For the memory and for the disk of this node.
+    pub(super) fn history_risks(&self, shards: &LocalShards) -> [Option<HistoryRisk>; 2] {
+        let memory = self.reported_memory.without_loads(shards).memory;
+        let in_memory = HistoryRoom::of_memory(
+            Room::of_memory(memory).spare_bytes,
+            memory,
+            self.totals.histories.memory_bytes,
+        );
+        let on_disk = self.own_state().history_room(self.disk.get().reserve_bytes);
+        let limits_writes = shards.values().any(|shard| shard.resources().full_disk.is_some());
+        [history_risk(in_memory, true), on_disk.and_then(|room| history_risk(room, limits_writes))]
+    }
+
+    pub(super) fn waiting_replicas(&self) -> impl Iterator<Item = (ShardId, Lack)> {
+        self.offers.waiting()
     }
 
     pub(super) fn log_memory_shortage(&mut self, now: u64, fx: &mut Effects) {

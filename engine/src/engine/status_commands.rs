@@ -13,6 +13,7 @@ use quorate_protocol::members::Member;
 use quorate_protocol::placement::Zone;
 use quorate_protocol::reply::Reply;
 
+use super::capacity_warnings::CapacityWarnings;
 use super::catch_up::CatchUp;
 use super::health::{HealthWatch, StopRisk};
 use super::local_shards::LocalShards;
@@ -78,6 +79,7 @@ pub(super) struct NodeStatus<'a> {
     pub(super) lost: Vec<ShardId>,
     pub(super) is_disk_full: bool,
     pub(super) free_memory_bytes: u64,
+    pub(super) capacity_warnings: &'a CapacityWarnings,
     pub(super) usage: &'a NodeUsage,
     pub(super) lists_topics: bool,
 }
@@ -144,6 +146,7 @@ pub(super) fn status(
         ("disk_usage", parts(&node.usage.usage.disk, &Kind::ON_DISK)),
         ("memory_advice", node.usage.memory_advice(node.free_memory_bytes).map_or(Reply::Nil, Reply::text)),
         ("disk_advice", disk_advice.map_or(Reply::Nil, Reply::text)),
+        ("capacity_warnings", Reply::Array(node.capacity_warnings.texts().map(Reply::text).collect())),
     ]);
     if node.lists_topics
         && let Reply::Map(fields) = &mut reply

@@ -107,7 +107,9 @@ impl Engine {
         self.resources.log_memory_shortage(now, fx);
         self.resources.make_room(now, &self.meta, &mut self.shards, fx);
         let is_report_due = self.ticks.is_multiple_of(RESOURCE_REPORT_TICKS);
+        self.capacity_warnings.watch_histories(now, self.resources.history_risks(&self.shards));
         if is_report_due {
+            self.capacity_warnings.update(now, &self.resources, &self.shards, self.meta.shards, fx);
             self.resources.disk_mut().renew_credit(&self.shards, oldest_write.is_some());
         }
         if (is_report_due || self.resources.has_news()) && level.has(LevelChange::ResourcesReported) {

@@ -12,6 +12,8 @@ pub(crate) struct ShardCounters {
     pub refused_busy: u64,
     /// The number of writes that were rejected because the memory limit was reached.
     pub refused_for_room: u64,
+    /// The keys of finished jobs that this leader has evicted, or has not stored.
+    pub job_keys_dropped: u64,
     /// The number of invalidations that were sent to other nodes, because a key changed that they
     /// had cached.
     pub invalidations: u64,

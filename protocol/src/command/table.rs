@@ -725,6 +725,7 @@ pub static TABLE: &[Spec] = &[
         zone and leader_zone (or nil), survives_zone_loss (ok, or no and the reason; nil without zones), \
         differing_settings (a text for each setting that is not the same on all members), \
         memory_usage and disk_usage (bytes by kind), memory_advice and disk_advice (nil, or the largest part and what to do), \
+        capacity_warnings (a text for each loss that a lack of memory or disk space causes, or soon will), \
         and shards: for each its role, term, leader, commit and applied index, digest, snapshot index, level, \
         differs_from (nodes whose replica differs), writes (ok, or why new data is refused), lag (as in SHARDS; nil if unknown), \
         snapshot_bytes, and catch_up (nil, or the entries that it lacks, and fetched_bytes and total_bytes of a snapshot). \

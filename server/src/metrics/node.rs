@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use quorate_engine::engine::{Counts, Health};
+use quorate_engine::engine::{CapacityCause, Counts, Health};
 use quorate_engine::usage::Kind;
 
 use super::family::Family;
@@ -49,6 +49,11 @@ pub(super) fn resources(shared: &Shared, counts: &Counts, health: &Health) -> Ve
             .if_known(disk_size_bytes),
         Family::gauge("disk_full", "1 if the disk of this node has no space for new data")
             .of(counts.is_disk_full),
+        Family::gauge(
+            "capacity_warning",
+            "1 if a lack of memory or disk space costs data or a replica, or soon will",
+        )
+        .by("cause", CapacityCause::LABELS.map(|(_, label)| label).into_iter().zip(counts.capacity_warnings)),
         Family::counter("journal_commits", "Journal commits on stable storage, each with one or more syncs")
             .of(shared.commits.load(Ordering::Relaxed)),
         Family::histogram(

@@ -17,6 +17,19 @@ pub(crate) fn advice(node: u64, status: &Reply) -> impl Iterator<Item = String> 
     )
 }
 
+/// Returns the capacity warnings of all nodes. Nodes with the same warning share a line.
+pub(crate) fn capacity_warnings(statuses: &BTreeMap<u64, Reply>) -> Vec<String> {
+    let mut nodes_by_text: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (node, status) in statuses {
+        for warning in items(field(status, "capacity_warnings")) {
+            if let Reply::Bulk(text) = warning {
+                nodes_by_text.entry(cells::text(text)).or_default().push(node.to_string());
+            }
+        }
+    }
+    nodes_by_text.iter().map(|(text, nodes)| format!("warning of node {}: {text}", nodes.join(","))).collect()
+}
+
 /// Returns a line if a node catches up. `statuses` has the replies of all nodes to STATUS.
 pub(crate) fn catch_up(node: u64, statuses: &BTreeMap<u64, Reply>) -> Option<String> {
     let (mut entries, mut fetched_bytes, mut total_bytes) = (0u64, 0u64, 0u64);

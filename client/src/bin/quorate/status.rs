@@ -95,7 +95,7 @@ fn note_failures(screen: &Screen, survey: &Survey, uses_tls: bool) {
 }
 
 fn add_node_notes(row: &mut serde_json::Value, node: u64, survey: &Survey) {
-    for name in ["memory_advice", "disk_advice"] {
+    for name in ["memory_advice", "disk_advice", "capacity_warnings"] {
         row[name] = json!(survey.replies.get(&node).and_then(|reply| field(reply, name)).map(output::json));
     }
     row["catch_up"] = json!(node_notes::catch_up(node, &survey.replies));
@@ -108,6 +108,7 @@ fn print_node_notes(screen: &Screen, survey: &Survey) {
     if !advice.is_empty() {
         screen.line("quorate show usage has all parts, and the largest topics");
     }
+    node_notes::capacity_warnings(&survey.replies).iter().for_each(|line| screen.line(line));
     for line in survey.replies.keys().filter_map(|node| node_notes::catch_up(*node, &survey.replies)) {
         screen.line(&line);
     }

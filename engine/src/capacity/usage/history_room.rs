@@ -57,7 +57,7 @@ impl HistoryRoom {
     }
 
     /// Returns true if a write of `needed_bytes` fits when the histories have given way.
-    fn can_fit(self, needed_bytes: i64) -> bool {
+    pub(crate) fn can_fit(self, needed_bytes: i64) -> bool {
         self.spare_bytes.saturating_add(self.droppable_bytes()) > needed_bytes
     }
 

@@ -16,7 +16,7 @@ const EVICTED_PER_TICK_MAX: usize = 1024;
 
 /// Returns the eviction of one tick, if any keys must go.
 pub(super) fn choose_spare_keys(
-    cx: &Context<'_>,
+    cx: &mut Context<'_>,
     pending: Growth,
     invalidations: &Invalidations,
     reclaiming: &mut Reclaiming,
@@ -36,13 +36,14 @@ pub(super) fn choose_spare_keys(
             chosen.push((spare.key, spare.version));
         }
     }
+    cx.counters.job_keys_dropped += chosen.len() as u64;
     (!chosen.is_empty()).then_some(Work::Evict(chosen))
 }
 
 /// If there is no room for the spare keys that a transaction writes with an ACK, gives them a
 /// condition that never holds. Otherwise they could keep the job from ending.
 #[inline]
-pub(super) fn skip_without_room(cx: &Context<'_>, pending: Growth, work: &mut SharedWork) {
+pub(super) fn skip_without_room(cx: &mut Context<'_>, pending: Growth, work: &mut SharedWork) {
     let Some(op @ Op::Multi(_)) = work.op() else { return };
     let mut writes = job_key_writes(op.commands());
     writes.retain(|write| write.job.is_none());
@@ -50,6 +51,7 @@ pub(super) fn skip_without_room(cx: &Context<'_>, pending: Growth, work: &mut Sh
     if writes.is_empty() || needed_bytes() <= job_key_bytes_max(&cx.usage(pending)) {
         return;
     }
+    cx.counters.job_keys_dropped += writes.len() as u64;
     work.change(|work| {
         let Work::Op(Op::Multi(multi)) = work else { return };
         for write in writes {

@@ -30,7 +30,7 @@ import {
 /** A disk is slow if its last syncs each took longer than this, as in the log. */
 const SLOW_SYNC_MS = 100;
 /** The verdict shows the progress of at most this many shards. */
-const CATCH_UPS_MAX = 4;
+const SIMILAR_LINES_MAX = 4;
 /** The time between two points of the history. */
 const POINT_MS = 2000;
 /** A slow command is mentioned for a minute. */
@@ -81,7 +81,8 @@ function judgeCluster(data, status, members, shards) {
   if (status.memory === "full" && refusals.size === 0) warnings.push("the memory of this node is full");
   if (status.memory_advice) warnings.push(`this node is short of memory; ${status.memory_advice}`);
   if (status.disk_advice) warnings.push(`this node is short of disk space; ${status.disk_advice}`);
-  warnings.push(...catchUps(status).slice(0, CATCH_UPS_MAX));
+  warnings.push(...status.capacity_warnings.slice(0, SIMILAR_LINES_MAX));
+  warnings.push(...catchUps(status).slice(0, SIMILAR_LINES_MAX));
   if (data.not_ready && leaderless.length === 0) warnings.push(data.not_ready);
   const lines = [...faults, ...warnings].map(sentence);
   if (leaderless.length > 0) {

@@ -40,6 +40,7 @@ export interface Status {
   disk_usage: Parts;
   memory_advice: string | null;
   disk_advice: string | null;
+  capacity_warnings: string[];
 }
 
 /** Bytes by kind. */

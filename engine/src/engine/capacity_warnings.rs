@@ -1,0 +1,172 @@
+//! Tells the operator what a lack of memory or disk space costs, or is about to cost: in STATUS, in
+//! the metrics and in the log.
+
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use quorate_protocol::id::ShardId;
+use quorate_protocol::limits::STORE_MAX;
+
+use super::local_shards::LocalShards;
+use super::resources::Resources;
+use crate::capacity::admission::offers::Lack;
+use crate::capacity::risks::{HistoryRisk, is_near_key_limit};
+use crate::capacity::thresholds::LOSS_SHOWN_US;
+use crate::effect::{Effect, Effects, Level};
+use crate::shard::Shard;
+use crate::usage::Size;
+
+/// The log repeats a cause that has been absent for this time.
+const LOGGED_AGAIN_US: u64 = 600_000_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CapacityCause {
+    History,
+    JobKeys,
+    KeyLimit,
+    WaitingReplica,
+}
+
+impl CapacityCause {
+    /// Each cause with its label in the metrics.
+    pub const LABELS: [(Self, &str); 4] = [
+        (Self::History, "history"),
+        (Self::JobKeys, "job_keys"),
+        (Self::KeyLimit, "key_limit"),
+        (Self::WaitingReplica, "waiting_replica"),
+    ];
+}
+
+#[derive(Debug, Default)]
+pub(super) struct CapacityWarnings {
+    /// The risk for the histories in memory and on the disk, and until when it is shown.
+    history: [Option<(HistoryRisk, u64)>; 2],
+    /// `ShardCounters::job_keys_dropped` of all replicas, and until when its last rise is shown.
+    job_keys_dropped: u64,
+    job_keys_until_us: u64,
+    present: Vec<(CapacityCause, String)>,
+    last_seen_us: BTreeMap<CapacityCause, u64>,
+}
+
+impl CapacityWarnings {
+    pub(super) fn has(&self, cause: CapacityCause) -> bool {
+        self.present.iter().any(|(present, _)| *present == cause)
+    }
+
+    pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
+        self.present.iter().map(|(_, text)| text.as_str())
+    }
+
+    /// Called in each tick, because a node may lack room only until the next one.
+    pub(super) fn watch_histories(&mut self, now: u64, risks: [Option<HistoryRisk>; 2]) {
+        for (shown, risk) in self.history.iter_mut().zip(risks) {
+            let was_lost = shown.is_some_and(|(_, until_us)| now < until_us);
+            match risk {
+                Some(HistoryRisk::Now) => *shown = Some((HistoryRisk::Now, now + LOSS_SHOWN_US)),
+                _ if was_lost => {}
+                _ => *shown = risk.map(|risk| (risk, now)),
+            }
+        }
+    }
+
+    pub(super) fn update(
+        &mut self,
+        now: u64,
+        resources: &Resources,
+        shards: &LocalShards,
+        shard_count: u16,
+        fx: &mut Effects,
+    ) {
+        self.present.clear();
+        for (shown, resource) in self.history.into_iter().zip(["memory", "disk space"]) {
+            if let Some((risk, _)) = shown {
+                self.present.push((CapacityCause::History, describe_history(risk, resource)));
+            }
+        }
+        let dropped = shards.values().map(|shard| shard.counters().job_keys_dropped).sum();
+        if core::mem::replace(&mut self.job_keys_dropped, dropped) < dropped {
+            self.job_keys_until_us = now + LOSS_SHOWN_US;
+        }
+        if now < self.job_keys_until_us {
+            let text = "results and progress of finished jobs are deleted before their TTL, for lack of room; add \
+                        memory or disk space, raise --store-max-memory, or shorten their TTL";
+            self.present.push((CapacityCause::JobKeys, text.into()));
+        }
+        if let Some((id, shard)) = shards.iter().max_by_key(|(_, shard)| kept_key_bytes(shard))
+            && is_near_key_limit(kept_key_bytes(shard), shard.resources().key_limit.max)
+        {
+            self.present.push((CapacityCause::KeyLimit, describe_key_limit(id, shard, shard_count)));
+        }
+        for (id, lack) in resources.waiting_replicas() {
+            self.present.push((CapacityCause::WaitingReplica, describe_lack(id, lack)));
+        }
+        for (cause, text) in &self.present {
+            if self.last_seen_us.insert(*cause, now).is_none_or(|at_us| now > at_us + LOGGED_AGAIN_US) {
+                fx.push(Effect::Log(Level::Warn, text.clone()));
+            }
+        }
+    }
+}
+
+fn kept_key_bytes(shard: &Shard) -> u64 {
+    let keys = shard.store();
+    keys.bytes_outside(shard.resources().key_limit.evictable).saturating_sub(keys.spare_bytes())
+}
+
+fn describe_history(risk: HistoryRisk, resource: &str) -> String {
+    let outcome = match risk {
+        HistoryRisk::Soon(bytes) => {
+            format!(
+                "history events and their results will be dropped early when this node uses {} more {resource}",
+                Size(bytes)
+            )
+        }
+        HistoryRisk::Now => {
+            format!(
+                "history events and their results are dropped early, because this node is low on {resource}"
+            )
+        }
+    };
+    format!("{outcome}; free or add {resource}, or lower QSET HISTORY")
+}
+
+fn describe_key_limit(id: ShardId, shard: &Shard, shard_count: u16) -> String {
+    let limit_bytes = shard.resources().key_limit.max;
+    let cure = if limit_bytes == STORE_MAX {
+        "move some to another cluster".into()
+    } else {
+        let doubled_bytes = (2 * limit_bytes).min(STORE_MAX);
+        let setting_mib = (doubled_bytes * u64::from(shard_count)).div_ceil(1 << 20);
+        let level = if doubled_bytes > shard.level().store_max_bytes() { ", at feature level 7" } else { "" };
+        format!(
+            "raise the limit to {} with --store-max-memory {setting_mib}m on all nodes{level}",
+            Size(doubled_bytes)
+        )
+    };
+    let reason = if shard_count > 1 {
+        ". The shards divide that setting equally, and keys with the same {tag} are in one shard"
+    } else {
+        ""
+    };
+    format!(
+        "the keys of shard {} use {} of their limit of {}, at which writes fail with -OOM; delete keys, or {cure}{reason}",
+        id.0,
+        Size(kept_key_bytes(shard)),
+        Size(limit_bytes)
+    )
+}
+
+fn describe_lack(id: ShardId, lack: Lack) -> String {
+    let (bytes, resource) = match lack {
+        // A node keeps up to a quarter of its limit as a reserve.
+        Lack::Memory(bytes) => (bytes.saturating_add(bytes / 3), "memory"),
+        Lack::Disk(bytes) => (bytes, "disk space"),
+    };
+    format!(
+        "shard {} does not fit on this node, so its replica waits; give the node about {} more {resource}, or delete data",
+        id.0,
+        Size(bytes)
+    )
+}
