@@ -187,11 +187,13 @@ fn disk_bytes(path: &Path) -> u64 {
 #[test]
 fn the_parts_add_up_whichever_kind_is_the_largest() {
     type Fill = fn(&mut Node);
-    let mixes: [(&str, Fill); 7] = [
+    let mixes: [(&str, Fill); 9] = [
         ("keys", |node| node.add_keys(30_000)),
         ("jobs", |node| node.add_backlog(50_000)),
         ("jobs", |node| node.add_long_options("KEY")),
         ("jobs", |node| node.add_long_options("UNIQUE")),
+        ("jobs", |node| node.send(15_000, |rng| format!("PUB backlog job TENANT {} KEY k", name(rng)))),
+        ("jobs", |node| node.send(30_000, |rng| format!("PUB backlog job TENANT t{}", rng.below(15_000)))),
         ("steps", |node| node.add_steps(10_000)),
         ("names", |node| node.add_names(50_000)),
         ("events", |node| node.add_events(50_000)),

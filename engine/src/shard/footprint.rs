@@ -66,6 +66,7 @@ impl Footprint {
                 + keys * KEY_MEMORY_BYTES
                 + other_rows * ROW_MEMORY_BYTES
                 + excess_bytes
+                + state.queues.view().deliveries.tenant_bytes() as u64
                 + state.history_size().memory_bytes
                 + state.queues.len() as u64 * TOPIC_MEMORY_BYTES
                 + hashed_ids * HASHED_ID.memory_bytes

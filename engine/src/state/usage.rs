@@ -27,7 +27,8 @@ fn row_of(table: TableId) -> Option<(Kind, Space)> {
         T::Histories => (Kind::Events, Space::new(512, 32)),
         T::EndedDurableJobs => (Kind::Steps, Space::new(64, 16)),
         T::Groups => (Kind::Jobs, Space::new(900, 64)),
-        T::Tenants | T::TenantsServed | T::LastServed => (Kind::Jobs, Space::new(360, 48)),
+        T::Tenants | T::TenantsServed => (Kind::Jobs, Space::new(140, 48)),
+        T::LastServed => (Kind::Jobs, Space::new(360, 48)),
         T::Ttls | T::LongerTtls => (Kind::Jobs, Space::new(80, 32)),
         T::Reasons | T::Throttles | T::JobsWithKeys => (Kind::Jobs, Space::new(160, 48)),
         T::ClientSessions

@@ -35,6 +35,7 @@ struct Contents {
     message_bytes: u64,
     deliveries: usize,
     key_bytes: usize,
+    tenant_bytes: usize,
     indexed_options: usize,
     unique_bytes: usize,
     names: usize,
@@ -55,6 +56,7 @@ impl Contents {
         usage.add(Kind::Jobs, KEY_BYTE.times(self.key_bytes));
         usage
             .add(Kind::Jobs, INDEXED_OPTIONS.times(self.indexed_options).with_data(self.unique_bytes as u64));
+        usage.memory[Kind::Jobs] += self.tenant_bytes as u64;
         usage.disk[Kind::Jobs] += self.message_bytes;
         usage.add(Kind::Names, NAME.times(self.names).with_data(self.name_bytes));
         usage.add(Kind::Names, HASHED_ID.times(self.hashed_ids));
@@ -116,6 +118,7 @@ impl View<'_> {
             message_bytes: self.messages.all_payload_bytes(),
             deliveries: self.deliveries.row_count(),
             key_bytes: self.deliveries.key_bytes(),
+            tenant_bytes: self.deliveries.tenant_bytes(),
             indexed_options: self.messages.options_count(),
             unique_bytes: self.messages.all_unique_bytes(),
             names: self.publisher_ids.texts().len(),
@@ -145,6 +148,7 @@ impl View<'_> {
             let deliveries = self.deliveries.of(group);
             contents.deliveries += deliveries.unleased_count() + deliveries.leased();
             contents.key_bytes += deliveries.key_bytes;
+            contents.tenant_bytes += deliveries.tenant_bytes();
             contents.steps += self.steps.counts_of(group);
         }
         if let Some(history) = self.history.of_topic(topic) {

@@ -53,6 +53,6 @@ impl Deliveries {
         if row.lease().is_some() {
             self.leased_begun = if is_added { self.leased_begun + 1 } else { self.leased_begun - 1 };
         }
-        self.group(key.group).index_begun((seniority, key.id), row, is_added);
+        self.change_group(key.group, |group| group.index_begun((seniority, key.id), row, is_added));
     }
 }

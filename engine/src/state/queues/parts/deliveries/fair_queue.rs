@@ -180,6 +180,13 @@ impl FairQueue {
         Self { key_limit, ..Self::default() }
     }
 
+    /// The number of the maps of subqueues that are in use. Even one entry takes a whole tree node.
+    pub(super) fn used_maps(&self) -> usize {
+        usize::from(!self.singles.is_empty())
+            + usize::from(!self.others.is_empty())
+            + usize::from(!self.suspects.is_empty())
+    }
+
     pub(super) fn key_limit(&self) -> u32 {
         self.key_limit
     }

@@ -149,6 +149,11 @@ impl GroupDeliveries {
         self.shares.is_some()
     }
 
+    /// Estimates the memory that the tenants take beside their messages.
+    pub(crate) fn tenant_bytes(&self) -> usize {
+        self.shares.as_ref().map_or(0, |shares| shares.memory_bytes())
+    }
+
     /// The number of tenants that have a message here, and a MAXLEASED.
     pub(crate) fn tenants_with_max_leased(&self) -> usize {
         self.shares.as_ref().map_or(0, |shares| shares.with_max_leased())

@@ -103,6 +103,8 @@ tables! {
             leased_begun: usize,
             /// The sum of `GroupDeliveries::key_bytes`.
             key_bytes: usize,
+            /// The sum of `GroupDeliveries::tenant_bytes`.
+            tenant_bytes: usize,
             bug: ActiveBug,
         }
     }
@@ -119,6 +121,10 @@ impl Deliveries {
 
     pub(crate) fn row_count(&self) -> usize {
         self.rows.len()
+    }
+
+    pub(crate) fn tenant_bytes(&self) -> usize {
+        self.tenant_bytes
     }
 
     pub(crate) fn key_bytes(&self) -> usize {
@@ -319,8 +325,10 @@ impl Deliveries {
 
     pub(crate) fn load_last_served(&mut self, key: SubqueueKey, served_at: ServedAt) {
         let (group, (tenant, subqueue)) = &key;
-        self.group(*group).change_queue(tenant.as_ref(), |queue| {
-            queue.subqueues_mut().load_last_served(subqueue, served_at)
+        self.change_group(*group, |group| {
+            group.change_queue(tenant.as_ref(), |queue| {
+                queue.subqueues_mut().load_last_served(subqueue, served_at)
+            })
         });
         self.last_served.insert(key, served_at);
     }
@@ -331,7 +339,7 @@ impl Deliveries {
         tenant: Option<Tenant>,
         served_at: ServedAt,
     ) {
-        self.group(group).set_last_served(tenant.as_ref(), served_at);
+        self.change_group(group, |group| group.set_last_served(tenant.as_ref(), served_at));
         self.tenants_served.insert((group, tenant), served_at);
     }
 
@@ -358,9 +366,9 @@ impl Deliveries {
             self.index_begun(key, ready, false);
             self.count_key(key.group, ready, usize::saturating_sub);
         }
-        let group = self.group(key.group);
-        let (change, has_tenants) =
-            (group.serve(key.id, &order, ready.as_deref(), served_at), group.has_tenants());
+        let (change, has_tenants) = self.change_group(key.group, |group| {
+            (group.serve(key.id, &order, ready.as_deref(), served_at), group.has_tenants())
+        });
         self.store_last_served(key.group, &order, change);
         if has_tenants && !self.bug.is(Bug::TenantTurnsIgnored) {
             self.set_tenant_served(key.group, order.tenant.0, served_at);
@@ -380,8 +388,10 @@ impl Deliveries {
             && let Some(&served_at) = self.last_served.get(&subqueue_key(key.group, &order))
         {
             let subqueue = order.subqueue();
-            self.group(key.group).change_queue(order.tenant.as_ref(), |queue| {
-                queue.subqueues_mut().set_last_served(&subqueue, served_at)
+            self.change_group(key.group, |group| {
+                group.change_queue(order.tenant.as_ref(), |queue| {
+                    queue.subqueues_mut().set_last_served(&subqueue, served_at)
+                })
             });
         }
     }
@@ -399,7 +409,7 @@ impl Deliveries {
     }
 
     fn forget_tenant_if_empty(&mut self, group: GroupNumber, tenant: &Tenant) {
-        if self.group(group).remove_share_if_empty(tenant) {
+        if self.change_group(group, |group| group.remove_share_if_empty(tenant)) {
             self.last_served.remove(&(group, (Added(Some(tenant.clone())), Subqueue::MAIN)));
             self.tenants_served.remove(&(group, Some(tenant.clone())));
             if !self.of(group).has_tenants() {
@@ -410,6 +420,17 @@ impl Deliveries {
 
     fn group(&mut self, group: GroupNumber) -> &mut GroupDeliveries {
         self.groups.get_mut(&group).expect("every group with rows is indexed")
+    }
+
+    /// For each change that can add a tenant, or give its share another form.
+    #[inline]
+    fn change_group<R>(&mut self, group: GroupNumber, change: impl FnOnce(&mut GroupDeliveries) -> R) -> R {
+        let group = self.group(group);
+        let old_bytes = group.tenant_bytes();
+        let result = change(group);
+        let new_bytes = group.tenant_bytes();
+        self.tenant_bytes = (self.tenant_bytes + new_bytes).saturating_sub(old_bytes);
+        result
     }
 
     fn store_last_served(&mut self, group: GroupNumber, order: &Order, change: RowChange) {
@@ -428,7 +449,7 @@ impl Deliveries {
     }
 
     fn index(&mut self, key: DeliveryKey, delivery: &Delivery) {
-        self.group(key.group).add(key.id, delivery);
+        self.change_group(key.group, |group| group.add(key.id, delivery));
         self.count_key(key.group, delivery, usize::saturating_add);
         self.index_begun(key, delivery, true);
         match &delivery.state {
@@ -470,7 +491,7 @@ impl Deliveries {
         }
         self.index_begun(key, delivery, false);
         self.count_key(key.group, delivery, usize::saturating_sub);
-        self.group(key.group).remove(key.id, delivery)
+        self.change_group(key.group, |group| group.remove(key.id, delivery))
     }
 
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {

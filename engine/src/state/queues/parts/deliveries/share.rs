@@ -15,6 +15,11 @@ use super::tenant_queue::{Single, TenantQueue};
 use super::upcoming::Upcoming;
 use crate::state::queues::types::{TenantThrottle, is_at_max_leased};
 
+// The memory of the long form, and of its indexes, as measured on real nodes.
+const LONG_FORM_BYTES: usize = 650;
+const SUBQUEUE_MAP_BYTES: usize = 800;
+const BEGUN_SET_BYTES: usize = 350;
+
 #[derive(Default, PartialEq)]
 struct Messages {
     queue: TenantQueue,
@@ -51,6 +56,13 @@ impl Share {
             Form::Short { .. } => 1,
             Form::Long(messages) => messages.ids.len(),
         }
+    }
+
+    /// Estimates the memory of the share's allocations, without what each message adds.
+    pub(super) fn allocated_bytes(&self) -> usize {
+        let Some(queue) = self.queue().filter(|_| self.len() > 0) else { return 0 };
+        let begun_bytes = if queue.ready_begun().is_empty() { 0 } else { BEGUN_SET_BYTES };
+        LONG_FORM_BYTES + queue.subqueues().used_maps() * SUBQUEUE_MAP_BYTES + begun_bytes
     }
 
     pub(crate) fn ready(&self) -> usize {

@@ -24,6 +24,11 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::multiset::Multiset;
 use crate::state::queues::types::Tenant;
 
+/// The memory of a share with its offer, and of its name in the share and in the first row.
+fn entry_bytes(tenant: &Tenant) -> usize {
+    230 + 2 * tenant.len()
+}
+
 /// The lowest offer is delivered next.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Offer {
@@ -55,6 +60,7 @@ struct Contribution {
     ready: usize,
     leased: usize,
     has_max_leased: bool,
+    allocated_bytes: usize,
 }
 
 impl Contribution {
@@ -75,6 +81,7 @@ impl Contribution {
             ready_since_ms: share.ready_since_ms().filter(|_| is_open),
             ready: share.ready(),
             leased: share.leased(),
+            allocated_bytes: share.allocated_bytes(),
             has_max_leased: share.throttle().max_leased.is_some(),
         }
     }
@@ -89,6 +96,8 @@ struct Totals {
     ready: usize,
     leased: usize,
     with_max_leased: usize,
+    /// Also includes `entry_bytes`.
+    memory_bytes: usize,
 }
 
 impl Totals {
@@ -125,6 +134,7 @@ impl Totals {
         }
         self.ready = self.ready - old.ready + new.ready;
         self.leased = self.leased - old.leased + new.leased;
+        self.memory_bytes = self.memory_bytes - old.allocated_bytes + new.allocated_bytes;
         self.with_max_leased -= usize::from(old.has_max_leased);
         self.with_max_leased += usize::from(new.has_max_leased);
     }
@@ -151,6 +161,10 @@ impl Shares {
 
     pub(super) fn ready(&self) -> usize {
         self.totals.ready
+    }
+
+    pub(super) fn memory_bytes(&self) -> usize {
+        self.totals.memory_bytes
     }
 
     pub(super) fn with_max_leased(&self) -> usize {
@@ -201,7 +215,10 @@ impl Shares {
         (key_limit, bug): (u32, ActiveBug),
         change: impl FnOnce(&mut Share) -> R,
     ) -> R {
-        let share = self.by_name.entry(tenant.clone()).or_insert_with(|| Share::new(key_limit));
+        let share = self.by_name.entry(tenant.clone()).or_insert_with(|| {
+            self.totals.memory_bytes += entry_bytes(tenant);
+            Share::new(key_limit)
+        });
         self.totals.change(share, bug, change)
     }
 
@@ -212,6 +229,7 @@ impl Shares {
     /// Removes a share that has no messages.
     pub(super) fn remove(&mut self, tenant: &Tenant) {
         if let Some(share) = self.by_name.remove(tenant) {
+            self.totals.memory_bytes -= entry_bytes(tenant);
             self.totals.with_max_leased -= usize::from(share.throttle().max_leased.is_some());
         }
     }
