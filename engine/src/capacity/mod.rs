@@ -22,3 +22,6 @@ pub(crate) mod replicas;
 pub(crate) mod risks;
 pub(crate) mod thresholds;
 pub(crate) mod usage;
+
+#[cfg(test)]
+mod tests;

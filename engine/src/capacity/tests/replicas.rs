@@ -1,0 +1,93 @@
+//! Which node limits a shard.
+
+use alloc::collections::BTreeMap;
+
+use quorate_protocol::id::{Replica, ShardId};
+use quorate_protocol::resources::{EvictionReport, HistoryDiskReport, VoterRoom};
+
+use super::*;
+use crate::capacity::replicas::Replicas;
+use crate::capacity::usage::NodeState;
+use crate::deliberate_bugs::ActiveBug;
+use crate::persistent_types::Configuration;
+use crate::shard_set::ShardSet;
+
+/// Node 1 leads, nodes 2 and 3 vote, and node 4 learns.
+struct Cluster {
+    conf: Configuration,
+    states: BTreeMap<NodeId, NodeState>,
+}
+
+impl Cluster {
+    fn new(nodes: impl IntoIterator<Item = NodeState>) -> Self {
+        let replica = |id| Replica { node: NodeId(id), incarnation: 0 };
+        let conf = Configuration::founding([1, 2, 3].map(replica).into(), [replica(4)].into());
+        Self { conf, states: (1..).map(NodeId).zip(nodes).collect() }
+    }
+
+    fn replicas(&self) -> Replicas<'_> {
+        Replicas { shard: ShardId::FIRST, conf: &self.conf, leader: Some(NodeId(1)), states: &self.states }
+    }
+}
+
+fn node(memory: NodeMemory, disk_spare: Option<i64>) -> NodeState {
+    NodeState {
+        memory,
+        shards: ShardId::FIRST.into(),
+        estimated_bytes: size(MIB),
+        silent_us: 0,
+        eviction: EvictionReport::default(),
+        disk: disk_spare.map(|spare| disk(spare).room),
+        history_bytes: 0,
+        history_disk: HistoryDiskReport::default(),
+        ignores_entries: false,
+    }
+}
+
+#[test]
+fn writes_need_the_disks_of_the_leader_and_of_a_majority() {
+    for large in DISKS {
+        for (own, others, expected) in [
+            (large, [Some(MIB), Some(-1)], (None, MIB)),
+            (MIB, [Some(large), Some(large)], (None, MIB)),
+            (large, [Some(-1), Some(-2)], (Some(NodeId(2)), -1)),
+            (large, [None, Some(-2)], (Some(NodeId(3)), -2)),
+            (-3, [Some(large), Some(large)], (Some(NodeId(1)), -3)),
+        ] {
+            let cluster = Cluster::new(
+                [Some(own)].into_iter().chain(others).map(|spare| node(NodeMemory::UNLIMITED, spare)),
+            );
+            let replicas = cluster.replicas();
+            let full = replicas.full_disk(!replicas.has_majority_with_space());
+            assert_eq!((full, replicas.disk_for_writes(disk(own), full.is_some()).spare_bytes), expected);
+        }
+    }
+}
+
+#[test]
+fn a_learner_limits_its_shard_only_once_it_is_reported() {
+    for machine in MACHINES {
+        for (shards, fullest, spare) in [(ShardSet::default(), 2, 2 * MIB), (ShardId::FIRST.into(), 4, MIB)] {
+            let mut nodes = [4, 2, 3, 1].map(|mib| node(machine.memory(mib * MIB), Some(mib * MIB)));
+            nodes[3].shards = shards;
+            let cluster = Cluster::new(nodes);
+            let replicas = cluster.replicas();
+            assert_eq!(replicas.with_least_memory().unwrap().0, NodeId(fullest));
+            let for_writes = replicas.disk_for_writes(disk(4 * MIB), false);
+            let for_histories =
+                replicas.disk_for_histories(for_writes, &nodes[0], size(GIB), ActiveBug::default());
+            assert_eq!(for_histories.spare_bytes, spare);
+        }
+    }
+}
+
+#[test]
+fn a_shard_needs_its_learner_when_a_voter_has_been_silent_for_30_seconds() {
+    let [small, medium, large] = MACHINES.map(|machine| node(machine.memory(0), Some(GIB)));
+    let least = Some(VoterRoom { memory_bytes: 47 * MIB, disk_bytes: GIB });
+    for (silent_us, expected) in [(29_999_999, least), (30_000_000, None)] {
+        let silent = NodeState { silent_us, disk: None, ..medium };
+        assert_eq!(Cluster::new([large, small, silent]).replicas().voter_room(u64::MAX), expected);
+        assert_eq!(Cluster::new([large, small]).replicas().voter_room(silent_us), expected);
+    }
+}
