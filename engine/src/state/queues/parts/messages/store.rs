@@ -720,6 +720,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_adjacent_messages_bring_the_rest_of_their_chunk() {
+        for (step, count, is_cold) in [(1, 15, true), (1, 16, false), (50, 16, true), (0, 16, true)] {
+            let mut store = MessageStore::default();
+            for id in 0..1000 {
+                store.insert(id, Message { topic: 1, options: None, body: Bytes::from_static(&[0; 128]) });
+            }
+            store.move_to_chunk(ShardId::FIRST, 1, 0);
+            store.note_loaded(&store.slices_of((0..count).map(|at| at * step).collect()));
+            assert_eq!([0, 999].map(|id| store.is_cold(id)), [false, is_cold], "{count} in steps of {step}");
+        }
+    }
+
+    #[test]
     fn a_few_old_messages_do_not_keep_their_shared_buffers() {
         let mut store = MessageStore::default();
         let body = |id: u64| Bytes::from(id.to_le_bytes().repeat(128));

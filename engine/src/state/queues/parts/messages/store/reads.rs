@@ -13,6 +13,8 @@ use crate::state::ordered_table::take_row;
 
 /// When consumers have read half of a chunk, this many of the next chunks are loaded in advance.
 const READ_AHEAD_CHUNKS: usize = 4;
+/// So many adjacent messages in one load show that consumers read their chunk in order.
+const ADJACENT_MIN: usize = 16;
 /// A search ends its page when it has read at this many places of the files. A disk with 3,000
 /// operations a second needs a tenth of a second for them.
 const SEARCHED_PLACES_MAX: usize = 256;
@@ -102,12 +104,21 @@ impl MessageStore {
         place.is_some_and(|place| !self.reads.borrow().pages.contains(place.file, place.offsets()))
     }
 
-    /// The parts of files that have these messages.
+    /// The parts of files that have these messages. Adjacent ones bring the rest of their chunk.
+    /// Otherwise each FETCH of small messages would wait for a load of its own.
     pub(crate) fn slices_of(&self, mut ids: Vec<u64>) -> Vec<FileSlice> {
         ids.sort_unstable();
+        ids.dedup();
         let mut slices = Vec::new();
+        let mut adjacent = 0;
         for place in ids.into_iter().filter_map(|id| self.place_in_file(id)) {
+            let rest = InChunk { range: place.range.start..place.payload.len(), ..place };
+            let count = slices.len();
             place.add_to(&mut slices);
+            adjacent = if slices.len() == count { adjacent + 1 } else { 1 };
+            if adjacent == ADJACENT_MIN {
+                rest.add_to(&mut slices);
+            }
         }
         slices
     }
