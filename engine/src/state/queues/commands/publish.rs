@@ -41,7 +41,7 @@ impl Queues {
         // now would leave the transaction half done. So it may exceed a limit, for example if
         // another command of the transaction has moved a dead letter to the same topic.
         if !self.in_transaction
-            && let Err(full) = self.view().check_publish(ctx, &op, &QueuePlan::default())
+            && let Err(full) = self.view().check_publish(ctx, &op, QueuePlan::NONE)
         {
             return push_reply(out, *requester, Reply::error(Code::QFull, full));
         }
@@ -189,7 +189,7 @@ impl Queues {
             return Ok(());
         };
         if !self.in_transaction {
-            self.view().check_publisher_id(ctx, op, &QueuePlan::default())?;
+            self.view().check_publisher_id(ctx, op, QueuePlan::NONE)?;
         }
         self.publisher_ids.add(ctx, topic, id.clone(), first);
         self.statistics.mark_changed(topic.number);

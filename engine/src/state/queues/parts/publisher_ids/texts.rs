@@ -2,8 +2,8 @@
 //! before `LevelChange::NamesHashed`.
 //!
 //! Invariants:
-//! - Each of `rows` is in `by_message`. It is in `names` if it is a name, and otherwise in
-//!   `deadlines`. So a job has at most one name.
+//! - Each of `rows` is in `names` if it is a name, and otherwise in `deadlines` and `by_message`.
+//!   So a job has at most one name.
 //! - `counts[topic].stored` is the number of the topic's `rows`, and `counts[topic].known` the
 //!   number of those with `message > Topic::forgotten`.
 //! - A topic without `rows` is neither in `counts` nor in `sweeps`.
@@ -91,7 +91,7 @@ impl TextIds {
     /// The IDs that stand for a message. There are several if UNIQUE has merged their PUBs.
     pub(crate) fn of_message(&self, message: u64) -> impl Iterator<Item = &(TopicNumber, Bytes)> {
         let ids = self.by_message.range((message, (0, Bytes::new()))..);
-        ids.take_while(move |(other, _)| *other == message).map(|(_, key)| key)
+        ids.take_while(move |(other, _)| *other == message).map(|(_, key)| key).chain(self.name_of(message))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&(TopicNumber, Bytes), &PublisherId)> {
@@ -137,6 +137,7 @@ impl TextIds {
         let Some(key) = self.names.remove(&first_id) else { return };
         let until = end_of_window(topic, now);
         self.rows.change(&key, |row| row.until = until);
+        self.by_message.insert((first_id, key.clone()));
         self.deadlines.insert((until, key));
     }
 
@@ -164,8 +165,8 @@ impl TextIds {
             self.names.insert(row.message, key.clone());
         } else {
             self.deadlines.insert((row.until, key.clone()));
+            self.by_message.insert((row.message, key.clone()));
         }
-        self.by_message.insert((row.message, key.clone()));
         self.rows.insert(key, row);
     }
 
@@ -186,8 +187,8 @@ impl TextIds {
             self.names.remove(&row.message);
         } else {
             self.deadlines.remove(&deadline);
+            self.by_message.remove(&(row.message, deadline.1));
         }
-        self.by_message.remove(&(row.message, deadline.1));
         Some(row)
     }
 

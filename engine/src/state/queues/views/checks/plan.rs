@@ -10,7 +10,7 @@ use crate::state::id_hash::IdHash;
 use crate::state::queues::parts::steps::JobKey;
 use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, Tenant};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct QueuePlan {
     /// The level of the transaction's log entry.
     pub(super) level: FeatureLevel,
@@ -87,8 +87,33 @@ struct AddedToTopic {
 }
 
 impl QueuePlan {
+    /// For a command outside of a transaction. To build and drop a plan would slow each PUB down.
+    pub(crate) const NONE: &Self = &Self::empty();
+
+    const fn empty() -> Self {
+        Self {
+            level: FeatureLevel::FIRST,
+            publishes: false,
+            settled: BTreeSet::new(),
+            stepped: BTreeSet::new(),
+            jobs: None,
+            entries: BTreeSet::new(),
+            entry_sums: BTreeMap::new(),
+            unread_sums: BTreeMap::new(),
+            removed: BTreeSet::new(),
+            forgotten_ids: BTreeSet::new(),
+            removed_items: 0,
+            added_items: 0,
+            freed: BTreeMap::new(),
+            advanced_tenants: BTreeSet::new(),
+            added: BTreeMap::new(),
+            new_topics: 0,
+            fetched: BTreeSet::new(),
+        }
+    }
+
     pub(crate) fn new(level: FeatureLevel, commands: &[Op]) -> Self {
-        Self { level, publishes: commands.iter().any(|op| matches!(op, Op::Pub(_))), ..Self::default() }
+        Self { level, publishes: commands.iter().any(|op| matches!(op, Op::Pub(_))), ..Self::empty() }
     }
 
     /// The numbers of messages and publisher IDs that the transaction adds to a topic, and the

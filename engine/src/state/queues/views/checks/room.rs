@@ -62,7 +62,7 @@ impl View<'_> {
         if let Some((topic, tenant)) = self.topics.number(&op.topic).zip(op.tenant.as_deref()) {
             self.tenants.check_room(self.topics.get(topic), &Tenant::new(tenant), self.limits.tenants)?;
         }
-        self.check_publisher_id(ctx, op, &QueuePlan::default())
+        self.check_publisher_id(ctx, op, QueuePlan::NONE)
     }
 
     /// Checks that the option ID of a PUB can be stored, and that the shard has room for one more
