@@ -209,6 +209,14 @@ fn subsystems_do_not_know_each_other() {
     );
 }
 
+#[test]
+fn the_rules_of_capacity_take_only_plain_values() {
+    let in_capacity = |source: &Source| source.is_in("engine/src/capacity/");
+    assert!(sources().iter().any(in_capacity), "the folder exists");
+    let hits = lines_with(&["crate::shard::", "crate::engine::", "crate::state::"], in_capacity);
+    none("a rule imports what should measure for it", &hits);
+}
+
 /// The compiler hides the fields of a part. This also keeps its methods from the other parts.
 #[test]
 fn the_parts_of_the_queues_do_not_know_each_other() {

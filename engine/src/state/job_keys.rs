@@ -2,8 +2,8 @@
 //!
 //! Such a key is *bound* while any message of its job exists, and has no deadline. Then it is
 //! *spare*: it has the time of its EX or PX, and the leader evicts it earlier if its room is needed
-//! (`shard/leader/spare_keys.rs`). The key's row says which it is, so any other write makes it an
-//! ordinary key.
+//! (`capacity/reclaim/job_keys.rs`). The key's row says which it is, so any other write makes it
+//! an ordinary key.
 //!
 //! Invariant: the queues report the end of each job to which a key is bound, until `Keys` has
 //! released all its keys.
