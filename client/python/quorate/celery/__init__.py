@@ -18,7 +18,7 @@ try:
 except ModuleNotFoundError as error:
     raise ModuleNotFoundError("quorate.celery needs Celery: pip install celery", name=error.name) from error
 
-from ._backend import Backend
+from ._backend import Backend, release_state_log
 from ._rejections import watch_failures
 from ._settings import close_shared_clients
 from ._transport import Transport
@@ -40,3 +40,4 @@ def _close_at_exit(**_: object) -> None:
 
 signals.worker_process_init.connect(_close_at_exit)
 signals.task_received.connect(watch_failures)
+signals.task_postrun.connect(release_state_log)

@@ -164,6 +164,15 @@ class Backend(KeyValueStoreBackend):
             self._set_unless_succeeded(key, value)
         elif state in states.READY_STATES or not self._set_with_log(key, value):
             self.set(key, value)
+        if state in states.READY_STATES:
+            self._release_log(key)
+
+    def _release_log(self, key: bytes) -> None:
+        if self._state_log_ttl:
+            self._state_logs.release(key, self._log_ttl())
+
+    def _log_ttl(self) -> float:
+        return float(min(self._state_log_ttl, self.expires or math.inf))
 
     def _set_unless_succeeded(self, key: bytes, value: bytes | str) -> None:
         """Celery stores RETRY after it has sent the next attempt, which may finish first."""
@@ -178,8 +187,7 @@ class Backend(KeyValueStoreBackend):
         # A subclass that overrides `set` expects each state there.
         if not self._state_log_ttl or type(self).set is not Backend.set:
             return False
-        log_ttl = min(self._state_log_ttl, self.expires or math.inf)
-        return self._state_logs.store(key, word(value), self.expires or None, log_ttl, version)
+        return self._state_logs.store(key, word(value), self.expires or None, self._log_ttl(), version)
 
     def _set(self, key: Name, value: bytes | str, ttl: float | None, version: int | None = None) -> bool:
         try:
@@ -427,3 +435,10 @@ class Backend(KeyValueStoreBackend):
         if ttl is None:
             ttl = self.expires
         return max(ttl, _CHORD_TTL_MIN) if ttl else None
+
+
+def release_state_log(task: Any = None, task_id: str | None = None, **_: object) -> None:
+    """A run can end without a final state: with a retry, `Ignore`, `Reject` or `ignore_result`."""
+    backend = getattr(task, "backend", None)
+    if task_id and isinstance(backend, Backend):
+        backend._release_log(backend.get_key_for_task(task_id))

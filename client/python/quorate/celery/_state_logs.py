@@ -4,6 +4,9 @@ The key of a result has only the latest state. A second key in the same shard, t
 recent ones. One transaction writes both, and one MGET reads both. Live messages would need a
 subscription before each `delay()`, because a task can report before its caller waits.
 
+When a task stops running, its log is *released*: it stays for late readers, but a node that needs
+the space evicts it before any other data.
+
 Invariant: the key of a result is complete without the log. Older libraries neither write nor read
 logs, and the cluster may refuse or evict them.
 """
@@ -15,7 +18,8 @@ from collections import OrderedDict
 from contextlib import suppress
 from typing import NamedTuple
 
-from .._errors import AuthError, ConflictError, Error, RefusedError
+from .._arguments import millis
+from .._errors import AuthError, ConflictError, Error, RefusedError, has_cause
 from .._protocol.ports import clock
 from .._protocol.routing import tag_of
 from .._transaction import Transaction
@@ -31,6 +35,11 @@ _KEPT_BYTES = 256 << 10
 # A process keeps only the logs that it has written in its last two generations.
 _GENERATION_BYTES = 2 << 20
 _GENERATION_LOGS = 4096
+# A log up to this size, such as a lone STARTED, is about as large as its result. It is not worth a
+# further write for each task.
+_UNRELEASED_BYTES_MAX = 512
+# SET with JOB makes an evictable key at once if the job does not exist.
+_NO_JOB = 0
 _CURSORS_MAX = 10_000
 _ASK_AGAIN_AFTER = 60.0
 
@@ -71,6 +80,8 @@ class StateLogs:
         self._older: set[bytes] = set()
         self._recent: set[bytes] = set()
         self._recent_bytes = 0
+        self._to_release: set[bytes] = set()
+        self._release_refused_until = 0.0
         self._cursors: OrderedDict[bytes, bytes] = OrderedDict()
 
     def name_of(self, key: bytes) -> bytes:
@@ -111,12 +122,43 @@ class StateLogs:
             self.note_refusal(error)
             return False
         self._recent.add(name)
+        if replies[1] > _UNRELEASED_BYTES_MAX:
+            self._to_release.add(name)
         self._recent_bytes += len(entry)
         if self._recent_bytes >= _GENERATION_BYTES or len(self._recent) >= _GENERATION_LOGS:
             self._begin_generation()
         if replies[1] > 2 * _KEPT_BYTES:
             self._cut(name)
         return True
+
+    def release(self, key: bytes, log_ttl: float) -> None:
+        """Makes the log evictable, if this process has written it. A later state undoes that."""
+        name = self.name_of(key)
+        if name not in self._to_release:
+            return
+        self._to_release.discard(name)
+        if clock() < self._release_refused_until:
+            return
+        with suppress(Error):  # The log also expires, and ends with its generation.
+            try:
+                self._rewrite_as_job_key(name, log_ttl)
+            except RefusedError as error:
+                if error.code == "OOM":
+                    self._client.delete(name)
+                elif isinstance(error, AuthError) or has_cause(error, "needs_level"):
+                    self._release_refused_until = clock() + _ASK_AGAIN_AFTER
+                    warn_once(
+                        "the states of finished tasks can fill a small node: to evict them, the cluster "
+                        f"needs feature level 6, and the user GETV and SET on {self._prefix.decode()}*"
+                    )
+
+    def _rewrite_as_job_key(self, name: bytes, log_ttl: float) -> None:
+        log, version = self._client.get_versioned(name)
+        if log:
+            ttl_ms = millis("state_log_expires", log_ttl)
+            # As a topic, the log's own name is in the right shard, and within the user's rights.
+            # The version protects the states of a retry that already runs in another process.
+            self._client.call("SET", name, log, "PX", ttl_ms, "IFVER", version, "JOB", name, _NO_JOB)
 
     def make_room(self) -> bool:
         """Deletes the logs that this process has written. Returns False if it knows none."""
@@ -136,6 +178,7 @@ class StateLogs:
         self._older = self._recent
         self._recent = set()
         self._recent_bytes = 0
+        self._to_release -= unused
         if unused:
             with suppress(Error):  # They also expire.
                 self._client.delete(*unused)

@@ -1,8 +1,12 @@
 """A cluster or a queue that is full refuses work clearly, and repeats none."""
 
+import os
 import signal
+import uuid
+from typing import Any
 from unittest import mock
 
+from celery.exceptions import Ignore
 from kombu import Connection, Exchange, Queue
 from kombu.exceptions import OperationalError
 
@@ -11,7 +15,7 @@ from nodes import PATIENCE, Cluster, poll
 from quorate._protocol.request import Request, Resend
 
 from ..support import server
-from .support import SiteTest
+from .support import Site, SiteTest
 
 
 class FullTest(SiteTest):
@@ -128,3 +132,98 @@ class FullTest(SiteTest):
 
             poll("a broadcast", probe)
         self.assertEqual(received[0].payload, "hello")
+
+
+class FinishedStatesTest(SiteTest):
+    """The states of finished tasks give way to all other data."""
+
+    STATES = tuple(f"{number}" * 8000 for number in range(5))
+
+    def cluster(self, *flags: str, **options: Any) -> Cluster:
+        cluster = Cluster(server(), "--store-max-memory=1m", *flags, size=1, **options)
+        self.addCleanup(cluster.close)
+        return cluster
+
+    def secure_site(self, *rules: str, flags: tuple[str, ...] = (), shards: int = 1) -> Site:
+        cluster = self.cluster(*flags, shards=shards, is_secure=True)
+        password = os.urandom(16).hex()
+        url = f"quorates://app:{password}@localhost:{cluster.nodes[0].port}/3"
+        site = self.site(url, f"&ca_file={cluster.ca_file}")
+        cluster.call("ACL", "SETUSER", "app", "on", f">{password}", f"~{site.prefix}celery-task-*", *rules)
+        return site
+
+    def report(self, site: Site, task_id: str) -> None:
+        for state in self.STATES:
+            site.app.backend.store_result(task_id, state, "PROGRESS")
+
+    def run_task(self, site: Site) -> Any:
+        task_id = str(uuid.uuid4())
+        site.app.backend.on_task_call(None, task_id)
+        self.report(site, task_id)
+        site.app.backend.mark_as_done(task_id, "done")
+        return site.app.AsyncResult(task_id)
+
+    def states_of(self, result: Any) -> list[str]:
+        messages: list[Any] = []
+        result.get(PATIENCE, on_message=messages.append)
+        return [message["result"] for message in messages]
+
+    def test_they_neither_evict_results_nor_cause_refusals(self) -> None:
+        for eviction, shards in (("none", 1), ("lru", 1), ("lru", 4)):
+            with self.subTest(eviction=eviction, shards=shards), self.assertNoLogs("quorate", "WARNING"):
+                flags = (f"--store-eviction={eviction}",)
+                site = self.secure_site("+@all", "-@queue", flags=flags, shards=shards)
+                self.assertEqual(self.states_of(self.run_task(site)), [*self.STATES, "done"])
+                (log,) = site.client.scan(f"{site.prefix}celery-task-states-*")
+                self.assertTrue(0 < site.client.ttl(log) <= 60)
+                # A key that was just read is cached, and LRU spares it. Nobody reads these.
+                earlier = [site.app.backend.get_key_for_task(f"earlier{number}") for number in range(20)]
+                for key in earlier:
+                    site.client.set(key, "done")
+                results = [self.run_task(site) for _ in range(45)]
+                self.assertEqual([result.result for result in results], ["done"] * 45)
+                self.assertEqual(site.client.get_many(earlier), [b"done"] * 20)
+
+    def test_they_give_way_if_a_task_stores_no_result(self) -> None:
+        cluster = self.cluster()
+        cluster.wait_for_tasks()
+        site = self.site(f"quorate://{cluster.nodes[0].address}")
+
+        @site.app.task(bind=True, shared=False)
+        def ignored(task: Any) -> None:
+            self.report(site, task.request.id)
+            raise Ignore
+
+        for _ in range(8):
+            ignored.apply()
+        self.assertTrue(site.client.set("other", bytes(900_000)))
+
+    def test_a_state_that_arrives_during_the_release_is_kept(self) -> None:
+        site = self.site()
+        backend, read = site.app.backend, site.client.get_versioned
+
+        def read_before_retry(name: bytes) -> Any:
+            stored = read(name)
+            backend.store_result("task", "again", "PROGRESS")
+            return stored
+
+        backend.on_task_call(None, "task")
+        self.report(site, "task")
+        with mock.patch.object(site.client, "get_versioned", read_before_retry):
+            backend.mark_as_failure("task", ValueError())
+        backend.mark_as_done("task", "done")
+        self.assertEqual(self.states_of(site.app.AsyncResult("task")), [*self.STATES, "again", "done"])
+
+    def test_they_stay_readable_below_level_6(self) -> None:
+        site = self.secure_site("+@all", flags=("--max-feature-level=5",))
+        with self.assertLogs("quorate", "WARNING") as logs:
+            for _ in range(2):
+                self.assertEqual(self.states_of(self.run_task(site)), [*self.STATES, "done"])
+        (warning,) = logs.output
+        self.assertIn("feature level 6", warning)
+
+    def test_a_worker_that_may_not_read_them_still_stores_them(self) -> None:
+        site = self.secure_site("+@all", "-getv")
+        with self.assertLogs("quorate", "WARNING"):
+            self.assertEqual([self.run_task(site).result for _ in range(2)], ["done"] * 2)
+        self.assertEqual(len(list(site.client.scan(f"{site.prefix}celery-task-states-*"))), 2)
