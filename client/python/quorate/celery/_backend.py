@@ -391,7 +391,8 @@ class Backend(KeyValueStoreBackend):
     def _count_part(self, request: Any, outcome: bytes | str) -> None:
         chord = self._chord(request.group)
         if count := chord.add(str(request.id), request.group_index, outcome):
-            with chord.finishing() as task_ids:
+            shape_key = self.get_key_for_group(request.group)
+            with chord.finishing(shape_key, self._longest_result_ttl()) as task_ids:
                 if task_ids:
                     outcomes = self.mget([chord.key_of(task_id) for task_id in task_ids])
                     self._call_back(request, count, dict(zip(task_ids, outcomes, strict=True)))
@@ -429,6 +430,12 @@ class Backend(KeyValueStoreBackend):
 
     def _chord(self, group_id: str) -> Chord:
         return Chord(self._client, self._settings.prefix, group_id, self._chord_ttl())
+
+    def _longest_result_ttl(self) -> float | None:
+        """Returns None if results, failures or chords are set to never expire."""
+        settings = (self._expiry("result_failure_expires"), self._expiry("result_chord_expires"))
+        ttls: list[float] = [self.expires or 0, *(ttl for ttl in settings if ttl is not None)]
+        return max(ttls) if all(ttls) else None
 
     def _chord_ttl(self) -> float | None:
         ttl = self._expiry("result_chord_expires")

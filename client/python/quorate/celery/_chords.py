@@ -12,7 +12,7 @@ from typing import Any
 
 from .._arguments import millis
 from .._blocking import Client
-from .._errors import ConflictError, LockLostError, RefusedError
+from .._errors import ConflictError, Error, LockLostError, RefusedError
 from .._transaction import Transaction
 
 _PARTS_PER_DELETE = 4096
@@ -70,8 +70,11 @@ class Chord:
         return int(count) if count and size and int(count) >= int(size) + int(added or 0) else None
 
     @contextmanager
-    def finishing(self) -> Iterator[list[str]]:
-        """Yields the ids of the parts in their order, or none if another worker was first."""
+    def finishing(self, shape_key: bytes, result_ttl: float | None) -> Iterator[list[str]]:
+        """Yields the ids of the parts in their order, or none if another worker was first.
+
+        Afterwards, the shape of a nested header lasts only as long as the results that it names.
+        """
         with self._locked():
             task_ids = [] if self._client.exists(self._done) else self._task_ids()
             yield task_ids
@@ -81,6 +84,9 @@ class Chord:
                 with suppress(RefusedError):
                     self._client.set(self._done, 1, ttl=_DONE_TTL)
                 self._clear(task_ids)
+                with suppress(Error):
+                    if result_ttl and self._client.exists(shape_key):
+                        self._client.call("PEXPIRE", shape_key, millis("result_expires", result_ttl), "LT")
 
     def key_of(self, task_id: str) -> str:
         """Returns the key of a part's outcome."""

@@ -363,6 +363,18 @@ class SettingTest(SiteTest):
             site.app.backend.set_chord_size("group", 2)
             self.assert_ttl(site, f"{site.prefix}celery-chord-{{group}}.size", expected)
 
+    def test_the_shape_of_a_finished_chord_expires_with_its_results(self) -> None:
+        for failure_expires, hours in ((None, 1), (7200, 2), (0, 7 * 24)):
+            site = self.site(result_expires=3600, result_failure_expires=failure_expires)
+            backend, callback = site.app.backend, site.task("echo")
+            header = [site.app.GroupResult("inner", [site.app.AsyncResult("a")])]
+            backend.apply_chord(("group", header), callback)
+            backend.set_chord_size("group", 1)
+            self.assert_ttl(site, backend.get_key_for_group("group"), 7 * 24)
+            request = type(site.app.tasks["echo"].request)(id="a", group="group", chord=callback)
+            backend.on_chord_part_return(request, "SUCCESS", 1)
+            self.assert_ttl(site, backend.get_key_for_group("group"), hours)
+
     def test_compressed_and_plain_results_are_readable_with_either_setting(self):
         site, text = self.site(result_compression="gzip"), "x" * 100_000
         plain = Backend(self.site().app, site.url)
