@@ -1,5 +1,6 @@
 //! `quorate import` from a real redis-server: what is copied, and what is reported.
 
+mod quorate_sources;
 mod sources;
 mod support;
 mod targets;

@@ -25,7 +25,8 @@ fn a_user_needs_only_to_read_and_its_password_is_never_shown() {
     ends(&mut with("app:hunter2", ""), 1, "refuses the login");
     ends(&mut with("app:hunter2", "/x"), 2, "such as /1");
     ends(with("app:hunter2", "").arg("quorate://a:hunter2@localhost"), 2, "give one source");
-    ends(with("app", "").env(variable, password), 0, "\n3 copied");
+    let without_info = ends(with("app", "").env(variable, password), 0, "\n3 copied");
+    assert!(!without_info.err.contains("Quorate cluster"), "{without_info:?}");
     ends(&mut with("app:hunter2%2540@/:#é", ""), 0, " 3 equal");
     ends(import(&cluster, &url, "").env(variable, "hunter2"), 0, " 3 equal");
 

@@ -49,6 +49,15 @@ const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// A write gets the time that a link with this many bytes per second needs.
 const LINK_RATE_MIN: usize = 32 << 10;
 
+const QUORATE_SOURCE_WARNING: &str = "\
+warning: the source is a Quorate cluster, and an import copies only its keys
+  It leaves out, and does not count as skipped: jobs with their steps and inboxes, dead letters, job names,
+  deduplication IDs, histories, topic settings, consumer groups, locks, users and scripts.
+  The target has its own fencing tokens, key versions and job ids, which may be lower than the source's.
+  A new job can then get the copied result of an old job, so give a --match that omits *:result:* keys.
+  To move the data and keep the tokens rising, use `quorate snapshot save` and `quorate-server restore`.
+  A restore keeps the number of shards; to get more, see docs/operating/scaling.md";
+
 pub(crate) async fn run(
     cluster: &mut Cluster,
     screen: &Screen,
@@ -57,8 +66,12 @@ pub(crate) async fn run(
     let to_database = args.to_database.or(Some(cluster.database()).filter(|&database| database > 0));
     let url = source_url(args, to_database)?;
     let mut source = Source::open(&url, args).await?;
+    if source.is_quorate {
+        screen.note(QUORATE_SOURCE_WARNING);
+    }
     let databases = match url.database {
         Some(database) => vec![database],
+        None if source.is_quorate => Source::open(&url, args).await?.databases_of_quorate().await?,
         None => source.databases().await?,
     };
     let nodes = Nodes::find(cluster).await?;

@@ -6,6 +6,7 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_protocol::limits::DATABASES;
 use quorate_security::{DialError, Dialer, Login, OwnCertificate, SourceUrl, Target};
 use tokio::time::{Instant, timeout};
 
@@ -34,6 +35,7 @@ pub(super) struct Source {
     /// The keys that the source has evicted between the first INFO and the last one.
     pub(super) evicted_keys: u64,
     has_shown_keys: bool,
+    pub(super) is_quorate: bool,
 }
 
 pub(super) fn refusal(command: &str, answer: &Answer) -> CliError {
@@ -92,6 +94,7 @@ impl Source {
             info_at: now(),
             evicted_keys: 0,
             has_shown_keys: false,
+            is_quorate: false,
         };
         source.greet(url.login.as_ref()).await.map_err(|mut error| {
             if error.exit == UNAVAILABLE {
@@ -161,6 +164,7 @@ impl Source {
 
     /// Asks other commands for what INFO has not told.
     async fn complete_info(&mut self) -> Result<(), CliError> {
+        self.is_quorate = self.info.field("quorate_node").is_some();
         // Every user may send HELLO, and versions without HELLO have no users.
         if self.info.mode().is_none()
             && let Answer::List(fields) = self.call(&[b"HELLO", b"2"]).await?
@@ -177,6 +181,8 @@ impl Source {
                     self.info.add(in_info, value);
                 }
             }
+            // Quorate answers HELLO as Redis does. Redis lacks HELP, which Quorate cannot deny.
+            self.is_quorate |= !matches!(self.call(&[b"HELP", b"FENCE"]).await?, Answer::Error(_));
         }
         if self.info.mode().is_none() && matches!(self.call(&[b"CLUSTER", b"INFO"]).await?, Answer::Text(_)) {
             self.info.add("redis_mode", "cluster");
@@ -270,6 +276,21 @@ impl Source {
         let text = "neither INFO nor SELECT shows the databases of the source; allow one of these commands, or \
                     name a database in its URL, as in redis://host/0";
         Err(CliError::new(REFUSED, text))
+    }
+
+    /// In Quorate, INFO covers only the replicas of one node, but SCAN covers all shards.
+    /// Consumes the connection, because Quorate refuses all keys after a denied SELECT.
+    pub(super) async fn databases_of_quorate(mut self) -> Result<Vec<u32>, CliError> {
+        let mut databases = self.databases().await?;
+        for database in (0_u32..).take(DATABASES) {
+            if !databases.contains(&database)
+                && let Answer::Text(_) = self.call(&[b"SELECT", database.to_string().as_bytes()]).await?
+            {
+                databases.push(database);
+            }
+        }
+        databases.sort_unstable();
+        Ok(databases)
     }
 
     /// Returns the number of keys in the database, if the source tells it.
