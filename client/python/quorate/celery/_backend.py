@@ -164,6 +164,15 @@ class Backend(KeyValueStoreBackend):
             self._set_unless_succeeded(key, value)
         elif state in states.READY_STATES or not self._set_with_log(key, value):
             self.set(key, value)
+        if state in states.READY_STATES:
+            self._release_log(key)
+
+    def _release_log(self, key: bytes) -> None:
+        if self._state_log_ttl:
+            self._state_logs.release(key, self._log_ttl())
+
+    def _log_ttl(self) -> float:
+        return float(min(self._state_log_ttl, self.expires or math.inf))
 
     def _set_unless_succeeded(self, key: bytes, value: bytes | str) -> None:
         """Celery stores RETRY after it has sent the next attempt, which may finish first."""
@@ -178,8 +187,7 @@ class Backend(KeyValueStoreBackend):
         # A subclass that overrides `set` expects each state there.
         if not self._state_log_ttl or type(self).set is not Backend.set:
             return False
-        log_ttl = min(self._state_log_ttl, self.expires or math.inf)
-        return self._state_logs.store(key, word(value), self.expires or None, log_ttl, version)
+        return self._state_logs.store(key, word(value), self.expires or None, self._log_ttl(), version)
 
     def _set(self, key: Name, value: bytes | str, ttl: float | None, version: int | None = None) -> bool:
         try:
@@ -383,7 +391,8 @@ class Backend(KeyValueStoreBackend):
     def _count_part(self, request: Any, outcome: bytes | str) -> None:
         chord = self._chord(request.group)
         if count := chord.add(str(request.id), request.group_index, outcome):
-            with chord.finishing() as task_ids:
+            shape_key = self.get_key_for_group(request.group)
+            with chord.finishing(shape_key, self._longest_result_ttl()) as task_ids:
                 if task_ids:
                     outcomes = self.mget([chord.key_of(task_id) for task_id in task_ids])
                     self._call_back(request, count, dict(zip(task_ids, outcomes, strict=True)))
@@ -422,8 +431,21 @@ class Backend(KeyValueStoreBackend):
     def _chord(self, group_id: str) -> Chord:
         return Chord(self._client, self._settings.prefix, group_id, self._chord_ttl())
 
+    def _longest_result_ttl(self) -> float | None:
+        """Returns None if results, failures or chords are set to never expire."""
+        settings = (self._expiry("result_failure_expires"), self._expiry("result_chord_expires"))
+        ttls: list[float] = [self.expires or 0, *(ttl for ttl in settings if ttl is not None)]
+        return max(ttls) if all(ttls) else None
+
     def _chord_ttl(self) -> float | None:
         ttl = self._expiry("result_chord_expires")
         if ttl is None:
             ttl = self.expires
         return max(ttl, _CHORD_TTL_MIN) if ttl else None
+
+
+def release_state_log(task: Any = None, task_id: str | None = None, **_: object) -> None:
+    """A run can end without a final state: with a retry, `Ignore`, `Reject` or `ignore_result`."""
+    backend = getattr(task, "backend", None)
+    if task_id and isinstance(backend, Backend):
+        backend._release_log(backend.get_key_for_task(task_id))
