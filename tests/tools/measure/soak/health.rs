@@ -16,7 +16,7 @@ pub(super) type Nodes = BTreeMap<u64, String>;
 
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-fn votes(row: &ShardStatus) -> bool {
+pub(super) fn votes(row: &ShardStatus) -> bool {
     matches!(row.role.as_str(), "leader" | "follower") && row.leader.is_some()
 }
 

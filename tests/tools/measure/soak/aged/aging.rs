@@ -99,7 +99,11 @@ pub(super) fn age(operator: &mut Operator<'_>) -> Result<(), String> {
         let shard = u16::try_from(aging.rng.below(plan.shards.into())).expect("a shard");
         // The backlogs are complete when the memory is half full, so that they are mixed with the
         // other messages.
-        let wants_memory = plan.fill == Fill::Full || aging.memory_bytes() < half_bytes;
+        let wants_memory = match plan.fill {
+            Fill::Empty => false,
+            Fill::Half => aging.memory_bytes() < half_bytes,
+            Fill::Full => true,
+        };
         let due_bytes = (aging.memory_bytes() * 1024 / half_bytes).min(1024) * plan.backlog_bytes / 1024;
         if aging.backlog_bytes < due_bytes {
             aging.backlog_bytes += backlog::publish(&mut aging.session, shard, plan.shards, &mut aging.rng);

@@ -24,6 +24,15 @@ impl Machine {
     pub(super) fn data_bytes(&self) -> u64 {
         ["snapshots", "messages"].iter().map(|name| size_of_files(&self.data_dir().join(name))).sum()
     }
+
+    pub(super) fn snapshot_bytes(&self) -> u64 {
+        size_of_files(&self.data_dir().join("snapshots"))
+    }
+
+    /// The space that the node has taken or can take.
+    pub(super) fn usable_bytes(&self) -> u64 {
+        self.disk.free_bytes() + self.data_bytes() + size_of_files(&self.data_dir().join("journal"))
+    }
 }
 
 fn size_of_files(directory: &Path) -> u64 {
@@ -32,7 +41,11 @@ fn size_of_files(directory: &Path) -> u64 {
 }
 
 #[derive(Debug)]
-pub(super) struct Machines(Vec<Machine>);
+pub(super) struct Machines {
+    all: Vec<Machine>,
+    /// Replaces the group of the extra node while that has too little memory.
+    pub(super) small_cgroup: Cgroup,
+}
 
 impl Machines {
     pub(super) fn create(plan: &Plan) -> Result<Self, String> {
@@ -47,14 +60,17 @@ impl Machines {
             cgroup.limit_disk(disk.device(), CLOUD_VOLUME)?;
             Ok(Machine { cgroup, disk })
         };
-        (1..=EXTRA_NODE).map(create).collect::<Result<_, String>>().map(Self)
+        let all = (1..=EXTRA_NODE).map(create).collect::<Result<Vec<_>, String>>()?;
+        let small_cgroup = Cgroup::create(plan.small_memory_bytes())?;
+        small_cgroup.limit_disk(all[EXTRA_NODE - 1].disk.device(), CLOUD_VOLUME)?;
+        Ok(Self { all, small_cgroup })
     }
 
     pub(super) fn of(&self, node: usize) -> &Machine {
-        &self.0[node - 1]
+        &self.all[node - 1]
     }
 
     pub(super) fn drop_page_caches(&self) {
-        self.0.iter().for_each(|machine| machine.cgroup.drop_page_cache());
+        self.all.iter().for_each(|machine| machine.cgroup.drop_page_cache());
     }
 }

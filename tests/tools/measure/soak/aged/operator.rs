@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_client::{Node, ShardInfo, Status};
+use quorate_harness::metrics::metric;
 use quorate_harness::rng::Rng;
 use quorate_harness::{Cluster, cpu_ms, millis};
 use tokio::runtime::Handle;
@@ -42,8 +43,10 @@ pub(super) struct Operator<'a> {
     pub(super) samples: Vec<Sample>,
     /// The refusals that the commands of the present step have got.
     pub(super) refusals: Refusals,
-    /// True while a history takes all space. Refusals and full disks are then its fault.
-    pub(super) blames_history: bool,
+    /// The rule that refusals and full disks violate in the present step, if it has its own.
+    pub(super) step_rule: Option<Rule>,
+    /// True while the extra node starts with too little memory.
+    pub(super) uses_small_cgroup: bool,
     /// Of each shard, at the last check. Empty if elections do not count.
     leaderships: BTreeMap<u64, Leadership>,
     /// The handovers of each shard that the nodes had logged at the last check.
@@ -95,7 +98,8 @@ impl<'a> Operator<'a> {
             inventory: Vec::new(),
             samples: Vec::new(),
             refusals: Refusals::default(),
-            blames_history: false,
+            step_rule: None,
+            uses_small_cgroup: false,
             leaderships: BTreeMap::new(),
             handovers: BTreeMap::new(),
             step_began_ms: 0,
@@ -140,7 +144,9 @@ impl<'a> Operator<'a> {
 
     /// Starts a node with a cold page cache.
     pub(super) fn spawn(&mut self, node: usize) {
-        let (cgroup, cluster) = (&self.machines.of(node).cgroup, &mut self.soak.cluster);
+        let is_small = node == EXTRA_NODE && self.uses_small_cgroup;
+        let cgroup = if is_small { &self.machines.small_cgroup } else { &self.machines.of(node).cgroup };
+        let cluster = &mut self.soak.cluster;
         cgroup.drop_page_cache();
         cluster.spawn_with(node, cgroup.enclose(&cluster.command(node)));
         let mut watched = self.watch.node(node);
@@ -222,7 +228,7 @@ impl<'a> Operator<'a> {
         self.retry(|this| attempt().inspect_err(|error| this.refusals.add(error.clone())))
     }
 
-    fn ask(&self, node: usize) -> Result<(Status, Vec<ShardInfo>), String> {
+    pub(super) fn ask(&self, node: usize) -> Result<(Status, Vec<ShardInfo>), String> {
         let address = self.soak.cluster.address(node).to_string();
         let asked = async {
             let mut node = Node::connect(&address, REQUEST_TIMEOUT).await?;
@@ -231,11 +237,17 @@ impl<'a> Operator<'a> {
         self.soak.handle.block_on(asked).map_err(|error| format!("node {node}: {error}"))
     }
 
+    /// Returns what these kinds of data take of the `memory` or `disk` of a node.
+    pub(super) fn usage_bytes(&self, node: usize, resource: &str, kinds: &[&str]) -> u64 {
+        let name = |kind| format!("quorate_{resource}_usage_bytes{{kind=\"{kind}\"}}");
+        kinds.iter().map(|kind| metric(&self.soak.cluster, node, &name(kind))).sum()
+    }
+
     fn statuses(&self) -> Result<Vec<Status>, String> {
         self.running_nodes().into_iter().map(|node| Ok(self.ask(node)?.0)).collect()
     }
 
-    fn problem(&self) -> Option<String> {
+    pub(super) fn problem(&self) -> Option<String> {
         self.soak.handle.block_on(find_problem(&self.soak.nodes(), self.plan.shards))
     }
 
@@ -392,10 +404,10 @@ impl<'a> Operator<'a> {
         let refusals = std::mem::take(&mut self.refusals);
         self.judge_refusals("the operator", &refusals);
         let count = self.soak.ledger.take_out_of_memory();
-        if count > 0 && self.plan.fill == Fill::Half {
+        if count > 0 && self.plan.fill != Fill::Full {
             self.findings.add(Rule::Unnoticed, &format!("the checked load got -OOM {count} times"));
         }
-        self.blames_history = false;
+        self.step_rule = None;
         println!(
             "  {:.1} s; at most {} MiB of memory, {} KiB read in a turn, {longest_round_ms} ms for a bystander's 7 commands",
             (millis() - self.step_began_ms) as f64 / 1000.0,
@@ -411,14 +423,14 @@ impl<'a> Operator<'a> {
                 .add(Rule::Turn, &format!("the loop of node {node} read {mib} MiB while one request waited"));
         }
         if seen.had_full_disk {
-            let rule = if self.blames_history { Rule::History } else { Rule::CatchUp };
+            let rule = self.step_rule.unwrap_or(Rule::CatchUp);
             self.findings.add(rule, &format!("the disk of node {node} was full"));
         }
         self.judge_refusals(&format!("a client of node {node}"), &seen.refusals);
     }
 
     fn judge_refusals(&mut self, client: &str, refusals: &Refusals) {
-        let rule = if self.blames_history { Rule::History } else { Rule::Unnoticed };
+        let rule = self.step_rule.unwrap_or(Rule::Unnoticed);
         for (kind, (count, text)) in &refusals.0 {
             let adds_data = ["SET got -OOM", "PUB got -OOM"].contains(&kind.as_str());
             if !(adds_data && self.plan.fill == Fill::Full) {

@@ -25,7 +25,13 @@ pub(crate) struct Flags {
     /// The size of the backlogs, in MiB [default: 2.5 times the memory]
     #[arg(long, requires = "aged", value_parser = clap::value_parser!(u64).range(..1 << 24))]
     backlog: Option<u64>,
-    /// How much of the memory the data takes [default: by the seed]
+    /// The size of each disk, in MiB. The step `history` fills it [default: by the data]
+    #[arg(long, requires = "aged", value_parser = clap::value_parser!(u64).range(256..1 << 24))]
+    disk: Option<u64>,
+    /// What the node of the step `add-small` has too little of [default: by the seed]
+    #[arg(long, requires = "aged", value_enum)]
+    small: Option<Resource>,
+    /// How much of the memory the data takes [default: half or full, by the seed]
     #[arg(long, requires = "aged", value_enum)]
     fill: Option<Fill>,
     /// The number of shards [default: 1 or 4, by the seed]
@@ -50,8 +56,15 @@ pub(crate) struct Flags {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(super) enum Fill {
+    Empty,
     Half,
     Full,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Resource {
+    Memory,
+    Disk,
 }
 
 /// A kind of state in memory.
@@ -79,6 +92,8 @@ pub(super) enum Step {
     CatchUp,
     /// Add a node, drain it, and remove it
     Add,
+    /// Add a node that is too small for the data, and remove it
+    AddSmall,
     /// Remove a node, and add it with an empty disk
     Replace,
     /// Save a backup
@@ -101,6 +116,9 @@ pub(super) struct Plan {
     pub(super) seed: u64,
     pub(super) memory_bytes: u64,
     pub(super) backlog_bytes: u64,
+    pub(super) chosen_disk_bytes: Option<u64>,
+    /// What the node of the step `add-small` has too little of.
+    pub(super) small_resource: Resource,
     pub(super) fill: Fill,
     pub(super) shards: u16,
     /// Each kind, with the weight of its share of the memory.
@@ -118,12 +136,13 @@ impl Plan {
     pub(super) fn new(flags: &Flags, seed: u64) -> Self {
         // Each choice is drawn in any case, so that a flag changes no other choice.
         let mut rng = Rng::new(seed, 2);
-        let fill = rng.pick(Fill::value_variants());
+        let fill = rng.pick(&[Fill::Half, Fill::Full]);
         let shards = rng.pick(&[1, 1, 4]);
         let smallest_node = rng.pick(&FOUNDERS);
         // With powers of two, one kind often takes most of the memory.
         let mut kinds = Vec::from_iter(Kind::value_variants().iter().map(|kind| (*kind, 1 << rng.below(6))));
         kinds.retain(|(kind, _)| flags.kinds.is_empty() || flags.kinds.contains(kind));
+        let small_resource = rng.pick(Resource::value_variants());
         let mut steps = flags.steps.clone();
         if steps.is_empty() {
             steps.extend(Step::value_variants());
@@ -137,6 +156,8 @@ impl Plan {
             seed,
             memory_bytes: flags.memory * MIB,
             backlog_bytes: flags.backlog.unwrap_or(flags.memory * 5 / 2) * MIB,
+            chosen_disk_bytes: flags.disk.map(|mib| mib * MIB),
+            small_resource: flags.small.unwrap_or(small_resource),
             fill: flags.fill.unwrap_or(fill),
             shards: flags.shards.unwrap_or(shards),
             kinds,
@@ -149,17 +170,22 @@ impl Plan {
         }
     }
 
-    /// The smallest disk has what docs/operating/disk-space.md asks for.
+    /// By default, the smallest disk has what docs/operating/disk-space.md asks for.
     pub(super) fn disk_bytes(&self, node: usize) -> u64 {
         const FILE_SYSTEM_BYTES: u64 = 64 * MIB;
         let needed_bytes = 3 * (self.backlog_bytes + self.memory_bytes) + 64 * MIB;
         let rank = (node + EXTRA_NODE - self.smallest_node) % EXTRA_NODE;
-        FILE_SYSTEM_BYTES + needed_bytes + rank as u64 * 256 * MIB
+        self.chosen_disk_bytes.unwrap_or(FILE_SYSTEM_BYTES + needed_bytes + rank as u64 * 256 * MIB)
+    }
+
+    /// The limit of a node that has too little memory.
+    pub(super) fn small_memory_bytes(&self) -> u64 {
+        self.memory_bytes / 2
     }
 
     /// The time after which a wait gives up. It is many times what a slow machine needs.
     pub(super) fn patience_ms(&self) -> u64 {
-        60_000 + 100 * (self.memory_bytes + self.backlog_bytes) / MIB
+        60_000 + 100 * (self.memory_bytes + self.chosen_disk_bytes.unwrap_or(0).max(self.backlog_bytes)) / MIB
     }
 }
 
@@ -169,12 +195,13 @@ impl fmt::Display for Plan {
             Vec::from_iter(self.kinds.iter().map(|(kind, weight)| format!("{} {weight}", name(kind))));
         write!(
             out,
-            "--seed {} --memory {} --backlog {} --fill {} --shards {}\ndisks of {:?} MiB; weights: {}",
+            "--seed {} --memory {} --backlog {} --fill {} --shards {} --small {}\ndisks of {:?} MiB; weights: {}",
             self.seed,
             self.memory_bytes / MIB,
             self.backlog_bytes / MIB,
             name(&self.fill),
             self.shards,
+            name(&self.small_resource),
             FOUNDERS.map(|node| self.disk_bytes(node) / MIB),
             kinds.join(", "),
         )

@@ -15,6 +15,7 @@ pub(super) enum Rule {
     CatchUp,
     Turn,
     History,
+    SmallNode,
     /// The checked load and the inventory find nothing.
     Data,
     Completion,
@@ -28,6 +29,7 @@ impl fmt::Display for Rule {
             Self::CatchUp => "rule 3 (a node fetches what it has missed, within its disk)",
             Self::Turn => "rule 4 (a turn reads a bounded amount)",
             Self::History => "rule 5 (a history costs no write and no replica)",
+            Self::SmallNode => "rule 6 (a new node that is too small only waits)",
             Self::Data => "safety (acknowledged data stays)",
             Self::Completion => "progress (each step ends)",
         })
@@ -38,6 +40,16 @@ impl fmt::Display for Rule {
 /// margin is for the other parts of the entries, and for entries that are sent twice.
 pub(super) fn fetched_bytes_max(missed_bytes: u64) -> u64 {
     missed_bytes * 3 / 2 + 16 * MIB
+}
+
+/// Returns the size of the bodies that a history must keep if it has `room_bytes` of a disk.
+pub(super) fn history_bytes_min(room_bytes: u64, snapshot_bytes: u64) -> u64 {
+    const RESERVE_AND_MARGIN_BYTES: u64 = (80 + 40) * MIB;
+    const MESSAGE_FILES_BYTES: u64 = 2 * 64 * MIB;
+    let log_bytes = 80 * MIB + snapshot_bytes;
+    let other_bytes = RESERVE_AND_MARGIN_BYTES + log_bytes + 2 * snapshot_bytes + MESSAGE_FILES_BYTES;
+    // The rest is for the other fields of the events, and for deleted jobs between them.
+    room_bytes.saturating_sub(other_bytes) * 4 / 5
 }
 
 /// The term and the leader of a shard.

@@ -1,14 +1,22 @@
-//! Lets a history outgrow the smallest disk, and then stops a node with a larger one.
+//! Lets a history outgrow the smallest disk, and then stops another node.
+//!
+//! A few reminders and dead letters lie between the events, so dropping events empties no file.
+
+use quorate_harness::metrics::metric;
+use quorate_harness::millis;
+use quorate_harness::resp::Value;
 
 use crate::soak::aged::aging::delete_all;
 use crate::soak::aged::backlog::filler;
 use crate::soak::aged::mix::WEEK_MS;
 use crate::soak::aged::operator::Operator;
-use crate::soak::aged::plan::{FOUNDERS, Fill, MIB};
-use crate::soak::aged::rules::Rule;
-use crate::soak::aged::session::{Session, error_of, words};
+use crate::soak::aged::plan::{FOUNDERS, Fill, MIB, Plan};
+use crate::soak::aged::rules::{Rule, history_bytes_min};
+use crate::soak::aged::session::{Session, error_of, field, words};
 
 const TOPIC: &str = "reports";
+/// It is in the shard of `TOPIC`, and so shares its files.
+const LONG_LIVED_TOPIC: &str = "{reports}long-lived";
 const JOB_BYTES: usize = 15_000;
 const BATCH_JOBS: usize = 64;
 /// The smallest disk has this much free space at first, besides that for a snapshot. It is full
@@ -19,44 +27,46 @@ pub(super) fn outgrow_disk(operator: &mut Operator<'_>) -> Result<(), String> {
     let (plan, machines) = (operator.plan, operator.machines);
     if plan.fill == Fill::Full {
         delete_all(operator)?;
+        wait_for_memory(operator)?;
     }
     let mut session = operator.session();
     operator.retry(|_| session.ask(words!["QSET", TOPIC, "HISTORY", "60000000", WEEK_MS]))?;
-    operator.blames_history = true;
-    // All disks lose the same space, so that the history need not be as large as they are.
-    let free_bytes = FREE_BYTES + plan.memory_bytes / 2;
-    let least_free = FOUNDERS.iter().map(|node| machines.of(*node).disk.free_bytes()).min().unwrap_or(0);
-    FOUNDERS
-        .iter()
-        .for_each(|node| machines.of(*node).disk.set_ballast(least_free.saturating_sub(free_bytes)));
-    let result = fill_and_stop(operator, free_bytes);
+    operator.step_rule = Some(Rule::History);
+    if plan.chosen_disk_bytes.is_none() {
+        // All disks lose the same space, so that the history need not be as large as they are.
+        let least_free = FOUNDERS.iter().map(|node| machines.of(*node).disk.free_bytes()).min().unwrap_or(0);
+        FOUNDERS.iter().for_each(|node| {
+            machines.of(*node).disk.set_ballast(least_free.saturating_sub(free_bytes(plan)))
+        });
+    }
+    let mut jobs =
+        Jobs { session, finished: 0, jobs_per_long_lived: jobs_per_long_lived(plan), long_lived: Vec::new() };
+    let result = fill_and_stop(operator, &mut jobs);
     FOUNDERS.iter().for_each(|node| machines.of(*node).disk.set_ballast(0));
     let stopped = FOUNDERS.into_iter().find(|node| !operator.soak.cluster.runs(*node));
     stopped.map_or(Ok(()), |node| operator.bring_up(node, "start beside a history"))?;
+    check_long_lived(operator, &jobs.long_lived)?;
     let mut session = operator.session();
     operator.insist(|| session.ask(words!["QSET", TOPIC, "HISTORY", "OFF"]))?;
     result
 }
 
-fn fill_and_stop(operator: &mut Operator<'_>, free_bytes: u64) -> Result<(), String> {
-    let smallest_node = operator.plan.smallest_node;
-    let mut session = operator.session();
-    let mut jobs = 0;
-    // The files of deleted data may still leave the disk, so the number of jobs is not known.
-    loop {
-        jobs += operator.insist(|| finish_jobs(&mut session))?;
-        let events = operator.insist(|| session.count(TOPIC, "events"))?;
-        let has_given_way = events < jobs && jobs * JOB_BYTES as u64 > free_bytes;
-        if has_given_way || operator.watch.node(smallest_node).seen.had_full_disk {
-            println!("  the history has {events} events of {jobs} jobs");
-            break;
-        }
-    }
+/// Events that go for lack of memory would look like the end of the disk.
+fn wait_for_memory(operator: &mut Operator<'_>) -> Result<(), String> {
+    operator.retry(|operator| {
+        let free = FOUNDERS.map(|node| metric(&operator.soak.cluster, node, "quorate_memory_free_bytes"));
+        let has_room = free.iter().all(|bytes| *bytes > operator.plan.memory_bytes / 8);
+        if has_room { Ok(()) } else { Err(format!("the nodes have only {free:?} bytes of free memory")) }
+    })
+}
+
+fn fill_and_stop(operator: &mut Operator<'_>, jobs: &mut Jobs) -> Result<(), String> {
+    fill(operator, jobs)?;
     // This stands for a fault, so it does not wait until the others can do without the node.
-    operator.terminate(smallest_node % FOUNDERS.len() + 1);
-    let mut session = operator.session();
-    for _ in 0..free_bytes / 4 / (BATCH_JOBS * JOB_BYTES) as u64 {
-        match finish_jobs(&mut session) {
+    operator.terminate(operator.plan.smallest_node % FOUNDERS.len() + 1);
+    jobs.session = operator.session();
+    for _ in 0..free_bytes(operator.plan) / 4 / bytes_of(BATCH_JOBS as u64) {
+        match jobs.run_batch() {
             Err(error) if !error.contains("-OOM") => {
                 operator.findings.add(Rule::History, &format!("without one node, {error}"));
                 break;
@@ -65,6 +75,124 @@ fn fill_and_stop(operator: &mut Operator<'_>, free_bytes: u64) -> Result<(), Str
         }
     }
     operator.check_terms(true)
+}
+
+/// Finishes jobs until the history meets the end of the disk, and then at least half as many again.
+fn fill(operator: &mut Operator<'_>, jobs: &mut Jobs) -> Result<(), String> {
+    let node = operator.plan.smallest_node;
+    let machine = operator.machines.of(node);
+    // The files of older messages may be half empty.
+    let older_bytes = 2 * operator.usage_bytes(node, "disk", &["jobs", "events"]);
+    let room_bytes = machine.usable_bytes().saturating_sub(older_bytes);
+    // The files of deleted data may still leave the disk, so the number of jobs is not known.
+    let mut events = 0;
+    while events >= jobs.finished && !operator.watch.node(node).seen.had_full_disk {
+        operator.insist(|| jobs.run_batch())?;
+        events = operator.insist(|| jobs.session.count(TOPIC, "events"))?;
+    }
+    let first_bytes = bytes_of(jobs.finished);
+    println!("  the history meets the end of the disk at {} MiB", first_bytes / MIB);
+    let last_bytes = first_bytes + (first_bytes / 2).max(free_bytes(operator.plan));
+    let mut fewest_events = events;
+    let mut snapshot_bytes = 0;
+    let mut longest_batch_ms = 0;
+    while bytes_of(jobs.finished) < last_bytes {
+        let start_ms = millis();
+        operator.insist(|| jobs.run_batch())?;
+        longest_batch_ms = longest_batch_ms.max(millis() - start_ms);
+        events = operator.insist(|| jobs.session.count(TOPIC, "events"))?;
+        fewest_events = fewest_events.min(events);
+        snapshot_bytes = snapshot_bytes.max(machine.snapshot_bytes());
+        if bytes_of(events) < history_bytes_min(room_bytes, snapshot_bytes) {
+            break;
+        }
+    }
+    println!(
+        "  it has {events} events of {} jobs; the slowest batch took {longest_batch_ms} ms",
+        jobs.finished
+    );
+    let bytes_min = history_bytes_min(room_bytes, snapshot_bytes);
+    let what = format!(
+        "the history was cut to {} MiB; with room of {} MiB, it must keep {} MiB",
+        bytes_of(fewest_events) / MIB,
+        room_bytes / MIB,
+        bytes_min / MIB
+    );
+    println!("  {what}");
+    if bytes_of(fewest_events) < bytes_min {
+        operator.findings.add(Rule::History, &what);
+    }
+    Ok(())
+}
+
+fn check_long_lived(operator: &mut Operator<'_>, messages: &[LongLived]) -> Result<(), String> {
+    let mut session = operator.session();
+    let mut intact = 0;
+    for message in messages {
+        let job = operator.insist(|| session.ask(words!["QGET", LONG_LIVED_TOPIC, message.id]))?;
+        let has_body = field(&job, "body") == Some(&Value::Bulk(message.body.to_vec()));
+        let has_state = field(&job, "state").is_some_and(|state| state.text() == message.state);
+        intact += usize::from(has_body && has_state);
+    }
+    let what = format!("{intact} of {} reminders and dead letters are intact", messages.len());
+    println!("  {what}");
+    if intact < messages.len() {
+        operator.findings.add(Rule::Data, &what);
+    }
+    Ok(())
+}
+
+fn free_bytes(plan: &Plan) -> u64 {
+    FREE_BYTES + plan.memory_bytes / 2
+}
+
+/// A small node writes small message files, and each of them must get a long-lived message.
+fn jobs_per_long_lived(plan: &Plan) -> u64 {
+    let file_bytes = plan.memory_bytes / 32 / u64::from(plan.shards);
+    (file_bytes / 2 / JOB_BYTES as u64).min(500)
+}
+
+fn bytes_of(jobs: u64) -> u64 {
+    jobs * JOB_BYTES as u64
+}
+
+/// A reminder or a dead letter.
+struct LongLived {
+    id: String,
+    body: &'static [u8],
+    state: &'static str,
+}
+
+struct Jobs {
+    session: Session,
+    finished: u64,
+    jobs_per_long_lived: u64,
+    long_lived: Vec<LongLived>,
+}
+
+impl Jobs {
+    fn run_batch(&mut self) -> Result<(), String> {
+        self.finished += finish_jobs(&mut self.session)?;
+        if self.finished > self.long_lived.len() as u64 * self.jobs_per_long_lived {
+            let message = self.publish_long_lived()?;
+            self.long_lived.push(message);
+        }
+        Ok(())
+    }
+
+    fn publish_long_lived(&mut self) -> Result<LongLived, String> {
+        let body = filler(self.finished, JOB_BYTES);
+        if self.long_lived.len().is_multiple_of(2) {
+            let id = self.session.ask(words!["PUB", LONG_LIVED_TOPIC, body, "DELAY", WEEK_MS])?.text();
+            return Ok(LongLived { id, body, state: "delayed" });
+        }
+        let id = self.session.ask(words!["PUB", LONG_LIVED_TOPIC, body])?.text();
+        // A refused attempt may have left its job.
+        for (delivery, _) in self.session.fetch(LONG_LIVED_TOPIC, BATCH_JOBS)? {
+            self.session.ask(words!["NACK", LONG_LIVED_TOPIC, delivery, "DEAD"])?;
+        }
+        Ok(LongLived { id, body, state: "dead" })
+    }
 }
 
 /// Publishes jobs, and acknowledges them. Returns their number.

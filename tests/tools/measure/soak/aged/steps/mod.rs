@@ -4,6 +4,7 @@ mod backup;
 mod history;
 mod jobs;
 mod nodes;
+mod small_node;
 
 use super::aging::add_new_state;
 use super::operator::Operator;
@@ -16,6 +17,7 @@ pub(super) fn perform(step: Step, operator: &mut Operator<'_>) -> Result<(), Str
         Step::Restart => nodes::restart(operator),
         Step::CatchUp => nodes::catch_up(operator),
         Step::Add => nodes::add(operator),
+        Step::AddSmall => small_node::add(operator),
         Step::Replace => nodes::replace(operator),
         Step::Save => backup::save(operator),
         Step::Restore => backup::restore(operator),

@@ -90,7 +90,7 @@ pub(super) fn replace(operator: &mut Operator<'_>) -> Result<(), String> {
     operator.bring_up(node, "catch-up of a replacement")
 }
 
-fn remove(operator: &mut Operator<'_>, node: usize) -> Result<(), String> {
+pub(super) fn remove(operator: &mut Operator<'_>, node: usize) -> Result<(), String> {
     operator.soak.remove(node);
     operator.soak.members.retain(|member| *member != node);
     operator.wait_for_replicas()?;
