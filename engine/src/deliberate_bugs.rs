@@ -55,6 +55,10 @@ bugs! {
     StopReliesOnOldAnswers,
     /// A stopping node exits as soon as it leads no shard, while others still send it requests.
     FormerLeaderExitsAtOnce,
+    /// A starting node founds the shards that its member list gives it, not those of the ring.
+    FoundedBySpread,
+    /// The first plan of MEMBER SPREAD stays when the members change.
+    SpreadNotRenewed,
     /// Replicas are placed without regard to the zones of their nodes.
     ZonesIgnored,
     /// A node says that a shard survives the loss of a zone if any replica is outside of it.

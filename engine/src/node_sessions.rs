@@ -315,9 +315,9 @@ impl NodeSessions {
         }
     }
 
-    /// Asks shard 0 to store the zone or the settings of this node, unless such a request is on its
-    /// way. It waits for the session, because a process that shard 0 refuses must not move
-    /// replicas.
+    /// Asks shard 0 to store the zone or the settings of this node, or its plan, unless such a
+    /// request is on its way. It waits for the session, because a process that shard 0 refuses must
+    /// not move replicas.
     pub(crate) fn announce(&mut self, now: u64, work: Work, router: &mut Router) {
         if self.reported_level().is_some() && !core::mem::replace(&mut self.is_announcing, true) {
             router.request_internally(now, ShardId::FIRST, work, InternalRequest::Announce);

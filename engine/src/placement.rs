@@ -8,6 +8,10 @@
 //! With zones, a node is passed over if its zone has its share of the replicas already. A chosen
 //! leader that would have no replica goes before all other nodes.
 //!
+//! Invariant: the ring never changes. A founder starts each shard that the ring of the founders
+//! gives it, so another ring could create a second, empty Raft group. MEMBER SPREAD (`spread/`)
+//! changes only the targets to which leaders move their shards.
+//!
 //! Source: Karger et al., "Consistent hashing and random trees", STOC 1997.
 
 use alloc::collections::BTreeSet;
@@ -76,7 +80,7 @@ fn replica_count(shard: ShardId) -> usize {
 
 /// The nodes that should hold each shard.
 #[derive(Debug)]
-pub(crate) struct Placement(Vec<Vec<NodeId>>);
+pub(crate) struct Placement(pub(crate) Vec<Vec<NodeId>>);
 
 impl Placement {
     pub(crate) fn new(ring: &Ring, rules: &PlacementRules, shard_count: u16) -> Self {

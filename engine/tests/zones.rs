@@ -1,4 +1,4 @@
-//! Tests zones and MEMBER LEAD.
+//! Tests zones, MEMBER LEAD and MEMBER SPREAD.
 
 use quorate_engine::effect::NodeCommand;
 use quorate_protocol::feature_level::FeatureLevel;
@@ -167,4 +167,70 @@ fn a_wrong_choice_is_refused_and_a_choice_ends_with_its_member() {
             .is_some_and(|list| list.placement.chosen_leaders.is_empty())
     };
     cluster.run_until("the removal", is_forgotten);
+}
+
+fn holdings(cluster: &SimulatedCluster) -> Vec<usize> {
+    cluster.nodes.values().map(|node| node.report().len()).collect()
+}
+
+fn await_stored_plan(cluster: &mut SimulatedCluster) {
+    cluster.run_until("the planned places", |cluster| {
+        let spread = cluster.disks[&NodeId(1)].members.as_ref().and_then(|list| list.spread.as_ref());
+        let Some(spread) = spread.filter(|spread| spread.is_current) else { return false };
+        cluster.nodes.iter().all(|(id, node)| {
+            let planned = (0..spread.voters.len()).filter(|shard| spread.voters[*shard].contains(id));
+            planned.eq(node.report().iter().map(|report| report.shard.slot()))
+        })
+    });
+}
+
+#[test]
+fn the_spread_needs_its_level_and_an_upgrade_moves_nothing() {
+    let mut cluster = SimulatedCluster::new(6);
+    cluster.shards = 6;
+    cluster.max_level = FeatureLevel(6);
+    ALL.iter().for_each(|node| cluster.start(*node));
+    await_leaders(&mut cluster, ALL);
+    assert!(ask(&mut cluster, "MEMBER SPREAD").contains("needs feature level 7"));
+    cluster.max_level = FeatureLevel::NEWEST;
+    ALL.iter().for_each(|node| restart(&mut cluster, *node));
+    cluster.run(100);
+    assert_eq!(new_replicas(&cluster), 0);
+    assert_eq!(ask(&mut cluster, "MEMBER SPREAD"), "OK");
+    await_stored_plan(&mut cluster);
+    assert_eq!(new_replicas(&cluster), 2);
+}
+
+#[test]
+fn a_node_that_joins_a_spread_cluster_takes_half_of_its_zone_and_nothing_else_moves() {
+    let mut cluster = start("abc", 12);
+    await_verdict(&mut cluster, "ok");
+    assert_eq!(ask(&mut cluster, "MEMBER SPREAD"), "OK");
+    await_stored_plan(&mut cluster);
+    cluster.zones = "abcb";
+    assert_eq!(ask(&mut cluster, "MEMBER ADD 4 peer4:1"), "OK");
+    cluster.run(50);
+    restart(&mut cluster, 4);
+    await_stored_plan(&mut cluster);
+    await_verdict(&mut cluster, "ok");
+    assert_eq!(holdings(&cluster), [12, 6, 12, 6]);
+    assert_eq!(new_replicas(&cluster), 6);
+}
+
+#[test]
+fn in_a_spread_cluster_a_node_loses_a_replica_before_it_gains_one() {
+    let mut cluster = start("-----", 6);
+    assert_eq!(ask(&mut cluster, "MEMBER SPREAD"), "OK");
+    await_stored_plan(&mut cluster);
+    let held = cluster.engine(5).report();
+    let other = (1..6).find(|id| held.iter().all(|report| report.shard.0 != *id)).unwrap();
+    cluster.logs.clear();
+    // Two nodes exchange replicas, so only one of them can lose first.
+    assert_eq!(ask(&mut cluster, &format!("MEMBER LEAD 5 SHARD {other}")), "OK");
+    cluster.run_until("the first copy", |cluster| new_replicas(cluster) > 0);
+    cluster.run(6);
+    assert_eq!(new_replicas(&cluster), 1);
+    await_stored_plan(&mut cluster);
+    assert_eq!(new_replicas(&cluster), 2);
+    assert_eq!(holdings(&cluster), [4; 5]);
 }

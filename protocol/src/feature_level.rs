@@ -232,6 +232,8 @@ pub enum LevelChange {
     MessagesReceivable,
     /// QREOPEN exists.
     WaitsReopened,
+    /// MEMBER SPREAD exists. Shard 0 and the member list have its plan (`Work::SetSpread`).
+    ShardsSpread,
 }
 
 impl LevelChange {
@@ -327,7 +329,9 @@ impl LevelChange {
             | Self::DeadChildrenRemoved
             | Self::RetentionRaised
             | Self::Inboxes => FeatureLevel(6),
-            Self::InboxesClosed | Self::MessagesReceivable | Self::WaitsReopened => FeatureLevel(7),
+            Self::InboxesClosed | Self::MessagesReceivable | Self::WaitsReopened | Self::ShardsSpread => {
+                FeatureLevel(7)
+            }
         }
     }
 }

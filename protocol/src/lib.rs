@@ -43,6 +43,7 @@ pub mod sentinel;
 mod shared_work;
 pub mod snapshot_chunks;
 pub mod snapshot_messages;
+pub mod spread;
 mod telnet;
 pub mod tracked_push;
 pub mod wire;

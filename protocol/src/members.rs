@@ -12,6 +12,7 @@ use crate::feature_level::{FeatureLevel, LevelChange};
 use crate::id::{Identity, Index, NodeId};
 use crate::limits::{ADDRESS_MAX, NODES_EVER_MAX, NODES_MAX, RETIRED_MAX};
 use crate::placement::{PlacementRules, put_by_node, take_by_node};
+use crate::spread::Spread;
 use crate::wire::{Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 
@@ -114,6 +115,8 @@ pub struct MemberList {
     pub placement: PlacementRules,
     /// The settings with which each member has last run, if it has reported them.
     pub settings: BTreeMap<NodeId, SharedSettings>,
+    /// `None` until MEMBER SPREAD is used.
+    pub spread: Option<Spread>,
 }
 
 /// A list has the form of its level.
@@ -135,6 +138,9 @@ impl Wire for MemberList {
             self.removed.put(out);
         }
         self.retired.put(out);
+        if self.level.has(LevelChange::ShardsSpread) {
+            self.spread.put(out);
+        }
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
@@ -153,7 +159,9 @@ impl Wire for MemberList {
             return Err(Malformed("settings of members out of order"));
         }
         let settings = settings.into_iter().collect();
-        Ok(Self { version, level, members, removed, retired: Wire::take(input)?, placement, settings })
+        let retired = Wire::take(input)?;
+        let spread = if level.has(LevelChange::ShardsSpread) { Wire::take(input)? } else { None };
+        Ok(Self { version, level, members, removed, retired, placement, settings, spread })
     }
 }
 
@@ -204,6 +212,7 @@ impl MemberList {
             + 16 * (self.removed.len() + self.retired.len() + self.placement.chosen_leaders.len())
             + 96 * self.placement.zones.len()
             + 32 * self.settings.len()
+            + 64 * self.spread.as_ref().map_or(0, |spread| spread.voters.len())
     }
 }
 
@@ -240,7 +249,14 @@ mod tests {
         };
         let with_zones = MemberList { level: LevelChange::Zones.level(), placement, ..old.clone() };
         let settings = (1..).take(NODES_MAX).map(|id| (NodeId(id), SharedSettings::default())).collect();
-        let newest = MemberList { level: FeatureLevel::NEWEST, settings, ..with_zones.clone() };
+        let voters = |shard| {
+            (0..if shard == 0 { 5 } else { 3 })
+                .map(|at| NodeId(NODE_ID_MAX - (shard + at) % NODES_MAX as u64))
+                .collect()
+        };
+        let spread =
+            Some(Spread { voters: (0..u64::from(SHARDS_MAX)).map(voters).collect(), ..Spread::default() });
+        let newest = MemberList { level: FeatureLevel::NEWEST, settings, spread, ..with_zones.clone() };
         for list in [old, with_zones, newest] {
             assert!(list.to_wire().len() <= MemberList::BYTES_MAX);
             assert_eq!(MemberList::from_wire(list.to_wire()), Ok(list));

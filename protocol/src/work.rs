@@ -11,6 +11,7 @@ use crate::members::SharedSettings;
 use crate::op::{MemberAdd, Op};
 use crate::placement::Zone;
 use crate::resources::{Demand, JobHold};
+use crate::spread::Spread;
 use crate::{wire_enum, wire_struct};
 
 wire_struct! {
@@ -166,6 +167,8 @@ wire_enum! {
         SetUnreached(sessions: Vec<(NodeId, SessionId)>) = 29,
         /// Ends the session of a node if an earlier start than this one has opened it. Returns OK.
         EndFormerSession(process: (NodeId, Boot)) = 30,
+        /// Only in shard 0: stores a plan for MEMBER SPREAD, unless it is outdated. Returns OK.
+        SetSpread(plan: Box<Spread>) = 31,
     }
 }
 
@@ -229,6 +232,7 @@ impl Work {
         match self {
             Self::Op(op) => op.level(),
             Self::SetZone(_) => LevelChange::Zones.level(),
+            Self::SetSpread(_) => LevelChange::ShardsSpread.level(),
             Self::SetSettings(_) => LevelChange::SettingsCompared.level(),
             Self::ReportClients(_) => LevelChange::FewerIdleWrites.level(),
             Self::DropEvents(_) => LevelChange::History.level(),

@@ -10,6 +10,7 @@ mod jobs;
 mod lock_descendants;
 mod readiness;
 mod show;
+mod spread;
 mod terminal;
 mod transactions;
 

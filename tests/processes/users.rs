@@ -102,6 +102,7 @@ fn administration_and_refusals_are_logged_without_passwords() {
         "SNAPSHOT",
         "MEMBER CANCEL 1",
         "MEMBER LEAD 1",
+        "MEMBER SPREAD",
         "CLIENT KILL ID 999",
         "ACL DELUSER bob",
     ];

@@ -40,6 +40,7 @@ use quorate_protocol::placement::{PlacementRules, Zone};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::sentinel::{AnnouncedNode, Availability, MessageGap, SentinelReport};
 use quorate_protocol::snapshot_chunks;
+use quorate_protocol::spread::Spread;
 use quorate_protocol::tracked_push::{DeliverySeq, NumberedPush, PushInDoubt, TrackedPush};
 use quorate_protocol::wire::Wire;
 use std::num::NonZeroU64;
@@ -313,7 +314,8 @@ fn members() -> MemberList {
     let zone = Zone::parse(b"a").expect("the name is allowed");
     MemberList {
         version: 4,
-        level: FeatureLevel(5),
+        level: FeatureLevel(7),
+        spread: Some(Spread { revision: 2, is_current: true, voters: vec![vec![NodeId(9), NodeId(1)]; 2] }),
         members,
         removed: vec![(NodeId(6), 7)],
         retired: vec![Identity(8)],

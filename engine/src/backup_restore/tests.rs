@@ -133,6 +133,7 @@ fn full() -> (Old, Vec<u64>) {
     old.run("SET k v PX 90000");
     old.run("QSET jobs DLQ dead");
     old.run("MEMBER LEAD 1");
+    old.run("MEMBER SPREAD");
     let settings = SharedSettings {
         store_max_bytes: 1,
         evictable: DatabaseSet::ALL,

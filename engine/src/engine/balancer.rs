@@ -9,6 +9,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use quorate_protocol::id::{NodeId, Replica, ShardId};
+use quorate_protocol::limits::REPLICAS;
 use quorate_protocol::peer::Work;
 use quorate_protocol::placement::PlacementRules;
 
@@ -22,6 +23,7 @@ use crate::persistent_types::UNKNOWN_INCARNATION;
 use crate::placement::{is_in_leader_zone, rank};
 use crate::router::{InternalRequest, Router};
 use crate::shard::Shard;
+use crate::spread::move_order::{Move, must_wait};
 
 /// A node starts at most one transfer of leadership to a shard's preferred leader in this number of
 /// ticks.
@@ -89,13 +91,17 @@ pub(super) fn balance(
     let life = |node| members.life_of(node);
     let is_willing = |node| candidates.is_willing(node);
     let may_lead = |node| is_willing(node) && candidates.reaches_enough(node);
+    let waiting = waiting_shards(now, shards, members, candidates);
     let mut handed_over = Vec::new();
     for (id, shard) in shards.iter_mut() {
         let wanted = members.placement().voters(id);
         shard.set_election_priority(rank(wanted, me), fitness.avoids_leadership());
         shard.compact();
         let is_lost = |replica: Replica| replica.life() < life(replica.node) || reports.is_lost(id, replica);
-        let has_changed = shard.balance(now, wanted, is_lost, life, |node| reports.is_in_contact(now, node));
+        let conf = shard.consensus().conf();
+        let waits = waiting.contains(&id) && !conf.is_joint() && !conf.replicas().into_iter().any(is_lost);
+        let has_changed =
+            !waits && shard.balance(now, wanted, is_lost, life, |node| reports.is_in_contact(now, node));
         if fitness == Fitness::StalledDisk
             && !candidates.has_willing_majority(&shard.consensus().conf().voters)
         {
@@ -114,6 +120,41 @@ pub(super) fn balance(
     if !handed_over.is_empty() {
         fx.push(Effect::Log(Level::Info, format!("this node hands over shards {}", handed_over.join(", "))));
     }
+}
+
+/// After MEMBER SPREAD: returns the shards that must not add their new replicas yet.
+fn waiting_shards(
+    now: u64,
+    shards: &LocalShards,
+    members: &Members,
+    candidates: &Candidates<'_>,
+) -> BTreeSet<ShardId> {
+    let mut waiting = BTreeSet::new();
+    if members.list().spread.is_none() {
+        return waiting;
+    }
+    let is_up = |node: &NodeId| candidates.health.hears(*node);
+    let mut moves = Vec::new();
+    for (shard, wanted) in (0..).map(ShardId).zip(&members.placement().0) {
+        let Some(replicas) = candidates.reports.current_replicas(now, shard, shards) else { continue };
+        let holders = Vec::from_iter(replicas.iter().map(|replica| replica.node));
+        let mut to = Vec::from_iter(wanted.iter().copied().filter(|node| !holders.contains(node)));
+        let mut from = Vec::from_iter(holders.iter().copied().filter(|node| !wanted.contains(node)));
+        if holders.len() < wanted.len().min(REPLICAS) || !from.iter().all(is_up) {
+            // The replacement of a failed replica never waits.
+            to.clear();
+        }
+        if to.iter().any(|node| members.awaits_zone(*node)) {
+            waiting.insert(shard);
+        }
+        if !wanted.iter().all(is_up) {
+            // This move may never finish, so no other waits for it.
+            from.clear();
+        }
+        moves.push(Move { shard, to, from });
+    }
+    waiting.extend(moves.iter().filter(|own| must_wait(own, &moves)).map(|own| own.shard));
+    waiting
 }
 
 /// Removes those members from the cluster that are leaving and hold no replica any more. Only the

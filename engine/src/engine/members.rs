@@ -11,8 +11,11 @@
 //!   replicas and to compare settings. All other decisions about members are commands
 //!   in the log of shard 0.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
 use alloc::string::String;
+use alloc::vec::Vec;
+use core::cell::OnceCell;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{Index, NodeId, ShardId};
@@ -20,6 +23,7 @@ use quorate_protocol::members::{Member, MemberList, MemberStanding};
 use quorate_protocol::op::MemberAdd;
 use quorate_protocol::peer::{RaftFrame, Work};
 use quorate_protocol::placement::Zone;
+use quorate_protocol::spread::Spread;
 
 use super::config::Config;
 use super::shared_settings::MemberSettings;
@@ -28,6 +32,7 @@ use crate::effect::{Effect, Effects};
 use crate::journal::Meta;
 use crate::placement::{Placement, Ring};
 use crate::router::{InternalRequest, Router};
+use crate::spread::{Planner, advice};
 
 pub(super) struct Members {
     me: NodeId,
@@ -36,6 +41,8 @@ pub(super) struct Members {
     /// The version that the leader of shard 0 has last reported.
     leader_version: Option<Index>,
     placement: Placement,
+    /// What MEMBER SPREAD would do. It is computed when a client first asks.
+    preview: OnceCell<Placement>,
     settings: MemberSettings,
     shard_count: u16,
     own_zone: Option<Zone>,
@@ -56,6 +63,7 @@ impl Members {
             is_unwritten: false,
             leader_version: None,
             placement: placement(&list, meta.shards, config.bug),
+            preview: OnceCell::new(),
             settings: MemberSettings::new(
                 meta.node,
                 meta.shards,
@@ -79,6 +87,40 @@ impl Members {
 
     pub(super) fn placement(&self) -> &Placement {
         &self.placement
+    }
+
+    /// Returns the placement that the cluster has after MEMBER SPREAD.
+    pub(super) fn spread_placement(&self) -> &Placement {
+        self.preview.get_or_init(|| plan(&self.list, Some(&self.placement.0), self.shard_count, self.bug))
+    }
+
+    pub(super) fn spread_advice(&self) -> Option<String> {
+        if !self.list.level.has(LevelChange::ShardsSpread) {
+            return None;
+        }
+        advice(&Vec::from_iter(self.list.active()), &self.placement.0, &self.spread_placement().0)
+    }
+
+    /// Returns true if a new member has yet to say in which zone it is. It reports its settings
+    /// after its zone.
+    pub(super) fn awaits_zone(&self, node: NodeId) -> bool {
+        self.list.placement.uses_zones
+            && self.zone_of(node).is_none()
+            && !self.list.settings.contains_key(&node)
+    }
+
+    /// Returns the request by which the leader of shard 0 stores a new plan. A plan that lacks a
+    /// zone is not stored, because the next one would start from moves that never happened.
+    pub(super) fn unstored_plan(&self) -> Option<Work> {
+        let revision = self.list.spread.as_ref().filter(|spread| !spread.is_current)?.revision;
+        if self.list.active().any(|node| self.awaits_zone(node)) {
+            return None;
+        }
+        Some(Work::SetSpread(Box::new(Spread {
+            revision,
+            is_current: true,
+            voters: self.placement.0.clone(),
+        })))
     }
 
     /// Returns the zone with which this node was started.
@@ -143,6 +185,7 @@ impl Members {
         }
         self.is_unwritten = true;
         self.placement = placement(&self.list, self.shard_count, self.bug);
+        self.preview.take();
         self.peers = others(&self.list, self.me);
         fx.push(Effect::Members(self.list.clone()));
     }
@@ -189,7 +232,23 @@ fn founders(meta: &Meta) -> MemberList {
     MemberList { members: meta.founders.iter().map(founder).collect(), ..MemberList::default() }
 }
 
+/// Until shard 0 has stored a plan, each node computes it. So the targets always fit the members,
+/// and `quorate member add --wait` cannot mistake old targets for finished moves.
 fn placement(list: &MemberList, shard_count: u16, bug: ActiveBug) -> Placement {
+    let Some(spread) = &list.spread else { return by_ring(list, shard_count, bug) };
+    match Some(&spread.voters[..]).filter(|voters| voters.len() == usize::from(shard_count)) {
+        Some(voters) if spread.is_current || bug.is(Bug::SpreadNotRenewed) => Placement(voters.to_vec()),
+        stored => plan(list, stored, shard_count, bug),
+    }
+}
+
+fn plan(list: &MemberList, present: Option<&[Vec<NodeId>]>, shard_count: u16, bug: ActiveBug) -> Placement {
+    let Placement(by_ring) = &by_ring(list, shard_count, bug);
+    let planner = Planner { nodes: &Vec::from_iter(list.active()), rules: &list.placement, by_ring };
+    Placement(planner.plan(present.unwrap_or(by_ring)))
+}
+
+fn by_ring(list: &MemberList, shard_count: u16, bug: ActiveBug) -> Placement {
     let mut rules = list.placement.clone();
     rules.uses_zones &= !bug.is(Bug::ZonesIgnored);
     Placement::new(&Ring::new(list.active()), &rules, shard_count)

@@ -45,8 +45,12 @@ pub(super) struct ReplicaManager {
 #[must_use]
 pub(crate) fn founding(shard: ShardId, meta: &Meta) -> Configuration {
     let ring = Ring::new(meta.founders.iter().map(|(node, _)| *node));
-    let founder = |node: NodeId| Replica { node, incarnation: 0 };
-    Configuration::founding(ring.voters(shard).into_iter().map(founder).collect(), Vec::new())
+    founded_by(&ring.voters(shard))
+}
+
+fn founded_by(nodes: &[NodeId]) -> Configuration {
+    let founder = |&node: &NodeId| Replica { node, incarnation: 0 };
+    Configuration::founding(nodes.iter().map(founder).collect(), Vec::new())
 }
 
 /// Returns true if the report of a shard's leader shows that the local replica was removed.
@@ -89,7 +93,7 @@ impl ReplicaManager {
             let config =
                 ReplicaConfig { shard: id, rank: rank(placement.voters(id), self.meta.node), ..self.config };
             let started = match stored.records.remove(&id).and_then(|record| self.with_bugs(id, record)) {
-                None => self.bootstrap(now, config),
+                None => self.bootstrap(now, config, placement),
                 Some(record) if record.standing != Standing::Whole => {
                     self.inactive.insert(id, record);
                     None
@@ -117,8 +121,11 @@ impl ReplicaManager {
         (!self.config.bug.is(Bug::LostReplicaActs) || record.standing != Standing::Lost).then_some(record)
     }
 
-    fn bootstrap(&self, now: u64, config: ReplicaConfig) -> Option<Shard> {
-        let conf = founding(config.shard, &self.meta);
+    fn bootstrap(&self, now: u64, config: ReplicaConfig, placement: &Placement) -> Option<Shard> {
+        let mut conf = founding(config.shard, &self.meta);
+        if config.bug.is(Bug::FoundedBySpread) {
+            conf = founded_by(placement.voters(config.shard));
+        }
         let is_founder = conf.replicas().iter().any(|replica| replica.node == self.meta.node);
         is_founder.then(|| Shard::bootstrap(now, config, 0, HardState::default(), conf, &self.meta))
     }

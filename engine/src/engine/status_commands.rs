@@ -144,6 +144,7 @@ pub(super) fn status(
         ("disk_usage", parts(&node.usage.usage.disk, &Kind::ON_DISK)),
         ("memory_advice", node.usage.memory_advice(node.free_memory_bytes).map_or(Reply::Nil, Reply::text)),
         ("disk_advice", disk_advice.map_or(Reply::Nil, Reply::text)),
+        ("spread_advice", members.spread_advice().map_or(Reply::Nil, Reply::text)),
     ]);
     if node.lists_topics
         && let Reply::Map(fields) = &mut reply
@@ -259,6 +260,7 @@ pub(super) fn shards(
             ("lag", Reply::Array(health.replicas(id).iter().map(lag).collect())),
             ("chosen_leader", node_or_nil(members.list().placement.chosen_leaders.get(&id).copied())),
             ("learners", shards.get(id).map_or(Reply::Nil, learners)),
+            ("spread_target", nodes(members.spread_placement().voters(id).iter().copied())),
         ])
     };
     Reply::Array((0..meta.shards).map(ShardId).map(describe).collect())

@@ -153,6 +153,9 @@ impl Engine {
         if let Some(work) = members.announcement() {
             self.sessions.announce(now, work, router);
         }
+        if leads_first_shard && let Some(work) = members.unstored_plan() {
+            self.sessions.announce(now, work, router);
+        }
         let knows_other_disks = self.health.disk_speed.can_compare(now, timing);
         let candidates = Candidates {
             me: meta.node,

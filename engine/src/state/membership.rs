@@ -16,6 +16,7 @@ use quorate_protocol::op::{MemberAdd, MemberOp};
 use quorate_protocol::peer::{OpenSession, Work};
 use quorate_protocol::placement::{LeaderChoice, PlacementRules, Zone};
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::spread::Spread;
 use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
@@ -50,6 +51,8 @@ tables! {
             /// Has no row while the rules are the default ones.
             placement: Table<u8, PlacementRules> = Table::new(TableId::PlacementRules),
             settings: Table<NodeId, SharedSettings> = Table::new(TableId::MemberSettings),
+            /// Has no row until MEMBER SPREAD is used.
+            spread: Table<u8, Spread> = Table::new(TableId::Spread),
         }
         local {
             changed: bool,
@@ -240,6 +243,7 @@ impl Membership {
             removed: removed.map(|(node, row)| (node, row.life)).collect(),
             retired: self.members.retired().collect(),
             placement: self.placement(),
+            spread: self.spread.get(&0).cloned(),
             settings: self.settings.iter().map(|(node, settings)| (*node, *settings)).collect(),
         })
     }
@@ -256,7 +260,7 @@ impl Membership {
     }
 }
 
-/// Zones and chosen leaders.
+/// Zones, chosen leaders and the spread.
 impl Membership {
     /// Stores the zone with which a member runs.
     pub fn set_zone(&mut self, node: NodeId, zone: Option<Zone>) {
@@ -291,6 +295,31 @@ impl Membership {
         }
         self.store_placement(rules);
         Reply::OK
+    }
+
+    /// Applies MEMBER SPREAD. The leader of shard 0 then logs a plan.
+    pub fn start_spread(&mut self) -> Reply {
+        if !self.spread.contains(&0) {
+            self.spread.insert(0, Spread::default());
+        }
+        self.request_plan();
+        Reply::OK
+    }
+
+    /// Stores the first plan that was made for the present members and rules.
+    pub fn set_spread(&mut self, plan: Spread) {
+        if self.spread.get(&0).is_some_and(|stored| !stored.is_current && stored.revision == plan.revision) {
+            self.spread.insert(0, plan);
+            self.changed = true;
+        }
+    }
+
+    fn request_plan(&mut self) {
+        self.spread.change(&0, |spread| {
+            spread.revision += 1;
+            spread.is_current = false;
+        });
+        self.changed = true;
     }
 
     fn choice_refusal(&self, choice: &LeaderChoice, rules: &PlacementRules) -> Option<String> {
@@ -331,6 +360,7 @@ impl Membership {
         } else {
             self.placement.insert(0, rules);
         }
+        self.request_plan();
         self.changed = true;
     }
 }

@@ -34,7 +34,7 @@ pub mod sorted_map;
 pub mod table_id;
 pub(crate) mod tables;
 #[cfg(test)]
-mod test_commands;
+pub(crate) mod test_commands;
 pub mod timeline;
 mod transaction;
 #[cfg(test)]
@@ -450,6 +450,7 @@ impl State {
             Work::Forget(node) => Reply::Int(i64::from(self.forget(ctx, node, out))),
             Work::Move(member) => self.change_member(|it| it.set_address(&member)),
             Work::SetZone((node, zone)) => self.change_member(|it| it.set_zone(node, zone)),
+            Work::SetSpread(plan) => self.change_member(|it| it.set_spread(*plan)),
             Work::SetSettings((node, settings)) => self.change_member(|it| it.set_settings(node, settings)),
             Work::Renounce(node) => {
                 let life = self.membership.as_mut().and_then(|membership| membership.renounce(node));
@@ -599,6 +600,7 @@ impl State {
                 self.queues.apply_to_topic(ctx, requester, op, out);
             }
             Op::Member(op) => push_reply(out, *requester, self.with_membership(|it| it.change(op))),
+            Op::Spread => push_reply(out, *requester, self.with_membership(Membership::start_spread)),
             Op::Lead(choice) => {
                 push_reply(out, *requester, self.with_membership(|it| it.choose_leaders(choice)))
             }

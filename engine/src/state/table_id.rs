@@ -56,6 +56,7 @@ table_ids! {
     ClusterLevel = 207,
     PlacementRules = 209 since Zones,
     MemberSettings = 210 since SettingsCompared,
+    Spread = 211 since ShardsSpread,
 
     NodeSessions = 301,
     ClientSessions = 302,

@@ -177,11 +177,14 @@ impl<'a> Words<'a> {
     /// Returns the number of pairs up to the end of the request.
     pub(super) fn count_pairs(&self) -> Result<usize, Failure> {
         if !self.rest.len().is_multiple_of(2) {
-            let name = self.name.to_ascii_lowercase();
-            let text = format!("wrong number of arguments for '{name}' command; usage: {}", self.syntax);
-            return Err(failure(Code::Err, text));
+            return Err(self.wrong_count());
         }
         Ok(self.rest.len() / 2)
+    }
+
+    pub(super) fn wrong_count(&self) -> Failure {
+        let name = self.name.to_ascii_lowercase();
+        failure(Code::Err, format!("wrong number of arguments for '{name}' command; usage: {}", self.syntax))
     }
 
     pub(super) fn database(&mut self) -> Result<Database, Failure> {

@@ -97,7 +97,7 @@ const SUBCOMMANDS: &[(&str, &[&str])] = &[
     ),
     ("COMMAND", &["COUNT", "DOCS", "INFO", "LIST"]),
     ("CONFIG", &["GET", "SET"]),
-    ("MEMBER", &["ADD", "CANCEL", "DRAIN", "LEAD", "REMOVE"]),
+    ("MEMBER", &["ADD", "CANCEL", "DRAIN", "LEAD", "REMOVE", "SPREAD"]),
     ("MEMORY", &["USAGE"]),
     ("OBJECT", &["ENCODING"]),
     ("PUBSUB", &["CHANNELS", "NUMPAT", "NUMSUB", "SHARDCHANNELS", "SHARDNUMSUB"]),

@@ -25,6 +25,12 @@ pub(super) fn members(_: &mut Words<'_>) -> Parsed {
 
 pub(super) fn member(words: &mut Words<'_>) -> Parsed {
     let name = subcommand(words)?;
+    if name == "SPREAD" {
+        return op(Op::Spread);
+    }
+    if words.rest.is_empty() {
+        return Err(words.wrong_count());
+    }
     if name == "LEAD" {
         return op(Op::Lead(leader_choice(words)?));
     }

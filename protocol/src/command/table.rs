@@ -455,11 +455,12 @@ pub static TABLE: &[Spec] = &[
         "Shows who waits for whom. A request waits for the holders, and for the requests for the same lock above it.",
         "an array of maps: waiter, name (of the lock), mode, holders (the first 10), waited, node, client; at most 1,000 from each shard. \
         With CURSOR: `[cursor, [map, ...]]`, a page of the whole list", "O(waiters)"),
-    row!(68 "MEMBER" -3 WRITE, NONE, Cluster, SoleWriter, cluster::member,
-        "MEMBER ADD id host:peerport | DRAIN id | REMOVE id | CANCEL id | LEAD id [SHARD n] | LEAD ZONE name | LEAD AUTO [SHARD n]",
+    row!(68 "MEMBER" -2 WRITE, NONE, Cluster, SoleWriter, cluster::member,
+        "MEMBER ADD id host:peerport | DRAIN id | REMOVE id | CANCEL id | LEAD id [SHARD n] | LEAD ZONE name | LEAD AUTO [SHARD n] | SPREAD",
         "ADD adds a node. DRAIN moves all replicas off a node. REMOVE does the same and then removes the node. \
         CANCEL cancels DRAIN or REMOVE. LEAD chooses the node or the zone that leads whenever it can, and LEAD AUTO takes \
-        that back. Without SHARD, LEAD applies to all shards and replaces all earlier choices.",
+        that back. Without SHARD, LEAD applies to all shards and replaces all earlier choices. \
+        SPREAD, which needs feature level 7, spreads replicas and leaders evenly over the nodes, and keeps them so.",
         "OK as soon as the change is decided; replicas and leaders move afterwards, see SHARDS", "O(nodes)"),
     row!(65 "MEMBERS" 1 FAST, NONE, Cluster, Read, cluster::members, "MEMBERS", "Lists the nodes.",
         "a map for each node: node, client and peer (addresses), standing (active, draining, leaving, closing), \
@@ -701,7 +702,7 @@ pub static TABLE: &[Spec] = &[
         "a map for each shard: shard, leader, replicas, target (the nodes that should hold its replicas), lag (`[node, entries]` for \
         each replica: the committed entries that it lacks, as the leader last reported; empty if unknown), \
         chosen_leader (the node that MEMBER LEAD has named, or nil), learners (the replicas that do not vote yet; nil if \
-        this node has no replica)", "O(shards)"),
+        this node has no replica), spread_target (the target after MEMBER SPREAD, with the leader first)", "O(shards)"),
     row!(131 "SLOWLOG" -2 FAST, NONE, Connection, Idempotent, connection::slow_log, "SLOWLOG GET [count] | LEN | RESET | HELP",
         "Shows the slow commands of this node's clients, the newest first: 10 by default, and all with a count of -1. RESET forgets them.",
         "GET: `[[id, Unix time, microseconds, [command, argument, ...], client address, client name], ...]`; LEN: their number; RESET: OK",
@@ -725,6 +726,7 @@ pub static TABLE: &[Spec] = &[
         zone and leader_zone (or nil), survives_zone_loss (ok, or no and the reason; nil without zones), \
         differing_settings (a text for each setting that is not the same on all members), \
         memory_usage and disk_usage (bytes by kind), memory_advice and disk_advice (nil, or the largest part and what to do), \
+        spread_advice (nil, or what MEMBER SPREAD would improve), \
         and shards: for each its role, term, leader, commit and applied index, digest, snapshot index, level, \
         differs_from (nodes whose replica differs), writes (ok, or why new data is refused), lag (as in SHARDS; nil if unknown), \
         snapshot_bytes, and catch_up (nil, or the entries that it lacks, and fetched_bytes and total_bytes of a snapshot). \

@@ -165,6 +165,7 @@ fn errors_say_what_is_wrong_and_what_to_send() {
         ("HELLO 4", "NOPROTO unsupported protocol version"),
         ("HELLO x", "ERR Protocol version is not an integer"),
         ("CLIENT MAINT_NOTIFICATIONS ON", "ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try HELP CLIENT."),
+        ("MEMBER SPREAD 1", "ERR syntax error: unexpected argument"),
         ("MEMBER LEAD 0", "ERR the node id must be a number from 1"),
         ("MEMBER LEAD AUTO SHARD 64", "ERR the shard must be a number from 0 to 63"),
         ("MEMBER LEAD ZONE a,b", "ERR a zone has 1 to 63 letters"),

@@ -483,6 +483,9 @@ commands! {
         /// MEMBER LEAD.
         Lead(choice: LeaderChoice) = 91, "MEMBER", LevelChange::Zones.level(), Takes::Nothing =>
             write(Cluster, Frees, InOrder).holds(256);
+        /// MEMBER SPREAD.
+        Spread = 125, "MEMBER", LevelChange::ShardsSpread.level(), Takes::Nothing =>
+            write(Cluster, Frees, InOrder).holds(256);
         /// Stores the text of a script. Libraries load a script to release a lock, and all scripts
         /// together are small, so a node that is short of memory still accepts this.
         SaveScript(op: SaveScript) = 66, "SCRIPT", FIRST, Takes::Nothing =>

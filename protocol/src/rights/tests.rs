@@ -95,7 +95,7 @@ fn the_largest_topics_need_the_right_to_read_all_names() {
 #[test]
 fn administration_needs_the_command_and_all_names() {
     let commands = "ACL SETUSER x, ACL DELUSER x, ACL LIST, ACL USERS, ACL GETUSER x, ACL LOG, ACL LOG RESET, \
-                    MEMBER DRAIN 1, MEMBER LEAD 1, SNAPSHOT, SNAPSHOT LIST, SNAPSHOT READ 0 1 0, CLIENT LIST, CLIENT KILL ID 1, \
+                    MEMBER DRAIN 1, MEMBER LEAD 1, MEMBER SPREAD, SNAPSHOT, SNAPSHOT LIST, SNAPSHOT READ 0 1 0, CLIENT LIST, CLIENT KILL ID 1, \
                     CONFIG SET a b, SLOWLOG GET, SLOWLOG RESET, SNAPSHOT SAVED, SCRIPT FLUSH";
     for rules in ["+@all ~app:* &*", "+@all ~*", "+@all %R~* &*", "+@all -@admin ~* &*"] {
         check(rules, "ACL WHOAMI, ACL CAT, ACL GENPASS, CLIENT ID, SCRIPT LOAD s, STATUS", commands);

@@ -280,6 +280,8 @@ impl Plan {
             | Bug::ChildWakesNoParent
             | Bug::RemovedChildUnreported
             | Bug::WaitEndsWithLeader
+            | Bug::FoundedBySpread
+            | Bug::SpreadNotRenewed
             | Bug::FailedWaitKept
             | Bug::RepeatedWaitWithdrawn
             | Bug::StalledLeaderAlwaysResigns

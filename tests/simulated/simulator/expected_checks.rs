@@ -8,7 +8,7 @@ use crate::progress;
 use crate::scenarios::{
     cold_messages, dated_events, ended_names, endless_workflow, failed_waits, frozen_leader, full_catch_up,
     full_follower, full_job, handovers, inbox, job_keys, paced_snapshots, reopened_receive, returning_node,
-    sentinels, slow_disks, small_replica, unreached_nodes,
+    sentinels, slow_disks, small_replica, spread, unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -199,6 +199,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         }
         Bug::HistoryKeptOnFullNode => Property("history gives way to live work"),
         Bug::DirectReadOutlastsLease => Property(frozen_leader::PROPERTY),
+        Bug::FoundedBySpread | Bug::SpreadNotRenewed => Property(spread::PROPERTY),
         Bug::WaitEndsWithLeader => Property(handovers::PROPERTY),
         Bug::JobKeyEndsWithDeath | Bug::JobKeyNeverEnds | Bug::BoundKeyCachedForever => {
             Property(job_keys::LIFETIME)

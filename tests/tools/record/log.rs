@@ -371,6 +371,7 @@ fn membership(recorder: &mut Recorder, cluster: &mut Cluster) {
     for line in [
         &format!("MEMBER ADD 2 {address}"),
         "MEMBER LEAD ZONE a",
+        "MEMBER SPREAD",
         "MEMBER DRAIN 3",
         "MEMBER CANCEL 3",
         "MEMBER REMOVE 3",

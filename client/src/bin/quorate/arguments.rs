@@ -340,6 +340,18 @@ pub(crate) enum MemberVerb {
     Change(Change),
     /// Choose the node or the zone that leads whenever it can.
     Lead(LeadArgs),
+    /// Spread replicas and leaders evenly over the nodes, and keep them so.
+    Spread(SpreadArgs),
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct SpreadArgs {
+    /// Only show the plan.
+    #[arg(long, conflicts_with = "wait")]
+    pub(crate) dry_run: bool,
+    /// Wait until the replicas and leaders have moved, and show the progress.
+    #[arg(long)]
+    pub(crate) wait: bool,
 }
 
 #[derive(Debug, clap::Args)]

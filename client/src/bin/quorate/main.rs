@@ -46,6 +46,7 @@ mod session;
 mod shell_words;
 mod show;
 mod snapshot;
+mod spread;
 mod status;
 mod survey;
 mod tenants;
@@ -120,6 +121,7 @@ async fn run_command(
             Ok(ExitCode::SUCCESS)
         }
         Verb::Member { what: MemberVerb::Lead(args) } => lead::run(cluster?, screen, &args).await,
+        Verb::Member { what: MemberVerb::Spread(args) } => spread::run(cluster?, screen, &args).await,
         Verb::Member { what: MemberVerb::Change(change) } => member::run(cluster?, screen, &change).await,
         Verb::Import(args) => import::run(cluster?, screen, &args).await,
         Verb::User { what } => user::run(cluster?, screen, &what).await,

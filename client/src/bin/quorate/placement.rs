@@ -1,11 +1,11 @@
-//! What a node says about zones and chosen leaders. An older node says nothing.
+//! What a node says about zones, chosen leaders and the spread. An older node says nothing.
 
 use std::collections::BTreeMap;
 
 use quorate_client::reply::Reply;
 use quorate_client::{Error, Node};
 
-use crate::fields::{bytes_in, items, number_in};
+use crate::fields::{bytes_in, field, items, number, number_in};
 
 #[derive(Debug, Default)]
 pub(crate) struct Placement {
@@ -16,6 +16,9 @@ pub(crate) struct Placement {
     pub(crate) chosen_leaders: BTreeMap<u64, u64>,
     /// `ok`, or `no: ` and a reason.
     pub(crate) survives_zone_loss: Option<String>,
+    /// By shard: its nodes after MEMBER SPREAD, with the leader first.
+    pub(crate) spread_targets: BTreeMap<u64, Vec<u64>>,
+    pub(crate) spread_advice: Option<String>,
 }
 
 fn text_in(map: &Reply, name: &str) -> Option<String> {
@@ -28,11 +31,17 @@ impl Placement {
         let (members, shards) = (node.call(["MEMBERS"]).await?, node.call(["SHARDS"]).await?);
         let zone = |row| number_in(row, "node").zip(text_in(row, "zone"));
         let chosen = |row| number_in(row, "shard").zip(number_in(row, "chosen_leader"));
+        let spread_target = |row| {
+            let nodes = items(field(row, "spread_target")).iter().filter_map(number).collect();
+            Some((number_in(row, "shard")?, nodes))
+        };
         Ok(Self {
             zones: items(Some(&members)).iter().filter_map(zone).collect(),
             leader_zone: text_in(&status, "leader_zone"),
             chosen_leaders: items(Some(&shards)).iter().filter_map(chosen).collect(),
             survives_zone_loss: text_in(&status, "survives_zone_loss"),
+            spread_targets: items(Some(&shards)).iter().filter_map(spread_target).collect(),
+            spread_advice: text_in(&status, "spread_advice"),
         })
     }
 
@@ -50,6 +59,6 @@ impl Placement {
         let nodes = by_node
             .iter()
             .map(|(node, shards)| format!("node {node} is chosen to lead shard {}", shards.join(",")));
-        verdict.chain(zone).chain(nodes).collect()
+        verdict.chain(zone).chain(nodes).chain(self.spread_advice.clone()).collect()
     }
 }

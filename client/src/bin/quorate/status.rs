@@ -237,7 +237,7 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
         });
         let (nodes, rows) = (nodes.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
         screen.value(&with_groups(json!({ "nodes": nodes, "shards": rows, "level": level,
-            "differing_settings": differing_settings,
+            "differing_settings": differing_settings, "spread_advice": view.placement.spread_advice,
             "leader_zone": view.placement.leader_zone, "survives_zone_loss": view.placement.survives_zone_loss })));
         return Ok(ExitCode::SUCCESS);
     }

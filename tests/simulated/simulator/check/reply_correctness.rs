@@ -16,7 +16,10 @@ use crate::history::{History, Outcome};
 /// Checks each operation: if it was rejected, it must not be in a committed log. If it is a write
 /// and succeeded, it must be in one.
 pub fn check(history: &History) -> CheckResult {
-    for record in history.records().iter().filter(|record| !matches!(record.op, Op::Member(_) | Op::Lead(_)))
+    for record in history
+        .records()
+        .iter()
+        .filter(|record| !matches!(record.op, Op::Member(_) | Op::Lead(_) | Op::Spread))
     {
         if let (Outcome::Refused(_), Some(place)) = (&record.outcome, record.places.first()) {
             return Err(format!(

@@ -14,6 +14,7 @@ pub enum Step {
     Cancel(usize),
     /// A random MEMBER LEAD.
     Lead,
+    Spread,
 }
 
 /// The operator, who adds and removes nodes with MEMBER commands.

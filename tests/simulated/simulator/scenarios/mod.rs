@@ -30,6 +30,7 @@ pub(crate) mod returning_node;
 pub(crate) mod sentinels;
 pub(crate) mod slow_disks;
 pub(crate) mod small_replica;
+pub(crate) mod spread;
 mod step_commits;
 mod step_waits;
 mod tenant_limits;
@@ -45,7 +46,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 40] = [
+const PROPERTIES: [(&str, Scenario); 41] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -86,6 +87,7 @@ const PROPERTIES: [(&str, Scenario); 40] = [
     (endless_workflow::PROPERTY, endless_workflow::run),
     (full_job::PROPERTY, full_job::run),
     (reopened_receive::PROPERTY, reopened_receive::run),
+    (spread::PROPERTY, spread::run),
 ];
 
 #[must_use]

@@ -161,7 +161,7 @@ impl World {
         self.plan.seed % 2 == 1
     }
 
-    fn restore_from(&mut self, parts: &Parts) -> Result<Self, String> {
+    pub(crate) fn restore_from(&mut self, parts: &Parts) -> Result<Self, String> {
         let mut other = Self::new(self.plan.for_restored_cluster(), 0);
         other.checks.is_restored = true;
         let generation = [1, 2, 255][(self.plan.seed % 3) as usize];

@@ -12,6 +12,7 @@
 //! create its data directory.
 
 use quorate_engine::state::member_list::MemberStanding;
+use quorate_harness::rng::Rng;
 use quorate_protocol::op::{MemberAdd, MemberOp, Op};
 use quorate_protocol::reply::Reply;
 
@@ -122,6 +123,11 @@ impl World {
         if self.operator.steps.is_empty() && self.plan.zones && self.zones.rng.chance(100) {
             self.operator.steps.push_back(Step::Lead);
         }
+        // A refused step is repeated, so an old cluster would block all later steps.
+        let may_spread = self.operator.steps.is_empty() && self.plan.shards > 1 && !self.plan.upgrade;
+        if may_spread && Rng::new(self.plan.seed, self.time).chance(20) {
+            self.operator.steps.push_back(Step::Spread);
+        }
         let client = self.operator.client;
         if self.clients[client].conn.is_none() {
             return self.client_step(client);
@@ -134,6 +140,7 @@ impl World {
                 peer_address: format!("peer-{}:1", of(at).0),
             })),
             Step::Lead => Op::Lead(self.zones.leader_choice(self.nodes.len())),
+            Step::Spread => Op::Spread,
             Step::Drain(at) => Op::Member(MemberOp::Drain(of(at))),
             Step::Remove(at) => Op::Member(MemberOp::Remove(of(at))),
             Step::Cancel(at) => Op::Member(MemberOp::Cancel(of(at))),

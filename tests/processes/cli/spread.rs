@@ -1,0 +1,55 @@
+//! Tests `quorate member spread`.
+
+use quorate_harness::{Cluster, poll, quorate};
+use serde_json::Value;
+
+fn succeed(cluster: &Cluster, line: &str) -> String {
+    let output = quorate(cluster, 1, &Vec::from_iter(line.split(' ')));
+    assert_eq!(output.code, Some(0), "{line}: {output:?}");
+    output.out
+}
+
+fn wait_for_counts(cluster: &Cluster, field: &str, expected: [u64; 6]) {
+    poll(&format!("{field} {expected:?}"), || {
+        let status: Value = serde_json::from_str(&succeed(cluster, "-o json status")).expect("JSON");
+        let mut counts =
+            Vec::from_iter(status["nodes"].as_array()?.iter().filter_map(|node| node[field].as_u64()));
+        counts.sort_unstable();
+        (counts == expected).then_some(())
+    });
+}
+
+#[test]
+fn one_command_spreads_six_shards_over_six_nodes_and_they_stay_even() {
+    let mut cluster = Cluster::plan(6);
+    cluster.shards = 6;
+    cluster.spawn_all();
+    wait_for_counts(&cluster, "holds", [1, 3, 3, 4, 4, 5]);
+    let mut client = cluster.client(1);
+    for n in 0..60 {
+        poll("a write", || (client.ask(&format!("SET k{n} v")) == "+OK").then_some(()));
+    }
+    let plan: Value =
+        serde_json::from_str(&succeed(&cluster, "-o json member spread --dry-run")).expect("JSON");
+    let moves = plan["moves"].as_array().expect("a list");
+    assert_eq!(Vec::from_iter(moves.iter().flat_map(|row| row["to"].as_array().expect("a list"))), [6, 6]);
+    let advice = "node 5 holds 5 of 6 shards; after `quorate member spread`, no node holds more than 4";
+    assert!(succeed(&cluster, "status").contains(advice));
+
+    let shown = succeed(&cluster, "member spread --wait");
+    assert!(
+        shown.starts_with("shard  from  to  leader\n") && shown.ends_with("6 of 6 shards are in place\n"),
+        "{shown}"
+    );
+    wait_for_counts(&cluster, "holds", [3, 3, 3, 3, 4, 4]);
+    wait_for_counts(&cluster, "leads", [1; 6]);
+    assert!(!succeed(&cluster, "status").contains("spread"));
+    poll("an empty plan", || {
+        (succeed(&cluster, "member spread") == "no shard needs to move\n").then_some(())
+    });
+    assert_eq!(cluster.logs().matches("now holds a replica").count(), 2);
+
+    succeed(&cluster, "member drain 3 --wait");
+    wait_for_counts(&cluster, "holds", [0, 4, 4, 4, 4, 4]);
+    assert_eq!(cluster.read_when_served(6, "DBSIZE"), "60");
+}
