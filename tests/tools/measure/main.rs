@@ -10,6 +10,7 @@ mod commands_by_id;
 mod crowds;
 mod finished_jobs;
 mod follower_catch_up;
+mod growth;
 mod history;
 mod instructions;
 mod lock_memory;
@@ -29,6 +30,8 @@ enum Args {
     Crowds(crowds::Flags),
     /// Measure the memory, disk space, start and searches of a node with many finished jobs
     FinishedJobs(finished_jobs::Flags),
+    /// Measure how much three nodes hold, and how much six hold after the shards have spread
+    Growth(growth::Flags),
     /// Count the instructions and allocations of each operation, with valgrind
     Instructions(instructions::Flags),
     /// Stop a node, write gigabytes to the others, and measure how the node catches up
@@ -67,6 +70,7 @@ fn main() -> ExitCode {
     match Args::parse() {
         Args::Crowds(flags) => crowds::measure(&flags),
         Args::FinishedJobs(flags) => finished_jobs::measure(&flags),
+        Args::Growth(flags) => growth::measure(&flags),
         Args::Instructions(flags) => instructions::measure(&flags),
         Args::Lag { gib } => follower_catch_up::measure(gib),
         Args::History { thousands } => history::measure(thousands),
