@@ -238,6 +238,8 @@ pub enum LevelChange {
     SnapshotsAwaitRoom,
     /// The keys of a shard may take `STORE_MAX`, not only `STORE_MAX_AT_LEVEL_6`.
     KeyLimitRaised,
+    /// MEMBER SPREAD exists. Shard 0 and the member list have its plan (`Work::SetSpread`).
+    ShardsSpread,
 }
 
 impl LevelChange {
@@ -337,7 +339,8 @@ impl LevelChange {
             | Self::MessagesReceivable
             | Self::WaitsReopened
             | Self::SnapshotsAwaitRoom
-            | Self::KeyLimitRaised => FeatureLevel(7),
+            | Self::KeyLimitRaised
+            | Self::ShardsSpread => FeatureLevel(7),
         }
     }
 }

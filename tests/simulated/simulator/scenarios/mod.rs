@@ -32,6 +32,7 @@ pub(crate) mod sentinels;
 pub(crate) mod slow_disks;
 pub(crate) mod small_learner;
 pub(crate) mod small_replica;
+pub(crate) mod spread;
 mod step_commits;
 mod step_waits;
 mod tenant_limits;
@@ -47,7 +48,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 42] = [
+const PROPERTIES: [(&str, Scenario); 43] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -88,6 +89,7 @@ const PROPERTIES: [(&str, Scenario); 42] = [
     (endless_workflow::PROPERTY, endless_workflow::run),
     (full_job::PROPERTY, full_job::run),
     (reopened_receive::PROPERTY, reopened_receive::run),
+    (spread::PROPERTY, spread::run),
     (mixed_files::PROPERTY, mixed_files::run),
     (small_learner::PROPERTY, small_learner::run),
 ];
