@@ -125,12 +125,19 @@ impl Replicas<'_> {
         }
         let least_bytes = if bug.is(Bug::FutileEventDrops) { 0 } else { i64::MIN };
         let rooms = self.known().filter_map(|(_, node)| node.history_room(reserve_bytes));
-        needed.or_fuller(rooms.map(|room| HistoryRoom {
-            // A new replica has no events yet, but will get those of this one.
-            history_bytes: room.history_bytes.max(history_bytes),
-            unreceived_bytes: history_bytes.saturating_sub(room.history_bytes),
-            spare_bytes: room.spare_bytes.max(least_bytes),
-            ..room
+        needed.or_fuller(rooms.map(|room| {
+            // A snapshot brings the events of this node, and replaces those of its receiver.
+            let history_bytes = if room.is_for_snapshot {
+                own.history_disk.history_bytes
+            } else {
+                room.history_bytes.max(history_bytes)
+            };
+            HistoryRoom {
+                history_bytes,
+                unreceived_bytes: history_bytes.saturating_sub(room.history_bytes),
+                spare_bytes: room.spare_bytes.max(least_bytes),
+                ..room
+            }
         }))
     }
 }

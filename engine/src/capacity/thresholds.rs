@@ -126,7 +126,7 @@ pub(super) const VOTER_LOST_US: u64 = 30_000_000;
 pub(super) const SLICE_PARTS: u64 = 32;
 /// Nodes measure freed memory within this time.
 pub(super) const SLICE_US: u64 = 100_000;
-/// A node that ignores entries or fetches a snapshot may need this long to drop its events.
+/// A node with a slow disk may need this long to drop its events.
 pub(super) const DISK_DROP_US: u64 = 10_000_000;
 /// The regular report of each node arrives within this time.
 pub(super) const REPORTED_WITHIN_US: u64 = 500_000;

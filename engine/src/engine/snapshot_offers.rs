@@ -41,7 +41,7 @@ impl SnapshotOffers {
     pub(super) fn fetching(&self, shards: &LocalShards) -> Fetching {
         let mut sum = Fetching::default();
         for (id, Offer { needs, .. }) in &self.0 {
-            let Some(shard) = shards.get(*id).filter(|shard| shard.awaits_snapshot()) else { continue };
+            let Some(shard) = shards.get(*id).filter(|shard| shard.has_fetch()) else { continue };
             let unfetched_bytes =
                 shard.fetch_progress().map_or(0, |(bytes, _)| needs.disk_bytes.saturating_sub(bytes));
             sum.unfetched_bytes = sum.unfetched_bytes.saturating_add(unfetched_bytes);

@@ -52,7 +52,7 @@ impl Shard {
 
     /// Notes whether a leader gives the snapshot that the replica needs. Returns false for the
     /// offer of one that is too old.
-    pub(super) fn suits_dropped_state(&mut self, now: u64, message: &RaftMessage) -> bool {
+    pub(crate) fn suits_dropped_state(&mut self, now: u64, message: &RaftMessage) -> bool {
         let Some(dropped) = self.dropped.as_mut().filter(|_| message.term >= self.consensus.term()) else {
             return true;
         };

@@ -307,7 +307,12 @@ impl Shard {
         fetcher.tick(now, applied, timing, &mut storage);
         self.watch_dropped_state(now);
         self.footprint.measure(&mut self.applied, &self.message_files);
-        self.message_files.plan_compaction(self.footprint.files, self.resources.compaction);
+        let mut room = self.resources.compaction;
+        if self.newest.is_ignored() {
+            // A replica may wait for room, and a snapshot sends the deleted messages of its chunks.
+            room.free_bytes = 0;
+        }
+        self.message_files.plan_compaction(self.footprint.files, room);
         self.age_pages(now);
         self.watch_activity(now);
     }

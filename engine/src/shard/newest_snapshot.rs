@@ -102,6 +102,10 @@ impl NewestSnapshot {
         self.fetchers.keys().any(|node| !self.is_ignored_by(*node))
     }
 
+    pub(super) fn is_ignored(&self) -> bool {
+        !self.ignored_us.is_empty()
+    }
+
     pub(super) fn is_ignored_by(&self, node: NodeId) -> bool {
         self.ignored_us.contains_key(&node)
     }

@@ -274,10 +274,16 @@ impl Shard {
         self.fetcher.unfetched_message_bytes()
     }
 
+    /// Like `fetches`, until the snapshot is installed.
+    #[must_use]
+    pub(crate) fn has_fetch(&self) -> bool {
+        !self.fetcher.is_idle()
+    }
+
     /// Returns true from the start of a fetch until a snapshot replaces the state.
     #[must_use]
     pub(crate) fn awaits_snapshot(&self) -> bool {
-        !self.fetcher.is_idle() || self.dropped.is_some()
+        self.has_fetch() || self.dropped.is_some()
     }
 
     /// See `SnapshotFetcher::set_window`.

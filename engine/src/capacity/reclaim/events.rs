@@ -33,11 +33,15 @@ impl Limit {
         own_bytes: u64,
         patience_us: u64,
     ) -> u64 {
-        let last_slice = self.last_slice.filter(|slice| now < slice.at_us + patience_us);
+        let reported_bytes =
+            if room.is_for_snapshot { 0 } else { room.history_bytes - room.unreceived_bytes };
+        // A node that applies nothing would otherwise cost one slice after the other.
+        let last_slice = self
+            .last_slice
+            .filter(|slice| now < slice.at_us + patience_us || slice.reported_bytes == reported_bytes);
         if last_slice.is_some_and(|slice| now < slice.at_us + SLICE_US) {
             return self.bytes.unwrap_or(u64::MAX);
         }
-        let reported_bytes = room.history_bytes - room.unreceived_bytes;
         // A node that has not reported the last slice seems to lack that much again.
         let unreported_bytes = last_slice.map_or(0, |slice| {
             slice.dropped_bytes.saturating_sub(slice.reported_bytes.saturating_sub(reported_bytes))

@@ -29,11 +29,8 @@ fn memory_bytes(usage: &ShardUsage<'_>) -> i64 {
     let free_bytes = usage.memory_room().after(signed(job_key_margin_bytes(usage.nodes.memory))).spare_bytes;
     // For the memory of a node, events would go before the cache.
     let cache_goes_next = usage.nodes.can_evict() && !usage.history_memory().can_make_room();
-    if cache_goes_next && !usage.nodes.wants_background_eviction {
-        free_bytes.max(signed(cache_share_bytes(usage)))
-    } else {
-        free_bytes
-    }
+    let refuses = usage.nodes.wants_background_eviction && usage.nodes.lacks_room();
+    if cache_goes_next && !refuses { free_bytes.max(signed(cache_share_bytes(usage))) } else { free_bytes }
 }
 
 fn disk_bytes(usage: &ShardUsage<'_>) -> i64 {

@@ -44,7 +44,8 @@ fn the_keys_of_jobs_keep_a_quarter_of_a_cache_unless_other_data_would_pay() {
             (full, part),
             (ShardResources { history_memory_bytes: size(part), ..full }, 0),
             (ShardResources { eviction_helps: false, ..full }, 0),
-            (ShardResources { wants_background_eviction: true, ..full }, 0),
+            (ShardResources { wants_background_eviction: true, ..full }, part),
+            (ShardResources { wants_background_eviction: true, ..machine.with_cache(0) }, 0),
         ] {
             assert_eq!(job_key_bytes_max(&shard(&nodes, [0, part, 3 * part])), size(expected), "{nodes:?}");
         }
@@ -82,7 +83,7 @@ fn events_follow_each_report_and_no_report_counts_twice() {
             let all = disk_bytes / 2;
             let mut reclaiming = Reclaiming::default();
             let mut own = HistorySize { memory_bytes: 0, disk_bytes: size(all / shards) };
-            // The time, and in MiB: the spare space, what the node has dropped, and what must be gone.
+            // In MiB: the spare space, what the node has dropped, and what must be gone.
             for (ms, spare, applied, expected) in [
                 (0, 40, 0, 0),
                 (20, 32, 0, 8),
@@ -91,7 +92,8 @@ fn events_follow_each_report_and_no_report_counts_twice() {
                 (3000, 36, 4, 8),
                 (3020, 24, 4, 20),
                 (3120, 30, 20, 30),
-                (3220, 40, 30, 30),
+                (60_000, 30, 20, 30),
+                (60_020, 40, 30, 30),
             ] {
                 let history_disk = history_disk(spare * MIB, all - applied * MIB);
                 let nodes = ShardResources { history_disk, ..MACHINES[2].nodes(30 * GIB) };

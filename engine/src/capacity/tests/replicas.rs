@@ -91,3 +91,19 @@ fn a_shard_needs_its_learner_when_a_voter_has_been_silent_for_30_seconds() {
         assert_eq!(Cluster::new([large, small]).replicas().voter_room(silent_us), expected);
     }
 }
+
+#[test]
+fn events_go_for_a_snapshot_only_if_it_fits_without_them() {
+    let with_history = |spare, expected_bytes, mib| NodeState {
+        history_disk: HistoryDiskReport { expected_bytes, growth_bytes: 0, history_bytes: size(mib * MIB) },
+        ..node(NodeMemory::UNLIMITED, Some(spare))
+    };
+    for (mib, expected) in [(180, 0), (181, 171), (400, 210)] {
+        let leader = with_history(GIB, 0, mib);
+        let cluster = Cluster::new([leader, leader, with_history(0, -170 * MIB, 400)]);
+        let for_writes = cluster.replicas().disk_for_writes(disk(GIB), false);
+        let room =
+            cluster.replicas().disk_for_histories(for_writes, &leader, size(mib * MIB), ActiveBug::default());
+        assert_eq!(room.dropped_bytes(0), expected * MIB);
+    }
+}

@@ -18,6 +18,8 @@ pub(crate) struct HistoryRoom {
     pub history_bytes: u64,
     /// The part of `history_bytes` that the node has yet to receive.
     pub unreceived_bytes: u64,
+    /// True if the room is for a snapshot, which no later drop makes smaller.
+    pub is_for_snapshot: bool,
 }
 
 impl HistoryRoom {
@@ -27,6 +29,7 @@ impl HistoryRoom {
         growth_bytes: 0,
         history_bytes: 0,
         unreceived_bytes: 0,
+        is_for_snapshot: false,
     };
 
     /// `spare_bytes` is the space before the reserve, with what the node is about to free.

@@ -63,7 +63,7 @@ impl NodeState {
         let HistoryDiskReport { expected_bytes, growth_bytes, history_bytes } = self.history_disk;
         let spare_bytes = self.disk?.spare_bytes.saturating_add(expected_bytes);
         let room = HistoryRoom::of_disk(spare_bytes, reserve_bytes, history_bytes);
-        Some(HistoryRoom { growth_bytes: signed(growth_bytes), ..room })
+        Some(HistoryRoom { growth_bytes: signed(growth_bytes), is_for_snapshot: expected_bytes < 0, ..room })
     }
 
     /// Returns true if the other nodes must not wait for the next regular report.

@@ -64,7 +64,7 @@ impl Resources {
         };
         // A learner with a state has its place already, and a running fetch has its room.
         let needs = SnapshotNeeds { voters: needs.voters.filter(|_| shard.applied() == 0), ..needs };
-        let lack = if shard.awaits_snapshot() { None } else { lack_for(needs, &receiver) };
+        let lack = if shard.has_fetch() { None } else { lack_for(needs, &receiver) };
         self.offers.insert(offer.shard, Offer { at_us: now, index: offer.index, needs, lack });
         lack.is_none()
     }

@@ -3,7 +3,9 @@
 //! replica when it has room, or when the shard has lost a voter and the events have given way.
 
 use quorate_engine::consensus::Role;
-use quorate_protocol::id::ShardId;
+use quorate_engine::effect::RequestKind;
+use quorate_protocol::id::{NodeId, ShardId};
+use quorate_protocol::op::{MemberAdd, MemberOp, Op};
 
 use super::cluster::{Cluster, RECOVERY_US, REPORT_US};
 use crate::check::violation::CheckResult;
@@ -43,7 +45,10 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     } else {
         cluster.small_disk = Some((NEW, DISK_BYTES));
     }
-    cluster.ask_at(Some(0), "MEMBER JOIN 4 peer-4:1")?;
+    let join = MemberOp::Join(MemberAdd { node: NodeId(4), peer_address: "peer-4:1".into() });
+    let mut connection = cluster.connect(0);
+    let request = cluster.post_kind(&mut connection, RequestKind::Op(Op::Member(join)));
+    cluster.reply_within(request, RECOVERY_US)?.ok_or("the node cannot join")?;
     cluster.world.nodes[NEW].member = Some(0);
     cluster.world.schedule(cluster.world.time + 1, Event::Start { node: NEW });
     cluster.run_for(RECOVERY_US / 2)?;
