@@ -45,6 +45,7 @@ mod secret;
 mod session;
 mod shell_words;
 mod show;
+mod slow_moves;
 mod snapshot;
 mod spread;
 mod status;

@@ -16,6 +16,7 @@ use crate::connection::{Cluster, View};
 use crate::error::{CliError, INTERRUPTED};
 use crate::learner::Learner;
 use crate::output::Screen;
+use crate::slow_moves::SlowMoves;
 use crate::status::is_same_set;
 
 /// The interval between two requests for the progress.
@@ -206,6 +207,7 @@ async fn observe(
 
 async fn watch(cluster: &mut Cluster, screen: &Screen, planned: &PlannedChange, node: u64) {
     let mut affected = AffectedShards::default();
+    let mut slow_moves = SlowMoves::default();
     let mut last_line = String::new();
     let mut report = |text: String, moved: usize, of: usize, done: bool| {
         let progress = json!({ "node": node, "moved": moved, "of": of, "done": done }).to_string();
@@ -255,6 +257,7 @@ async fn watch(cluster: &mut Cluster, screen: &Screen, planned: &PlannedChange, 
             screen.note(line);
         }
         last_progress = progress;
+        slow_moves.explain(cluster, screen).await;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -10,6 +10,7 @@ use crate::connection::{Cluster, View};
 use crate::error::{CliError, INTERRUPTED, REFUSED};
 use crate::member::POLL_INTERVAL;
 use crate::output::{Screen, heading};
+use crate::slow_moves::SlowMoves;
 use crate::status::is_same_set;
 
 pub(crate) async fn run(
@@ -80,6 +81,7 @@ fn show_plan(screen: &Screen, view: &View) {
 }
 
 async fn watch(cluster: &mut Cluster, screen: &Screen) {
+    let mut slow_moves = SlowMoves::default();
     let mut last_line = String::new();
     let mut moved = 0;
     let mut of = 0;
@@ -105,6 +107,7 @@ async fn watch(cluster: &mut Cluster, screen: &Screen) {
         if is_done {
             return;
         }
+        slow_moves.explain(cluster, screen).await;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     }
     let join = MemberOp::Join(MemberAdd { node: NodeId(4), peer_address: "peer-4:1".into() });
     let mut connection = cluster.connect(0);
-    let request = cluster.post_kind(&mut connection, RequestKind::Op(Op::Member(join)));
+    let request = cluster.post_kind(&mut connection, RequestKind::Op(Op::Member(join).into()));
     cluster.reply_within(request, RECOVERY_US)?.ok_or("the node cannot join")?;
     cluster.world.nodes[NEW].member = Some(0);
     cluster.world.schedule(cluster.world.time + 1, Event::Start { node: NEW });
