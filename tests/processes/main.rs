@@ -9,6 +9,7 @@ mod browser;
 mod bursts;
 mod cache_hits;
 mod cancelled_requests;
+mod capacity;
 mod check_subcommand;
 mod cli;
 mod client_libraries;

@@ -4,7 +4,7 @@
 //! near the limit, jobs that have begun come before new ones, and a group gets only as many at a
 //! time as there is room for. When there is none, only a few favored jobs run.
 //!
-//! Invariant: no job is held back for ever. When none has moved for `STALL_US`, each group gets one.
+//! Invariant: no job waits for ever. When none has moved for `STALL_US`, each group gets one.
 
 use quorate_protocol::resources::ReserveShare;
 

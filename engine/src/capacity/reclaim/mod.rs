@@ -41,7 +41,7 @@ pub(crate) struct Reclaiming {
 }
 
 impl Reclaiming {
-    /// The bytes of `Kind::Keys` to evict now. `waiting_bytes` is what the first waiting write needs.
+    /// The bytes of `Kind::Keys` to evict now. `waiting_bytes` is the need of the first write.
     pub(crate) fn key_bytes_to_evict(&mut self, usage: &ShardUsage<'_>, waiting_bytes: Option<i64>) -> u64 {
         let events_go_first = usage.history_memory().dropped_bytes(0) > 0;
         self.keys.bytes_to_evict(usage, waiting_bytes, events_go_first)
