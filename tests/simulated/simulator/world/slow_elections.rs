@@ -25,6 +25,8 @@ impl World {
         }
         let sync_us = self.fault_rng.pick(&[130_000, 250_000, 500_000]);
         let fast = self.fault_rng.index(2 * self.nodes.len());
+        let earlier = Vec::from_iter((0..self.nodes.len()).flat_map(|at| self.reports_of(at)));
+        let last_commit = |shard| earlier.iter().filter(|it| it.shard == shard).map(|it| it.commit).max();
         for at in 0..self.nodes.len() {
             self.crash(at, false, false);
             self.nodes[at].slow_until = if at == fast { 0 } else { u64::MAX };
@@ -49,10 +51,11 @@ impl World {
             let reports =
                 self.nodes.iter().filter_map(|node| node.engine.as_ref()).flat_map(|engine| engine.report());
             // After a restart, a leader applies entries only when it has committed one of its own.
-            for led in
-                reports.filter(|report| report.role == Role::Leader && report.applied > report.snapshot)
-            {
-                waiting.retain(|shard| *shard != led.shard);
+            // A new snapshot may contain that entry already.
+            for led in reports.filter(|report| report.role == Role::Leader) {
+                if led.applied > led.snapshot.min(last_commit(led.shard).unwrap_or(u64::MAX)) {
+                    waiting.retain(|shard| *shard != led.shard);
+                }
             }
         }
         self.nodes.iter_mut().for_each(|node| node.slow_until = 0);
