@@ -175,7 +175,10 @@ impl Plan {
         const FILE_SYSTEM_BYTES: u64 = 64 * MIB;
         let needed_bytes = 3 * (self.backlog_bytes + self.memory_bytes) + 64 * MIB;
         let rank = (node + EXTRA_NODE - self.smallest_node) % EXTRA_NODE;
-        self.chosen_disk_bytes.unwrap_or(FILE_SYSTEM_BYTES + needed_bytes + rank as u64 * 256 * MIB)
+        // The step `history` blocks the second half until a stopped node returns.
+        self.chosen_disk_bytes
+            .map(|bytes| 2 * bytes)
+            .unwrap_or(FILE_SYSTEM_BYTES + needed_bytes + rank as u64 * 256 * MIB)
     }
 
     /// The limit of a node that has too little memory.

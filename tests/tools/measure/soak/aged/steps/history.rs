@@ -32,7 +32,9 @@ pub(super) fn outgrow_disk(operator: &mut Operator<'_>) -> Result<(), String> {
     let mut session = operator.session();
     operator.retry(|_| session.ask(words!["QSET", TOPIC, "HISTORY", "60000000", WEEK_MS]))?;
     operator.step_rule = Some(Rule::History);
-    if plan.chosen_disk_bytes.is_none() {
+    if let Some(bytes) = plan.chosen_disk_bytes {
+        FOUNDERS.iter().for_each(|node| machines.of(*node).disk.set_ballast(bytes));
+    } else {
         // All disks lose the same space, so that the history need not be as large as they are.
         let least_free = FOUNDERS.iter().map(|node| machines.of(*node).disk.free_bytes()).min().unwrap_or(0);
         FOUNDERS.iter().for_each(|node| {
