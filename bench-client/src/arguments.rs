@@ -36,10 +36,10 @@ pub(crate) struct KeyOptions {
     /// Number of keys
     #[arg(long, default_value_t = 10_000, value_parser = count)]
     keys: usize,
-    /// Each key is a hash with so many fields, and an operation is HGET or HSET of one of them
+    /// Make each key a hash with this many fields; an operation is HGET or HSET of one field
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=16_384))]
     fields: Option<u16>,
-    /// How often each key is used
+    /// Key access distribution
     #[arg(long, value_enum, ignore_case = true, default_value_t = Distribution::Uniform)]
     distribution: Distribution,
 }
@@ -51,7 +51,7 @@ pub(crate) struct BatchOptions {
     /// others
     #[arg(long, default_value_t = 1, value_parser = count)]
     pipeline: usize,
-    /// Bytes of a value or message, such as 128 or 4k
+    /// Size of a value or message in bytes, such as 128 or 4k
     #[arg(long, default_value_t = 128, value_parser = value_bytes)]
     value_size: usize,
 }
@@ -72,7 +72,7 @@ pub(crate) struct QueueOptions {
     /// Messages that are published before the measurement. The queue keeps this length
     #[arg(long, default_value_t = 0, value_parser = input::number::<usize>, conflicts_with = "cycle")]
     backlog: usize,
-    /// Bytes of a message, at least 8
+    /// Message size in bytes, at least 8
     #[arg(long, default_value_t = 128, value_parser = message_bytes)]
     value_size: usize,
 }
@@ -89,7 +89,7 @@ pub(crate) struct LiveOptions {
     /// Messages that a client publishes together
     #[arg(long, default_value_t = 1, value_parser = count)]
     pipeline: usize,
-    /// Bytes of a message, at least 8
+    /// Message size in bytes, at least 8
     #[arg(long, default_value_t = 128, value_parser = message_bytes)]
     value_size: usize,
 }
@@ -168,7 +168,7 @@ pub(crate) struct RunOptions {
     /// Write all figures to this file ('-': to standard output, instead of the table)
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = path())]
     pub(crate) json: Option<PathBuf>,
-    /// Draw throughput and latency into this file
+    /// Plot throughput and latency to this file
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = path())]
     pub(crate) svg: Option<PathBuf>,
 }

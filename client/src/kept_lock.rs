@@ -77,7 +77,7 @@ impl HeldLock {
         let renewal = held.client().transport().clean_up(async move {
             tokio::select! {
                 () = loss_watch.lost() => {
-                    report.send_replace(Some("its lease has ended, or LOCKFORCE released it"));
+                    report.send_replace(Some("its lease expired, or LOCKFORCE released it"));
                 }
                 reason = keep_renewed(&renewed, ttl, &until, renewed_on) => {
                     report.send_replace(Some(reason));
@@ -171,7 +171,7 @@ async fn keep_renewed(
     valid_until: &Mutex<LeaseEnd>,
     mut renewed_on: u64,
 ) -> &'static str {
-    const RAN_OUT: &str = "no node replied before its lease ended";
+    const RAN_OUT: &str = "no node replied before its lease expired";
     let mut pause = ttl / 3;
     loop {
         let end = *valid_until.lock();
@@ -204,7 +204,7 @@ async fn keep_renewed(
 async fn renew(held: &HeldLock, ttl: Duration) -> Result<Option<&'static str>, Error> {
     match held.renew(ttl).await {
         Ok(Some(_)) => Ok(None),
-        Ok(None) => Ok(Some("it was released, or its lease had ended")),
+        Ok(None) => Ok(Some("it was released, or its lease had expired")),
         Err(error) if error.code() == Some(Code::NotOwner) => Ok(Some("another owner holds it")),
         Err(error) => Err(error),
     }

@@ -207,7 +207,7 @@ impl TopicSetup {
             Err(Error::Refused(mut failure)) if failure.code == Code::NoPerm => {
                 let topic = String::from_utf8_lossy(&self.task.topic).replace('\'', r"'\''");
                 failure.text += &format!(
-                    "; to set up the task's topic, let an admin run: quorate QSET '{topic}' {options}"
+                    "; to set up the task's topic, ask an admin to run: quorate QSET '{topic}' {options}"
                 );
                 Err(Error::Refused(failure))
             }

@@ -301,7 +301,7 @@ fn a_program_ends_when_its_lock_is_lost() {
     signal(&holder.child, Signal::TERM);
     holder.read_until("ended");
     let (code, error) = holder.end();
-    assert!(code == Some(75) && error.contains("before the program ended (exit status: 3)"), "{error}");
+    assert!(code == Some(75) && error.contains("before the program exited (exit status: 3)"), "{error}");
 
     // `quorate` passes a signal on to the program, and returns the exit code of the program.
     let mut holder = Running::start(quorate_command(&cluster, 1, &words));
@@ -318,7 +318,7 @@ fn a_program_ends_when_its_lock_is_lost() {
     holder.read_until("ended");
     let (code, error) = holder.end();
     assert_eq!(code, Some(75), "{error}");
-    assert!(error.contains("no node replied before its lease ended"), "{error}");
+    assert!(error.contains("no node replied before its lease expired"), "{error}");
 }
 
 #[test]

@@ -67,8 +67,7 @@ pub(crate) struct CompareOptions {
     /// system gets as many as it can process. Not for live messages
     #[arg(long, value_parser = rate)]
     rate: Option<f64>,
-    /// Connections that the clients of a cluster share, as the tasks of so many programs do. With
-    /// 64, each client has its own
+    /// Connections that a cluster's clients share. With 64, each client has its own
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..))]
     connections: u16,
     /// Clients in the comparisons that have 64 or 48, to find the number at which each system does
@@ -78,7 +77,8 @@ pub(crate) struct CompareOptions {
     /// In redis-*, connect to a follower of Quorate instead of its leader
     #[arg(long, requires = "comparisons")]
     follower: bool,
-    /// Nodes of Quorate. One node promises the same as redis, and is not compared with clusters
+    /// Number of Quorate nodes. A single node has redis's guarantees, and is not compared with
+    /// clusters
     #[arg(long, default_value = "3", value_parser = PossibleValuesParser::new(["1", "3"]).try_map(|nodes| nodes.parse::<u8>()))]
     nodes: u8,
     /// Use TLS, and for Quorate a login. It is compared with Quorate without TLS, and with redis

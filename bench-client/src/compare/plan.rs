@@ -63,7 +63,7 @@ pub(super) enum Comparison {
     Script,
     /// Durable writes of 128 B by 64 clients: Quorate with 16 shards and with one
     SetShards,
-    /// From the death of the leader to the next write: Quorate and etcd
+    /// Time from leader failure to the next write: Quorate and etcd
     Failover,
     /// SET of a million keys of 256 B by 48 clients: Quorate, and Valkey with two replicas
     RedisSet,

@@ -32,7 +32,7 @@ enum Operation {
 /// Options of `sustained`.
 #[derive(Debug, Args)]
 pub(crate) struct SustainedOptions {
-    /// What one operation is
+    /// The operation to measure
     #[arg(value_enum, ignore_case = true, default_value_t = Operation::Set)]
     workload: Operation,
     /// Bytes of all values or messages that are stored before the measurement
@@ -58,7 +58,7 @@ pub(crate) struct SustainedOptions {
     /// Encoding of requests to Quorate
     #[arg(long, value_enum, ignore_case = true, default_value_t = Protocol::Binary)]
     pub(super) protocol: Protocol,
-    /// A run lasts until each node has begun and finished so many snapshots
+    /// Run until each node has started and finished this many snapshots
     #[arg(long, default_value_t = 2, value_parser = count)]
     snapshots: usize,
     /// Stop waiting for the snapshots after this time, report the figures, and exit with 1
@@ -90,7 +90,7 @@ pub(crate) struct SustainedOptions {
     /// Write all figures to this file ('-': to standard output, instead of the table)
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = path())]
     pub(super) json: Option<PathBuf>,
-    /// Draw the latency over time and the snapshots into this file
+    /// Plot latency over time, and the snapshots, to this file
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, value_parser = path())]
     pub(super) svg: Option<PathBuf>,
     #[command(flatten)]

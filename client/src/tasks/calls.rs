@@ -75,7 +75,7 @@ impl<'a> RunningStep<'a> {
 
     fn fail_for_good(&self, reason: &str) -> TaskError {
         let store = &self.job.store;
-        warn!(step = ?self.name, cause = ?reason, "a step of {} has failed for good", store.lease.answer().label());
+        warn!(step = ?self.name, cause = ?reason, "a step of {} has failed permanently", store.lease.answer().label());
         store.note_failure(self.name, reason);
         TaskError::StepFailed { name: self.name.into(), reason: reason.into() }
     }
@@ -156,7 +156,7 @@ impl JobContext {
         if self.store.closed(kind, name).is_none_or(|entry| closes_inbox && entry.state == State::Failed) {
             if duration.is_some_and(|duration| duration > Duration::from_millis(DELAY_MAX)) {
                 return Err(self.store.guard.reject(format!(
-                    "the wait {name:?} may last at most 400 days ({DELAY_MAX} ms); to wait for ever, call \
+                    "the wait {name:?} may last at most 400 days ({DELAY_MAX} ms); to wait indefinitely, call \
                      `receive` or `wait_for` with `None` as the timeout"
                 )));
             }

@@ -141,7 +141,7 @@ impl JobContext {
         let writes = &mut *self.writes.lock();
         if self.is_over() {
             warn!(
-                "{} is over, so further commands of its transaction have no effect",
+                "{} has finished, so further commands of its transaction have no effect",
                 self.store.lease.answer().label()
             );
             return;

@@ -50,7 +50,7 @@ pub(super) fn next_ms(expression: &str, zone: &str, after_ms: u64) -> Result<u64
         }
     });
     next.map(|next| next.as_millisecond().unsigned_abs())
-        .ok_or_else(|| format!("the cron expression {expression:?} has no further time"))
+        .ok_or_else(|| format!("the cron expression {expression:?} has no next run"))
 }
 
 /// A skipped time runs at the end of the gap, and a repeated time runs once. croner gets no zone,

@@ -199,7 +199,7 @@ impl WorkerContext {
                 self.unsent_warning.call_once(|| {
                     warn!(
                         "a job waits, but its transaction has a message for \"{}\", which is sent only when \
-                         the job ends; to send it before the wait, add it inside a step",
+                         the job finishes; to send it before the wait, add it inside a step",
                         topic.escape_ascii()
                     );
                 });
@@ -209,7 +209,7 @@ impl WorkerContext {
                 self.own_name_warning.call_once(|| {
                     warn!(
                         "a job publishes a job with its own name, which is a duplicate, so nothing is \
-                         stored; give each successor a name of its own"
+                         stored; give each successor a unique name"
                     );
                 });
             }

@@ -51,13 +51,11 @@ pub(super) fn beside(topic: &[u8], kind: &str, name: impl Display) -> Bytes {
 pub(super) fn check_beside(topic: &[u8], kind: &str, name: impl Display) -> Result<(), Error> {
     let key = beside(topic, kind, name);
     if tag(&String::from_utf8_lossy(&key)) != tag(&String::from_utf8_lossy(topic)) {
-        return Err(Error::Usage(
-            "the topic of a task needs a proper {tag}, or a name without braces".into(),
-        ));
+        return Err(Error::Usage("the topic of a task needs a valid {tag}, or a name without braces".into()));
     }
     if key.len() > NAME_MAX {
         return Err(Error::Usage(format!(
-            "a key of this task would have {} bytes, and may have {NAME_MAX}; shorten its topic or schedule",
+            "a key of this task would have {} bytes, but the limit is {NAME_MAX}; shorten its topic or schedule",
             key.len()
         )));
     }

@@ -66,8 +66,8 @@ impl CallGuard {
         let refusals = self.refusals.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         if refusals == REFUSALS_MAX {
             error!(
-                "the handler of {} goes on after its delivery has ended; a loop probably catches every \
-                 error. Pass on the errors of steps and waits with `?`",
+                "the handler of {} is still running after its delivery has ended; a loop probably catches \
+                 every error. Propagate the errors of steps and waits with `?`",
                 lease.answer().label()
             );
             self.loops.notify_one();

@@ -101,8 +101,8 @@ impl Submit {
 
     pub(super) fn check(&self) -> Result<(), Error> {
         if self.name.is_some() && self.publish.unique.is_some() {
-            let text = "a job cannot have both name and unique; use name to run it only once, or unique to \
-                        merge it with a job that still waits";
+            let text = "a job cannot have both name and unique; use name to run it once, or unique to merge \
+                        waiting jobs";
             return Err(Error::Usage(text.into()));
         }
         Ok(())

@@ -222,7 +222,10 @@ impl Stored {
             client.send_in_database_0(Request::new("GETV", vec![key.clone()], RetryPolicy::Read)).await?;
         let (Some(value), version, _) = versioned(reply)? else { return Ok(None) };
         let stored = serde_json::from_slice(&value).map_err(|_| {
-            Error::Usage(format!("the key \"{}\" has no schedule; delete it", key.escape_ascii()))
+            Error::Usage(format!(
+                "the key \"{}\" holds something other than a schedule; delete it",
+                key.escape_ascii()
+            ))
         })?;
         Ok(Some((stored, version)))
     }

@@ -69,7 +69,7 @@ pub(super) fn check(task: &Declaration) -> Result<(), Error> {
     }
     if task.keep.is_zero() || task.keep > Duration::from_millis(DELAY_MAX) {
         return Err(Error::Usage(format!(
-            "the task \"{}\" has a keep of {:?}; give it 1 ms to 400 days, as long as its senders retry",
+            "the task \"{}\" has a keep of {:?}; use 1 ms to 400 days, at least as long as its senders retry",
             task.topic.escape_ascii(),
             task.keep
         )));

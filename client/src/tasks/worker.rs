@@ -271,7 +271,7 @@ impl Settings {
             };
             let body = body.clone().map_err(|why| invalid(&why))?;
             if body.len() > VALUE_MAX {
-                return Err(invalid("it may have 8 MiB"));
+                return Err(invalid("the limit is 8 MiB"));
             }
             tickers.push(Ticker::new(self.client.clone(), Arc::clone(&self.setup), schedule, body)?);
         }

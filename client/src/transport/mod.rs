@@ -238,7 +238,9 @@ impl Transport {
             },
         };
         Err(match error {
-            Error::Closed if may_have_effect => Error::InDoubt("the client was closed meanwhile".to_owned()),
+            Error::Closed if may_have_effect => {
+                Error::InDoubt("the client was closed in the meantime".to_owned())
+            }
             Error::Timeout if may_have_effect => Error::InDoubt("no reply arrived in time".to_owned()),
             error => error,
         })

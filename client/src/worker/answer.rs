@@ -214,7 +214,7 @@ impl<'a> Answer<'a> {
         let reply = self.send(|| self.client.send("NACK", args.clone(), RetryPolicy::InSession)).await?;
         if Fields::of(reply).is_ok_and(|mut fields| fields.take("dropped") == Reply::Int(1)) {
             warn!(
-                "{} will be dropped, because its TTL ends before it can run again; to keep such jobs as \
+                "{} will be dropped, because its TTL expires before it can run again; to keep such jobs as \
                  dead letters, use TopicSettings::on_expiry",
                 self.label()
             );

@@ -177,7 +177,7 @@ impl Deliveries {
             }
             lost = self.keep_lease(answer, begun) => {
                 lost?;
-                warn!("{} is cancelled, because its lease has ended", answer.label());
+                warn!("{} is cancelled, because its lease expired", answer.label());
                 None
             }
         })

@@ -103,7 +103,7 @@ impl<S: Supply> Run<S> {
 fn result_of(delivery: Result<Result<(), Error>, JoinError>) -> Result<(), Error> {
     delivery.unwrap_or_else(|cause| {
         if cause.is_panic() {
-            error!(cause = ?cause.to_string(), "a job was not answered, and returns at the end of its lease");
+            error!(cause = ?cause.to_string(), "a job was not acknowledged, and is redelivered when its lease expires");
         }
         Ok(())
     })

@@ -38,7 +38,7 @@ where
         }
         if now() >= warn_at {
             warn_at = now() + WARNING_INTERVAL;
-            warn!(cause = ?error.to_string(), "the {worker} of \"{}\" takes no job yet", topic.escape_ascii());
+            warn!(cause = ?error.to_string(), "the {worker} of \"{}\" cannot take jobs yet", topic.escape_ascii());
         }
         sleep(PROBE_INTERVAL).await;
     }

@@ -70,7 +70,7 @@ pub struct NodeFlags {
     /// Join an existing cluster: the peer addresses of some of its nodes, as HOST:PEERPORT,...
     #[arg(long, env = "QUORATE_JOIN", value_name = "ADDRS")]
     pub(super) join: Option<String>,
-    /// File with the secret of the cluster, the same on all nodes; switches on TLS and logins.
+    /// File with the cluster's secret, the same on all nodes; enables TLS and authentication.
     #[arg(long, env = "QUORATE_SECRET_FILE", value_name = "FILE")]
     pub(super) secret_file: Option<PathBuf>,
     /// Host names and IP addresses under which clients reach this node with TLS, besides localhost
@@ -121,8 +121,8 @@ pub struct NodeFlags {
     /// clock; the same on all nodes [default: on].
     #[arg(long, env = "QUORATE_LEASE_READS", value_parser = choice::<Switch>())]
     pub(super) lease_reads: Option<Switch>,
-    /// Lower bound of the election timeout, which follows the round trips between the nodes; up to
-    /// 3s [default: 240ms].
+    /// Minimum election timeout, which adapts to the round-trip time between nodes; up to 3s
+    /// [default: 240ms].
     #[arg(long, env = "QUORATE_MIN_ELECTION_TIMEOUT", value_name = "TIME", value_parser = input::milliseconds)]
     pub(super) min_election_timeout: Option<u64>,
     /// Run Lua scripts (EVAL, EVALSHA, SCRIPT LOAD), or refuse them [default: on].
@@ -132,14 +132,14 @@ pub struct NodeFlags {
     /// remove, signal, pause and resume [default: limited].
     #[arg(long, env = "QUORATE_PAGE_ACCESS", value_parser = choice::<PageAccess>())]
     pub(super) page_access: Option<PageAccess>,
-    /// Highest feature level to which this node lets the cluster rise; keeps the way back to an
-    /// older release open [default: the level in --version].
+    /// Highest feature level that this node allows the cluster to reach, so that a rollback stays
+    /// possible [default: the level in --version].
     #[arg(long, env = "QUORATE_MAX_FEATURE_LEVEL", value_name = "N", value_parser = input::number::<u16>)]
     pub(super) max_feature_level: Option<u16>,
     /// Format of log lines [default: text].
     #[arg(long, env = "QUORATE_LOG_FORMAT", value_parser = choice::<LogFormat>())]
     pub(super) log_format: Option<LogFormat>,
-    /// Lowest level of log lines: error, warn, info, debug or trace [default: info].
+    /// Log level: error, warn, info, debug or trace [default: info].
     #[arg(long, env = "QUORATE_LOG_LEVEL", value_name = "LEVEL")]
     pub(super) log_level: Option<String>,
     /// Print the effective settings and exit.

@@ -33,7 +33,7 @@ pub struct CommandLine {
 enum Verb {
     #[command(flatten)]
     Run(Subcommand),
-    /// Print the script with which a shell completes the arguments of this program.
+    /// Print shell completions.
     Completions {
         /// The shell.
         shell: clap_complete::Shell,

@@ -42,11 +42,11 @@ pub struct InitFlags {
     /// The directory for the new files; it is created if it does not exist.
     #[arg(value_name = "DIR", value_parser = path())]
     pub dir: PathBuf,
-    /// The machines of the nodes, as HOST or HOST:PORT, with commas between them. A node uses PORT
-    /// (7411) for clients, the next port for peers and the one after that for admin.
+    /// The nodes, as a comma-separated list of HOST or HOST:PORT. A node uses PORT (7411) for
+    /// clients, the next port for peers and the one after that for admin.
     #[arg(long, value_name = "HOSTS")]
     pub nodes: String,
-    /// The zone of each node, in the order of --nodes, with commas between them.
+    /// Comma-separated zones, in the order of --nodes.
     #[arg(long, value_name = "NAMES")]
     pub zones: Option<String>,
     /// Number of shards of a new cluster; it cannot be changed later [default: 1].
@@ -103,8 +103,8 @@ pub struct RestoreFlags {
     /// The backup file, as written by `quorate snapshot save`.
     #[arg(value_name = "FILE", value_parser = path())]
     pub file: PathBuf,
-    /// The settings file of the new node, for those of --data-dir, --node-id and --initial-cluster
-    /// that are not given.
+    /// The new node's settings file, which supplies defaults for --data-dir, --node-id and
+    /// --initial-cluster.
     #[arg(long, env = "QUORATE_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// The new data directory of the node. It must be empty, or must not exist.
@@ -123,8 +123,8 @@ pub struct RestoreFlags {
     /// same nodes; the same on all of them.
     #[arg(long, env = "QUORATE_INITIAL_CLUSTER_TOKEN", value_name = "WORD", default_value = "")]
     pub initial_cluster_token: String,
-    /// Skip N times as many fencing tokens and IDs. If a backup of the same cluster was restored
-    /// before, give a higher number than then; the same on all nodes.
+    /// Skip N times as many fencing tokens and IDs. Use a higher number than in any earlier restore
+    /// of this cluster; the same on all nodes.
     // From 256 on, every message ID would exceed 2^53.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=255))]
     pub generation: u16,
@@ -137,7 +137,7 @@ pub struct RestoreFlags {
 /// What a restore does with the time since the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ElapsedTime {
-    /// TTLs and delays end when they would have ended in the old cluster.
+    /// TTLs and delays expire when they would have in the old cluster.
     Count,
     /// TTLs and delays have as much time left as in the backup.
     Ignore,

@@ -130,9 +130,9 @@ async fn a_schedule_outlasts_a_wrong_clock_a_damaged_key_and_its_removal() {
     let damage = async {
         wait_for_runs(&client, 1).await;
         store(&client, json!({"every": 0}), 1).await;
-        logs.wait_for("has no schedule; delete it").await;
+        logs.wait_for("other than a schedule; delete it").await;
         let error = soon(worker(&client, Schedule::every("s", OFTEN)).run()).await.unwrap_err();
-        assert!(error.to_string().contains("has no schedule; delete it"), "{error}");
+        assert!(error.to_string().contains("other than a schedule; delete it"), "{error}");
         assert!(client.task(&REPORTS).remove_schedule("s").await.unwrap());
         wait_until(async || next_ms(&client).await > 0).await;
         wait_for_runs(&client, 2).await;

@@ -184,6 +184,6 @@ async fn at_level_5_the_errors_name_level_6() -> Result<()> {
     let logs = Logs::capture();
     let strict = Connector::from_url(node.url())?.strict().connect().await?;
     let worker = strict.task(&TEXTS).worker(async |_, _| Err(TaskError::Suspended));
-    worker.run_until(logs.wait_for("the worker of \"texts\" takes no job yet")).await?;
+    worker.run_until(logs.wait_for("the worker of \"texts\" cannot take jobs yet")).await?;
     Ok(())
 }

@@ -181,7 +181,7 @@ fn messages_are_sent_once_and_shown() {
     for part in ["inbox 2 unread", "receive january done", "12345678901234567890123", "message m1 read"] {
         assert!(out.contains(part), "{part}: {out}");
     }
-    assert!(shown.err.contains("which is no failure"), "{shown:?}");
+    assert!(shown.err.contains("which is not a failure"), "{shown:?}");
     fails(&cluster, &["job", "send", "plans", &id, "cancel"], 2, "not JSON");
     fails(&cluster, &["job", "send", "plans", &id, "null"], 2, "from a timeout");
     fails(&cluster, &words("job send plans 1 true"), 66, "has no job 1");

@@ -76,7 +76,7 @@ fn a_search_says_where_it_has_stopped() {
     }
     for (search, note) in [
         ("t10* --count 2", "more jobs match"),
-        ("--key none", "has asked only 1000 topics"),
+        ("--key none", "covered only 1000 topics"),
         ("big", "stopped early in big: over 1,000 jobs match"),
         ("t100 --timeout 0", "stopped early in t100: the time of the search is over"),
     ] {
@@ -110,7 +110,10 @@ fn a_job_that_has_ended_shows_its_attempts_and_steps() {
     let mut client = cluster.client(1);
     for topic in ["orders", "-odd"] {
         let gone = run_cli(&cluster, &["job", "show", "--", topic, "7"]);
-        follow(&gone, "the topic keeps no history; to keep failures and ends for a week, with their bodies");
+        follow(
+            &gone,
+            "the topic keeps no history; to keep failed and finished jobs for a week, with their bodies",
+        );
         assert!(client.ask_all(&format!("QINFO {topic}")).contains("history"));
     }
     let id = client.ask("PUB orders parcel NAME order:17");

@@ -40,7 +40,7 @@ fn hints_lead_from_the_queues_to_the_retry_of_a_failed_job() {
         let id = client.ask(&format!(r#"PUB {topic} "{{\"a\":1}}\x1b[2J" KEY "\x07" HEADER h "\xc2\x9b\r""#));
         client.ask_all(&format!("FETCH {topic}"));
         assert_eq!(client.ask(&format!(r#"NACK {topic} {id} DEAD REASON "KeyError: \x1b[1m\nline 7""#)), "1");
-        let list = follow(&run_cli(&cluster, &["show", "queues"]), "to see why jobs have died");
+        let list = follow(&run_cli(&cluster, &["show", "queues"]), "to see why jobs were dead-lettered");
         assert!(list.out.ends_with("  {\"a\":1}\\x1b[2J  KeyError: \\x1b[1m\n"), "{list:?}");
         let job = follow(&list, "to see one job");
         for part in [&format!("first id  {id}\n"), "h: \\xc2\\x9b\\x0d\n", "  KeyError: \\x1b[1m\n  line 7\n"]
@@ -82,7 +82,7 @@ fn each_id_is_reported_and_sets_the_exit_code() {
         fails(&cluster, &["job", verb, "other", &ready], 66, &format!("the topic other has no job {ready};"));
         fails(&cluster, &["job", verb, "jobs", "7@1"], 2, "give a number");
     }
-    fails(&cluster, &["job", "retry", "jobs", &ready], 1, "it is ready or leased");
+    fails(&cluster, &["job", "retry", "jobs", &ready], 1, "it is already ready or leased");
     fails(&cluster, &["job", "list", "jobs", "--state", "failed"], 2, "dead");
     fails(&cluster, &["job", "list", "jobs", "--group", "none"], 1, "NOGROUP");
     assert_eq!(
@@ -97,7 +97,7 @@ fn each_id_is_reported_and_sets_the_exit_code() {
     client.ask_all("FETCH jobs");
     client.ask(&format!("NACK jobs {ready} DEAD"));
     client.ask_all("FETCH jobs.dlq");
-    fails(&cluster, &["job", "retry", "jobs", &ready], 1, "a consumer has the dead letter");
+    fails(&cluster, &["job", "retry", "jobs", &ready], 1, "the dead letter is leased");
 }
 
 #[test]
@@ -115,14 +115,14 @@ fn a_pause_is_shown_until_it_ends() {
     let marks: Vec<_> =
         table.lines().map(|row| row.rsplit("  ").next().filter(|cell| cell.ends_with("paused"))).collect();
     assert_eq!(marks, [None, Some("partly paused"), None, Some("paused")], "{table}");
-    assert_eq!(follow(&paused, "to end the pause").out, "resumed group mail of jobs\n");
+    assert_eq!(follow(&paused, "to resume").out, "resumed group mail of jobs\n");
     assert!(client.ask_all("FETCH jobs GROUP mail").contains(&id));
     assert_eq!(
         json(&cluster, &["queue", "pause", "jobs"]),
         json!({ "topic": "jobs", "group": null, "paused": true })
     );
     assert_eq!(client.ask("FETCH jobs"), "(nil)");
-    follow(&run_cli(&cluster, &["show", "queues"]), "to end the pause");
+    follow(&run_cli(&cluster, &["show", "queues"]), "to resume");
     let mut subscriber = Running::start(quorate_command(&cluster, 1, &["SUB", "jobs", "FULL"]));
     let line = subscriber.read_until("");
     signal(&subscriber.child, Signal::INT);
@@ -213,7 +213,7 @@ fn tenants_are_listed_and_paused() {
         "{list:?}"
     );
     assert_eq!(client.ask("FETCH jobs"), "(nil)");
-    follow(&list, "to end the pause");
+    follow(&list, "to resume");
     assert!(client.ask_all("FETCH jobs").contains(&id));
     let all = json(&cluster, &["queue", "tenants", "jobs", "t*", "--count", "5000"]);
     assert_eq!(json!([all["tenants"].as_array().map(Vec::len), all["more"]]), json!([1100, false]));
@@ -241,7 +241,9 @@ fn hints_lead_through_the_steps_of_a_job() {
     fails(&cluster, &["job", "signal", "orders", &id, "approval", "yes"], 2, "not JSON");
     follow(&run_cli(&cluster, &["job", "show", "orders", &id]), "to end the wait");
     fails(&cluster, &["job", "signal", "orders", &id, "approval", "true"], 1, "already");
-    assert!(run_cli(&cluster, &["job", "signal", "orders", &id, "typo", "-1"]).err.contains("does not wait"));
+    assert!(
+        run_cli(&cluster, &["job", "signal", "orders", &id, "typo", "-1"]).err.contains("is not waiting")
+    );
     let job = json(&cluster, &["job", "show", "orders", &id]);
     assert_eq!(json!([job["state"], job["entries"][2]["value"]]), json!(["ready", "json:null"]));
 }

@@ -25,7 +25,7 @@ fn backup_restore_and_salvage_show_progress_only_on_a_terminal() {
     let [backup, restored, salvaged] =
         ["backup", "restored", "salvaged"].map(|name| scratch.path().join(name));
     let save = || quorate_command(&cluster, 1, &["snapshot", "save"]);
-    shows_progress(save, &backup, &["node 1 writes its snapshots", "copying shard 1 of 1"]);
+    shows_progress(save, &backup, &["node 1 is writing its snapshots", "copying shard 1 of 1"]);
     let restore = || {
         let mut command = Command::new(cli());
         command.args(["snapshot", "restore"]).arg(&backup);

@@ -27,9 +27,9 @@ fn a_transaction_takes_effect_as_a_whole_or_not_at_all() {
         ("MULTI\nLOCK a WAIT 5\nINCR apples\nEXEC\n", 1, "not allowed between MULTI and EXEC"),
         ("MULTI\nRESET\nINCR apples\nEXEC\n", 1, "EXECABORT"),
         ("MULTI\nINCR apples\nMULTI\nEXEC\n", 1, "nested"),
-        ("MULTI # begin\nINCR apples\nEXEC\n", 1, "failed to begin"),
-        ("multi;\nINCR apples\nEXEC\n", 1, "failed to begin"),
-        ("MULLTI\nINCR apples\nEXEC\n", 1, "failed to begin"),
+        ("MULTI # begin\nINCR apples\nEXEC\n", 1, "failed to start"),
+        ("multi;\nINCR apples\nEXEC\n", 1, "failed to start"),
+        ("MULLTI\nINCR apples\nEXEC\n", 1, "failed to start"),
         ("WATCH\nMULTI\nINCR apples\nEXEC\n", 1, "EXECABORT"),
         ("MULTI\nINCR apples\n", 2, "ends before EXEC"),
         ("MULTI\nINCR apples\nDISCARD\nEXEC\n", 1, "EXEC without MULTI"),
@@ -67,7 +67,7 @@ fn a_watch_and_a_transaction_survive_the_loss_of_their_node() {
     dialog.expect("1) 6\r\n2) 7\n");
     dialog.expect("8\n");
     assert_eq!(dialog.end_input(), Some(0));
-    assert!(dialog.output().contains("locks without OWNER and fetched messages are released"));
+    assert!(dialog.output().contains("locks without OWNER and fetched messages were released"));
 }
 
 #[test]

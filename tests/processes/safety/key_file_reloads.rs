@@ -110,7 +110,7 @@ fn a_broken_secret_file_keeps_the_old_secret() {
     assert_logged("No such file");
     let url = format!("quorate://root:{}@{}", old.root_password(), cluster.address(1));
     let can_stop = quorate(&cluster, 1, &["--url", &url, "can-stop"]);
-    assert!(can_stop.err.contains("could not start again"), "{}", can_stop.err);
+    assert!(can_stop.err.contains("could not restart"), "{}", can_stop.err);
 
     replace_file(&path, &new.to_file_text());
     wait_for(&cluster, 1, BROKEN, 0);

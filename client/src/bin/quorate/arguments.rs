@@ -36,9 +36,8 @@ pub(crate) struct Args {
     pub(crate) server: Vec<String>,
     #[arg(skip)]
     server_source: Option<ValueSource>,
-    /// Nodes, login and database: quorate://USER:PASSWORD@HOST:PORT,…/0 or quorates://… for TLS.
-    /// Other users of this machine can see a flag, so give a password in the variable
-    /// [env: QUORATE_URL]
+    /// Nodes, credentials and database: quorate://USER:PASSWORD@HOST:PORT,…/0 or quorates://… for
+    /// TLS. Other local users can see flags, so put passwords in the variable [env: QUORATE_URL]
     #[arg(long, global = true)]
     url: Option<UrlText>,
     /// Use TLS, and trust the CAs in this file instead of those of the system
@@ -106,15 +105,15 @@ impl Args {
 
 const AFTER_HELP: &str = "\
 Any other COMMAND is sent to the cluster unchanged. `quorate -- STATUS` sends a command whose name is listed above.
-Exit codes: 0 success, 1 rejected by the cluster, 2 wrong usage, 3 in doubt, 66 no such job, 69 no node replies, \
+Exit codes: 0 success, 1 rejected by the cluster, 2 usage error, 3 in doubt, 66 no such job, 69 no node responds, \
 73 the lock was not granted in time, 75 the lock was lost, 130 interrupted.";
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Output {
-    /// Text for people.
+    /// Human-readable text.
     Text,
-    /// One JSON value on each line.
+    /// One JSON value per line.
     Json,
 }
 
@@ -125,12 +124,12 @@ pub(crate) enum Verb {
     /// Check that all nodes of --server serve clients. Exits with 0 if so, otherwise with 69. For
     /// health checks; needs no login.
     Ready,
-    /// Check that each node of --server can stop without an interruption of service. Exits with 0
-    /// if so, otherwise with 69. For scripts that restart one node after the other.
+    /// Check that each node of --server can stop without interrupting service. Exits with 0 if so,
+    /// otherwise with 69. For rolling restarts.
     CanStop,
     /// List the nodes of the cluster.
     Members,
-    /// Show queues, locks, or the usage of memory and disks. For single jobs, see `quorate job`.
+    /// Show queues, locks, or memory and disk usage. For single jobs, see `quorate job`.
     Show {
         /// The subcommand.
         #[command(subcommand)]
@@ -142,7 +141,7 @@ pub(crate) enum Verb {
         #[command(subcommand)]
         what: JobVerb,
     },
-    /// Pause or resume the deliveries of a topic, list its tenants, or forget its old names.
+    /// Pause or resume a topic, list its tenants, or forget its old job names.
     Queue {
         /// The subcommand.
         #[command(subcommand)]
@@ -161,7 +160,7 @@ pub(crate) enum Verb {
         #[command(subcommand)]
         what: Option<Snapshot>,
     },
-    /// Copy strings and hashes from a running Redis or Valkey, with their deadlines and databases.
+    /// Copy strings and hashes from a running Redis or Valkey, with their TTLs and databases.
     Import(ImportArgs),
     /// Add, list or remove users.
     User {
@@ -169,7 +168,7 @@ pub(crate) enum Verb {
         #[command(subcommand)]
         what: UserVerb,
     },
-    /// Make a secret, or print the CA or root's password that belong to one.
+    /// Generate a secret, or print its CA or root password.
     Secret {
         /// The subcommand.
         #[command(subcommand)]
@@ -177,7 +176,7 @@ pub(crate) enum Verb {
     },
     /// Run a program while holding a lock: quorate lock NAME -- PROGRAM ARGS…
     Lock(LockArgs),
-    /// Print the script with which a shell completes the arguments of this program.
+    /// Print shell completions.
     Completions {
         /// The shell.
         shell: clap_complete::Shell,
@@ -192,7 +191,7 @@ pub(crate) enum ShowVerb {
     Queues(Selection),
     /// Show the holders of locks, and who waits for whom. Locks with waiters come first.
     Locks(Selection),
-    /// Show what takes the memory and the disk of each node, and the largest topics.
+    /// Show each node's memory and disk usage, and the largest topics.
     Usage,
 }
 
@@ -267,7 +266,7 @@ pub(crate) struct ImportArgs {
     /// dates. For a self-signed certificate.
     #[arg(long, value_name = "FILE", value_parser = path(), conflicts_with = "source_ca_file")]
     pub(crate) source_pinned_cert: Option<PathBuf>,
-    /// Use TLS for the source, and show it this client certificate.
+    /// Use TLS for the source, with this client certificate.
     #[arg(long, value_name = "FILE", value_parser = path(), requires = "source_tls_key")]
     pub(crate) source_tls_cert: Option<PathBuf>,
     /// The private key of the client certificate.
@@ -303,10 +302,10 @@ pub(crate) struct UserKind {
     /// `app:`. May be repeated.
     #[arg(long)]
     pub(crate) prefix: Vec<String>,
-    /// A monitor that sees the state of the cluster, but no value and no message.
+    /// A monitor that can read the cluster's state, but no values or messages.
     #[arg(long)]
     pub(crate) monitor: bool,
-    /// An administrator with all rights.
+    /// An administrator with all permissions.
     #[arg(long)]
     pub(crate) admin: bool,
 }
@@ -338,9 +337,9 @@ pub(crate) enum SecretVerb {
 pub(crate) enum MemberVerb {
     #[command(flatten)]
     Change(Change),
-    /// Choose the node or the zone that leads whenever it can.
+    /// Set the preferred leader node or zone.
     Lead(LeadArgs),
-    /// Spread replicas and leaders evenly over the nodes, and keep them so.
+    /// Rebalance replicas and leaders, and keep them balanced.
     Spread(SpreadArgs),
 }
 
@@ -363,10 +362,10 @@ pub(crate) struct LeadArgs {
     /// Let the nodes of this zone lead all shards.
     #[arg(long, group = "leader", value_name = "NAME", conflicts_with = "shard")]
     pub(crate) zone: Option<String>,
-    /// Take the choice back.
+    /// Clear the preference.
     #[arg(long, group = "leader")]
     auto: bool,
-    /// Only for this shard. Without it, all earlier choices are replaced.
+    /// Only for this shard. Without it, all earlier preferences are replaced.
     #[arg(long, value_name = "N", value_parser = input::number::<u64>)]
     pub(crate) shard: Option<u64>,
     /// Wait until the leaders have moved, and show the progress.
@@ -432,9 +431,7 @@ const LEASE_MIN_MS: u64 = 100;
 
 fn milliseconds(text: &str, min: u64) -> Result<u64, String> {
     match input::milliseconds(text).map_err(|error| error.to_string())? {
-        ms if ms < min => {
-            Err(format!("{ms} ms are less than the minimum of {min} ms; for seconds, write {ms}s"))
-        }
+        ms if ms < min => Err(format!("{ms} ms is below the minimum of {min} ms; for seconds, write {ms}s")),
         ms if ms > DURATION_MAX => Err(format!("the maximum is {} days", DURATION_MAX / 86_400_000)),
         ms => Ok(ms),
     }

@@ -370,7 +370,7 @@ pub(crate) fn more_telling(earlier: Error, later: Error) -> Error {
 /// Converts an error that concerns only one node.
 fn no_answer(error: Error) -> CliError {
     match error {
-        Error::Unreachable(why) => CliError::new(UNAVAILABLE, format!("this node does not answer: {why}")),
+        Error::Unreachable(why) => CliError::new(UNAVAILABLE, format!("this node is not responding: {why}")),
         other if other.is_retryable() => CliError { exit: UNAVAILABLE, ..other.into() },
         other => other.into(),
     }

@@ -76,7 +76,7 @@ impl From<Error> for CliError {
             Error::Unreachable(why) => Self::new(
                 UNAVAILABLE,
                 format!(
-                    "no node serves requests ({why}); check that a majority of the nodes runs, and give the client addresses of all nodes with --server"
+                    "no node serves requests ({why}); check that a majority of the nodes is running, and give the client addresses of all nodes with --server"
                 ),
             ),
             Error::Lost(_) | Error::Timeout => Self::new(UNAVAILABLE, error.to_string()),

@@ -14,7 +14,7 @@ pub(crate) struct Exposure {
 }
 
 pub(crate) const BROKEN_FILE: &str =
-    "its secret, certificate or key file is broken, so it could not start again; see its log";
+    "its secret, certificate or key file is broken, so it could not restart; see its log";
 
 impl Exposure {
     /// Returns `None` if the node is of an older release, or the user may not run INFO.

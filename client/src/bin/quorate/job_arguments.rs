@@ -11,11 +11,11 @@ use crate::typed_time;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum JobVerb {
-    /// Search many topics for jobs, dead letters and the events of their history, newest first.
+    /// Search many topics for jobs, dead letters and history events, newest first.
     Find(JobSearch),
     /// List the jobs of a topic, oldest first. For its dead letters, add --state dead.
     List(JobList),
-    /// Count the dead letters of a topic by the first line of their reason, without its ids.
+    /// Count a topic's dead letters by the first line of their reason, ignoring ids.
     Reasons {
         /// The topic.
         #[arg(value_parser = word())]
@@ -29,14 +29,14 @@ pub(crate) enum JobVerb {
         /// The topic.
         #[arg(value_parser = word())]
         topic: Bytes,
-        /// The id that the publisher got, or the present id.
+        /// The job's first or current id.
         #[arg(value_parser = job_id, required_unless_present = "name")]
         id: Option<u64>,
         /// The NAME of the job, instead of its id.
         #[arg(long, value_parser = word(), conflicts_with = "id")]
         name: Option<Bytes>,
     },
-    /// Give a value to a job that waits for a signal, or end its sleep.
+    /// Send a signal to a job, or wake it from a sleep.
     Signal {
         #[command(flatten)]
         job: JobId,
@@ -47,14 +47,14 @@ pub(crate) enum JobVerb {
         #[arg(default_value = "null", allow_negative_numbers = true, value_parser = json_text)]
         value: String,
     },
-    /// Append a message to the inbox of a job. It needs feature level 6.
+    /// Append a message to a job's inbox. Needs feature level 6.
     Send {
         #[command(flatten)]
         job: JobId,
         /// JSON, such as '"cancel"' or '{"price": 12}'.
         #[arg(allow_negative_numbers = true, value_parser = message_text)]
         value: String,
-        /// A second message with this ID adds nothing. Default: a random one.
+        /// The message's deduplication ID. Default: random.
         #[arg(long, value_name = "TEXT", value_parser = word())]
         message_id: Option<Bytes>,
     },
@@ -70,21 +70,21 @@ pub(crate) enum JobVerb {
     Retry {
         #[command(flatten)]
         jobs: JobSelection,
-        /// Also run their failed children again, and theirs. `job show` says which.
+        /// Also retry failed children, recursively. `job show` lists them.
         #[arg(long)]
         children: bool,
     },
-    /// Remove jobs in any state. A handler that works on one can no longer commit.
+    /// Remove jobs in any state. Their running handlers can no longer commit.
     Remove {
         #[command(flatten)]
         jobs: JobSelection,
-        /// Also free the ID or NAME of PUB, so that a new job with it is no duplicate.
+        /// Also free the job's deduplication ID or NAME for reuse.
         #[arg(long)]
         forget_id: bool,
-        /// Also remove their open children, and theirs. Dead letters stay.
+        /// Also remove open children, recursively. Dead letters stay.
         #[arg(long)]
         children: bool,
-        /// Also remove their open and dead children, and theirs. It needs feature level 6.
+        /// Also remove open and dead children, recursively. Needs feature level 6.
         #[arg(long)]
         dead_children: bool,
     },
@@ -104,7 +104,7 @@ pub(crate) struct JobFilter {
     /// Only the jobs with this KEY.
     #[arg(long, value_parser = word())]
     pub(crate) key: Option<Bytes>,
-    /// Only the jobs with this text in their body or reason. The case of A to Z does not matter.
+    /// Only the jobs with this text in their body or reason, ignoring ASCII case.
     #[arg(long, value_name = "TEXT", value_parser = word())]
     pub(crate) contains: Option<Bytes>,
     /// Only the jobs whose reason has exactly this first line. In it, `<id>` stands for any id.
@@ -127,7 +127,7 @@ pub(crate) struct JobSearch {
     /// Only the jobs with this KEY.
     #[arg(long, value_parser = word())]
     pub(crate) key: Option<Bytes>,
-    /// Only the jobs with this text in their body or reason. The case of A to Z does not matter.
+    /// Only the jobs with this text in their body or reason, ignoring ASCII case.
     #[arg(long, value_name = "TEXT", value_parser = word())]
     pub(crate) contains: Option<Bytes>,
     /// Only the jobs in this state; from `done` on, those with such an event.
@@ -140,8 +140,7 @@ pub(crate) struct JobSearch {
     /// Only before this time. A day means its start.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = typed_time::moment)]
     pub(crate) until: Option<u64>,
-    /// Continue an earlier search, which has printed this cursor. For a history, it needs feature
-    /// level 6.
+    /// Continue a search from this cursor. For a history, this needs feature level 6.
     #[arg(long, value_parser = word().try_map(|text| search_cursor(&text)))]
     pub(crate) cursor: Option<SearchCursor>,
     /// List at most this many jobs.
@@ -162,7 +161,7 @@ pub(crate) struct JobList {
     /// List at most this many jobs.
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub(crate) count: u16,
-    /// Continue an earlier list, which has printed this cursor.
+    /// Continue a list from this cursor.
     #[arg(long, value_parser = word())]
     pub(crate) cursor: Option<Bytes>,
 }
@@ -172,7 +171,7 @@ pub(crate) struct JobId {
     /// The topic.
     #[arg(value_parser = word())]
     pub(crate) topic: Bytes,
-    /// The id that the publisher got, or the present id.
+    /// The job's first or current id.
     #[arg(value_parser = job_id)]
     pub(crate) id: u64,
 }
@@ -182,7 +181,7 @@ pub(crate) struct JobSelection {
     /// The topic.
     #[arg(value_parser = word())]
     pub(crate) topic: Bytes,
-    /// The id that the publisher got, which names the job in all groups, or the present id.
+    /// The job's first id, which selects it in all groups, or its current id.
     #[arg(value_name = "ID", value_parser = job_id, required_unless_present_any = ["all", "name"])]
     #[arg(conflicts_with_all = ["all", "yes", "JobFilter"])]
     pub(crate) ids: Vec<u64>,
@@ -194,20 +193,20 @@ pub(crate) struct JobSelection {
     pub(crate) all: bool,
     #[command(flatten)]
     pub(crate) filter: JobFilter,
-    /// With --all: do not ask. Without a terminal, nothing changes unless this is given.
+    /// With --all: skip the confirmation. Required without a terminal.
     #[arg(long)]
     pub(crate) yes: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueVerb {
-    /// Stop the deliveries. Publishing goes on, and workers finish the jobs that they have.
+    /// Pause delivery. Publishing and running jobs continue.
     Pause(Deliveries),
-    /// End a pause.
+    /// Resume delivery.
     Resume(Deliveries),
     /// List the tenants of a topic with their jobs, dead letters and limits, the largest first.
     Tenants(TenantList),
-    /// Forget the names and IDs of old jobs, so that they no longer refuse duplicates. It needs
+    /// Free the names and deduplication IDs of old jobs, so that duplicates run again. Needs
     /// feature level 6.
     Forget(OldNames),
 }
@@ -217,10 +216,10 @@ pub(crate) struct OldNames {
     /// The topic.
     #[arg(value_parser = word())]
     pub(crate) topic: Bytes,
-    /// The least time since the job of a name has ended, or since an ID was used, such as 7d.
+    /// Minimum time since the named job finished, or since the ID was used, such as 7d.
     #[arg(long, value_name = "TIME", value_parser = typed_time::age)]
     pub(crate) older: u64,
-    /// Do not ask. Without a terminal, nothing changes unless this is given.
+    /// Skip the confirmation. Required without a terminal.
     #[arg(long)]
     pub(crate) yes: bool,
 }

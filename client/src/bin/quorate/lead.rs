@@ -33,7 +33,7 @@ pub(crate) async fn run(
         // The first poll installs the signal handler, which must happen before `watch` prints.
         biased;
         _ = tokio::signal::ctrl_c() => {
-            Err(CliError::new(INTERRUPTED, "interrupted, but the choice stays; `quorate status` shows the leaders"))
+            Err(CliError::new(INTERRUPTED, "interrupted, but the leader preference is saved; `quorate status` shows the leaders"))
         }
         () = watch(cluster, screen, args) => Ok(ExitCode::SUCCESS),
     }

@@ -43,7 +43,7 @@ pub(crate) fn check(words: &[OsString], command_line: &[OsString]) -> Result<(),
         }
         let flag = if ["--url", "-u"].contains(&name) { "--url" } else { "--server" };
         return Err(CliError::usage(format!(
-            "{flag} must stand before the command, so nothing was sent; if these words are arguments of the \
+            "{flag} must come before the command, so nothing was sent; if these words are arguments of the \
              command, put -- before the command"
         )));
     }

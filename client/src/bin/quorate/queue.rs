@@ -38,7 +38,7 @@ async fn forget(client: &Client, screen: &Screen, args: &OldNames) -> Result<(),
     let topic = cells::name(&args.topic);
     if !args.yes {
         let age = cells::duration(Some(args.older));
-        let change = format!("forget those of {topic} that are older than {age}");
+        let change = format!("forget the names and IDs of {topic} that are older than {age}");
         confirm("a repeated request with a forgotten name or ID runs again", &change)?;
     }
     let unknown = unknown_topic(client, &args.topic).await;
@@ -89,7 +89,7 @@ async fn set_pause(
         screen.note("this tenant has no jobs or limits; check its name");
     }
     if is_pause {
-        hints.suggest("to end the pause", "queue resume", &[topic], part.as_slice());
+        hints.suggest("to resume", "queue resume", &[topic], part.as_slice());
         return Ok(());
     }
     let info = client.call(["QINFO".into(), topic.clone()]).await.unwrap_or(Reply::Nil);

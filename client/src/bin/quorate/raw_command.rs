@@ -32,7 +32,7 @@ pub(crate) async fn once(
     let is_fetch = match parse(&words) {
         Ok(Command::Op(Op::Lock(lock))) if lock.owner.is_none() => {
             return Err(CliError::usage(
-                "a lock without an owner ends with the connection, so it would end at once; add OWNER id, or \
+                "a lock without an owner would be released as soon as this command exits; add OWNER id, or \
                  run a program while the lock is held: quorate lock NAME -- PROGRAM",
             ));
         }
@@ -43,7 +43,10 @@ pub(crate) async fn once(
             ));
         }
         Ok(Command::Connection(Select(database))) if database.slot() != usize::from(cluster.database()) => {
-            let text = format!("SELECT ends with this run; use --url quorate://host/{}", database.slot());
+            let text = format!(
+                "SELECT has no effect after this command exits; use --url quorate://host/{}",
+                database.slot()
+            );
             return Err(CliError { code: "ERR", ..CliError::new(REFUSED, text) });
         }
         command => matches!(command, Ok(Command::Op(Op::Fetch(fetch))) if !fetch.detached),
@@ -52,7 +55,7 @@ pub(crate) async fn once(
     let result = send(cluster, screen, &mut ctrl_c, words).await;
     if is_fetch {
         screen.note(
-            "the fetched messages are released now, because the connection ends; to acknowledge messages, \
+            "the fetched messages are released now, because the connection closes; to acknowledge messages, \
              run `quorate` without a command and use FETCH and ACK there",
         );
     }
@@ -120,7 +123,7 @@ async fn redrive_hint(client: &Client, topic: Bytes) -> Option<String> {
     };
     let count = number_in(&info(dlq.clone().into()).await?, "messages").filter(|count| *count > 0)?;
     let dlq = String::from_utf8_lossy(&dlq).escape_debug().to_string();
-    Some(format!("REDRIVE takes the topic of the dead letters, and {dlq} holds {count}; use REDRIVE {dlq}"))
+    Some(format!("REDRIVE takes the dead-letter queue, and {dlq} holds {count}; use REDRIVE {dlq}"))
 }
 
 /// Reads the words of a valid `AUTH [user] password`.

@@ -74,8 +74,7 @@ impl<'a> Session<'a> {
             self.lacks_database |= leaves_database && !was_open;
             self.transaction.note_failure(meant);
             if self.transaction.is_open() && !was_open {
-                self.screen
-                    .note("a transaction has failed to begin, so no command runs until EXEC or DISCARD");
+                self.screen.note("a transaction failed to start, so no command runs until EXEC or DISCARD");
             }
         }
         result
@@ -87,7 +86,7 @@ impl<'a> Session<'a> {
         // A transaction fails as a whole, so its end must still be seen.
         if self.lacks_database && !may_help && !self.transaction.is_open() {
             return Err(CliError::usage(
-                "the command is not sent, because SELECT has failed or its transaction has; send SELECT again",
+                "the command was not sent, because SELECT or its transaction failed; send SELECT again",
             ));
         }
         let command = parse(&words);
@@ -153,9 +152,7 @@ impl<'a> Session<'a> {
     /// The cluster cannot report this loss, because its message would need the old connection.
     fn note_reconnect(&mut self) {
         if self.owning_connection.take_if(|old| Some(*old) != self.cluster.connection_number()).is_some() {
-            self.screen.note(
-                "the connection is a new one, so locks without OWNER and fetched messages are released",
-            );
+            self.screen.note("reconnected, so locks without OWNER and fetched messages were released");
         }
     }
 

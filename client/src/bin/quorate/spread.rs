@@ -31,7 +31,7 @@ pub(crate) async fn run(
             screen.note(if args.dry_run {
                 "this was a dry run; nothing has changed"
             } else {
-                "the cluster keeps its shards even from now on; `quorate status` shows the progress"
+                "the cluster keeps its shards balanced from now on; `quorate status` shows the progress"
             });
         }
         return Ok(ExitCode::SUCCESS);

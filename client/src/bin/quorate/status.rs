@@ -106,7 +106,7 @@ fn print_node_notes(screen: &Screen, survey: &Survey) {
         survey.replies.iter().flat_map(|(node, reply)| node_notes::advice(*node, reply)).collect();
     advice.iter().for_each(|line| screen.line(line));
     if !advice.is_empty() {
-        screen.line("quorate show usage has all parts, and the largest topics");
+        screen.line("quorate show usage has the full breakdown, and the largest topics");
     }
     node_notes::capacity_warnings(&survey.replies).iter().for_each(|line| screen.line(line));
     for line in survey.replies.keys().filter_map(|node| node_notes::catch_up(*node, &survey.replies)) {

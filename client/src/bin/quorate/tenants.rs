@@ -73,15 +73,10 @@ pub(crate) async fn run(
     }
     if let Some(tenant) = tenants.iter().find(|tenant| number_in(tenant, "dead") > Some(0)) {
         let flags = [("state", &b"dead"[..]), ("tenant", bytes_in(tenant, "tenant"))];
-        hints.suggest("to see why jobs have died", "job list", &[&args.topic], &flags);
+        hints.suggest("to see why jobs were dead-lettered", "job list", &[&args.topic], &flags);
     }
     if let Some(paused) = &paused {
-        hints.suggest(
-            "to end the pause",
-            "queue resume",
-            &[&args.topic],
-            &[("tenant", bytes_in(paused, "tenant"))],
-        );
+        hints.suggest("to resume", "queue resume", &[&args.topic], &[("tenant", bytes_in(paused, "tenant"))]);
     }
     if tenants.is_empty() {
         unknown_topic(client, &args.topic).await.inspect(|text| screen.note(text));

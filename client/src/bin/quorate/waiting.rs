@@ -48,7 +48,7 @@ pub(crate) async fn lock(
         Ending::Interrupted(Some(Reply::Nil)) => "interrupted; the lock was not granted",
         // The owner may have held the lock before, so it is not released here.
         Ending::Interrupted(Some(token)) => {
-            screen.note("the lock was granted before the wait could end; UNLOCK releases it");
+            screen.note("the lock was granted before the wait was cancelled; UNLOCK releases it");
             return Ok(token);
         }
         Ending::Interrupted(None) => {

@@ -140,8 +140,8 @@ impl Status {
         match timeout(READY_WITHIN, info).await {
             Ok(Ok(_)) => None,
             Ok(Err(error)) if error.code() == Some(Code::NoPerm) => None,
-            Ok(Err(error)) => Some(format!("the cluster does not answer: {error}")),
-            Err(_) => Some(format!("the cluster does not answer within {READY_WITHIN:?}")),
+            Ok(Err(error)) => Some(format!("the cluster is not responding: {error}")),
+            Err(_) => Some(format!("the cluster did not respond within {READY_WITHIN:?}")),
         }
     }
 }

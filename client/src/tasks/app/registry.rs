@@ -100,13 +100,13 @@ impl Registry {
             ));
         }
         if let Some(topic) = self.only.iter().flatten().find(has_no_handler) {
-            return Err(format!("only names the task {topic:?}, but the app has no handler for it"));
+            return Err(format!("App::only lists the task {topic:?}, but the app has no handler for it"));
         }
         if topics.is_empty() {
             return Err("the app has no handler; add one with App::handler".into());
         }
         if self.only.as_ref().is_some_and(Vec::is_empty) {
-            return Err("only names no task; to run all tasks, do not call it".into());
+            return Err("the list in App::only is empty; to run all tasks, do not call it".into());
         }
         Ok(())
     }

@@ -64,7 +64,7 @@ async fn a_panic_outside_the_handler_is_logged() {
 
     let shop = Shop::start().await;
     shop.client.publish("jobs", "", Publish::default()).await.unwrap();
-    let is_logged = shop.logs.wait_for("a job was not answered");
+    let is_logged = shop.logs.wait_for("a job was not acknowledged");
     let worker = shop.client.worker("jobs");
     soon(worker.run_until(is_logged, async |_| Err(Unprintable(Vec::new()).into()))).await.unwrap();
 }

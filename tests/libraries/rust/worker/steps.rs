@@ -190,7 +190,7 @@ async fn a_worker_warns_once_of_each_probable_mistake() {
     });
     let job = shop.orders.submit(&0, Submit::named("own")).await.unwrap();
     assert_eq!(shop.finish(&worker, &job).await, "waiting waiting committed: done");
-    for phrase in ["is sent only when the job ends", "with its own name", "have no effect"] {
+    for phrase in ["is sent only when the job finishes", "with its own name", "have no effect"] {
         assert_eq!(shop.logs.text().matches(phrase).count(), 1, "{phrase}");
     }
     assert_eq!(shop.counter("late").await, 0);

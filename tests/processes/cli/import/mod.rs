@@ -71,7 +71,7 @@ fn keys_that_differ_are_overwritten_only_with_replace() {
         1,
         "\n1 copied, 0 replaced, 1 equal, 0 gone, 6 skipped (differs: 6)",
     );
-    assert!(output.out.contains("skipped later in database 0: it exists with another deadline; --replace"));
+    assert!(output.out.contains("skipped later in database 0: it exists with a different TTL; --replace"));
     ends(&mut import(&cluster, &url, "--replace --dry-run"), 0, " 0 to copy, 6 to replace, 2 equal");
     assert_eq!(ask(&mut target, "MGET new value hash string"), "1 2 2 nil");
     ends(&mut import(&cluster, &url, "--replace"), 0, "\n0 copied, 6 replaced, 2 equal");

@@ -103,7 +103,7 @@ fn a_node_of_a_redis_cluster_is_copied_only_on_request() {
     poll("the slots", || (source.ask(["SET", "a", "1"]).text() == "OK").then_some(()));
     for (rules, result) in [("+@all", "\n1 copied"), ("-@all +@read +select", " 1 equal")] {
         ask(&mut source, &format!("ACL SETUSER default {rules}"));
-        ends(&mut import(&cluster, &format!("{url}/0"), ""), 1, "only a part of the keys");
+        ends(&mut import(&cluster, &format!("{url}/0"), ""), 1, "only some of the keys");
         ends(&mut import(&cluster, &url, "--one-node"), 0, result);
     }
 }
@@ -258,7 +258,7 @@ fn a_nearly_full_source_keeps_its_keys() {
         0,
         "\n1501 copied",
     );
-    assert!(output.err.contains("cannot notice keys that the source evicts"), "{output:?}");
+    assert!(output.err.contains("cannot detect keys that the source evicts"), "{output:?}");
     assert_eq!(ask(&mut source, "DBSIZE"), "1501");
 }
 
@@ -315,9 +315,9 @@ fn deadlines_of_fields_are_not_lost_if_hpttl_is_renamed() {
     let cluster = start(Cluster::plan(1));
     ask(&mut source, "HSET h f 1");
     let (unknown, hidden) =
-        ("return {err = 'ERR unknown command'}", "h in database 0: its fields may have deadlines");
+        ("return {err = 'ERR unknown command'}", "h in database 0: its fields may have TTLs");
     for (info, httl, code, result) in [
-        ("return 'redis_version:7.4.0'", "return {5}", 1, "a field has a deadline"),
+        ("return 'redis_version:7.4.0'", "return {5}", 1, "a hash field has a TTL"),
         ("return 'redis_version:7.4.0'", "return {-1}", 0, "1 to copy"),
         ("return 'redis_version:10.0.1'", unknown, 1, hidden),
         (r"return 'redis_version:7.2.4\nvalkey_version:9.0.0'", unknown, 1, hidden),

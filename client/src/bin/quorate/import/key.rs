@@ -98,15 +98,15 @@ impl Reason {
             Self::TooLargeWithFields => format!(
                 "with {WORD_BYTES} bytes for each field, it exceeds a transaction; copy it with several HSETs"
             ),
-            Self::FieldDeadlines => "a field has a deadline; in Quorate, only keys have one".into(),
+            Self::FieldDeadlines => "a hash field has a TTL; Quorate supports TTLs only on keys".into(),
             Self::HiddenFieldDeadlines => {
-                "its fields may have deadlines; enable HPTTL in the source, which shows them".into()
+                "its fields may have TTLs; enable HPTTL in the source so that they can be checked".into()
             }
             Self::Database => "Quorate has databases 0 to 15; import this one with --to-database".into(),
             Self::Unreadable(error) => format!("the source refuses to read it: {error}"),
             Self::Changing => "it changed during each attempt; repeat the import".into(),
-            Self::OtherValue => "it exists with another value; --replace overwrites it".into(),
-            Self::OtherDeadline => "it exists with another deadline; --replace overwrites it".into(),
+            Self::OtherValue => "it exists with a different value; --replace overwrites it".into(),
+            Self::OtherDeadline => "it exists with a different TTL; --replace overwrites it".into(),
             Self::Refused(error) => format!("the cluster refuses it: {error}"),
         }
     }

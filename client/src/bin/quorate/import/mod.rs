@@ -119,8 +119,8 @@ fn source_url(args: &ImportArgs, to_database: Option<u8>) -> Result<SourceUrl, C
 fn note_missing_checks(source: &Source, nodes: &Nodes, screen: &Screen) {
     if source.info.evicted_keys().is_none() {
         screen.note(
-            "the source does not show its memory, so the import reads in small batches, and cannot notice keys \
-             that the source evicts; give its user +info",
+            "the source does not report its memory usage, so the import reads in small batches, and cannot \
+             detect keys that the source evicts; give its user +info",
         );
     }
     if source.info.is_evicting() {
@@ -133,7 +133,7 @@ fn note_missing_checks(source: &Source, nodes: &Nodes, screen: &Screen) {
         screen.note("the source is a replica, and may lack keys: only INFO shows the link to its primary");
     }
     if !nodes.knows_evictions {
-        screen.note("no node answers INFO for this user, so the import cannot notice evicted keys");
+        screen.note("no node answers INFO for this user, so the import cannot detect evicted keys");
     }
 }
 
@@ -250,7 +250,7 @@ impl Import<'_> {
         }
         self.writes_bytes += bytes;
         let limit = 2 * OUTAGE_MAX + Duration::from_secs((self.writes_bytes / LINK_RATE_MIN) as u64);
-        let late = move |_| Err(Error::InDoubt(format!("the cluster has not answered for {limit:?}")));
+        let late = move |_| Err(Error::InDoubt(format!("the cluster has not responded for {limit:?}")));
         self.writes.spawn(async move {
             let mut outcomes = Outcomes::default();
             let result = timeout(limit, writer.write(&batch, &mut outcomes)).await.unwrap_or_else(late);

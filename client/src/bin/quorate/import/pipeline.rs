@@ -79,7 +79,7 @@ struct Input<R> {
 }
 
 fn invalid() -> io::Error {
-    io::Error::other("it does not answer like Redis")
+    io::Error::other("it does not speak the Redis protocol")
 }
 
 impl<R: AsyncRead + Unpin> Input<R> {

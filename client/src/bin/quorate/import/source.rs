@@ -213,7 +213,7 @@ impl Source {
     fn check_mode(&self, one_node: bool) -> Result<(), CliError> {
         let text = match self.info.mode() {
             Some("cluster") if !one_node => {
-                "the source is a node of a Redis Cluster, and has only a part of the keys; import from each \
+                "the source is a node of a Redis Cluster, and has only some of the keys; import from each \
                  primary with --one-node"
             }
             Some("sentinel") => "the source is a Sentinel, which has no keys; give the URL of its primary",

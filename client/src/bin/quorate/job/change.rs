@@ -108,7 +108,8 @@ pub(super) async fn run(
     if !unknown.is_empty() {
         let mut error = no_job(client, &args.topic, &unknown).await;
         if matches!(action, Action::Remove { forget_id: true, .. }) {
-            error.text += ". --forget-id has freed its ID or name all the same, so a repetition is a new job";
+            error.text +=
+                ". --forget-id still freed its ID or name, so publishing it again creates a new job";
         }
         errors.push(error);
     }
@@ -125,8 +126,8 @@ async fn change(client: &Client, action: Action, topic: &Bytes, id: u64) -> Resu
     let job = if action.is_retry() { get(client, topic, id, Some(0)).await? } else { Reply::Nil };
     Ok(Outcome::Unchanged(match bytes_in(&job, "state") {
         b"" => return Ok(Outcome::Unknown),
-        b"dead" => "a consumer has the dead letter, or its group is deleted; try later, or use GROUPADD",
-        b"delayed" => "it waits until an earlier job with the same UNIQUE text has ended",
-        _ => "it is ready or leased already",
+        b"dead" => "the dead letter is leased, or its group was deleted; try later, or use GROUPADD",
+        b"delayed" => "it waits until an earlier job with the same UNIQUE text has finished",
+        _ => "it is already ready or leased",
     }))
 }

@@ -37,10 +37,7 @@ pub(super) async fn run(
         ));
     }
     if args.filter.reason.as_ref().is_some_and(|reason| reason.is_empty()) {
-        return Err(CliError::new(
-            USAGE,
-            "--reason is empty, and would match each healthy job; leave it out",
-        ));
+        return Err(CliError::new(USAGE, "--reason is empty, and would match every healthy job; omit it"));
     }
     let Selected { mut ids, with_steps, without_parent } = find(client, args).await?;
     if action.is_retry() && without_parent > 0 {
@@ -70,7 +67,7 @@ pub(super) async fn run(
     let children = if action.has_children() { ", including children" } else { "" };
     screen.line(&format!("{} {}{children}", action.done(), jobs(changed)));
     if let rest @ 1.. = count.saturating_sub(changed) {
-        screen.note(&format!("{} had changed meanwhile, or cannot be {}", jobs(rest), action.done()));
+        screen.note(&format!("{} changed in the meantime, or cannot be {}", jobs(rest), action.done()));
     }
     if args.filter.state.is_none() && has_dead_letters_elsewhere(client, &args.topic).await {
         screen.note("the dead letters of the topic stay; to remove them, add --state dead");
@@ -134,6 +131,6 @@ fn question(action: Action) -> String {
     if action.is_retry() {
         format!("retry {them}")
     } else {
-        format!("remove {them} for good, from all groups")
+        format!("permanently remove {them} from all groups")
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn print_plan(screen: &Screen, plan: &RetryPlan) {
     screen.line("");
     screen.table(&Vec::from_iter([names].into_iter().chain(plan.children.iter().map(row))));
     if plan.has_more {
-        screen.note("further children may have failed; a retry treats them by the same rules");
+        screen.note("more children may have failed; a retry treats them by the same rules");
     }
 }
 

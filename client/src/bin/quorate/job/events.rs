@@ -39,7 +39,7 @@ pub(super) fn explain(hints: &Hints<'_>, topic: &[u8], history: &JobEvents) {
     match &history.setting {
         _ if hints.screen.is_json() => {}
         HistorySetting::On if history.has_more => {
-            hints.screen.note("older events are left out; QHISTORY lists all")
+            hints.screen.note("older events are omitted; QHISTORY lists all")
         }
         HistorySetting::On | HistorySetting::NeedsLevel => {}
         HistorySetting::Off => suggest_history(hints, "the topic keeps no history", topic),
@@ -52,6 +52,6 @@ pub(super) fn explain(hints: &Hints<'_>, topic: &[u8], history: &JobEvents) {
 }
 
 pub(super) fn suggest_history(hints: &Hints<'_>, fact: &str, topic: &[u8]) {
-    let purpose = format!("{fact}; to keep failures and ends for a week, with their bodies");
+    let purpose = format!("{fact}; to keep failed and finished jobs for a week, with their bodies");
     hints.suggest_command(&purpose, &turn_on_history(topic));
 }

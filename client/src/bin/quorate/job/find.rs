@@ -59,14 +59,13 @@ pub(super) async fn run(
     note_limits(screen, &found);
     if let Some(first) = found.without_history.first() {
         let topics = listed(Vec::from_iter(&found.without_history));
-        suggest_history(hints, &format!("jobs that have ended are unknown in {topics}"), first);
+        suggest_history(hints, &format!("finished jobs are not recorded in {topics}"), first);
     }
     if let Some(hit) = found.hits.first() {
         hints.suggest("to see one job", "job show", &[&hit.topic, hit.first_id.to_string().as_bytes()], &[]);
     } else if let Some(pattern) = args.pattern.as_ref().filter(|_| found.topics == 0) {
         let name = cells::name(pattern);
-        screen
-            .note(&format!("no topic matches {name}; a topic needs a history to show jobs that have ended"));
+        screen.note(&format!("no topic matches {name}; a topic needs a history to show finished jobs"));
         if args.name.is_none() {
             hints.suggest("if that is the name of a job", "job find", &[], &[("name", pattern)]);
         }
@@ -140,7 +139,7 @@ fn suggest_next_page(hints: &Hints<'_>, args: &JobSearch, cursor: &Bytes) {
 
 fn note_limits(screen: &Screen, found: &Found) {
     if found.has_more_topics {
-        screen.note(&format!("the search has asked only {} topics; give a narrower pattern", found.topics));
+        screen.note(&format!("the search covered only {} topics; give a narrower pattern", found.topics));
     }
     let mut by_cause = BTreeMap::<&str, Vec<&Bytes>>::new();
     for (topic, why) in &found.unfinished {
@@ -149,13 +148,13 @@ fn note_limits(screen: &Screen, found: &Found) {
     let unnamed: usize = by_cause.values().skip(NAMED_TOPICS_MAX).map(Vec::len).sum();
     for (why, topics) in by_cause.into_iter().take(NAMED_TOPICS_MAX) {
         screen.note(&format!(
-            "the search has stopped early in {}: {}",
+            "the search stopped early in {}: {}",
             listed(topics),
             cells::text(why.as_bytes())
         ));
     }
     if unnamed > 0 {
-        screen.note(&format!("it has also stopped early in {unnamed} more; --output json says why"));
+        screen.note(&format!("it also stopped early in {unnamed} more; --output json says why"));
     }
 }
 

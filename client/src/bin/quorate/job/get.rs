@@ -31,7 +31,7 @@ pub(super) async fn id_of_name(client: &Client, topic: &Bytes, name: &Bytes) -> 
             return Ok(id);
         }
     }
-    let usual = "only a history knows a name for long after its job has ended; see `quorate job find`";
+    let usual = "only a history keeps a name long after its job has finished; see `quorate job find`";
     let why = unknown_topic(client, topic).await.unwrap_or_else(|| usual.to_owned());
     let (topic, name) = (cells::name(topic), cells::name(name));
     Err(CliError::new(NO_JOB, format!("the topic {topic} has no job with the name {name}; {why}")))

@@ -34,7 +34,7 @@ pub(super) async fn send(
     } else if is_stored {
         screen.line(&format!("sent the message {shown} to job {}", job.id));
     } else {
-        screen.line(&format!("job {} has had the message {shown} already; nothing was added", job.id));
+        screen.line(&format!("job {} already got the message {shown}; nothing was added", job.id));
     }
     Ok(())
 }

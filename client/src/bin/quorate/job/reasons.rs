@@ -40,8 +40,7 @@ pub(super) async fn run(
     let rows = counts.iter().map(|(line, jobs)| vec![jobs.to_string(), cells::start(line, REASON_COLUMNS)]);
     screen.table(&Vec::from_iter([heading(&["jobs", "reason"])].into_iter().chain(rows.take(ROWS_MAX))));
     if counts.len() > ROWS_MAX {
-        screen
-            .note(&format!("{} rarer reasons are left out; --output json has all", counts.len() - ROWS_MAX));
+        screen.note(&format!("{} rarer reasons are omitted; --output json has all", counts.len() - ROWS_MAX));
     }
     if let Some((line, _)) = counts.first() {
         let filter = JobFilter { reason: Some(line.clone().into()), ..filter };

@@ -36,7 +36,7 @@ pub(super) async fn run(
             hints.suggest("to run the job now", "job retry", &[&job.topic, id.as_bytes()], &[]);
         }
     } else {
-        screen.line(&format!("{shown} of job {id} is open already; nothing was discarded"));
+        screen.line(&format!("{shown} of job {id} is already open; nothing was discarded"));
     }
     Ok(())
 }
@@ -44,7 +44,8 @@ pub(super) async fn run(
 fn explain(error: Error) -> CliError {
     let mut error = CliError::from(error);
     if error.exit == IN_DOUBT {
-        error.text += "; see `quorate job show` first, because a repetition may discard the next message";
+        error.text +=
+            "; see `quorate job show` first, because repeating the command may discard the next message";
     }
     error
 }

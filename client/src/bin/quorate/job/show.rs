@@ -126,7 +126,7 @@ async fn show_ended(
             print_entries(screen, entries, end);
             if let missing @ 1.. = number_in(end, "steps").unwrap_or(0).saturating_sub(entries.len() as u64) {
                 screen.note(&format!(
-                    "{missing} of its steps were not kept, or need the right to its dead letter"
+                    "{missing} of its steps were not kept, or need permission to read its dead letter"
                 ));
             }
             print_body(screen, end);
@@ -211,7 +211,7 @@ fn print_entries(screen: &Screen, entries: &[Reply], job: &Reply) {
     let has_waits = entries.iter().any(|entry| !matches!(bytes_in(entry, "kind"), b"step" | b"message"));
     let mut deliveries = items(field(job, "groups")).iter().chain([job]);
     if has_waits && deliveries.any(|delivery| number_in(delivery, "attempt") > Some(1)) {
-        screen.note("`attempt` also counts the delivery after each wait, which is no failure");
+        screen.note("`attempt` also counts the delivery after each wait, which is not a failure");
     }
 }
 

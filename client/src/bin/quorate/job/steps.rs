@@ -95,7 +95,7 @@ pub(super) async fn signal(
         Reply::Nil => return Err(no_job(client, &job.topic, &[id]).await),
         Reply::Int(0) => {
             let text = format!(
-                "job {id} has the signal {shown} already, or its time is over; see `quorate job show`"
+                "job {id} already has the signal {shown}, or the wait has timed out; see `quorate job show`"
             );
             return Err(CliError::new(REFUSED, text));
         }
@@ -103,9 +103,9 @@ pub(super) async fn signal(
         _ => screen.line(&format!("sent the signal {shown} to job {id}")),
     }
     if !is_known && !screen.is_json() {
-        screen.note("the job does not wait for this name yet; it gets the signal when it does");
+        screen.note("the job is not waiting for this name yet; the signal is stored until then");
         if has_inbox {
-            screen.note("a receive takes no signal; for the inbox, use `quorate job send`");
+            screen.note("a receive does not accept signals; for the inbox, use `quorate job send`");
         }
     }
     Ok(())

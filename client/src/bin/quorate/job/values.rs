@@ -16,7 +16,7 @@ pub(super) fn print_body(screen: &Screen, job: &Reply) {
     let size = number_in(job, "size").unwrap_or(0);
     if field(job, "body") == Some(&Reply::Nil) {
         return screen.line(&format!(
-            "\nbody, {size} bytes: too large for the history, or needs the right to its dead letter"
+            "\nbody, {size} bytes: too large for the history, or needs permission to read its dead letter"
         ));
     }
     print_start(screen, "body", bytes_in(job, "body"), size);

@@ -68,7 +68,7 @@ pub(crate) async fn run(
         return Err(CliError::new(NOT_GRANTED, text));
     };
     let Some(kept) = held.keep(ttl).await? else {
-        return Err(lost(&shown, "its lease ended before the program started"));
+        return Err(lost(&shown, "its lease expired before the program started"));
     };
     match start(args, kept.token()) {
         Ok(program) => supervise(program, kept, signals, screen, &shown).await,
@@ -116,7 +116,7 @@ async fn supervise(
     if !stops_first {
         stop_all(&mut program, screen).await;
     }
-    let text = format!("lock {name} was lost before the program ended ({status}); check its work");
+    let text = format!("lock {name} was lost before the program exited ({status}); check its work");
     Err(CliError::new(LOCK_LOST, text))
 }
 

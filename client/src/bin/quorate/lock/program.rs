@@ -87,7 +87,7 @@ impl Program {
         }
         let left = self.descendants.refresh().unwrap_or_default();
         let id = left.first().map_or(self.id, |row| row.process.id);
-        Err(format!("process {id} still runs after SIGKILL, and may belong to another user"))
+        Err(format!("process {id} is still running after SIGKILL, and may belong to another user"))
     }
 
     /// Signals each process once. What a process starts after SIGTERM is its clean-up, and is

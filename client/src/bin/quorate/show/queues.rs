@@ -54,7 +54,7 @@ pub(super) async fn show(
         {
             let topics = describe(client, selection, count + 1).await?;
             if !screen.is_json() {
-                screen.note("the rates are unknown; they need feature level 2, and the right to QSTATS");
+                screen.note("the rates are unknown; they need feature level 2, and permission for QSTATS");
             }
             topics
         }
@@ -108,7 +108,7 @@ fn suggest(hints: &Hints<'_>, topics: &[Topic]) {
     let is_repeated =
         |name: &[u8]| name.strip_suffix(DEAD_LETTERS).is_some_and(|name| failed.contains(&name));
     for name in failed.iter().filter(|name| !is_repeated(name)).take(HINTS_MAX) {
-        hints.suggest("to see why jobs have died", "job list", &[name], &[("state", b"dead")]);
+        hints.suggest("to see why jobs were dead-lettered", "job list", &[name], &[("state", b"dead")]);
     }
     let mut queues = topics.clone().filter(|topic| topic.schedule.is_none());
     if let Some(topic) = queues.clone().find(|topic| sum(topic.groups(), "delayed") > 0) {
@@ -123,7 +123,7 @@ fn suggest(hints: &Hints<'_>, topics: &[Topic]) {
         hints.suggest("to see the paused tenants", "queue tenants", &[topic.name()], &[]);
     }
     for topic in topics.filter(|topic| sum(topic.groups(), "paused") > 0).take(HINTS_MAX) {
-        hints.suggest("to end the pause", "queue resume", &[topic.name()], &[]);
+        hints.suggest("to resume", "queue resume", &[topic.name()], &[]);
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) async fn show(cluster: &mut Cluster, screen: &Screen) -> Result<ExitC
         }
     }
     if statuses.values().any(|status| field(status, "topics").is_none()) {
-        screen.note("topics are left out; they need the right to read all names");
+        screen.note("topics are omitted; they need permission to read all names");
     }
     let topics = largest_topics(statuses.values());
     if screen.is_json() {

@@ -65,7 +65,7 @@ impl<'a> Destination<'a> {
         let is_stream = |it: fs::Metadata| it.file_type().is_fifo() || it.file_type().is_char_device();
         if path == "-" || path == "/dev/stdout" || path.metadata().is_ok_and(is_stream) {
             let text =
-                "is no file or directory; to write the backup to standard output, give --stdout instead";
+                "is not a file or directory; to write the backup to standard output, give --stdout instead";
             Err(CliError::usage(format!("{} {text}", path.display())))
         } else if keep.is_some() || path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
             series::prepare(path).map(|()| Self::Directory { path, keep })

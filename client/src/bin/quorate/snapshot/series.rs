@@ -51,7 +51,7 @@ pub(super) fn claim(directory: &Path, head: &Head, ids: &[&str]) -> Result<(), C
     let new: Vec<&str> = ids.iter().copied().filter(|id| !known.contains(id)).collect();
     if new.len() == ids.len() && !known.is_empty() {
         let text = format!(
-            "{} belongs to another cluster with the same id, or to this one before it was founded again; \
+            "{} belongs to another cluster with the same id, or to this one before it was recreated; \
              choose another directory, or move its backups away and delete {}; nothing was saved",
             directory.display(),
             path.display()

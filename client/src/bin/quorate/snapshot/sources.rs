@@ -97,7 +97,7 @@ impl Sources {
 
     /// Makes a node write new snapshots of all its shards, and keeps the connection to copy them.
     async fn prepare(&mut self, node: u64) -> Result<(), Error> {
-        self.progress.wait(format!("node {node} writes its snapshots"));
+        self.progress.wait(format!("node {node} is writing its snapshots"));
         let mut contact = match self.ready.remove(&node) {
             Some(source) => source.contact,
             None => self.unused.remove(&node).expect("a holder is ready or unused")?,
