@@ -49,7 +49,7 @@ func (r *appRun) whyNotAlive() string {
 		return "the app has failed"
 	}
 	if count := r.slots.overrunCount.Load(); count > overrunsMax {
-		return fmt.Sprintf("%d handlers still run after their time limits", count)
+		return fmt.Sprintf("%d handlers are still running past their time limits", count)
 	}
 	return ""
 }
@@ -65,7 +65,7 @@ func (r *appRun) whyNotReady(ctx context.Context) string {
 	defer cancel()
 	_, err := r.client.send(ctx, &request{words: []string{"QINFO", r.workers[0].topic}, lane: leaseLane})
 	if err != nil && codeOf(err) != "NOPERM" {
-		return "the cluster does not answer: " + detail(err)
+		return "the cluster is not responding: " + detail(err)
 	}
 	return ""
 }

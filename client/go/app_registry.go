@@ -47,14 +47,14 @@ func (r *registry) workers(client *Client, o RunOptions) (selected []*workerCont
 	}
 	for _, topic := range o.Only {
 		if !hasHandler[topic] {
-			return nil, invalid("Only names the task %q, but the app has no handler for it", topic)
+			return nil, invalid("the Only option lists the task %q, but the app has no handler for it", topic)
 		}
 	}
 	if len(r.handlers) == 0 {
 		return nil, invalid("the app has no handler; call AddHandler before it runs")
 	}
 	if len(selected) == 0 {
-		return nil, invalid("Only names no task; pass nil to run all")
+		return nil, invalid("the Only option is empty; pass nil to run all")
 	}
 	return selected, nil
 }

@@ -69,7 +69,7 @@ func TestAnAppRefusesBadInputAtItsStart(t *testing.T) {
 	app := appOf(repeatX, mails)
 	for text, options := range map[string]quorate.RunOptions{
 		`the task "orders"`: {Only: []string{"orders"}},
-		"names no task":     {Only: []string{}},
+		"option is empty":   {Only: []string{}},
 		"is negative":       {Concurrency: -1},
 		`such as ":8080"`:   {HealthAddress: "8080"},
 	} {

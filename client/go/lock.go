@@ -101,7 +101,7 @@ func (l *Lock) release(ctx context.Context) error {
 	}
 	c.locks.remove(l)
 	if l.job != nil && l.job.tx.length() > l.txLength {
-		l.job.worker.warnOnce("job.Tx was written under a lock that ends before the commit; use job.Lock")
+		l.job.worker.warnOnce("job.Tx was written under a lock that is released before the commit; use job.Lock")
 	}
 	words := []string{"UNLOCK", l.name, "OWNER", l.owner, "TOKEN", decimal(l.token)}
 	if loss == nil {
@@ -113,7 +113,7 @@ func (l *Lock) release(ctx context.Context) error {
 			if wasHeld || r.mayHaveRun {
 				return nil
 			}
-			return fmt.Errorf("%w: its lease has ended, or another client has removed it", ErrLockLost)
+			return fmt.Errorf("%w: its lease expired, or another client released it", ErrLockLost)
 		}
 	}
 	// Leases stand still in an outage, so the cluster may also still have a lost lock.

@@ -72,5 +72,5 @@ func TestAGoexitInOnOutcomeIsLoggedAndFreesTheSlot(t *testing.T) {
 		job.OnOutcome(func(error) { runtime.Goexit() })
 		return nil
 	})
-	equal(t, log.count("has called runtime.Goexit"), 1)
+	equal(t, log.count("callback called runtime.Goexit"), 1)
 }

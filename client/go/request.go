@@ -265,7 +265,7 @@ func (c *Client) attempt(ctx context.Context, r *request, cn *conn) (reply any, 
 				cn.command("CANCEL", decimal(int64(x.frame.ID)))
 			}
 		}
-		return nil, fmt.Errorf("%s has not answered", c.target.addresses[cn.node])
+		return nil, fmt.Errorf("%s did not respond", c.target.addresses[cn.node])
 	}
 	if x.err != nil {
 		code := codeOf(x.err)

@@ -94,7 +94,7 @@ func (c *Client) readSchedule(ctx context.Context, key string) (s storedSchedule
 	reply, err := c.send(ctx, read("GETV", key).shared())
 	state := keyState(reply)
 	if state.Version != 0 && (json.Unmarshal(state.Value, &s) != nil || s.Next == 0) {
-		err = invalid("the key %q has no schedule; delete it", key)
+		err = invalid("the key %q holds something other than a schedule; delete it", key)
 	}
 	return s, state.Version, err
 }
@@ -171,7 +171,7 @@ func scheduledBody[T any](c codec, s Schedule) (func(due time.Time) string, erro
 	}
 	stored, err := encodeBody(c, subject{use: asBody}, body)
 	if len(stored) > bodyBytesMax {
-		err = fmt.Errorf("%w: the body of the schedule %q may have 8 MiB", ErrTooLarge, s.Name)
+		err = fmt.Errorf("%w: the body of the schedule %q exceeds the limit of 8 MiB", ErrTooLarge, s.Name)
 	}
 	return func(time.Time) string { return stored }, err
 }

@@ -132,7 +132,7 @@ func (s *topicSetup) set(ctx context.Context) error {
 	case hasCause(err, CauseNeedsLevel):
 		return lackingLevel("a task", 6)
 	case codeOf(err) == "NOPERM":
-		const advice = "%w; to set up the task's topic, let an admin run: quorate QSET '%s' %s"
+		const advice = "%w; to set up the task's topic, ask an admin to run: quorate QSET '%s' %s"
 		return fmt.Errorf(advice, err, strings.ReplaceAll(s.topic, "'", `'\''`), strings.Join(options, " "))
 	}
 	return err
@@ -151,7 +151,7 @@ func (s *topicSetup) warnOfHistory(history any) {
 	case events == 0 && s.hasHistory:
 		text = "keeps no history, because an operator has switched it off; results stay in memory instead"
 	case events > 0 && events < eventsMax:
-		text = fmt.Sprintf("may lose results before Keep is over: its history holds only %d events", events)
+		text = fmt.Sprintf("may lose results before Keep has elapsed: its history holds only %d events", events)
 	default:
 		return
 	}

@@ -70,14 +70,14 @@ func (d declaration) check() error {
 		return invalid("the topic of a task must not end with .dlq; use NewTopic for dead letters")
 	}
 	if d.keep < time.Millisecond || d.keep > delayMax {
-		return invalid("the task %q has a Keep of %v; give it 1 ms to 400 days, as long as its senders retry", d.topic, d.keep)
+		return invalid("the task %q has a Keep of %v; use 1 ms to 400 days, at least as long as its senders retry", d.topic, d.keep)
 	}
 	return nil
 }
 
 func (d declaration) publishOptions(o PublishOptions) (PublishOptions, error) {
 	if o.ID != "" || o.ResultTTL != 0 {
-		return o, invalid("a job of the task %q can have no ID or ResultTTL; use Name and TaskOptions.Keep", d.topic)
+		return o, invalid("a job of the task %q cannot have an ID or ResultTTL; use Name and TaskOptions.Keep", d.topic)
 	}
 	o.ResultTTL = d.keep // For workers that do not know the task.
 	return o, d.check()
@@ -85,7 +85,7 @@ func (d declaration) publishOptions(o PublishOptions) (PublishOptions, error) {
 
 func (d declaration) workOptions(o WorkOptions) (WorkOptions, error) {
 	if o.Group != "" {
-		return o, invalid("a worker of the task %q can have no Group; use NewTopic for further groups", d.topic)
+		return o, invalid("a worker of the task %q cannot have a Group; use NewTopic for additional groups", d.topic)
 	}
 	o.Grace = cmp.Or(o.Grace, taskGrace)
 	o.ResultsInHistory = d.hasHistory

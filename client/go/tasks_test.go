@@ -118,7 +118,7 @@ func TestATaskRefusesWrongOptionsAndValuesAtLevel6(t *testing.T) {
 	for _, options := range []quorate.PublishOptions{{ID: "a"}, {ResultTTL: day}} {
 		is(t, errOf(task.Submit(ctx, 1, &options)), quorate.ErrInvalid, "use Name")
 	}
-	is(t, task.Work(ctx, repeatX, &quorate.WorkOptions{Group: "audit"}), quorate.ErrInvalid, "no Group")
+	is(t, task.Work(ctx, repeatX, &quorate.WorkOptions{Group: "audit"}), quorate.ErrInvalid, "cannot have a Group")
 	is(t, task.Work(ctx, repeatX, &quorate.WorkOptions{Schedules: []quorate.Schedule{{Name: "a", Every: day}}}), quorate.ErrInvalid, "needs a Body")
 	is(t, errOf(task.Handle(1).Send(ctx, 7, nil)), quorate.ErrInvalid, "takes a string")
 	is(t, task.SendTx(new(quorate.Tx), 1, (*string)(nil), nil), quorate.ErrInvalid, "null")

@@ -40,7 +40,7 @@ func throttleWords(rate int, per time.Duration, maxLeased int) ([]string, error)
 		return nil, invalid("RatePer needs Rate")
 	}
 	if min(rate, maxLeased) < -1 {
-		return nil, invalid("Rate or MaxLeased is below -1, which ends the limit")
+		return nil, invalid("Rate or MaxLeased is below -1; use -1 to remove the limit")
 	}
 	words := with(nil, rate > 0, "RATE", decimal(rate), millis(cmp.Or(per, time.Second)))
 	words = with(words, rate < 0, "RATE", "OFF")

@@ -48,7 +48,7 @@ func parseURL(text string) (target, error) {
 	end := strings.IndexAny(rest+"/", "/?#")
 	tail, prefersLeader := strings.CutSuffix(rest[end:], "?prefer=leader")
 	if preferPattern.MatchString(tail) {
-		return t, errors.New("has a wrong option: prefer has only one value, as in ?prefer=leader")
+		return t, errors.New("has an invalid option: prefer has only one value, as in ?prefer=leader")
 	}
 	path := pathPattern.FindStringSubmatch(tail)
 	if path == nil {

@@ -150,7 +150,7 @@ func TestAClientWarnsOnceOfEachKindOfLoss(t *testing.T) {
 		must(topic.Publish(ctx, parcel{Inner: &parcel{secret: i + 1}}, nil))
 	}
 	equal(t, log.count(lossWarning), 2)
-	equal(t, log.count("at .Text, a string is no UTF-8"), 1)
+	equal(t, log.count("at .Text, a string is not valid UTF-8"), 1)
 	equal(t, log.count("at .Inner, the field secret of a quorate_test.parcel is not exported"), 1)
 	equal(t, log.count("password"), 0)
 }

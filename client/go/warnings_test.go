@@ -48,7 +48,7 @@ func TestAWaitWithAnUnsentMessageWarnsOnceAtLevel5(t *testing.T) {
 			}
 			return errOf(quorate.WaitFor[any](ctx, job.Delivery, "approval", time.Hour))
 		})
-		for _, text := range []string{"sent only when the job ends", "quorate.Step(", "approval", "message_for=mails"} {
+		for _, text := range []string{"sent only when the job finishes", "quorate.Step(", "approval", "message_for=mails"} {
 			equal(t, []any{kind, text, log.count(text)}, []any{kind, text, warnings})
 		}
 	}
@@ -100,5 +100,5 @@ func TestTheWorkerOfATaskWarnsUntilTheClusterIsAtLevel6(t *testing.T) {
 	defer stop()
 	handler := func(context.Context, *quorate.Job[int]) (any, error) { return nil, nil }
 	go quorate.DefineTask[int, any]("jobs", forADay).On(q).Work(running, handler, nil)
-	eventually(t, func() bool { return log.count("the worker of a task takes no job yet") == 1 })
+	eventually(t, func() bool { return log.count("the worker of a task cannot take jobs yet") == 1 })
 }

@@ -44,7 +44,7 @@ func (c consumer) acknowledge(receipts []string) {
 	if settled, err := asCount(c.client.send(context.Background(), r)); err != nil {
 		c.client.log().Warn("quorate: jobs may run again", "topic", c.topic, "count", count, "error", err)
 	} else if settled < count && !r.mayHaveRun {
-		const text = "quorate: jobs were acknowledged too late: they were removed, or their leases had ended"
+		const text = "quorate: jobs were acknowledged too late: they were removed, or their leases had expired"
 		c.client.log().Warn(text, "topic", c.topic, "count", count-settled)
 	}
 }
@@ -66,7 +66,7 @@ func (c *Client) nack(to source, row any, n rules.Nack) error {
 	atLevel4 := func() error {
 		reply, err := call[wire.Map](ctx, c, cleanup(append(nackWords(to, row, n), "FULL")...))
 		if reply.Int("dropped") == 1 {
-			warn("a job will be dropped, because its TTL ends before it can run again; " +
+			warn("a job will be dropped, because its TTL expires before it can run again; " +
 				"to keep such jobs as dead letters, set TopicSettings.OnExpiry to OnExpiryDead")
 		}
 		return err

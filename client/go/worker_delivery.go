@@ -201,7 +201,7 @@ func (d *Delivery) finish(o rules.Outcome) {
 	if nack := rules.NackFor(o, d.Attempt, o.IsFailure() && l.isAmongDeadLetters(), rand.Float64()); nack != nil {
 		d.progress.keep(context.Background())
 		if err := l.client.nack(l.source, l.row, *nack); err != nil {
-			l.log().WarnContext(l.logContext(), "quorate: cannot return a job, so it waits for the end of its lease", "error", err)
+			l.log().WarnContext(l.logContext(), "quorate: cannot return a job, so it waits until its lease expires", "error", err)
 		}
 	}
 	l.end(nil)
@@ -218,9 +218,9 @@ func (d *Delivery) wake(chosen error) {
 	d.worker.woken.Store(d.ID, nil)
 	_, err := d.worker.client.send(context.Background(), cleanup("QRETRY", d.Topic, decimal(d.ID)))
 	if err != nil {
-		d.lease.log().WarnContext(d.lease.logContext(), "quorate: a job waits, although its handler has a mistake", "error", chosen)
+		d.lease.log().WarnContext(d.lease.logContext(), "quorate: a job waits, although its handler has a bug", "error", chosen)
 	} else {
-		d.lease.log().WarnContext(d.lease.logContext(), "quorate: a job will run again, because its handler went on while a wait began", "error", chosen)
+		d.lease.log().WarnContext(d.lease.logContext(), "quorate: a job will run again, because its handler kept running while a wait started", "error", chosen)
 	}
 }
 
@@ -247,9 +247,9 @@ func (d *Delivery) callListener(listener func(error), err error) {
 		hasReturned := false
 		defer func() {
 			if cause := recover(); cause != nil {
-				d.lease.log().ErrorContext(d.lease.logContext(), "quorate: a function of OnOutcome has panicked", "panic", cause)
+				d.lease.log().ErrorContext(d.lease.logContext(), "quorate: an OnOutcome callback panicked", "panic", cause)
 			} else if !hasReturned {
-				d.lease.log().ErrorContext(d.lease.logContext(), "quorate: a function of OnOutcome has called runtime.Goexit")
+				d.lease.log().ErrorContext(d.lease.logContext(), "quorate: an OnOutcome callback called runtime.Goexit")
 			}
 		}()
 		listener(err)
@@ -285,7 +285,7 @@ func (d *Delivery) admit() error {
 	}
 	switch count := d.refusals.Add(1); {
 	case count == refusalsMax:
-		d.lease.log().ErrorContext(d.lease.logContext(), "quorate: the handler of a job goes on after its delivery has ended; "+
+		d.lease.log().ErrorContext(d.lease.logContext(), "quorate: the handler of a job is still running after its delivery has ended; "+
 			"a loop probably catches every error. Return ErrSuspended and the errors of steps")
 		d.giveUp(handlerEnd{err: err, loss: fmt.Errorf("%w: %w", ErrJobLost, contextCause{err}), loops: true})
 	case count >= endlessRefusals:

@@ -15,7 +15,7 @@ func (d *Delivery) warnIfLate(what string) {
 // checkUnsent reports a job that may wait for the answer to a request that it has not sent.
 func (d *Delivery) checkUnsent(wait error) {
 	if topic := d.tx.firstRecipient(); topic != "" {
-		const text = "a job waits, but job.Tx has a message that is sent only when the job ends. " +
+		const text = "a job waits, but job.Tx has a message that is sent only when the job finishes. " +
 			"To send it before the wait, add it inside a step: " +
 			`quorate.Step(ctx, job.Delivery, "send", func(ctx context.Context) (any, error) { ` +
 			"return nil, topic.PublishTx(ctx, job.Tx(), body, nil) })"
@@ -28,7 +28,7 @@ func (d *Delivery) checkOwnName(topic string, id int64) {
 	// A dead letter holds its name in the topic where it has died.
 	if id == d.ID && topic == cmp.Or(orZero(d.DeadLetter).Topic, d.Topic) {
 		const text = "a job publishes a job with its own name, which is a duplicate, so nothing is stored. " +
-			"Give each successor a name of its own, for example with the number of its round"
+			"Give each successor a unique name, for example with a sequence number"
 		d.worker.warnOnce(text, "job", d.ID, "name", d.Name)
 	}
 }

@@ -26,7 +26,7 @@ func (o overruns) note(event slotEvent) {
 		delete(o, d)
 	case event.isOverrun:
 		if o[d] = struct{}{}; len(o) == overrunsMax+1 {
-			d.lease.client.log().Warn("quorate: many handlers still run after the end of their context", "topic", d.lease.topic)
+			d.lease.client.log().Warn("quorate: many handlers are still running after their context was cancelled", "topic", d.lease.topic)
 		}
 	}
 }
@@ -210,9 +210,9 @@ func (w *workerRun) waitForLevel(ctx context.Context) error {
 		}
 		if time.Since(warnedAt) > time.Minute {
 			warnedAt = time.Now()
-			text := "quorate: a strict worker takes no job yet"
+			text := "quorate: a strict worker cannot take jobs yet"
 			if w.task != nil {
-				text = "quorate: the worker of a task takes no job yet"
+				text = "quorate: the worker of a task cannot take jobs yet"
 			}
 			c.log().Warn(text, "topic", w.topic, "error", err)
 		}

@@ -113,7 +113,7 @@ func (t *Task[T, R]) spawn(ctx context.Context, parent *Delivery, names []string
 				return outgoing{}, s.guard.reject("the child %q has the option Name; leave it out, because Spawn publishes a child once", names[at])
 			}
 			if o.Unique != "" && t.task != nil {
-				return outgoing{}, invalid("the child %q has the option Unique; leave it out, or use SubmitTx for a job that is no child", names[at])
+				return outgoing{}, invalid("the child %q has the option Unique; leave it out, or use SubmitTx for a job that is not a child", names[at])
 			}
 			message, err := t.outgoing(bodies[at], o)
 			if err != nil || parent.lease.task == nil {

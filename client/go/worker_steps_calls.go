@@ -154,7 +154,7 @@ func (s *stepCalls) step(ctx context.Context, name string, work func(context.Con
 		o.IsProvisional = ctx.Err() == context.Canceled && isCancellation(ctx, err)
 		return nil, s.guard.decide(&o)
 	}
-	d.lease.log().WarnContext(ctx, "quorate: a step has failed for good", "step", name, "error", err)
+	d.lease.log().WarnContext(ctx, "quorate: a step has failed permanently", "step", name, "error", err)
 	s.store.noteFailure(name, o.Reason)
 	if wasCancelled {
 		return nil, rejection(fmt.Errorf("%w: %q has failed: %w", ErrStepFailed, name, err))

@@ -74,7 +74,7 @@ func Start(t testing.TB, flags ...string) string {
 		isOver := running.Err() != nil || time.Now().After(deadline)
 		text, _ := os.ReadFile(log.Name())
 		if isOver {
-			t.Fatalf("%s has not started:\n%s", program, text)
+			t.Fatalf("%s failed to start:\n%s", program, text)
 		}
 		if match := started.FindSubmatch(text); match != nil {
 			return "quorate://" + string(match[1])

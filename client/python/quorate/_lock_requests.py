@@ -95,7 +95,7 @@ class LockRequester:
             with self._transport.runtime.mutex:
                 self._check_job()
                 if owners.holds(holder):
-                    raise UsageError(f"this owner holds the lock {shown(holder[0])!r} already")
+                    raise UsageError(f"this owner already holds the lock {shown(holder[0])!r}")
                 if not owners.is_busy(holder):
                     return True
                 now, is_waiting = clock(), _is_waiting(owners.call_of(holder))

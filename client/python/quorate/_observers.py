@@ -92,7 +92,7 @@ async def changes(
             except UnavailableError as error:
                 if clock() >= until:
                     raise
-                log.warning("cannot follow %r, and will try again: %s", shown(read[1]), error)
+                log.warning("cannot observe %r, and will try again: %s", shown(read[1]), error)
                 continue
             state, revision = decode(reply)
             if state == known and clock() >= until:

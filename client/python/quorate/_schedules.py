@@ -121,7 +121,7 @@ def next_time(rule: Rule, after_ms: int) -> int:
                 return time_ms
     except CronSimError as error:
         raise UsageError(f"the cron expression {rule['cron']!r} is invalid: {error}") from None
-    raise UsageError(f"the cron expression {rule['cron']!r} has no further time")
+    raise UsageError(f"the cron expression {rule['cron']!r} has no next run")
 
 
 def _times(cron: str, after: datetime) -> Iterator[datetime]:
@@ -203,12 +203,12 @@ class Plan:
 
     def __post_init__(self) -> None:
         if {tag_of(self.key), tag_of(topic_name(self.ticks))} != {tag_of(topic_name(self.topic))}:
-            raise UsageError("a topic with a schedule needs a proper {tag}, or a name without braces")
+            raise UsageError("a topic with a schedule needs a valid {tag}, or a name without braces")
         # The key is three bytes longer, and may be four.
         if (excess := len(self.ticks) - _TOPIC_BYTES_MAX) > 0:
             raise TooLargeError(f"TOOBIG shorten the schedule's name or topic by {excess} bytes", "TOOBIG")
         if (size := len(self.body or b"")) > _BODY_BYTES_MAX:
-            raise TooLargeError(f"TOOBIG the schedule's body has {size} bytes; it may have 8 MiB", "TOOBIG")
+            raise TooLargeError(f"TOOBIG the schedule's body has {size} bytes; the limit is 8 MiB", "TOOBIG")
 
     @property
     def key(self) -> bytes:
@@ -367,4 +367,4 @@ def _parse(value: bytes | None) -> tuple[Rule | None, int]:
             raise ValueError
         return rule, int(state["next"])
     except (ValueError, TypeError, KeyError):
-        raise UsageError("the key of the schedule has a value of another kind; delete it") from None
+        raise UsageError("the key of the schedule holds something other than a schedule; delete it") from None

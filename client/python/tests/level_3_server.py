@@ -60,7 +60,7 @@ class ReleasedServerTest(NodeTest):
         self.assertRaisesRegex(quorate.RefusedError, "needs feature level 4", worker.run_until_empty)
         with self.assertLogs("quorate", "WARNING") as logs, worker.running():
             poll("a warning", lambda: logs.output)
-        self.assertRegex(logs.output[0], "takes no job yet: .*needs feature level 4")
+        self.assertRegex(logs.output[0], "cannot take jobs yet: .*needs feature level 4")
         self.assertEqual([message.attempt for message in self.q.fetch("jobs")], [1])
 
 

@@ -76,7 +76,7 @@ class ApplicationsTest(NodeTest):
 
     def test_a_missing_or_failing_program_is_named(self):
         self.assertRaisesRegex(quorate.UsageError, "QUORATE_SERVER_BINARY", Node, server="no-such-program")
-        self.assertRaisesRegex(quorate.UnavailableError, "false has not started", Node, server="false")
+        self.assertRaisesRegex(quorate.UnavailableError, "false failed to start", Node, server="false")
 
     def test_the_node_ends_with_a_killed_test(self):
         with tempfile.TemporaryDirectory() as directory:

@@ -197,7 +197,7 @@ class TaskJobTest(TaskTest):
         self.assertEqual(records, [("ERROR", quorate.Retry, b"7")])
 
     def test_unique_goes_neither_with_a_name_nor_in_a_spawn(self) -> None:
-        self.assertRaisesRegex(quorate.UsageError, "either name", self.jobs.submit, 1, name="a", unique="a")
+        self.assertRaisesRegex(quorate.UsageError, "both name", self.jobs.submit, 1, name="a", unique="a")
         self.assertEqual([self.jobs.submit(body, unique="a").duplicate for body in (1, 2)], [False, True])
         worker = self.jobs.worker()(lambda job: job.spawn("child", self.task, 1, unique="a"))
         with self.assertLogs("quorate"):

@@ -122,7 +122,7 @@ class OverlapTest(EndingTest):
         with self.assertLogs("quorate") as logs:
             self.run_async(handler)
         self.assertEqual(handle.info().waits_for, "signal")
-        self.assertRegex("".join(logs.output), "waits, although its handler has a mistake: .*timeout=")
+        self.assertRegex("".join(logs.output), "waits, although its handler has a bug: .*timeout=")
         self.assertNotIn("rejected", "".join(logs.output))
 
     def test_results_without_a_join_show_join(self) -> None:
@@ -194,7 +194,7 @@ class CancellationTest(EndingTest):
             self.run_async(handler)
         self.assertRegex(handle.result(PATIENCE), "'hotel' was cancelled")
         self.assertEqual((undone, len(logs.output)), ([2], 1))
-        self.assertRegex(logs.output[0], "the step 'hotel' of .* has failed for good")
+        self.assertRegex(logs.output[0], "the step 'hotel' of .* has failed permanently")
 
     @needs_task_groups
     def test_the_error_that_has_cancelled_a_step_decides(self) -> None:

@@ -289,7 +289,7 @@ class SafetyTest(TaskTest):
             "quorate.Task, not str": lambda: self.q.task(self.name),
             "no option 'id'": lambda: self.jobs.submit(1, id="a"),
             "name must be a str": lambda: self.jobs.submit(1, name=7),
-            "no valid str": lambda: self.jobs.job(1).send(7),
+            "no valid str: expected str, got int": lambda: self.jobs.job(1).send(7),
             "cannot be None": lambda: self.q.task(self.declare(message=Any)).job(1).send(None),
             "dead letters": lambda: self.declare(".dlq"),
             "AsyncClient": lambda: self.jobs.worker()(asyncio.sleep),

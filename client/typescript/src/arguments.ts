@@ -63,7 +63,7 @@ export function checkFunction(what: string, value: unknown): void {
 
 export function count(what: string, value: number): number {
   if (Number.isSafeInteger(value) && value >= 1) return value;
-  throw new UsageError(`${what} must be a whole number from 1 on, not ${value}`);
+  throw new UsageError(`${what} must be a positive integer, not ${value}`);
 }
 
 /** Like each id in a reply, the result is a `bigint` if a number cannot hold it. */
@@ -124,7 +124,7 @@ export function addLimit(words: Word[], name: string, what: string, limit: numbe
 export function addRate(words: Word[], rate: TopicOptions["rate"]): void {
   if (rate === false) words.push("RATE", "OFF");
   else if (rate?.length === 2)
-    words.push("RATE", String(count("rate", rate[0])), String(positiveMillis("the time of rate", rate[1])));
+    words.push("RATE", String(count("rate", rate[0])), String(positiveMillis("the period of rate", rate[1])));
   else if (rate !== undefined) throw new TypeError("rate must be [deliveries, milliseconds] or false");
 }
 
@@ -134,8 +134,8 @@ export function addHistory(words: Word[], history: TopicOptions["history"]): voi
   if (!Array.isArray(history) || history.length !== 2) {
     throw new TypeError("history must be [events, milliseconds], such as [100_000, 86_400_000], or false");
   }
-  const events = count("the events of history", history[0]);
-  words.push("HISTORY", String(events), String(positiveMillis("the time of history", history[1])));
+  const events = count("the event limit of history", history[0]);
+  words.push("HISTORY", String(events), String(positiveMillis("the retention of history", history[1])));
 }
 
 export function fenceWords(fence: Fence): Word[] {

@@ -695,8 +695,7 @@ export class Client {
   async submit(topic: string, body: unknown, options: SubmitOptions = {}): Promise<JobHandle> {
     checkSubmit(options);
     const askedMs = positiveMillis("resultTtl", options.resultTtl ?? LIFETIME_MS);
-    if (askedMs > LIFETIME_MAX_MS)
-      this.#transport.warn(`resultTtl is cut to its limit of ${LIFETIME_MAX_MS} ms`);
+    if (askedMs > LIFETIME_MAX_MS) this.#transport.warn(`resultTtl is capped at ${LIFETIME_MAX_MS} ms`);
     const lifetime = String(Math.min(askedMs, LIFETIME_MAX_MS));
     // A handler may pass on the headers of its own job. They count unless it gives resultTtl.
     const isGiven = options.headers?.[RESULT_HEADER] !== undefined;

@@ -251,7 +251,7 @@ export class LockTable {
   async #reserveOwner(claim: Claim): Promise<void> {
     const name = JSON.stringify(claim.name);
     if (this.#holdsOrAwaits(claim)) {
-      throw new UsageError(`this owner holds or awaits the lock ${name} already`);
+      throw new UsageError(`this owner already holds or awaits the lock ${name}`);
     }
     this.#claims.add(claim);
     await this.untilReturned(claim, claim);

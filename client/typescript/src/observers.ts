@@ -103,7 +103,7 @@ export async function* changes<T>(
       } catch (error) {
         if (!(error instanceof UnavailableError) || signal?.aborted) throw error;
         const name = JSON.stringify(read[1].toString());
-        transport.warn(`cannot follow ${name}, and will try again: ${messageOf(error)}`);
+        transport.warn(`cannot observe ${name}, and will try again: ${messageOf(error)}`);
       }
     }
   }

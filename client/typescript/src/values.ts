@@ -39,7 +39,7 @@ export interface Encoded {
 export function encodeBody(body: unknown, isJson: boolean | undefined, isExact: boolean): Encoded {
   if (isJson) return { word: toJson(body, isExact), changes: findChanges(body, isExact) };
   const isBroken = typeof body === "string" && LONE_SURROGATE.test(body);
-  const changes = isBroken ? [{ kind: "a text with half of a surrogate pair", path: "" }] : [];
+  const changes = isBroken ? [{ kind: "a string with half of a surrogate pair", path: "" }] : [];
   return { word: word(body as Value), changes };
 }
 

@@ -11,7 +11,8 @@ const HOUR = 3_600_000;
 const ignore = () => {};
 const never = () => new Promise(ignore);
 const messages = (warnings) => warnings.map(([message]) => message.replace(/job \d+ of "[^"]*"/, "JOB"));
-const LOOP = /^the handler of JOB goes on after its delivery has ended; a loop probably catches every error/;
+const LOOP =
+  /^the handler of JOB is still running after its delivery has ended; a loop probably catches every error/;
 
 /** Runs one job until it no longer is ready, and returns its handle. */
 async function runJob(q, topic, handler, options) {
@@ -124,7 +125,7 @@ nodeTest(
       assert.equal((await q.job(name, handle.id).info()).waitsFor, "signal");
       assert.match(
         messages(warnings.splice(0)).join("|"),
-        /^JOB waits, although its handler has a mistake: [^|]+$/,
+        /^JOB waits, although its handler has a bug: [^|]+$/,
       );
     }
   },
@@ -181,7 +182,7 @@ nodeTest("a timeout inside a step lets the undo run", async ({ q, name, warnings
     }
   });
   assert.equal(await handle.result(), "TimeoutError");
-  assert.deepEqual(messages(warnings), ['the step "hotel" of JOB has failed for good']);
+  assert.deepEqual(messages(warnings), ['the step "hotel" of JOB has failed permanently']);
 });
 
 nodeTest("safety: a step that loses a race commits nothing", async ({ q, name, warnings }) => {

@@ -29,7 +29,7 @@ nodeTest("resultsInHistory waits for level 6", async ({ name, open, warnings }) 
   const q = await open(await level5Url());
   const handle = await q.submit(name, "");
   void q.worker(name, () => 1, { resultsInHistory: true }).run();
-  assert.match((await poll("the warning", () => warnings[0]))[0], /takes no job yet.* level 6/);
+  assert.match((await poll("the warning", () => warnings[0]))[0], /cannot take jobs yet.* level 6/);
   const { state, failures } = await handle.info();
   assert.deepEqual([state, failures], ["ready", 0]);
 });

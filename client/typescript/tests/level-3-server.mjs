@@ -60,7 +60,7 @@ for (const [kind, url] of [
     const worker = q.worker(name, () => {});
     worker.run();
     const [warning] = await poll("a warning", () => warnings[0]);
-    assert.match(warning, /takes no job yet: .*needs feature level 4/);
+    assert.match(warning, /cannot take jobs yet: .*needs feature level 4/);
     await assert.rejects(worker.runUntilEmpty(), /^RefusedError: .*needs feature level 4/);
     await worker.stop();
     assert.equal((await q.fetch(name))[0].attempt, 1);

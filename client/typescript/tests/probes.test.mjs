@@ -59,7 +59,7 @@ nodeTest("the probes of a bundle answer beside a blocked event loop", async ({ t
   await q.publish(name, 1);
   assert.equal(await child.line(), "blocked");
   assert.equal(await probe(address, "/livez"), "200 ok");
-  assert.equal(await probe(address, "/readyz"), "503 the event loop does not answer");
+  assert.equal(await probe(address, "/readyz"), "503 the event loop is not responding");
   await until(address, "/livez", "503 the event loop is blocked beyond the time limit of a job");
   child.stdin.write("x");
   await until(address, "/readyz", "200 ok");
@@ -75,7 +75,7 @@ nodeTest("abandoned handlers fail the probe, and take the slots", async ({ q, na
   await q.publishMany(name, Array(40).fill(1));
   const app = new App().handler(defineTask(name, { keep: 1000 }), hang, { timeLimit: 1 });
   void app.run(q, { concurrency: 2, healthAddress });
-  await until(healthAddress, "/livez", "503 34 handlers still run after their time limits");
+  await until(healthAddress, "/livez", "503 34 handlers are still running past their time limits");
   await poll("the other jobs return", async () => (await q.call("QINFO", [name])).ready === 6);
   for (const end of ends) end();
   await poll("all jobs have run", async () => (await stored()) === 0);

@@ -182,7 +182,7 @@ test("equal rules are stored alike, and a wrong one is refused at once", () => {
   }
   for (const [options, message] of [
     [{ cron: "61 * * * *" }, /minute/],
-    [{ cron: "0 0 30 2 *" }, /no further time/],
+    [{ cron: "0 0 30 2 *" }, /no next run/],
     [{ cron: "0 0 ? * *" }, /not supported/],
     [{ cron: "0 0 3 * * *" }, /five fields/],
     [{ cron: "* * * * *", timezone: "Mars" }, /time zone/],

@@ -253,7 +253,7 @@ nodeTest("wrong arguments for jobs change nothing", async ({ q, name, stored }) 
   await assert.rejects(q.submit(name, "", { headers: new Map() }), TypeError);
   await assert.rejects(q.submit(name, "", { headers: { a: "x".repeat(9000) } }), { name: "TooLargeError" });
   await assert.rejects(q.submit(name, "", { resultTtl: 0 }), /resultTtl/);
-  await assert.rejects(q.submit("a{}", ""), /proper \{tag\}/);
+  await assert.rejects(q.submit("a{}", ""), /valid \{tag\}/);
   for (const rate of [5, [0, 1], [1, 0], null])
     await assert.rejects(q.configureTopic(name, { rate }), /rate must/);
   assert.equal(await stored(), 0);

@@ -392,8 +392,8 @@ nodeTest("unique merges the jobs that have not started", async ({ q, name }) => 
   const second = await tasks.submit(2, { unique: "7" });
   assert.deepEqual([first.duplicate, second.duplicate, second.id], [false, true, first.id]);
   assert.deepEqual(await q.commit(new Transaction().submit(task, 3, { unique: "7" })), [first.id]);
-  await assert.rejects(tasks.submit(1, { unique: "7", name: "7" }), /name excludes unique; use/);
-  assert.throws(() => new Transaction().submit(task, 1, { unique: "7", name: "7" }), /name excludes/);
+  await assert.rejects(tasks.submit(1, { unique: "7", name: "7" }), /both name and unique; use/);
+  assert.throws(() => new Transaction().submit(task, 1, { unique: "7", name: "7" }), /both name/);
   await tasks
     .worker(async (job) => {
       await assert.rejects(job.spawn("child", task, 1, { unique: "7" }), /use job.transaction.submit/);

@@ -195,7 +195,7 @@ nodeTest("the transaction of a job takes no late write and no second commit", as
 nodeTest("an error that needs a person ends the worker", async ({ q, name }) => {
   const worker = q.worker(name, () => {}, { group: "missing" });
   await assert.rejects(worker.run(), { code: "NOGROUP" });
-  await assert.rejects(worker.run(), /started before/);
+  await assert.rejects(worker.run(), /already started/);
   assert.throws(() => q.worker(name, { concurrency: 2 }, () => {}), /handler must be a function/);
   assert.throws(() => q.worker(name, async function* () {}), /must not be a generator/);
   assert.throws(() => q.worker(name, () => {}, { concurrency: 0 }), /concurrency must be/);

@@ -17,7 +17,7 @@ _FAILURE_LOG = re.compile(
     "is rejected|failed in attempt|a job has failed|has reached its time limit"
     r"|^attempt \d+ of job \d+ of \S+ (has failed|cannot be committed)"
 )
-_LOOP_LOG = "goes on after its delivery has ended"
+_LOOP_LOG = "is still running after its delivery has ended"
 _ATTEMPT = re.compile(r"attempt[ =](\d+)")
 _MISUSES = (model.OVERLAP, model.LOCK_OUTSIDE, model.NAME_TWICE, model.NOT_AWAITED)
 

@@ -33,7 +33,7 @@ func Next(text, zoneName string, after time.Time) (time.Time, error) {
 			}
 		}
 	}
-	return time.Time{}, fmt.Errorf("the cron expression %q has no further time", text)
+	return time.Time{}, fmt.Errorf("the cron expression %q has no next run", text)
 }
 
 // searchDay looks at each minute of the 24 hours after from.

@@ -121,8 +121,8 @@ func TestALossNamesItsPlaceAndItsCause(t *testing.T) {
 		ID int
 	}
 	for want, value := range map[string]any{
-		`at [1]["a"], a string is no UTF-8`:           []map[string]string{nil, {"a": "\xff"}},
-		"the key of a map is no UTF-8":                map[string]int{"\xff": 1},
+		`at [1]["a"], a string is not valid UTF-8`:    []map[string]string{nil, {"a": "\xff"}},
+		"the key of a map is not valid UTF-8":         map[string]int{"\xff": 1},
 		"the field s of a errors.errorString":         errors.New("lost"),
 		"at .User, the field username":                url.URL{User: url.User("a")},
 		"at .base.ID, a int comes back with":          shadowed{base{1}, 2},

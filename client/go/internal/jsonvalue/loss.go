@@ -152,7 +152,7 @@ func (c comparison) compareMaps(sent, back reflect.Value) *Loss {
 		found := back.MapIndex(key.Convert(keyType))
 		if !found.IsValid() {
 			if key.Kind() == reflect.String && !utf8.ValidString(key.String()) {
-				return &Loss{Fault: "the key of a map is no UTF-8; encode it, for example as hex"}
+				return &Loss{Fault: "the key of a map is not valid UTF-8; encode it, for example as hex"}
 			}
 			return &Loss{Fault: fmt.Sprintf("a key of a %v comes back as another one", sent.Type())}
 		}
@@ -208,7 +208,7 @@ func lossUnless(isEqual bool, sent, back reflect.Value) *Loss {
 	case !sent.IsValid():
 		return &Loss{Fault: fmt.Sprintf("nil comes back as a %v", back.Type())}
 	case sent.Kind() == reflect.String && !utf8.ValidString(sent.String()):
-		return &Loss{Fault: "a string is no UTF-8; use a []byte"}
+		return &Loss{Fault: "a string is not valid UTF-8; use a []byte"}
 	case back.IsValid() && back.Type() != sent.Type():
 		const fault = "a %v in an `any` comes back as a %v; declare its type in place of `any`"
 		return &Loss{Fault: fmt.Sprintf(fault, sent.Type(), back.Type())}

@@ -85,7 +85,7 @@ func Read(in *bufio.Reader) (Frame, error) {
 		// A node with too many clients answers with a line of text.
 		text, _ := in.Peek(min(in.Buffered(), 120))
 		if text[0] == '-' {
-			return Frame{}, fmt.Errorf("the answer is no frame of Quorate: %q", text)
+			return Frame{}, fmt.Errorf("the reply is not a Quorate frame: %q", text)
 		}
 		return Frame{}, fmt.Errorf("this is not the client port of a node: it answers %.24q", text)
 	}
@@ -105,7 +105,7 @@ func Read(in *bufio.Reader) (Frame, error) {
 	checksum := le.Uint32(whole[20:])
 	clear(whole[20:headerBytes])
 	if crc32.ChecksumIEEE(whole) != checksum {
-		return Frame{}, errors.New("a frame was damaged on the way")
+		return Frame{}, errors.New("a frame was corrupted in transit")
 	}
 	frame.Reply, err = decode(whole[headerBytes:])
 	return frame, err

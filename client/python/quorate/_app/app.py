@@ -157,7 +157,7 @@ class _AppBase:
                     asyncio.run_coroutine_threadsafe(self._health(), loop).result(READY_WITHIN + 0.1).reason
                 )
             except (concurrent.futures.TimeoutError, concurrent.futures.CancelledError, RuntimeError):
-                return "the event loop does not answer"
+                return "the event loop is not responding"
 
         return probe
 

@@ -85,9 +85,9 @@ class Registry:
         tasks = [only] if isinstance(only, str | Task) else only
         topics = dict.fromkeys(task.topic if isinstance(task, Task) else task for task in tasks)
         if not topics:
-            raise UsageError("only names no task; pass None to run all")
+            raise UsageError("the 'only' option is empty; pass None to run all")
         for topic in topics.keys() - self._handlers.keys():
-            raise UsageError(f"only names the task {topic!r}, but the app has no handler for it")
+            raise UsageError(f"the 'only' option lists the task {topic!r}, but the app has no handler for it")
         return topics
 
 

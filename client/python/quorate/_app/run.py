@@ -59,7 +59,7 @@ class AppRun(Run):
             if self._has_ended:
                 return "the app is not running"
             if len(self._overruns) > OVERRUNS_MAX:
-                return f"{len(self._overruns)} handlers still run after their time limits"
+                return f"{len(self._overruns)} handlers are still running past their time limits"
             for delivery in self._deliveries.copy().values():
                 if clock() > delivery.deadline + _BLOCKED_FOR_MAX:
                     return f"the event loop is blocked beyond the time limit of {delivery.lease.label}"
@@ -81,7 +81,7 @@ class AppRun(Run):
             await self._transport.send(info, READY_WITHIN)
         except Error as error:
             if not (isinstance(error, AuthError) and error.code == "NOPERM"):
-                return f"the cluster does not answer: {error}"
+                return f"the cluster is not responding: {error}"
         return None
 
     # The course of a run

@@ -41,7 +41,7 @@ class Dialer:
             except (ssl.SSLEOFError, ssl.SSLZeroReturnError):
                 failure = UnavailableError("the node closed the connection during the TLS handshake")
             except ssl.SSLCertVerificationError as error:
-                advice = "pass the cluster's ca.pem as ca_file, and use a name that the certificate has"
+                advice = "pass the cluster's ca.pem as ca_file, and use a host name from the certificate"
                 return AuthError(f"its certificate is refused ({error.verify_message}); {advice}", "NOAUTH")
             except ssl.SSLError as error:
                 return AuthError(f"TLS failed ({error.reason}); a node without a secret has no TLS", "NOAUTH")

@@ -111,7 +111,7 @@ def check_topic(topic: bytes) -> None:
     """Refuses a topic whose jobs could not commit their results."""
     key = progress_key(topic, _ID_MAX)
     if tag_of(key) != tag_of(topic_name(topic)):
-        raise UsageError("a topic with results needs a proper {tag}, or a name without braces")
+        raise UsageError("a topic with results needs a valid {tag}, or a name without braces")
     if len(key) > _KEY_BYTES_MAX:
         raise TooLargeError("TOOBIG the keys of the results would be too long; shorten the topic", "TOOBIG")
 
@@ -121,7 +121,7 @@ def lifetime_header(result_ttl: Duration) -> int:
     asked_ms = int(millis("result_ttl", positive_seconds("result_ttl", result_ttl)))
     longest_ms = int("9" * _LIFETIME_DIGITS_MAX)
     if asked_ms > longest_ms:
-        log.warning("result_ttl is cut to its limit of %d s", longest_ms // 1000)
+        log.warning("result_ttl is capped at %d s", longest_ms // 1000)
     return min(asked_ms, longest_ms)
 
 

@@ -115,7 +115,7 @@ class Channel:
             why = f"{self._connection.address}: {request.last_refusal or self._last_refusal or 'no reply'}"
         if request.wait and request.is_sent:
             self.end_wait(request)
-        self._fail(request, error or UnavailableError(f"the time limit is over; {why}"))
+        self._fail(request, error or UnavailableError(f"the time limit was reached; {why}"))
         self._drop_done()
         self.flush()
 

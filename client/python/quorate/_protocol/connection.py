@@ -282,7 +282,9 @@ class Connection:
         return _NoDatabasesError(str(refusal)) if (command, refusal.code) == (b"SELECT", "ERR") else refusal
 
     def _on_refusal(self, reply: Any) -> None:
-        self.wire_failed(reply if isinstance(reply, Error) else UnavailableError("the node said goodbye"))
+        self.wire_failed(
+            reply if isinstance(reply, Error) else UnavailableError("the node is closing the connection")
+        )
 
     def _note_life(self) -> None:
         if self.is_ready:
@@ -299,7 +301,7 @@ class Connection:
             if self._user.needs_node():
                 self.open()
         elif now >= self._answer_by:
-            self.wire_failed(UnavailableError("the node does not answer"))
+            self.wire_failed(UnavailableError("the node is not responding"))
         elif self._answer_by < math.inf:
             self._alarm.set(min(self._answer_by, now + _PING_AFTER))
         elif now < self._heard_at + _PING_AFTER:

@@ -78,7 +78,7 @@ def take_frame(buffer: bytearray) -> Frame | None:
     """Removes the first frame from the buffer. Returns None if it is not complete yet."""
     if buffer and buffer[0] != _MAGIC:
         # A node with too many clients answers with a line of text.
-        raise FrameError(f"the answer is no frame of Quorate: {bytes(buffer[:100])!r}")
+        raise FrameError(f"the reply is not a Quorate frame: {bytes(buffer[:100])!r}")
     if len(buffer) < _HEADER.size:
         return None
     _, version, kind, flags, length, correlation, _, reserved, crc = _HEADER.unpack_from(buffer)

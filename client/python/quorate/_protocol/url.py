@@ -89,7 +89,7 @@ def _address(text: str, default_port: int, number: int) -> Address:
     if not is_valid:
         raise UsageError(f"{subject} has no host name or IP address")
     if port and not (re.fullmatch(":[0-9]{1,5}", port) and 0 < int(port[1:]) < 65536):
-        raise UsageError(f"{subject} has a port that is no number from 1 to 65535")
+        raise UsageError(f"{subject} has a port that is not a number from 1 to 65535")
     return Address(host, int(port[1:]) if port else default_port)
 
 

@@ -121,7 +121,9 @@ class TopicSetup:
             if lacks_room(refusal):
                 raise refusal
             command = shlex.join(["quorate", *map(shown, words)])
-            raise AuthError(f"{refusal}; to set up the task's topic, let an admin run: {command}", "NOPERM")
+            raise AuthError(
+                f"{refusal}; to set up the task's topic, ask an admin to run: {command}", "NOPERM"
+            )
         return info
 
     async def _info(self, until: float) -> Any:
@@ -146,7 +148,7 @@ class TopicSetup:
         elif is_needed and not history:
             text = "keeps no history, because an operator has switched it off; results stay in memory instead"
         elif history and history[0] < _EVENTS_MAX:
-            text = f"may lose results before keep is over: its history holds only {history[0]} events"
+            text = f"may lose results before keep has elapsed: its history holds only {history[0]} events"
         else:
             return
         if not self._has_warned:

@@ -120,7 +120,10 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
             if value is not None and name in ("name", "key", "tenant", "unique"):
                 text_word(name, value)
         if given.get("name") is not None and given.get("unique") is not None:
-            raise UsageError("give either name, for a job that runs once, or unique, to merge waiting jobs")
+            raise UsageError(
+                "a job cannot have both name and unique; "
+                "use name to run it once, or unique to merge waiting jobs"
+            )
         headers = {**(given.get("headers") or {}), RESULT_HEADER: self._retention.keep_ms}
         for name in OWN_HEADERS:
             headers.pop(name, None)

@@ -49,7 +49,7 @@ class Codec:
             if self._kind is object:
                 advice = "declare its type, for a step with returns="
                 raise InexactValueError(f"{what} is not plain JSON: {error}; {advice}") from None
-            raise InexactValueError(f"{what} is no valid {self._name}: {_describe(error)}") from None
+            raise InexactValueError(f"{what} contains no valid {self._name}: {_describe(error)}") from None
 
     def decode(self, what: str, text: bytes) -> Any:
         try:
@@ -80,7 +80,7 @@ class Codec:
         if self._kind is float and type(value) is int and float(value) == value:
             return float(value)
         if self._kind not in (object, type(value)):
-            raise TypeError(f"it is a {type(value).__name__}")
+            raise TypeError(f"expected {self._name}, got {type(value).__name__}")
         return value
 
 
@@ -107,7 +107,9 @@ class _PydanticCodec(Codec):
             advice = "import the classes of all its fields at run time, not under TYPE_CHECKING"
             raise InexactValueError(f"{what} cannot be stored as {self._name}; {advice}: {error}") from None
         if flaw and flaw.affects_all_values:
-            raise InexactValueError(f"{what} is no valid {self._name}, whatever it holds: {flaw.text}")
+            raise InexactValueError(
+                f"{what} cannot be stored as {self._name}, regardless of its value: {flaw.text}"
+            )
         if flaw:
             _warn_once((self._name, flaw), "%s may make its job a dead letter: %s", what, flaw.text)
 

@@ -54,7 +54,7 @@ class Answers:
                 self._nack_at_level_3(delivery, failures, nack)
             elif request.reply and request.reply["dropped"]:
                 log.warning(
-                    "job %d of %r will be dropped, because its ttl is over before it can run again; "
+                    "job %d of %r will be dropped, because its ttl expires before it can run again; "
                     "configure_topic with on_expiry='dead' keeps such jobs as dead letters",
                     delivery.id,
                     shown(self._topic),
@@ -95,7 +95,7 @@ class Answers:
         def on_reply(request: Request) -> None:
             self._warn_of_error(request)
             if not request.error and not request.maybe_applied and request.reply < count:
-                late, why = count - request.reply, "they were removed, or their leases had ended"
+                late, why = count - request.reply, "they were removed, or their leases had expired"
                 log.warning("%d jobs of %r were acknowledged too late: %s", late, shown(self._topic), why)
             self._unanswered_acks -= 1
             if not self._unanswered_acks:

@@ -224,5 +224,5 @@ def _may_commit_later(error: RefusedError, needs_new_level: bool) -> bool:
 
 def _after_ended_delivery(lease: JobLease, attempts: list[Request]) -> Outcome:
     if any(request.maybe_applied for request in attempts):
-        return Outcome("committed", log_text="is done already, or another worker has it")
+        return Outcome("committed", log_text="is already done, or another worker has it")
     return lost(lease, "it was removed, or its lease has ended")

@@ -257,7 +257,7 @@ class Delivery:
         with self._runtime.mutex:
             self.lease.is_decided = True
             if mistake := self._decision.overrule(outcome):
-                text = f"waits, although its handler has a mistake: {mistake.error}"
+                text = f"waits, although its handler has a bug: {mistake.error}"
                 self._decision.outcome = outcome._replace(log_text=text)
         if outcome.kind == "waiting":
             waits_for = str(outcome.error).removeprefix("the job ")
@@ -443,7 +443,7 @@ def _call_listeners(listeners: list[Listener], outcome: Outcome) -> None:
         try:
             listener(outcome.error)
         except Exception:
-            log.exception("a function of job.on_outcome has failed")
+            log.exception("a job.on_outcome callback failed")
 
 
 def _explains_cancellation(error: BaseException) -> bool:

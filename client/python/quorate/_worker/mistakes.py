@@ -8,19 +8,19 @@ from .._errors import UsageError
 from .._hooks import published_id, published_name
 from .lease import JobLease
 
-_EARLY_RELEASE = "job.transaction was written under a lock that ends before the commit; use job.lock"
+_EARLY_RELEASE = "job.transaction was written under a lock that is released before the commit; use job.lock"
 _TESTED_CALL = (
     "the handler of %s tests a call such as job.wait_for or job.step without await, so it tests the call "
     "and not its value. Write: if await job.wait_for(...)"
 )
 _UNSENT = (
-    "%s %s, but job.transaction has a message for %r that is sent only when the job ends. To send it before "
-    'the wait, add it inside a step: job.step("send", send), where send() calls '
+    "%s %s, but job.transaction has a message for %r that is sent only when the job finishes. To send it "
+    'before the wait, add it inside a step: job.step("send", send), where send() calls '
     "job.transaction.publish(...)"
 )
 _OWN_NAME = (
     "%s publishes a job with its own name %r, which is a duplicate, so nothing is stored. Give each "
-    "successor a name of its own, for example with the number of its round"
+    "successor a unique name, for example with a sequence number"
 )
 _DROPPED = (
     "%s has committed, but its message for job %s of %r is dropped, because that job is gone or has closed "

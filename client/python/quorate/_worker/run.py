@@ -305,7 +305,7 @@ class Run(ABC):
                 continue
             limit = self._contexts[delivery.lease.message.topic].handler.time_limit
             error = TimeoutError(f"the job has reached its time limit of {limit:g} s")
-            overruns = f"{len(self._overruns)} earlier handlers still run after theirs"
+            overruns = f"{len(self._overruns)} earlier handlers are still running past theirs"
             outcome = outcome_for("failed", delivery.lease, error, f"has reached its time limit; {overruns}")
             self._give_up(slot, delivery, "its time limit is over", outcome)
         return earliest

@@ -119,7 +119,7 @@ class AsyncWorker:
         if self._run:
             raise UsageError("add schedules before the worker runs")
         if word(name) in self._schedules:
-            raise UsageError(f"the worker has the schedule {name!r} already")
+            raise UsageError(f"the worker already has the schedule {name!r}")
         rule = make_rule(every, cron, timezone)
         is_json = self._settings.handler.is_json
         stored = None if body is None else to_json(body) if is_json else word(body)
@@ -166,7 +166,7 @@ class AsyncWorker:
     @contextlib.contextmanager
     def _new_run(self, *, until_empty: bool = False) -> Iterator[WorkerRun]:
         if self._run:
-            raise UsageError("the worker runs already")
+            raise UsageError("the worker is already running")
         plans = () if until_empty else self._schedules.values()
         self._run = WorkerRun(self._settings, plans, lambda: self._is_stop_requested, until_empty=until_empty)
         try:

@@ -47,7 +47,7 @@ function whyNotReady() {
   const question = ++lastQuestion;
   return new Promise((resolve) => {
     questions.set(question, resolve);
-    setTimeout(resolve, ${LOOP_ANSWERS_WITHIN_MS}, "the event loop does not answer");
+    setTimeout(resolve, ${LOOP_ANSWERS_WITHIN_MS}, "the event loop is not responding");
     parentPort.postMessage(question);
   }).finally(() => questions.delete(question));
 }

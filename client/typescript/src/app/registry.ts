@@ -78,13 +78,15 @@ export class Registry {
   #selected(only: unknown): Iterable<string> {
     if (only === undefined) return this.#handlers.keys();
     if (!Array.isArray(only)) throw new TypeError("only must be an array of tasks or topics");
-    if (only.length === 0) throw new UsageError("only names no task; leave it out to run all");
+    if (only.length === 0) throw new UsageError("the 'only' option is empty; leave it out to run all");
     const topics = Array.from(only as (Task | string)[], (it) =>
       it instanceof Task ? it.topic : text("a topic in only", it),
     );
     for (const topic of topics) {
       if (!this.#handlers.has(topic))
-        throw new UsageError(`only names ${labelOfTask(topic)}, but the app has no handler for it`);
+        throw new UsageError(
+          `the 'only' option lists ${labelOfTask(topic)}, but the app has no handler for it`,
+        );
     }
     return new Set(topics);
   }

@@ -106,7 +106,8 @@ export class AppRun implements AppContext {
   #whyNotAlive(): string | null {
     const [error] = this.#errors;
     if (error) return `the app has failed with ${error instanceof Error ? error.name : "an error"}`;
-    if (this.#overruns > OVERRUNS_MAX) return `${this.#overruns} handlers still run after their time limits`;
+    if (this.#overruns > OVERRUNS_MAX)
+      return `${this.#overruns} handlers are still running past their time limits`;
     return null;
   }
 
@@ -118,7 +119,7 @@ export class AppRun implements AppContext {
     try {
       await this.#core.transport.send(info, READY_WITHIN_MS);
     } catch (error) {
-      if (!hasCode(error, "NOPERM")) return `the cluster does not answer: ${messageOf(error)}`;
+      if (!hasCode(error, "NOPERM")) return `the cluster is not responding: ${messageOf(error)}`;
     }
     return null;
   }

@@ -148,7 +148,7 @@ class SocketWire implements Wire {
     const socket = this.#socket;
     if (socket instanceof tls.TLSSocket && !this.#isOpen) {
       if (socket.authorizationError) {
-        const advice = "pass the cluster's ca.pem as caFile, and use a name that the certificate has";
+        const advice = "pass the cluster's ca.pem as caFile, and use a host name from the certificate";
         return new AuthError(`its certificate is refused (${error.message}); ${advice}`, "NOAUTH");
       }
       if (error.code?.startsWith("ERR_SSL") || error.code === "EPROTO") {

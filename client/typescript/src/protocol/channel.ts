@@ -442,7 +442,7 @@ export class Channel implements User {
       const quietSince = Math.max(request.firstSentAt, this.#connection.transferredAt);
       const stuckAt = request.isUrgent && request.isSent ? quietSince + patience : Infinity;
       if (now >= request.deadline) {
-        this.#fail(request, new UnavailableError(`the time limit is over; ${this.#trouble(request)}`));
+        this.#fail(request, new UnavailableError(`the time limit was reached; ${this.#trouble(request)}`));
         continue;
       }
       if (now >= stuckAt) this.#leaveNode();

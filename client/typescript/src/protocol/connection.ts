@@ -186,7 +186,9 @@ export class Connection implements Receiver {
         if (frame.kind === GOODBYE) {
           const { reply } = frame;
           this.wireFailed(
-            reply instanceof QuorateError ? reply : new UnavailableError("the node said goodbye"),
+            reply instanceof QuorateError
+              ? reply
+              : new UnavailableError("the node is closing the connection"),
           );
         } else if (frame.kind === REPLY && frame.correlation === OWN) {
           this.#onOwnReply(frame.reply);
@@ -328,7 +330,7 @@ export class Connection implements Receiver {
     if (!this.#wire) {
       if (this.#user.needsNode()) this.open();
     } else if (now >= this.#answerBy) {
-      this.wireFailed(new UnavailableError("the node does not answer"));
+      this.wireFailed(new UnavailableError("the node is not responding"));
     } else if (this.#answerBy < Infinity) {
       this.#checkAgain(Math.min(this.#answerBy, now + PING_AFTER_MS));
     } else if (now < this.#heardAt + PING_AFTER_MS) {

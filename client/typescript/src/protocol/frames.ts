@@ -167,7 +167,7 @@ export class FrameReader {
     if (bytes[start] !== MAGIC) {
       // A node with too many clients answers with a line of text.
       const text = JSON.stringify(bytes.toString("utf8", start, start + 100));
-      throw new FrameError(`the answer is no frame of Quorate: ${text}`);
+      throw new FrameError(`the reply is not a Quorate frame: ${text}`);
     }
     if (bytes.length - start < HEADER_BYTES) return undefined;
     const end = start + HEADER_BYTES + bodyLength(bytes, start);

@@ -78,6 +78,7 @@ function parseAddress(text: string, defaultPort: number, number: number): Addres
     throw new Error(`${subject} has no host name or IP address`);
   }
   const port = suffix ? Number(/^:(\d{1,5})$/.exec(suffix)?.[1]) : defaultPort;
-  if (!(port > 0 && port < 65536)) throw new Error(`${subject} has a port that is no number from 1 to 65535`);
+  if (!(port > 0 && port < 65536))
+    throw new Error(`${subject} has a port that is not a number from 1 to 65535`);
   return { host, port, label: `${written}:${port}` };
 }

@@ -117,7 +117,7 @@ export class TopicSetup {
       if (!lacksRight) throw error;
       const command = `QSET ${JSON.stringify(topic)} ${options.join(" ")}`;
       throw new AuthError(
-        `${messageOf(error)}; to set this task up, let an operator run: ${command}`,
+        `${messageOf(error)}; to set up the task's topic, ask an admin to run: ${command}`,
         "NOPERM",
       );
     }
@@ -135,7 +135,7 @@ export class TopicSetup {
     if (history_off && this.#task.history)
       return "has no history, because an operator has switched it off; results stay in memory for keep";
     if (history && history[0] < EVENTS_MAX)
-      return `keeps only ${history[0]} events, so histories and results may end before keep is over`;
+      return `keeps only ${history[0]} events, so histories and results may be lost before keep has elapsed`;
     return undefined;
   }
 }

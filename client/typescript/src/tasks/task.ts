@@ -137,7 +137,7 @@ export function taskPublication(
     if (options[name] !== undefined) text(name, options[name]);
   if (options.name !== undefined && options.unique !== undefined) {
     throw new UsageError(
-      "name excludes unique; use name to run a job once, or unique to merge the jobs that have not started",
+      "a job cannot have both name and unique; use name to run it once, or unique to merge waiting jobs",
     );
   }
   const { words, headers } = publication(

@@ -53,7 +53,7 @@ export function checkStorable(schema: Schema | undefined, what: string, warnings
   const flaw = schema && flawOf(schema);
   if (!flaw) return;
   if (flaw.affectsAllValues)
-    throw new TypeError(`${what}, as JSON, does not match its schema, whatever it holds: ${flaw.text}`);
+    throw new TypeError(`${what}, as JSON, does not match its schema, regardless of its value: ${flaw.text}`);
   warnings.warnOnce(flaw.text, `${what} may make its job a dead letter: ${flaw.text}`);
 }
 

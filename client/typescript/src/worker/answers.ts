@@ -76,7 +76,7 @@ export class Answers {
     if ((request.reply as { dropped?: number } | null)?.dropped) {
       lease.log(
         this.#transport,
-        `${lease.label} will be dropped, because its ttl is over before it can run again; ` +
+        `${lease.label} will be dropped, because its ttl expires before it can run again; ` +
           'configureTopic with { onExpiry: "dead" } keeps such jobs as dead letters',
       );
     }

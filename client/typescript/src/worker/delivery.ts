@@ -235,8 +235,8 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     if (this.#hasWarnedOfLoop) return;
     this.#hasWarnedOfLoop = true;
     this.#worker.transport.warn(
-      `the handler of ${label} goes on after its delivery has ended; a loop probably catches ` +
-        "every error. Let Suspended and the errors of steps pass",
+      `the handler of ${label} is still running after its delivery has ended; a loop probably catches ` +
+        "every error. Let Suspended and step errors propagate",
     );
     if (this.#decision.isClosed) return;
     this.#giveUp("its delivery has ended", lost(this.#lease, this.#lease.error(loss), loss));
@@ -432,8 +432,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     if (this.#finished) return outcome.error;
     const replaced = this.#decision.overrule(outcome) ?? this.#outcomeAtEnd;
     const mistake = outcome.kind === "waiting" && replaced?.nack?.reason;
-    if (mistake)
-      outcome.warning = [`${this.#lease.label} waits, although its handler has a mistake: ${mistake}`];
+    if (mistake) outcome.warning = [`${this.#lease.label} waits, although its handler has a bug: ${mistake}`];
     return outcome.error;
   }
 
@@ -476,7 +475,7 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   #callListeners(outcome: Outcome): void {
     for (const listener of this.#listeners!.splice(0).reverse()) {
       new Promise((resolve) => resolve(listener(outcome.error))).catch((error) =>
-        this.#worker.transport.warn("a function of job.onOutcome has failed", error),
+        this.#worker.transport.warn("a job.onOutcome callback failed", error),
       );
     }
   }

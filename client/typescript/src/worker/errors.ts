@@ -79,7 +79,7 @@ export function diesOfError(lease: JobLease, outcome: Outcome): boolean {
 /** Without this warning, a job that blocks the event loop would silently become a dead letter. */
 export const TOO_LATE =
   "ended too late, and may run again unless it was removed: " +
-  "the connection broke, or a blocked event loop let the lease end";
+  "the connection broke, or a blocked event loop let the lease expire";
 
 /** Gives the rule the facts of a delivery. */
 export function outcomeFor(kind: OutcomeKind, lease: JobLease, error: unknown, nack?: Nack): Outcome {

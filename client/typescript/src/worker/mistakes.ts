@@ -57,8 +57,8 @@ export class Mistakes {
     this.#warnOnce(
       "unsent",
       `${lease.label} waits for ${JSON.stringify(awaited)}, but job.transaction has a message for ` +
-        `${JSON.stringify(String(message[1]))} that is sent only when the job ends. To send it before the wait, ` +
-        'add it inside a step: await job.step("send", () => { job.transaction.publish(...); })',
+        `${JSON.stringify(String(message[1]))} that is sent only when the job finishes. To send it before ` +
+        'the wait, add it inside a step: await job.step("send", () => { job.transaction.publish(...); })',
     );
   }
 
@@ -71,7 +71,7 @@ export class Mistakes {
     this.#warnOnce(
       "own name",
       `${label} publishes a job with its own name ${JSON.stringify(String(name))}, which is a duplicate, so ` +
-        "nothing is stored. Give each successor a name of its own, for example with the number of its round",
+        "nothing is stored. Give each successor a unique name, for example with a sequence number",
     );
   }
 

@@ -101,7 +101,7 @@ export class Worker<Body = Value> {
    */
   async run(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     checkRun(options);
-    if (this.#run.ended) throw new UsageError("the worker was started before; create a new one");
+    if (this.#run.ended) throw new UsageError("the worker was already started; create a new one");
     await this.#run.untilStopped([...this.#tickers.values()], this.#settings.lease, options.signal);
   }
 

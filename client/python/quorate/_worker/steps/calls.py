@@ -312,8 +312,8 @@ class StepCalls:
         is_new, self._refusals = refusals > self._refusals, max(refusals, self._refusals)
         if is_new and refusals == _REFUSALS_UNTIL_GIVEN_UP:
             log.error(
-                "the handler of %s goes on after its delivery has ended; a loop probably catches every "
-                "error. Let Suspended and the errors of steps pass",
+                "the handler of %s is still running after its delivery has ended; a loop probably catches "
+                "every error. Let Suspended and step errors propagate",
                 self._lease.label,
             )
             self._host.give_up_loop()
@@ -421,7 +421,7 @@ class StepCalls:
         if not (nack and self._decision.is_open and outcome.fails_for_good(self._lease.is_last_attempt())):
             self._host.decide(outcome)
             return
-        text = "the step %r of %s has failed for good"
+        text = "the step %r of %s has failed permanently"
         log.warning(text, shown(name), self._lease.label, exc_info=outcome.error)
         self._failures[name] = nack.reason or ""
         raise _failure(name, nack.reason or "") from outcome.error

@@ -313,7 +313,7 @@ export class StepCalls implements Steps {
     if (!failsForGood(outcome, job.isLastAttempt)) return this.#delivery.decide(outcome);
     // The handler can catch this failure and still succeed, so it does not decide the outcome.
     const step = `the step ${JSON.stringify(name)} of ${this.#lease.label}`;
-    this.#worker.transport.warn(`${step} has failed for good`, error);
+    this.#worker.transport.warn(`${step} has failed permanently`, error);
     const reason = outcome.nack?.reason ?? "";
     this.#failures.set(name, reason);
     return Object.assign(failure(name, reason), { cause: error });
