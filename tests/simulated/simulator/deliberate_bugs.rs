@@ -254,7 +254,22 @@ impl Plan {
             | Bug::FormerSessionsKept
             | Bug::FullNodeRefusesResults
             | Bug::ResultsExhaustReserve
-            | Bug::SuspectHoldsForever
+            | Bug::FoundedBySpread
+            | Bug::SpreadNotRenewed
+            | Bug::StalledLeaderAlwaysResigns
+            | Bug::StallsForgotten
+            | Bug::FirstSessionRushed
+            | Bug::ReportsNotAwaited
+            | Bug::LevelAssumed
+            | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
+            _ => self.provoke_job_bug(bug),
+        }
+    }
+
+    /// Like `provoke`, for the bugs of deliveries, tenants and steps.
+    fn provoke_job_bug(&mut self, bug: Bug) {
+        match bug {
+            Bug::SuspectHoldsForever
             | Bug::SuspectWakesNobody
             | Bug::SettlementWakesNoCaller
             | Bug::PurgeWakesNoCaller
@@ -282,16 +297,8 @@ impl Plan {
             | Bug::ChildWakesNoParent
             | Bug::RemovedChildUnreported
             | Bug::WaitEndsWithLeader
-            | Bug::FoundedBySpread
-            | Bug::SpreadNotRenewed
             | Bug::FailedWaitKept
-            | Bug::RepeatedWaitWithdrawn
-            | Bug::StalledLeaderAlwaysResigns
-            | Bug::StallsForgotten
-            | Bug::FirstSessionRushed
-            | Bug::ReportsNotAwaited
-            | Bug::LevelAssumed
-            | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
+            | Bug::RepeatedWaitWithdrawn => (self.scenarios, self.clients) = (true, 0),
             _ => self.provoke_history_bug(bug),
         }
     }
