@@ -18,7 +18,7 @@ use super::query::{Query, bytes_of, field, is_held, number_of, rows_of};
 use super::schedules;
 use crate::os::clock;
 
-/// The page gets at most this many topics, held locks and waiting requests.
+/// The page gets at most this many topics, dead-letter queues, held locks and waiting requests.
 const ROWS_MAX: usize = 200;
 /// It gets at most this many groups of a topic, and holders and waiters of a lock.
 const INNER_ROWS_MAX: usize = 10;
@@ -28,6 +28,11 @@ const DETAILED_LOCKS_MAX: usize = 20;
 const DETAILS_TIME_MAX_US: u64 = 1_000_000;
 /// The same holds for the prefixes of a user.
 const PREFIXES_TIME_MAX_US: u64 = 2_000_000;
+/// The search for late jobs reads the longest topics: this many of a shard, and of all shards.
+const CHECKED_TOPICS_PER_SHARD_MAX: usize = 1000;
+const CHECKED_TOPICS_MAX: usize = 16_000;
+/// A ready job is late after this time. `page/attention.js` has the same value.
+const LATE_MS: u64 = 30_000;
 
 pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history: &History) -> String {
     // The verdict names the shards without a leader. If there is no other, the lists show why.
@@ -36,9 +41,9 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
         all.retain(|shard| shard.has_leader);
     }
     let all: Vec<ShardId> = all.iter().map(|shard| shard.shard).collect();
-    let ((mut topics, lacks_topics), (mut locks, lacks_locks), mut waits) = tokio::join!(
-        matching(query, b"QSTATS", "topic", pattern, &all),
-        matching(query, b"LOCKS", "name", pattern, &all),
+    let ((mut topics, lacks_topics, has_unchecked_topics), (mut locks, lacks_locks), mut waits) = tokio::join!(
+        read_topics(query, pattern, &all),
+        matching(query, b"LOCKS", "name", pattern, &all, ROWS_MAX),
         query.list(&[b"LOCKWAITS"], &all),
     );
     let mut schedules = Vec::new();
@@ -47,9 +52,7 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
         for topic in topics.iter_mut() {
             put_oldest_groups_first(topic);
         }
-        topics.sort_by_cached_key(|topic| {
-            Reverse(["messages", "published"].map(|name| number_of(field(topic, name))))
-        });
+        keep_urgent_topics(topics);
     }
     if let Reply::Array(locks) = &mut locks {
         locks.sort_by(|a, b| name_of(a).cmp(name_of(b)));
@@ -77,14 +80,61 @@ pub(super) async fn json(query: &Query<'_>, pattern: &[u8], node: &Node, history
         "shards": to_json(&shards, usize::MAX),
         "largest_topics": to_json(&largest_topics, usize::MAX),
         "history": history.points(),
-        "topics": first_rows(&topics, lacks_topics),
-    "schedules": schedules,
-        "locks": first_rows(&locks, lacks_locks),
-        "waits": first_rows(&waits, false),
+        "topics": first_rows(&topics, lacks_topics, 2 * ROWS_MAX),
+        "has_unchecked_topics": has_unchecked_topics,
+        "schedules": schedules,
+        "locks": first_rows(&locks, lacks_locks, ROWS_MAX),
+        "waits": first_rows(&waits, false, ROWS_MAX),
         "has_all_waits": has_all_waits,
         "lock_details": details,
     });
     data.to_string()
+}
+
+/// Returns rows of QSTATS, true if the page may lack topics, and true if topics with messages may
+/// be unread. QSTATS lists the longest topics first, but a topic with one job can be stuck too.
+async fn read_topics(query: &Query<'_>, pattern: &[u8], shards: &[ShardId]) -> (Reply, bool, bool) {
+    let (first, lacks_rows) = matching(query, b"QSTATS", "topic", pattern, shards, ROWS_MAX).await;
+    let lacks_rows = lacks_rows || rows_of(&first).len() > ROWS_MAX;
+    // The page also needs the topic of a dead-letter queue, even if that topic is empty.
+    let has_dlq = rows_of(&first).iter().any(is_dlq);
+    let needs_more = count_with_messages(&first) > ROWS_MAX || (lacks_rows && has_dlq);
+    if !needs_more {
+        return (first, lacks_rows, false);
+    }
+    let rows_max = CHECKED_TOPICS_PER_SHARD_MAX.min(CHECKED_TOPICS_MAX / shards.len().max(1));
+    let (more, _) = matching(query, b"QSTATS", "topic", pattern, shards, rows_max).await;
+    // For example, the longer reply was too large.
+    if more.failure().is_some() {
+        return (first, true, true);
+    }
+    let has_unchecked = count_with_messages(&more) > rows_max;
+    (more, true, has_unchecked)
+}
+
+fn is_dlq(topic: &Reply) -> bool {
+    number_of(field(topic, "is_dlq")) > 0
+}
+
+fn count_with_messages(topics: &Reply) -> usize {
+    rows_of(topics).iter().filter(|topic| number_of(field(topic, "messages")) > 0).count()
+}
+
+/// Keeps the topics with late jobs, then those with dead letters, then the longest. Dead-letter
+/// queues have their own limit, because the page shows them in the rows of their topics.
+fn keep_urgent_topics(topics: &mut Vec<Reply>) {
+    topics.sort_by_cached_key(|topic| {
+        let groups = rows_of(field(topic, "groups"));
+        let is_late = groups.iter().any(|group| !is_held(group) && number_of(field(group, "age")) >= LATE_MS);
+        Reverse((is_late, ["dead", "messages", "published"].map(|name| number_of(field(topic, name)))))
+    });
+    let mut ordinary: usize = 0;
+    let mut dlqs: usize = 0;
+    topics.retain(|topic| {
+        let count = if is_dlq(topic) { &mut dlqs } else { &mut ordinary };
+        *count += 1;
+        *count <= ROWS_MAX
+    });
 }
 
 /// Returns the rows of a list that the viewer may read and whose field `name` matches the pattern,
@@ -95,9 +145,10 @@ async fn matching(
     name: &str,
     pattern: &[u8],
     shards: &[ShardId],
+    rows_max: usize,
 ) -> (Reply, bool) {
     // One row more shows whether the list is complete.
-    let count = (ROWS_MAX + 1).to_string();
+    let count = (rows_max + 1).to_string();
     let (mut all, mut lacks_rows, mut work) = (Vec::new(), false, MATCH_WORK);
     let until_us = clock::mono() + PREFIXES_TIME_MAX_US;
     for own in query.readable_patterns(pattern) {
@@ -109,7 +160,7 @@ async fn matching(
             Reply::Array(rows) => rows,
             error => return (error, true),
         };
-        lacks_rows |= rows.len() > ROWS_MAX;
+        lacks_rows |= rows.len() > rows_max;
         if own != pattern {
             rows.retain(|row| work > 0 && matches_pattern(pattern, bytes_of(field(row, name)), &mut work));
         }
@@ -155,8 +206,8 @@ async fn lock_details(query: &Query<'_>, rows: impl Iterator<Item = &Reply>) -> 
     details
 }
 
-fn first_rows(list: &Reply, lacks_rows: bool) -> Value {
+fn first_rows(list: &Reply, lacks_rows: bool, rows_max: usize) -> Value {
     let Reply::Array(rows) = list else { return to_json(list, 0) };
-    let first: Vec<Value> = rows.iter().take(ROWS_MAX).map(|row| to_json(row, INNER_ROWS_MAX)).collect();
-    json!({ "rows": first, "has_more": lacks_rows || rows.len() > ROWS_MAX })
+    let first: Vec<Value> = rows.iter().take(rows_max).map(|row| to_json(row, INNER_ROWS_MAX)).collect();
+    json!({ "rows": first, "has_more": lacks_rows || rows.len() > rows_max })
 }
