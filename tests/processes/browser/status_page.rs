@@ -28,6 +28,16 @@ fn an_operator_finds_reads_and_steers_jobs() {
 }
 
 #[test]
+fn problems_come_first_among_many_topics() {
+    let Some(browser) = Browser::find() else { return };
+    let mut cluster = Cluster::plan(1);
+    cluster.shards = 4;
+    cluster.flags = vec!["--page-access", "full"];
+    cluster.spawn_all();
+    browser.check("attention", &describe(&cluster));
+}
+
+#[test]
 fn support_finds_what_has_happened_to_a_job() {
     let Some(browser) = Browser::find() else { return };
     let mut cluster = Cluster::plan(1);

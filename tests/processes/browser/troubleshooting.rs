@@ -63,7 +63,7 @@ fn symptoms([lock, queue, command, full, frozen, slow, minority]: [&Cluster; 7])
         ),
         symptom(
             queue,
-            "in the topic “jobs”",
+            "no worker in “jobs”",
             "QuorateQueueGrowing",
             &["a message has waited", "\"jobs\"", "0 consumers"],
         ),

@@ -17,13 +17,13 @@ import { byId, count, element, hasFailed, plural, show } from "./view.js";
 
 const DONE = {
   retry: "is ready again",
-  remove: "is removed",
-  signal: "is sent",
+  remove: "was removed",
+  signal: "was sent",
   pause: "is paused",
-  resume: "is resumed",
+  resume: "was resumed",
 };
 const NOT_RETRIED = "is no longer dead or delayed, its group is deleted, or a consumer of the DLQ holds it";
-const UNKNOWN = "The outcome is unknown; look at the state before you try again";
+const UNKNOWN = "The outcome is unknown; check the state before you try again";
 const WITH_CHILDREN = "Their failed children run again too, unless a parent has caught the error.";
 export const PARENT_GONE = "If the parent was cancelled, this work may no longer be wanted.";
 const FILTERS = /** @type {const} */ ([
@@ -83,13 +83,13 @@ function parseValue(value) {
   try {
     return JSON.parse(value);
   } catch {
-    throw new Error('Nothing was sent: the value is not JSON. Write a text in quotes, as "a text".');
+    throw new Error('Nothing was sent: the value is not JSON. Put a string in quotes, such as "text".');
   }
 }
 
 /** @type {(action: Action) => Promise<Outcome | undefined>} */
 async function sendMessage({ subject, action, topic, id }) {
-  const value = prompt(`Send this message in JSON to the inbox of ${subject}, such as "cancel" or {"price": 12}:`);
+  const value = prompt(`Send a JSON message to the inbox of ${subject}, such as "cancel" or {"price": 12}:`);
   if (value === null) return undefined;
   if (parseValue(value) === null) return ["bad", "Nothing was sent: a job cannot tell null from a timeout."];
   const key = JSON.stringify([topic, id, value]);
@@ -99,12 +99,12 @@ async function sendMessage({ subject, action, topic, id }) {
   const reply = await post({ action, topic, id, name, value, inbox: "1" });
   unconfirmedMessages.delete(key);
   if (reply === null) return ["warning", "Nothing was changed: the job is gone, or its inbox is closed."];
-  return ["good", reply ? `The message is sent to ${subject}.` : "The job has this message already, from your last try."];
+  return ["good", reply ? `The message was sent to ${subject}.` : "The job already has this message from your last try."];
 }
 
 /** @type {(action: Action) => Promise<Outcome | undefined>} */
 async function signal({ subject, action, topic, id, name, isSleep }) {
-  const question = `Send the ${subject} with this value in JSON, such as true, 17 or "a text":`;
+  const question = `Send the ${subject} with a JSON value, such as true, 17 or "text":`;
   const value = isSleep ? (confirm(`End the ${subject} now?`) ? "null" : null) : prompt(question, "true");
   if (value === null) return undefined;
   parseValue(value);
@@ -112,7 +112,7 @@ async function signal({ subject, action, topic, id, name, isSleep }) {
   // The node gets the typed text, because JavaScript would round a large number.
   const reply = await post({ action, topic, id, name, value });
   if (reply) return ["good", `The ${subject} ${isSleep ? "has ended" : DONE.signal}.`];
-  return ["warning", `Nothing was changed: ${reply === null ? "the job is gone" : "this wait has ended already"}.`];
+  return ["warning", `Nothing was changed: ${reply === null ? "the job is gone" : "this wait has already finished"}.`];
 }
 
 /** @type {(action: Action) => Promise<Outcome | undefined>} */
@@ -123,7 +123,7 @@ async function actOnOne({ subject, action, topic, id, group, tenant, children, d
   report("unknown", "Sending…");
   const options = { children: children ? "1" : undefined, dead_children: deadChildren ? "1" : undefined };
   const reply = await post({ action, topic, id, group, tenant, ...options });
-  const all = children && Number(reply) > 1 ? ` In all, ${plural(Number(reply), "job")} have changed.` : "";
+  const all = children && Number(reply) > 1 ? ` In total, ${plural(Number(reply), "job")} changed.` : "";
   if (reply !== 0) return ["good", `The ${subject} ${DONE[action]}.${all}`];
   return ["warning", `Nothing was changed: the ${subject} ${action === "retry" ? NOT_RETRIED : "is gone"}.`];
 }
@@ -160,7 +160,7 @@ async function actOnAll({ action, topic, search = {}, children }) {
   const retry = `Retry ${jobs} of “${topic}”?${children && hasSteps ? ` ${WITH_CHILDREN}` : ""}`;
   const warning = orphans > 0 ? ` The parent of ${plural(orphans, "job")} is gone. ${PARENT_GONE}` : "";
   if (!confirm(action === "retry" ? retry + warning : removal)) return undefined;
-  // During the question, a job may have begun to run.
+  // During the question, a job may have started.
   const stillFound = new Set((await findIds(search)).ids);
   const ids = counted.filter((id) => stillFound.has(id));
   let changed = 0;
@@ -177,14 +177,14 @@ async function actOnAll({ action, topic, search = {}, children }) {
     } catch (thrown) {
       const error = /** @type {Error} */ (thrown);
       if (error.cause !== "TOOBIG" || batch.length === 1) {
-        throw new Error(`${progress()} The next step has failed. ${error.message}`);
+        throw new Error(`${progress()} The next batch failed. ${error.message}`);
       }
       // Together, these jobs have too many children for one request.
       size = Math.floor(batch.length / 2);
     }
   }
   if (changed >= counted.length) return ["good", progress()];
-  return ["warning", `${progress()} The others had changed meanwhile, or cannot be ${done.toLowerCase()}.`];
+  return ["warning", `${progress()} The others changed in the meantime, or cannot be ${done.toLowerCase()}.`];
 }
 
 /**

@@ -1,5 +1,6 @@
-// Says whether the cluster is well and this node can stop, and shows nodes, shards and traffic.
+// Says whether the cluster is healthy and this node can stop, and shows nodes, shards and traffic.
 
+import { link } from "./routes.js";
 import {
   badge,
   byId,
@@ -25,7 +26,8 @@ import {
 /** @typedef {import("./data.d.ts").Shard} Shard */
 /** @typedef {import("./data.d.ts").Status} Status */
 /** @typedef {import("./view.js").Tone} Tone */
-/** @typedef {{ tone: Tone, title: string, lines: string[] }} Answer */
+/** @typedef {import("./view.js").Content} Content */
+/** @typedef {{ tone: Tone, title: string, lines: Content[] }} Answer */
 
 /** A disk is slow if its last syncs each took longer than this, as in the log. */
 const SLOW_SYNC_MS = 100;
@@ -43,11 +45,11 @@ const reason = (answer) => answer.replace(/^no: /, "");
 const shardList = (shards) => `${shards.length === 1 ? "shard" : "shards"} ${shards.join(", ")}`;
 
 /**
- * Returns the rest of a sentence about the node, or null if it is well.
+ * Returns the rest of a sentence about the node, or null if it is healthy.
  * @type {(member: Member) => string | null}
  */
 function troubleOf(member) {
-  if (member.fault === "cloned") return "runs twice";
+  if (member.fault === "cloned") return "is running twice";
   if (member.fault === "unreachable") return "cannot be reached at its peer address";
   return member.contact === "none" ? "does not answer" : member.impairment;
 }
@@ -56,11 +58,23 @@ function troubleOf(member) {
 function catchUps({ shards }) {
   return shards.flatMap(({ shard, catch_up: progress }) => {
     if (!progress) return [];
-    const start = `this node catches up in shard ${shard}`;
+    const start = `this node is catching up in shard ${shard}`;
     if (progress.fetched_bytes === null) return [`${start}: ${count(progress.entries)} log entries remain`];
     const whole = progress.total_bytes === null ? "" : ` of ${size(progress.total_bytes)}`;
     return [`${start}: it has fetched ${size(progress.fetched_bytes)}${whole} of a snapshot`];
   });
+}
+
+/**
+ * Returns each text as a sentence that links to a table.
+ * @type {(section: string, ...texts: (string | false | null)[]) => Content[]}
+ */
+const linked = (section, ...texts) => texts.flatMap((text) => (text ? [link({ section }, sentence(text))] : []));
+
+/** @type {(status: Status) => Content[]} */
+function capacityWarnings({ capacity_warnings: warnings }) {
+  const rest = warnings.length - SIMILAR_LINES_MAX;
+  return linked("usage", ...warnings.slice(0, SIMILAR_LINES_MAX), rest > 0 && plural(rest, "more capacity warning"));
 }
 
 /** @type {(data: Data, status: Status, members: Member[], shards: Shard[]) => Answer} */
@@ -69,37 +83,49 @@ function judgeCluster(data, status, members, shards) {
   const refusals = new Set(status.shards.filter((shard) => shard.writes !== "ok").map((shard) => reason(shard.writes)));
   const differing = status.shards.filter((shard) => shard.differs_from.length > 0).map((shard) => shard.shard);
   const faults = [
-    ...(leaderless.length > 0 ? [`this node knows no leader of ${shardList(leaderless)} (missing below)`] : []),
-    ...[...refusals].map((why) => `new data is refused: ${why}`),
-    ...(differing.length > 0 ? [`the replicas of ${shardList(differing)} differ`] : []),
-    ...(status.lost.length > 0 ? [`this node has lost its data of ${shardList(status.lost)}`] : []),
+    ...linked(
+      "shards",
+      leaderless.length > 0 && `this node sees no leader of ${shardList(leaderless)}, whose topics and locks are not shown`,
+      differing.length > 0 && `the replicas of ${shardList(differing)} differ`,
+      status.lost.length > 0 && `this node has lost its data of ${shardList(status.lost)}`,
+    ),
+    ...linked("usage", ...[...refusals].map((why) => `new data is refused: ${why}`)),
   ];
-  const warnings = members.flatMap((member) => (troubleOf(member) ? [`node ${member.node} ${troubleOf(member)}`] : []));
   const syncs = data.history.flatMap((point) => point.sync_ms ?? []).slice(-3);
   const isImpaired = members.some((member) => member.node === data.node && member.impairment);
-  if (!isImpaired && syncs.length === 3 && Math.min(...syncs) > SLOW_SYNC_MS) warnings.push("this node has a slow disk");
-  if (status.memory === "full" && refusals.size === 0) warnings.push("the memory of this node is full");
-  if (status.memory_advice) warnings.push(`this node is short of memory; ${status.memory_advice}`);
-  if (status.disk_advice) warnings.push(`this node is short of disk space; ${status.disk_advice}`);
-  warnings.push(...status.capacity_warnings.slice(0, SIMILAR_LINES_MAX));
-  warnings.push(...catchUps(status).slice(0, SIMILAR_LINES_MAX));
-  if (data.not_ready && leaderless.length === 0) warnings.push(data.not_ready);
-  const lines = [...faults, ...warnings].map(sentence);
+  const hasSlowDisk = syncs.length === 3 && Math.min(...syncs) > SLOW_SYNC_MS;
+  const warnings = [
+    ...linked("nodes", ...members.map((member) => troubleOf(member) && `node ${member.node} ${troubleOf(member)}`)),
+    ...linked("graphs", hasSlowDisk && !isImpaired && "this node has a slow disk"),
+    ...linked(
+      "usage",
+      status.memory === "full" && refusals.size === 0 && "this node is out of memory",
+      status.memory_advice && `this node is low on memory; ${status.memory_advice}`,
+      status.disk_advice && `this node is low on disk space; ${status.disk_advice}`,
+    ),
+    ...capacityWarnings(status),
+    ...linked("shards", ...catchUps(status).slice(0, SIMILAR_LINES_MAX)),
+    ...linked("nodes", leaderless.length === 0 && data.not_ready),
+  ];
+  const lines = [...faults, ...warnings];
   if (leaderless.length > 0) {
     const part = leaderless.length === shards.length ? "down" : "partly down";
     return { tone: "bad", title: `The cluster is ${part}, or this node is cut off`, lines };
   }
-  if (faults.length > 0) return { tone: "bad", title: "The cluster needs help", lines };
-  if (warnings.length > 0) return { tone: "warning", title: "The cluster serves, but is not well", lines };
+  if (faults.length > 0) return { tone: "bad", title: "The cluster is unhealthy", lines };
+  if (warnings.length > 0) return { tone: "warning", title: "The cluster is available, but has warnings", lines };
   const summary = `${plural(members.length, "node")} and ${plural(shards.length, "shard")}, all up to date.`;
-  return { tone: "good", title: "The cluster is well", lines: [summary] };
+  return { tone: "good", title: "The cluster is healthy", lines: [summary] };
 }
 
-/** @type {(status: Status) => string[]} */
+/** @type {(status: Status) => Content[]} */
 function zoneHints({ survives_zone_loss: answer, leader_zone: zone }) {
   if (answer === null) return [];
-  const outcome = answer === "ok" ? "stops no shard" : `may stop a shard: ${reason(answer)}`;
-  return [`The loss of a zone ${outcome}.`, ...(zone ? [`Zone ${zone} is chosen for the leaders.`] : [])];
+  const outcome =
+    answer === "ok"
+      ? ["The loss of a zone stops no shard."]
+      : linked("nodes", `the loss of a zone may stop a shard: ${reason(answer)}`);
+  return [...outcome, ...(zone ? [`The leader zone is ${zone}.`] : [])];
 }
 
 /** @type {(node: number, status: Status) => Answer} */
@@ -109,13 +135,16 @@ function judgeStop(node, { stop }) {
   return { tone: "good", title: `Node ${node} can be stopped`, lines };
 }
 
-/** @type {(id: string, answer: Answer) => void} */
-function showAnswer(id, { tone, title, lines }) {
+/** @type {(id: string, answer: Answer, problems?: Content[]) => void} */
+function showAnswer(id, { tone, title, lines }, problems = []) {
+  /** @type {(className: string, items: Content[]) => HTMLElement} */
+  const list = (className, items) => element("ul", className, ...items.map((item) => element("li", "", item)));
+  const attention = problems.length > 0 ? [element("h3", "", "Needs attention"), list("problems", problems)] : [];
   byId(id).className = `answer ${tone}`;
-  show(id, element("h2", "", title), element("ul", "", ...lines.map((text) => element("li", "", text))));
+  show(id, element("h2", "", title), list("", lines), ...attention);
 }
 
-/** @type {(lags: number[]) => import("./view.js").Content} */
+/** @type {(lags: number[]) => Content} */
 function highestLag(lags) {
   return lags.length === 0 ? muted("unknown") : count(Math.max(...lags));
 }
@@ -125,17 +154,17 @@ function nodeTable(own, status, members, shards) {
   const lags = shards.flatMap((shard) => shard.lag);
   const hasZones = members.some((member) => member.zone);
   const rows = members.map((member) => {
-    const link = status.links.find(({ node }) => node === member.node);
+    const peer = status.links.find(({ node }) => node === member.node);
     const trouble = troubleOf(member);
-    const state = trouble ? badge(member.contact === "none" ? "bad" : "warning", trouble) : badge("good", "well");
+    const state = trouble ? badge(member.contact === "none" ? "bad" : "warning", trouble) : badge("good", "healthy");
     const standing = member.standing === "active" ? [] : [muted(member.standing)];
     return [
-      line(String(member.node), ...(member.node === own ? [muted("this")] : [])),
+      line(String(member.node), ...(member.node === own ? [muted("this node")] : [])),
       ...(hasZones ? [member.zone ? name(member.zone) : muted("none")] : []),
       line(state, ...standing),
       member.stop === "ok" ? "yes" : "no",
       highestLag(lags.filter(([node]) => node === member.node).map(([, entries]) => entries)),
-      link ? duration(link.round_trip_us / 1000) : muted("–"),
+      peer ? duration(peer.round_trip_us / 1000) : muted("–"),
       `${member.leads} of ${member.holds}`,
       member.client ? name(member.client) : muted("unknown"),
     ];
@@ -156,26 +185,33 @@ function shardTable(shards) {
 }
 
 /**
- * `hints` are about the applications, and do not change the verdict, which is returned.
- * @type {(data: Data, hints: string[]) => string}
+ * `problems` and `hints` are about the applications. Returns the state for the title of the page.
+ * @type {(data: Data, problems: Content[], hints: Content[]) => string}
  */
-export function showCluster(data, hints) {
+export function showCluster(data, problems, hints) {
   const { status, members, shards } = data;
   if (hasFailed(status) || hasFailed(members) || hasFailed(shards)) {
     const lines = [status, members, shards].filter(hasFailed).map((part) => sentence(part.error));
-    showAnswer("verdict", { tone: "unknown", title: "The state of the cluster is unknown", lines });
-    showAnswer("stop", { tone: "unknown", title: `Ask before you stop node ${data.node}`, lines: [] });
+    showAnswer("verdict", { tone: "unknown", title: "The state of the cluster is unknown", lines: [...lines, ...hints] }, problems);
+    showAnswer("stop", { tone: "unknown", title: `Stopping node ${data.node} may be unsafe`, lines: [] });
     for (const id of ["nodes", "shards"]) show(id, note("Not available."));
     return "Unknown";
   }
   const verdict = judgeCluster(data, status, members, shards);
   const slow = data.history.slice(-RECENT_POINTS).reduce((sum, point) => sum + point.slow_commands, 0);
-  const slowHint = slow > 0 ? [`${plural(slow, "slow command")} in the last minute; see SLOWLOG GET on this node.`] : [];
-  showAnswer("verdict", { ...verdict, lines: [...verdict.lines, ...zoneHints(status), ...hints, ...slowHint] });
+  const lines = [
+    ...verdict.lines,
+    ...zoneHints(status),
+    ...linked("nodes", status.spread_advice),
+    ...linked("graphs", slow > 0 && `${plural(slow, "slow command")} in the last minute; see SLOWLOG GET on this node`),
+    ...hints,
+  ];
+  showAnswer("verdict", { ...verdict, lines }, problems);
   showAnswer("stop", judgeStop(data.node, status));
   show("nodes", nodeTable(data.node, status, members, shards));
   show("shards", shardTable(shards));
-  return { good: "Well", warning: "Not well", bad: "Needs help", unknown: "Unknown" }[verdict.tone];
+  const good = problems.length > 0 ? "Needs attention" : "Healthy";
+  return { good, warning: "Warning", bad: "Unhealthy", unknown: "Unknown" }[verdict.tone];
 }
 
 /** @type {(data: Data) => void} */
@@ -185,8 +221,8 @@ export function showTraffic({ history }) {
   show("period", `of this node, in the last ${duration(Math.max(history.length, 1) * POINT_MS)}`);
   show(
     "graphs",
-    graph("Commands a second", count, { writes: series("writes_per_second"), reads: series("reads_per_second") }),
-    graph("Errors a second", count, { "": series("errors_per_second") }),
+    graph("Commands per second", count, { writes: series("writes_per_second"), reads: series("reads_per_second") }),
+    graph("Errors per second", count, { "": series("errors_per_second") }),
     graph("Latency, p99", duration, { write: series("write_ms"), read: series("read_ms") }),
     graph("Disk sync, p99", duration, { "": series("sync_ms") }),
   );

@@ -19,6 +19,8 @@ export interface Data {
   largest_topics: { topic: string; memory_usage: Parts; disk_usage: Parts }[];
   history: Point[];
   topics: List<Topic>;
+  /** True if there may be topics with jobs that the node has not read. */
+  has_unchecked_topics: boolean;
   schedules: Schedule[];
   locks: List<Holder & { name: string }>;
   waits: List<Wait>;
@@ -41,6 +43,7 @@ export interface Status {
   memory_advice: string | null;
   disk_advice: string | null;
   capacity_warnings: string[];
+  spread_advice: string | null;
 }
 
 /** Bytes by kind. */

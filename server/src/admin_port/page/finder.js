@@ -52,7 +52,7 @@ export async function search(place) {
 function listed(topics) {
   const first = topics.slice(0, NAMED_TOPICS_MAX).flatMap((topic) => [", ", link({ topic }, name(topic))]);
   const rest = topics.length - NAMED_TOPICS_MAX;
-  return [...first.slice(1), rest > 0 ? ` and ${plural(rest, "further topic")}` : ""];
+  return [...first.slice(1), rest > 0 ? ` and ${plural(rest, "more topic")}` : ""];
 }
 
 /** @type {(found: Found) => HTMLElement[]} */
@@ -61,16 +61,16 @@ function notesOf({ rows, has_more, topics, has_more_topics, unfinished }) {
   const limit = (...text) => element("p", "notice warning", ...text);
   const summary = has_more
     ? `These are the ${here().cursor ? "next" : "newest"} ${count(rows.length)} jobs. More jobs match.`
-    : `Found ${plural(rows.length, here().cursor ? "further job" : "job")}. The search has asked ${plural(topics, "topic")}.`;
+    : `Found ${plural(rows.length, here().cursor ? "more job" : "job")}. Searched ${plural(topics, "topic")}.`;
   const causes = [...new Set(unfinished.map(([, why]) => why))];
   const stops = causes.slice(0, NAMED_TOPICS_MAX).map((cause) => {
     const affected = unfinished.flatMap(([topic, why]) => (why === cause ? [topic] : []));
-    return limit("The search has stopped early in ", ...listed(affected), `: ${cause}.`);
+    return limit("The search stopped early in ", ...listed(affected), `: ${cause}.`);
   });
-  const total = `In all, it has stopped early in ${plural(unfinished.length, "topic")}.`;
+  const total = `In total, it stopped early in ${plural(unfinished.length, "topic")}.`;
   return [
     note(topics === 0 ? "No topic matches. A pattern such as shop:* selects several." : summary),
-    ...(has_more_topics ? [limit("Further topics were not searched. Give a narrower pattern for the topics.")] : []),
+    ...(has_more_topics ? [limit("Some topics were not searched. Enter a narrower pattern in Topics.")] : []),
     ...stops,
     ...(causes.length > stops.length ? [limit(total)] : []),
   ];
@@ -103,11 +103,11 @@ export function showFound({ found, has_full_access, has_level_5, has_level_6 }) 
   show("hits", table(titles, found.rows.map(hitCells), keys));
   const next = has_level_6
     ? link({ ...here(), cursor: found.next ?? undefined }, "Older")
-    : muted("Further pages need feature level 6. Narrow the search, or use the tab Finished of a topic.");
+    : muted("More pages need feature level 6. Narrow the search, or use a topic’s Finished tab.");
   const newest = link({ ...here(), cursor: undefined }, "Newest");
   show("hit-pages", ...(here().cursor ? [newest] : []), ...(found.next ? [next] : []));
   const [first] = found.without_history;
   byId("finder-history").hidden = first === undefined;
   const advice = has_level_5 ? historyAdvice(first ?? "") : ["A history needs feature level 5."];
-  show("finder-history", "Jobs that have ended are unknown in ", ...listed(found.without_history), ". ", ...advice);
+  show("finder-history", "Finished jobs are not kept in ", ...listed(found.without_history), ". ", ...advice);
 }

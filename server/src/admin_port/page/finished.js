@@ -33,7 +33,7 @@ function cells(place, job) {
 
 /** @type {(place: Place, jobs: FinishedJob[]) => HTMLElement} */
 export function finishedTable(place, jobs) {
-  const titles = ["Job", "Outcome", "Reason, body and result", `Ended (${TIME_ZONE})`];
+  const titles = ["Job", "Outcome", "Reason, body and result", `Finished (${TIME_ZONE})`];
   const keys = jobs.map((job) => `${job.first_id} ${job.ended_at} ${job.group}`);
   return table(titles, jobs.map((job) => cells(place, job)), keys);
 }

@@ -13,7 +13,7 @@ import { plural, remarks, show, table, TIME_ZONE, timeOfDay } from "./view.js";
 export function historyAdvice(topic) {
   const quoted = /^\w[\w.:/-]*$/.test(topic) ? topic : `'${topic.replaceAll("'", "'\\''")}'`;
   const command = `quorate QSET ${/^-|\\/.test(topic) ? "TOPIC" : quoted} HISTORY 100000 604800000`;
-  return ["To keep 100,000 failures and ends for a week, with their bodies, run ", element("code", "command", command)];
+  return ["To keep 100,000 failures and outcomes for a week, with their bodies, run ", element("code", "command", command)];
 }
 
 /**
@@ -36,7 +36,7 @@ export function showHistory({ info, has_level_5, is_unknown, stats, job, past },
   const { history, events = 0, oldest_event_at: oldest } = info && !hasFailed(info) ? info : {};
   // An open job has the same advice.
   byId("history").hidden = !isKnown || (!history && Boolean(stats?.is_dlq || job || past));
-  if (!history) return show("history", "This topic forgets a job when it ends. ", ...historyAdvice(topic));
+  if (!history) return show("history", "This topic keeps no history of finished jobs. ", ...historyAdvice(topic));
   const [max, ms] = history;
   const time = ms % 86_400_000 === 0 ? plural(ms / 86_400_000, "day") : exactly(ms);
   show(
@@ -59,6 +59,6 @@ export function showRunTimes({ run_times: times }) {
     return [to ? `${duration(from)} to ${duration(to)}` : `over ${duration(from)}`, count(answers), share];
   });
   const shown = rows.slice(counts.findIndex(Boolean), counts.findLastIndex(Boolean) + 1);
-  show("run-times-title", "Run times ", remarks([`mean ${duration(sum / total)}`, "under the present leader"]));
-  show("run-times", table(["Until the answer", "#Jobs", ""], shown));
+  show("run-times-title", "Run times ", remarks([`mean ${duration(sum / total)}`, "since the last leader change"]));
+  show("run-times", table(["Run time", "#Jobs", ""], shown));
 }

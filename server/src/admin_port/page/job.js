@@ -21,11 +21,11 @@ import { remarks, roughly, show, stateBadge, timeOfDay } from "./view.js";
 const AWAITED = {
   pause: "the end of the pause",
   tenant_pause: "the end of its tenant’s pause",
-  key: "an earlier job of its key",
-  tenant_rate: "the rate of its tenant",
-  tenant_maxleased: "a running job of its tenant to end",
-  rate: "the rate of the topic",
-  maxleased: "a running job to end",
+  key: "an earlier job with the same key",
+  tenant_rate: "its tenant’s rate limit",
+  tenant_maxleased: "a running job of its tenant to finish",
+  rate: "the topic’s rate limit",
+  maxleased: "a running job to finish",
   memory: "free memory",
   suspect: "a job that runs alone after crashes",
   worker: "a worker",
@@ -37,7 +37,7 @@ const STEP_WAITS = {
   children: "waits for its children",
   inbox: "waits for a message",
 };
-const NOT_KEPT = "too large for the history, or needs the right to the dead letter";
+const NOT_KEPT = "too large for the history, or your user cannot read the dead letter";
 
 /**
  * A job stays on the screen when it is gone, because the viewer may still be reading it.
@@ -91,7 +91,7 @@ function contentParts(data, { headers, parent, ...job }, publishedAt) {
   }
   if (job.priority !== undefined) known.push(["Priority", String(job.priority)]);
   if (parent) known.push(["Parent", link({ topic: parent.topic, job: parent.id }, name(parent.topic), ` ${parent.id}`)]);
-  if (job.id && job.id !== job.first_id) known.push(["Present id", job.id]);
+  if (job.id && job.id !== job.first_id) known.push(["Current id", job.id]);
   if (job.unread) known.push(["Inbox", badge("warning", plural(job.unread, "unread message"))]);
   if (job.inbox_closed) known.push(["Inbox", "closed"]);
   const list = facts(headers.map(([header, value]) => [name(header), value === null ? muted("hidden") : name(value)]));
@@ -105,7 +105,7 @@ function contentParts(data, { headers, parent, ...job }, publishedAt) {
 /** @type {(data: JobData, job: OpenJob, target: Target) => HTMLElement[]} */
 function buttons(data, job, target) {
   const { has_level_5: children, has_level_6: deadChildren } = data;
-  const subject = `${target.subject} with its ${deadChildren ? "open and dead" : "open"} children`;
+  const subject = `${target.subject} with its ${deadChildren ? "unfinished and dead" : "unfinished"} children`;
   const hasInbox = data.has_level_6 && !job.inbox_closed && job.groups.some(({ group }) => group === "default");
   const isParentGone = Boolean(job.parent_gone);
   return [
@@ -133,16 +133,16 @@ function goneParts(data) {
   const why = (...text) =>
     part("why", data.job && hasFailed(data.job) ? note(`Not available: ${data.job.error}.`) : line(...text));
   if (past?.ended_job && newest) {
-    return [why(stateBadge(newest.outcome), "This job has left the topic. Below is what its history has kept.")];
+    return [why(stateBadge(newest.outcome), "This job has left the topic. The details below are from the history.")];
   }
   if (last) {
     const { job } = last;
     const groups = job.groups.map((group) => groupPart(job, group, false));
-    return [why("This job has left the topic. Below is what the page saw last."), ...groups];
+    return [why("This job has left the topic. Its last known state is below."), ...groups];
   }
   if (data.output?.result && !hasFailed(data.output.result)) return [why("This job has left the topic, with a result.")];
   const cause =
-    past && !past.is_off && !newest ? "Its history has no event of it either." : "It may be done, removed or expired.";
+    past && !past.is_off && !newest ? "The history has no event for it either." : "It may be done, removed or expired.";
   return [why(`This topic has no job with this id. ${cause}`)];
 }
 

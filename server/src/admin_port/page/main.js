@@ -1,15 +1,17 @@
 // Polls the node, and passes its data to the parts of the page.
 
 import { act } from "./actions.js";
+import { queuesOf, topicProblems } from "./attention.js";
 import { showCluster, showTraffic } from "./cluster.js";
 import { beginSearch, search, showFound, typedSearch } from "./finder.js";
 import { showJob } from "./job.js";
+import { keepTableInPlace } from "./order.js";
 import { fragment, here, request } from "./routes.js";
 import { fillSearch, hasUnsentSearch, submitSearch } from "./search.js";
 import { beginTopic, showTopic } from "./topic.js";
 import { showUsage } from "./usage.js";
-import { byId, show } from "./view.js";
-import { deadLetters, longWaits, showLocks, showSchedules, showTopics } from "./work.js";
+import { byId, hasFailed, show } from "./view.js";
+import { lockProblems, scheduleProblems, showLocks, showSchedules, showTopics } from "./work.js";
 
 /** @typedef {import("./data.d.ts").Data} Data */
 /** @typedef {import("./data.d.ts").JobData} JobData */
@@ -18,6 +20,8 @@ import { deadLetters, longWaits, showLocks, showSchedules, showTopics } from "./
 
 const POLL_MS = 2000;
 const TYPING_PAUSE_MS = 200;
+/** As in page_data.rs. */
+const LISTED_TOPICS_MAX = 200;
 
 const filter = /** @type {HTMLInputElement} */ (byId("filter"));
 const wantedId = /** @type {HTMLInputElement} */ (byId("wanted-id"));
@@ -57,7 +61,7 @@ async function load(place) {
   }
   const text = filter.value.trim();
   const data = /** @type {Data} */ (await request("GET", "data", { match: /[*?[]/.test(text) ? text : `${text}*` }));
-  return () => showData(data);
+  return () => showData(data, text);
 }
 
 /** @type {(data: JobData, place: Place) => void} */
@@ -84,16 +88,47 @@ function showTopicData(data, place) {
   shown = place;
 }
 
-/** @type {(data: Data) => void} */
-function showData(data) {
+/**
+ * Says why the summary may lack a problem.
+ * @type {(data: Data, queues: import("./attention.js").Queue[], filterText: string) => string[]}
+ */
+function summaryLimits(data, queues, filterText) {
+  const limits = filterText ? ["Only topics and locks that match the filter were checked."] : [];
+  if (hasFailed(data.topics)) return [...limits, "The topics could not be checked."];
+  if (data.has_unchecked_topics) {
+    limits.push("So many topics have jobs that the shortest may be unchecked. Use the filter to check them.");
+  }
+  // The node sends the topics with problems first.
+  if (data.topics.has_more && queues.filter(({ problems }) => problems.length > 0).length >= LISTED_TOPICS_MAX) {
+    limits.push("More topics may have problems than this page lists. Use the filter to find them.");
+  }
+  return limits;
+}
+
+/** Moves to the table that a link of the summary names. */
+function goToSection() {
+  const section = document.getElementById(here().section ?? "");
+  section?.focus({ preventScroll: true });
+  section?.scrollTo(0, 0);
+  section?.scrollIntoView();
+}
+
+/** @type {(data: Data, filterText: string) => void} */
+function showData(data, filterText) {
   const atMs = performance.now();
   show("identity", data.identity);
-  document.title = `${showCluster(data, [...longWaits(data), ...deadLetters(data)])} · Quorate node ${data.node}`;
+  const queues = queuesOf(data);
+  const problems = [...topicProblems(queues), ...scheduleProblems(data), ...lockProblems(data)];
+  keepTableInPlace(() => {
+    const state = showCluster(data, problems, summaryLimits(data, queues, filterText));
+    document.title = `${state} · Quorate node ${data.node}`;
+  });
   showTraffic(data);
-  showTopics(data, last?.data, (atMs - (last?.atMs ?? 0)) / 1000);
+  showTopics(data, queues, filterText, last?.data, (atMs - (last?.atMs ?? 0)) / 1000);
   showSchedules(data);
   showLocks(data);
   showUsage(data);
+  if (!last) goToSection();
   last = { data, atMs };
 }
 
@@ -104,7 +139,7 @@ function showFailure(error) {
   if (!error) return;
   document.title = "No answer · Quorate";
   const time = shownAt?.toLocaleTimeString();
-  show("offline", `${error.message}.`, time ? ` The figures below are those of ${time}.` : "");
+  show("offline", `${error.message}.`, time ? ` The figures below are from ${time}.` : "");
 }
 
 /** @type {(place: Place) => boolean} */
@@ -156,6 +191,11 @@ function refresh() {
 addEventListener("hashchange", () => {
   show("outcome");
   refresh();
+  goToSection();
+});
+// A second click on a link does not change the URL.
+byId("verdict").addEventListener("click", ({ target }) => {
+  if (target instanceof Element && target.closest("a")?.hash === location.hash) goToSection();
 });
 byId("topic").addEventListener("click", async (event) => (await act(event)) && refresh());
 // An action on all hits must not ignore what the viewer has typed. So this click only searches.

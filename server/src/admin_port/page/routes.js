@@ -4,10 +4,10 @@ import { element } from "./view.js";
 
 /**
  * The page shows a topic, the search in all topics, or else the cluster. `id` is that of the job that is open
- * beside a list, and `job` that of a job on its own page.
+ * beside a list, and `job` that of a job on its own page. `section` is the id of a table of the cluster.
  * @typedef {{ topic?: string, state?: string, group?: string, tenant?: string, key?: string, contains?: string,
  *   reason?: string, cursor?: string, id?: string, search?: string, topics?: string, name?: string, job?: string,
- *   since?: string, until?: string, outcome?: string }} Place
+ *   since?: string, until?: string, outcome?: string, section?: string }} Place
  */
 
 const TIMEOUT_MS = 8000;
@@ -34,7 +34,7 @@ export class NoAnswer extends Error {}
 export async function request(method, route, values) {
   // Unlike a relative URL, this one cannot contain a password, which `fetch` would refuse.
   const url = new URL(`page/${route}?${parameters(values)}`, location.origin + location.pathname);
-  const noAnswer = () => Promise.reject(new NoAnswer("This node does not answer; open the page of another one"));
+  const noAnswer = () => Promise.reject(new NoAnswer("This node does not answer; open the status page of another node"));
   const response = await fetch(url, {
     method,
     // viewer.rs needs this header, and the header Origin, which the policy of the page may hide.
@@ -42,6 +42,6 @@ export async function request(method, route, values) {
     referrerPolicy: "same-origin",
     signal: AbortSignal.timeout(TIMEOUT_MS),
   }).catch(noAnswer);
-  if (!response.ok) throw new Error(`This node says: ${(await response.text()).trim()}`);
+  if (!response.ok) throw new Error(`This node replied: ${(await response.text()).trim()}`);
   return response.json().catch(noAnswer);
 }

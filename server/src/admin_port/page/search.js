@@ -63,7 +63,7 @@ function showReasons({ reasons }, place) {
   show(
     "reasons",
     table(["#Jobs", "First line"], rows, reasons.rows.map((row) => row.reason)),
-    ...(rest > 0 ? [note(`And ${plural(rest, "job")} with rarer reasons.`)] : []),
+    ...(rest > 0 ? [note(`And ${plural(rest, "job")} with other reasons.`)] : []),
   );
 }
 

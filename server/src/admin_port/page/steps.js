@@ -14,10 +14,10 @@ export function retryParts({ retry_plan: plan, parent, state }) {
   const rows = (plan?.rows ?? []).map(({ topic, id, may_run, text, ...child }) =>
     line(badge(may_run ? "good" : "unknown", "child"), link({ topic, job: id }, name(child.name)), muted(text)),
   );
-  if (plan?.has_more) rows.push(line(muted("Further children may have failed. The same rules apply to them.")));
+  if (plan?.has_more) rows.push(line(muted("More children may have failed. The same rules apply to them.")));
   if (parent && state === "dead") {
     const retry = link({ topic: parent.topic, job: parent.id }, "its parent");
-    rows.push(line("It does not revive a parent that has died of this failure. To run both, retry", retry));
+    rows.push(line("Retrying a child does not restart a dead parent. To run both, retry", retry));
   }
   return rows.length > 0 ? [part("plan", element("h4", "", "What Retry does"), ...rows)] : [];
 }

@@ -8,10 +8,10 @@ import { amount } from "./work.js";
 /** @typedef {import("./data.d.ts").Tenant} Tenant */
 
 /** @type {Record<string, string>} */
-const HOLDS = { pause: "paused", rate: "at its rate", maxleased: "at its limit" };
-const UNSHOWN = "These have the most jobs. A search for a tenant finds the others.";
-const UNCOUNTED = "dead letters are counted. A click on a number lists all of a tenant.";
-const UNREAD = "These have the most jobs among the first 1,000 by name. quorate queue tenants compares all.";
+const HOLDS = { pause: "paused", rate: "at rate limit", maxleased: "at concurrency limit" };
+const UNSHOWN = "These tenants have the most jobs. Search by tenant to find the others.";
+const UNCOUNTED = "dead letters are counted. Click a number to list all dead letters of that tenant.";
+const UNREAD = "Of the first 1,000 tenants by name, these have the most jobs. To compare all, run quorate queue tenants.";
 
 /** @type {(tenant: Tenant) => string} */
 function limitsOf({ rate, maxleased, maxlen }) {

@@ -40,7 +40,7 @@ function stateOf(entry) {
   if (!isWait(entry) || state === "open") return [stateTone(state), state];
   if (entry.closed) return ["waiting", "closed"];
   if (kind === "sleep") return ["waiting", "slept"];
-  return ["waiting", state === "timeout" || entry.value === "timeout:" ? "time over" : "received"];
+  return ["waiting", state === "timeout" || entry.value === "timeout:" ? "timed out" : "received"];
 }
 
 /** @type {(data: JobData, entry: Entry, target: Target | undefined) => HTMLElement[]} */
@@ -125,9 +125,9 @@ export function timelineParts(data, job, publishedAt, target) {
   const missing = (job?.steps ?? 0) - entries.length - earlier;
   const limits = [
     job?.entries && hasFailed(job.entries) && `The steps are not available: ${job.entries.error}.`,
-    has_more && "Older events are left out.",
-    earlier > 0 && `quorate job show also has the first ${plural(earlier, "step")}.`,
-    missing > 0 && `${count(missing)} of its steps were not kept, or need the right to the dead letter.`,
+    has_more && "Older events are not shown.",
+    earlier > 0 && `quorate job show also lists the first ${plural(earlier, "step")}.`,
+    missing > 0 && `${count(missing)} of its steps were not kept, or your user cannot read the dead letter.`,
   ].flatMap((text) => (text ? [note(text)] : []));
   if (rows.length + limits.length === 0) return [];
   const list = element("ol", "timeline", ...rows.map((row, at) => rowElement(row, rows[at - 1])));

@@ -83,7 +83,7 @@ export function typedRange(inputOf, before) {
     const isUnchanged = value !== before[field] && value === timeText(before[field]);
     range[field] = isUnchanged ? before[field] : parseTime(value)?.toString();
     if (value.trim() && !range[field]) {
-      return refuse(inputOf(field), "Write a time as in 2h (ago), yesterday, 14:30, 2026-03-02 or 2026-03-02 14:30.");
+      return refuse(inputOf(field), "Enter a time such as 2h (ago), yesterday, 14:30, 2026-03-02 or 2026-03-02 14:30.");
     }
   }
   if (Number(range.since) >= Number(range.until)) {

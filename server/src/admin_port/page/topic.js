@@ -44,7 +44,7 @@ function showGroups(data, { topic, state }) {
   );
   const unknown = "This topic is unknown: it has no jobs, settings or consumers. Check its name.";
   if (data.is_unknown) return show("groups", note(unknown));
-  if (!info) return show("groups", note("This topic has no waiting job, no consumer and no settings."));
+  if (!info) return show("groups", note("This topic has no jobs, consumers or settings."));
   const rows = groups.map((group) => {
     const own = { topic, group: group.group, subject: `group “${group.group}”` };
     const button = group.paused
@@ -131,7 +131,7 @@ function showPage(data, place) {
   const page = data.finished ?? data.page;
   if (!page) return;
   byId("jobs").className = data.finished ? "rows hits" : "rows stored";
-  byId("jobs").ariaLabel = `Jobs, the ${data.finished ? "newest" : "oldest"} first`;
+  byId("jobs").ariaLabel = `Jobs, ${data.finished ? "newest" : "oldest"} first`;
   /** @type {(cursor: string | undefined) => string} */
   const keyOf = (cursor) => fragment({ ...searchOf(place), cursor });
   /** @type {(label: string, cursor: string | undefined) => HTMLElement} */
@@ -145,8 +145,8 @@ function showPage(data, place) {
     ...(next ? [turn("Next", next)] : []),
   );
   if (hasFailed(page)) return show("jobs", note(`Not available: ${page.error}.`));
-  const end = `No ${cursor ? "further " : ""}${state} job${isSearch(place) ? " matches. Try the other states" : ""}.`;
-  const none = next ? "None so far. Next continues the search." : end;
+  const end = `No ${cursor ? "other " : ""}${state} job${isSearch(place) ? " matches. Try the other states" : ""}.`;
+  const none = next ? "No match yet. Click Next to continue the search." : end;
   if (page.rows.length === 0) show("jobs", note(none));
   else if (data.finished && !hasFailed(data.finished)) show("jobs", finishedTable(place, data.finished.rows));
   else if (data.page && !hasFailed(data.page)) show("jobs", jobTable(data, place, data.page.rows));

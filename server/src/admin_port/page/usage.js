@@ -1,7 +1,7 @@
 // Shows what takes the memory and the disk of this node, and its largest topics.
 
 import { link } from "./routes.js";
-import { element, hasFailed, line, muted, name, note, show, size, table } from "./view.js";
+import { element, hasFailed, line, muted, name, note, sentence, show, size, table } from "./view.js";
 
 /** @typedef {import("./data.d.ts").Data} Data */
 /** @typedef {import("./data.d.ts").Parts} Parts */
@@ -33,8 +33,9 @@ export function showUsage({ status, largest_topics: topics }) {
   const { memory_usage: memory, disk_usage: disk } = status;
   const kinds = KINDS.filter((kind) => memory[kind] || disk[kind]);
   const rows = kinds.map((kind) => [kind, share(memory, kind), share(disk, kind)]);
-  show("usage-total", `of this node: ${size(total(memory))} and ${size(total(disk))}`);
-  show("usage", table(["Kind", "#Memory", "#Disk"], rows));
+  show("usage-total", `of this node: ${size(total(memory))} in memory, ${size(total(disk))} on disk`);
+  const warnings = status.capacity_warnings.map((text) => element("p", "warning", sentence(text)));
+  show("usage", ...warnings, table(["Kind", "#Memory", "#Disk"], rows));
   const cells = (/** @type {Parts} */ parts) => [size(total(parts)), muted(largest(parts))];
   const topicRows = topics.map((row) => [
     link({ topic: row.topic }, name(row.topic)),
@@ -43,5 +44,6 @@ export function showUsage({ status, largest_topics: topics }) {
   ]);
   const keys = topics.map((row) => row.topic);
   const titles = ["Topic", "#Memory", "Mostly", "#Disk", "Mostly"];
-  show("largest", topics.length > 0 ? table(titles, topicRows, keys) : note("None is large, or your user may not read all."));
+  const none = note("No topic is large, or your user cannot read all topics.");
+  show("largest", topics.length > 0 ? table(titles, topicRows, keys) : none);
 }

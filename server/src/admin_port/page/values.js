@@ -7,7 +7,7 @@ import { block, element, hasFailed, line, muted, note, part, plural, remarks } f
 const JSON_TOKEN = /"(?:[^"\\]|\\.)*"|\{\s*\}|\[\s*\]|[{}[\],:]|[^\s"{}[\],:]+/g;
 /** Without a limit, the indentation of 64 KiB of brackets would take gigabytes. */
 const INDENTED_LEVELS_MAX = 12;
-const TOO_LARGE = "It was too large for the history, which keeps up to 64 KiB, and no key has it now.";
+const TOO_LARGE = "This value was too large for the history, which keeps up to 64 KiB, and its key is gone.";
 
 /**
  * Indents JSON, and returns other texts unchanged. Only spaces change, so no number is rounded.

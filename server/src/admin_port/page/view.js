@@ -54,6 +54,12 @@ export const muted = (text) => element("span", "muted", text);
  */
 export const name = (text) => element("bdi", "name", text);
 
+/**
+ * For a name in a sentence.
+ * @type {(text: string) => HTMLElement}
+ */
+export const quoted = (text) => element("span", "", "“", element("bdi", "", text), "”");
+
 /** @type {(tone: Tone | "waiting", text: string) => HTMLElement} */
 export const badge = (tone, text) => element("span", `badge ${tone}`, text);
 
@@ -152,9 +158,16 @@ export function exactly(ms) {
  * @type {(titles: string[], rows: Content[][], keys?: string[]) => HTMLElement}
  */
 export function table(titles, rows, keys = []) {
+  /** @type {(tag: string, content: Content, title?: string) => HTMLElement} */
+  const cell = (tag, content, title = "") => {
+    const made = element(tag, title[0] === "#" ? "number" : "", content);
+    // On a phone, a table of the class `stacked` shows a title beside each value, and the topics omit blank cells.
+    made.dataset.title = title.replace("#", "");
+    made.toggleAttribute("data-blank", ["", "0", "–"].includes(made.textContent ?? ""));
+    return made;
+  };
   /** @type {(tag: string, cells: Content[]) => HTMLElement} */
-  const row = (tag, cells) =>
-    element("tr", "", ...cells.map((cell, at) => element(tag, titles[at]?.[0] === "#" ? "number" : "", cell)));
+  const row = (tag, cells) => element("tr", "", ...cells.map((content, at) => cell(tag, content, titles[at])));
   const head = row("th", titles.map((title) => title.replace("#", "")));
   const body = rows.map((cells, at) => keyed(keys[at] ?? "", row("td", cells)));
   return element("table", "", element("thead", "", head), element("tbody", "", ...body));

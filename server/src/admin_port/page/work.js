@@ -1,8 +1,10 @@
-// Shows the topics, the schedules, the held locks, and who waits for whom.
+// Shows the topics, the schedules, the held locks, and their waiters.
 
+import { consumersOf, isLate, lacksWorker, LATE_MS } from "./attention.js";
+import { rowOrder } from "./order.js";
 import { link } from "./routes.js";
 import { badge, byId, count, duration, element, exactly, hasFailed, line, muted, name, note } from "./view.js";
-import { plural, roughly, sentence, show, table } from "./view.js";
+import { plural, quoted, roughly, show, table } from "./view.js";
 
 /** @typedef {import("./data.d.ts").Data} Data */
 /** @typedef {import("./data.d.ts").Topic} Topic */
@@ -11,9 +13,7 @@ import { plural, roughly, sentence, show, table } from "./view.js";
 /** @typedef {import("./data.d.ts").Holder} Holder */
 /** @typedef {import("./data.d.ts").Wait} Wait */
 /** @typedef {import("./view.js").Content} Content */
-
-/** A message or a request for a lock is marked when it has waited for this time. */
-const LONG_WAIT_MS = 30_000;
+/** @typedef {import("./attention.js").Queue} Queue */
 
 /**
  * @template Row
@@ -24,7 +24,7 @@ const LONG_WAIT_MS = 30_000;
  */
 function showList(id, list, whenEmpty, toTable) {
   if (hasFailed(list)) return show(id, note(`Not available: ${list.error}.`));
-  const more = list.has_more ? [note("This list may be incomplete. A narrower filter finds the others.")] : [];
+  const more = list.has_more ? [note("This list may be incomplete. Use the filter to find the rest.")] : [];
   if (list.rows.length === 0) return show(id, ...more, ...(list.has_more ? [] : [note(whenEmpty)]));
   show(id, toTable(list.rows), ...more);
 }
@@ -33,14 +33,19 @@ function showList(id, list, whenEmpty, toTable) {
 function waited(ms) {
   if (ms === null) return muted("unknown");
   const text = roughly(ms);
-  return ms >= LONG_WAIT_MS ? badge("warning", text) : text;
+  return ms >= LATE_MS ? badge("warning", text) : text;
 }
 
 /** @type {(amount: number) => Content} */
 export const amount = (amount) => (amount === 0 ? muted("0") : count(amount));
 
 /** @type {Record<string, string>} */
-const HOLDS = { rate: "at its rate", maxleased: "at its limit", tenant: "tenants held", key: "waits for keys" };
+const HOLDS = {
+  rate: "at rate limit",
+  maxleased: "at concurrency limit",
+  tenant: "tenants paused or at limit",
+  key: "waits for earlier jobs",
+};
 
 /** @type {(group: Group) => Content[]} */
 export function holdBadge({ paused, held_by: hold }) {
@@ -53,13 +58,12 @@ export const GROUP_TITLES = ["#Oldest ready", "#Consumers", "#Ready", "#Leased",
 /** @type {(group: Group, place: import("./routes.js").Place, isDlq: boolean) => Content[]} */
 export function groupCells(group, place, isDlq) {
   const mayWait = isDlq || group.paused || group.held_by;
-  const consumers = group.consumers ?? group.subscriptions + group.waiting;
-  const isUnserved = group.ready > 0 && consumers + group.unacknowledged === 0 && group.age >= LONG_WAIT_MS;
+  const isUnserved = isLate(group) && lacksWorker(group);
   /** @type {(state: string, jobs: number) => Content} */
   const jobs = (state, jobs) => link(isDlq ? { topic: place.topic, state: "dead" } : { ...place, state }, amount(jobs));
   return [
     group.ready === 0 ? muted("–") : mayWait ? muted(roughly(group.age)) : waited(group.age),
-    isUnserved && !mayWait ? badge("warning", "none") : amount(consumers),
+    isUnserved && !mayWait ? badge("warning", "none") : amount(consumersOf(group)),
     jobs("ready", group.ready),
     jobs("leased", group.unacknowledged),
     jobs("delayed", group.delayed),
@@ -78,48 +82,53 @@ function firstState({ groups, is_dlq, dead }) {
   return dead > 0 ? "dead" : "ready";
 }
 
-/** @type {(topic: Topic, before: Topic | undefined, seconds: number) => { key: string, cells: Content[] }[]} */
-function topicRows(topic, before, seconds) {
+/** @type {(queue: Queue, before: Topic | undefined, seconds: number) => { key: string, cells: Content[] }[]} */
+function topicRows({ topic, deadLetters, problems }, before, seconds) {
   /** @type {(now: number, then: number | undefined) => Content} */
   const rate = (now, then) => (then === undefined || now < then ? muted("–") : amount((now - then) / seconds));
   const [key, isDlq] = [topic.topic, Boolean(topic.is_dlq)];
   const place = { topic: key, state: firstState(topic) };
-  const title = [link(place, name(key)), ...(isDlq ? [muted("dead letters")] : [])];
-  if (topic.paused_tenants) title.push(badge("unknown", `${plural(topic.paused_tenants, "tenant")} paused`));
+  const title = link(place, name(key));
+  const badges = problems.map(({ kind, place }) => link(place, badge("warning", kind)));
+  if (isDlq && problems.length === 0) badges.push(muted("dead-letter queue"));
+  if (topic.paused_tenants) badges.push(badge("unknown", `${plural(topic.paused_tenants, "tenant")} paused`));
   const totals = [
     rate(topic.published, before?.published),
     rate(topic.acknowledged, before?.acknowledged),
-    topic.dead > 0 ? link({ ...place, state: "dead" }, badge("warning", count(topic.dead))) : muted("0"),
+    deadLetters > 0 ? link({ ...place, state: "dead" }, count(deadLetters)) : muted("0"),
   ];
+  const noGroup = GROUP_TITLES.map(() => "");
+  if (isDlq) return [{ key, cells: [title, line(...badges), "", ...noGroup, ...totals] }];
   const [first] = topic.groups;
   if (first?.group === "default" && topic.groups.length === 1) {
-    const label = line(...title, ...holdBadge(first));
-    return [{ key, cells: [label, amount(topic.messages), ...groupCells(first, place, isDlq), ...totals] }];
+    const state = line(...badges, ...holdBadge(first));
+    return [{ key, cells: [title, state, amount(topic.messages), ...groupCells(first, place, false), ...totals] }];
   }
   const groups = topic.groups.map((group) => {
     const acknowledged = before?.groups.find((earlier) => earlier.group === group.group)?.acknowledged;
-    const label = line(muted("↳ group"), name(group.group), ...holdBadge(group));
-    const own = groupCells(group, { ...place, group: group.group }, isDlq);
-    const cells = [label, "", ...own, "", rate(group.acknowledged, acknowledged), ""];
+    const label = line(muted("↳ group"), name(group.group));
+    const own = groupCells(group, { ...place, group: group.group }, false);
+    const cells = [label, line(...holdBadge(group)), "", ...own, "", rate(group.acknowledged, acknowledged), ""];
     return { key: `${key}\n${group.group}`, cells };
   });
   const omitted = topic.group_count - groups.length;
-  const more = omitted > 0 ? [{ key: "", cells: [muted(`↳ and ${omitted} more groups`)] }] : [];
-  return [{ key, cells: [line(...title), amount(topic.messages), "", "", "", "", "", ...totals] }, ...groups, ...more];
+  const more = omitted > 0 ? [{ key: "", cells: [muted(`↳ and ${plural(omitted, "more group")}`)] }] : [];
+  const cells = [title, line(...badges), amount(topic.messages), ...noGroup, ...totals];
+  return [{ key, cells }, ...groups, ...more];
 }
 
-/** @type {(data: Data, before: Data | undefined, seconds: number) => void} */
-export function showTopics(data, before, seconds) {
+/** @type {(data: Data, queues: Queue[], filter: string, before: Data | undefined, seconds: number) => void} */
+export function showTopics(data, queues, filter, before, seconds) {
   const earlier = before && !hasFailed(before.topics) ? before.topics.rows : [];
   const byName = new Map(earlier.map((topic) => [topic.topic, topic]));
-  const titles = ["Topic", "#Messages", ...GROUP_TITLES, "#In/s", "#Done/s", "#Dead letters"];
-  // Topics of about the same length keep their places, so that the eye can follow them.
-  /** @type {(topic: Topic) => number} */
-  const magnitude = (topic) => String(Math.max(topic.messages, 10)).length;
-  showList("topics", data.topics, "No topic.", (topics) => {
-    const rows = topics
-      .toSorted((a, b) => magnitude(b) - magnitude(a) || a.topic.localeCompare(b.topic))
-      .flatMap((topic) => topicRows(topic, byName.get(topic.topic), seconds));
+  const titles = ["Topic", "State", "#Messages", ...GROUP_TITLES, "#In/s", "#Done/s", "#Dead letters"];
+  const listed = new Map(queues.map((queue) => [queue.topic.topic, queue]));
+  showList("topics", data.topics, "No topics.", () => {
+    const rows = rowOrder(queues, filter, byName).flatMap((key) => {
+      const queue = listed.get(key);
+      if (queue) return topicRows(queue, byName.get(key), seconds);
+      return [{ key, cells: [link({ topic: key }, name(key)), ...titles.slice(1).map(() => muted("–"))] }];
+    });
     return table(titles, rows.map((row) => row.cells), rows.map((row) => row.key));
   });
 }
@@ -131,13 +140,18 @@ function ruleText(rule) {
   return muted(rule ? "unknown" : "its key is not readable");
 }
 
+/** @type {(schedule: Schedule) => boolean} */
+const isOverdue = ({ due_in }) => due_in !== null && due_in <= -LATE_MS;
+
 /** @type {(data: Data) => void} */
 export function showSchedules(data) {
   /** @type {(schedule: Schedule) => string} */
   const keyOf = (schedule) => `${schedule.topic}\n${schedule.name}`;
-  const schedules = data.schedules.toSorted((a, b) => keyOf(a).localeCompare(keyOf(b)));
+  const schedules = data.schedules.toSorted(
+    (a, b) => Number(isOverdue(b)) - Number(isOverdue(a)) || keyOf(a).localeCompare(keyOf(b)),
+  );
   /** @type {(ms: number) => Content} */
-  const next = (ms) => (ms > -LONG_WAIT_MS ? `in ${roughly(ms)}` : badge("warning", `${roughly(-ms)} late`));
+  const next = (ms) => (ms > -LATE_MS ? `in ${roughly(ms)}` : badge("warning", `${roughly(-ms)} late`));
   const rows = schedules.map(({ topic, rule, due_in, workers, ...schedule }) => {
     const due = due_in === null ? muted("–") : next(due_in);
     return [name(schedule.name), link({ topic }, name(topic)), ruleText(rule), due, amount(workers)];
@@ -190,7 +204,7 @@ export function showLocks(data) {
   };
   showList("waits", waits, "No request waits for a lock.", (rows) =>
     table(
-      ["Owner", "For lock", "Held by", "#Has waited", "Mode", "From"],
+      ["Owner", "For lock", "Held by", "#Wait time", "Mode", "From"],
       rows.map((wait) => {
         const holders = element("div", "", ...wait.holders.map((owner) => blocker(wait, owner)));
         const time = wait.standby ? muted(`${duration(Number(wait.waited))} (standby)`) : waited(wait.waited);
@@ -203,12 +217,12 @@ export function showLocks(data) {
   const first = contended.flatMap((lock) => lock.holders.map((holder) => ({ ...holder, name: lock.name })));
   showList("locks", data.locks, "No lock is held.", (rows) =>
     table(
-      ["Lock", "Owner", "#Held for", "#Waiters", "#Lease ends in", "#Token", "Mode", "From"],
+      ["Lock", "Owner", "#Held for", "#Waiters", "#Lease expires in", "#Fencing token", "Mode", "From"],
       [...first, ...rows.filter((row) => !details.get(row.name)?.waiting)].map((hold) => {
         const listed = hasFailed(waits) ? 0 : waits.rows.filter((wait) => wait.name === hold.name).length;
         const known = details.get(hold.name)?.waiting ?? (hasFailed(waits) || waits.has_more ? null : listed);
         const waiters = known === null ? muted("–") : amount(known);
-        const lease = hold.ttl < 0 ? muted("with its connection") : duration(hold.ttl);
+        const lease = hold.ttl < 0 ? muted("on disconnect") : duration(hold.ttl);
         const token = String(hold.token);
         return [name(hold.name), name(hold.owner), heldFor(hold), waiters, lease, token, hold.mode, origin(hold)];
       }),
@@ -216,33 +230,24 @@ export function showLocks(data) {
   );
 }
 
-/**
- * Returns a sentence about the dead letters, if there are any.
- * @type {(data: Data) => string[]}
- */
-export function deadLetters({ topics }) {
-  const all = hasFailed(topics) ? [] : topics.rows.filter((topic) => topic.is_dlq && topic.messages > 0);
-  const [first] = all.toSorted((a, b) => b.messages - a.messages);
-  const letters = plural(all.reduce((sum, topic) => sum + topic.messages, 0), "dead letter");
-  const others = all.length > 1 ? ` and ${plural(all.length - 1, "further topic")}` : "";
-  return first ? [`${letters} in “${first.topic}”${others}.`] : [];
+/** @type {(data: Data) => Content[]} */
+export function scheduleProblems({ schedules }) {
+  const late = schedules.filter(isOverdue);
+  const [first] = late;
+  if (!first) return [];
+  const text = late.length > 1 ? [`${count(late.length)} schedules are late.`] : ["Schedule ", quoted(first.name), " is late."];
+  return [link({ section: "schedules" }, ...text)];
 }
 
 /**
- * Returns a sentence for the topic and one for the lock with the longest wait, if it is long.
- * @type {(data: Data) => string[]}
+ * Returns a sentence about the lock with the longest wait, if that is long.
+ * @type {(data: Data) => Content[]}
  */
-export function longWaits(data) {
-  const [topics, waits] = [data.topics, waitsOf(data)];
-  const queues = hasFailed(topics) ? [] : topics.rows.filter((topic) => !topic.is_dlq);
-  const ages = queues.flatMap(({ topic, groups }) =>
-    groups.flatMap(({ age, paused, held_by }) => (paused || held_by ? [] : { topic, age })),
-  );
-  const [topic] = ages.toSorted((a, b) => b.age - a.age);
+export function lockProblems(data) {
+  const waits = waitsOf(data);
   const requests = hasFailed(waits) ? [] : waits.rows.filter((wait) => !wait.standby);
   const [wait] = requests.toSorted((a, b) => Number(b.waited) - Number(a.waited));
-  const found = [];
-  if (topic && topic.age >= LONG_WAIT_MS) found.push(`a message has waited long in the topic “${topic.topic}”`);
-  if (wait && Number(wait.waited) >= LONG_WAIT_MS) found.push(`a request has waited long for the lock “${wait.name}”`);
-  return found.map(sentence);
+  if (!wait || Number(wait.waited) < LATE_MS) return [];
+  const lock = link({ section: "waits" }, quoted(wait.name));
+  return [element("span", "", `A request has waited over ${exactly(LATE_MS)} for the lock `, lock, ".")];
 }

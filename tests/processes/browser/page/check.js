@@ -2,6 +2,7 @@
 // scenario and a JSON description of the nodes.
 
 import assert from "node:assert/strict";
+import { findProblems } from "./attention.js";
 import { readFinishedJobs, workAtLevel5 } from "./finished.js";
 import { answerQuestions, workAtLevel4 } from "./history.js";
 import { steerJobs } from "./jobs.js";
@@ -36,7 +37,7 @@ async function ownersWaitForEachOther(page) {
   const wait = await rowOf(page, "waits", "cid");
   assert.deepEqual([wait.From, wait["For lock"]], [`node 2, client ${id}`, "{l}b"]);
   const lock = await rowOf(page, "locks", "{l}a");
-  assert.deepEqual([lock.Owner, lock.Token, lock.Waiters], ["ann", token, "1"]);
+  assert.deepEqual([lock.Owner, lock["Fencing token"], lock.Waiters], ["ann", token, "1"]);
 }
 
 async function namesStayText(page, client) {
@@ -101,7 +102,7 @@ async function openCluster() {
   const [client, load] = [await Client.connect(nodes[0].client), await Client.connect(nodes[0].client)];
   repeat(10, () => load.ask(...times(10, (n) => `SET key:${n} SECRET-VALUE`), ...times(10, (n) => `GET key:${n}`)));
   const { page, faults } = await open(url);
-  await sees(page, "#verdict", "The cluster is well");
+  await sees(page, "#verdict", "The cluster is healthy");
   await sees(page, "#stop", "Node 1 can be stopped");
   await sees(page, "figure", /^Commands.*peak [1-9]/);
   await sees(page, "figure", /^Latency.*peak [\d.]+ m?s/);
@@ -141,7 +142,7 @@ async function securedCluster() {
   assert.equal((await rowOf(page, "locks", "app:db")).Waiters, "–");
   assert.doesNotMatch(await page.locator("body").innerText(), /foreign/);
   await page.click("#topics a:has-text('shared:news')");
-  await sees(page, "#read-only", "no right");
+  await sees(page, "#read-only", "no permission");
   assert.equal(await page.locator("[data-action]").count(), 0);
   await page.goBack();
   await page.click("#topics a:has-text('app:jobs')");
@@ -162,7 +163,7 @@ async function verdicts() {
 async function zones() {
   const { page, faults } = await open(`http://127.0.0.1:${nodes[0].admin}/`);
   await sees(page, "#verdict", "The loss of a zone stops no shard.");
-  await sees(page, "#verdict", "Zone north is chosen for the leaders.");
+  await sees(page, "#verdict", "The leader zone is north.");
   assert.equal((await rowOf(page, "nodes", "this")).Zone, "east");
   assert.equal((await rowOf(page, "nodes", "this"))["Round trip"], "–");
   await until(async () => assert.match((await rowOf(page, "nodes", "west"))["Round trip"], /^[\d.]+ ms$/));
@@ -171,6 +172,7 @@ async function zones() {
 
 try {
   const ofOneNode = {
+    attention: findProblems,
     jobs: steerJobs,
     history: answerQuestions,
     finished: readFinishedJobs,

@@ -43,7 +43,7 @@ async function aJobHasItsOwnPage(page, client) {
     await route.abort();
   };
   await page.route(/page\/action/, loseResponse, { times: 1 });
-  for (const outcome of ["outcome is unknown", "has this message already", "message is sent"]) {
+  for (const outcome of ["outcome is unknown", "already has this message", "message was sent"]) {
     await answer(page, "Send message", "98765432109876543210");
     await sees(page, "#outcome", outcome);
   }
@@ -55,7 +55,7 @@ async function aJobHasItsOwnPage(page, client) {
   );
   await page.reload();
   assert.equal(await page.textContent("#job .result"), `"declined ${MARKUP}"`);
-  const states = ["published", "failed", "done", "unread", "read", "received", "time over", "done"];
+  const states = ["published", "failed", "done", "unread", "read", "received", "timed out", "done"];
   assert.deepEqual(await page.locator(".timeline .badge").allInnerTexts(), states);
   await sees(page, ".timeline .waiting", /onerror.*98765432109876543210/);
   assert.equal(await page.locator(".timeline li.bad").count(), 1);
@@ -129,7 +129,7 @@ async function timesAreReadAsTyped(page) {
   for (const text of ["7", "2026-02-30", "03/02/2026", "24:00", "3 months", "2:30 pm", "2025-01-01"]) {
     await submit(page, "finder", { until: text });
     const message = await page.locator("#finder-until").evaluate((input) => input.validationMessage);
-    assert.match(message, text === "2025-01-01" ? /must be after/ : /Write a time/, text);
+    assert.match(message, text === "2025-01-01" ? /must be after/ : /Enter a time/, text);
   }
 }
 

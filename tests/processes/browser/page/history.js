@@ -44,7 +44,7 @@ async function aFinishedJobIsFound(page, client) {
   await follow(page, "Find jobs");
   await page.waitForSelector("#finder-name:focus");
   await search(page, { tenant: " acme " }, ["dead", "delayed", "done"]);
-  await sees(page, "#finder-history", /unknown in bills, mail.*QSET bills HISTORY/);
+  await sees(page, "#finder-history", /not kept in bills, mail.*QSET bills HISTORY/);
   await inspect(page, "search");
   await search(page, { contains: "bäckerei" }, ["dead", "done"]);
   await search(page, { key: "cart-9", topics: "b*" }, ["delayed"]);
@@ -89,10 +89,10 @@ async function oneRetryRevivesPipelines(page, client) {
   await sees(page, "#job", /dead runs again.*gone is gone, so it is published again.*caught stays failed/s);
   await inspect(page, "pipeline");
   await press(page, `Retry: job ${parent}`);
-  await sees(page, "#outcome", "In all, 3 jobs");
-  assert.match(await answer(page, "Remove with children", true), /open and dead children/);
-  await sees(page, "#outcome", "is removed. In all, 3 jobs");
-  await sees(page, "#job", "what its history has kept");
+  await sees(page, "#outcome", "In total, 3 jobs");
+  assert.match(await answer(page, "Remove with children", true), /unfinished and dead children/);
+  await sees(page, "#outcome", "was removed. In total, 3 jobs");
+  await sees(page, "#job", "are from the history");
 
   for (let order = 0; order < 30; order++) await deadPipeline(client, `order ${order} has no label`, "label");
   await visit(page, `topic=${encodeURIComponent(ORDERS)}`);

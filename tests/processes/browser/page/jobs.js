@@ -103,7 +103,7 @@ async function jobsArePagedFoundAndRemoved(page, client) {
   await find(page, ids[59]);
   page.once("dialog", (dialog) => dialog.accept());
   await press(page, "Remove: job");
-  await sees(page, "#outcome", "is removed");
+  await sees(page, "#outcome", "was removed");
   assert.deepEqual(await client.ask(`QREMOVE ${topic} ${ids[59]}`, `QREMOVE ${topic} ${binary}`), ["0", "1"]);
 }
 
@@ -128,12 +128,12 @@ async function groupsArePaused(page, client) {
   await until(async () => assert.equal(await page.locator("#topics tbody tr").count(), 3));
   await sees(page, "#topics tr", /audit.*paused.*60 min/);
   assert.equal(await page.locator("#topics .warning").count(), 0);
-  assert.doesNotMatch(await page.innerText("#verdict"), /waited long/);
+  assert.doesNotMatch(await page.innerText("#verdict"), /Needs attention/);
   await follow(page, "orders");
   await press(page, "Resume topic");
-  await sees(page, "#outcome", "is resumed");
+  await sees(page, "#outcome", "was resumed");
   await follow(page, "Cluster");
-  await sees(page, "#verdict", "waited long in the topic “orders”");
+  await sees(page, "#verdict", "no worker in “orders”");
   await page.unrouteAll({ behavior: "ignoreErrors" });
   assert.match(await client.askAll("FETCH orders GROUP audit"), /parcel/);
 }

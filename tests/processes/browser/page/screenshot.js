@@ -74,6 +74,7 @@ repeat(50, () =>
     ...["orders", "orders", "orders", "emails", "emails", "thumbnails"].map((topic) => `PUB ${topic} x`),
   ),
 );
+await shop.ask("PUB invoices x", "PUB invoices x");
 await second.ask("LOCK scheduler OWNER cron-1 TTL 300000", "LOCK stock:berlin OWNER import-7 TTL 300000");
 await pause((seconds - 10) * 1000);
 await third.ask("LOCK invoice:1042 OWNER billing-2 TTL 30000");
@@ -87,8 +88,10 @@ for (const [file, width, colorScheme] of [["status-page", 1240, "light"], ["dark
   // The rates need a second response.
   for (let polls = 0; polls < 2; polls++) await page.waitForResponse(/page\/data/);
   await pause(200);
-  await page.screenshot({ path: `${directory}/${file}.png`, fullPage: true });
-  await page.click("#topics a:has(.badge)");
+  const graphs = await page.locator("#graphs").boundingBox();
+  const clip = { x: 0, y: 0, width, height: graphs.y + graphs.height + 16 };
+  await page.screenshot({ path: `${directory}/${file}.png`, fullPage: true, clip });
+  await page.click("#topics a:has-text('dead letters')");
   await page.locator("#jobs td:first-child a").nth(1).click();
   await page.waitForSelector("#job .reason");
   await page.screenshot({ path: `${directory}/${file}-jobs.png`, fullPage: true });

@@ -17,7 +17,7 @@ export async function deadLettersAreFoundAndRetriedTogether(page, client) {
   }
   await visit(page, "");
   await page.fill("#filter", "shop");
-  await sees(page, "#verdict", "300 dead letters in “shop.dlq”");
+  await sees(page, "#verdict", "300 dead letters in “shop”");
   await visit(page, "topic=shop&state=dead");
   assert.deepEqual(await rowOf(page, "reasons", "Timeout"), { Jobs: "270", "First line": "Timeout" });
   assert.equal((await rowOf(page, "reasons", MARKUP)).Jobs, "15");
@@ -63,7 +63,7 @@ export async function tenantsSayWhyTheyWait(page, client) {
   assert.equal((await client.askAll("FETCH exports COUNT 9 LEASE 600000 FULL")).match(/tenant/g).length, 1);
   await until(async () => {
     const { Tenant, Ready, Leased, Limits } = await rowOf(page, "tenants", "acme");
-    assert.deepEqual([Tenant, Ready, Leased, Limits], ["acme at its limit", "2", "1", "5 in 1 min · 1 at a time"]);
+    assert.deepEqual([Tenant, Ready, Leased, Limits], ["acme at concurrency limit", "2", "1", "5 in 1 min · 1 at a time"]);
   });
   await sees(page, "#jobs tr", /waits for a running job of its tenant.*acme/);
   await page.setViewportSize({ width: 360, height: 740 });

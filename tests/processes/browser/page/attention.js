@@ -1,0 +1,163 @@
+// The scenario of an operator who must find a few problems among many topics, on a node with several shards.
+
+import assert from "node:assert/strict";
+import { randomBytes, randomInt } from "node:crypto";
+import { inspect, MARKUP, open, rowOf, sees, until } from "./pages.js";
+import { Client, times } from "./support.js";
+
+const HOUR_MS = 3_600_000;
+
+const randomName = () => randomBytes(randomInt(6, 20)).toString("hex");
+const rowNames = (page) => page.locator("#topics tbody tr").evaluateAll((rows) => rows.map((row) => row.dataset.key));
+const summaryLink = (page, text) => page.locator("#verdict a", { hasText: text });
+const delayedJobs = (topic, count) => times(count, () => `PUB ${topic} x DELAY ${HOUR_MS}`);
+
+/** Returns the names of topics that have jobs or dead letters, but no problem. */
+async function createHealthyTopics(client) {
+  const names = times(8, randomName);
+  const [busy, delayed, sleeping, paused, limited, tenant, ordered, handled] = names;
+  await client.ask(...delayedJobs(delayed, 150), `PUB ${paused} x`, `QPAUSE ${paused}`, `PUB ${busy} x`);
+  await client.ask(`QSET ${limited} MAXLEASED 1`, `QSET ${tenant} TENANT acme MAXLEASED 1`);
+  await client.ask(...times(2, () => [`PUB ${limited} x`, `PUB ${tenant} x TENANT acme`, `PUB ${ordered} x KEY k`]).flat());
+  await client.deadLetter(handled, "x", "reason");
+  const [id] = await client.ask(`PUB ${sleeping} x`);
+  for (const topic of [busy, sleeping, limited, tenant, ordered, `${handled}.dlq`]) {
+    await client.askAll(`FETCH ${topic} LEASE ${HOUR_MS}`);
+  }
+  await client.askAll(`QWAIT ${sleeping} ${id}@1 SLEEP pause ${HOUR_MS}`);
+  return names;
+}
+
+async function createProblems(client) {
+  const [late, grouped, failing, shared] = times(4, randomName);
+  const stuck = `{app}${randomName()}${MARKUP}`;
+  await client.ask(`GROUPADD ${grouped} audit`, `PUB ${grouped} x`, `PUB ${late} x`, `PUB ${late} x`, `PUB "${stuck}" x`);
+  for (const topic of [late, grouped]) await client.askAll(`FETCH ${topic} LEASE ${HOUR_MS}`);
+  await client.deadLetter(failing, "x", "the bank is closed");
+  for (const topic of [`{${shared}}a`, `{${shared}}b`]) {
+    await client.ask(`QSET ${topic} DLQ {${shared}}failed`);
+    await client.deadLetter(topic, "x", "the mailbox is full");
+  }
+  return { stuck, late, grouped, failing, shared: `{${shared}}failed` };
+}
+
+async function problemsComeFirst(page, { stuck, late, grouped, failing, shared }) {
+  for (const topic of [stuck, late, grouped]) await sees(page, "#verdict", topic);
+  const names = (await rowNames(page)).filter((name) => !name.includes("\n"));
+  assert.deepEqual(new Set(names.slice(0, 3)), new Set([stuck, late, grouped]));
+  assert.deepEqual(new Set(names.slice(3, 5)), new Set([failing, shared]));
+  assert(!names.includes(`${failing}.dlq`));
+  for (const [topic, problem] of [[stuck, "no worker"], [grouped, "no worker"], [late, "late"], [failing, "dead letters"]]) {
+    assert.equal((await rowOf(page, "topics", topic)).State, problem);
+  }
+  assert.equal((await rowOf(page, "topics", failing))["Dead letters"], "1");
+  await sees(page, "#verdict", "3 dead letters in");
+  assert.equal(await page.locator("#verdict .problems a", { hasNotText: /stock|nightly/ }).count(), 5);
+  assert.match(await page.title(), /^(Needs attention|Warning)/);
+}
+
+async function theSummaryLinksToJobs(page, { stuck, late, grouped, failing, shared }) {
+  for (const [topic, selector, text] of [
+    [stuck, "#jobs", "waits for a worker"],
+    [late, "#jobs", "waits for a worker"],
+    [grouped, "#states", "only group audit"],
+    [failing, "#jobs", "the bank is closed"],
+    [shared, "#jobs", "the mailbox is full"],
+  ]) {
+    await summaryLink(page, topic).click();
+    await sees(page, "#topic-name", topic);
+    await sees(page, selector, text);
+    await page.goBack();
+  }
+}
+
+async function theSummaryLinksToTables(page) {
+  await page.route(/page\/data/, async (route) => {
+    const json = await (await route.fetch()).json();
+    json.status.capacity_warnings = times(6, (shard) => `shard ${shard} does not fit on this node`);
+    json.status.spread_advice = "node 1 holds 4 of 4 shards";
+    await route.fulfill({ json });
+  });
+  for (const [text, id] of [
+    ["Shard 0 does not fit", "usage"],
+    ["2 more capacity warnings", "usage"],
+    ["Node 1 holds 4", "nodes"],
+    ["“stock”", "waits"],
+    ["“nightly” is late", "schedules"],
+  ]) {
+    await summaryLink(page, text).click();
+    await until(async () => {
+      assert.equal(await page.evaluate(() => document.activeElement.id), id);
+      const { y } = await page.locator(`#${id}`).boundingBox();
+      assert(y >= 0 && y < page.viewportSize().height, `${id} is at ${y}`);
+    });
+  }
+  await sees(page, "#usage", "Shard 5 does not fit");
+  await inspect(page, "warnings");
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+  await summaryLink(page, "Node 1 holds 4").waitFor({ state: "detached" });
+}
+
+async function noTableScrollsSidewaysOnAPhone(page) {
+  await page.setViewportSize({ width: 360, height: 740 });
+  const tooWide = (tables) => tables.filter((table) => table.scrollWidth > table.clientWidth).map(({ id }) => id);
+  assert.deepEqual(await page.locator(".rows").evaluateAll(tooWide), []);
+  await inspect(page, "attention");
+}
+
+async function rowsStayUnderThePointer(page, client, { late, failing }) {
+  const added = randomName();
+  const row = page.locator(`#topics tr[data-key="${failing}"]`);
+  await page.evaluate(() => scrollTo(0, 0));
+  await row.hover();
+  const names = await rowNames(page);
+  const { y } = await row.boundingBox();
+  await client.ask(`QDEL ${late}`);
+  await client.deadLetter(added, "x", "reason");
+  await sees(page, "#verdict", added);
+  assert.deepEqual((await rowNames(page)).slice(0, names.length), names);
+  assert(Math.abs((await row.boundingBox()).y - y) < 2);
+  await page.mouse.move(0, 0);
+  await until(async () => {
+    const first = (await rowNames(page)).slice(0, 7);
+    assert(first.includes(added) && !first.includes(late), String(first));
+  });
+}
+
+/** These topics are in the shard of the stuck one, and longer. */
+async function addLongerTopics(client, hundreds) {
+  for (let batch = 0; batch < hundreds; batch++) {
+    await client.ask(...times(100, () => delayedJobs(`{app}${randomName()}`, randomInt(2, 5))).flat());
+  }
+}
+
+export async function findProblems(node) {
+  const client = await Client.connect(node.client);
+  const waiter = await Client.connect(node.client);
+  await client.ask(...times(200, (n) => `QSET ${n % 2 ? "{app}" : ""}${randomName()} HISTORY 10 ${HOUR_MS}`));
+  const schedule = JSON.stringify({ rule: { every: HOUR_MS }, next: Date.now() - HOUR_MS });
+  await client.ask(`SET {s}:schedule:nightly '${schedule}'`, ...delayedJobs("{s}:ticks:nightly", 1));
+  await client.ask("LOCK stock OWNER ann TTL 600000");
+  waiter.send("LOCK stock OWNER bob WAIT 600000");
+  const healthy = await createHealthyTopics(client);
+  const problems = await createProblems(client);
+  const { page, faults } = await open(`http://127.0.0.1:${node.admin}/`);
+  await problemsComeFirst(page, problems);
+  for (const topic of healthy) assert.doesNotMatch((await rowOf(page, "topics", topic)).State, /late|worker|dead/);
+  await noTableScrollsSidewaysOnAPhone(page);
+  await theSummaryLinksToJobs(page, problems);
+  await theSummaryLinksToTables(page);
+
+  await addLongerTopics(client, 6);
+  await page.mouse.move(0, 0);
+  await page.reload();
+  await problemsComeFirst(page, problems);
+  assert.doesNotMatch(await page.innerText("#verdict"), /unchecked/);
+  await rowsStayUnderThePointer(page, client, problems);
+
+  await addLongerTopics(client, 5);
+  await sees(page, "#verdict", "the shortest may be unchecked");
+  await page.fill("#filter", problems.stuck);
+  await sees(page, "#verdict", /match the filter.*no worker in “\{app\}/);
+  assert.deepEqual(faults, []);
+}
