@@ -29,7 +29,7 @@ use super::upkeep_rules::log_max_bytes;
 use crate::capacity::admission::offers::Lack;
 use crate::capacity::admission::storage::ignores_entries;
 use crate::capacity::reclaim::compaction::{compactable_bytes, compaction_room};
-use crate::capacity::reclaim::files::{gain_of_fetch, growth_until_snapshot};
+use crate::capacity::reclaim::files::{gain_of_fetch, growth_until_snapshot, reported_gain_bytes};
 use crate::capacity::replicas::Replicas;
 use crate::capacity::risks::{HistoryRisk, history_risk};
 use crate::capacity::thresholds::REPORT_VALID_US;
@@ -156,7 +156,7 @@ impl Resources {
     fn history_disk(&self) -> HistoryDiskReport {
         let log_max_bytes = log_max_bytes(self.log_floor_bytes, self.totals.snapshot_bytes);
         HistoryDiskReport {
-            expected_bytes: self.totals.expected_disk_bytes,
+            expected_bytes: reported_gain_bytes(self.disk.get(), self.totals.expected_disk_bytes),
             growth_bytes: growth_until_snapshot(
                 self.disk.own_log_bytes(),
                 log_max_bytes,

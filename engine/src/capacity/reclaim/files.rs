@@ -47,6 +47,12 @@ pub(crate) fn gain_of_fetch(unfetched_bytes: u64, replaced_bytes: u64, reserve_b
     signed(replaced_bytes.min(reserve_bytes)) - signed(unfetched_bytes)
 }
 
+/// The gain of space that a node reports to the leaders. A node without any space can store neither
+/// the entry that drops events nor a smaller snapshot, so it reports that no drop is enough.
+pub(crate) fn reported_gain_bytes(disk: Disk, expected_bytes: i64) -> i64 {
+    if disk.has_space_for(0) { expected_bytes } else { i64::MIN / 2 }
+}
+
 /// A shard writes a snapshot when that would have freed more than `bytes` for `delay_us`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shrinkage {

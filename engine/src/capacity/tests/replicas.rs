@@ -6,6 +6,7 @@ use quorate_protocol::id::{Replica, ShardId};
 use quorate_protocol::resources::{EvictionReport, HistoryDiskReport, VoterRoom};
 
 use super::*;
+use crate::capacity::reclaim::files::reported_gain_bytes;
 use crate::capacity::replicas::Replicas;
 use crate::capacity::usage::NodeState;
 use crate::deliberate_bugs::ActiveBug;
@@ -105,5 +106,19 @@ fn events_go_for_a_snapshot_only_if_it_fits_without_them() {
         let room =
             cluster.replicas().disk_for_histories(for_writes, &leader, size(mib * MIB), ActiveBug::default());
         assert_eq!(room.dropped_bytes(0), expected * MIB);
+    }
+}
+
+#[test]
+fn events_stay_for_a_follower_that_can_store_nothing() {
+    for (spare, expected) in [(-75 * MIB, 115 * MIB), (-75 * MIB - 1, 0)] {
+        let leader = node(NodeMemory::UNLIMITED, Some(GIB));
+        let mut full = node(NodeMemory::UNLIMITED, Some(spare));
+        full.history_disk.expected_bytes = reported_gain_bytes(disk(spare), 0);
+        let cluster = Cluster::new([leader, leader, full]);
+        let for_writes = cluster.replicas().disk_for_writes(disk(GIB), false);
+        let room =
+            cluster.replicas().disk_for_histories(for_writes, &leader, size(GIB), ActiveBug::default());
+        assert_eq!(room.dropped_bytes(0), expected);
     }
 }

@@ -31,11 +31,17 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
         cluster.ask(&format!("QINFO {topic}")).map(|info| number(field(&info, "events")))
     };
 
-    add_events(cluster, &topic, ROUNDS / 4)?;
+    // A long history is larger than what the node lacks, but the node cannot store its drop.
+    let is_long = cluster.rng.chance(300);
+    let rounds = if is_long { ROUNDS } else { ROUNDS / 4 };
+    add_events(cluster, &topic, rounds)?;
     cluster.small_disk = Some((small, 0));
     cluster.run_for(REPORT_US)?;
-    if events(cluster)? != (ROUNDS / 4 * JOBS_PER_ROUND) as u64 {
+    if events(cluster)? != (rounds * JOBS_PER_ROUND) as u64 {
         return Err("events go for a disk that is full without them".into());
+    }
+    if is_long {
+        return Ok(());
     }
 
     cluster.small_disk = Some((small, DISK_BYTES));
