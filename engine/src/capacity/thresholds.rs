@@ -153,6 +153,8 @@ pub(super) const UNPACED_MEMORY_PARTS: u64 = 8;
 pub(super) const HISTORY_WARNING_PARTS: u64 = 8;
 /// It warns when less than this part of the limit of the keys is left.
 pub(super) const KEY_WARNING_PARTS: u64 = 10;
+/// The advice for waiting replicas adds this part of their size, because snapshots lag the data.
+pub(super) const ADVISED_GROWTH_PARTS: u64 = 2;
 /// A loss is shown for this time, because data goes in short bursts.
 pub(crate) const LOSS_SHOWN_US: u64 = 60_000_000;
 

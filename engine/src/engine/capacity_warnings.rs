@@ -3,7 +3,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use quorate_protocol::id::ShardId;
@@ -11,7 +11,7 @@ use quorate_protocol::limits::STORE_MAX;
 
 use super::local_shards::LocalShards;
 use super::resources::Resources;
-use crate::capacity::admission::offers::Lack;
+use crate::capacity::admission::offers::{Lack, advice};
 use crate::capacity::risks::{HistoryRisk, is_near_key_limit};
 use crate::capacity::thresholds::LOSS_SHOWN_US;
 use crate::effect::{Effect, Effects, Level};
@@ -99,8 +99,9 @@ impl CapacityWarnings {
         {
             self.present.push((CapacityCause::KeyLimit, describe_key_limit(id, shard, shard_count)));
         }
-        for (id, lack) in resources.waiting_replicas() {
-            self.present.push((CapacityCause::WaitingReplica, describe_lack(id, lack)));
+        let (ids, waiting): (Vec<_>, Vec<_>) = resources.waiting_replicas().unzip();
+        for lack in advice(&waiting) {
+            self.present.push((CapacityCause::WaitingReplica, describe_lack(&ids, lack)));
         }
         for (cause, text) in &self.present {
             if self.last_seen_us.insert(*cause, now).is_none_or(|at_us| now > at_us + LOGGED_AGAIN_US) {
@@ -158,15 +159,16 @@ fn describe_key_limit(id: ShardId, shard: &Shard, shard_count: u16) -> String {
     )
 }
 
-fn describe_lack(id: ShardId, lack: Lack) -> String {
+fn describe_lack(ids: &[ShardId], lack: Lack) -> String {
     let (bytes, resource) = match lack {
         // A node keeps up to a quarter of its limit as a reserve.
         Lack::Memory(bytes) => (bytes.saturating_add(bytes / 3), "memory"),
         Lack::Disk(bytes) => (bytes, "disk space"),
     };
+    let shards = if ids.len() == 1 { "shard" } else { "shards" };
     format!(
-        "shard {} does not fit on this node, so its replica waits; give the node about {} more {resource}, or delete data",
-        id.0,
+        "the data of {shards} {} does not fit on this node, so the transfer waits; give the node about {} more {resource}, or delete data",
+        Vec::from_iter(ids.iter().map(|id| id.0.to_string())).join(", "),
         Size(bytes)
     )
 }

@@ -14,7 +14,7 @@ use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::members::MemberList;
 use quorate_protocol::peer::{HistorySize, LinkFrame};
 use quorate_protocol::reply::{Code, Reply};
-use quorate_protocol::resources::{HistoryDiskReport, NodeMemory, ResourceReport, RoomReport};
+use quorate_protocol::resources::{HistoryDiskReport, NodeMemory, ResourceReport, RoomReport, SnapshotNeeds};
 use quorate_protocol::wire::Added;
 
 use super::config::Config;
@@ -346,7 +346,7 @@ impl Resources {
         [history_risk(in_memory, true), on_disk.and_then(|room| history_risk(room, limits_writes))]
     }
 
-    pub(super) fn waiting_replicas(&self) -> impl Iterator<Item = (ShardId, Lack)> {
+    pub(super) fn waiting_replicas(&self) -> impl Iterator<Item = (ShardId, (SnapshotNeeds, Lack))> {
         self.offers.waiting()
     }
 

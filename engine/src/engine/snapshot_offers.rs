@@ -63,7 +63,7 @@ impl SnapshotOffers {
         (offer.lack.is_some() && self.is_binding(id)).then_some(offer.needs.disk_bytes)
     }
 
-    pub(super) fn waiting(&self) -> impl Iterator<Item = (ShardId, Lack)> {
-        self.0.iter().filter_map(|(id, offer)| Some((*id, offer.lack?)))
+    pub(super) fn waiting(&self) -> impl Iterator<Item = (ShardId, (SnapshotNeeds, Lack))> {
+        self.0.iter().filter_map(|(id, offer)| Some((*id, (offer.needs, offer.lack?))))
     }
 }

@@ -6,7 +6,7 @@
 use quorate_protocol::resources::SnapshotNeeds;
 
 use crate::capacity::thresholds::{
-    EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, disk_margin_bytes, event_margin_bytes,
+    ADVISED_GROWTH_PARTS, EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, disk_margin_bytes, event_margin_bytes,
 };
 use crate::capacity::usage::peer_memory::MemoryWithData;
 use crate::capacity::usage::{Disk, Room, signed};
@@ -39,6 +39,16 @@ pub(crate) enum Lack {
     Disk(u64),
 }
 
+impl Lack {
+    fn memory_bytes(self) -> Option<u64> {
+        if let Self::Memory(bytes) = self { Some(bytes) } else { None }
+    }
+
+    fn disk_bytes(self) -> Option<u64> {
+        if let Self::Disk(bytes) = self { Some(bytes) } else { None }
+    }
+}
+
 /// Returns `None` if the node fetches the snapshot.
 pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
     let Receiver { own, disk, growth_bytes, next_snapshot_bytes, fetching } = *node;
@@ -69,6 +79,22 @@ pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
         disk_bytes = disk_bytes.max(shortfall(spare_bytes, margin_bytes.min(as_voters_bytes)));
     }
     (disk_bytes > 0).then_some(Lack::Disk(disk_bytes))
+}
+
+/// What the operator should add for the `waiting` replicas, once for each resource that one lacks.
+/// Each lack is that of one replica alone. With just that much, the node would take this replica,
+/// and then be so full that it costs events. So the advice has room for all, and for their growth.
+pub(crate) fn advice(waiting: &[(SnapshotNeeds, Lack)]) -> impl Iterator<Item = Lack> {
+    let total = |size: fn(&SnapshotNeeds) -> u64, missing: fn(Lack) -> Option<u64>| {
+        let all_bytes = waiting.iter().fold(0, |sum, (needs, _)| size(needs).saturating_add(sum));
+        let with_others = |(needs, lack): &(SnapshotNeeds, Lack)| {
+            Some(missing(*lack)?.saturating_add(all_bytes - size(needs)))
+        };
+        Some(waiting.iter().filter_map(with_others).max()?.saturating_add(all_bytes / ADVISED_GROWTH_PARTS))
+    };
+    let memory = total(|needs| needs.memory_bytes, Lack::memory_bytes);
+    let disk = total(|needs| needs.disk_bytes, Lack::disk_bytes);
+    memory.map(Lack::Memory).into_iter().chain(disk.map(Lack::Disk))
 }
 
 fn shortfall(present_bytes: i64, wanted_bytes: i64) -> u64 {

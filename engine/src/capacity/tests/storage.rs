@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use quorate_protocol::resources::{SnapshotNeeds, VoterRoom};
 
 use super::*;
-use crate::capacity::admission::offers::{Fetching, Lack, Receiver, lack_for};
+use crate::capacity::admission::offers::{Fetching, Lack, Receiver, advice, lack_for};
 use crate::capacity::admission::storage::*;
 use crate::capacity::usage::peer_memory::MemoryWithData;
 
@@ -145,4 +145,18 @@ fn the_windows_of_a_node_follow_its_capacity() {
     assert_eq!(windows_mib(2048, false, 1), [8]);
     assert_eq!(windows_mib(2048, false, 16), [1; 16]);
     assert_eq!(windows_mib(2048, true, 2), [0, 0]);
+}
+
+#[test]
+fn the_advice_has_room_for_all_waiting_replicas_and_for_growth() {
+    let small = SnapshotNeeds { memory_bytes: 10, disk_bytes: 100, ..EMPTY };
+    let large = SnapshotNeeds { memory_bytes: 30, disk_bytes: 300, ..EMPTY };
+    let advised = |waiting: &[_]| Vec::from_iter(advice(waiting));
+    assert_eq!(advised(&[]), []);
+    assert_eq!(advised(&[(small, Lack::Disk(1))]), [Lack::Disk(51)]);
+    assert_eq!(advised(&[(small, Lack::Disk(1)), (large, Lack::Disk(201))]), [Lack::Disk(501)]);
+    assert_eq!(
+        advised(&[(small, Lack::Disk(1)), (large, Lack::Memory(5))]),
+        [Lack::Memory(35), Lack::Disk(501)]
+    );
 }
