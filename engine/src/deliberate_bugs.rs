@@ -59,6 +59,8 @@ bugs! {
     FoundedBySpread,
     /// The first plan of MEMBER SPREAD stays when the members change.
     SpreadNotRenewed,
+    /// A plan is stored before its moves have finished.
+    UnfinishedSpreadStored,
     /// Replicas are placed without regard to the zones of their nodes.
     ZonesIgnored,
     /// A node says that a shard survives the loss of a zone if any replica is outside of it.

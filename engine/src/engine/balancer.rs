@@ -157,6 +157,20 @@ fn waiting_shards(
     waiting
 }
 
+/// Returns true if the leaders of all shards report replicas on exactly their target nodes.
+pub(super) fn are_all_in_place(
+    now: u64,
+    shards: &LocalShards,
+    members: &Members,
+    reports: &PeerReports,
+) -> bool {
+    (0..).map(ShardId).zip(&members.placement().0).all(|(id, wanted)| {
+        reports.current_replicas(now, id, shards).is_some_and(|replicas| {
+            replicas.len() == wanted.len() && replicas.iter().all(|replica| wanted.contains(&replica.node))
+        })
+    })
+}
+
 /// Removes those members from the cluster that are leaving and hold no replica any more. Only the
 /// leader of shard 0 calls this.
 pub(super) fn forget_drained_members(

@@ -109,15 +109,17 @@ impl Members {
             && !self.list.settings.contains_key(&node)
     }
 
-    /// Returns the request by which the leader of shard 0 stores a new plan. A plan that lacks a
-    /// zone is not stored, because the next one would start from moves that never happened.
-    pub(super) fn unstored_plan(&self) -> Option<Work> {
-        let revision = self.list.spread.as_ref().filter(|spread| !spread.is_current)?.revision;
-        if self.list.active().any(|node| self.awaits_zone(node)) {
+    /// Returns the request by which the leader of shard 0 stores a new plan. A plan replaces the
+    /// stored one only when its moves have finished. Otherwise the plan after a MEMBER CANCEL would
+    /// start from moves that never happened, and that may not fit.
+    pub(super) fn unstored_plan(&self, is_in_place: impl FnOnce() -> bool) -> Option<Work> {
+        let stored = self.list.spread.as_ref().filter(|spread| !spread.is_current)?;
+        let is_due = stored.voters.is_empty() || is_in_place() || self.bug.is(Bug::UnfinishedSpreadStored);
+        if !is_due || self.list.active().any(|node| self.awaits_zone(node)) {
             return None;
         }
         Some(Work::SetSpread(Box::new(Spread {
-            revision,
+            revision: stored.revision,
             is_current: true,
             voters: self.placement.0.clone(),
         })))

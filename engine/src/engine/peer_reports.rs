@@ -98,9 +98,10 @@ impl PeerReports {
     /// Returns the nodes that hold a replica of a shard, as far as this node knows.
     pub(super) fn holders(&self, id: ShardId, shards: &LocalShards) -> Vec<NodeId> {
         match (shards.get(id), self.led.get(&id)) {
-            (Some(shard), _) => nodes_of(shard).collect(),
-            (None, Some((_, led))) => led.replicas.iter().map(|replica| replica.node).collect(),
-            (None, None) => Vec::new(),
+            // An empty replica knows only the founders, and may wait long for its snapshot.
+            (Some(shard), led) if shard.applied() > 0 || led.is_none() => nodes_of(shard).collect(),
+            (_, Some((_, led))) => led.replicas.iter().map(|replica| replica.node).collect(),
+            (_, None) => Vec::new(),
         }
     }
 }

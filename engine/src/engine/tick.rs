@@ -4,7 +4,7 @@ use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::members::MemberStanding;
 
-use super::balancer::{Candidates, TRANSFER_TICKS, balance, forget_drained_members};
+use super::balancer::{Candidates, TRANSFER_TICKS, are_all_in_place, balance, forget_drained_members};
 use super::health::{DIGEST_TICKS, Fitness, Observed};
 use super::peer_reports::REPORT_TICKS;
 use super::resources::RESOURCE_REPORT_TICKS;
@@ -155,7 +155,9 @@ impl Engine {
         if let Some(work) = members.announcement() {
             self.sessions.announce(now, work, router);
         }
-        if leads_first_shard && let Some(work) = members.unstored_plan() {
+        if leads_first_shard
+            && let Some(work) = members.unstored_plan(|| are_all_in_place(now, shards, members, peer_reports))
+        {
             self.sessions.announce(now, work, router);
         }
         let knows_other_disks = self.health.disk_speed.can_compare(now, timing);

@@ -256,6 +256,7 @@ impl Plan {
             | Bug::ResultsExhaustReserve
             | Bug::FoundedBySpread
             | Bug::SpreadNotRenewed
+            | Bug::UnfinishedSpreadStored
             | Bug::StalledLeaderAlwaysResigns
             | Bug::StallsForgotten
             | Bug::FirstSessionRushed

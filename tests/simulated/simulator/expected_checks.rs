@@ -199,7 +199,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         }
         Bug::HistoryKeptOnFullNode => Property("history gives way to live work"),
         Bug::DirectReadOutlastsLease => Property(frozen_leader::PROPERTY),
-        Bug::FoundedBySpread | Bug::SpreadNotRenewed => Property(spread::PROPERTY),
+        Bug::FoundedBySpread | Bug::SpreadNotRenewed | Bug::UnfinishedSpreadStored => {
+            Property(spread::PROPERTY)
+        }
         Bug::WaitEndsWithLeader => Property(handovers::PROPERTY),
         Bug::JobKeyEndsWithDeath | Bug::JobKeyNeverEnds | Bug::BoundKeyCachedForever => {
             Property(job_keys::LIFETIME)

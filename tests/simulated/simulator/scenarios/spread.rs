@@ -7,6 +7,7 @@ use quorate_protocol::reply::Reply;
 use super::cluster::{Cluster, REPORT_US};
 use crate::check::violation::CheckResult;
 use crate::parts::event::Event;
+use crate::replies::{elements, field};
 
 pub(crate) const PROPERTY: &str = "shards spread evenly, and are founded once";
 
@@ -63,6 +64,7 @@ fn spread_without_a_majority(cluster: &mut Cluster, keys: &mut Vec<String>) -> C
         cluster.world.crash(*at, true, false);
     }
     cluster.ask("MEMBER SPREAD")?;
+    cancel_unfinished_drains(cluster, &drained)?;
     for at in &drained {
         cluster.ask(&format!("MEMBER DRAIN {}", at + 1))?;
     }
@@ -84,6 +86,28 @@ fn spread_without_a_majority(cluster: &mut Cluster, keys: &mut Vec<String>) -> C
     }
     check(cluster, keys, &drained)?;
     drained.iter().try_for_each(|at| cluster.ask(&format!("MEMBER CANCEL {}", at + 1)).map(drop))
+}
+
+/// The data is known to fit where it was, so the old targets must return.
+fn cancel_unfinished_drains(cluster: &mut Cluster, drained: &[usize]) -> CheckResult {
+    let targets = |cluster: &mut Cluster| {
+        cluster.run_for(2 * REPORT_US)?;
+        let shards = cluster.ask("SHARDS")?;
+        Ok::<_, String>(Vec::from_iter(elements(&shards).iter().map(|shard| field(shard, "target").clone())))
+    };
+    let before = targets(cluster)?;
+    for verb in ["DRAIN", "CANCEL"] {
+        for at in drained {
+            cluster.ask(&format!("MEMBER {verb} {}", at + 1))?;
+        }
+        cluster.run_for(REPORT_US / 2)?;
+    }
+    let after = targets(cluster)?;
+    if after == before {
+        Ok(())
+    } else {
+        Err(format!("after CANCEL, the targets are {after:?}, not {before:?}"))
+    }
 }
 
 fn inject_fault(cluster: &mut Cluster) -> CheckResult {
