@@ -28,7 +28,7 @@ impl Lag {
         let leader = cluster.engine(1).report()[0].leader.expect("the shard has a leader").0;
         let late = leader % 3 + 1;
         // With so little disk space, the leader keeps no log for the follower.
-        cluster.post(leader, Input::DiskSpace(98 << 20));
+        cluster.post(leader, Input::DiskSpace(150 << 20));
         cluster.cut_off.insert(NodeId(late));
         cluster.run(120);
         let mut lag = Self { cluster, leader, late };

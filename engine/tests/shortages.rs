@@ -12,7 +12,7 @@ use quorate_protocol::wire::Added;
 
 const LITTLE_SPACE_BYTES: u64 = 16 << 20;
 /// With so little disk space, a node keeps no log for an absent one, which then needs a snapshot.
-const NO_SPACE_FOR_LOG_BYTES: u64 = 98 << 20;
+const NO_SPACE_FOR_LOG_BYTES: u64 = 150 << 20;
 const CAPACITY_BYTES: u64 = 4 << 20;
 
 /// The shard of all keys and topics in these tests.

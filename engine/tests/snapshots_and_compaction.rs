@@ -58,7 +58,7 @@ fn a_log_that_grows_is_replaced_by_snapshots_and_a_restart_finds_the_same_state(
 
 /// With so little disk space, nodes 1 and 2 remove old log entries. So node 3 needs snapshots.
 fn keep_no_log_for_absent_nodes(cluster: &mut SimulatedCluster) {
-    (1..=2).for_each(|node| cluster.post(node, Input::DiskSpace(98 << 20)));
+    (1..=2).for_each(|node| cluster.post(node, Input::DiskSpace(150 << 20)));
 }
 
 #[test]

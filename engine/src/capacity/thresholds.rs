@@ -65,12 +65,6 @@ pub(super) fn file_margin_bytes(disk_reserve_bytes: u64) -> u64 {
     disk_reserve_bytes
 }
 
-/// A short log for an absent replica may take as much as is still spare. Otherwise, with a history
-/// at the end of the disks, each restart would need a snapshot, for which most events would go.
-pub(super) fn log_margin_bytes(disk_reserve_bytes: u64, kept_bytes: u64) -> u64 {
-    kept_bytes.clamp(disk_reserve_bytes / 4, file_margin_bytes(disk_reserve_bytes))
-}
-
 /// For the keys of finished jobs, and for events.
 pub(super) fn disk_margin_bytes(disk_reserve_bytes: u64) -> u64 {
     disk_reserve_bytes / 2

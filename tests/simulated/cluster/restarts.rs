@@ -13,7 +13,7 @@ fn a_follower_fetches_the_files_that_it_has_missed_and_serves_them_after_a_resta
     cluster.wait_for_preferred_leaders();
     cluster.kill(3);
     // With so little disk space, node 1 keeps no log for node 3.
-    cluster.shared(1).engine_queue.post_urgent(Input::DiskSpace(98 << 20), 0);
+    cluster.shared(1).engine_queue.post_urgent(Input::DiskSpace(150 << 20), 0);
     let (client, bodies) = (cluster.connect(1), Vec::from_iter((0..300).map(|n| format!("{n:01000}"))));
     for (n, body) in bodies.iter().enumerate() {
         cluster.ask(client, &format!("PUB jobs {body}"));

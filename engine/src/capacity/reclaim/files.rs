@@ -3,7 +3,7 @@
 use quorate_protocol::resources::NodeMemory;
 
 use crate::capacity::thresholds::{
-    SHRINK_DELAY_US, UNPACED_MEMORY_PARTS, disk_margin_bytes, file_margin_bytes, log_margin_bytes,
+    SHRINK_DELAY_US, UNPACED_MEMORY_PARTS, disk_margin_bytes, file_margin_bytes,
 };
 use crate::capacity::usage::{Disk, signed};
 use crate::journal::JournalSize;
@@ -13,7 +13,7 @@ use crate::upkeep_pace::BYTES_PER_LOG_BYTE;
 /// replaced them. Beyond half of its `data_bytes`, a snapshot is about as quick to fetch.
 pub(crate) fn may_keep_log(disk: Disk, journal: JournalSize, data_bytes: u64) -> bool {
     let is_short = journal.kept_bytes == 0 || journal.bytes <= data_bytes / 2;
-    is_short && disk.room.spare_bytes >= signed(log_margin_bytes(disk.reserve_bytes, journal.kept_bytes))
+    is_short && disk.room.spare_bytes >= signed(file_margin_bytes(disk.reserve_bytes))
 }
 
 /// The space that a longer log may take, so that snapshots of `snapshot_bytes` are less frequent.

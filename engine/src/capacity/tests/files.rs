@@ -61,12 +61,9 @@ fn the_log_for_other_nodes_ends_at_half_of_the_data_and_before_the_disk_is_short
         for (bytes, kept, spare, expected) in [
             (data / 2, 1, 80 * MIB, true),
             (data / 2 + 1, 1, 80 * MIB, false),
-            (data / 2, 300 << 20, 80 * MIB, true),
-            (data / 2, 300 << 20, 80 * MIB - 1, false),
-            (data / 2, 32 << 20, 32 * MIB, true),
-            (data / 2, 32 << 20, 32 * MIB - 1, false),
+            (data / 2, 1, 80 * MIB - 1, false),
             (2 * data, 0, 80 * MIB, true),
-            (0, 0, 20 * MIB - 1, false),
+            (0, 0, 80 * MIB - 1, false),
         ] {
             let journal = JournalSize { bytes: size(bytes), kept_bytes: kept };
             assert_eq!(may_keep_log(disk(spare), journal, size(data)), expected, "{journal:?}, {spare}");

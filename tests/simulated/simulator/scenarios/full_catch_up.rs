@@ -16,7 +16,7 @@ const VALUE_BYTES: u64 = 256 << 10;
 /// A node that catches up may be exhausted for this time without an effect on others.
 const EXHAUSTED_US: u64 = 2_500_000;
 /// With this free space, a node takes writes, but keeps no log for an absent replica.
-const SMALL_DISK_BYTES: u64 = 98 << 20;
+const SMALL_DISK_BYTES: u64 = 150 << 20;
 const CATCH_UP_US: u64 = 20_000_000;
 
 pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
