@@ -92,7 +92,7 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::ReturnedKeyGoesFirst, 3),
     (Bug::SessionEndIsFailure, 5),
     (Bug::SlotOverbooked, 4),
-    (Bug::SnapshotOvertakesAppends, 4),
+    (Bug::SnapshotOvertakesAppends, 10),
     (Bug::StaleAckAccepted, 3),
     (Bug::StaleReads, 11),
     (Bug::StallsForgotten, 2),
