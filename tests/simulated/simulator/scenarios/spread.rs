@@ -1,6 +1,7 @@
 //! Six founders spread their shards under faults. They restart, lose their volumes, and are
 //! restored from a backup. No shard may get a second Raft group, or lose a key.
 
+use quorate_engine::effect::{NodeCommand, RequestKind};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::reply::Reply;
 
@@ -90,9 +91,12 @@ fn spread_without_a_majority(cluster: &mut Cluster, keys: &mut Vec<String>) -> C
 
 /// The data is known to fit where it was, so the old targets must return.
 fn cancel_unfinished_drains(cluster: &mut Cluster, drained: &[usize]) -> CheckResult {
+    let running = (0..6).find(|at| !drained.contains(at)).ok_or("no node runs")?;
     let targets = |cluster: &mut Cluster| {
         cluster.run_for(2 * REPORT_US)?;
-        let shards = cluster.ask("SHARDS")?;
+        let mut connection = cluster.connect(running);
+        let request = cluster.post_kind(&mut connection, RequestKind::Node(NodeCommand::Shards));
+        let shards = cluster.reply_within(request, MOVE_MAX_US)?.ok_or("SHARDS gets no reply")?;
         Ok::<_, String>(Vec::from_iter(elements(&shards).iter().map(|shard| field(shard, "target").clone())))
     };
     let before = targets(cluster)?;
