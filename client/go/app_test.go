@@ -53,7 +53,7 @@ func TestAnAppRefusesBadInputAtItsStart(t *testing.T) {
 		"two handlers":   {good, good},
 		"but no handler": {daily},
 		"two schedules":  {daily, good, daily},
-		"must be a int":  {good, schedule(quorate.Schedule{Name: "a", Every: day, Body: "text"})},
+		"expected int":   {good, schedule(quorate.Schedule{Name: "a", Every: day, Body: "text"})},
 		"either Cron":    {good, schedule(quorate.Schedule{Name: "a", Body: 1})},
 		"is negative":    {handler(quorate.HandlerOptions{Concurrency: -1})},
 		"below 1 ms":     {handler(quorate.HandlerOptions{TimeLimit: 60})},

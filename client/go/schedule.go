@@ -167,7 +167,7 @@ func scheduledBody[T any](c codec, s Schedule) (func(due time.Time) string, erro
 	}
 	body, ok := s.Body.(T)
 	if !ok && s.Body != nil {
-		return nil, invalid("the body of the schedule %q is a %T, and must be a %T", s.Name, s.Body, body)
+		return nil, invalid("the body of the schedule %q has type %T; expected %T", s.Name, s.Body, body)
 	}
 	stored, err := encodeBody(c, subject{use: asBody}, body)
 	if len(stored) > bodyBytesMax {

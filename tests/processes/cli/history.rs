@@ -198,7 +198,7 @@ fn dead_letters_are_grouped_without_their_ids_and_counted_by_tenant() {
     }
     let reasons = quorate(&cluster, "job reasons shop");
     assert_eq!(reasons.out, "jobs  reason\n40    HTTP 500 for order <id>\n20    HTTP 404 for order <id>\n");
-    assert_eq!(follow(&reasons, "to see the first kind").out.lines().count(), 41);
+    assert_eq!(follow(&reasons, "to list the jobs with the first reason").out.lines().count(), 41);
     assert!(quorate(&cluster, "job retry shop --name o1").out.starts_with("retried job"));
     let counts = |pattern: &str| {
         let list = json(&cluster, &["queue", "tenants", "shop", pattern]);

@@ -155,7 +155,7 @@ fn dead_letters_are_counted_found_and_changed_together() {
     }
     let reasons = follow(&quorate("job list shop --state dead"), "to count them by reason");
     assert_eq!(reasons.out, "jobs  reason\n1080  Timeout\n120   Timeout \\x1b[1m\n");
-    assert!(!follow(&reasons, "to see the first kind").out.contains("x1b"));
+    assert!(!follow(&reasons, "to list the jobs with the first reason").out.contains("x1b"));
     fails(&cluster, &["job", "remove", "shop", "--all", "--reason", ""], 2, "--reason is empty");
     fails(&cluster, &["job", "retry", "shop", "--all"], 2, "add --state dead");
     fails(&cluster, &["job", "remove", "shop", "7", "--tenant", "t1"], 2, "cannot be used with");

@@ -1,6 +1,7 @@
 //! Tests what `quorate lock` does with the processes that its program has started.
 
-use std::process::Command;
+use std::io::Read;
+use std::process::{Command, Stdio};
 
 use quorate_harness::{Cluster, cli, poll, quorate_command};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -134,4 +135,18 @@ fn under_nohup_the_program_survives_a_hangup() {
     nohup.arg(cli()).args(["--server", &cluster.address(1).to_string(), "lock", "db", "--", "sh", "-c"]);
     nohup.arg("kill -HUP $PPID $$; exit 3");
     assert_eq!(Running::start(nohup).end().0, Some(3));
+}
+
+#[test]
+fn a_lost_lock_prints_only_its_error_as_json() {
+    let mut cluster = Cluster::plan(1);
+    cluster.spawn_all();
+    let words = ["--output", "json", "lock", "x", "--ttl", "3s", "--", "sh", "-c", &format!("{WORK}; true")];
+    let mut command = quorate_command(&cluster, 1, &words);
+    let mut holder = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    holder.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    cluster.client(1).ask("LOCKFORCE x");
+    let error: serde_json::Value =
+        serde_json::from_slice(&holder.wait_with_output().unwrap().stderr).unwrap();
+    assert_eq!(error["error"]["exit"], 75);
 }

@@ -47,7 +47,7 @@ class Codec:
             return self._encode(value)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
             if self._kind is object:
-                advice = "declare its type, for a step with returns="
+                advice = "declare its type (for a step, pass returns=TYPE)"
                 raise InexactValueError(f"{what} is not plain JSON: {error}; {advice}") from None
             raise InexactValueError(f"{what} contains no valid {self._name}: {_describe(error)}") from None
 

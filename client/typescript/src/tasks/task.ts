@@ -93,7 +93,7 @@ export class Task<Body = unknown, Result = unknown, Message = unknown> {
       throw new UsageError("the topic of a task must not be empty, or end with .dlq");
     checkBase(topic);
     if (options?.keep === undefined)
-      throw new UsageError("a task needs keep: for how many milliseconds a finished job is remembered");
+      throw new UsageError("a task needs keep: how long to retain finished jobs, in milliseconds");
     checkDefinition(options);
     this.keep = positiveMillis("keep", options.keep);
     if (this.keep > KEEP_MAX_MS) throw new UsageError("keep must be at most 400 days");

@@ -22,7 +22,7 @@ async fn book(job: TaskJob, amount: u64) -> anyhow::Result<()> {
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
     let client = Connector::from_env()?.connect().await?;
-    client.task(&ORDERS).submit(&12, Submit::named("order:7")).await?; // Deduplicated: a rerun adds no job.
+    client.task(&ORDERS).submit(&12, Submit::named("order:8")).await?; // Deduplicated: a rerun adds no job.
     App::new().handler(&ORDERS, book).run_until(&client, tokio::signal::ctrl_c()).await?;
     client.shutdown().await;
     Ok(())

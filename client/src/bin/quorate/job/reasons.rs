@@ -44,7 +44,7 @@ pub(super) async fn run(
     }
     if let Some((line, _)) = counts.first() {
         let filter = JobFilter { reason: Some(line.clone().into()), ..filter };
-        hints.suggest("to see the first kind", "job list", &[topic], &filter.flags());
+        hints.suggest("to list the jobs with the first reason", "job list", &[topic], &filter.flags());
     } else if let Some(text) = unknown_topic(client, topic).await {
         screen.note(&text);
     }

@@ -124,7 +124,8 @@ async fn stop_all(program: &mut Program, screen: &Screen) {
     let descendants: Vec<String> = program.descendants().iter().map(Process::describe).collect();
     // The note comes last, because a write to a full pipe would delay the stop.
     match program.stop_all().await {
-        Ok(()) if descendants.is_empty() => {}
+        // Scripts parse the JSON error on the same stream.
+        Ok(()) if descendants.is_empty() || screen.is_json() => {}
         Ok(()) => screen.note(&format!(
             "stopped the processes that the program had started, so that none runs without the lock: {}",
             descendants.join(", ")
