@@ -80,7 +80,7 @@ export class Fills {
       if (
         !(await bell.until(() => Boolean((turn = this.#takeTurn(id))) || request.isDone, deadline, signal))
       ) {
-        const causes = "other callers are computing it, or no node is responding";
+        const causes = "other callers have the turn to compute it, or no node is responding";
         throw new UnavailableError(`the key got no value within ${wait + timeout} ms: ${causes}`);
       }
       if (request.error && !turn) throw copyOf(request.error);

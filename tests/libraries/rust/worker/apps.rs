@@ -57,7 +57,7 @@ async fn bad_input_fails_before_any_request_and_names_its_task() {
         (orders().concurrency(0), "*at least 1"),
         (orders().handler(&ORDERS, handle), "*orders*two handlers"),
         (orders().handler(&Task::new("a.dlq", HOUR), handle), "*a.dlq*must not end"),
-        (orders().only([""; 0]), "App::only is empty"),
+        (orders().only([""; 0]), "the list in App::only is empty"),
         (orders().only([PARTS.topic()]), "*parts*no handler"),
         (orders().schedule(&PARTS, hourly(), &1), "*parts*a schedule but no handler"),
         (orders().schedule(&ORDERS, hourly(), &1).schedule(&ORDERS, hourly(), &2), "*orders*two schedules"),
