@@ -208,8 +208,8 @@ impl Source {
 pub struct EntryPlace {
     pub(super) identity: Identity,
     pub(super) segment: u64,
-    /// True if the segment is complete, so that nothing more is written to it.
-    pub is_sealed: bool,
+    /// If the segment is still open: the end of its last record. Later writes come after it.
+    pub open_end: Option<u64>,
     pub(super) shard: ShardId,
     pub(super) index: Index,
 }

@@ -179,8 +179,8 @@ impl Journal {
     pub fn locate(&self, shard: ShardId, index: Index) -> Option<EntryPlace> {
         let segment =
             self.manifest.pins.find(shard, index).filter(|_| index > self.manifest.unneeded(shard))?;
-        let (identity, is_sealed) = (self.manifest.meta.identity, segment < self.segment);
-        Some(EntryPlace { identity, segment, is_sealed, shard, index })
+        let open_end = (segment == self.segment).then_some(self.end);
+        Some(EntryPlace { identity: self.manifest.meta.identity, segment, open_end, shard, index })
     }
 
     /// Returns the size for `Input::JournalSize`, if it may have changed since the last call.

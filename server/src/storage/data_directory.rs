@@ -202,15 +202,13 @@ impl DataDir {
         Ok((dir, recovered, PendingStart { segments, recovered: summary, journal, ios }))
     }
 
-    /// Reads the segment (journal file) that contains a log entry. A sealed segment, which gets no
-    /// further entries, is mapped into memory. Its file is not reused as long as the bytes are in
-    /// use.
-    pub(super) fn read_segment(&self, place: &EntryPlace) -> io::Result<Bytes> {
-        let path = self.path().join(place.file().path());
-        if place.is_sealed {
-            self.disk.mappings.map(place.file(), &File::open(path)?)
-        } else {
-            fs::read(path).map(Bytes::from)
+    /// Maps the segment (journal file) that contains a log entry. A copy would take more memory
+    /// than a small full node has left for locks. The file is not reused while it is mapped.
+    pub(super) fn map_segment(&self, place: &EntryPlace) -> io::Result<Bytes> {
+        let file = File::open(self.path().join(place.file().path()))?;
+        match place.open_end {
+            Some(end) => self.disk.mappings.map_start(place.file(), &file, end),
+            None => self.disk.mappings.map(place.file(), &file),
         }
     }
 

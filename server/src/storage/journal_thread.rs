@@ -26,6 +26,7 @@ use super::data_directory::DataDir;
 use super::disk_space::{DiskSpace, Writer};
 use super::file_operations::{LARGE_COMMIT_BYTES, is_full, prepare};
 use super::listener::Listener;
+use super::mmap::{READ_BYTES_MAX, request_pages};
 use super::old_files::LITTLE_SPACE_BYTES;
 use super::page_loader::PageLoader;
 use crate::memory::allocator::release_if_requested;
@@ -278,8 +279,11 @@ impl<L: Listener> Worker<L> {
         let Some(place) = self.journal.locate(shard, from) else {
             return listener.log_read(shard, from, None);
         };
-        let result = self.dir.read_segment(&place).and_then(|segment| {
-            let read = move || listener.log_read(shard, from, Some(place.read(&segment)));
+        let result = self.dir.map_segment(&place).and_then(|segment| {
+            let read = move || {
+                segment.chunks(READ_BYTES_MAX).for_each(request_pages);
+                listener.log_read(shard, from, Some(place.read(&segment)));
+            };
             std::thread::Builder::new().name("log-reader".into()).spawn(read)
         });
         if let Err(error) = result {

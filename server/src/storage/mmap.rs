@@ -2,8 +2,8 @@
 //!
 //! Invariant: the bytes of a mapped file are neither cut off nor written as long as they are in
 //! use. But the file may be deleted, because the operating system keeps its bytes until it is
-//! unmapped. Only files that get no further data are mapped: snapshots, files with queue messages,
-//! and segments (journal files) that are sealed or of an earlier start. A start seals and shortens
+//! unmapped. Only bytes that no longer change are mapped: snapshots, files with queue messages, and
+//! segments (journal files), the open one only up to its last record. A start seals and shortens
 //! the last segment behind its entries, when only these are still in use.
 #![allow(
     unsafe_code,
@@ -15,7 +15,7 @@ use std::io;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
-use memmap2::Mmap;
+use memmap2::{Advice, Mmap, MmapOptions};
 use parking_lot::Mutex;
 use quorate_engine::journal::File as Name;
 
@@ -24,6 +24,8 @@ use quorate_engine::journal::File as Name;
 const BACKGROUND_UNMAP_MIN_BYTES: usize = 16 << 20;
 /// The smallest size of a page of memory.
 const PAGE_BYTES: usize = 4096;
+/// Linux ignores the part of an advice that exceeds the read-ahead of the disk, by default this.
+pub(super) const READ_BYTES_MAX: usize = 128 << 10;
 
 struct Owner {
     map: Option<Mmap>,
@@ -52,16 +54,22 @@ impl Drop for Owner {
 /// # Errors
 /// If the operating system returns an error.
 pub fn map(file: &File) -> io::Result<Bytes> {
-    map_held(file, None)
+    map_held(file, None, None)
 }
 
-fn map_held(file: &File, held: Option<Arc<()>>) -> io::Result<Bytes> {
-    if file.metadata()?.len() == 0 {
+fn map_held(file: &File, end: Option<u64>, held: Option<Arc<()>>) -> io::Result<Bytes> {
+    let len = file.metadata()?.len().min(end.unwrap_or(u64::MAX));
+    let len = usize::try_from(len).map_err(io::Error::other)?;
+    if len == 0 {
         return Ok(Bytes::new());
     }
     // SAFETY: the directory is locked, so no other node changes the file. This process does not
-    // change it while its bytes are in use: see the module documentation and `is_held`.
-    let map = unsafe { Mmap::map(file)? };
+    // change the bytes while they are in use: see the module documentation and `is_held`.
+    let map = unsafe { MmapOptions::new().len(len).map(file)? };
+    if end.is_some() {
+        // Read-ahead would cache the blocks after the end, while direct writes change them.
+        map.advise(Advice::Random)?;
+    }
     Ok(Bytes::from_owner(Owner { map: Some(map), _held: held }))
 }
 
@@ -115,11 +123,18 @@ impl Mappings {
     /// Maps a file into memory. `is_held` returns true for this file until its bytes are no longer
     /// in use.
     pub(super) fn map(&self, name: Name, file: &File) -> io::Result<Bytes> {
+        map_held(file, None, Some(self.hold(name)))
+    }
+
+    /// Like `map`, for a file that is still written after `end`. Read it with `request_pages`.
+    pub(super) fn map_start(&self, name: Name, file: &File, end: u64) -> io::Result<Bytes> {
+        map_held(file, Some(end), Some(self.hold(name)))
+    }
+
+    fn hold(&self, name: Name) -> Arc<()> {
         let held = Arc::new(());
-        let known = Arc::downgrade(&held);
-        let bytes = map_held(file, Some(held))?;
-        self.0.lock().push((name, known));
-        Ok(bytes)
+        self.0.lock().push((name, Arc::downgrade(&held)));
+        held
     }
 
     /// Returns true if the bytes of a file are in use, so that the file must not be reused.

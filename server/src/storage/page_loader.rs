@@ -20,8 +20,6 @@ use super::mmap;
 use crate::os::{clock, threads};
 
 const PARALLEL_READS: usize = 8;
-/// Linux ignores the part of an advice that exceeds the read-ahead of the disk, by default this.
-const READ_BYTES_MAX: usize = 128 << 10;
 /// After this time, the next load has its turn.
 const TURN_US: u64 = 2000;
 
@@ -59,7 +57,7 @@ struct Unfinished {
 impl Unfinished {
     fn new(load: PageLoad) -> Self {
         let split = |bytes: &Bytes| -> Vec<Bytes> {
-            bytes.chunks(READ_BYTES_MAX).map(|part| bytes.slice_ref(part)).collect()
+            bytes.chunks(mmap::READ_BYTES_MAX).map(|part| bytes.slice_ref(part)).collect()
         };
         Self { reads: load.slices.iter().flat_map(|slice| split(&slice.bytes)).collect(), load }
     }

@@ -132,6 +132,27 @@ fn a_start_leaves_the_entries_in_their_segments() {
 }
 
 #[test]
+fn the_open_segment_is_read_without_a_copy_between_its_commits() {
+    let scratch = scratch("open-segment");
+    let (mut dir, _, mut journal) = DataDir::open(&scratch.0, &founding(2)).unwrap();
+    let mut reads = Vec::new();
+    for seq in 1..=40 {
+        commit(&mut dir, &mut journal, seq);
+        let place = journal.locate(ShardId(3), 1).unwrap();
+        reads.push((place, dir.map_segment(&place).unwrap()));
+        // Each mapping shows the commits before it, and no later one.
+        for (last, (place, segment)) in (1..).zip(&reads) {
+            let entries = place.read(segment);
+            assert!(entries.iter().map(|entry| entry.index).eq(1..=last));
+            assert!(entries.iter().all(|entry| entry.data == vec![7; 5000]));
+        }
+    }
+    assert!(dir.disk.mappings.is_held(Name::Segment(1)));
+    drop(reads);
+    assert!(!dir.disk.mappings.is_held(Name::Segment(1)));
+}
+
+#[test]
 fn commits_are_durable_without_direct_writes() {
     let scratch = scratch("buffered");
     let (mut dir, _, mut journal) = DataDir::open(&scratch.0, &founding(2)).unwrap();

@@ -236,7 +236,8 @@ impl World {
         let journal = &node.journal_thread.as_ref().expect("a running node has a journal").journal;
         let entries = journal.locate(shard, from).map(|place| {
             let segment = node.disk.bytes(place.file()).expect("the journal keeps segments that it needs");
-            place.read(&Bytes::copy_from_slice(segment))
+            let written = place.open_end.and_then(|end| segment.get(..usize::try_from(end).ok()?));
+            place.read(&Bytes::copy_from_slice(written.unwrap_or(segment)))
         });
         let count = entries.as_ref().map_or(0, Vec::len) as u64;
         self.note(at, &[10, u64::from(shard.0), from, count], || {
