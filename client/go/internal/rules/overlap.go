@@ -38,7 +38,7 @@ func (o *Overlap) Claim(names []string) error {
 			return fmt.Errorf("a name must have 1 to %d bytes, not %d", nameBytesMax, len(name))
 		}
 		if !o.ClaimStored(name) {
-			return fmt.Errorf("the name %q is used twice; in a loop, put a number into it", name)
+			return fmt.Errorf("the name %q is used twice; in a loop, add the index to it", name)
 		}
 	}
 	return nil

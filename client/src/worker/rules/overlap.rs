@@ -17,7 +17,7 @@ impl Overlap {
             return Err(format!("a name must have 1 to {ENTRY_NAME_MAX} bytes, not {}", name.len()));
         }
         if !self.names.insert(name.to_owned()) {
-            return Err(format!("the name {name:?} is used twice; in a loop, put a number into it"));
+            return Err(format!("the name {name:?} is used twice; in a loop, add the index to it"));
         }
         Ok(())
     }

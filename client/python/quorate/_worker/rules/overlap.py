@@ -26,7 +26,7 @@ class Overlap:
         """Takes the names of a call, or returns what is wrong with one."""
         for name in names:
             if not self.claim_stored(name):
-                return f"the name {shown(name)!r} is used twice; in a loop, put a number into it"
+                return f"the name {shown(name)!r} is used twice; in a loop, add the index to it"
             if not 0 < len(name) <= _NAME_BYTES_MAX:
                 return f"a name must have 1 to {_NAME_BYTES_MAX} bytes, not {len(name)}"
         return None

@@ -19,7 +19,7 @@ export class Overlap {
   claim(names: string[]): string | undefined {
     for (const name of names) {
       if (!this.claimStored(name))
-        return `the name ${JSON.stringify(name)} is used twice; in a loop, put a number into it`;
+        return `the name ${JSON.stringify(name)} is used twice; in a loop, add the index to it`;
       const bytes = Buffer.byteLength(name);
       if (bytes === 0 || bytes > NAME_BYTES_MAX)
         return `a name must have 1 to ${NAME_BYTES_MAX} bytes, not ${bytes}`;
