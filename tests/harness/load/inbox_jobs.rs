@@ -1,7 +1,8 @@
 //! A part of the checked load: jobs with an inbox, whose results stay in the history.
 //!
 //! Each round begins a job, and ends that of the round before. So whenever a node restarts, a job
-//! has a received message and an unread one.
+//! has a received message and an unread one. From level 7 on, every second job has read both
+//! instead, and has closed its inbox.
 
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
@@ -10,14 +11,15 @@ use crate::named_jobs::{elements, field, number};
 
 pub(crate) struct InboxJobs {
     client: Client,
+    level: u64,
     topic: String,
     /// The ID of the job of each round. The last one is leased.
     jobs: Vec<i64>,
 }
 
 impl InboxJobs {
-    pub(crate) async fn start(client: Client, prefix: &str) -> Result<Self, Error> {
-        let jobs = Self { client, topic: format!("{prefix}inboxes"), jobs: Vec::new() };
+    pub(crate) async fn start(client: Client, level: u64, prefix: &str) -> Result<Self, Error> {
+        let jobs = Self { client, level, topic: format!("{prefix}inboxes"), jobs: Vec::new() };
         jobs.call("QSET $ HISTORY 1000000 3600000 DEDUP 3600000 LEASE 600000").await?;
         // If this lowered the retention, `finish` would find no names and no results.
         jobs.call("QSET $ HISTORY 1 1 DEDUP 1 ATLEAST").await?;
@@ -38,7 +40,15 @@ impl InboxJobs {
         self.receive(id, "first").await?;
         self.end_last_job().await?;
         self.jobs.push(id);
+        if self.last_job_closes() {
+            self.receive(id, "second").await?;
+            self.call(&format!("QWAIT $ {id}@1 INBOX last CLOSE")).await?;
+        }
         Ok(())
+    }
+
+    fn last_job_closes(&self) -> bool {
+        self.level >= 7 && self.jobs.len().is_multiple_of(2)
     }
 
     async fn receive(&self, id: i64, message: &'static str) -> Result<(), Error> {
@@ -53,6 +63,9 @@ impl InboxJobs {
         assert_eq!(self.call(&format!("QSIGNAL $ {id} first again INBOX")).await?, Reply::Int(0));
         self.receive(id, "first").await?;
         self.receive(id, "second").await?;
+        if self.last_job_closes() {
+            assert_eq!(self.call(&format!("QSIGNAL $ {id} late late INBOX")).await?, Reply::Nil);
+        }
         assert_eq!(self.call(&format!("ACK $ {id}@1 RESULT {id} HISTORY")).await?, Reply::Int(1));
         Ok(())
     }

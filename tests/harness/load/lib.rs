@@ -41,7 +41,8 @@ impl Load {
 
     /// Like `start`. From level 3 on, the clients also use databases, hashes and dead letters.
     /// From level 4 on, they have tenants, and jobs that wait in steps. From level 5 on, they have
-    /// names and a history. From level 6 on, they have inboxes, and results in the history.
+    /// names and a history. From level 6 on, they have inboxes, and results in the history. From
+    /// level 7 on, they close inboxes.
     pub fn start_at_level(
         cluster: &Cluster,
         level: u64,
@@ -103,7 +104,8 @@ async fn work(
     let mut waiting =
         if level >= 4 { Some(WaitingJobs::start(client.clone(), &prefix).await?) } else { None };
     let mut named = if level >= 5 { Some(NamedJobs::start(client.clone(), &prefix).await?) } else { None };
-    let mut inboxes = if level >= 6 { Some(InboxJobs::start(client.clone(), &prefix).await?) } else { None };
+    let mut inboxes =
+        if level >= 6 { Some(InboxJobs::start(client.clone(), level, &prefix).await?) } else { None };
     while !stopping.load(Ordering::Relaxed) {
         round += 1;
         let lock = client
