@@ -17,6 +17,7 @@ pub(crate) fn record(out: &Path) {
     let server = binary();
     let mut cluster = start_recorded(server, &out.join("directory"), &["--shards", "4"]);
     let mut client = cluster.client(1);
+    ask(&mut client, "MEMBER SPREAD");
     let mut questions = fill(&mut client, "early");
     let body = "x".repeat(32 << 10);
     (0..1100).for_each(|n| drop(ask(&mut client, &format!("PUB large {n}{body}"))));
