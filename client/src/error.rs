@@ -65,7 +65,9 @@ impl core::fmt::Display for Error {
             }
             Self::Lost(why) => write!(f, "the request ended with its connection; retry: {why}"),
             Self::Timeout => write!(f, "no reply in time; the command had no effect; retry"),
-            Self::Unreachable(why) => write!(f, "cannot connect to any node; check that one is running: {why}"),
+            Self::Unreachable(why) => {
+                write!(f, "cannot connect to any node; check that one is running: {why}")
+            }
             Self::Closed => write!(f, "this client is closed; create a new one"),
             Self::Usage(what) => write!(f, "{what}"),
             Self::Unexpected(reply) => {

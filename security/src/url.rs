@@ -233,7 +233,7 @@ fn parse_address(text: &str, default_port: u16) -> Result<String, &'static str> 
         return Err("has no host name or IP address");
     }
     if endpoint.port.is_some_and(|port| port.parse() == Ok(0_u16)) {
-        return Err("has a port that is no number from 1 to 65535");
+        return Err("has a port that is not a number from 1 to 65535");
     }
     Ok(endpoint.with_port(default_port))
 }

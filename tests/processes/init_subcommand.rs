@@ -136,7 +136,7 @@ fn wrong_nodes_are_refused_before_anything_is_written() {
         ("a\",b", "is not HOST"),
         ("a:65534", "needs a port from 1 to 65533"),
         ("a:0", "needs a port"),
-        ("0.0.0.0", "no address that other nodes can connect to"),
+        ("0.0.0.0", "not an address that other nodes can connect to"),
     ] {
         let output = init(&dir, nodes);
         assert!(output.code == Some(2) && output.err.contains(text) && !dir.exists(), "{output:?}");

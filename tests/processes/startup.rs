@@ -267,7 +267,7 @@ fn invalid_settings_are_explained_in_one_line() {
         (&["--node-id", "4294967296", "--initial-cluster", "4294967296=a:1"], &["from 1 to 4294967295"]),
         (&["--initial-cluster", "1=a:1,4294967296=b:1"], &["node 4294967296", "from 1 to 4294967295"]),
         (&["--join", "a:1"], &["--join needs --node-id"]),
-        (&["--node-id", "4", "--join", "here:"], &["--join: 'here:' has a port that is no number"]),
+        (&["--node-id", "4", "--join", "here:"], &["--join: 'here:' has a port that is not a number"]),
         (&["--node-id", "4", "--join", "a:1", "--initial-cluster", "4=a:1"], &["give one of them"]),
         (&["--node-id", "4", "--join", "a:1", "--peer-listen", "0.0.0.0:1"], &["--peer-advertise"]),
         (&["--peer-advertise", ":1"], &["':1' has no host"]),

@@ -48,7 +48,7 @@ impl<'a> Endpoint<'a> {
             return Err("has no host name or IP address; write HOST:PORT or [IPV6]:PORT");
         }
         if port.is_some_and(|port| port.parse::<u16>().is_err()) {
-            return Err("has a port that is no number from 1 to 65535");
+            return Err("has a port that is not a number from 1 to 65535");
         }
         Ok(Self { host, port })
     }

@@ -38,7 +38,7 @@ impl OwnCertificate {
                 "the key in {key_path} does not belong to the first certificate in {chain_path}"
             ))),
             Err(error) => Err(Error(format!(
-                "the first certificate in {chain_path} is no valid X.509 certificate of version 3: {error}"
+                "the first certificate in {chain_path} is not a valid X.509 v3 certificate: {error}"
             ))),
         }
     }

@@ -194,8 +194,8 @@ mod tests {
             (format!("{LINE}:p384"), "line 1 names an unknown algorithm"),
             (LINE[1..].to_owned(), "line 1 has 63 digits"),
             (format!("{LINE}\n\n{LINE}0"), "line 3 has 65 digits"),
-            (format!("+{}", &LINE[1..]), "line 1 has a character that is no hex digit"),
-            (format!("é{}", &LINE[2..]), "line 1 has a character that is no hex digit"),
+            (format!("+{}", &LINE[1..]), "line 1 has a character that is not a hex digit"),
+            (format!("é{}", &LINE[2..]), "line 1 has a character that is not a hex digit"),
             (format!("{LINE}\n{LINE}\n{LINE}"), "it has more than two lines"),
         ] {
             let error = Secret::parse(&text).unwrap_err().to_string();

@@ -38,7 +38,7 @@ impl Seed {
             .chars()
             .map(|c| c.to_digit(16).and_then(|digit| u8::try_from(digit).ok()))
             .collect();
-        let digits = digits.ok_or("has a character that is no hex digit")?;
+        let digits = digits.ok_or("has a character that is not a hex digit")?;
         if digits.len() != 2 * SEED_BYTES {
             return Err(format!("has {} digits", digits.len()));
         }

@@ -151,7 +151,7 @@ fn explain(error: &Error) -> (WarningKind, String) {
     let (kind, why) = match error {
         Error::NoCertificatesPresented => (
             WarningKind::NoCertificate,
-            "it shows no certificate, so it is no node of this cluster; clients must use the client port",
+            "it shows no certificate, so it is not a node of this cluster; clients must use the client port",
         ),
         Error::InvalidCertificate(_) => (
             WarningKind::ForeignCertificate,

@@ -211,7 +211,7 @@ mod tests {
             (&["--initial-cluster", "2=a:1"], "does not name node 1"),
             (&["--node-id", "0"], "nodes are numbered from 1"),
             (&["--join", "a:1"], "--join needs --node-id"),
-            (&["--node-id", "4", "--join", "a:1,b:"], "--join: 'b:' has a port that is no number"),
+            (&["--node-id", "4", "--join", "a:1,b:"], "--join: 'b:' has a port that is not a number"),
             (&["--node-id", "4", "--join", "a:1", "--initial-cluster", "4=a:1"], "give one of them"),
             (&["--node-id", "4", "--join", "a:1", "--peer-listen", "0.0.0.0:7412"], "--peer-advertise"),
             (&["--shards", "0"], "--shards 0 is not between 1 and 64"),

@@ -63,7 +63,7 @@ impl NodeAddress {
         let client_port = client_port.filter(|port| (1..=u16::MAX - Port::Admin as u16).contains(port));
         let client_port = client_port.ok_or("needs a port from 1 to 65533")?;
         let host = match name.parse::<IpAddr>() {
-            Ok(ip) if ip.is_unspecified() => return Err("is no address that other nodes can connect to"),
+            Ok(ip) if ip.is_unspecified() => return Err("is not an address that other nodes can connect to"),
             Ok(_) => name,
             // A final dot stays, because it changes how the name is looked up.
             Err(_) => host.to_ascii_lowercase(),
