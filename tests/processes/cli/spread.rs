@@ -1,7 +1,11 @@
 //! Tests `quorate member spread`.
 
-use quorate_harness::{Cluster, poll, quorate};
+use std::io::{BufRead as _, BufReader};
+
+use quorate_harness::{Cluster, poll, quorate, quorate_command};
 use serde_json::Value;
+
+use super::Running;
 
 fn succeed(cluster: &Cluster, line: &str) -> String {
     let output = quorate(cluster, 1, &Vec::from_iter(line.split(' ')));
@@ -52,4 +56,25 @@ fn one_command_spreads_six_shards_over_six_nodes_and_they_stay_even() {
     succeed(&cluster, "member drain 3 --wait");
     wait_for_counts(&cluster, "holds", [0, 4, 4, 4, 4, 4]);
     assert_eq!(cluster.read_when_served(6, "DBSIZE"), "60");
+}
+
+#[test]
+fn a_member_that_has_not_started_is_not_in_place_and_is_named_as_the_cause() {
+    let mut cluster = Cluster::start(3);
+    let id = cluster.plan_node();
+    succeed(&cluster, &format!("member add {id} {}", cluster.peer_address(id)));
+    poll("the learner", || {
+        let shards: Value = serde_json::from_str(&succeed(&cluster, "-o json SHARDS")).expect("JSON");
+        (shards[0]["learners"][0] == id).then_some(())
+    });
+    let plan: Value =
+        serde_json::from_str(&succeed(&cluster, "-o json member spread --dry-run")).expect("JSON");
+    assert_eq!(plan["moves"][0]["to"][0], id, "{plan}");
+
+    let mut waiting = Running::start(quorate_command(&cluster, 1, &["member", "spread", "--wait"]));
+    let mut notes = BufReader::new(waiting.child.stderr.take().expect("the output is piped")).lines();
+    assert!(notes.any(|note| note.expect("text").contains("node 4 has not started, so moves to it wait")));
+    waiting.read_until("0 of 1 shards are in place");
+    cluster.spawn(id);
+    waiting.read_until("1 of 1 shards are in place");
 }

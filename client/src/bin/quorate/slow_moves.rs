@@ -26,12 +26,21 @@ impl SlowMoves {
             return;
         }
         self.timer = None;
-        let Ok((_, contacts)) = cluster.contacts().await else { return };
+        let Ok((view, contacts)) = cluster.contacts().await else { return };
         let survey = Survey::take(contacts).await;
         let mut warnings = node_notes::capacity_warnings(&survey.replies);
-        let silent = survey.statuses.iter().filter(|(_, status)| status.is_err());
-        warnings
-            .extend(silent.map(|(node, _)| format!("node {node} is not responding, so moves to it wait")));
+        // Replicas move only to active members.
+        for member in view.members.iter().filter(|member| member.standing == "active") {
+            let node = member.node;
+            let state = match survey.statuses.get(&node) {
+                Some(Ok(_)) => continue,
+                Some(Err(_)) => "is not responding",
+                None => "has not started",
+            };
+            warnings.push(format!(
+                "node {node} {state}, so moves to it wait; start it, or run `quorate member remove {node}`"
+            ));
+        }
         for line in warnings.iter().filter(|line| !self.warnings.contains(line)) {
             screen.note(line);
         }

@@ -8,6 +8,7 @@ use serde_json::json;
 use crate::arguments::SpreadArgs;
 use crate::connection::{Cluster, View};
 use crate::error::{CliError, INTERRUPTED, REFUSED};
+use crate::learner::view_of_voters;
 use crate::member::POLL_INTERVAL;
 use crate::output::{Screen, heading};
 use crate::slow_moves::SlowMoves;
@@ -18,7 +19,8 @@ pub(crate) async fn run(
     screen: &Screen,
     args: &SpreadArgs,
 ) -> Result<ExitCode, CliError> {
-    let view = cluster.learn_addresses().await?;
+    cluster.learn_addresses().await?;
+    let view = view_of_voters(cluster).await?;
     if view.shards.iter().any(|shard| planned(&view, shard).is_empty()) {
         return Err(CliError::new(REFUSED, "this command needs feature level 7; upgrade all nodes first"));
     }
@@ -86,7 +88,7 @@ async fn watch(cluster: &mut Cluster, screen: &Screen) {
     let mut moved = 0;
     let mut of = 0;
     loop {
-        let text = match cluster.view(None).await {
+        let text = match view_of_voters(cluster).await {
             Ok(view) => {
                 of = view.shards.len();
                 moved = view.shards.iter().filter(|shard| is_in_place(&view, shard)).count();
