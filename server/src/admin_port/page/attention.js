@@ -95,7 +95,8 @@ export function topicProblems(queues) {
       return [", ", keyed(topic, link(place, quoted(topic)))];
     });
     const rest = problems.length - NAMED_TOPICS_MAX;
-    if (rest > 0) links.push(" and ", link({ section: "topics" }, plural(rest, "more topic")));
+    const row = problems[NAMED_TOPICS_MAX]?.place.topic;
+    if (rest > 0) links.push(" and ", link({ section: "topics", row }, plural(rest, "more topic")));
     return [element("span", "", start, ...links.slice(1), end)];
   };
   const withDeadLetters = queues.filter(({ problems }) => problems.some(({ kind }) => kind === "dead letters"));

@@ -135,13 +135,13 @@ function judgeStop(node, { stop }) {
   return { tone: "good", title: `Node ${node} can be stopped`, lines };
 }
 
-/** @type {(id: string, answer: Answer, problems?: Content[]) => void} */
-function showAnswer(id, { tone, title, lines }, problems = []) {
+/** @type {(id: string, answer: Answer, problems?: Content[], advice?: Content[]) => void} */
+function showAnswer(id, { tone, title, lines }, problems = [], advice = []) {
   /** @type {(className: string, items: Content[]) => HTMLElement} */
   const list = (className, items) => element("ul", className, ...items.map((item) => element("li", "", item)));
   const attention = problems.length > 0 ? [element("h3", "", "Needs attention"), list("problems", problems)] : [];
   byId(id).className = `answer ${tone}`;
-  show(id, element("h2", "", title), list("", lines), ...attention);
+  show(id, element("h2", "", title), list("", lines), ...attention, ...(advice.length > 0 ? [list("", advice)] : []));
 }
 
 /** @type {(lags: number[]) => Content} */
@@ -202,11 +202,11 @@ export function showCluster(data, problems, hints) {
   const lines = [
     ...verdict.lines,
     ...zoneHints(status),
-    ...linked("nodes", status.spread_advice),
     ...linked("graphs", slow > 0 && `${plural(slow, "slow command")} in the last minute; see SLOWLOG GET on this node`),
     ...hints,
   ];
-  showAnswer("verdict", { ...verdict, lines }, problems);
+  const advice = linked("nodes", status.spread_advice?.replace(/`(.*)`/, "“$1”") ?? null);
+  showAnswer("verdict", { ...verdict, lines }, problems, advice);
   showAnswer("stop", judgeStop(data.node, status));
   show("nodes", nodeTable(data.node, status, members, shards));
   show("shards", shardTable(shards));

@@ -107,10 +107,14 @@ function summaryLimits(data, queues, filterText) {
 
 /** Moves to the table that a link of the summary names. */
 function goToSection() {
-  const section = document.getElementById(here().section ?? "");
-  section?.focus({ preventScroll: true });
-  section?.scrollTo(0, 0);
-  section?.scrollIntoView();
+  const place = here();
+  const section = document.getElementById(place.section ?? "");
+  if (!section) return;
+  section.focus({ preventScroll: true });
+  section.scrollTo(0, 0);
+  section.scrollIntoView();
+  const row = [...section.querySelectorAll("tr")].find(({ dataset }) => place.row && dataset.key === place.row);
+  row?.scrollIntoView({ block: "center" });
 }
 
 /** @type {(data: Data, filterText: string) => void} */

@@ -4,10 +4,11 @@ import { element } from "./view.js";
 
 /**
  * The page shows a topic, the search in all topics, or else the cluster. `id` is that of the job that is open
- * beside a list, and `job` that of a job on its own page. `section` is the id of a table of the cluster.
+ * beside a list, and `job` that of a job on its own page. `section` is the id of a table of the cluster, and
+ * `row` the key of one of its rows.
  * @typedef {{ topic?: string, state?: string, group?: string, tenant?: string, key?: string, contains?: string,
  *   reason?: string, cursor?: string, id?: string, search?: string, topics?: string, name?: string, job?: string,
- *   since?: string, until?: string, outcome?: string, section?: string }} Place
+ *   since?: string, until?: string, outcome?: string, section?: string, row?: string }} Place
  */
 
 const TIMEOUT_MS = 8000;

@@ -75,7 +75,7 @@ async function theSummaryLinksToTables(page) {
   await page.route(/page\/data/, async (route) => {
     const json = await (await route.fetch()).json();
     json.status.capacity_warnings = times(6, (shard) => `shard ${shard} does not fit on this node`);
-    json.status.spread_advice = "node 1 holds 4 of 4 shards";
+    json.status.spread_advice = "node 1 holds 4 of 4 shards; after `quorate member spread`, none does";
     await route.fulfill({ json });
   });
   for (const [text, id] of [
@@ -93,6 +93,7 @@ async function theSummaryLinksToTables(page) {
     });
   }
   await sees(page, "#usage", "Shard 5 does not fit");
+  await sees(page, "#verdict", /Needs attention.*after “quorate member spread”/);
   await inspect(page, "warnings");
   await page.unrouteAll({ behavior: "ignoreErrors" });
   await summaryLink(page, "Node 1 holds 4").waitFor({ state: "detached" });
@@ -122,6 +123,22 @@ async function rowsStayUnderThePointer(page, client, { late, failing }) {
     const first = (await rowNames(page)).slice(0, 7);
     assert(first.includes(added) && !first.includes(late), String(first));
   });
+}
+
+async function theSummaryLinksToUnnamedTopics(page, client) {
+  const topics = times(30, randomName);
+  for (const topic of topics) await client.deadLetter(topic, "x", "reason");
+  await page.mouse.move(0, 0);
+  await sees(page, "#verdict", "30 more topics");
+  const more = summaryLink(page, "30 more topics");
+  const key = new URLSearchParams((await more.getAttribute("href")).slice(1)).get("row");
+  assert.equal((await rowOf(page, "topics", key)).State, "dead letters");
+  await more.click();
+  const isShown = (row) => {
+    const { x, y, height } = row.getBoundingClientRect();
+    return row.contains(document.elementFromPoint(x + 5, y + height / 2));
+  };
+  await until(async () => assert(await page.locator(`#topics tr[data-key="${key}"]`).evaluate(isShown)));
 }
 
 /** These topics are in the shard of the stuck one, and longer. */
@@ -154,6 +171,7 @@ export async function findProblems(node) {
   await problemsComeFirst(page, problems);
   assert.doesNotMatch(await page.innerText("#verdict"), /unchecked/);
   await rowsStayUnderThePointer(page, client, problems);
+  await theSummaryLinksToUnnamedTopics(page, client);
 
   await addLongerTopics(client, 5);
   await sees(page, "#verdict", "the shortest may be unchecked");
