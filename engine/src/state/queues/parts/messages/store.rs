@@ -733,6 +733,27 @@ mod tests {
     }
 
     #[test]
+    fn scattered_reads_load_only_the_chunks_near_their_end_in_advance() {
+        let mut store = MessageStore::default();
+        // Each chunk has one short and one long message.
+        for id in 0..200 {
+            let body = alloc::vec![0; if id % 2 == 0 { 100 } else { CHUNK_BYTES }].into();
+            store.insert(id, Message { topic: 1, options: None, body });
+        }
+        let mut length = 0;
+        while let Some(bytes) = store.move_to_chunk(ShardId::FIRST, 1, length) {
+            length += bytes.len() as u64;
+        }
+        for id in (0..160).step_by(2) {
+            // For its delivery, and for its event.
+            assert!(store.get(id).is_some() && store.get(id).is_some());
+        }
+        let chunks = store.take_read_ahead().into_iter().map(|slice| slice.offset / (length / 100));
+        let chunks: alloc::collections::BTreeSet<u64> = chunks.collect();
+        assert!(chunks.iter().copied().eq(77..84), "{chunks:?}");
+    }
+
+    #[test]
     fn a_few_old_messages_do_not_keep_their_shared_buffers() {
         let mut store = MessageStore::default();
         let body = |id: u64| Bytes::from(id.to_le_bytes().repeat(128));

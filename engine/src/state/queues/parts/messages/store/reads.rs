@@ -13,6 +13,9 @@ use crate::state::ordered_table::take_row;
 
 /// When consumers have read half of a chunk, this many of the next chunks are loaded in advance.
 const READ_AHEAD_CHUNKS: usize = 4;
+/// A turn loads only the last so many of these chunks. A FETCH of scattered messages has passed the
+/// earlier ones, and on a small node they would evict the pages that the next entry needs.
+const TURN_READ_AHEAD_CHUNKS: usize = 4 * READ_AHEAD_CHUNKS;
 /// So many adjacent messages in one load show that consumers read their chunk in order.
 const ADJACENT_MIN: usize = 16;
 /// A search ends its page when it has read at this many places of the files. A disk with 3,000
@@ -146,7 +149,9 @@ impl MessageStore {
 
     /// Returns the chunks that consumers will probably read next.
     pub(crate) fn take_read_ahead(&mut self) -> Vec<FileSlice> {
-        core::mem::take(&mut self.reads.get_mut().ahead)
+        let mut ahead = core::mem::take(&mut self.reads.get_mut().ahead);
+        ahead.drain(..ahead.len().saturating_sub(TURN_READ_AHEAD_CHUNKS));
+        ahead
     }
 
     /// Returns a file in which a read has found a damaged message, if there is one. Each damage is
