@@ -622,6 +622,8 @@ bugs! {
     SmallLearnerLimits,
     /// A message file stays as long as any of its messages.
     DeletedMessagesKept,
+    /// A leader delays its snapshot for a stopped follower until its own disk is full.
+    FollowerFillsLeader,
     /// Jobs go to the consumers on a node that the leader does not reach.
     UnreachedNodeServed,
     /// The consumers of a node that is back get no jobs.

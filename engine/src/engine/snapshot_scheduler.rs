@@ -20,7 +20,8 @@ use super::local_shards::LocalShards;
 use super::snapshot_commands::SnapshotCommands;
 use super::upkeep_rules::{LogLimits, paced_bytes};
 use crate::capacity::reclaim::files::{
-    Shrinkage, is_disk_short, is_memory_short, log_max_bytes_when_full, room_for_log_bytes, shrinkage,
+    Shrinkage, is_disk_short, is_memory_short, log_max_bytes_when_full, may_await_followers,
+    room_for_log_bytes, shrinkage,
 };
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{BLOCK, Entry, Recovered};
@@ -194,6 +195,7 @@ impl SnapshotScheduler {
         // then be deleted.
         let has_space = !disk.is_full();
         let full_disk_max_bytes = log_max_bytes_when_full(disk.get(), floor, live);
+        let awaits_followers = may_await_followers(disk.get()) || self.bug.is(Bug::FollowerFillsLeader);
         // Bytes that this node has written since the oldest entry of this shard. Each shard is
         // judged by its own oldest entry: if another shard has older entries but cannot take a
         // snapshot (for example, because they are not committed), then a new snapshot of this shard
@@ -213,7 +215,9 @@ impl SnapshotScheduler {
                 kept.disk_bytes > full_disk_max_bytes
             };
             let is_due = !replays && (is_long || shard.wants_to_remove_files());
-            is_due && disk.admits_snapshot(now, shard) && !(may_delay && shard.is_snapshot_needed(now))
+            let is_needed =
+                if awaits_followers { shard.is_snapshot_needed(now) } else { shard.is_snapshot_copied(now) };
+            is_due && disk.admits_snapshot(now, shard) && !(may_delay && is_needed)
         };
         shards.iter().filter(due).max_by_key(|(_, shard)| kept(shard).disk_bytes).map(|(id, _)| id)
     }

@@ -1,7 +1,8 @@
 //! The newest snapshot of a replica that is on the disk, and who still reads it.
 //!
 //! Invariant: while a follower fetches the newest snapshot, or the log entries after it, the leader
-//! writes no new snapshot. This delay ends if the log becomes very long (`DELAYED_LOG_MIN`).
+//! writes no new snapshot. This delay ends if the log becomes very long (`DELAYED_LOG_MIN_BYTES`),
+//! or the disk nearly full (`may_await_followers`).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use quorate_protocol::id::{Index, NodeId, Term};

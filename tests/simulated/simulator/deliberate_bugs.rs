@@ -234,6 +234,7 @@ impl Plan {
             | Bug::SpareKeysKept
             | Bug::SmallLearnerLimits
             | Bug::DeletedMessagesKept
+            | Bug::FollowerFillsLeader
             | Bug::ColdEntryApplied
             | Bug::ColdReadAnswered
             | Bug::MissedLogDropped

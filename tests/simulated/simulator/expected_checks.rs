@@ -228,7 +228,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::MessageGapsNotRelayed => Property(sentinels::SUBSCRIBERS),
         Bug::MissedLogDropped | Bug::MissedLogUnlimited => Property(returning_node::PROPERTY),
         Bug::HistoryFillsMinority | Bug::FutileEventDrops => Property(small_replica::PROPERTY),
-        Bug::DeletedMessagesKept => Property(mixed_files::PROPERTY),
+        Bug::DeletedMessagesKept | Bug::FollowerFillsLeader => Property(mixed_files::PROPERTY),
         Bug::SmallLearnerLimits => Property(small_learner::PROPERTY),
         Bug::SpareKeysKept => Property(job_keys::ROOM),
         Bug::UnreachedNodeServed | Bug::UnreachedForever => Property(unreached_nodes::JOBS),

@@ -16,6 +16,16 @@ pub(crate) fn may_keep_log(disk: Disk, journal: JournalSize, data_bytes: u64) ->
     is_short && disk.room.spare_bytes >= signed(file_margin_bytes(disk.reserve_bytes))
 }
 
+/// Returns true if a snapshot that is due may wait for a follower that needs the present one. The
+/// files of dropped events stay until then, so the wait ends where events would go for it.
+pub(crate) fn may_await_followers(disk: Disk) -> bool {
+    !is_within_margin(disk)
+}
+
+fn is_within_margin(disk: Disk) -> bool {
+    disk.room.is_full || disk.room.spare_bytes < signed(disk_margin_bytes(disk.reserve_bytes))
+}
+
 /// The space that a longer log may take, so that snapshots of `snapshot_bytes` are less frequent.
 pub(crate) fn room_for_log_bytes(disk: Disk, memory: NodeMemory, snapshot_bytes: u64) -> u64 {
     let spare_bytes = disk.room.spare_bytes.max(0).unsigned_abs();
@@ -63,7 +73,7 @@ pub(crate) struct Shrinkage {
 /// With room, a fifth of the `stored_bytes` must be deleted. Where events are dropped to keep the
 /// disk from filling, the gain must only be worth the `snapshot_bytes`.
 pub(crate) fn shrinkage(disk: Disk, least_bytes: u64, snapshot_bytes: u64, stored_bytes: u64) -> Shrinkage {
-    if disk.room.is_full || disk.room.spare_bytes < signed(disk_margin_bytes(disk.reserve_bytes)) {
+    if is_within_margin(disk) {
         Shrinkage { bytes: least_bytes / 4 + snapshot_bytes / 16, delay_us: SHRINK_DELAY_US / 8 }
     } else {
         Shrinkage { bytes: least_bytes + stored_bytes / 4, delay_us: SHRINK_DELAY_US }

@@ -72,6 +72,13 @@ fn the_log_for_other_nodes_ends_at_half_of_the_data_and_before_the_disk_is_short
 }
 
 #[test]
+fn a_snapshot_waits_for_followers_until_events_would_go() {
+    for (spare, expected) in [(1024 * GIB, true), (40 * MIB, true), (40 * MIB - 1, false), (-MIB, false)] {
+        assert_eq!(may_await_followers(disk(spare)), expected, "{spare}");
+    }
+}
+
+#[test]
 fn snapshots_come_sooner_as_the_room_ends() {
     let machine = MACHINES[1];
     for data in DISKS {

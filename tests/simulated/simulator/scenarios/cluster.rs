@@ -94,6 +94,11 @@ impl Cluster {
         (0..self.world.nodes.len()).find(leads)
     }
 
+    /// Returns the last entry of a shard that a node has applied, or 0 if it is down.
+    pub(super) fn applied(&self, at: usize, shard: ShardId) -> u64 {
+        self.world.reports_of(at).find(|report| report.shard == shard).map_or(0, |report| report.applied)
+    }
+
     /// Returns the running nodes with a replica of a shard.
     pub(super) fn holders(&self, shard: ShardId) -> Vec<usize> {
         let holds = |at: &usize| self.world.reports_of(*at).any(|it| it.shard == shard);
@@ -366,6 +371,10 @@ impl Cluster {
     /// Sends commands at once, on a new connection. Each must succeed.
     pub(super) fn pipeline(&mut self, lines: Vec<String>) -> Result<Vec<Reply>, String> {
         let at = self.any_node();
+        self.pipeline_at(at, lines)
+    }
+
+    pub(super) fn pipeline_at(&mut self, at: usize, lines: Vec<String>) -> Result<Vec<Reply>, String> {
         let mut connection = self.connect(at);
         let requests = Vec::from_iter(lines.iter().map(|line| self.post(&mut connection, line)));
         let mut replies = Vec::new();

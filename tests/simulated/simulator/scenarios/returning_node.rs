@@ -66,10 +66,6 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     start(cluster, absent).map(drop)
 }
 
-fn applied(cluster: &Cluster, at: usize) -> u64 {
-    cluster.world.reports_of(at).find(|report| report.shard == SHARD).map_or(0, |report| report.applied)
-}
-
 fn stop(cluster: &mut Cluster, at: usize) {
     let has_power_failure = cluster.rng.chance(500);
     cluster.world.crash(at, has_power_failure, false);
@@ -78,9 +74,10 @@ fn stop(cluster: &mut Cluster, at: usize) {
 /// Starts a node, waits until it has caught up, and returns the bytes of snapshots that it has got.
 fn start(cluster: &mut Cluster, at: usize) -> Result<u64, String> {
     let before = cluster.world.nodes[at].fetched_bytes;
-    let newest = (0..3).map(|at| applied(cluster, at)).max().unwrap_or(0);
+    let newest = (0..3).map(|at| cluster.applied(at, SHARD)).max().unwrap_or(0);
     cluster.world.schedule(cluster.world.time + 1, Event::Start { node: at });
-    cluster.wait_until("the node catches up", 2 * RECOVERY_US, |cluster| applied(cluster, at) >= newest)?;
+    cluster
+        .wait_until("the node catches up", 2 * RECOVERY_US, |cluster| cluster.applied(at, SHARD) >= newest)?;
     cluster.run_for(REPORT_US)?;
     Ok(cluster.world.nodes[at].fetched_bytes - before)
 }
