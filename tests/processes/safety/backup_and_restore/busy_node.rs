@@ -1,4 +1,4 @@
-//! Tests a backup from a node that refuses to send its snapshot.
+//! Tests a backup from a node that refuses to send its snapshot, or replaces it.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -13,8 +13,8 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::restore_node;
 
-/// Passes a connection to the node, and replaces the first pieces of snapshots by `-BUSY`.
-fn relay(mut client: TcpStream, node: SocketAddr, mut refusals: usize) -> io::Result<()> {
+/// Passes a connection to the node, and replaces the first pieces of snapshots by `refusal`.
+fn relay(mut client: TcpStream, node: SocketAddr, refusal: &Reply, mut refusals: usize) -> io::Result<()> {
     let mut node = TcpStream::connect(node)?;
     let (mut from, mut to) = (client.try_clone()?, node.try_clone()?);
     thread::spawn(move || io::copy(&mut from, &mut to));
@@ -26,7 +26,7 @@ fn relay(mut client: TcpStream, node: SocketAddr, mut refusals: usize) -> io::Re
                 && matches!(reply, Reply::Bulk(bytes) if !bytes.starts_with(b"# Server"))
                 && refusals > 0
             {
-                *reply = Reply::error(Code::Busy, "too many readers");
+                *reply = refusal.clone();
                 refusals -= 1;
             }
             let mut output = Vec::new();
@@ -37,14 +37,15 @@ fn relay(mut client: TcpStream, node: SocketAddr, mut refusals: usize) -> io::Re
     Ok(())
 }
 
-fn save_from_busy_node(refusals: usize, file: &Path) -> RunOutput {
+fn save_with_refusals(refusal: Reply, refusals: usize, file: &Path) -> RunOutput {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("an address").to_string();
     let cluster = Cluster::start(1);
     let node = cluster.address(1);
     thread::spawn(move || {
         for client in listener.incoming().map_while(Result::ok) {
-            thread::spawn(move || relay(client, node, refusals));
+            let refusal = refusal.clone();
+            thread::spawn(move || relay(client, node, &refusal, refusals));
         }
     });
     assert_eq!(cluster.client(1).ask("SET k v"), "+OK");
@@ -55,11 +56,25 @@ fn save_from_busy_node(refusals: usize, file: &Path) -> RunOutput {
 fn a_save_waits_for_a_busy_node_but_not_for_ever() {
     let scratch = Scratch::new();
     let file = scratch.path().join("backup");
-    let output = save_from_busy_node(usize::MAX, &file);
+    let busy = Reply::error(Code::Busy, "too many readers");
+    let output = save_with_refusals(busy.clone(), usize::MAX, &file);
     assert!(output.code != Some(0) && output.err.contains("too many readers"), "{output:?}");
     assert_eq!(scratch.path().read_dir().expect("a directory").count(), 0);
 
-    let output = save_from_busy_node(3, &file);
+    let output = save_with_refusals(busy, 3, &file);
+    assert_eq!(output.code, Some(0), "{output:?}");
+    restore_node(&file, &Cluster::plan(1), 1);
+}
+
+#[test]
+fn a_save_begins_again_after_a_replaced_snapshot_and_says_why_it_gives_up() {
+    let scratch = Scratch::new();
+    let file = scratch.path().join("backup");
+    let output = save_with_refusals(Reply::Nil, usize::MAX, &file);
+    assert!(output.code == Some(69) && output.err.contains("free some disk space"), "{output:?}");
+    assert_eq!(scratch.path().read_dir().expect("a directory").count(), 0);
+
+    let output = save_with_refusals(Reply::Nil, 3, &file);
     assert_eq!(output.code, Some(0), "{output:?}");
     restore_node(&file, &Cluster::plan(1), 1);
 }

@@ -137,7 +137,12 @@ impl Sources {
                         self.exclude(node, error);
                     }
                 }
-                Ok(false) => self.exclude(node, Error::Timeout),
+                Ok(false) => {
+                    self.exclude(node, Error::Timeout);
+                    if self.holders[&u64::from(shard.0)].is_empty() {
+                        return Err(replaced_error(shard));
+                    }
+                }
                 Err(CopyError::Node(error)) => self.exclude(node, error),
                 Err(CopyError::Here(error)) => return Err(error),
             }
@@ -152,6 +157,15 @@ impl Sources {
         self.holders.values_mut().for_each(|holders| _ = holders.remove(&node));
         self.last = Some(more_telling(self.last.take().unwrap_or(Error::Timeout), error));
     }
+}
+
+fn replaced_error(shard: ShardId) -> CliError {
+    let text = format!(
+        "cannot copy shard {}: the nodes replace their snapshots before a copy is complete; free some disk \
+         space, shorten the histories, or save when there are fewer writes; nothing was saved",
+        shard.0
+    );
+    CliError::new(UNAVAILABLE, text)
 }
 
 /// Returns when the node no longer replies. Writing snapshots may take long, so the missing reply
