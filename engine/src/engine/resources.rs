@@ -160,6 +160,7 @@ impl Resources {
             growth_bytes: growth_until_snapshot(
                 self.disk.own_log_bytes(),
                 log_max_bytes,
+                self.log_floor_bytes,
                 self.disk.get().reserve_bytes,
             ),
             history_bytes: self.totals.histories.disk_bytes,

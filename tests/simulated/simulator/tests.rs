@@ -43,7 +43,7 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::ExpiredLeaseRenewed, 9),
     (Bug::ExpiryWakesNoReader, 4),
     (Bug::FieldDeleteTakesHash, 2),
-    (Bug::FollowerFillsLeader, 2),
+    (Bug::FollowerFillsLeader, 5),
     (Bug::FullDiskRefusesDeletes, 2),
     (Bug::FullNodeRefusesLocks, 43),
     (Bug::FullNodeRefusesWorkers, 6),

@@ -3,7 +3,9 @@
 //! Topics and histories share the files. So a single dead letter keeps a whole file, and without
 //! compaction, dropped events would free nothing.
 
-use crate::capacity::thresholds::{COMPACTION_PARTS, DELETED_MESSAGE_PARTS, file_margin_bytes};
+use crate::capacity::thresholds::{
+    COMPACTION_PARTS, DELETED_MESSAGE_PARTS, disk_margin_bytes, file_margin_bytes,
+};
 use crate::capacity::usage::{CompactionRoom, Disk, MessageFileUsage, signed};
 
 /// Why the emptiest file is compacted.
@@ -24,6 +26,10 @@ pub(crate) fn compaction_room(disk: Disk, growth_bytes: u64) -> CompactionRoom {
     CompactionRoom {
         free_bytes: left_after(signed(file_margin_bytes(disk.reserve_bytes) + growth_bytes)),
         copy_bytes: left_after(if disk.room.is_full { -share_bytes } else { share_bytes }),
+        missing_bytes: signed(disk_margin_bytes(disk.reserve_bytes))
+            .saturating_sub(disk.room.spare_bytes)
+            .max(0)
+            .unsigned_abs(),
     }
 }
 
@@ -42,9 +48,14 @@ pub(crate) fn compaction(files: MessageFileUsage, room: CompactionRoom) -> Optio
 }
 
 /// What compaction frees before the disk is full. No event needs to go for this space.
+///
+/// Files that are not nearly empty may free their space more slowly than new data takes it. So they
+/// count only while the copy fits, and the margin of the events is free after the next snapshot.
 pub(crate) fn compactable_bytes(files: MessageFileUsage, room: CompactionRoom) -> u64 {
     let copied_bytes = files.emptiest.map_or(0, |file| file.live_bytes);
-    if copied_bytes > room.copy_bytes.saturating_add(files.unused_bytes) {
+    if copied_bytes > room.copy_bytes.saturating_add(files.unused_bytes)
+        || room.missing_bytes > files.unused_bytes
+    {
         return files.nearly_empty_bytes;
     }
     let kept_bytes = files.live_bytes / DELETED_MESSAGE_PARTS + copied_bytes;

@@ -17,7 +17,7 @@ pub(crate) fn may_keep_log(disk: Disk, journal: JournalSize, data_bytes: u64) ->
 }
 
 /// Returns true if a snapshot that is due may wait for a follower that needs the present one. The
-/// files of dropped events stay until then, so the wait ends where events would go for it.
+/// files of dropped events stay until then, so the wait must end before it uses their margin.
 pub(crate) fn may_await_followers(disk: Disk) -> bool {
     !is_within_margin(disk)
 }
@@ -46,8 +46,14 @@ pub(crate) fn log_max_bytes_when_full(disk: Disk, usual_bytes: u64, snapshot_byt
 
 /// The space that a node needs until its next snapshots free some: the rest of the log up to
 /// `log_max_bytes`, and the events of the same jobs. Files of dropped events stay until then too.
-pub(crate) fn growth_until_snapshot(log_bytes: u64, log_max_bytes: u64, reserve_bytes: u64) -> u64 {
-    let log_growth = log_max_bytes.saturating_sub(log_bytes);
+/// A node also writes while its snapshot is overdue, so the rest is at least `floor_bytes`.
+pub(crate) fn growth_until_snapshot(
+    log_bytes: u64,
+    log_max_bytes: u64,
+    floor_bytes: u64,
+    reserve_bytes: u64,
+) -> u64 {
+    let log_growth = log_max_bytes.saturating_sub(log_bytes).max(floor_bytes);
     log_growth + log_growth.min(reserve_bytes)
 }
 

@@ -51,8 +51,10 @@ fn only_what_compaction_will_free_spares_events() {
         assert_eq!(compactable(files(disk_bytes / 2, 1, 16 * MIB), GIB), 0);
     }
     let mixed = files(160 * MIB, 10, 16 * MIB);
-    assert_eq!([36, 35].map(|spare| compactable(mixed, spare * MIB)), [160 - 20 - 16, 0]);
-    assert_eq!(compactable(MessageFileUsage { unused_bytes: size(MIB), ..mixed }, 35 * MIB), 124);
+    assert_eq!([40, 39].map(|spare| compactable(mixed, spare * MIB)), [160 - 20 - 16, 0]);
+    assert_eq!(compactable(MessageFileUsage { unused_bytes: size(MIB), ..mixed }, 39 * MIB), 124);
+    let fuller = files(32 * MIB, 20, 24 * MIB);
+    assert_eq!([44, 43].map(|spare| compactable(fuller, spare * MIB)), [160 - 32 - 24, 0]);
 }
 
 #[test]
@@ -72,7 +74,7 @@ fn the_log_for_other_nodes_ends_at_half_of_the_data_and_before_the_disk_is_short
 }
 
 #[test]
-fn a_snapshot_waits_for_followers_until_events_would_go() {
+fn a_snapshot_waits_for_followers_until_the_margin_of_the_events() {
     for (spare, expected) in [(1024 * GIB, true), (40 * MIB, true), (40 * MIB - 1, false), (-MIB, false)] {
         assert_eq!(may_await_followers(disk(spare)), expected, "{spare}");
     }
@@ -100,9 +102,8 @@ fn snapshots_come_sooner_as_the_room_ends() {
 
 #[test]
 fn the_log_and_the_events_grow_until_the_next_snapshot() {
-    assert_eq!(growth_until_snapshot(0, 16, 80), 32);
-    assert_eq!(growth_until_snapshot(100, 1000, 80), 980);
-    assert_eq!(growth_until_snapshot(32, 16, 80), 0);
+    assert_eq!([0, 16, 32].map(|log| growth_until_snapshot(log, 16, 16, 80)), [32; 3]);
+    assert_eq!([100, 983, 984, 1100].map(|log| growth_until_snapshot(log, 1000, 16, 80)), [980, 34, 32, 32]);
 }
 
 #[test]

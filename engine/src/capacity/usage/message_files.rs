@@ -55,8 +55,10 @@ pub(crate) struct CompactionRoom {
     pub free_bytes: u64,
     /// What the copies of live messages may take, until a snapshot removes their old file.
     pub copy_bytes: u64,
+    /// What is missing of the margin of the events.
+    pub missing_bytes: u64,
 }
 
 impl CompactionRoom {
-    pub(crate) const AMPLE: Self = Self { free_bytes: u64::MAX, copy_bytes: u64::MAX };
+    pub(crate) const AMPLE: Self = Self { free_bytes: u64::MAX, copy_bytes: u64::MAX, missing_bytes: 0 };
 }

@@ -58,7 +58,12 @@ impl Resources {
         let receiver = Receiver {
             own: self.reported_memory.without_loads(shards),
             disk,
-            growth_bytes: growth_until_snapshot(self.disk.own_log_bytes(), log_bytes, disk.reserve_bytes),
+            growth_bytes: growth_until_snapshot(
+                self.disk.own_log_bytes(),
+                log_bytes,
+                self.log_floor_bytes,
+                disk.reserve_bytes,
+            ),
             next_snapshot_bytes: shards.values().map(Shard::unwritten_snapshot_bytes).max().unwrap_or(0),
             fetching: self.offers.fetching(shards),
         };
