@@ -112,6 +112,12 @@ pub(super) const BACKLOG_MIN_BYTES: u64 = 12 << 20;
 /// The pieces of fetched snapshots take this part of the capacity. The sender needs as much, and on
 /// a full node that is half of the share of the reserve that LOCK has.
 pub(super) const FETCH_WINDOW_PARTS: u64 = 48;
+/// What a node with replicas needs beside their data: its cache, its log, and the messages that are
+/// not in files. A new node has none of these yet.
+pub(super) fn buffer_bytes(memory: NodeMemory) -> u64 {
+    memory_reserve_bytes(memory) / 2
+}
+
 /// A new replica may leave its node this much less room than the voters have, because equal nodes
 /// differ a little: a part of the capacity, and a part of the disk reserve.
 pub(super) const EQUAL_MEMORY_PARTS: u64 = 32;

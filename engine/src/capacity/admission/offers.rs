@@ -6,7 +6,8 @@
 use quorate_protocol::resources::SnapshotNeeds;
 
 use crate::capacity::thresholds::{
-    ADVISED_GROWTH_PARTS, EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, disk_margin_bytes, event_margin_bytes,
+    ADVISED_GROWTH_PARTS, EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, buffer_bytes, disk_margin_bytes,
+    event_margin_bytes,
 };
 use crate::capacity::usage::peer_memory::MemoryWithData;
 use crate::capacity::usage::{Disk, Room, signed};
@@ -58,7 +59,7 @@ pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
         let taken_bytes = needs.memory_bytes.saturating_add(fetching.memory_bytes);
         let with_margin = Room::of_memory(own.memory)
             .after(signed(taken_bytes))
-            .after(signed(event_margin_bytes(own.memory)));
+            .after(signed(buffer_bytes(own.memory) + event_margin_bytes(own.memory)));
         let estimated_bytes = needs
             .estimated_bytes
             .saturating_add(own.estimated_bytes)

@@ -25,11 +25,11 @@ fn receiver(machine: Machine, disk_spare: i64) -> Receiver {
 #[test]
 fn a_learner_needs_its_margin_of_memory_or_as_much_as_the_voters() {
     for machine in MACHINES {
-        let part = machine.capacity / 64;
+        let (part, buffers) = (machine.capacity / 64, machine.reserve / 2);
         for (bytes, fetching, voters, expected) in [
-            (59 * part, 0, Some(64 * part), None),
-            (59 * part + 1, 0, Some(64 * part), Some(1)),
-            (30 * part, 30 * part, Some(64 * part), Some(part)),
+            (59 * part - buffers, 0, Some(64 * part), None),
+            (59 * part - buffers + 1, 0, Some(64 * part), Some(1)),
+            (30 * part, 30 * part, Some(64 * part), Some(part + buffers)),
             (66 * part, 0, Some(0), None),
             (66 * part + 1, 0, Some(0), Some(1)),
             (128 * part, 0, None, None),
