@@ -172,7 +172,8 @@ fn upgrade_under_load(old: &Release, shards: u16) {
     start(&mut cluster, 3, binary(), &["--max-feature-level", &old.level.to_string()]);
     let status = quorate(&cluster, 1, &["status"]).out;
     let expected = format!("feature level {0} (node 1: {0}, node 2: {0}, node 3: {0})\n", old.level);
-    assert!(status.ends_with(&expected), "{status}");
+    // A line about the catch-up of node 3 may follow.
+    assert!(status.contains(&expected), "{status}");
     stop_safely(&mut cluster, 3);
     start(&mut cluster, 3, old.server(), &[]);
 
