@@ -624,6 +624,12 @@ bugs! {
     DeletedMessagesKept,
     /// A leader delays its snapshot for a stopped follower until its own disk is full.
     FollowerFillsLeader,
+    /// A learner takes a replica that leaves no memory for its buffers.
+    LearnerForgetsBuffers,
+    /// A peak of buffers on a full node stops all locks.
+    PeakRefusesLocks,
+    /// A growing number of locks may use as much of the reserve as a steady number.
+    LocksExhaustReserve,
     /// Jobs go to the consumers on a node that the leader does not reach.
     UnreachedNodeServed,
     /// The consumers of a node that is back get no jobs.

@@ -81,7 +81,7 @@ pub enum Demand {
     Adds,
 }
 
-/// The part of a full node's reserve that a command may use. The order is that of rising size.
+/// The part of a full node's reserve that a command may use. The order is that of rising memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ReserveShare {
     /// The command brings no job closer to its end.
@@ -98,7 +98,9 @@ pub enum ReserveShare {
     Result,
     /// Any command of a job in `JobHold::favored`.
     FavoredJob,
-    /// Any command of the first of them.
+    /// A LOCK in a shard whose locks have hardly grown since the memory became full.
+    SteadyLock,
+    /// Any command of the first job in `JobHold::favored`.
     OldestJob,
 }
 

@@ -30,9 +30,14 @@ pub(super) fn usable_parts(share: ReserveShare) -> UsableParts {
         ReserveShare::DeliveredJob => UsableParts { memory: 7, disk: 14 },
         ReserveShare::Result => UsableParts { memory: 8, disk: 16 },
         ReserveShare::FavoredJob => UsableParts { memory: 10, disk: 20 },
+        // A released lock returns its memory, but not the disk space of its entries.
+        ReserveShare::SteadyLock => UsableParts { memory: 14, disk: 16 },
         ReserveShare::OldestJob => UsableParts { memory: 14, disk: 24 },
     }
 }
+
+/// Locks that take this part of the memory reserve are too few to keep a job from its end.
+pub(super) const FEW_LOCKS_PARTS: u64 = 32;
 
 /// The end of the disk reserve is for votes, deletions, and the snapshot that follows them.
 pub(super) const DISK_FLOOR_PARTS: u64 = 16;

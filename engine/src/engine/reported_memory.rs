@@ -71,12 +71,15 @@ impl ReportedMemory {
         if is_behind {
             self.catches_up_until_us = now + MEASUREMENT_DELAY_US;
         }
-        let catches_up = now < self.catches_up_until_us.max(self.loads_until_us);
         let has_few_other_uses = has_few_other_uses(self.before_load, self.replica_bytes.values().sum());
-        self.reports_capacity = catches_up && (self.reports_capacity || has_few_other_uses);
+        self.reports_capacity = self.catches_up(now) && (self.reports_capacity || has_few_other_uses);
         self.exhausted_since_us = measured.is_exhausted.then(|| self.exhausted_since_us.unwrap_or(now));
         self.stays_exhausted =
             self.exhausted_since_us.is_some_and(|since_us| now >= since_us + EXHAUSTION_MAX_US);
+    }
+
+    pub(super) fn catches_up(&self, now: u64) -> bool {
+        now < self.catches_up_until_us.max(self.loads_until_us)
     }
 
     /// Returns true if the node has been exhausted for so long that no load can succeed.

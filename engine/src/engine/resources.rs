@@ -26,6 +26,7 @@ use super::reported_memory::ReportedMemory;
 use super::shared_settings::MemberSettings;
 use super::snapshot_offers::SnapshotOffers;
 use super::upkeep_rules::log_max_bytes;
+use crate::capacity::admission::locks::steady_lock_bytes;
 use crate::capacity::admission::offers::Lack;
 use crate::capacity::admission::storage::ignores_entries;
 use crate::capacity::reclaim::compaction::{compactable_bytes, compaction_room};
@@ -52,6 +53,7 @@ const MEMORY_CALM_US: u64 = 10_000_000;
 struct Totals {
     /// The shards for which this node sets memory aside.
     shards: ShardSet,
+    replicas: u64,
     memory_bytes: u64,
     step_bytes: u64,
     histories: HistorySize,
@@ -271,6 +273,7 @@ impl Resources {
             let has_state = shard.applied() > 0 || shard.awaits_snapshot();
             let may_wait = level.has(LevelChange::SnapshotsAwaitRoom) && !self.offers.is_binding(id);
             totals.shards.set(id, has_state || !may_wait);
+            totals.replicas += 1;
             let size = shard.history_size();
             totals.step_bytes += shard.step_bytes();
             totals.histories.memory_bytes += size.memory_bytes;
@@ -310,6 +313,7 @@ impl Resources {
         let disk = replicas.disk_for_writes(self.disk.get(), full_disk.is_some());
         let own = self.own_state();
         let (fullest_node, fullest) = replicas.with_least_memory().unwrap_or((self.me, own));
+        let is_behind = replicas.leader != Some(self.me) && self.reported_memory.catches_up(now);
         ShardResources {
             full_disk,
             needs_snapshot_for_room: replicas.any_ignores_entries(),
@@ -329,6 +333,8 @@ impl Resources {
             step_bytes: [shard.resources().step_bytes[1], shard.step_bytes()],
             node_step_bytes: self.totals.step_bytes,
             key_bytes: [shard.resources().key_bytes[1], shard.store().bytes()],
+            steady_lock_bytes: steady_lock_bytes(shard.resources(), shard.footprint().lock_bytes, is_behind),
+            node_replicas: self.totals.replicas,
             history_memory_bytes: fullest.history_bytes,
             history_disk: replicas.disk_for_histories(disk, &own, shard.history_size().disk_bytes, self.bug),
         }

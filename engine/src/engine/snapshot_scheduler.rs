@@ -32,7 +32,7 @@ use crate::upkeep_pace::UpkeepPace;
 /// A follower that is far behind needs the present snapshot and the log entries after it, so it
 /// delays the next snapshot. The delay ends when these entries have more than this many bytes, and
 /// more than twice the size of the snapshot with its messages. The follower is then too slow to
-/// catch up.
+/// catch up. The delay also ends when disk space is short (`may_await_followers`).
 const DELAYED_LOG_MIN_BYTES: u64 = 1 << 30;
 
 pub(super) struct SnapshotScheduler {

@@ -34,6 +34,8 @@ pub(crate) struct Footprint {
     /// `snapshot_bytes` and the message files that are in use.
     pub stored_bytes: u64,
     pub files: MessageFileUsage,
+    /// The part of `memory_bytes` that locks take.
+    pub lock_bytes: u64,
     /// The highest `stored_bytes` since the newest snapshot began. The files contain about as much.
     peak_bytes: u64,
     /// The time since which `has_shrunk` finds much deleted data.
@@ -78,7 +80,9 @@ impl Footprint {
                 + message_bytes as u64;
             let files = message_files.usage(state);
             let stored_bytes = snapshot_bytes + files.live_bytes + files.deleted_bytes;
-            *self = Self { measured_at, memory_bytes, snapshot_bytes, stored_bytes, files, ..*self };
+            let lock_bytes = state.locks.memory_bytes();
+            *self =
+                Self { measured_at, memory_bytes, snapshot_bytes, stored_bytes, files, lock_bytes, ..*self };
         }
         self.raise_peak(self.stored_bytes);
     }

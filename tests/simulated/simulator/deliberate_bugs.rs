@@ -235,6 +235,9 @@ impl Plan {
             | Bug::SmallLearnerLimits
             | Bug::DeletedMessagesKept
             | Bug::FollowerFillsLeader
+            | Bug::LearnerForgetsBuffers
+            | Bug::PeakRefusesLocks
+            | Bug::LocksExhaustReserve
             | Bug::ColdEntryApplied
             | Bug::ColdReadAnswered
             | Bug::MissedLogDropped

@@ -8,7 +8,8 @@ use crate::progress;
 use crate::scenarios::{
     cold_messages, dated_events, ended_names, endless_workflow, failed_waits, frozen_leader, full_catch_up,
     full_follower, full_job, handovers, inbox, job_keys, mixed_files, paced_snapshots, reopened_receive,
-    returning_node, sentinels, slow_disks, small_learner, small_replica, spread, unreached_nodes,
+    returning_node, sentinels, slow_disks, small_learner, small_replica, spread, steady_locks,
+    unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -229,7 +230,8 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::MissedLogDropped | Bug::MissedLogUnlimited => Property(returning_node::PROPERTY),
         Bug::HistoryFillsMinority | Bug::FutileEventDrops => Property(small_replica::PROPERTY),
         Bug::DeletedMessagesKept | Bug::FollowerFillsLeader => Property(mixed_files::PROPERTY),
-        Bug::SmallLearnerLimits => Property(small_learner::PROPERTY),
+        Bug::PeakRefusesLocks | Bug::LocksExhaustReserve => Property(steady_locks::PROPERTY),
+        Bug::SmallLearnerLimits | Bug::LearnerForgetsBuffers => Property(small_learner::PROPERTY),
         Bug::SpareKeysKept => Property(job_keys::ROOM),
         Bug::UnreachedNodeServed | Bug::UnreachedForever => Property(unreached_nodes::JOBS),
         Bug::FormerSessionsKept => Property(unreached_nodes::RESTART),

@@ -53,6 +53,7 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::InvalidationPushMissed, 3),
     (Bug::JobsNeverHeld, 2),
     (Bug::KeyLimitExceeded, 3),
+    (Bug::LearnerForgetsBuffers, 6),
     (Bug::LeaseBeyondHome, 5),
     (Bug::LeaseBeyondPromise, 10),
     (Bug::LeaseKeptInTransfer, 3),

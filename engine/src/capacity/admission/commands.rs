@@ -11,8 +11,8 @@ use quorate_protocol::resources::{Demand, NodeMemory, ReserveShare};
 
 use crate::capacity::reclaim::{Kind, ORDER, Reclaiming};
 use crate::capacity::thresholds::{
-    AMPLE_MEMORY_PARTS, CACHING_FREE_PARTS, KEY_TOLERANCE_PARTS, NODE_TOLERANCE_BYTES, RESERVE_PARTS,
-    SHORT_WRITE_BYTES, ample_key_bytes,
+    AMPLE_MEMORY_PARTS, CACHING_FREE_PARTS, KEY_TOLERANCE_PARTS, NODE_TOLERANCE_BYTES, SHORT_WRITE_BYTES,
+    ample_key_bytes,
 };
 use crate::capacity::usage::{Fill, Growth, Room, ShardResources, ShardUsage, signed};
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -254,13 +254,6 @@ fn verdict(fill: Fill, demand: Demand, can_evict: bool) -> Verdict {
 /// Returns true if a shard with a full disk accepts a write.
 pub(crate) fn fits_on_full_disk(disk: Room, demand: Demand, share: ReserveShare) -> bool {
     verdict(disk.fill(share, 0, 0), demand, false) == Verdict::Accept
-}
-
-/// A leader cannot tell for which job a lock is. So while jobs wait for room, a few locks are
-/// granted as if the oldest job needed them. All locks of the shard have `lock_bytes`.
-pub(crate) fn share_of_lock(memory: NodeMemory, are_jobs_held: bool, lock_bytes: u64) -> ReserveShare {
-    let has_few = signed(lock_bytes) < Room::of_memory(memory).reserve_bytes / RESERVE_PARTS;
-    if are_jobs_held && has_few { ReserveShare::OldestJob } else { ReserveShare::Lock }
 }
 
 /// A full node still opens as many client sessions as level 3, because workers may need one.

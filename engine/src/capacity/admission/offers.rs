@@ -11,6 +11,7 @@ use crate::capacity::thresholds::{
 };
 use crate::capacity::usage::peer_memory::MemoryWithData;
 use crate::capacity::usage::{Disk, Room, signed};
+use crate::deliberate_bugs::{ActiveBug, Bug};
 
 /// The node that gets an offer.
 #[derive(Debug, Clone, Copy)]
@@ -23,6 +24,7 @@ pub(crate) struct Receiver {
     /// The space that `disk` sets aside for the next snapshot of the largest replica.
     pub next_snapshot_bytes: u64,
     pub fetching: Fetching,
+    pub bug: ActiveBug,
 }
 
 /// The sums over the other snapshots that a node is fetching.
@@ -52,14 +54,15 @@ impl Lack {
 
 /// Returns `None` if the node fetches the snapshot.
 pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
-    let Receiver { own, disk, growth_bytes, next_snapshot_bytes, fetching } = *node;
+    let Receiver { own, disk, growth_bytes, next_snapshot_bytes, fetching, bug } = *node;
     let fetched_bytes = needs.disk_bytes.saturating_add(fetching.unfetched_bytes);
     let mut disk_bytes = fetched_bytes.saturating_add(disk.floor_bytes()).saturating_sub(disk.free_bytes);
     if let Some(voters) = needs.voters {
         let taken_bytes = needs.memory_bytes.saturating_add(fetching.memory_bytes);
+        let buffer_bytes = if bug.is(Bug::LearnerForgetsBuffers) { 0 } else { buffer_bytes(own.memory) };
         let with_margin = Room::of_memory(own.memory)
             .after(signed(taken_bytes))
-            .after(signed(buffer_bytes(own.memory) + event_margin_bytes(own.memory)));
+            .after(signed(buffer_bytes + event_margin_bytes(own.memory)));
         let estimated_bytes = needs
             .estimated_bytes
             .saturating_add(own.estimated_bytes)

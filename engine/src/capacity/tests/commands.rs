@@ -11,7 +11,7 @@ use crate::deliberate_bugs::ActiveBug;
 
 const FULL: Decision = Refuse(Refusal::FullNode);
 /// Each share, with the 32nds of the memory reserve and the MiB of the disk reserve that it has.
-const SHARES: [(ReserveShare, i64, i64); 8] = [
+const SHARES: [(ReserveShare, i64, i64); 9] = [
     (ReserveShare::None, 0, 0),
     (ReserveShare::NewJob, 4, 20),
     (ReserveShare::Lock, 4, 40),
@@ -19,6 +19,7 @@ const SHARES: [(ReserveShare, i64, i64); 8] = [
     (ReserveShare::DeliveredJob, 7, 35),
     (ReserveShare::Result, 8, 40),
     (ReserveShare::FavoredJob, 10, 50),
+    (ReserveShare::SteadyLock, 14, 40),
     (ReserveShare::OldestJob, 14, 60),
 ];
 
@@ -185,7 +186,7 @@ fn during_a_snapshot_only_a_cache_takes_changes_on_a_full_node() {
 }
 
 #[test]
-fn shortcuts_caches_sessions_and_locks_have_their_edges() {
+fn shortcuts_caches_and_sessions_have_their_edges() {
     for machine in MACHINES {
         let mut nodes = machine.nodes(machine.capacity / 2);
         nodes.key_limit.max = size(machine.capacity);
@@ -200,16 +201,6 @@ fn shortcuts_caches_sessions_and_locks_have_their_edges() {
         );
         for (spare, fewer, expected) in [(1, 0, true), (0, 1, true), (0, 0, false)] {
             assert_eq!(may_open_session(machine.memory(spare), CLIENTS_MAX_AT_LEVEL_3 - fewer), expected);
-        }
-        for (are_held, less, expected) in [
-            (true, 1, ReserveShare::OldestJob),
-            (true, 0, ReserveShare::Lock),
-            (false, 1, ReserveShare::Lock),
-        ] {
-            assert_eq!(
-                share_of_lock(machine.memory(0), are_held, size(machine.reserve / 32 - less)),
-                expected
-            );
         }
     }
 }

@@ -3,6 +3,7 @@
 mod commands;
 mod delivery;
 mod files;
+mod locks;
 mod reclaim;
 mod replicas;
 mod storage;

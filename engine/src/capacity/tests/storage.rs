@@ -8,6 +8,7 @@ use super::*;
 use crate::capacity::admission::offers::{Fetching, Lack, Receiver, advice, lack_for};
 use crate::capacity::admission::storage::*;
 use crate::capacity::usage::peer_memory::MemoryWithData;
+use crate::deliberate_bugs::ActiveBug;
 
 const EMPTY: SnapshotNeeds =
     SnapshotNeeds { disk_bytes: 0, file_bytes: 0, estimated_bytes: 0, memory_bytes: 0, voters: None };
@@ -19,6 +20,7 @@ fn receiver(machine: Machine, disk_spare: i64) -> Receiver {
         growth_bytes: size(32 * MIB),
         next_snapshot_bytes: 0,
         fetching: Fetching::default(),
+        bug: ActiveBug::default(),
     }
 }
 

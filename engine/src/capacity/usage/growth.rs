@@ -12,20 +12,26 @@ pub(crate) struct Growth {
     pub estimates: usize,
     /// An estimate for locks, messages, topics and groups.
     pub others: i64,
+    /// The part of `others` for locks.
+    pub locks: i64,
 }
 
 impl Growth {
     pub(crate) fn exactly(bytes: i64) -> Self {
-        Self { most: bytes, released: bytes.min(0), estimates: 0, others: 0 }
+        Self { most: bytes, released: bytes.min(0), estimates: 0, others: 0, locks: 0 }
     }
 
     /// The growth by a command that may also have no effect.
     pub(crate) fn between(least: i64, most: i64) -> Self {
-        Self { most: most.max(0), released: least.min(0), estimates: 1, others: 0 }
+        Self { most: most.max(0), released: least.min(0), estimates: 1, others: 0, locks: 0 }
     }
 
     pub(crate) fn with_others(self, others: i64) -> Self {
         Self { others, ..self }
+    }
+
+    pub(crate) fn with_locks(self, locks: i64) -> Self {
+        Self { locks, ..self }
     }
 
     /// The least by which the keys grow. An uncertain command may undo what others have added.
@@ -44,6 +50,7 @@ impl Growth {
             released: self.released + other.released,
             estimates: self.estimates + other.estimates,
             others: self.others + other.others,
+            locks: self.locks + other.locks,
         }
     }
 
@@ -53,6 +60,7 @@ impl Growth {
             released: self.released - other.released,
             estimates: self.estimates - other.estimates,
             others: self.others - other.others,
+            locks: self.locks - other.locks,
         }
     }
 }

@@ -101,6 +101,10 @@ pub(crate) struct ShardResources {
     pub node_step_bytes: u64,
     /// The memory of this shard's keys at the last two updates.
     pub key_bytes: [u64; 2],
+    /// The least memory that this shard's locks have had since a node became full.
+    pub steady_lock_bytes: u64,
+    /// The number of replicas on this node.
+    pub node_replicas: u64,
 }
 
 impl ShardResources {
@@ -126,6 +130,8 @@ impl ShardResources {
             step_bytes: [u64::MAX; 2],
             node_step_bytes: 0,
             key_bytes: [u64::MAX; 2],
+            steady_lock_bytes: 0,
+            node_replicas: 1,
         }
     }
 

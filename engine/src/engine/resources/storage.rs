@@ -66,6 +66,7 @@ impl Resources {
             ),
             next_snapshot_bytes: shards.values().map(Shard::unwritten_snapshot_bytes).max().unwrap_or(0),
             fetching: self.offers.fetching(shards),
+            bug: self.bug,
         };
         // A learner with a state has its place already, and a running fetch has its room.
         let needs = SnapshotNeeds { voters: needs.voters.filter(|_| shard.applied() == 0), ..needs };

@@ -139,7 +139,7 @@ impl Admission {
 
     fn check_disk_space(&mut self, cx: &Context<'_>, pending: Growth, work: &Work) -> Result<(), Reply> {
         let (Some(node), Work::Op(op)) = (cx.resources.full_disk, work) else { return Ok(()) };
-        let share = reserve_share(cx, op);
+        let share = reserve_share(cx, pending, op);
         let demand = match share {
             _ if cx.config.bug.is(Bug::FullDiskRefusesDeletes) => Demand::Adds,
             None => Demand::Little,

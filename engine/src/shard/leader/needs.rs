@@ -5,7 +5,8 @@ use quorate_protocol::resources::{Demand, ReserveShare};
 
 use super::context::Context;
 use super::invalidation::Invalidations;
-use crate::capacity::admission::commands::{Need, Place, share_of_lock};
+use crate::capacity::admission::commands::{Need, Place};
+use crate::capacity::admission::locks::share_of_lock;
 use crate::capacity::usage::{Growth, signed};
 use crate::deliberate_bugs::Bug;
 use crate::state::ordered_table::ROW_MEMORY_BYTES;
@@ -25,12 +26,12 @@ pub(super) fn need_of(
     let growth = if is_settled { growth } else { Growth::between(bytes, bounded.most) };
     Need {
         demand: op.demand(),
-        share: reserve_share(cx, op),
+        share: reserve_share(cx, pending, op),
         advances_job: op.advances_job(),
         command_bytes: signed(op.weight() as u64),
         bound_bytes: bounded.most,
         bytes: bytes.max(0),
-        growth: growth.with_others(bounded.others),
+        growth: growth.with_others(bounded.others).with_locks(bounded.locks),
         is_settled,
         place,
     }
@@ -40,7 +41,8 @@ pub(super) fn need_of(
 pub(super) fn bounded_growth(cx: &Context<'_>, op: &Op, summary: &Summary) -> Growth {
     let bound = if summary.may_write_keys || summary.writes_all { op.growth_bound_bytes() } else { None };
     let of_keys = bound.map_or_else(Growth::default, |bound| Growth::between(-cx.key_bytes(), signed(bound)));
-    of_keys.with_others(other_bytes(cx, op, summary))
+    let bytes = other_bytes(cx, op, summary);
+    of_keys.with_others(bytes).with_locks(if matches!(op, Op::Lock(_)) { bytes } else { 0 })
 }
 
 /// Returns the growth by a command if its keys stay as they are, and the bytes that it then adds.
@@ -81,14 +83,16 @@ fn other_bytes(cx: &Context<'_>, op: &Op, summary: &Summary) -> i64 {
 
 /// A node that is full of jobs gets its room back only through the commands that end them, so these
 /// may use the reserve. Returns `None` if the command only changes rows that exist.
-pub(super) fn reserve_share(cx: &Context<'_>, op: &Op) -> Option<ReserveShare> {
+pub(super) fn reserve_share(cx: &Context<'_>, pending: Growth, op: &Op) -> Option<ReserveShare> {
     let (state, bug) = (&cx.applied.state, cx.config.bug);
     let queues = state.queues.view();
     let share = match op {
         Op::Lock(_) if bug.is(Bug::FullNodeRefusesLocks) => ReserveShare::None,
+        Op::Lock(_) if bug.is(Bug::PeakRefusesLocks) => ReserveShare::Lock,
+        Op::Lock(_) if bug.is(Bug::LocksExhaustReserve) => ReserveShare::SteadyLock,
         Op::Lock(_) => {
-            let lock_bytes = state.locks.len() as u64 * ROW_MEMORY_BYTES;
-            share_of_lock(cx.resources.memory, queues.job_hold.get().is_some(), lock_bytes)
+            let lock_bytes = state.locks.memory_bytes().saturating_add_signed(pending.locks);
+            share_of_lock(cx.resources, lock_bytes, queues.job_hold.get().is_some())
         }
         Op::Multi(_) if op.advances_job() => {
             let shares =

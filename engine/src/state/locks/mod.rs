@@ -55,7 +55,7 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{is_over, over_at};
 use crate::state::activity::ActivityCounter;
 use crate::state::inventory::{Item, Lifetime, Listed};
-use crate::state::ordered_table::{Table, take_row};
+use crate::state::ordered_table::{ROW_MEMORY_BYTES, Rows, Table, take_row};
 use crate::state::outcome::{Ctx, LostLock, Outcome, Outcomes, Push, Requester, push_reply};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
@@ -145,6 +145,11 @@ impl Locks {
     #[must_use]
     pub fn len(&self) -> usize {
         self.holds.len() + self.waits.len()
+    }
+
+    /// The estimated memory of the holders and waiting requests.
+    pub(crate) fn memory_bytes(&self) -> u64 {
+        self.len() as u64 * ROW_MEMORY_BYTES + self.holds.excess_bytes() + self.waits.excess_bytes()
     }
 
     /// Returns true if no lock is held and no request waits.

@@ -33,6 +33,7 @@ pub(crate) mod slow_disks;
 pub(crate) mod small_learner;
 pub(crate) mod small_replica;
 pub(crate) mod spread;
+pub(crate) mod steady_locks;
 mod step_commits;
 mod step_waits;
 mod tenant_limits;
@@ -48,7 +49,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 43] = [
+const PROPERTIES: [(&str, Scenario); 44] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -92,6 +93,7 @@ const PROPERTIES: [(&str, Scenario); 43] = [
     (spread::PROPERTY, spread::run),
     (mixed_files::PROPERTY, mixed_files::run),
     (small_learner::PROPERTY, small_learner::run),
+    (steady_locks::PROPERTY, steady_locks::run),
 ];
 
 #[must_use]

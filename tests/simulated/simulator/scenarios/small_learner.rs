@@ -54,6 +54,9 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     cluster.run_for(RECOVERY_US / 2)?;
     cluster.restart(0, 3 * REPORT_US);
     cluster.run_for(RECOVERY_US)?;
+    // The replica would now fit in memory, but not beside the buffers that come with it.
+    cluster.capacity_bytes = cluster.history_bytes() * 11 / 4;
+    cluster.run_for(RECOVERY_US / 2)?;
     cluster.pipeline(vec!["PUB other m".into()])?;
     let events = number(field(&cluster.ask("QINFO jobs")?, "events"));
     let fetched_bytes = cluster.world.nodes[NEW].fetched_bytes;
