@@ -9,6 +9,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate_engine::journal::{File, HardFile, double_buffered_file};
+use quorate_protocol::wire::Wire;
+
 /// Returns the files of a directory whose names end with `end`, sorted by name.
 ///
 /// # Panics
@@ -100,7 +103,7 @@ impl Corruption {
         let ends = [segments.first(), segments.last()];
         segments.len() >= self.segments
             && ends.into_iter().all(|path| path.is_some_and(has_commits))
-            && (!self.snapshot || !files(&data.join("snapshots"), ".snap").is_empty())
+            && (!self.snapshot || used_snapshot(data).is_some())
     }
 }
 
@@ -123,13 +126,14 @@ pub fn corrupt_last_segment(data: &Path, change: impl FnOnce(&mut Vec<u8>, u32))
     Some(path)
 }
 
-fn newest_snapshot(data: &Path) -> PathBuf {
-    // Uses the first shard that has snapshots. The damage must be in its newest snapshot, because
-    // the node does not need the older ones and soon removes them.
-    let all = files(&data.join("snapshots"), ".snap");
-    let shard = |path: &PathBuf| path.file_name().map(|name| name.as_encoded_bytes()[..5].to_vec());
-    let first = all.first().expect("the node has snapshots");
-    all.iter().rfind(|path| shard(path) == shard(first)).expect("the first snapshot is in the list").clone()
+/// Returns the first snapshot that the manifest names. A start ignores all other files, including a
+/// newer one that was completed just before the node was killed.
+fn used_snapshot(data: &Path) -> Option<PathBuf> {
+    let file = fs::read(data.join(File::Manifest.path())).ok()?;
+    let newest = double_buffered_file::copies(&file.into()).into_iter().next()?;
+    let manifest = HardFile::from_wire(newest.contents).ok()?;
+    let (shard, record) = manifest.records.iter().find(|(_, it)| it.is_held() && it.snapshot.0 > 0)?;
+    Some(data.join(File::Snapshot(*shard, record.snapshot.0).path()))
 }
 
 /// All kinds of damage that the tests cause in the data directory of a stopped node.
@@ -139,7 +143,7 @@ pub const CORRUPTIONS: &[Corruption] = &[
         segments: 1,
         snapshot: true,
         corrupt: |data| {
-            let path = newest_snapshot(data);
+            let path = used_snapshot(data).expect("the node has a snapshot");
             edit(&path, |bytes| {
                 let middle = bytes.len() / 2;
                 bytes[middle] ^= 1;
@@ -152,7 +156,7 @@ pub const CORRUPTIONS: &[Corruption] = &[
         segments: 1,
         snapshot: true,
         corrupt: |data| {
-            let path = newest_snapshot(data);
+            let path = used_snapshot(data).expect("the node has a snapshot");
             fs::remove_file(&path).expect("the file can be removed");
             Some(path)
         },
@@ -162,7 +166,7 @@ pub const CORRUPTIONS: &[Corruption] = &[
         segments: 1,
         snapshot: true,
         corrupt: |data| {
-            let path = newest_snapshot(data);
+            let path = used_snapshot(data).expect("the node has a snapshot");
             edit(&path, |bytes| bytes.truncate(bytes.len() / 2));
             Some(path)
         },
