@@ -310,10 +310,21 @@ fn handle_job(cluster: &mut SimulatedCluster, node: u64) -> [Option<Code>; 3] {
 #[test]
 fn locks_and_results_use_a_part_of_the_memory_reserve() {
     let oom = Some(Code::Oom);
-    for (parts, expected) in [(100, [oom, None, None]), (20, [oom, oom, None]), (10, [oom; 3])] {
+    for (leaked_locks, parts, expected) in [
+        (20, 100, [oom, None, None]),
+        (20, 20, [oom, oom, None]),
+        (20, 10, [oom; 3]),
+        (0, 20, [oom, None, None]),
+        (0, 10, [oom, None, oom]),
+        (0, 6, [oom; 3]),
+    ] {
         let (mut cluster, leader, [small, _]) = cluster(false);
+        set_memory(&mut cluster, small, 0, false);
+        for n in 0..leaked_locks {
+            assert_eq!(code(&mut cluster, leader, op(&format!("LOCK {{a}}{n} OWNER o TTL 600000"))), None);
+        }
         cluster.post(small, Input::Memory(full_by(CAPACITY_BYTES / parts)));
-        assert_eq!(handle_job(&mut cluster, leader), expected, "1/{parts} beyond the capacity");
+        assert_eq!(handle_job(&mut cluster, leader), expected, "{leaked_locks} locks, full by 1/{parts}");
     }
 }
 
