@@ -65,13 +65,22 @@ def _accept(listener: socket.socket, stop: socket.socket, answer: Callable[[sock
     with selectors.DefaultSelector() as selector:
         selector.register(listener, selectors.EVENT_READ)
         selector.register(stop, selectors.EVENT_READ)
-        while not any(key.fileobj is stop for key, _ in selector.select()):
-            try:
-                connection, _ = listener.accept()
-                threading.Thread(target=answer, args=[connection], name="quorate-probe", daemon=True).start()
-            except (OSError, RuntimeError):
-                # The process lacks descriptors or threads, or the client has left.
-                threading.Event().wait(_ACCEPT_PAUSE)
+        _accept_until_stop(listener, stop, selector, answer)
+
+
+def _accept_until_stop(
+    listener: socket.socket,
+    stop: socket.socket,
+    selector: selectors.BaseSelector,
+    answer: Callable[[socket.socket], None],
+) -> None:
+    while not any(key.fileobj is stop for key, _ in selector.select()):
+        try:
+            connection, _ = listener.accept()
+            threading.Thread(target=answer, args=[connection], name="quorate-probe", daemon=True).start()
+        except (OSError, RuntimeError):
+            # The process lacks descriptors or threads, or the client has left.
+            threading.Event().wait(_ACCEPT_PAUSE)
 
 
 def _answerer(probes: dict[str, Probe]) -> Callable[[socket.socket], None]:

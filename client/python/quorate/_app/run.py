@@ -60,9 +60,12 @@ class AppRun(Run):
                 return "the app is not running"
             if len(self._overruns) > OVERRUNS_MAX:
                 return f"{len(self._overruns)} handlers are still running past their time limits"
-            for delivery in self._deliveries.copy().values():
-                if clock() > delivery.deadline + _BLOCKED_FOR_MAX:
-                    return f"the event loop is blocked beyond the time limit of {delivery.lease.label}"
+            return self._why_blocked()
+
+    def _why_blocked(self) -> str | None:
+        for delivery in self._deliveries.copy().values():
+            if clock() > delivery.deadline + _BLOCKED_FOR_MAX:
+                return f"the event loop is blocked beyond the time limit of {delivery.lease.label}"
         return None
 
     async def health(self) -> Health:

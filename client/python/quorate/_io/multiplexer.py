@@ -111,10 +111,12 @@ class Multiplexer:
     def _end_due_waits(self) -> float:
         """Returns the next deadline."""
         with self._runtime.mutex:
-            now = clock()
-            for event in [event for event in self._timed if event.deadline <= now]:
+            for event in self._due_waits(clock()):
                 self._end_wait(event)
             return min((event.deadline for event in self._timed), default=math.inf)
+
+    def _due_waits(self, now: float) -> list[_Event]:
+        return [event for event in self._timed if event.deadline <= now]
 
     def _end_wait(self, event: _Event) -> None:
         with self._runtime.mutex:
