@@ -28,7 +28,7 @@ pub use check::verdicts::Verdicts;
 pub use check::violation::Violation;
 pub use quorate_engine::deliberate_bugs::Bug;
 pub use run_plan::{Plan, Settings};
-pub use scenarios::is_checked_by_scenario;
+pub use scenarios::{is_checked_by_scenario, scenario_text};
 
 use std::collections::BTreeSet;
 

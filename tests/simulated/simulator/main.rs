@@ -14,7 +14,7 @@ use clap::Parser;
 use quorate_sim::check::deletions::Path;
 use quorate_sim::check::verdicts::UNDECIDED_MAX_PERCENT;
 use quorate_sim::progress::Seen;
-use quorate_sim::{Bug, Report, Settings, Verdicts, deliberate_bugs, run};
+use quorate_sim::{Bug, Report, Settings, Verdicts, deliberate_bugs, run, scenario_text};
 
 /// Runs a simulated cluster with faults and checks its safety properties.
 #[derive(Debug, Parser)]
@@ -38,7 +38,7 @@ struct Args {
     #[arg(long)]
     only_progress: bool,
     /// Run only the scenarios whose property contains this text
-    #[arg(long)]
+    #[arg(long, value_parser = scenario_text)]
     only_scenario: Option<String>,
     /// Enable a deliberate bug
     #[arg(long, value_parser = deliberate_bugs::parse)]

@@ -101,6 +101,18 @@ pub fn is_checked_by_scenario(property: &str) -> bool {
     PROPERTIES.iter().any(|(checked, _)| *checked == property)
 }
 
+/// Parses the value of `--only-scenario`.
+///
+/// # Errors
+/// If the text chooses no scenario, because such a run would pass without a check.
+pub fn scenario_text(text: &str) -> Result<String, String> {
+    let properties = PROPERTIES.map(|(property, _)| property);
+    if properties.iter().any(|property| property.contains(text)) {
+        return Ok(text.to_owned());
+    }
+    Err(format!("give a part of one of these properties:\n{}", properties.join("\n")))
+}
+
 /// Runs the scenarios whose property contains `text`, and records their verdicts in `world`. One
 /// that fails also leaves its trace there, with the last `keep` events.
 pub(crate) fn run(world: &mut World, text: &str, keep: usize) {
