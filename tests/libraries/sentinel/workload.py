@@ -54,14 +54,14 @@ class Loop:
 
 
 def persist(program: Program, *words: object) -> int | bool:
-    """Repeats a request until it gets a reply other than an error."""
+    """Repeats a request until it gets a reply other than an error.
 
-    def attempt() -> list[int | bool] | None:
+    This has no time limit, because a fault may last. `Loop.wait_for_progress` has one.
+    """
+    while True:
         with contextlib.suppress(RequestError):
-            return [program.ask(*words)]
-        return None
-
-    return poll(f"a reply to {words[0]}", attempt)[0]
+            return program.ask(*words)
+        time.sleep(PAUSE_SECONDS)
 
 
 class Counter:
