@@ -81,7 +81,8 @@ function* usesOfClass(name, node, isValue) {
 }
 
 function* usesOfType(name, node) {
-  yield text(node).replace(name, `Released${name}`);
+  // An interface may have several declarations, which merge only if all or none say `export`.
+  yield text(node).replace(new RegExp(`^(?:export )?(\\w+) ${name}`), `$1 Released${name}`);
   const bare = node.typeParameters?.some((parameter) => !parameter.default) ? [] : [name];
   // `true` fits the first parameter of each type: `Binary`, or the type of a body.
   for (const type of node.typeParameters ? [...bare, `${name}<true>`] : bare) {
