@@ -32,12 +32,12 @@ _PASSING_ERRORS = ("CLUSTERDOWN", "TRYAGAIN", "LOADING", "BUSY", "INDOUBT", "ERR
 _reservations: list[socket.socket] = []
 
 
-def poll(what: str, probe: Callable[[], T | None]) -> T:
+def poll(what: str, probe: Callable[[], T | None], patience: float = PATIENCE) -> T:
     """Returns the first result of `probe` that is true."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + patience
     while not (result := probe()):
         if time.monotonic() > deadline:
-            raise AssertionError(f"waited {PATIENCE:g} s in vain for: {what}")
+            raise AssertionError(f"waited {patience:g} s in vain for: {what}")
         time.sleep(0.02)
     return result
 

@@ -54,14 +54,15 @@ class Loop:
 
 
 def persist(program: Program, *words: object) -> int | bool:
-    """Repeats a request until it gets a reply other than an error.
+    """Repeats a request until it gets a reply other than an error."""
 
-    This has no time limit, because a fault may last. `Loop.wait_for_progress` has one.
-    """
-    while True:
+    def attempt() -> list[int | bool] | None:
         with contextlib.suppress(RequestError):
-            return program.ask(*words)
-        time.sleep(PAUSE_SECONDS)
+            return [program.ask(*words)]
+        return None
+
+    # The wait must outlast a fault, during which the test itself waits several times.
+    return poll(f"a reply to {words[0]}", attempt, patience=10 * PATIENCE)[0]
 
 
 class Counter:
