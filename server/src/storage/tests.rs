@@ -552,11 +552,8 @@ fn commits_wait_while_the_disk_is_full_and_none_is_lost() {
     let listener = TestListener::default();
     let thread = StorageThreads::start(dir, journal, listener.clone());
     let reserve = reserve_path(&data);
-    let since = crate::os::clock::now().mono;
-    while !reserve.exists() {
-        assert!(crate::os::clock::now().mono < since + 30_000_000, "timeout: the reserve is created");
-        std::thread::yield_now();
-    }
+    listener.wait("the disk is checked", |events| events.free_bytes.is_some());
+    assert!(reserve.exists());
     thread.submit(batch(1, (0, 0), 1 << 20));
     listener.wait("the first commit is durable", |events| events.durable == 1);
     // Fills the disk, as another process might do.
