@@ -3,29 +3,47 @@
 import contextlib
 import os
 import socket
+import struct
 from collections.abc import Iterator
 from pathlib import Path
 
 from nodes import Cluster, Node
 from proxy import Proxy
 
+# From sock_diag(7) and netlink(7).
+_NETLINK_SOCK_DIAG = 4
+_SOCK_DIAG_BY_FAMILY = 20
+_NLM_F_REQUEST = 1
+_ANY = 0xFFFF_FFFF
+_HEADER = struct.Struct("=IHH8x")
+_REQUEST = struct.Struct("=BB2xI36s4xII")
+_ADDRESSES = struct.Struct("!HH16s16s")
+_INODE_OF_REPLY = struct.Struct("=68xI")
+
+
+def _inode_of_other_end(accepted: socket.socket) -> int | None:
+    """On a busy machine, reading all of /proc/net/tcp would stall the proxy for seconds."""
+    (source, source_port), (target, target_port) = accepted.getpeername(), accepted.getsockname()
+    addresses = _ADDRESSES.pack(source_port, target_port, socket.inet_aton(source), socket.inet_aton(target))
+    request = _REQUEST.pack(socket.AF_INET, socket.IPPROTO_TCP, _ANY, addresses, _ANY, _ANY)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(_HEADER.pack(_HEADER.size + len(request), _SOCK_DIAG_BY_FAMILY, _NLM_F_REQUEST) + request)
+        reply = kernel.recv(8192)
+    _, kind, _ = _HEADER.unpack_from(reply)
+    return _INODE_OF_REPLY.unpack_from(reply, _HEADER.size)[0] if kind == _SOCK_DIAG_BY_FAMILY else None
+
 
 def _has_opened(node: Node, accepted: socket.socket) -> bool:
     """Asks the kernel whether the node has the other end, because TLS hides the node's greeting."""
     try:
-        local_port = f":{accepted.getpeername()[1]:04X}"
-        remote_port = f":{accepted.getsockname()[1]:04X}"
+        other_end = f"socket:[{_inode_of_other_end(accepted)}]"
         descriptors = list(Path(f"/proc/{node.pid}/fd").iterdir())
     except OSError:
         return False
-    open_files = set()
     for descriptor in descriptors:
         with contextlib.suppress(OSError):
-            open_files.add(os.readlink(descriptor))
-    for row in Path("/proc/net/tcp").read_text().splitlines():
-        columns = row.split()
-        if columns[1].endswith(local_port) and columns[2].endswith(remote_port):
-            return f"socket:[{columns[9]}]" in open_files
+            if os.readlink(descriptor) == other_end:
+                return True
     return False
 
 
