@@ -97,12 +97,17 @@ class Results(Stage):
         for topic in topics:
             self.submit(topic, "large 100", count=100)
 
+        def add_key(size: int) -> None:
+            """A full node would still replace the value of a key."""
+            node.call("SET", os.urandom(8).hex(), "x" * size)
+
         def is_full() -> bool:
-            with contextlib.suppress(ReplyError):
-                while True:
-                    node.call("SET", os.urandom(8).hex(), "x" * 50_000)
+            for size in (50_000, 1000):
+                with contextlib.suppress(ReplyError):
+                    while True:
+                        add_key(size)
             try:
-                node.call("SET", "small", "x")
+                add_key(1)
             except ReplyError as error:
                 return str(error).startswith("OOM")
             return False
