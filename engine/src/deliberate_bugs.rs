@@ -606,8 +606,8 @@ bugs! {
     ClosedInboxAccepts,
     /// CLOSE closes an inbox that has a message from after the deadline of the receive.
     CloseSkipsLateMessage,
-    /// A job accepts a message although it has no room for its receive.
-    SendLeavesNoRoom,
+    /// A job refuses a message that fits, to keep room for receives and a close.
+    SendReservesReceives,
     /// A job at its limits can neither receive its unread messages nor close its inbox.
     FullJobCannotReceive,
     /// QREOPEN discards a message although the job has stored a step since.

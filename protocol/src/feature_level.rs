@@ -240,6 +240,9 @@ pub enum LevelChange {
     KeyLimitRaised,
     /// MEMBER SPREAD exists. Shard 0 and the member list have its plan (`Work::SetSpread`).
     ShardsSpread,
+
+    /// A message needs room only for its own entry, because no limit refuses its receive.
+    ReceivesNotReserved,
 }
 
 impl LevelChange {
@@ -341,6 +344,7 @@ impl LevelChange {
             | Self::SnapshotsAwaitRoom
             | Self::KeyLimitRaised
             | Self::ShardsSpread => FeatureLevel(7),
+            Self::ReceivesNotReserved => FeatureLevel(8),
         }
     }
 }

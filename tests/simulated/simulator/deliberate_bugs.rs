@@ -317,7 +317,7 @@ impl Plan {
             | Bug::MessageWakesNoJob
             | Bug::ClosedInboxAccepts
             | Bug::CloseSkipsLateMessage
-            | Bug::SendLeavesNoRoom
+            | Bug::SendReservesReceives
             | Bug::FullJobCannotReceive
             | Bug::ReopenIgnoresLaterSteps
             | Bug::ReopenKeepsDelivery

@@ -212,7 +212,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::TimeoutSkipsMessage
         | Bug::MessageWakesNoJob => Property(inbox::PROPERTY),
         Bug::ClosedInboxAccepts | Bug::CloseSkipsLateMessage => Property(endless_workflow::PROPERTY),
-        Bug::SendLeavesNoRoom | Bug::FullJobCannotReceive => Property(full_job::PROPERTY),
+        Bug::SendReservesReceives | Bug::FullJobCannotReceive => Property(full_job::PROPERTY),
         Bug::ReopenIgnoresLaterSteps | Bug::ReopenKeepsDelivery => Property(reopened_receive::PROPERTY),
         Bug::MigrationLosesName => Property(ended_names::UPGRADE),
         Bug::ForgetTakesYoungNames => Property(ended_names::FORGET),

@@ -1,5 +1,5 @@
-//! A job near its limit of entries accepts only the messages for whose receives it has room. It can
-//! receive them and close its inbox, also after its steps have used that room.
+//! A job near its limit of entries accepts each message that fits, and no other. It can receive them
+//! all and close its inbox, although these receives exceed the limit.
 
 use std::ops::Range;
 
@@ -21,16 +21,16 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     let room = 3 + cluster.rng.index(12);
     store_steps(cluster, &delivery, 0..ENTRIES_MAX - room)?;
 
-    let messages = (room - 1) / 2;
+    let messages = room - cluster.rng.index(3);
     for message in 0..messages {
         cluster.expect(&format!("QSIGNAL t {id} m{message} v{message} INBOX"), &Reply::Int(1))?;
     }
+    store_steps(cluster, &delivery, ENTRIES_MAX - room..ENTRIES_MAX - messages)?;
     let reply = cluster.ask_once(&format!("QSIGNAL t {id} last v INBOX"))?;
     if reply.failure().is_none_or(|failure| failure.code != Code::TooBig) {
-        return Err(format!("{room} entries suffice for {messages} messages, but one more gets {reply:?}"));
+        return Err(format!("a message for a job without a free entry gets {reply:?}"));
     }
 
-    store_steps(cluster, &delivery, ENTRIES_MAX - room..ENTRIES_MAX - messages)?;
     for receive in 0..=messages {
         let (option, name, expected) = if receive < messages {
             (cluster.rng.pick(&["TIMEOUT 0", "CLOSE"]), "value", Reply::text(format!("v{receive}")))

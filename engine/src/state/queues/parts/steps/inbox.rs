@@ -38,7 +38,7 @@ impl Steps {
     }
 
     /// Checks that a job with further `entries`, of which some are `messages`, still has an entry
-    /// for the receive of each unread message, and one for a close.
+    /// for the receive of each unread message, and one for a close. Only level 7 requires that.
     pub(crate) fn check_room_for_receives(
         &self,
         level: FeatureLevel,
@@ -46,7 +46,9 @@ impl Steps {
         entries: usize,
         messages: usize,
     ) -> Result<(), String> {
-        if !level.has(LevelChange::MessagesReceivable) || self.bug.is(Bug::SendLeavesNoRoom) {
+        let reserves =
+            level.has(LevelChange::MessagesReceivable) && !level.has(LevelChange::ReceivesNotReserved);
+        if !reserves && !self.bug.is(Bug::SendReservesReceives) {
             return Ok(());
         }
         let stored = self.job(job).map_or(0, |row| usize::from(row.entries));
@@ -60,8 +62,8 @@ impl Steps {
         Ok(())
     }
 
-    /// Returns true if the new entry of a QWAIT may exceed the limits of its job. Other entries may
-    /// have used the room that the senders have left for it.
+    /// Returns true if the new entry of a QWAIT may exceed the limits of its job. A job must be able
+    /// to receive each message that it has accepted.
     pub(crate) fn may_exceed_limits(&self, level: FeatureLevel, job: JobKey, awaited: &Awaited) -> bool {
         if !level.has(LevelChange::MessagesReceivable) || self.bug.is(Bug::FullJobCannotReceive) {
             return false;
