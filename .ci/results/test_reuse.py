@@ -70,6 +70,10 @@ class Reuse(unittest.TestCase):
         some = ("simulator", "scenarios", "manual")
         self.commit("docs/coding/steps.md")
         self.assertEqual(self.stages_run(*some), {"manual"})
+        self.stages_run("units")
+        # Its example in Rust is a doctest.
+        self.commit("docs/coding/clients.md")
+        self.assertEqual(self.stages_run(*some, "units"), {"manual", "units"})
         self.commit("client/go/client.go")
         self.assertEqual(self.stages_run(*some), {"scenarios", "manual"})
         for file in ("client/Cargo.toml", "new/file"):
