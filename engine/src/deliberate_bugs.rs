@@ -87,6 +87,14 @@ bugs! {
     SnapshotOvertakesAppends,
     /// A leader's lease lasts longer than the time in which the other nodes grant no votes.
     LeaseTooLong,
+    /// A leader's lease allows for only 1 % of difference between the rates of two clocks.
+    LeaderLeaseIgnoresSlew,
+    /// The same for the time that a write waits for the end of a cache lease.
+    CacheLeaseIgnoresSlew,
+    /// The same for the copy of a key that expires.
+    ExpiryIgnoresSlew,
+    /// The election timeout on slow links leaves no room for the margin of the leases.
+    SlowLinksShortenLease,
     /// A leader's lease starts when the response arrives, instead of when the leader sent the
     /// request.
     LeaseFromResponse,

@@ -9,7 +9,7 @@
 //! Invariants:
 //! - The node measures the lease of a session from the time at which it sent the last successful
 //!   renewal, and considers it ended 1 % early. So the node stops using a session before the shard
-//!   ends it.
+//!   ends it, unless a clock is slewed. No read and no fencing token depends on that.
 //! - If a session is lost, the node closes the connections that held locks or messages in that
 //!   shard. It reports the closed connections to the shards that still hold something for them.
 
@@ -41,7 +41,7 @@ use crate::user_copy::UserCopy;
 const RENEW_EVERY_US: u64 = 2_000_000;
 /// How long the node relies on a session after it has sent a renewal. This is 1 % shorter than the
 /// lease in the shard. So the node stops using the session before the shard ends it, even if their
-/// clocks run at different speeds.
+/// clocks drift. The margin of `clock_rates.rs` would close connections sooner than documented.
 const COUNTED_LEASE_US: u64 = SESSION_LEASE * 1000 / 100 * 99;
 /// If the node could not open or renew a session, or report a closed connection, it tries again
 /// after this time.

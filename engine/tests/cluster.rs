@@ -255,9 +255,9 @@ fn a_node_serves_a_cached_key_almost_until_its_deadline_and_not_longer() {
     assert_eq!(cluster.answer(reader, asked), Some(Reply::Bulk("v".into())));
     let shown = cluster.cached_until[&(NodeId(reader), key)] - written;
     // By the clock of the shard, the key expires 101 ms after the write: its time to live of 100
-    // ms, and 1 ms because times are rounded. The caching node may use the key for 1 % less,
-    // because its clock may be slower.
-    assert!((99_000..=101_000 - 999).contains(&shown), "{shown} us");
+    // ms, and 1 ms because times are rounded. The caching node may use the key for 84 % of the
+    // last 20 ms, because its clock may be slower.
+    assert!((96_000..=96_800).contains(&shown), "{shown} us");
 }
 
 /// If the leases of many messages end at the same time, one log entry ends only a part of them. The

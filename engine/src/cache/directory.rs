@@ -53,6 +53,8 @@ struct GrantedLease {
     epoch: u64,
     /// The end of the lease by the clock of the leader. On the node itself, the lease ends earlier.
     until: u64,
+    /// The end of the leader lease under which it was granted.
+    leader_until: u64,
 }
 
 /// A node that caches a key, under the lease with this epoch and the grant with this number.

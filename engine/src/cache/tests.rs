@@ -22,6 +22,9 @@ const SHARD: ShardId = ShardId(0);
 const HOME: NodeId = NodeId(1);
 const TERM: Term = 3;
 const LEASE_US: u64 = 10 * TICK;
+const START_US: u64 = 1_000_000;
+/// From then on, the leader knows that the first leases have ended by every clock.
+const FIRST_LEASES_END_US: u64 = START_US + crate::clock_rates::lengthened(LEASE_US);
 
 fn key(name: &str) -> Bytes {
     Bytes::copy_from_slice(name.as_bytes())
@@ -74,8 +77,8 @@ impl Cluster {
     /// Returns a cluster in which nodes 2 and 3 have a cache lease.
     fn new() -> Self {
         let mut this = Self {
-            now: 1_000_000,
-            leader_until: 1_000_000 + LEASE_US,
+            now: START_US,
+            leader_until: START_US + LEASE_US,
             leader: Directory::new(SHARD, TERM),
             two: Node::new(2),
             three: Node::new(3),
@@ -250,7 +253,7 @@ fn an_invalidation_is_repeated_until_the_lease_of_a_silent_node_ends() {
         cluster.leader.take_messages().is_empty(),
         "the lease of a node whose answer is overdue is not renewed"
     );
-    cluster.now = cluster.leader_until - 1;
+    cluster.now = FIRST_LEASES_END_US - 1;
     cluster.leader.tick(cluster.now);
     assert!(cluster.leader.take_ready().is_empty());
     cluster.now += 1;
@@ -311,7 +314,7 @@ fn a_lease_starts_at_its_request_and_ends_with_all_its_keys() {
     for (_, message) in answers {
         cluster.two.client.receive(cluster.now, HOME, message);
     }
-    cluster.now = asked + LEASE_US / 100 * 99 - 1;
+    cluster.now = asked + LEASE_US - 1;
     assert!(cluster.two.client.epoch(cluster.now, SHARD) > 0);
     cluster.now += 1;
     assert_eq!(cluster.two.client.epoch(cluster.now, SHARD), 0);
@@ -364,7 +367,7 @@ fn a_restarted_node_gets_no_lease_before_its_old_one_ends() {
         "the lease of the earlier boot has not ended"
     );
     assert_eq!(cluster.states("k"), [(2, "E")]);
-    cluster.now = cluster.leader_until;
+    cluster.now = FIRST_LEASES_END_US;
     cluster.leader_until += LEASE_US;
     cluster.two.client.epoch(cluster.now, SHARD);
     cluster.deliver();

@@ -97,6 +97,7 @@ impl Consensus {
                 self.raw.apply_conf_change(&change.to_raft(&self.conf)).expect("a committed change is valid");
             self.conf = self.conf.after(entry.index, &change);
             assert!(self.conf.matches(&raw), "the crate has the same configuration");
+            self.lease.note_change_of_voters();
             progress.is_record_changed = true;
         }
         if self.leads() && !self.conf.voters.contains(&self.me) && !self.conf.outgoing.contains(&self.me) {

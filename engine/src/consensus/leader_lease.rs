@@ -17,7 +17,8 @@
 //! leader relies on what each replica has promised, so the replicas need not agree on a length.
 //!
 //! Invariants:
-//! - A lease ends before the vote lockouts of a quorum end, even if clocks drift; see `LEASE`.
+//! - A lease ends before the vote lockouts of a quorum end, whichever clock measures it or its rest
+//!   (`clock_rates.rs`). So a cache lease may be as long as the rest of the leader lease.
 //! - While the voters change (a joint configuration), a new lease needs responses from a quorum of
 //!   the old voters and from one of the new voters. A lease from before the change remains valid,
 //!   because an election still needs the old voters, and their vote lockouts prevent it. The change
@@ -36,15 +37,14 @@ use quorate_protocol::id::{Replica, Term};
 use smallvec::SmallVec;
 
 use super::raft_conversion::raw_id;
+use crate::clock_rates::{lengthened, shortened};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::Configuration;
-use crate::shard_time::TICK;
 use crate::timing::{ELECTION_TIMEOUT, ELECTION_TIMEOUT_MAX};
 
 /// The shortest leader lease, in microseconds. The other replicas grant no votes for
-/// `ELECTION_TIMEOUT` after a message of the leader. The lease is shorter by one tick, and by 1 %
-/// because clocks may drift.
-pub const LEASE: u64 = (ELECTION_TIMEOUT - TICK) / 100 * 99;
+/// `ELECTION_TIMEOUT` after a message of the leader.
+pub const LEASE: u64 = shortened(ELECTION_TIMEOUT);
 
 /// A vote lockout that has begun after a message of the leader.
 #[derive(Debug, Clone, Copy, Default)]
@@ -57,7 +57,7 @@ pub(super) struct Promise {
 
 impl Promise {
     fn lease_end_us(self) -> u64 {
-        let extra_us = self.extra_us.min(ELECTION_TIMEOUT_MAX) / 100 * 99;
+        let extra_us = shortened(self.extra_us.min(ELECTION_TIMEOUT_MAX));
         if self.sent_us == 0 { 0 } else { self.sent_us + LEASE + extra_us }
     }
 }
@@ -74,7 +74,7 @@ struct Answers {
 /// follower, about the messages of the leader.
 #[derive(Debug, Default)]
 pub(super) struct LeaderLease {
-    /// The term to which the fields below belong, except `until`.
+    /// The term to which the fields below belong, except the two ends.
     term: Term,
     /// On a follower: the leader, and the promise after its newest message.
     received: (u64, Promise),
@@ -83,9 +83,11 @@ pub(super) struct LeaderLease {
     /// True if this replica leads and has started a leadership transfer. It then gets no more lease
     /// in this term.
     given_up: bool,
-    /// The time until which this replica may have answered reads under a lease, in this term or an
-    /// earlier one.
-    until: u64,
+    /// The time until which any node may answer reads under a lease of this replica, from this term
+    /// or an earlier one.
+    relied_on_until: u64,
+    /// The same for the leases from before the last change of the voters.
+    former_leases_until: u64,
     bug: ActiveBug,
 }
 
@@ -149,8 +151,16 @@ impl LeaderLease {
             return None;
         }
         let until = Some(self.end(own, me, conf)).filter(|until| *until > own.sent_us)?;
-        self.until = self.until.max(until);
+        self.relied_on_until = self.relied_on_until.max(own.sent_us + lengthened(until - own.sent_us));
         Some(until)
+    }
+
+    pub(super) fn relied_on_until(&self) -> u64 {
+        self.relied_on_until
+    }
+
+    pub(super) fn note_change_of_voters(&mut self) {
+        self.former_leases_until = self.relied_on_until;
     }
 
     fn end(&self, own: Promise, me: Replica, conf: &Configuration) -> u64 {
@@ -168,6 +178,9 @@ impl LeaderLease {
         if conf.is_joint() {
             end = end.min(quorum_of(&conf.outgoing));
         }
+        if self.bug.is(Bug::LeaderLeaseIgnoresSlew) && end > 0 {
+            end += ELECTION_TIMEOUT / 100 * 99 - LEASE;
+        }
         if self.bug.is(Bug::LeaseTooLong) && end > 0 { end + 2 * LEASE } else { end }
     }
 
@@ -181,8 +194,9 @@ impl LeaderLease {
         self.given_up && self.term == term
     }
 
-    /// Returns true if the vote lockouts of the voters last as long as every lease taken so far.
+    /// Returns true if the vote lockouts of the voters last as long as every lease from before their
+    /// last change.
     pub(super) fn is_respected_by(&self, own: Promise, me: Replica, conf: &Configuration) -> bool {
-        own.sent_us >= self.until || self.end(own, me, conf) >= self.until
+        own.sent_us.max(self.end(own, me, conf)) >= self.former_leases_until
     }
 }

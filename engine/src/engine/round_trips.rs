@@ -9,6 +9,8 @@ use alloc::string::String;
 
 use quorate_protocol::id::NodeId;
 
+use crate::clock_rates::lengthened;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::TICK;
 use crate::timing::{ELECTION_TIMEOUT, ELECTION_TIMEOUT_MAX};
 
@@ -16,8 +18,8 @@ use crate::timing::{ELECTION_TIMEOUT, ELECTION_TIMEOUT_MAX};
 const SAMPLES: usize = 4;
 /// A node without a sample for this time is down or cut off.
 const SAMPLE_VALID_US: u64 = 3_000_000;
-/// The part of the timeout that covers the intervals of heartbeats and of renewals.
-const INTERVALS_US: u64 = 8 * TICK;
+/// The part of a lease that covers the intervals of heartbeats and of renewals.
+const INTERVALS_US: u64 = 7 * TICK;
 /// The timeout is a multiple of this, so that it rarely changes.
 const GRANULARITY_US: u64 = 2 * TICK;
 /// The timeout falls when it has been longer than necessary for this time.
@@ -35,14 +37,15 @@ pub(super) struct RoundTrips {
     timeout_us: u64,
     /// When `timeout_us` was last necessary.
     needed_us: u64,
+    bug: ActiveBug,
 }
 
 impl RoundTrips {
     /// `former_timeout_us` is from before the restart, and serves until there are samples.
-    pub(super) fn new(now: u64, timeout_min_us: u64, former_timeout_us: u64) -> Self {
+    pub(super) fn new(now: u64, timeout_min_us: u64, former_timeout_us: u64, bug: ActiveBug) -> Self {
         let timeout_min_us = timeout_min_us.clamp(ELECTION_TIMEOUT, ELECTION_TIMEOUT_MAX);
         let timeout_us = former_timeout_us.max(timeout_min_us);
-        Self { links: BTreeMap::new(), timeout_min_us, timeout_us, needed_us: now }
+        Self { links: BTreeMap::new(), timeout_min_us, timeout_us, needed_us: now, bug }
     }
 
     pub(super) fn note(&mut self, now: u64, peer: NodeId, sample_us: u64) {
@@ -75,9 +78,11 @@ impl RoundTrips {
     pub(super) fn tick(&mut self, now: u64) -> Option<String> {
         self.links.retain(|_, link| now < link.sampled_us + SAMPLE_VALID_US);
         let longest_us = self.longest_us();
-        let wanted_us = (3 * longest_us + INTERVALS_US)
-            .next_multiple_of(GRANULARITY_US)
-            .clamp(self.timeout_min_us, ELECTION_TIMEOUT_MAX);
+        let lease_us = 3 * longest_us + INTERVALS_US;
+        let lockout_us =
+            if self.bug.is(Bug::SlowLinksShortenLease) { lease_us } else { lengthened(lease_us) };
+        let wanted_us =
+            lockout_us.next_multiple_of(GRANULARITY_US).clamp(self.timeout_min_us, ELECTION_TIMEOUT_MAX);
         if wanted_us < self.timeout_us && now < self.needed_us + FALL_DELAY_US {
             return None;
         }
@@ -94,7 +99,7 @@ mod tests {
     use super::*;
 
     fn timeouts_ms<const N: usize>(min_ms: u64, samples_ms: [u64; N]) -> [u64; N] {
-        let (mut trips, mut now) = (RoundTrips::new(0, min_ms * 1000, 0), 0);
+        let (mut trips, mut now) = (RoundTrips::new(0, min_ms * 1000, 0, ActiveBug::default()), 0);
         samples_ms.map(|sample_ms| {
             now += 1_000_000;
             trips.note(now, NodeId(2), sample_ms * 1000);
@@ -105,9 +110,9 @@ mod tests {
 
     #[test]
     fn the_timeout_follows_lasting_changes() {
-        assert_eq!(timeouts_ms(0, [900, 1, 900, 900, 900, 26]), [240; 6]);
-        assert_eq!(timeouts_ms(0, [150, 150, 2, 2, 2, 2, 2]), [240, 640, 640, 640, 640, 640, 240]);
-        assert_eq!(timeouts_ms(1000, [2, 400, 400, 400, 400]), [1000, 1000, 1000, 1000, 1360]);
+        assert_eq!(timeouts_ms(0, [900, 1, 900, 900, 900, 20]), [240; 6]);
+        assert_eq!(timeouts_ms(0, [150, 150, 2, 2, 2, 2, 2]), [240, 720, 720, 720, 720, 720, 240]);
+        assert_eq!(timeouts_ms(1000, [2, 400, 400, 400, 400]), [1000, 1000, 1000, 1000, 1600]);
         assert_eq!(timeouts_ms(0, [9000, 9000]), [240, 3000]);
     }
 }

@@ -2,23 +2,54 @@
 //!
 //! Invariants:
 //! - The monotonic clock never goes back while the node's process runs.
-//! - The monotonic clock runs at most 0.5 % faster or slower than simulated time. So the speeds of
-//!   two nodes' clocks differ by at most 1 %, which is the limit that the leases of Quorate assume.
+//! - The monotonic clock runs at most 0.5 % faster or slower than simulated time, or 8.4 % while it
+//!   is slewed. That is the limit that the leases for reads assume.
 //!
 //! The monotonic clock behaves like CLOCK_BOOTTIME of Linux: it continues when a process is killed,
 //! and restarts when the machine reboots. In some runs, it stands still while the node is frozen.
 
 use quorate_engine::effect::Now;
 use quorate_harness::rng::Rng;
+use quorate_protocol::limits::SESSION_LEASE;
 
 /// The maximum difference between the speed of a node's monotonic clock and the speed of simulated
 /// time, in millionths.
 const DRIFT_MILLIONTHS: u64 = 5000;
-/// If a node's clock runs fast, less time has passed than the clock shows. This is the smallest
-/// possible ratio of the simulated time to the time on the clock, as (numerator, denominator).
-pub const MIN_REAL_PER_CLOCK_TIME: (u64, u64) = (1_000_000, 1_000_000 + DRIFT_MILLIONTHS);
+/// The rates between which chrony slews a clock by default, with some drift.
+pub const SLOWEST_RATE: u64 = 916_000;
+pub const FASTEST_RATE: u64 = 1_084_000;
 /// The true Unix time at the beginning of a run, in milliseconds.
 pub const START_UNIX_MS: u64 = 1_760_000_000_000;
+
+/// How fast the clocks of a run may be.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct ClockRates {
+    pub are_slewed: bool,
+}
+
+impl ClockRates {
+    /// Returns the shortest simulated time in which a clock counts `span_us`.
+    #[must_use]
+    pub fn shortest_us(self, span_us: u64) -> u64 {
+        let rate = if self.are_slewed { FASTEST_RATE } else { 1_000_000 + DRIFT_MILLIONTHS };
+        span_us / rate * 1_000_000 + span_us % rate * 1_000_000 / rate
+    }
+
+    /// Returns the earliest simulated time at which a duration can end, for example a lease that a
+    /// client requested at the time `from`. Rounding errors do not matter, because they are smaller
+    /// than the delay of a request.
+    #[must_use]
+    pub fn earliest_end(self, from: u64, ms: u64) -> u64 {
+        from + self.shortest_us(ms * 1000)
+    }
+
+    /// Returns how long after the end of its session a node may still rely on it.
+    #[must_use]
+    pub fn session_overrun_us(self) -> u64 {
+        let session_us = SESSION_LEASE * 1000;
+        if self.are_slewed { session_us * 1_000_000 / SLOWEST_RATE - self.shortest_us(session_us) } else { 0 }
+    }
+}
 
 /// A node's monotonic clock and wall clock.
 #[derive(Debug, Clone)]
@@ -28,7 +59,10 @@ pub struct Clock {
     since: u64,
     /// How many microseconds the monotonic clock advances in one second of simulated time.
     rate: u64,
+    /// The wall clock in milliseconds, less the simulated time or, if `is_slewed`, the monotonic
+    /// clock. A slew changes both clocks alike.
     wall: u64,
+    is_slewed: bool,
 }
 
 impl Clock {
@@ -39,6 +73,7 @@ impl Clock {
             since: 0,
             rate: 1_000_000 - DRIFT_MILLIONTHS + rng.below(2 * DRIFT_MILLIONTHS + 1),
             wall: START_UNIX_MS + rng.below(1_000_000),
+            is_slewed: false,
         }
     }
 
@@ -47,7 +82,7 @@ impl Clock {
     pub fn read(&self, time: u64) -> Now {
         let passed = time.saturating_sub(self.since);
         let mono = self.base + passed / 1000 * self.rate / 1000 + passed % 1000 * self.rate / 1_000_000;
-        Now { mono, wall: self.wall + time / 1000 }
+        Now { mono, wall: self.wall + if self.is_slewed { mono } else { time } / 1000 }
     }
 
     /// Returns the first simulated time at which the monotonic clock shows `mono` or more.
@@ -63,8 +98,21 @@ impl Clock {
 
     /// Restarts the monotonic clock at a low value, as the reboot of a machine does.
     pub fn reboot(&mut self, time: u64, rng: &mut Rng) {
+        let wall = self.read(time).wall;
         self.base = rng.between(1_000_000..60_000_000);
         self.since = time;
+        self.keep_wall(time, wall);
+    }
+
+    /// Lets both clocks advance by `rate` microseconds in each second from `time` on.
+    pub fn slew(&mut self, time: u64, rate: u64) {
+        let now = self.read(time);
+        (self.base, self.since, self.rate, self.is_slewed) = (now.mono, time, rate, true);
+        self.keep_wall(time, now.wall);
+    }
+
+    fn keep_wall(&mut self, time: u64, wall: u64) {
+        self.wall = self.wall + wall - self.read(time).wall;
     }
 
     /// Stops the monotonic clock from `time` until `until`.
@@ -99,6 +147,10 @@ mod tests {
                 let time = clock.when(mono);
                 assert!(clock.read(time).mono >= mono && clock.read(time).mono < mono + 5);
             }
+            let before = clock.read(2_000_000);
+            clock.slew(2_000_000, SLOWEST_RATE);
+            let after = clock.read(3_000_000);
+            assert_eq!((after.mono - before.mono, after.wall - before.wall), (916_000, 916));
             clock.reboot(5_000_000, &mut rng);
             assert!(clock.read(5_000_000).mono < 60_000_000);
         }

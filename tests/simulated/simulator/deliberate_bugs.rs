@@ -260,6 +260,10 @@ impl Plan {
             | Bug::ResultsExhaustReserve
             | Bug::FoundedBySpread
             | Bug::SpreadNotRenewed
+            | Bug::LeaderLeaseIgnoresSlew
+            | Bug::CacheLeaseIgnoresSlew
+            | Bug::ExpiryIgnoresSlew
+            | Bug::SlowLinksShortenLease
             | Bug::UnfinishedSpreadStored
             | Bug::StalledLeaderAlwaysResigns
             | Bug::StallsForgotten

@@ -8,7 +8,7 @@ use crate::progress;
 use crate::scenarios::{
     cold_messages, dated_events, ended_names, endless_workflow, failed_waits, frozen_leader, full_catch_up,
     full_follower, full_job, handovers, inbox, job_keys, mixed_files, paced_snapshots, reopened_receive,
-    returning_node, sentinels, slow_disks, small_learner, small_replica, spread, steady_locks,
+    returning_node, sentinels, slewed_clocks, slow_disks, small_learner, small_replica, spread, steady_locks,
     unreached_nodes,
 };
 
@@ -54,6 +54,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::LongLockoutForgotten
         | Bug::LeaseBeyondPromise
         | Bug::LeaseTooLong
+        | Bug::LeaderLeaseIgnoresSlew
         | Bug::LeaseKeptInTransfer
         | Bug::LeaseBeyondHome => Property("one leader within a lease"),
         Bug::LongProbesRepeated | Bug::SnapshotOvertakesAppends => Property("entries are sent once"),
@@ -199,6 +200,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
             Property(progress::FLOWS)
         }
         Bug::HistoryKeptOnFullNode => Property("history gives way to live work"),
+        Bug::CacheLeaseIgnoresSlew => Property(slewed_clocks::FOLLOWER),
+        Bug::ExpiryIgnoresSlew => Property(slewed_clocks::EXPIRY),
+        Bug::SlowLinksShortenLease => Property(slewed_clocks::LOCAL_READS),
         Bug::DirectReadOutlastsLease => Property(frozen_leader::PROPERTY),
         Bug::FoundedBySpread | Bug::SpreadNotRenewed | Bug::UnfinishedSpreadStored => {
             Property(spread::PROPERTY)

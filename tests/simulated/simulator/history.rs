@@ -22,6 +22,8 @@ use quorate_protocol::op::{Commands, Multi, Nack, Op};
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 
+use crate::clock::ClockRates;
+
 /// The outcome of an operation, as far as its client can know it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
@@ -183,9 +185,15 @@ pub struct History {
     pub versions: BTreeMap<Bytes, u64>,
     /// The replies to the executed commands, by the positions of these commands.
     pub logged_replies: BTreeMap<(ShardId, LogPos), LoggedReply>,
+    pub rates: ClockRates,
 }
 
 impl History {
+    #[must_use]
+    pub fn new(rates: ClockRates) -> Self {
+        Self { rates, ..Self::default() }
+    }
+
     /// All operations, ordered by number.
     #[must_use]
     pub fn records(&self) -> &[Record] {

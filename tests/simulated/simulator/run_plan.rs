@@ -12,6 +12,7 @@ use quorate_harness::rng::Rng;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use quorate_protocol::sentinel::AnnouncedNode;
 
+use super::clock::ClockRates;
 use super::workload::profile::Profile;
 
 /// The settings of a simulation run.
@@ -128,6 +129,8 @@ pub struct Plan {
     pub wrong_clock: Option<usize>,
     /// If true, the monotonic clock of a frozen node stands still, and no read relies on a lease.
     pub stopping_clocks: bool,
+    /// Says if the clocks of the nodes change their rates, by up to 8.4 %.
+    pub rates: ClockRates,
     /// If true, the nodes answer as Redis Sentinels.
     pub sentinels: bool,
     /// The number of clients.
@@ -273,6 +276,10 @@ impl Plan {
             2..=5 if self.nodes == 1 => self.focus_on_sole_voter(),
             _ => {}
         }
+        if self.wrong_clock.is_none() && !self.stopping_clocks && Rng::new(self.seed, 63).chance(500) {
+            // A node with a slow clock relies on its session for too long, and so on its copy of the users.
+            (self.rates.are_slewed, self.users) = (true, false);
+        }
     }
 
     /// Changes the plan: up to two of three nodes start without their data directories.
@@ -360,6 +367,7 @@ impl Plan {
         plan.disable_faults();
         (plan.clients, plan.redrives, plan.snapshot_requests, plan.backup) = (0, false, false, None);
         (plan.store_max, plan.small_in_flight, plan.wrong_clock) = (None, None, None);
+        plan.rates = ClockRates::default();
         (plan.users, plan.observers, plan.programs, plan.deletions) = (false, false, false, false);
         plan
     }

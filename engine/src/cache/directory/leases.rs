@@ -5,8 +5,8 @@
 //! of them.
 //!
 //! Invariants:
-//! - No lease ends after the leader lease. A node stops using its lease earlier than the leader
-//!   considers it ended.
+//! - No lease is longer than the rest of the leader lease. A node stops using its lease earlier
+//!   than the leader considers it ended, even if its clock is slower.
 //! - A node renews a lease by naming its epoch. A node without a lease names no epoch. It gets the
 //!   lease that the directory still contains for it, or a new one. The leader rejects a request
 //!   that names any other epoch.
@@ -21,6 +21,7 @@ use quorate_protocol::id::{Boot, NodeId};
 
 use super::{Directory, GrantedLease, Holder};
 use crate::cache::answer_times::overdue_after_us;
+use crate::clock_rates::lengthened;
 use crate::deliberate_bugs::Bug;
 use crate::effect::TICK;
 use quorate_protocol::cache::LeaseClaim;
@@ -30,11 +31,10 @@ use quorate_protocol::cache::LeaseClaim;
 const LEASE_MIN_US: u64 = TICK;
 
 impl Directory {
-    /// Returns the time at which the last cache lease ends. Until then, nodes may answer reads from
-    /// their caches.
+    /// Returns the time at which the last cache lease ends if all clocks run at the same rate.
     #[must_use]
     pub fn relied_on_until(&self) -> u64 {
-        self.leases.values().map(|lease| lease.until).max().unwrap_or(0)
+        self.leases.values().map(|lease| lease.leader_until).max().unwrap_or(0)
     }
 
     /// Returns the epoch of the cache lease of a node that has sent a read. If the read requests a
@@ -91,13 +91,16 @@ impl Directory {
                 self.next_epoch
             }
         };
-        // The leader lease becomes shorter when the network becomes faster.
-        let until = known.map_or(leader_until, |lease| lease.until.max(leader_until));
-        self.leases.insert(from, GrantedLease { boot: want.boot, epoch, until });
+        let length = leader_until - now;
+        let ignores_slew = self.bug.is(Bug::CacheLeaseIgnoresSlew);
+        let until = now + if ignores_slew { length / 99 * 100 } else { lengthened(length) };
+        // A renewal may end before an earlier grant, which the node may still use.
+        let until = known.map_or(until, |lease| lease.until.max(until));
+        let leader_until = known.map_or(leader_until, |lease| lease.leader_until.max(leader_until));
+        self.leases.insert(from, GrantedLease { boot: want.boot, epoch, until, leader_until });
         if self.bug.is(Bug::RenewalAnswersInvalidation) {
             self.stop_awaiting(from);
         }
-        let length = (leader_until - now) / 100 * 99;
         let LeaseRequest { boot, sent, .. } = want;
         let watch = if is_message {
             self.watchers.set_watching(from, boot, epoch, sent, want.watch)

@@ -50,7 +50,7 @@ impl Directory {
         fingerprint.plain(*recalling);
         for (place, node) in (0..).zip(fingerprint.order) {
             fingerprint.plain(leases.contains_key(node));
-            if let Some(GrantedLease { boot, epoch, until }) = leases.get(node) {
+            if let Some(GrantedLease { boot, epoch, until, leader_until: _ }) = leases.get(node) {
                 fingerprint.plain(boot.0);
                 fingerprint.number(Kind::Epoch(place), *epoch);
                 fingerprint.remaining(*until);

@@ -4,6 +4,7 @@ use quorate_protocol::cache::LeaseRequest;
 
 use super::*;
 use crate::cache::answer_times::RESEND_AFTER_US;
+use crate::clock_rates::lengthened;
 use crate::shard_time::TICK;
 
 const FAR: u64 = 1000 * TICK;
@@ -66,6 +67,6 @@ fn a_write_of_all_keys_waits_until_every_lease_is_returned() {
 fn a_write_of_all_keys_waits_no_longer_than_the_leases_last() {
     let mut directory = with_a_cached_key();
     let write = directory.close_all(20).expect("node 1 has a cached key");
-    directory.tick(FAR);
+    directory.tick(10 + lengthened(FAR - 10));
     assert_eq!(directory.take_ready(), [write]);
 }

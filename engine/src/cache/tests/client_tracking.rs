@@ -44,8 +44,8 @@ fn a_watching_node_is_notified_of_all_writes_and_of_its_own_connections() {
     written(&mut cluster, 2, 9);
     assert_eq!(track_effects(&mut cluster), [changed(0), changed(9)]);
     cluster.two.client.track(cluster.now, Tracked::CachedKeys);
-    cluster.now += 3 * TICK;
-    cluster.leader_until += 3 * TICK;
+    cluster.now += 4 * TICK;
+    cluster.leader_until += 4 * TICK;
     cluster.two.client.tick(cluster.now);
     cluster.deliver();
     written(&mut cluster, 3, 9);
@@ -132,7 +132,7 @@ fn an_unanswered_request_to_watch_is_repeated() {
 fn client_tracking_requests_a_lease_without_reads() {
     let mut cluster = Cluster::new();
     cluster.two = Node { id: NodeId(2), ..Node::new(2) };
-    cluster.now = cluster.leader_until;
+    cluster.now = FIRST_LEASES_END_US;
     cluster.leader_until += LEASE_US;
     cluster.two.client.track(cluster.now, Tracked::CachedKeys);
     cluster.deliver();

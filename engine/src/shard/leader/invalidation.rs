@@ -23,7 +23,8 @@ use super::request::{ConnKey, Read};
 use crate::cache::directory::{Directory, WriteId};
 use crate::capacity::admission::commands::may_cache_keys;
 use crate::capacity::usage::MemoryLimit;
-use crate::deliberate_bugs::Bug;
+use crate::clock_rates::shortened;
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::hash::Hash;
 use crate::shard::applied_state::AppliedState;
 use crate::shard::config::ReplicaConfig;
@@ -54,6 +55,7 @@ pub(super) struct Invalidations {
     waiting: BTreeMap<WriteId, ConnKey>,
     memory_limit: MemoryLimit,
     hashes_paid_until_us: u64,
+    bug: ActiveBug,
 }
 
 impl Invalidations {
@@ -65,6 +67,7 @@ impl Invalidations {
             waiting: BTreeMap::new(),
             memory_limit: config.memory_limit,
             hashes_paid_until_us: 0,
+            bug: config.bug,
         }
     }
 
@@ -233,9 +236,10 @@ impl Invalidations {
         let (version, deadline) = applied.state.keys.version_and_earliest_deadline(key, applied.time_ms);
         let cached_max_us = self.memory_limit.evictable.contains(split(key).0).then_some(CACHED_MAX_US);
         let Some(deadline) = deadline else { return Some((version, cached_max_us)) };
-        // The time is shortened by up to 1 ms, because times are rounded, and by 1 %, because the
-        // clock of the caching node may be slower.
-        let left_us = over_at(deadline).saturating_sub(time.shard_ms + 1) * 990;
+        // The time is shortened by up to 1 ms, because times are rounded.
+        let left_us = over_at(deadline).saturating_sub(time.shard_ms + 1) * 1000;
+        let left_us =
+            if self.bug.is(Bug::ExpiryIgnoresSlew) { left_us / 100 * 99 } else { shortened(left_us) };
         let left_us = cached_max_us.map_or(left_us, |max_us| max_us.min(left_us));
         (left_us > 0).then_some((version, Some(left_us)))
     }

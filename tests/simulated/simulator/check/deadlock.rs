@@ -10,7 +10,7 @@ use quorate_protocol::id::ShardId;
 use quorate_protocol::op::{LockMode, Op, shard_of};
 use quorate_protocol::reply::{Code, Reply};
 
-use super::locks::{Hold, Owner, earliest_end, owner_of};
+use super::locks::{Hold, Owner, owner_of};
 use super::violation::CheckResult;
 use crate::history::{History, Outcome, Record};
 
@@ -118,7 +118,8 @@ fn waits<'a>(history: &'a History, ends: &BTreeMap<u64, u64>, shards: u16) -> Ve
             let replaced =
                 records.iter().filter(|other| other.id > record.id).map(|other| other.invoked).min();
             let disconnected_at = ends.get(&record.conn).copied().unwrap_or(u64::MAX);
-            let until = earliest_end(record.invoked, op.wait).min(record.ended).min(disconnected_at);
+            let until =
+                history.rates.earliest_end(record.invoked, op.wait).min(record.ended).min(disconnected_at);
             let until = until.min(replaced.unwrap_or(u64::MAX));
             // The lock may have been granted long before the client received the reply. It was
             // certainly granted before any client received a higher token of the same shard, so the

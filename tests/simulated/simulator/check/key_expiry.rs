@@ -9,7 +9,6 @@ use bytes::Bytes;
 use quorate_protocol::op::{Expiry, Op};
 use quorate_protocol::reply::Reply;
 
-use super::locks::earliest_end;
 use super::violation::CheckResult;
 use crate::history::{History, Record};
 
@@ -59,7 +58,7 @@ pub fn check(history: &History, auditor: usize) -> CheckResult {
         };
         let early = certain
             && !history.records().iter().any(|other| flushed(&other))
-            && record.ended < earliest_end(writer.invoked, ms);
+            && record.ended < history.rates.earliest_end(writer.invoked, ms);
         let impossible = match (&record.op, record.reply()) {
             (Op::Get(_), Some(Reply::Nil)) | (Op::Ttl(_), Some(Reply::Int(-2))) => early,
             (Op::Ttl(_), Some(Reply::Int(left))) => u64::try_from(*left).map_or(true, |left| left > ms),

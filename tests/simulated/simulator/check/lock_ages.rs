@@ -11,7 +11,6 @@ use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{Lock, Op};
 use quorate_protocol::reply::Reply;
 
-use super::locks::earliest_end;
 use super::violation::CheckResult;
 use crate::history::{History, Place, Record, commands_of};
 
@@ -57,7 +56,8 @@ fn is_right(
     let now_ms = seen.map(|other| other.stamp).max().unwrap_or(0);
     // A request that waits is granted at an unknown later time.
     let is_too_low = op.wait == 0 && held_ms < now_ms.saturating_sub(place.stamp);
-    !is_too_low && earliest_end(lock.invoked, held_ms.saturating_sub(RESOLUTION_MS)) <= info.ended
+    !is_too_low
+        && history.rates.earliest_end(lock.invoked, held_ms.saturating_sub(RESOLUTION_MS)) <= info.ended
 }
 
 fn field<'a>(map: &'a Reply, name: &str) -> Option<&'a Reply> {

@@ -19,7 +19,6 @@ use quorate_protocol::op::{Lock, LockMode, Op, shard_of};
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::clock::MIN_REAL_PER_CLOCK_TIME;
 use crate::history::{History, Outcome, Record, commands_of};
 
 /// The owner of a lock.
@@ -57,16 +56,6 @@ pub fn owner_of(record: &Record, named: Option<&Bytes>) -> Owner {
     named.map_or(Owner::Conn(record.conn), |name| Owner::Named(name.clone()))
 }
 
-/// Returns the earliest simulated time at which a duration of `ms` milliseconds can end, for
-/// example a lease that a client requested at the time `from`. The duration may end early, because
-/// the clock of the leader may run faster than simulated time. Rounding errors do not matter,
-/// because they are smaller than the delay of a request.
-#[must_use]
-pub fn earliest_end(from: u64, ms: u64) -> u64 {
-    from + ms * 1000 / MIN_REAL_PER_CLOCK_TIME.1 * MIN_REAL_PER_CLOCK_TIME.0
-        + ms * 1000 % MIN_REAL_PER_CLOCK_TIME.1 * MIN_REAL_PER_CLOCK_TIME.0 / MIN_REAL_PER_CLOCK_TIME.1
-}
-
 /// Returns all periods in which owners certainly hold locks. `ends` contains the time at which each
 /// connection ended.
 #[must_use]
@@ -96,15 +85,15 @@ pub fn holds<'a>(history: &'a History, ends: &BTreeMap<u64, u64>) -> Vec<Hold<'a
     for ((owner, name), records) in &by_owner {
         for (record, op) in records {
             let (Op::Lock(op), Some(Reply::Int(token))) = (op, record.reply()) else { continue };
-            let mut until = earliest_end(record.invoked, op.ttl);
+            let mut until = history.rates.earliest_end(record.invoked, op.ttl);
             let later = |(other, _): &&(&Record, &Op)| other.id != record.id && other.ended > record.invoked;
             for (other, later_op) in records.iter().filter(later) {
                 until = until.min(match later_op {
                     // This later LOCK asks for another mode. The owner may get the new mode as soon
                     // as the request is sent, so it certainly holds the old mode only until then.
                     Op::Lock(later_op) if later_op.mode != op.mode => other.invoked,
-                    Op::Lock(op) => earliest_end(other.invoked, op.ttl),
-                    Op::Renew(op) => earliest_end(other.invoked, op.ttl),
+                    Op::Lock(op) => history.rates.earliest_end(other.invoked, op.ttl),
+                    Op::Renew(op) => history.rates.earliest_end(other.invoked, op.ttl),
                     _ => other.invoked,
                 });
             }

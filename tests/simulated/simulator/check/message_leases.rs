@@ -14,7 +14,6 @@ use quorate_protocol::reply::Reply;
 
 use super::message_order::{Push, observe};
 use super::violation::CheckResult;
-use crate::clock::MIN_REAL_PER_CLOCK_TIME;
 use crate::history::History;
 use crate::workload::names::ORDERED;
 
@@ -55,13 +54,6 @@ pub fn check(history: &History, pushes: &[Push], conn_ends: &BTreeMap<u64, u64>)
     Ok(())
 }
 
-/// The shortest simulated time, in microseconds, after which this number of milliseconds can have
-/// passed on a node's clock.
-fn simulated_us(ms: u64) -> u64 {
-    let (real, clock) = MIN_REAL_PER_CLOCK_TIME;
-    ms * 1000 * real / clock
-}
-
 fn is_for(receipt: &Receipt, push: &Push) -> bool {
     (receipt.id, receipt.attempt) == (push.id, Some(push.attempt))
 }
@@ -85,7 +77,7 @@ fn answers(history: &History) -> Vec<Answer> {
             receipt,
             invoked: record.invoked,
             ended: record.ended,
-            restarts: is_successful.then(|| simulated_us(extension.unwrap_or(0))),
+            restarts: is_successful.then(|| history.rates.shortest_us(extension.unwrap_or(0) * 1000)),
             may_end_lease: !matches!(record.op, Op::Ack(_)),
         }));
     }
@@ -99,7 +91,7 @@ fn lease_ends(history: &History, pushes: &[Push], answers: &[Answer]) -> Vec<u64
     for record in history.records() {
         let Op::Sub(sub) = &record.op else { continue };
         if let (true, Some(ms)) = (sub.topic == ORDERED, sub.lease) {
-            let lease = simulated_us(ms);
+            let lease = history.rates.shortest_us(ms * 1000);
             leases.entry(record.conn).and_modify(|known| *known = lease.min(*known)).or_insert(lease);
         }
     }

@@ -119,7 +119,7 @@ impl Checks {
     pub fn new(nodes: usize, plan: &Plan) -> Self {
         let replay = |shard| (shard, LogReplay::new(shard, &plan.meta(NodeId(1), 0), plan.active_bug));
         Self {
-            history: History::default(),
+            history: History::new(plan.rates),
             violation: None,
             verdicts: Verdicts::default(),
             deliveries: Vec::new(),

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
-use crate::clock::MIN_REAL_PER_CLOCK_TIME;
+use crate::clock::ClockRates;
 
 /// Without faults, a reply comes within this time after its cause.
 const DELAY_MAX_US: u64 = 1_000_000;
@@ -55,13 +55,14 @@ pub struct SentRead {
     pub sent_us: u64,
     pub after: Seen,
     pub wait_us: u64,
+    pub rates: ClockRates,
 }
 
 impl SentRead {
     /// The time at which the fastest clock has counted `span_us` since the request.
     #[must_use]
     pub fn earliest_after(&self, span_us: u64) -> u64 {
-        self.sent_us + span_us * MIN_REAL_PER_CLOCK_TIME.0 / MIN_REAL_PER_CLOCK_TIME.1
+        self.sent_us + self.rates.shortest_us(span_us)
     }
 }
 

@@ -42,6 +42,10 @@ impl Wires {
         self.byte_ns = self.rng.pick(&[8, 800, 8000]);
     }
 
+    pub fn set_round_trip(&mut self, round_trip_us: u64) {
+        self.distances_us.fill(round_trip_us / 4);
+    }
+
     pub fn heal(&mut self) {
         self.distances_us.fill(0);
         self.errors_us.fill(0);

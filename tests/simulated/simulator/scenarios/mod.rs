@@ -29,6 +29,7 @@ mod raised_retention;
 pub(crate) mod reopened_receive;
 pub(crate) mod returning_node;
 pub(crate) mod sentinels;
+pub(crate) mod slewed_clocks;
 pub(crate) mod slow_disks;
 pub(crate) mod small_learner;
 pub(crate) mod small_replica;
@@ -49,7 +50,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 44] = [
+const PROPERTIES: [(&str, Scenario); 48] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -94,6 +95,10 @@ const PROPERTIES: [(&str, Scenario); 44] = [
     (mixed_files::PROPERTY, mixed_files::run),
     (small_learner::PROPERTY, small_learner::run),
     (steady_locks::PROPERTY, steady_locks::run),
+    (slewed_clocks::FOLLOWER, slewed_clocks::cut_off_follower),
+    (slewed_clocks::LEADER, slewed_clocks::cut_off_leader),
+    (slewed_clocks::EXPIRY, slewed_clocks::expire),
+    (slewed_clocks::LOCAL_READS, slewed_clocks::read_locally),
 ];
 
 #[must_use]

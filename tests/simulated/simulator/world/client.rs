@@ -384,7 +384,8 @@ impl World {
         self.note(at, &[13, counter], || format!("closes {counter}: {reason}"));
         self.host.0.borrow_mut().open.remove(&counter);
         if let Some(id) = self.nodes[at].conns.remove(&counter) {
-            self.checks.conn_ended(id, self.time);
+            // If the node has lost its session, the shard may have released the locks already.
+            self.checks.conn_ended(id, self.time.saturating_sub(self.plan.rates.session_overrun_us()));
             self.conns.get_mut(&id).expect("connections are never removed").server_open = false;
             self.send_to_client(id, 0, ClientMessage::Closed);
             self.end_tracking(at, counter);

@@ -6,6 +6,7 @@
 use quorate_engine::effect::{Input, NodeMemory};
 
 use super::World;
+use crate::clock::{FASTEST_RATE, SLOWEST_RATE};
 use crate::parts::event::{Event, Fault};
 use crate::parts::network::Quality;
 
@@ -49,6 +50,9 @@ impl World {
 
     fn inject_fault(&mut self) {
         let at = self.fault_rng.index(self.nodes.len());
+        if self.plan.rates.are_slewed {
+            self.slew_clocks();
+        }
         if self.plan.mostly_mapped_bit_flips && self.fault_rng.chance(500) {
             return self.try_corrupt_mapped_file(at);
         }
@@ -77,6 +81,18 @@ impl World {
             18 if self.plan.node_stops => self.stop(at),
             19 if self.plan.mapped_bit_flips => self.try_corrupt_mapped_file(at),
             _ => {}
+        }
+    }
+
+    /// Gives about half of the clocks a new rate, mostly an extreme one.
+    fn slew_clocks(&mut self) {
+        for at in 0..self.nodes.len() {
+            let between = self.fault_rng.between(SLOWEST_RATE..FASTEST_RATE);
+            let rate = self.fault_rng.pick(&[SLOWEST_RATE, FASTEST_RATE, between]);
+            if self.fault_rng.chance(500) {
+                self.note(at, &[56, rate], || format!("counts {rate} us in a second"));
+                self.nodes[at].clock.slew(self.time, rate);
+            }
         }
     }
 
@@ -221,6 +237,9 @@ impl World {
             self.remount(at);
             self.nodes[at].paused_until = 0;
             self.nodes[at].slow_until = 0;
+            if self.plan.rates.are_slewed {
+                self.nodes[at].clock.slew(self.time, 1_000_000);
+            }
             self.end_shortage(at);
             let soon = self.time + 1000;
             self.schedule(soon, Event::Start { node: at });

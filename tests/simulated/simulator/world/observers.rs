@@ -82,7 +82,7 @@ impl World {
         }
         let (conn, ordered) = (self.observers.next_conn, self.observers.rng.chance(500));
         self.observers.next_conn += 1;
-        let read = SentRead { sent_us: self.time, after, wait_us };
+        let read = SentRead { sent_us: self.time, after, wait_us, rates: self.plan.rates };
         let kind = RequestKind::from(subject.op(&read));
         self.note(at, &[90, conn], || format!("gets {kind:?} on {conn}"));
         let open = OpenRead { node: at, life: self.nodes[at].life, subject, read, has_met_overload: false };
