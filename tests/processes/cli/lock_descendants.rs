@@ -1,11 +1,13 @@
 //! Tests what `quorate lock` does with the processes that its program has started.
 
 use std::io::Read;
+use std::os::unix::process::CommandExt as _;
 use std::process::{Command, Stdio};
 
 use quorate_harness::{Cluster, cli, poll, quorate_command};
-use rustix::process::{Pid, Signal, kill_process, test_kill_process};
+use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
 
+use super::dialog::Dialog;
 use super::{Running, signal, stdout};
 
 /// Prints its process id, and works for long.
@@ -17,6 +19,11 @@ struct Process(Pid);
 impl Process {
     fn next_of(holder: &mut Running) -> Self {
         Self(Pid::from_raw(holder.read_until("pid ")[4..].parse().expect("a number")).expect("a process id"))
+    }
+
+    fn next_on(terminal: &mut Dialog) -> Self {
+        terminal.expect("pid ");
+        Self(Pid::from_raw(terminal.expect("\n").trim().parse().expect("a number")).expect("a process id"))
     }
 
     fn exists(&self) -> bool {
@@ -76,6 +83,8 @@ fn a_daemon_stays_unless_the_program_has_handled_a_signal() {
     for (traps, sent, stays) in [
         ("trap '' HUP", "HUP", true),
         ("trap '' USR2", "USR2", true),
+        ("trap '' INT QUIT", "QUIT", true),
+        ("trap '' INT", "INT", false),
         ("trap true HUP", "HUP", false),
         ("trap '' HUP; trap true USR1", "USR1", false),
     ] {
@@ -87,6 +96,67 @@ fn a_daemon_stays_unless_the_program_has_handled_a_signal() {
         holder.read_until("PONG");
         let (code, note) = holder.end();
         assert_eq!((code, daemon.exists(), note.is_empty()), (Some(0), stays, stays), "{traps}: {note}");
+    }
+}
+
+/// Like system(3), the program ignores SIGINT and SIGQUIT while its child runs. Then it runs `end`.
+fn wrapped(cluster: &Cluster, end: &str) -> Command {
+    let child = format!("ulimit -c 0; (trap '' HUP; {WORK}) & {WORK}; true");
+    let script = format!("trap '' INT QUIT; env --default-signal sh -c \"$0\"; {end}");
+    with_default_signals(&quorate_command(cluster, 1, &["lock", "db", "--", "sh", "-c", &script, &child]))
+}
+
+fn with_default_signals(command: &Command) -> Command {
+    let mut env = Command::new("env");
+    env.arg("--default-signal").arg(command.get_program()).args(command.get_args());
+    env
+}
+
+#[test]
+fn ctrl_c_and_ctrl_backslash_stop_the_descendants_of_a_wrapper_that_ignores_them() {
+    let cluster = Cluster::start(1);
+    for key in ["\x03", "\x1c"] {
+        let Some(mut terminal) = Dialog::on_terminal(&wrapped(&cluster, "exit 0")) else { return };
+        let processes = [(); 2].map(|()| Process::next_on(&mut terminal));
+        terminal.send(key);
+        assert_eq!(terminal.exit_code(), Some(0));
+        assert!(!processes.iter().any(Process::exists), "{key:?}");
+    }
+}
+
+#[test]
+fn a_signal_for_the_group_stops_the_descendants_of_a_wrapper_that_ignores_it() {
+    let cluster = Cluster::start(1);
+    for (sent, end, code) in [(Signal::INT, "exit 0", 0), (Signal::QUIT, "exit $?", 131)] {
+        let mut command = wrapped(&cluster, end);
+        command.process_group(0);
+        let mut holder = Running::start(command);
+        let processes = [(); 2].map(|()| Process::next_of(&mut holder));
+        kill_process_group(Pid::from_child(&holder.child), sent).expect("a process group");
+        assert_eq!(holder.child.wait().expect("a child process").code(), Some(code));
+        assert!(!processes.iter().any(Process::exists), "{sent:?}");
+    }
+}
+
+#[test]
+fn on_a_terminal_a_daemon_stays_after_a_sigquit_that_cannot_harm_the_program() {
+    let cluster = Cluster::start(1);
+    let ping = format!("'{}' --server {} PING", cli().display(), cluster.address(1));
+    // A script starts its background commands with SIGQUIT ignored.
+    for (start, quit, typed) in
+        [("--default-signal=QUIT", "kill -QUIT $PPID", ""), ("--ignore-signal=QUIT", "read line", "\x1c\n")]
+    {
+        let script = format!("trap '' QUIT HUP; sleep 300 >&- 2>&- & echo pid $!; {quit}; {ping}");
+        let mut command = Command::new("env");
+        command.arg(start).arg(cli()).args(["--server", &cluster.address(1).to_string()]);
+        command.args(["lock", "db", "--", "sh", "-c", &script]);
+        let Some(mut terminal) = Dialog::on_terminal(&command) else { return };
+        let daemon = Process::next_on(&mut terminal);
+        if !typed.is_empty() {
+            terminal.send(typed);
+        }
+        assert_eq!(terminal.exit_code(), Some(0));
+        assert!(daemon.exists() && !terminal.output().contains("stopped"), "{start}");
     }
 }
 

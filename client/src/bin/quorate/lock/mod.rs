@@ -3,14 +3,17 @@
 //! Invariants:
 //! - The program is started only while the lock is held.
 //! - If the lock is lost, the program and all its descendants are stopped.
-//! - If the program ends after a signal that it does not ignore, its descendants are stopped before
-//!   the lock is released. After a normal end they stay, because one may be a daemon.
+//! - If the program ends after Ctrl-C, Ctrl-\ or a signal that it does not ignore, its descendants
+//!   are stopped before the lock is released. After a normal end they stay, because one may be a
+//!   daemon.
 
 mod descendants;
+mod interrupts;
 mod process_table;
 mod program;
 mod signals;
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::os::unix::process::ExitStatusExt as _;
@@ -24,6 +27,7 @@ use rustix::process::Signal;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use self::interrupts::Interrupts;
 use self::process_table::Process;
 use self::program::Program;
 use self::signals::Signals;
@@ -51,6 +55,7 @@ pub(crate) async fn run(
     // From now on, signals such as SIGTERM do not end this process. They are passed to the program
     // that runs while the lock is held.
     let mut signals = Signals::new().map_err(|error| CliError::internal(error.to_string()))?;
+    let interrupts = Interrupts::watch().map_err(|error| CliError::internal(error.to_string()))?;
     let stop = Notify::new();
     let mut request = pin!(client.lock_until(name, options, stop.notified()));
     let granted = tokio::select! {
@@ -71,7 +76,7 @@ pub(crate) async fn run(
         return Err(lost(&shown, "its lease expired before the program started"));
     };
     match start(args, kept.token()) {
-        Ok(program) => supervise(program, kept, signals, screen, &shown).await,
+        Ok(program) => supervise(program, kept, signals, interrupts, screen, &shown).await,
         Err(error) => {
             release(kept).await;
             Err(error)
@@ -83,17 +88,22 @@ async fn supervise(
     mut program: Program,
     mut kept: KeptLock,
     mut signals: Signals,
+    mut interrupts: Interrupts,
     screen: &Screen,
     name: &str,
 ) -> Result<ExitCode, CliError> {
     signals.catch_ignored();
     let mut was_signalled = false;
+    // With these codes, a wrapper reports that a signal for the whole group has killed its child.
+    let mut signal_codes = BTreeSet::new();
     let status = loop {
         tokio::select! {
-            // Ctrl-C also reaches the program, and must be noticed before the end that it causes.
+            // A signal may also reach the program, and must be noticed before the end that it causes.
             biased;
             signal = signals.next() => {
                 was_signalled |= !program.ignores(signal);
+                signal_codes.insert(128 + signal.as_raw());
+                interrupts.update();
                 if signal != Signal::INT {
                     program.signal(signal);
                 }
@@ -105,6 +115,8 @@ async fn supervise(
             }
         }
     };
+    was_signalled |= interrupts.has_happened();
+    was_signalled |= status.code().is_some_and(|code| signal_codes.contains(&code));
     let stops_first = was_signalled || status.signal().is_some() || kept.is_lost();
     if stops_first {
         stop_all(&mut program, screen).await;
