@@ -3,9 +3,10 @@
 use std::io::{BufRead as _, BufReader};
 
 use quorate_harness::{Cluster, poll, quorate, quorate_command};
+use quorate_protocol::op::shard_of_key;
 use serde_json::Value;
 
-use super::Running;
+use super::{Running, fails, run_cli};
 
 fn succeed(cluster: &Cluster, line: &str) -> String {
     let output = quorate(cluster, 1, &Vec::from_iter(line.split(' ')));
@@ -56,6 +57,78 @@ fn one_command_spreads_six_shards_over_six_nodes_and_they_stay_even() {
     succeed(&cluster, "member drain 3 --wait");
     wait_for_counts(&cluster, "holds", [0, 4, 4, 4, 4, 4]);
     assert_eq!(cluster.read_when_served(6, "DBSIZE"), "60");
+}
+
+fn spawn_with_memory(cluster: &mut Cluster, id: usize, limit: &str) {
+    let mut command = cluster.command(id);
+    command.args(["--max-memory", limit]);
+    cluster.spawn_with(id, command);
+}
+
+/// A spread moves shard 3 to node 6. The shard has 48 MiB, and the node has 64 MiB.
+fn cluster_with_a_small_target() -> Cluster {
+    let mut cluster = Cluster::plan(6);
+    cluster.shards = 6;
+    (1..=5).for_each(|id| cluster.spawn(id));
+    spawn_with_memory(&mut cluster, 6, "64m");
+    (1..=6).for_each(|id| cluster.wait_for_all_shards(id));
+    wait_for_counts(&cluster, "holds", [1, 3, 3, 4, 4, 5]);
+    let mut client = cluster.resp_client(1);
+    let value = "v".repeat(64 << 10);
+    let keys = (0..).map(|n| format!("k{n}")).filter(|key| shard_of_key(key.as_bytes(), 6).0 == 3);
+    for key in keys.take(48 * 16) {
+        poll("a write", || (client.ask(["SET", &key, &value]).text() == "OK").then_some(()));
+    }
+    for id in 1..=6 {
+        assert_eq!(quorate(&cluster, id, &["SNAPSHOT"]).code, Some(0));
+    }
+    cluster
+}
+
+const MISFIT: &str = "shards 3,4 do not fit on node 6, which needs at least";
+
+#[test]
+fn a_spread_is_neither_advised_nor_begun_until_its_shards_fit() {
+    let mut cluster = cluster_with_a_small_target();
+    let advice = |cluster: &Cluster| {
+        let status: Value = serde_json::from_str(&succeed(cluster, "-o json status")).expect("JSON");
+        status["spread_advice"].as_str().map(str::to_owned)
+    };
+    poll("the warning", || succeed(&cluster, "status").contains(MISFIT).then_some(()));
+    assert!(!succeed(&cluster, "status").contains("quorate member spread"));
+    assert_eq!(advice(&cluster), None);
+    let dry_run = run_cli(&cluster, &["member", "spread", "--dry-run"]);
+    assert!(dry_run.code == Some(0) && dry_run.err.contains(MISFIT), "{dry_run:?}");
+    assert!(succeed(&cluster, "-o json member spread --dry-run").contains(MISFIT));
+    fails(&cluster, &["member", "spread", "--wait"], 1, MISFIT);
+    wait_for_counts(&cluster, "holds", [1, 3, 3, 4, 4, 5]);
+
+    cluster.stop(6);
+    poll("the other cause", || {
+        succeed(&cluster, "status").contains("do not spread them yet: node 6 is not responding").then_some(())
+    });
+    spawn_with_memory(&mut cluster, 6, "160m");
+    poll("the advice", || advice(&cluster));
+    assert!(succeed(&cluster, "member spread --wait").ends_with("6 of 6 shards are in place\n"));
+}
+
+#[test]
+fn a_drain_ends_a_move_that_waits_for_room() {
+    let cluster = cluster_with_a_small_target();
+    let is_caught_up = || cluster.http(6, "GET /readyz?caught-up").is_some_and(|it| it.contains(" 200 "));
+    succeed(&cluster, "-- MEMBER SPREAD");
+    poll("the wait", || succeed(&cluster, "status").contains("does not fit on this node").then_some(()));
+    assert!(!is_caught_up());
+    let repeated = run_cli(&cluster, &["member", "spread"]);
+    assert!(repeated.code == Some(0) && repeated.err.contains("not fit on node 6"), "{repeated:?}");
+
+    succeed(&cluster, "member drain 6 --wait");
+    wait_for_counts(&cluster, "holds", [0, 4, 4, 4, 4, 4]);
+    poll("the startup probe", || is_caught_up().then_some(()));
+    assert_eq!(cluster.read_when_served(6, "DBSIZE"), (48 * 16).to_string());
+    succeed(&cluster, "member cancel 6");
+    let choice = run_cli(&cluster, &["member", "lead", "6", "--shard", "3"]);
+    assert!(choice.err.contains("not fit on node 6"), "{choice:?}");
 }
 
 #[test]

@@ -53,6 +53,10 @@ pub(crate) struct Cluster {
 #[derive(Debug)]
 pub(crate) struct View {
     pub(crate) cluster: String,
+    /// The node that has given the view.
+    pub(crate) source: u64,
+    /// False if that node may know only an old state.
+    pub(crate) has_session: bool,
     pub(crate) members: Vec<Member>,
     pub(crate) shards: Vec<ShardInfo>,
     pub(crate) placement: Placement,
@@ -284,10 +288,13 @@ impl Cluster {
     }
 
     /// Returns the client addresses of the active members, or else those that were given.
-    /// They are for other clients. From here, they may lead to another cluster.
+    /// They are for other clients. From here, they may lead to another cluster. Nodes that are down
+    /// come last, because some clients take only one address.
     pub(crate) async fn advertised_addresses(&mut self) -> Result<Vec<String>, Error> {
-        let members = self.view(None).await?.members.into_iter();
-        let active = members.filter(|member| member.standing == "active" && !member.client.is_empty());
+        let View { mut members, placement, .. } = self.view(None).await?;
+        members.sort_by_key(|member| placement.silent.contains(&member.node));
+        let active =
+            members.into_iter().filter(|member| member.standing == "active" && !member.client.is_empty());
         let addresses: Vec<String> = active.map(|member| member.client).collect();
         Ok(if addresses.is_empty() { self.servers.clone() } else { addresses })
     }
@@ -348,6 +355,8 @@ impl Cluster {
         let placement = Placement::read(&mut node).await?;
         let view = View {
             cluster: status.cluster.clone(),
+            source: status.node,
+            has_session: status.has_session,
             members: node.members().await?,
             shards: node.shards().await?,
             placement,

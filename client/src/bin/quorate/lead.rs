@@ -1,5 +1,6 @@
 //! `quorate member lead`: chooses the leaders of shards, and shows how they move.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use quorate_client::ShardInfo;
@@ -11,6 +12,10 @@ use crate::connection::{Cluster, View};
 use crate::error::{CliError, INTERRUPTED};
 use crate::member::POLL_INTERVAL;
 use crate::output::Screen;
+use crate::presence::{self, Presence};
+use crate::slow_moves::SlowMoves;
+
+const MISFIT_CURE: &str = "enlarge that node, or choose other leaders";
 
 pub(crate) async fn run(
     cluster: &mut Cluster,
@@ -27,6 +32,7 @@ pub(crate) async fn run(
     let reply = cluster.client().await?.call(words).await?;
     if !args.wait {
         screen.reply(&reply);
+        SlowMoves::default().predict(cluster, screen, MISFIT_CURE).await;
         return Ok(ExitCode::SUCCESS);
     }
     tokio::select! {
@@ -59,12 +65,19 @@ async fn watch(cluster: &mut Cluster, screen: &Screen, args: &LeadArgs) {
     let (mut last_line, mut moved, mut of) = (String::new(), 0, 0);
     // After an error, the given addresses remain.
     let _ = cluster.learn_addresses().await;
+    let mut slow_moves = SlowMoves::predicting(MISFIT_CURE.to_owned());
     loop {
         let text = match cluster.view(None).await {
             Ok(view) => {
                 let shards = view.shards.iter().filter(|shard| args.shard.is_none_or(|id| id == shard.shard));
-                (of, moved) =
-                    (shards.clone().count(), shards.filter(|shard| has_moved(&view, shard, args)).count());
+                (of, moved) = (
+                    shards.clone().count(),
+                    shards.clone().filter(|shard| has_moved(&view, shard, args)).count(),
+                );
+                let leaders: BTreeSet<u64> = shards.filter_map(|shard| shard.leader).collect();
+                if moved == of && !presence::confirm(cluster, &leaders, Presence::is_up).await {
+                    moved = of.saturating_sub(1);
+                }
                 format!("{moved} of {of} leaders are in place")
             }
             Err(error) => format!("waiting for a node that replies ({error})"),
@@ -82,6 +95,7 @@ async fn watch(cluster: &mut Cluster, screen: &Screen, args: &LeadArgs) {
         if is_done {
             return;
         }
+        slow_moves.explain(cluster, screen).await;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

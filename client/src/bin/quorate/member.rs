@@ -2,6 +2,7 @@
 //!
 //! The cluster replies when it has stored the change, and moves the replicas afterwards. With
 //! `--wait`, the program shows the progress and ends when all replicas have moved, and vote.
+//! A node that is added must also show that it works.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -16,8 +17,10 @@ use crate::connection::{Cluster, View};
 use crate::error::{CliError, INTERRUPTED};
 use crate::learner::Learner;
 use crate::output::Screen;
+use crate::presence::{self, Presence};
 use crate::slow_moves::SlowMoves;
 use crate::status::is_same_set;
+use crate::survey::Survey;
 
 /// The interval between two requests for the progress.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -81,6 +84,41 @@ impl PlannedChange {
         };
         Some(format!("{text}; add a node, or run `quorate member cancel` for a draining node"))
     }
+
+    /// Says which addresses clients need after a removal, because they never learn new ones.
+    fn address_warning(&self, before: &View, node: u64) -> Option<String> {
+        let is_listed = before.members.iter().any(|member| member.node == node && !member.client.is_empty());
+        let stays = |member: &&Member| {
+            member.node != node && member.standing == "active" && !member.client.is_empty()
+        };
+        let addresses: Vec<&str> =
+            before.members.iter().filter(stays).map(|member| &member.client[..]).collect();
+        (self.standing == "gone" && is_listed && !addresses.is_empty()).then(|| {
+            format!(
+                "a client stops working when all nodes in its URL are removed; give clients the nodes that stay: {}",
+                addresses.join(",")
+            )
+        })
+    }
+
+    fn print_end(&self, screen: &Screen, node: u64, shard_count: usize) {
+        screen.line(&format!("node {node} {}", self.done));
+        if shard_count == 0 && !self.leaves() {
+            screen.note(&format!(
+                "node {node} gets no replica, because all are placed on other members; \
+                 if it replaces one of them, run `quorate member remove ID --wait`"
+            ));
+        }
+    }
+
+    /// Says what to do if the change moves a shard to a node without room.
+    fn misfit_cure(&self, node: u64) -> String {
+        if self.leaves() {
+            format!("enlarge that node, or run `quorate member cancel {node}` and add a node first")
+        } else {
+            "enlarge that node, or drain it".to_owned()
+        }
+    }
 }
 
 /// Sends the change to the cluster. With `--wait`, shows the progress until the replicas have
@@ -108,6 +146,9 @@ pub(crate) async fn run(
     {
         note(&text);
     }
+    if let Some(text) = before.as_ref().and_then(|before| planned.address_warning(before, node)) {
+        note(&text);
+    }
     if !planned.wait {
         screen.reply(&reply);
         note(&if already {
@@ -118,6 +159,7 @@ pub(crate) async fn run(
         } else {
             "replicas are moving now; `quorate status` shows the progress".to_owned()
         });
+        SlowMoves::default().predict(cluster, screen, &planned.misfit_cure(node)).await;
         return Ok(ExitCode::SUCCESS);
     }
     tokio::select! {
@@ -153,7 +195,11 @@ struct AffectedShards(BTreeSet<u64>);
 impl AffectedShards {
     fn stage(&mut self, view: &View, learner: &Learner, node: u64, standing: &str) -> Stage {
         let Some(row) = view.members.iter().find(|member| member.node == node) else {
-            return if standing == "gone" { Stage::Done } else { Stage::Undecided };
+            return if standing == "gone" && knows_removal(view, node) {
+                Stage::Done
+            } else {
+                Stage::Undecided
+            };
         };
         let leaves = standing != "active";
         if !is_decided(row, standing) {
@@ -180,6 +226,13 @@ impl AffectedShards {
     }
 }
 
+/// A node without a session may lack a member because it has never learnt of it. The removed node
+/// itself has no session either, and behind a forwarded port it may be the only one that replies.
+fn knows_removal(view: &View, node: u64) -> bool {
+    let knows_members = view.members.iter().all(|member| member.standing != "unknown");
+    view.has_session || (view.source == node && knows_members)
+}
+
 /// Returns whether the reply of MEMBERS shows that the cluster has stored the change. Older
 /// releases do not send the `standing` of a node. For them the result is always true.
 fn is_decided(row: &Member, standing: &str) -> bool {
@@ -201,13 +254,18 @@ async fn observe(
         // A new node does not know yet which replicas it gets.
         return Err(Error::Unreachable(format!("{} is not connected to a majority", contacts.first.address)));
     }
-    let learner = Learner::read(&view, contacts, node).await?;
+    let learner = Learner::read(&view, &Survey::take(contacts).await, node);
     Ok((view, learner))
+}
+
+/// A node that is dead can be drained or removed, but not added.
+async fn is_confirmed(cluster: &Cluster, planned: &PlannedChange, node: u64) -> bool {
+    planned.leaves() || presence::confirm(cluster, &[node].into(), Presence::is_ready).await
 }
 
 async fn watch(cluster: &mut Cluster, screen: &Screen, planned: &PlannedChange, node: u64) {
     let mut affected = AffectedShards::default();
-    let mut slow_moves = SlowMoves::default();
+    let mut slow_moves = SlowMoves::predicting(planned.misfit_cure(node));
     let mut last_line = String::new();
     let mut report = |text: String, moved: usize, of: usize, done: bool| {
         let progress = json!({ "node": node, "moved": moved, "of": of, "done": done }).to_string();
@@ -235,16 +293,13 @@ async fn watch(cluster: &mut Cluster, screen: &Screen, planned: &PlannedChange, 
                 );
             }
             Ok(Stage::Moved(moved)) => report(format!("{moved} of {of} shards moved"), moved, of, false),
+            Ok(Stage::Done) if !is_confirmed(cluster, planned, node).await => {
+                report("waiting for the node to answer".to_owned(), 0, of, false);
+            }
             Ok(Stage::Done) => {
                 report(format!("{of} of {of} shards moved"), of, of, true);
                 if !screen.is_json() {
-                    screen.line(&format!("node {node} {}", planned.done));
-                    if of == 0 && !planned.leaves() {
-                        screen.note(&format!(
-                            "node {node} gets no replica, because all are placed on other members; \
-                             if it replaces one of them, run `quorate member remove ID --wait`"
-                        ));
-                    }
+                    planned.print_end(screen, node, of);
                 }
                 return;
             }
@@ -282,6 +337,8 @@ mod tests {
         };
         View {
             cluster: String::new(),
+            source: 1,
+            has_session: true,
             placement: crate::placement::Placement::default(),
             members: vec![member(1, "active", "a:1"), member(4, standing, client)],
             shards: (1..).zip(shards).map(shard).collect(),
@@ -321,6 +378,17 @@ mod tests {
             "the lease of its session has not ended"
         );
         assert_eq!(stage("gone", &[away, away, away]), Stage::Done);
+    }
+
+    #[test]
+    fn a_node_that_has_never_known_a_member_does_not_confirm_its_removal() {
+        let stage = |source, standing| {
+            let view = View { source, has_session: false, ..view(standing, "d:1", &[]) };
+            AffectedShards::default().stage(&view, &Learner::default(), 9, "gone")
+        };
+        assert_eq!(stage(1, "active"), Stage::Undecided);
+        assert_eq!(stage(9, "unknown"), Stage::Undecided);
+        assert_eq!(stage(9, "active"), Stage::Done);
     }
 
     #[test]

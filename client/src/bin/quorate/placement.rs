@@ -1,6 +1,6 @@
 //! What a node says about zones, chosen leaders and the spread. An older node says nothing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::reply::Reply;
 use quorate_client::{Error, Node};
@@ -19,6 +19,8 @@ pub(crate) struct Placement {
     /// By shard: its nodes after MEMBER SPREAD, with the leader first.
     pub(crate) spread_targets: BTreeMap<u64, Vec<u64>>,
     pub(crate) spread_advice: Option<String>,
+    /// The members from which the node receives nothing.
+    pub(crate) silent: BTreeSet<u64>,
 }
 
 fn text_in(map: &Reply, name: &str) -> Option<String> {
@@ -30,6 +32,7 @@ impl Placement {
         let status = node.call(["STATUS"]).await?;
         let (members, shards) = (node.call(["MEMBERS"]).await?, node.call(["SHARDS"]).await?);
         let zone = |row| number_in(row, "node").zip(text_in(row, "zone"));
+        let silent = |row| number_in(row, "node").filter(|_| bytes_in(row, "contact") == b"none");
         let chosen = |row| number_in(row, "shard").zip(number_in(row, "chosen_leader"));
         let spread_target = |row| {
             let nodes = items(field(row, "spread_target")).iter().filter_map(number).collect();
@@ -42,6 +45,7 @@ impl Placement {
             survives_zone_loss: text_in(&status, "survives_zone_loss"),
             spread_targets: items(Some(&shards)).iter().filter_map(spread_target).collect(),
             spread_advice: text_in(&status, "spread_advice"),
+            silent: items(Some(&members)).iter().filter_map(silent).collect(),
         })
     }
 

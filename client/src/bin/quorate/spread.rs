@@ -1,5 +1,6 @@
 //! `quorate member spread`: spreads the shards evenly, and shows the plan and the progress.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
 use quorate_client::ShardInfo;
@@ -10,9 +11,14 @@ use crate::connection::{Cluster, View};
 use crate::error::{CliError, INTERRUPTED, REFUSED};
 use crate::learner::view_of_voters;
 use crate::member::POLL_INTERVAL;
+use crate::obstacles::{self, Obstacles};
 use crate::output::{Screen, heading};
+use crate::presence::{self, Presence};
 use crate::slow_moves::SlowMoves;
 use crate::status::is_same_set;
+use crate::survey::Survey;
+
+const MISFIT_CURE: &str = "enlarge that node, or delete data";
 
 pub(crate) async fn run(
     cluster: &mut Cluster,
@@ -20,14 +26,16 @@ pub(crate) async fn run(
     args: &SpreadArgs,
 ) -> Result<ExitCode, CliError> {
     cluster.learn_addresses().await?;
-    let view = view_of_voters(cluster).await?;
+    let (view, mut survey) = view_of_voters(cluster).await?;
     if view.shards.iter().any(|shard| planned(&view, shard).is_empty()) {
         return Err(CliError::new(REFUSED, "this command needs feature level 7; upgrade all nodes first"));
     }
+    let obstacles = Obstacles::of_spread(&view, &mut survey).await;
     if !args.dry_run {
+        check_fit(&view, &obstacles)?;
         cluster.client().await?.call(["MEMBER", "SPREAD"]).await?;
     }
-    show_plan(screen, &view);
+    show_plan(screen, &view, &warnings(&obstacles));
     if !args.wait {
         if !screen.is_json() {
             screen.note(if args.dry_run {
@@ -44,8 +52,43 @@ pub(crate) async fn run(
         _ = tokio::signal::ctrl_c() => {
             Err(CliError::new(INTERRUPTED, "interrupted, but the change continues; `quorate status` shows the progress"))
         }
-        () = watch(cluster, screen) => Ok(ExitCode::SUCCESS),
+        () = watch(cluster, screen, &view) => Ok(ExitCode::SUCCESS),
     }
+}
+
+/// A spread cannot be undone. If the moves have begun already, a repeated command changes nothing,
+/// and may wait for them.
+fn check_fit(view: &View, obstacles: &Obstacles) -> Result<(), CliError> {
+    let targets = obstacles::targets(view);
+    let gets_new_move = |node: &u64| {
+        let is_target = |shard: &u64| targets.get(shard).is_some_and(|nodes| nodes.contains(node));
+        view.placement.spread_targets.iter().any(|(shard, nodes)| nodes.contains(node) && !is_target(shard))
+    };
+    let misfits = obstacles.fit.misfits.iter().filter(|(node, _)| gets_new_move(node));
+    let texts: Vec<&str> = misfits.map(|(_, text)| text.as_str()).collect();
+    if texts.is_empty() {
+        return Ok(());
+    }
+    Err(CliError::new(REFUSED, format!("{}; {MISFIT_CURE}; nothing has changed", texts.join("; "))))
+}
+
+fn warnings(obstacles: &Obstacles) -> Vec<String> {
+    let mut lines = obstacles.misfits(MISFIT_CURE);
+    lines.extend(obstacles.absences.iter().cloned());
+    lines.extend(obstacles.fit.unchecked.iter().map(|node| {
+        format!("cannot tell whether node {node} has room for its new shards; check its free memory and disk space")
+    }));
+    lines
+}
+
+/// For `quorate status`: takes the advice to spread the shards out of the view if a move would
+/// wait, and returns a line that says why.
+pub(crate) async fn withhold_advice(view: &mut View, survey: &mut Survey) -> Option<String> {
+    view.placement.spread_advice.as_ref()?;
+    let obstacles = Obstacles::of_spread(view, survey).await;
+    let why = obstacles.misfits(MISFIT_CURE).into_iter().chain(obstacles.absences).next()?;
+    view.placement.spread_advice = None;
+    Some(format!("the shards are placed unevenly, but do not spread them yet: {why}"))
 }
 
 fn planned<'a>(view: &'a View, shard: &ShardInfo) -> &'a [u64] {
@@ -57,7 +100,7 @@ fn is_in_place(view: &View, shard: &ShardInfo) -> bool {
     is_same_set(nodes, &shard.replicas) && shard.leader.is_some_and(|leader| nodes.first() == Some(&leader))
 }
 
-fn show_plan(screen: &Screen, view: &View) {
+fn show_plan(screen: &Screen, view: &View, warnings: &[String]) {
     let without =
         |all: &[u64], others: &[u64]| Vec::from_iter(all.iter().copied().filter(|id| !others.contains(id)));
     let cell = |nodes: &[u64]| match nodes {
@@ -74,24 +117,41 @@ fn show_plan(screen: &Screen, view: &View) {
         moves.push(json!({ "shard": shard.shard, "from": from, "to": to, "leader": nodes[0] }));
     }
     if screen.is_json() {
-        screen.line(&json!({ "moves": moves }).to_string());
-    } else if moves.is_empty() {
+        screen.line(&json!({ "moves": moves, "warnings": warnings }).to_string());
+        return;
+    }
+    if moves.is_empty() {
         screen.line("no shard needs to move");
     } else {
         screen.table(&rows);
     }
+    warnings.iter().for_each(|line| screen.note(line));
 }
 
-async fn watch(cluster: &mut Cluster, screen: &Screen) {
+/// Returns the leaders, and the nodes that have gained a replica since `before`.
+fn needed_nodes(before: &View, view: &View) -> BTreeSet<u64> {
+    let mut nodes: BTreeSet<u64> = view.shards.iter().filter_map(|shard| shard.leader).collect();
+    for (old, new) in before.shards.iter().zip(&view.shards) {
+        nodes.extend(new.replicas.iter().filter(|node| !old.replicas.contains(node)));
+    }
+    nodes
+}
+
+async fn watch(cluster: &mut Cluster, screen: &Screen, before: &View) {
     let mut slow_moves = SlowMoves::default();
     let mut last_line = String::new();
     let mut moved = 0;
     let mut of = 0;
     loop {
         let text = match view_of_voters(cluster).await {
-            Ok(view) => {
+            Ok((view, _)) => {
                 of = view.shards.len();
                 moved = view.shards.iter().filter(|shard| is_in_place(&view, shard)).count();
+                if moved == of
+                    && !presence::confirm(cluster, &needed_nodes(before, &view), Presence::is_up).await
+                {
+                    moved = of.saturating_sub(1);
+                }
                 format!("{moved} of {of} shards are in place")
             }
             Err(error) => format!("waiting for a node that replies ({error})"),

@@ -14,6 +14,7 @@ use crate::fields::field;
 use crate::levels::reported_level;
 use crate::node_notes;
 use crate::output::{self, Screen, heading};
+use crate::spread;
 use crate::survey::Survey;
 
 /// The state of a shard, combined from the replies of all nodes.
@@ -210,8 +211,9 @@ fn node_health(member: &Member, survey: &Survey, shards: &BTreeMap<u64, Shard>) 
 
 /// Prints nodes and shards.
 pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
-    let (view, contacts) = cluster.contacts().await?;
-    let survey = Survey::take(contacts).await;
+    let (mut view, contacts) = cluster.contacts().await?;
+    let mut survey = Survey::take(contacts).await;
+    let withheld_advice = spread::withhold_advice(&mut view, &mut survey).await;
     let Survey { reports, exposures, .. } = &survey;
     let shards = shards(&view.shards, &survey);
     let level = reports.values().map(|report| report.cluster).max();
@@ -270,7 +272,7 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
         |member: &Member| format!("node {}: {}", member.node, or_dash(reported_level(member.node, reports)));
     let reported: Vec<String> = view.members.iter().map(reported).collect();
     screen.line(&format!("feature level {} ({})", or_dash(level), reported.join(", ")));
-    view.placement.summary().iter().for_each(|line| screen.line(line));
+    view.placement.summary().iter().chain(&withheld_advice).for_each(|line| screen.line(line));
     differing_settings.iter().for_each(|text| screen.line(&format!("settings differ: {text}")));
     for warning in exposures.iter().filter_map(|(&node, exposure)| exposure.warning(node)) {
         screen.line(&warning);

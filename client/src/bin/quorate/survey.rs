@@ -1,4 +1,4 @@
-//! Asks all nodes about themselves, for `quorate status`.
+//! Asks all nodes about themselves, for `quorate status` and `quorate member`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,6 +22,11 @@ pub(crate) struct Survey {
     pub(crate) statuses: BTreeMap<u64, Result<Status, Error>>,
     /// The whole replies to STATUS.
     pub(crate) replies: BTreeMap<u64, Reply>,
+    /// Those to MEMBERS and SHARDS.
+    pub(crate) members: BTreeMap<u64, Reply>,
+    pub(crate) shards: BTreeMap<u64, Reply>,
+    /// The connections that still work.
+    pub(crate) connections: Vec<(u64, Node)>,
     pub(crate) reports: BTreeMap<u64, LevelReport>,
     pub(crate) exposures: BTreeMap<u64, Exposure>,
     pub(crate) positions: Positions,
@@ -33,6 +38,8 @@ struct Answer {
     node: Node,
     status: Status,
     reply: Reply,
+    members: Reply,
+    shards: Reply,
     report: LevelReport,
     lag: LagReport,
     exposure: Option<Exposure>,
@@ -41,9 +48,11 @@ struct Answer {
 async fn ask(mut node: Node) -> Result<Answer, Error> {
     let status = node.status().await?;
     let (fields, members) = (node.call(["STATUS"]).await?, node.call(["MEMBERS"]).await?);
-    let lag = LagReport::of(status.node, &fields, &members, &node.call(["SHARDS"]).await?);
+    let shards = node.call(["SHARDS"]).await?;
+    let lag = LagReport::of(status.node, &fields, &members, &shards);
     let exposure = Exposure::read(&mut node).await?;
-    Ok(Answer { node, status, report: LevelReport::of(&fields, &members), reply: fields, lag, exposure })
+    let report = LevelReport::of(&fields, &members);
+    Ok(Answer { node, status, report, reply: fields, members, shards, lag, exposure })
 }
 
 impl Survey {
@@ -65,6 +74,7 @@ impl Survey {
             tokio::time::sleep(PAUSE).await;
             nodes = survey.record(nodes.into_iter().map(|(id, node)| (id, ask(node))).collect()).await;
         }
+        survey.connections = nodes;
         survey
     }
 
@@ -80,6 +90,8 @@ impl Survey {
             let status = task.await.unwrap_or(Err(Error::Timeout)).map(|answer| {
                 self.reports.insert(id, answer.report);
                 self.replies.insert(id, answer.reply);
+                self.members.insert(id, answer.members);
+                self.shards.insert(id, answer.shards);
                 self.lags.insert(id, answer.lag);
                 self.exposures.extend(answer.exposure.map(|exposure| (id, exposure)));
                 nodes.push((id, answer.node));
@@ -88,6 +100,12 @@ impl Survey {
             self.statuses.insert(id, status);
         }
         nodes
+    }
+
+    /// Returns the nodes that have answered, and have a session. Others may know only an old state.
+    pub(crate) fn serving_nodes(&self) -> impl Iterator<Item = u64> {
+        let serves = |status: &Result<Status, Error>| status.as_ref().is_ok_and(|status| status.has_session);
+        self.statuses.iter().filter(move |(_, status)| serves(status)).map(|(node, _)| *node)
     }
 
     /// Returns the fault that any node finds in a member.
