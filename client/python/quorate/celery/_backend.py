@@ -17,6 +17,7 @@ from celery.result import GroupResult, ResultSet, allow_join_result
 from .._arguments import Name, millis, word
 from .._blocking import Client
 from .._errors import (
+    AuthError,
     Error,
     InDoubtError,
     RefusedError,
@@ -162,8 +163,10 @@ class Backend(KeyValueStoreBackend):
             self._set(key, value, ttl)
         elif state == states.RETRY and type(self).set is Backend.set:
             self._set_unless_succeeded(key, value)
-        elif state in states.READY_STATES or not self._set_with_log(key, value):
+        elif state in states.READY_STATES:
             self.set(key, value)
+        else:
+            self._set_unfinished(key, value)
         if state in states.READY_STATES:
             self._release_log(key)
 
@@ -174,10 +177,23 @@ class Backend(KeyValueStoreBackend):
     def _log_ttl(self) -> float:
         return float(min(self._state_log_ttl, self.expires or math.inf))
 
+    def _set_unfinished(self, key: bytes, value: bytes | str) -> None:
+        if not self._set_with_log(key, value):
+            self.set(key, value)
+
     def _set_unless_succeeded(self, key: bytes, value: bytes | str) -> None:
         """Celery stores RETRY after it has sent the next attempt, which may finish first."""
         while True:
-            stored, version = self._client.get_versioned(key)
+            try:
+                stored, version = self._client.get_versioned(key)
+            except AuthError as error:
+                if error.code != "NOPERM":
+                    raise
+                warn_once(
+                    "the state RETRY can replace the result of a quick next attempt; allow the user GETV"
+                )
+                self._set_unfinished(key, value)
+                return
             if stored and self.decode(stored)["status"] == states.SUCCESS:
                 return
             if self._set_with_log(key, value, version) or self._set(key, value, self.expires, version):

@@ -308,6 +308,16 @@ class StateTest(SiteTest):
                 self.assertEqual(self.unread(result), expected)
                 result.forget()
 
+    def test_a_user_without_getv_stores_a_retry(self):
+        cluster, password = shared_node(is_secure=True), os.urandom(16).hex()
+        url = f"quorates://no-getv:{password}@localhost:{cluster.nodes[0].port}"
+        cluster.call("ACL", "SETUSER", "no-getv", "on", f">{password}", "~*", "+@all", "-getv")
+        backend = self.site(url, f"&ca_file={cluster.ca_file}").app.backend
+        for log_ttl in 60, 0:
+            with mock.patch.object(backend, "_state_log_ttl", log_ttl):
+                backend.mark_as_retry(f"task{log_ttl}", ValueError())
+            self.assertEqual(backend.get_state(f"task{log_ttl}"), "RETRY")
+
     def test_a_log_is_cut_expires_and_is_forgotten(self):
         site = self.site()
         result = site.task("echo", 1).delay()
