@@ -171,10 +171,10 @@ func (d *Delivery) answer(end handlerEnd) {
 }
 
 // tryCommitWithoutSlot returns nil unless the job of an app has a mere result. The next job could depend on other
-// writes, or on locks. A job that has failed before keeps its slot too, or a crash of the next job could kill it.
+// writes, or on locks. A job that a crash of the next job could kill keeps its slot too.
 func (d *Delivery) tryCommitWithoutSlot(result string) *pendingResult {
 	w := d.worker
-	if w.pending == nil || d.tx.length() != 0 || len(d.locks.held()) > 0 || d.lease.row.Int("failures") > 0 {
+	if w.pending == nil || d.tx.length() != 0 || len(d.locks.held()) > 0 || d.lease.isAtRiskInCrash() {
 		return nil
 	}
 	sizeBytes := len(result) + len(message{row: d.lease.row}.body())

@@ -88,6 +88,13 @@ func (l *jobLease) boundToJob(set ...string) []string {
 
 func (l *jobLease) extend() []string { return l.command("EXTEND", l.receipt, "LEASE", millis(l.ttl)) }
 
+// isAtRiskInCrash reports whether a crash of this process could make the job a dead letter.
+func (l *jobLease) isAtRiskInCrash() bool {
+	failures := l.row.Int("failures")
+	isLastAttempt := failures+1 >= l.row.Int("max_deliver")
+	return failures > 0 || isLastAttempt
+}
+
 func (l *jobLease) log() *slog.Logger {
 	return l.client.log().With("topic", l.topic, "job", l.row.Int("first_id"), "attempt", l.row.Int("attempt"))
 }

@@ -159,7 +159,7 @@ impl WorkerContext {
     }
 
     /// In an app, frees the slot when the commit of a mere result is sent. The next job could
-    /// depend on other writes or on locks, and its crash could kill a job that has failed before.
+    /// depend on other writes or on locks, and its crash could kill a job that is at risk.
     async fn commit(
         &self,
         job: &JobContext,
@@ -173,7 +173,7 @@ impl WorkerContext {
         let Some(results) = &self.run.pending else {
             return lease.commit(transaction, locks, result, has_progress, None).await;
         };
-        let is_mere_result = transaction.is_empty() && locks.is_empty() && lease.row.full.failures == 0;
+        let is_mere_result = transaction.is_empty() && locks.is_empty() && !lease.row.is_at_risk_in_crash();
         let pending =
             if is_mere_result { results.try_add(result.len() + lease.job.body.len()) } else { None };
         let commit = started(lease.commit(transaction, locks, result, has_progress, pending.as_ref()));

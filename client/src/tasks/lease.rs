@@ -59,6 +59,13 @@ impl Fetched {
         })
     }
 
+    /// Returns whether a crash of this process could make the job a dead letter.
+    pub(super) fn is_at_risk_in_crash(&self) -> bool {
+        let failures = self.full.failures;
+        let is_last_attempt = self.full.max_deliver.is_some_and(|max| failures.saturating_add(1) >= max);
+        failures > 0 || is_last_attempt
+    }
+
     pub(super) fn delivery(&self) -> Delivery {
         Delivery { message: self.full.message.clone(), full: None }
     }

@@ -3,7 +3,7 @@
 import contextlib
 import os
 
-from nodes import Cluster, ReplyError, poll
+from nodes import PATIENCE, Cluster, ReplyError, poll
 from proxy import RefusingProxy
 
 from .stage import Stage
@@ -47,6 +47,19 @@ class Results(Stage):
         self.until(other, waiting=0)
         proxy.is_refusing = False
         self.until_done(*topics)
+
+    def test_a_job_on_its_last_attempt_keeps_its_slot_and_survives_a_crash_of_the_next(self) -> None:
+        topic, other = self.topics(2)
+        self.cluster.call("QSET", topic, "MAXDELIVER", 1)
+        proxy = self.delay_commits()
+        app = self.start_idle(topic, other)
+        self.submit(topic, "pass")
+        app.wait_for("ended")
+        self.until(other, waiting=0)
+        self.submit(other, "crash")
+        proxy.is_refusing = False
+        self.assertEqual(app.process.wait(PATIENCE), 9)
+        self.until_done(topic)
 
     def test_a_pending_result_is_renewed_and_waits_behind_no_handler(self) -> None:
         quick, slow = self.topics(2)

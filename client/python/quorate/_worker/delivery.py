@@ -351,12 +351,12 @@ class Delivery:
     def _try_commit_without_slot(self) -> bool:
         """Only a mere result may commit so. The next job could depend on other writes, or on locks.
 
-        A job that has failed before keeps its slot, or a crash of the next job could kill it.
+        A job that a crash of the next job could kill keeps its slot too.
         """
         lease, pending = self.lease, self._worker.pending
         if not (pending and self._result and is_empty(self.transaction)):
             return False
-        if lease.has_failed_before() or lease.loss or lease.is_overdue():
+        if lease.is_at_risk_in_crash() or lease.loss or lease.is_overdue():
             return False
         if self._locks and self._locks.holds_any():
             return False

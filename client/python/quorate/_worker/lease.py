@@ -75,8 +75,9 @@ class JobLease(Lease):
         self._had_failures |= self.row["failures"] > 0
         self.row["failures"] = 0
 
-    def has_failed_before(self) -> bool:
-        return bool(self._had_failures or self.row["failures"])
+    def is_at_risk_in_crash(self) -> bool:
+        """Returns whether a crash of this process could make the job a dead letter."""
+        return bool(self._had_failures or self.row["failures"]) or self.is_last_attempt()
 
     def delivery_words(self) -> list[bytes]:
         return [self.message.topic, receipt(self.message)]

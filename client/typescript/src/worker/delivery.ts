@@ -419,11 +419,11 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
 
   /**
    * In an app, a mere result commits without a slot. The next job could depend on other writes, or on
-   * locks. A job that has failed before keeps its slot, or a crash of the next job could kill it.
+   * locks. A job that a crash of the next job could kill keeps its slot too.
    */
   #tryFreeSlot({ transaction, locks, result }: Commit): void {
     const { app, supply } = this.#worker;
-    if (!app || !result || !transaction.isEmpty || locks?.holdsAny || this.#lease.hasFailedBefore) return;
+    if (!app || !result || !transaction.isEmpty || locks?.holdsAny || this.#lease.isAtRiskInCrash) return;
     if (app.pending.tryAdd(this.#lease, result.bytes)) supply.freeSlot(this.#lease);
   }
 

@@ -31,8 +31,8 @@ export class JobLease extends Lease {
   attempt: number;
   readonly tenant: string | undefined;
   readonly row: Row;
-  /** Whether the job had a failure when it arrived. */
-  readonly hasFailedBefore: boolean;
+  /** Whether a crash of this process could make the job a dead letter. */
+  readonly isAtRiskInCrash: boolean;
   /** The start of its present wait for a slot. */
   waitingSince: number;
   /** No handler was idle for this job when the worker asked for it. */
@@ -53,7 +53,7 @@ export class JobLease extends Lease {
     // In Latin-1, two names that are not UTF-8 stay different.
     this.tenant = row.tenant?.toString("latin1");
     this.row = row;
-    this.hasFailedBefore = row.failures !== 0;
+    this.isAtRiskInCrash = row.failures !== 0 || this.isLastAttempt;
     this.waitingSince = receivedAt;
     this.restart(receivedAt);
   }
