@@ -323,6 +323,33 @@ for call in lambda: jobs.submit(1), lambda: quorate.Task(name, list[int], int, k
             self.assertIn(text, next_line(program))
 
 
+class WrapperTest(TaskTest):
+    def result_of(self, handler) -> Any:
+        handle = self.jobs.submit(1)
+        self.jobs.worker()(handler).run_until_empty()
+        return handle.result(0)
+
+    def test_a_wrapper_may_assign_the_client_and_the_scheduled_time(self) -> None:
+        def handler(job):
+            with mock.patch.object(job, "client"), mock.patch.object(job, "scheduled_at"):
+                pass
+            self.assertEqual((job.client, job.scheduled_at), (self.q, None))
+            job.client, job.scheduled_at = "own", "soon"
+            return [job.client, job.scheduled_at]
+
+        self.assertEqual(self.result_of(handler), ["own", "soon"])
+
+    def test_a_class_may_have_its_own_client_and_scheduled_time(self) -> None:
+        for own in "own", property(lambda job: "own"):
+            with mock.patch.multiple(quorate.TaskJob, client=own, scheduled_at=own, create=True):
+                self.assertEqual(self.result_of(lambda job: [job.client, job.scheduled_at]), ["own", "own"])
+
+    def test_a_mock_of_a_job_has_a_client_and_a_scheduled_time(self) -> None:
+        for kind in quorate.TaskJob, quorate.AsyncTaskJob:
+            job = mock.Mock(spec_set=kind, client="own", scheduled_at="soon")
+            self.assertEqual((job.client, job.scheduled_at), ("own", "soon"))
+
+
 class FamilyTest(TaskTest):
     def test_the_vectors_of_identities(self) -> None:
         for case in json.loads((REPOSITORY / "tests/data/child_identities.json").read_bytes())["cases"]:

@@ -128,7 +128,7 @@ type Full = "always" | "if known" | "never";
 declare module "./tasks/job.js" {
   interface TaskJob {
     /** The client that runs this job. */
-    readonly client: Client;
+    client: Client;
   }
 }
 

@@ -75,3 +75,8 @@ app.schedule(plain, "daily", { every: 1, body: {} });
 app.schedule(plain, "daily", { every: 1 });
 // @ts-expect-error: a child cannot be merged with another job.
 app.handler(plain, async (job) => (await job.spawn("child", plain, job.data, { unique: "7" })).name);
+
+export function wrap(job: TaskJob, client: Client): void {
+  job.client = client;
+  job.scheduledAt = new Date();
+}

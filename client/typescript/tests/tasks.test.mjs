@@ -413,3 +413,21 @@ nodeTest("a job has its client, and only a valid scheduled time", async ({ q, na
   await tasks.worker((job) => times.push(job.client === q && job.scheduledAt)).runUntilEmpty();
   assert.deepEqual(times, [new Date(1500), null, null, null, null, null]);
 });
+
+nodeTest("a wrapper may assign a job's client and scheduledAt", async ({ q, name }) => {
+  const tasks = q.task(defineTask(name, { keep }));
+  const handles = [await tasks.submit(1), await tasks.submit(2)];
+  const worker = tasks.worker((job) => {
+    const own = { client: "own", scheduledAt: "soon" };
+    for (const target of [Object.create(job), new Proxy(job, {})]) {
+      assert.deepEqual([job.client === q, job.scheduledAt], [true, null]);
+      const { client, scheduledAt } = { ...Object.assign(target, own) };
+      assert.deepEqual({ client, scheduledAt }, own);
+    }
+    job.client = undefined;
+    return [typeof job.client, job.scheduledAt];
+  });
+  await worker.runUntilEmpty();
+  for (const handle of handles)
+    assert.deepEqual(await handle.result({ timeout: 1000 }), ["undefined", "soon"]);
+});

@@ -56,7 +56,7 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
     """The body."""
 
     def __init__(self, task: Task[Body, Any, Inbox], job: Job, client: Any = None) -> None:
-        self.client = client
+        self._client = client
         self._task = task
         self._job = job
         self._delivery = cast(Delivery, job._calls)
@@ -86,7 +86,13 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         """The `tenant` of `submit`."""
         return _text(self._job.tenant)
 
-    @property
+    # A program may assign these two or replace them in the class, so neither is a plain property.
+    @functools.cached_property
+    def client(self) -> Any:
+        """The client that runs the job."""
+        return self._client
+
+    @functools.cached_property
     def scheduled_at(self) -> datetime | None:
         """The time for which a schedule has planned this job, in UTC, however late it runs."""
         text = self._delivery.lease.row["headers"].get(SCHEDULED_HEADER, b"")

@@ -33,7 +33,7 @@ export interface TaskJob<Body = unknown, Message = unknown> extends Omit<
   "body" | "text" | "group" | "deadLetter" | "step" | "spawn" | "spawnMany"
 > {
   /** The time for which a schedule has planned this job, or null. It stays the same if the job runs late. */
-  readonly scheduledAt: Date | null;
+  scheduledAt: Date | null;
   /** Like `Job.step`. The function returns the input of the schema, and each delivery gets its output. */
   step<S extends Schema>(
     name: string,
@@ -63,6 +63,11 @@ export interface TaskJob<Body = unknown, Message = unknown> extends Omit<
   ): Promise<Child<Output<R>>[]>;
 }
 
+/** Acts as the assignment of a new property. The target may be a wrapper, which lacks the private fields. */
+function assignOwn(target: object, name: string, value: unknown): void {
+  Object.defineProperty(target, name, { value, writable: true, enumerable: true, configurable: true });
+}
+
 /** Implements `TaskJob`. The types of its spawns do not fit those of `Job`, so the class is not public. */
 export class TypedJob extends Job {
   readonly #lease: JobLease;
@@ -84,8 +89,16 @@ export class TypedJob extends Job {
     return this.#client;
   }
 
+  set client(value: TaskJob["client"]) {
+    assignOwn(this, "client", value);
+  }
+
   get scheduledAt(): Date | null {
     return scheduledTimeOf(this.#lease.row.headers?.[SCHEDULED_HEADER]);
+  }
+
+  set scheduledAt(value: Date | null) {
+    assignOwn(this, "scheduledAt", value);
   }
 
   override step<T>(name: string, work: () => T | PromiseLike<T>, options?: { returns?: Schema }): Promise<T> {
