@@ -3,7 +3,8 @@
 import asyncio
 import functools
 import importlib.util
-from collections.abc import Iterable
+import itertools
+from collections.abc import Iterable, Iterator
 from dataclasses import InitVar, dataclass
 from datetime import date, datetime
 from decimal import Decimal
@@ -190,24 +191,58 @@ class TaskTypeTest(TaskTest):
     def test_a_type_that_cannot_be_stored_fails_before_the_function_runs(self) -> None:
         import pydantic
 
-        @dataclass
-        class Receipt:
-            amount: "Money"  # noqa: F821
-
         class Reply(pydantic.BaseModel, arbitrary_types_allowed=True):
             raw: SimpleNamespace
 
         charges = []
-        for kind, text in (
-            (Receipt, "TYPE_CHECKING|Money"),
-            (Reply, "raw: this class"),
-            (Iterable[int], "a list"),
-        ):
+        for kind, text in (Reply, "raw: this class"), (Iterable[int], "a list"):
             for use in "returns", "result":
-                # Pydantic 2.7 does not defer its `NameError`.
-                with self.assertRaisesRegex((quorate.JobFailedError, NameError), text):
+                with self.assertRaisesRegex(quorate.JobFailedError, text):
                     self.run_step(lambda: charges.append(1), **{use: kind})
         self.assertEqual(charges, [])
+
+    def test_an_incomplete_type_warns_and_the_function_may_complete_it(self) -> None:
+        import pydantic
+
+        for use, is_nested in itertools.product(("returns", "result"), (False, True)):
+            model = pydantic.create_model(f"Receipt_{use}_{is_nested}", amount=("Money", ...))
+            kind = list[model] if is_nested else model
+
+            def charge(model=model, is_nested=is_nested):
+                self.assertIn("TYPE_CHECKING", logs.output[0])
+                model.model_rebuild(_types_namespace={"Money": Decimal})
+                return [model(amount=7)] if is_nested else model(amount=7)
+
+            jobs = self.q.task(self.declare(result=kind if use == "result" else Any))
+            handle = jobs.submit(None)
+
+            @jobs.worker()
+            def worker(job, use=use, kind=kind, charge=charge):
+                return charge() if use == "result" else repr(job.step("charge", charge, returns=kind))
+
+            with self.subTest(use=use, is_nested=is_nested), self.assertLogs("quorate", "WARNING") as logs:
+                worker.run_until_empty()
+                self.assertIn("amount=Decimal('7')", str([handle.result(0)]))
+                self.assertEqual(len(logs.output), 1)
+
+    def test_a_type_that_stays_incomplete_makes_a_dead_letter_after_its_warning(self) -> None:
+        import pydantic
+
+        kind = pydantic.create_model("Invoice", amount=("Money", ...))
+        with self.assertLogs("quorate", "WARNING") as logs:
+            with self.assertRaisesRegex(quorate.JobFailedError, "cannot be stored as Invoice.*TYPE_CHECKING"):
+                self.run_step(kind.model_construct, returns=kind)
+        self.assertIn("may make its job a dead letter", logs.output[0])
+
+    def test_a_dataclass_that_is_an_iterator_is_stored(self) -> None:
+        @dataclass(eq=False)
+        class Counter(Iterator):
+            value: int
+
+            def __next__(self) -> int:
+                return self.value
+
+        self.assertEqual(self.run_step(lambda: Counter(7), Counter, returns=Counter).value, 7)
 
     def test_a_refused_generator_keeps_its_items(self) -> None:
         numbers = (number for number in (1, 2))

@@ -12,8 +12,8 @@ from typing import Any, get_args, get_origin, get_type_hints
 from .._errors import UsageError
 from .._jobs.format import from_json, to_json
 from .._values import InexactValueError, find_change
-from .compare import at, difference, is_equal, models_in
-from .schema import Facts, facts_of
+from .compare import at, difference, is_equal, models_in, parts_of
+from .schema import Facts, Flaw, facts_of
 from .unset import find_unread_field, with_needed_fields
 
 # These types behave the same with and without Pydantic, and save the time of its import.
@@ -95,17 +95,21 @@ class _PydanticCodec(Codec):
     @functools.cached_property
     def _facts(self) -> Facts:
         """Is read at the first use, because a type may name a class that is defined after it."""
-        # Pydantic now completes the type, or raises. The text is not JSON, so no validator runs.
-        with contextlib.suppress(ValueError):
-            self._adapter.validate_json(b"")
-        return facts_of(self._adapter.core_schema)
+        try:
+            # Pydantic now completes the type, or raises. The text is not JSON, so no validator runs.
+            with contextlib.suppress(ValueError):
+                self._adapter.validate_json(b"")
+            return facts_of(self._adapter.core_schema)
+        except Exception as error:  # Its class depends on the version of Pydantic.
+            advice = "import the classes of all its fields at run time, not under TYPE_CHECKING"
+            raise TypeError(f"it cannot be stored as {self._name}; {advice}: {error}") from None
 
     def check_type(self, what: str) -> None:
         try:
             flaw = self._facts.flaw
-        except Exception as error:  # Its class depends on the version of Pydantic.
-            advice = "import the classes of all its fields at run time, not under TYPE_CHECKING"
-            raise InexactValueError(f"{what} cannot be stored as {self._name}; {advice}: {error}") from None
+        except TypeError as error:
+            # The function may still complete the type, for example with an import.
+            flaw = Flaw(str(error), affects_all_values=False)
         if flaw and flaw.affects_all_values:
             raise InexactValueError(
                 f"{what} cannot be stored as {self._name}, regardless of its value: {flaw.text}"
@@ -114,7 +118,7 @@ class _PydanticCodec(Codec):
             _warn_once((self._name, flaw), "%s may make its job a dead letter: %s", what, flaw.text)
 
     def _encode(self, value: object) -> bytes:
-        if isinstance(value, Iterator) and type(value).__eq__ is object.__eq__:
+        if isinstance(value, Iterator) and type(value).__eq__ is object.__eq__ and parts_of(value) is None:
             raise TypeError(f"a {type(value).__name__} can be read only once; convert it to a list")
         if self._facts.has_database_rows:
             _warn_of_expired_rows(value)
