@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { defineTask, Transaction } from "quorate";
 import { z as z4 } from "zod";
 import { z as z3 } from "zod/v3";
+import { poll } from "./nodes.mjs";
 import { nodeTest } from "./support.mjs";
 
 const keep = 3_600_000;
@@ -66,16 +67,76 @@ for (const [version, z] of Object.entries({ "Zod 3": z3, "Zod 4": z4 })) {
     const never = z.object({ paid: z.object({ at: z.date().transform(Number) }) });
     await assert.rejects(run(never, undefined), { reason: /the result.*paid\.at: .*z\.coerce\.date/ });
     await assert.rejects(run(undefined, never), { reason: /"charge".*paid\.at: / });
+    const date = z.date();
+    const shared = z.object({ due: date.or(z.null()), paid: z.object({ at: date }) });
+    await assert.rejects(run(shared, undefined), { reason: /paid\.at: / });
     assert.equal(runs, 0);
-    assertWarnings(warnings.splice(0), /is rejected/, /is rejected/);
+    assertWarnings(warnings.splice(0), /is rejected/, /is rejected/, /is rejected/);
     await run(
       z.preprocess(() => new Date(0), z.date()),
-      z.object({ runs: z.date().or(z.number()) }),
+      z.object({ runs: z.date().or(z.coerce.date()) }),
     );
     assertWarnings(warnings);
     const sometimes = z.object({ days: z.array(z.date()).optional() });
     await run(sometimes, sometimes);
     assertWarnings(warnings, /may make its job a dead letter: days: /);
+  });
+
+  nodeTest(`${version}: a Date in any part warns before the step runs`, async ({ q, name, warnings }) => {
+    const kind = (text, fields) => z.object({ kind: z.literal(text), ...fields });
+    const date = z.date();
+    const schemas = {
+      union: z.union([date, z.number()]),
+      objects: z.union([z.string(), z.object({ at: date })]),
+      tagged: z.discriminatedUnion("kind", [kind("open"), kind("paid", { at: date })]),
+      intersection: z.object({}).and(z.object({ at: date })),
+      lazy: z.lazy(() => date),
+      branded: date.brand("day"),
+      catchall: z.object({}).catchall(date),
+      rest: z.tuple([z.number()]).rest(date),
+      required: z.object({ at: date.optional() }).required().partial(),
+    };
+    const tasks = q.task(defineTask(name, { keep }));
+    const handle = await tasks.submit(1);
+    const worker = tasks.worker(async (job) => {
+      for (const [field, schema] of Object.entries(schemas)) {
+        const returns = z.object({ [field]: schema }).optional();
+        const work = async () => {
+          await poll(`the warning for ${field}`, () => warnings.length);
+          assertWarnings(warnings.splice(0), RegExp(`may make its job a dead letter: ${field}\\b.*a Date`));
+        };
+        await job.step(field, work, { returns });
+      }
+    });
+    await worker.runUntilEmpty();
+    assert.equal(await handle.result({ timeout: 1000 }), null);
+  });
+
+  nodeTest(`${version}: a schema that changes its input warns once`, async ({ q, name, warnings }) => {
+    const user = z.object({ name: z.string() });
+    const dropPassword = (value) => (delete value.password, value);
+    const schema = z.object({ user: z.preprocess(dropPassword, user) });
+    const tasks = q.task(defineTask(name, { keep, body: schema, result: schema, message: schema }));
+    await tasks.submit({ user: { name: "Ada" } });
+    assertWarnings(warnings);
+    const value = { user: { name: "Ada", password: "secret" } };
+    for (let round = 0; round < 2; round++) await (await tasks.submit(value)).send(value);
+    const handler = (job) => job.step("s", () => value, { returns: schema }).then(() => value);
+    await tasks.worker(handler).runUntilEmpty();
+    const uses = ["body", "message", "step", "result"];
+    assertWarnings(warnings, ...uses.map((use) => RegExp(`${use}.* in place at \\.user\\.password`)));
+    assert.doesNotMatch(String(warnings), /secret/);
+    assert.equal(value.user.password, "secret");
+  });
+
+  nodeTest(`${version}: a schema that accepts a value only once stores it`, async ({ q, name }) => {
+    const seen = new Set();
+    const body = z
+      .string()
+      .trim()
+      .refine((id) => !seen.has(id) && seen.add(id));
+    const handle = await q.task(defineTask(name, { keep, body })).submit(" a ");
+    assert.equal(String((await handle.info()).body), '" a "');
   });
 }
 

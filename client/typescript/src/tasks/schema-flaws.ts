@@ -13,6 +13,13 @@ export interface Flaw {
 
 type Definition = Record<string, unknown>;
 
+/** A schema within another one. The flaw of a required part affects all values of the other one. */
+interface Part {
+  readonly schema: unknown;
+  readonly key?: string;
+  readonly isRequired?: boolean;
+}
+
 /** A getter in a shape can make new schemas for ever. */
 const SCHEMAS_VISITED_MAX = 1000;
 const FAULTS = new Map([
@@ -24,8 +31,16 @@ const FAULTS = new Map([
   ["file", "JSON cannot hold a File"],
   ["blob", "JSON cannot hold a Blob"],
 ]);
-const OBJECTS = ["object", "strict_object", "loose_object"];
-const WRAPPERS = ["optional", "nullable", "nullish", "default", "readonly", "array", "record", "tuple"];
+const OBJECTS = ["object", "strict_object", "loose_object", "object_with_rest"];
+const PIPES = ["pipe", "pipeline", "effects"];
+const UNIONS = ["union", "discriminatedunion", "variant"];
+const WRAPPERS = [
+  ...["optional", "nullable", "nullish", "undefinedable", "exact_optional", "default", "prefault"],
+  ...["nonoptional", "non_optional", "non_nullable", "non_nullish", "readonly", "branded", "array", "record"],
+];
+const TUPLES = ["tuple", "strict_tuple", "loose_tuple", "tuple_with_rest"];
+/** These may accept the string that a Date becomes. */
+const STRING_READERS = ["string", "any", "unknown", "custom", "transform", ...PIPES];
 
 const flaws = new WeakMap<object, Flaw | undefined>();
 
@@ -49,8 +64,11 @@ function findFlaw(root: object): Flaw | undefined {
       if (isRequired && kind !== "bigint") return { text, affectsAllValues: true };
       first ??= { text, affectsAllValues: false };
     }
-    for (const [key, part] of partsOf(kind, definition)) {
-      if (!open.has(part)) open.set(part, [path + key, isRequired && !WRAPPERS.includes(kind)]);
+    for (const part of partsOf(kind, definition)) {
+      const isPartRequired = isRequired && Boolean(part.isRequired);
+      // A shared schema may be optional in one place, and required in a later one.
+      if (isPartRequired && open.get(part.schema)?.[1] === false) open.delete(part.schema);
+      if (!open.has(part.schema)) open.set(part.schema, [path + (part.key ?? ""), isPartRequired]);
     }
   }
   return first;
@@ -82,18 +100,46 @@ function isAsynchronous({ async, checks, out }: Definition): boolean {
 }
 
 /** Returns the schemas that get the stored JSON, or a part of it, unchanged. */
-function partsOf(kind: string, definition: Definition): [key: string, schema: unknown][] {
+function partsOf(kind: string, definition: Definition): Part[] {
   if (OBJECTS.includes(kind)) {
     const shape = definition.shape ?? definition.entries ?? {};
     const fields = typeof shape === "function" ? (shape as () => object)() : shape;
-    return Object.entries(fields).map(([name, field]) => [`.${name}`, field]);
+    return [
+      ...Object.entries(fields).map(([name, schema]) => ({ schema, key: `.${name}`, isRequired: true })),
+      { schema: definition.catchall ?? definition.rest },
+    ];
   }
-  if (kind === "pipe" || kind === "pipeline") return [["", definition.in]];
-  if (kind === "effects")
-    return (definition.effect as Definition).type === "preprocess" ? [] : [["", definition.schema]];
-  if (!WRAPPERS.includes(kind)) return [];
-  const { innerType, wrapped, element, item, items, valueType, value, type } = definition;
-  return [innerType ?? wrapped ?? element ?? item ?? items ?? valueType ?? value ?? type]
-    .flat()
-    .map((part) => ["", part]);
+  if (PIPES.includes(kind)) {
+    const isPreprocess = (definition.effect as Definition | undefined)?.type === "preprocess";
+    return isPreprocess ? [] : [{ schema: definition.in ?? definition.schema, isRequired: true }];
+  }
+  return optionalPartsOf(kind, definition).map((schema) => ({ schema }));
+}
+
+function optionalPartsOf(kind: string, definition: Definition): unknown[] {
+  const { innerType, wrapped, element, item, valueType, value, type } = definition;
+  if (WRAPPERS.includes(kind)) return [innerType ?? wrapped ?? element ?? item ?? valueType ?? value ?? type];
+  if (TUPLES.includes(kind)) return [definition.items, definition.rest].flat();
+  if (UNIONS.includes(kind)) return withoutReadDates([definition.options].flat());
+  if (kind === "intersection") return [definition.left, definition.right];
+  if (kind === "intersect") return [definition.options].flat();
+  if (kind === "lazy") return [lazyPart(definition)];
+  return [];
+}
+
+/** In `z.date().or(z.coerce.date())`, the second option reads what the first has stored. */
+function withoutReadDates(options: unknown[]): unknown[] {
+  const readsDates = options
+    .map(describe)
+    .some(({ kind, definition }) => STRING_READERS.includes(kind) || (kind === "date" && definition.coerce));
+  return readsDates ? options.filter((option) => describe(option).kind !== "date") : options;
+}
+
+function lazyPart({ getter }: Definition): unknown {
+  try {
+    return (getter as () => unknown)();
+  } catch {
+    // Valibot's getter may need the value, and any getter may name a schema that is not defined yet.
+    return undefined;
+  }
 }

@@ -68,14 +68,16 @@ export function toStored(
     throw new TypeError(`${what} must be JSON, not bytes; encode them as Base64`);
   if (!schema) return value;
   const plain = throughJson(value);
-  const output = fromStored(schema, copyJson(plain), what);
+  const input = copyJson(plain);
+  const output = fromStored(schema, input, what);
+  warnIfChangedInPlace(plain, input, what, warnings);
   if (isUnchanged(value, output)) return plain;
   const isInvented = value === undefined && output !== undefined && output !== null;
   if (isInvented && validate(schema, undefined, what).value === undefined)
     throw new TypeError(`${what} is undefined, but would be read as a value; let its schema accept null`);
   const stored = pinDefaults(schema, plain, output, what);
   // Pinned defaults have already given the same output twice.
-  if (stored === plain) warnIfUnstable(output, fromStored(schema, copyJson(plain), what), what, warnings);
+  if (stored === plain) warnIfUnstable(schema, plain, output, what, warnings);
   const change = findSchemaChange(value, stored, output, (input) => fromStored(schema, input, what));
   if (!change) return stored;
   // A small bigint that the schema does not restore is refused, as it is without a schema.
@@ -91,8 +93,30 @@ export function toStored(
   return stored;
 }
 
-function warnIfUnstable(output: unknown, again: unknown, what: string, warnings: Warnings): void {
-  const path = differingPath(output, again)?.slice(0, PATH_LENGTH_MAX);
+/** A schema that deletes a secret in place does not keep it out of the stored value. */
+function warnIfChangedInPlace(stored: unknown, input: unknown, what: string, warnings: Warnings): void {
+  const path = differingPath(stored, input)?.slice(0, PATH_LENGTH_MAX);
+  if (path === undefined) return;
+  warnings.warnOnce(
+    `${subjectOf(what)} in place`,
+    `${what} is stored as you pass it, although its schema changes it in place${path && ` at ${path}`}. ` +
+      "Remove what must not be stored before you pass the value, and let the schema return a copy",
+  );
+}
+
+function warnIfUnstable(
+  schema: Schema,
+  stored: unknown,
+  output: unknown,
+  what: string,
+  warnings: Warnings,
+): void {
+  let path: string | undefined;
+  try {
+    path = differingPath(output, fromStored(schema, copyJson(stored), what))?.slice(0, PATH_LENGTH_MAX);
+  } catch {
+    // The schema has accepted the value. A further run, which serves only a warning, must not refuse it.
+  }
   if (path === undefined) return;
   const fault = `will differ in each delivery${path && ` at ${path}`}, because its schema computes a part`;
   warnings.warnOnce(
