@@ -229,9 +229,11 @@ class TaskTypeTest(TaskTest):
         import pydantic
 
         kind = pydantic.create_model("Invoice", amount=("Money", ...))
-        with self.assertLogs("quorate", "WARNING") as logs:
-            with self.assertRaisesRegex(quorate.JobFailedError, "cannot be stored as Invoice.*TYPE_CHECKING"):
-                self.run_step(kind.model_construct, returns=kind)
+        with (
+            self.assertLogs("quorate", "WARNING") as logs,
+            self.assertRaisesRegex(quorate.JobFailedError, "cannot be stored as Invoice.*TYPE_CHECKING"),
+        ):
+            self.run_step(kind.model_construct, returns=kind)
         self.assertIn("may make its job a dead letter", logs.output[0])
 
     def test_a_dataclass_that_is_an_iterator_is_stored(self) -> None:

@@ -96,7 +96,7 @@ class _PydanticCodec(Codec):
     def _facts(self) -> Facts:
         """Is read at the first use, because a type may name a class that is defined after it."""
         try:
-            # Pydantic now completes the type, or raises. The text is not JSON, so no validator runs.
+            # Pydantic completes the type, or raises. The text is not JSON, so no validator runs.
             with contextlib.suppress(ValueError):
                 self._adapter.validate_json(b"")
             return facts_of(self._adapter.core_schema)
