@@ -77,7 +77,7 @@ func (d declaration) check() error {
 
 func (d declaration) publishOptions(o PublishOptions) (PublishOptions, error) {
 	if o.ID != "" || o.ResultTTL != 0 {
-		return o, invalid("a job of the task %q cannot have an ID or ResultTTL; use Name and TaskOptions.Keep", d.topic)
+		return o, invalid("a job of the task %q cannot have an ID or ResultTTL; use Name and TaskOptions.Keep, because such a job can have no ID", d.topic)
 	}
 	o.ResultTTL = d.keep // For workers that do not know the task.
 	return o, d.check()
@@ -85,7 +85,7 @@ func (d declaration) publishOptions(o PublishOptions) (PublishOptions, error) {
 
 func (d declaration) workOptions(o WorkOptions) (WorkOptions, error) {
 	if o.Group != "" {
-		return o, invalid("a worker of the task %q cannot have a Group; use NewTopic for additional groups", d.topic)
+		return o, invalid("a worker of the task %q cannot have a Group; use NewTopic for additional groups, because a task can have no Group", d.topic)
 	}
 	o.Grace = cmp.Or(o.Grace, taskGrace)
 	o.ResultsInHistory = d.hasHistory

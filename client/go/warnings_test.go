@@ -101,4 +101,5 @@ func TestTheWorkerOfATaskWarnsUntilTheClusterIsAtLevel6(t *testing.T) {
 	handler := func(context.Context, *quorate.Job[int]) (any, error) { return nil, nil }
 	go quorate.DefineTask[int, any]("jobs", forADay).On(q).Work(running, handler, nil)
 	eventually(t, func() bool { return log.count("the worker of a task cannot take jobs yet") == 1 })
+	equal(t, log.count("takes no job yet"), 1)
 }

@@ -108,7 +108,7 @@ func (t *Task[T, R]) newWorker(handler func(context.Context, *Job[T]) (R, error)
 		}
 		job := &Job[T]{Delivery: d}
 		if err := decodeBody(t.codec(), body, &job.Body); err != nil {
-			err = fmt.Errorf("the body is not JSON that fits %T: %w", job.Body, err)
+			err = fmt.Errorf("the body is not JSON that fits %T: %w, so the body is not JSON of a %[1]T", job.Body, err)
 			if t.task != nil || o.RetryWrongShape && json.Valid(body) {
 				return "", err
 			}

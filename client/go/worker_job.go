@@ -69,7 +69,8 @@ type jobKey struct{}
 
 func jobIn(ctx context.Context) *Delivery { return wire.As[*Delivery](ctx.Value(jobKey{})) }
 
-var errNoWorker = invalid("the job was not delivered by a worker; in a test, use quoratetest and WorkOptions.UntilEmpty")
+var errNoWorker = invalid("the job was not delivered by a worker; in a test, use quoratetest and WorkOptions.UntilEmpty, " +
+	"because a job that you construct comes from no worker")
 
 // Client returns the client that runs the job, so that a handler needs no global one.
 func (d *Delivery) Client() *Client { return d.lease.client }

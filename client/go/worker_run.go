@@ -210,9 +210,9 @@ func (w *workerRun) waitForLevel(ctx context.Context) error {
 		}
 		if time.Since(warnedAt) > time.Minute {
 			warnedAt = time.Now()
-			text := "quorate: a strict worker cannot take jobs yet"
+			text := "quorate: a strict worker cannot take jobs yet: it keeps trying, but takes no job yet"
 			if w.task != nil {
-				text = "quorate: the worker of a task cannot take jobs yet"
+				text = "quorate: the worker of a task cannot take jobs yet: it keeps trying, but takes no job yet"
 			}
 			c.log().Warn(text, "topic", w.topic, "error", err)
 		}

@@ -74,7 +74,7 @@ func Start(t testing.TB, flags ...string) string {
 		isOver := running.Err() != nil || time.Now().After(deadline)
 		text, _ := os.ReadFile(log.Name())
 		if isOver {
-			t.Fatalf("%s failed to start:\n%s", program, text)
+			t.Fatalf("%[1]s failed to start: see why %[1]s has not started:\n%[2]s", program, text)
 		}
 		if match := started.FindSubmatch(text); match != nil {
 			return "quorate://" + string(match[1])

@@ -230,7 +230,7 @@ class LeaseKeeper:
             if lease.on_renewed:
                 lease.on_renewed()
         else:
-            self.lose(lease, "its lease expired, or another client released it")
+            self.lose(lease, "its lease expired, or another client released it, so its lease has ended")
             return
         self._alarm.set(lease.renew_at)
 
@@ -238,7 +238,7 @@ class LeaseKeeper:
         if isinstance(push, list) and push[:1] == [b"lost"]:
             for lease in self.locks():
                 if [lease.name, lease.token] == push[1:3]:
-                    self.lose(lease, "its lease expired, or LOCKFORCE released it")
+                    self.lose(lease, "its lease expired, or LOCKFORCE released it, so its lease has ended")
 
     def _on_disconnect(self) -> None:
         # The cluster reports a loss to the connection that has renewed the lock last.

@@ -235,7 +235,7 @@ class AsyncLock:
         # If an earlier attempt has released the lock, the last one does not find it.
         if was_held or request.maybe_applied:
             return None
-        return "its lease expired, or another client released it"
+        return "its lease expired, or another client released it, so its lease has ended"
 
     def _end_turn(self, lease: LockLease, unlock: Request) -> None:
         with lease.keeper.transport.runtime.mutex:

@@ -61,6 +61,7 @@ class ReleasedServerTest(NodeTest):
         with self.assertLogs("quorate", "WARNING") as logs, worker.running():
             poll("a warning", lambda: logs.output)
         self.assertRegex(logs.output[0], "cannot take jobs yet: .*needs feature level 4")
+        self.assertRegex(logs.output[0], "takes no job yet: .*needs feature level 4")
         self.assertEqual([message.attempt for message in self.q.fetch("jobs")], [1])
 
 

@@ -38,7 +38,11 @@ where
         }
         if now() >= warn_at {
             warn_at = now() + WARNING_INTERVAL;
-            warn!(cause = ?error.to_string(), "the {worker} of \"{}\" cannot take jobs yet", topic.escape_ascii());
+            warn!(
+                cause = ?error.to_string(),
+                "the {worker} of \"{}\" cannot take jobs yet: it keeps trying, but takes no job yet",
+                topic.escape_ascii()
+            );
         }
         sleep(PROBE_INTERVAL).await;
     }

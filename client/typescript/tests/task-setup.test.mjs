@@ -156,4 +156,5 @@ nodeTest("tasks name feature level 6", async ({ name, open, warnings }) => {
     .worker(() => {})
     .run();
   assert.match((await poll("the warning", () => warnings[0]))[0], /cannot take jobs yet.* level 6/);
+  assert.match(warnings[0][0], /takes no job yet.* level 6/);
 });

@@ -40,7 +40,8 @@ async fn a_wrong_declaration_stores_nothing() -> Result<()> {
         ("a", Duration::ZERO, "keep"),
         ("a", Duration::MAX, "keep"),
         ("a.dlq", HOUR, ".dlq"),
-        ("a{}", HOUR, "{tag}"),
+        ("a{}", HOUR, "valid {tag}"),
+        ("b{}", HOUR, "proper {tag}"),
     ] {
         let task = Task::<u8>::new(topic, keep);
         assert_error(client.task(&task).submit(&1, Submit::default()).await, phrase);
@@ -185,5 +186,6 @@ async fn at_level_5_the_errors_name_level_6() -> Result<()> {
     let strict = Connector::from_url(node.url())?.strict().connect().await?;
     let worker = strict.task(&TEXTS).worker(async |_, _| Err(TaskError::Suspended));
     worker.run_until(logs.wait_for("the worker of \"texts\" cannot take jobs yet")).await?;
+    assert!(logs.text().contains("takes no job yet"));
     Ok(())
 }

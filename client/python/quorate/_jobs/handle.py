@@ -236,7 +236,10 @@ class AsyncJobHandle:
                 log.info("cannot read the result of %s: %s", self._label(), error)
                 outage = error
             if clock() >= until:
-                raise TimeoutError(f"timed out waiting for the result of {self._label()}") from outage
+                raise TimeoutError(
+                    f"timed out waiting for the result of {self._label()}: "
+                    "no result of this job has arrived in time"
+                ) from outage
 
     async def _result_in_history(self, until: float) -> bytes | None:
         event = await self._newest_event(until, b"OUTCOME", b"done", bytes_max=EVENT_RESULT_BYTES_MAX)

@@ -276,7 +276,9 @@ class Supply:
             if now >= self._warn_of_level_at:
                 self._warn_of_level_at = now + _WARN_OF_LEVEL_AFTER
                 log.warning(
-                    "the strict worker of %r cannot take jobs yet: %s", shown(self._source.topic), probe.error
+                    "the strict worker of %r cannot take jobs yet: it keeps trying, but takes no job yet: %s",
+                    shown(self._source.topic),
+                    probe.error,
                 )
         elif not self.is_stopping:
             self._on_fetch_error(probe.error)

@@ -166,7 +166,7 @@ class AsyncWorker:
     @contextlib.contextmanager
     def _new_run(self, *, until_empty: bool = False) -> Iterator[WorkerRun]:
         if self._run:
-            raise UsageError("the worker is already running")
+            raise UsageError("the worker is already running; a worker that runs already must stop first")
         plans = () if until_empty else self._schedules.values()
         self._run = WorkerRun(self._settings, plans, lambda: self._is_stop_requested, until_empty=until_empty)
         try:

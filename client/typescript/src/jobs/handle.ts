@@ -69,7 +69,7 @@ function endOf({ outcome, endedAt, resultTooLarge }: JobEvent): string | undefin
   }
   return {
     done: `it was done at ${at}; a result is stored only after submit, and only for its resultTtl`,
-    dead: `it became a dead letter at ${at}, which is no longer there`,
+    dead: `it became a dead letter at ${at}, which is no longer there: it died, and its dead letter is gone`,
     removed: `it was removed at ${at}`,
     expired: `it expired at ${at}`,
     // A purge has ended it later, and has left no event.

@@ -153,7 +153,9 @@ export class WorkerRun {
         if (!transport.level.isRefused(level, error) && !isTransient(error)) return this.#fail(error);
         if (now() < warnAt) continue;
         warnAt = now() + LEVEL_WARNING_PAUSE_MS;
-        transport.warn(`the ${worker} cannot take jobs yet: ${messageOf(error)}`);
+        transport.warn(
+          `the ${worker} cannot take jobs yet: it keeps trying, but takes no job yet: ${messageOf(error)}`,
+        );
       }
     }
   }

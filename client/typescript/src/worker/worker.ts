@@ -101,7 +101,10 @@ export class Worker<Body = Value> {
    */
   async run(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     checkRun(options);
-    if (this.#run.ended) throw new UsageError("the worker was already started; create a new one");
+    if (this.#run.ended)
+      throw new UsageError(
+        "the worker was already started; create a new one, because one that was started before cannot run again",
+      );
     await this.#run.untilStopped([...this.#tickers.values()], this.#settings.lease, options.signal);
   }
 
