@@ -76,6 +76,12 @@ for (const [version, z] of Object.entries({ "Zod 3": z3, "Zod 4": z4 })) {
       z.preprocess(() => new Date(0), z.date()),
       z.object({ runs: z.date().or(z.coerce.date()) }),
     );
+    const readers = [
+      z.string(),
+      z.string().datetime().transform(Date.parse),
+      z.preprocess(String, z.string()),
+    ];
+    for (const reader of readers) await run(undefined, z.object({ at: z.date().or(reader).optional() }));
     assertWarnings(warnings);
     const sometimes = z.object({ days: z.array(z.date()).optional() });
     await run(sometimes, sometimes);
@@ -87,6 +93,7 @@ for (const [version, z] of Object.entries({ "Zod 3": z3, "Zod 4": z4 })) {
     const date = z.date();
     const schemas = {
       union: z.union([date, z.number()]),
+      mail: z.union([date, z.string().email(), z.number().transform(String)]),
       objects: z.union([z.string(), z.object({ at: date })]),
       tagged: z.discriminatedUnion("kind", [kind("open"), kind("paid", { at: date })]),
       intersection: z.object({}).and(z.object({ at: date })),

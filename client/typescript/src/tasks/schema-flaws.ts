@@ -39,8 +39,6 @@ const WRAPPERS = [
   ...["nonoptional", "non_optional", "non_nullable", "non_nullish", "readonly", "branded", "array", "record"],
 ];
 const TUPLES = ["tuple", "strict_tuple", "loose_tuple", "tuple_with_rest"];
-/** These may accept the string that a Date becomes. */
-const STRING_READERS = ["string", "any", "unknown", "custom", "transform", ...PIPES];
 
 const flaws = new WeakMap<object, Flaw | undefined>();
 
@@ -129,10 +127,18 @@ function optionalPartsOf(kind: string, definition: Definition): unknown[] {
 
 /** In `z.date().or(z.coerce.date())`, the second option reads what the first has stored. */
 function withoutReadDates(options: unknown[]): unknown[] {
-  const readsDates = options
-    .map(describe)
-    .some(({ kind, definition }) => STRING_READERS.includes(kind) || (kind === "date" && definition.coerce));
-  return readsDates ? options.filter((option) => describe(option).kind !== "date") : options;
+  return options.some(readsDates) ? options.filter((option) => describe(option).kind !== "date") : options;
+}
+
+/** Returns whether a schema is likely to accept the string that a Date becomes. */
+function readsDates(schema: unknown): boolean {
+  const { kind, definition } = describe(schema);
+  if (PIPES.includes(kind)) return partsOf(kind, definition).every((part) => readsDates(part.schema));
+  if (kind === "date") return Boolean(definition.coerce);
+  if (kind !== "string") return ["any", "unknown", "transform"].includes(kind);
+  const checks = (definition.checks ?? []) as Definition[];
+  const formats = [definition.format, ...checks.map((check) => check.format ?? check.kind ?? "other")];
+  return formats.includes("datetime") || formats.every((format) => format === undefined);
 }
 
 function lazyPart({ getter }: Definition): unknown {
