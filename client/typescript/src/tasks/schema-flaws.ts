@@ -103,7 +103,11 @@ function partsOf(kind: string, definition: Definition): Part[] {
     const shape = definition.shape ?? definition.entries ?? {};
     const fields = typeof shape === "function" ? (shape as () => object)() : shape;
     return [
-      ...Object.entries(fields).map(([name, schema]) => ({ schema, key: `.${name}`, isRequired: true })),
+      ...Object.entries(fields as Definition).map(([name, schema]) => ({
+        schema,
+        key: `.${name}`,
+        isRequired: true,
+      })),
       { schema: definition.catchall ?? definition.rest },
     ];
   }
