@@ -35,9 +35,9 @@ class Batch:
         path.write_text(json.dumps(asdict(self)))
 
     @classmethod
-    def load_all(cls) -> list["Batch"]:
+    def load_all(cls, stage: str = "*") -> list["Batch"]:
         batches = []
-        for path in sorted(results_directory().glob("*.json")):
+        for path in sorted(results_directory().glob(f"{stage}.*.json")):
             fields = json.loads(path.read_text())
             batches.append(cls(**fields | {"outcomes": [Outcome(**outcome) for outcome in fields["outcomes"]]}))
             path.unlink()

@@ -79,6 +79,17 @@ class Report(unittest.TestCase):
         self.record("broken.mjs", "import 'missing'", "--rerun", "node")
         self.expect("0 passed, 4 failed")
 
+    def test_intended_differences_pass_and_needless_lines_fail(self):
+        self.record("some.py", PYTHON, "unittest", sys.executable)
+        lines = ["# a comment", "", "some.Tests.test_safety"]
+        lines += [f"some.Tests.test_{name} | a reason" for name in ("bad", "good", "gone")]
+        (self.directory / "list").write_text("\n".join(lines))
+        self.assertEqual(self.call("intended.py", "list").returncode, 0)
+        output = self.expect("2 passed, 5 failed")
+        self.assertNotIn("test_bad\n", output.partition("== Failures")[2])
+        for name, advice in ("safety", "Write this line"), ("good", "This test passes"), ("gone", "No test"):
+            self.assertIn(f"the intended difference some.Tests.test_{name}\n    {advice}", output)
+
     def test_commands_and_stages_fail_with_their_output(self):
         self.record("check", "echo the reason; exit 3", "command", "sh")
         (self.directory / "stages").write_text("stage 61 2 0\n+build 1 1 101\n")
