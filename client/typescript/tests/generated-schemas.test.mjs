@@ -58,7 +58,10 @@ for (const [version, z] of Object.entries({ "Zod 3": z3, "Zod 4": z4 })) {
       assert.deepEqual(value, input(), `the caller's value has changed; ${label}`);
       assert(!hasFrozenPart(value), `the caller's value is frozen; ${label}`);
 
-      const warning = warnings.splice(0).find(([text]) => text.startsWith("the body"));
+      // A change in place gets a warning too, but the value must still arrive as Zod parses it.
+      const warning = warnings
+        .splice(0)
+        .find(([text]) => text.startsWith("the body") && !/changes it in place at \S*\.n\. /.test(text));
       if (!seen || warning) {
         assert(isRisky, `${warning ?? "refused"}; ${label}`);
         counts[seen ? "warned" : "refused"]++;
