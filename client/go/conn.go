@@ -42,6 +42,7 @@ type conn struct {
 	silence atomic.Int64
 	// lastCheck is the last READY that has its reply.
 	lastCheck atomic.Pointer[exchange]
+	check     nodeCheck
 
 	mu        sync.Mutex
 	lastID    uint64
@@ -67,6 +68,7 @@ type exchange struct {
 func startConn(l *link, node int, socket *net.TCPConn, stream net.Conn) *conn {
 	cn := &conn{link: l, node: node, socket: socket, stream: stream}
 	cn.wake, cn.pending = make(chan struct{}, 1), map[uint64]*exchange{}
+	cn.check.pausedUntil = map[int]time.Time{}
 	cn.ctx, cn.cancel = context.WithCancelCause(context.Background())
 	// An older node refuses these, which does no harm. So nothing waits for their replies.
 	cn.command("CLIENT", "CAUSES", "ON")
@@ -243,8 +245,8 @@ func (cn *conn) watch() error {
 			// A node that is cut off from the others still answers.
 			if leaderless += 2 * tick; !hasCause(check.err, CauseNoLeader) {
 				leaderless = 0
-			} else if leaderless >= cn.link.lane.patience() && c.hasOtherNodes() {
-				return check.err
+			} else if leaderless >= cn.link.lane.patience()-checkEarlyBy {
+				cn.suspect(0)
 			}
 			cn.lastCheck.Store(check)
 			check = nil

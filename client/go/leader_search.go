@@ -92,7 +92,31 @@ func nearLeader(probes []*nodeProbe, isLate bool) (leader *nodeProbe, isDecided 
 }
 
 func (c *Client) runProbe(ctx context.Context, p *nodeProbe, round, pings int) error {
-	address := c.target.addresses[p.node]
+	return c.visit(ctx, p.node, round, func(ask asker) error { return p.measure(ask, pings) })
+}
+
+func (p *nodeProbe) measure(ask asker, pings int) error {
+	status, err := ask("STATUS")
+	if err != nil {
+		return err
+	}
+	p.leads, p.roundTrip = isLeader(status), math.MaxInt64
+	for range pings {
+		sentAt := time.Now()
+		if _, err := ask("PING"); err != nil {
+			return err
+		}
+		p.roundTrip = min(p.roundTrip, time.Since(sentAt))
+	}
+	return nil
+}
+
+// An asker sends a command to one node, and returns its reply.
+type asker func(words ...string) (any, error)
+
+// visit logs in at a node, on a connection that lasts until talk returns or ctx ends.
+func (c *Client) visit(ctx context.Context, node, round int, talk func(asker) error) error {
+	address := c.target.addresses[node]
 	socket, err := dialTCP(ctx, address, round)
 	if err != nil {
 		return err
@@ -117,17 +141,5 @@ func (c *Client) runProbe(ctx context.Context, p *nodeProbe, round, pings int) e
 			return err
 		}
 	}
-	status, err := ask("STATUS")
-	if err != nil {
-		return err
-	}
-	p.leads, p.roundTrip = isLeader(status), math.MaxInt64
-	for range pings {
-		sentAt := time.Now()
-		if _, err := ask("PING"); err != nil {
-			return err
-		}
-		p.roundTrip = min(p.roundTrip, time.Since(sentAt))
-	}
-	return nil
+	return talk(ask)
 }

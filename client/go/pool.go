@@ -73,6 +73,7 @@ func (p *pool) at(c *Client, lane lane, index int) *link {
 	if index == len(p.links[lane]) {
 		l := &link{client: c, lane: lane, isSpare: index > 0 && lane != jobLane, places: make(chan struct{}, othersMax)}
 		l.renewalPlaces = make(chan struct{}, spareRenewalsMax)
+		l.lines = map[int]chan struct{}{}
 		p.links[lane] = append(p.links[lane], l)
 	}
 	return p.links[lane][index]
@@ -113,6 +114,7 @@ type link struct {
 	rounds   int
 	failures int // The rounds in a row that have failed.
 	troubles map[string]string
+	lines    map[int]chan struct{} // By shard: the places of repetitions.
 }
 
 // A round tries each node once. Its fields may be read after done is closed.

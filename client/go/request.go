@@ -58,6 +58,7 @@ type request struct {
 	abandoned  *exchange // The attempt that had no reply when the caller left.
 	session    *session
 	sequence   uint64
+	place      place
 	giveUpAt   time.Time
 	queuedFor  time.Duration
 }
@@ -108,43 +109,15 @@ func (c *Client) send(ctx context.Context, r *request) (any, error) {
 		return c.retry(ctx, r, l)
 	}
 	l := c.pool.first(c, r.lane)
-	places, err := c.takePlace(ctx, r, l)
-	if err != nil {
+	if err := c.takePlace(ctx, r, l); err != nil {
 		return nil, err
 	}
 	reply, err := c.retry(ctx, r, l)
 	if r.session != nil {
 		c.sessions.finish(r.session, r.sequence)
 	}
-	<-places
+	c.freePlace(r)
 	return reply, err
-}
-
-// takePlace returns the channel from which the caller must receive to free its place.
-func (c *Client) takePlace(ctx context.Context, r *request, l *link) (chan struct{}, error) {
-	select {
-	case l.places <- struct{}{}:
-		return l.places, nil
-	default:
-	}
-	var spare chan struct{}
-	if r.isRenewal {
-		spare = l.renewalPlaces
-	}
-	begunAt := time.Now()
-	select {
-	case l.places <- struct{}{}:
-		r.queuedFor = time.Since(begunAt)
-		return l.places, nil
-	case spare <- struct{}{}:
-		return spare, nil
-	case <-ctx.Done():
-	case <-c.lifeOf(r).Done():
-	}
-	if !l.conn.Load().isAlive() {
-		return nil, r.failure(c.interruption(ctx, r), l.trouble())
-	}
-	return nil, c.interruption(ctx, r)
 }
 
 func (c *Client) retry(ctx context.Context, r *request, l *link) (any, error) {
@@ -191,15 +164,38 @@ func (c *Client) retry(ctx context.Context, r *request, l *link) (any, error) {
 			return nil, r.failure(nil, err)
 		}
 		trouble = err
-		if code != "" && code != "BUSY" && !r.waits && time.Since(triedSince) > l.lane.patience() &&
-			sizeOf(r.words) < batchBytes && cn.uploadTime() == 0 && c.hasOtherNodes() {
-			cn.end(err)
+		if code != "" && code != "BUSY" && !r.waits && sizeOf(r.words) < batchBytes && cn.uploadTime() == 0 {
+			c.noteRefusal(r, cn, err, time.Since(triedSince)-l.lane.patience())
+		}
+		line := c.lineAfter(err, r, l)
+		if line != nil {
+			r.place.free()
 		}
 		rest := c.retryTime(ctx, r)
 		c.wait(ctx, r, nil, time.After(min(backoff(failures), rest)))
 		if stop := c.interruption(ctx, r); stop != nil || rest <= 0 {
 			return nil, r.failure(stop, trouble)
 		}
+		if line != nil && !c.retakePlace(ctx, r, l, line) {
+			return nil, r.failure(c.interruption(ctx, r), trouble)
+		}
+	}
+}
+
+// noteRefusal checks a node that goes on refusing a request. late is the time since the patience
+// with the request has ended, or negative before.
+func (c *Client) noteRefusal(r *request, cn *conn, refusal error, late time.Duration) {
+	if codeOf(refusal) == "CLUSTERDOWN" && !hasCause(refusal, CauseNoLeader) {
+		// The node itself says that it serves no more, as during its removal.
+		if late > 0 && c.hasOtherNodes() {
+			cn.end(refusal)
+		}
+	} else if late > -checkEarlyBy {
+		shard, isNamed := leaderlessShard(refusal)
+		if !isNamed {
+			shard = c.sessions.shardOf(cmp.Or(r.name, wire.NameIn(r.words)))
+		}
+		cn.suspect(shard)
 	}
 }
 

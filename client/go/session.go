@@ -9,6 +9,9 @@ import (
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
+// A shard refuses a sequence number that is so far above the lowest one.
+const sessionWindow = 1024
+
 var errSessionEnded = errors.New("the client session ended before the reply arrived")
 
 // sessions make writes safe to repeat. Each shard has one, on the first link of the data lane.
@@ -19,6 +22,7 @@ type sessions struct {
 }
 
 type session struct {
+	shard        int
 	id           uint64 // 0 until it is open.
 	last, lowest uint64
 	finished     map[uint64]bool // The sequence numbers above lowest.
@@ -56,7 +60,7 @@ func (c *Client) tryStamp(r *request, cn *conn, freezes int) (wire.Stamp, *openi
 	shard := wire.Shard(r.name, all.shards)
 	s := all.ofShard[shard]
 	if s == nil {
-		s = &session{lowest: 1, finished: map[uint64]bool{}}
+		s = &session{shard: shard, lowest: 1, finished: map[uint64]bool{}}
 		all.ofShard[shard] = s
 	}
 	if r.session != s && r.mayHaveRun {
@@ -111,6 +115,20 @@ func (all *sessions) doubt(s *session) {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	s.conn = nil
+}
+
+// isBeyondWindow takes the fields of a request, which may have no session.
+func (all *sessions) isBeyondWindow(s *session, sequence uint64) bool {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return s != nil && sequence >= s.lowest+sessionWindow
+}
+
+// shardOf returns 0 while the number of shards is unknown.
+func (all *sessions) shardOf(name string) int {
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	return wire.Shard(name, all.shards)
 }
 
 // finish lets the cluster forget the reply to a request.

@@ -3,7 +3,7 @@
 import struct
 import unittest
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Any, NamedTuple
 from unittest import mock
 from zlib import crc32
 
@@ -34,6 +34,32 @@ def encoded(reply: int | list[int] | str) -> bytes:
     return struct.pack("<BBI", 4, code, len(text)) + text.encode()
 
 
+def frame_of(correlation: int, reply: int | list[int] | str) -> bytes:
+    body = encoded(reply)
+    header = struct.pack("<BBBBIQ4x", 0xB5, 1, 2, 0, len(body), correlation)
+    return header + struct.pack("<I", crc32(header + bytes(4) + body)) + body
+
+
+CUT_OFF = "LOADING not ready: this node reaches no leader of shard 0"
+NO_SESSION = "LOADING not ready: this node has no session in shard 0"
+LOST = "CLUSTERDOWN shard 3 has no leader"
+
+
+class Probe:
+    """A further connection, on which the client asks whether a node serves it."""
+
+    def __init__(self, host: str, receiver: Receiver) -> None:
+        self.host = host
+        self.receiver = receiver
+        self.written = b""
+
+    def write(self, data: bytes) -> None:
+        self.written += data
+
+    def close(self) -> None:
+        pass
+
+
 class ChannelTest(unittest.TestCase):
     """The test is the host, the wire and the clock of the channel."""
 
@@ -41,19 +67,25 @@ class ChannelTest(unittest.TestCase):
 
     def setUp(self) -> None:
         self.now = 100.0
-        for module in ("channel", "connection"):
+        for module in ("channel", "connection", "node_check"):
             patch = mock.patch(f"quorate._protocol.{module}.clock", lambda: self.now)
             patch.start()
             self.addCleanup(patch.stop)
         self.alarms: list[Alarm] = []
         self.sent: list[Sent] = []
         self.hosts: list[str] = []
+        self.probes: list[Probe] = []
+        self.is_connected = False
         self.channel = Channel(parse_url("quorate://a,b"), self, lambda _: None, lambda: None, Brake())
         self.first = self.submit("INCR n")
         self.accept()
         self.answer("SESSION OPEN 0", [64, 1])
 
-    def dial(self, address: Address, turn: int, receiver: Receiver) -> "ChannelTest":
+    def dial(self, address: Address, turn: int, receiver: Receiver) -> "ChannelTest | Probe":
+        if self.is_connected:
+            self.probes.append(Probe(address.host, receiver))
+            return self.probes[-1]
+        self.is_connected = True
         self.hosts.append(address.host)
         self.receiver = receiver
         return self
@@ -66,6 +98,7 @@ class ChannelTest(unittest.TestCase):
         pass
 
     def close(self) -> None:
+        self.is_connected = False
         self.sent.clear()
 
     def write(self, data: bytes) -> None:
@@ -89,10 +122,24 @@ class ChannelTest(unittest.TestCase):
     def answer(self, start: str, reply: int | list[int] | str) -> Sent:
         sent = next(sent for sent in self.sent if sent.line.startswith(start))
         self.sent.remove(sent)
-        body = encoded(reply)
-        header = struct.pack("<BBBBIQ4x", 0xB5, 1, 2, 0, len(body), sent.correlation)
-        self.receiver.wire_received(header + struct.pack("<I", crc32(header + bytes(4) + body)) + body)
+        self.receiver.wire_received(frame_of(sent.correlation, reply))
         return sent
+
+    def play(self, seconds: float, own: dict[str, Any], other: dict[str, Any]) -> None:
+        """The nodes a and b answer these commands for a while, each after 0.2 s."""
+        for _ in range(round(seconds / 0.2)):
+            self.advance(0.2)
+            for sent in list(self.sent):
+                if sent in self.sent and sent.line.split()[0] in own:
+                    self.answer(sent.line, own[sent.line.split()[0]])
+            while self.probes:
+                probe = self.probes.pop(0)
+                replies = own if probe.host == "a" else other
+                probe.receiver.wire_opened()
+                probe.receiver.wire_received(frame_of(0, replies["READY"]))
+                if b"OPEN" in probe.written:
+                    self.assertTrue(probe.written.endswith(b"3"))
+                    probe.receiver.wire_received(frame_of(0, replies.get("SESSION", LOST)))
 
     def accept(self) -> None:
         self.receiver.wire_opened()
@@ -257,13 +304,46 @@ class ChannelTest(unittest.TestCase):
     def test_a_waiting_consumer_outlasts_a_slow_election_but_not_a_long_one(self) -> None:
         self.channel.submit(waiting([b"FETCH", b"jobs"], b"BLOCK", 90))
         self.channel.flush()
-        self.advance(1)
-        for rounds, hosts in (4, ["a"]), (2, ["a", "b"]):
-            for _ in range(rounds):
-                self.advance(0.4)
-                self.answer("READY", "CLUSTERDOWN shard 0 has no leader")
-                self.advance(1)
+        for seconds, hosts in (5.8, ["a"]), (1.4, ["a", "b"]):
+            self.play(seconds, {"READY": CUT_OFF}, {"READY": 1})
             self.assertEqual(self.hosts, hosts)
+
+    def test_a_node_is_kept_while_no_other_one_serves(self) -> None:
+        for ready in (1, NO_SESSION, CUT_OFF):
+            replies = {"INCR": LOST, "SESSION": LOST, "READY": ready}
+            self.play(20, replies, replies)
+            self.assertEqual(self.hosts, ["a"])
+
+    def test_a_cut_off_node_is_left_while_a_shard_is_lost(self) -> None:
+        replies = {"INCR": LOST, "SESSION": LOST, "READY": NO_SESSION}
+        self.play(12, replies, replies)
+        self.play(2.4, replies | {"READY": CUT_OFF}, replies)
+        self.assertEqual(self.hosts, ["a", "b"])
+
+    def test_a_node_is_left_if_only_another_one_reaches_a_shard(self) -> None:
+        self.play(4.4, {"INCR": LOST, "SESSION": LOST, "READY": 1}, {"SESSION": [67, 5], "READY": 1})
+        self.assertEqual(self.hosts, ["a", "b"])
+
+    def test_a_node_is_kept_if_it_reaches_a_shard_just_after_another_one(self) -> None:
+        other = {"SESSION": [67, 5], "READY": 1}
+        self.play(2.6, {"INCR": LOST, "READY": 1}, other)
+        self.play(1.2, {"INCR": 1, "READY": 1}, other)
+        self.answer("SESSION OPEN 3", [131, 5])
+        self.answer("SESSION CLOSE 131", 1)
+        self.assertEqual(self.hosts, ["a"])
+
+    def test_calls_for_a_lost_shard_leave_room_for_other_calls(self) -> None:
+        for _ in range(2000):
+            self.submit("GET lost")
+        renewal = Request([b"RENEW"], Resend.READ)
+        renewal.is_urgent = True
+        self.channel.submit(renewal)
+        self.channel.flush()
+        self.assertTrue(renewal.is_sent)
+        self.play(3, {"GET": LOST, "RENEW": 1, "READY": 1, "SESSION": LOST}, {"READY": 1, "SESSION": LOST})
+        for _ in range(20):
+            self.advance(0.05)
+        self.assertTrue(self.submit("TTL healthy").is_sent)
 
     def test_a_renewal_may_wait_behind_a_long_download(self) -> None:
         renewal = request_for([b"RENEW", b"lock"])

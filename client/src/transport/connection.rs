@@ -7,6 +7,7 @@
 //!
 //! Invariant: nothing but AUTH is sent on a connection before the node has accepted the login.
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::io;
 use std::sync::OnceLock;
@@ -14,11 +15,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use parking_lot::Mutex;
 use quorate_protocol::frame::Frame;
 use quorate_protocol::peer::Push;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_security::{Dialer, Stream, Target};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::backoff::{Backoff, with_jitter};
@@ -53,6 +56,8 @@ pub(super) struct Connection<'a> {
     silence: Duration,
     /// True if bytes have arrived since `Liveness` last looked.
     has_received: AtomicBool,
+    /// The addresses that `Liveness` has probed in vain during the present connection.
+    unreachable: Mutex<BTreeSet<String>>,
 }
 
 impl<'a> Connection<'a> {
@@ -62,7 +67,14 @@ impl<'a> Connection<'a> {
         state: &'a ConnectionState,
         silence: Duration,
     ) -> Self {
-        Self { multiplexer, subscribers, state, silence, has_received: AtomicBool::new(false) }
+        Self {
+            multiplexer,
+            subscribers,
+            state,
+            silence,
+            has_received: AtomicBool::new(false),
+            unreachable: Mutex::default(),
+        }
     }
 
     /// Connects to one address after the other, until the future is dropped.
@@ -87,7 +99,11 @@ impl<'a> Connection<'a> {
                 Err(error) => error,
             };
             let address = &all[index];
-            index = (index + 1) % all.len();
+            // Each of these would take the time of a silent node again.
+            let unreachable = std::mem::take(&mut *self.unreachable.lock());
+            let is_worth_a_try = |step: &usize| !unreachable.contains(&all[(index + step) % all.len()]);
+            let step = (1..all.len()).find(is_worth_a_try).unwrap_or(1);
+            index = (index + step) % all.len();
             // First the inboxes, so that a caller whose request fails finds no stale delivery.
             self.subscribers.connection_lost();
             self.multiplexer.connection_lost(&format!("{address}: {error}"));
@@ -97,7 +113,7 @@ impl<'a> Connection<'a> {
             if was_ready {
                 (backoff, round) = (Backoff::default(), Round::default());
                 // The lost node is left out, because it may lead and still fail this client.
-                nodes_to_search = all.len() - 1;
+                nodes_to_search = all.len() - step;
             }
             let is_refused = !was_ready && round.note(address, error);
             let mut pause = match (is_full, is_refused) {
@@ -137,20 +153,22 @@ impl<'a> Connection<'a> {
         self.set_refusal(None);
         self.state.note_connected(address);
         let (read, write) = tokio::io::split(&mut stream);
-        let Self { multiplexer, silence, ref has_received, .. } = *self;
-        let liveness = Liveness { multiplexer, dialer, address, silence, has_received };
+        let Self { multiplexer, silence, ref has_received, ref unreachable, .. } = *self;
+        let liveness = Liveness { multiplexer, dialer, address, silence, has_received, unreachable };
         let leader = OnceLock::new();
         let find_leader = async {
             let _ = leader.set(watch.other_leader(multiplexer, dialer, index).await);
             pending().await
         };
+        let (suspects, suspected) = mpsc::channel(1);
         let end = tokio::select! {
             end = self.read_frames(read, input, &leader) => end,
             end = find_leader => end,
             error = self.write_requests(write) => Err(error.into()),
-            error = self.multiplexer.keep_sessions(self.state) => Err(error),
+            error = self.multiplexer.keep_sessions(self.state, &suspects) => Err(error),
             error = liveness.silent() => Err(error.into()),
             error = liveness.cut_off(all, self.subscribers) => Err(error.into()),
+            error = liveness.refuses_shard(all, suspected) => Err(error.into()),
         };
         // With a reset, no request arrives later, when its repetition has long been answered.
         let _ = stream.as_ref().set_zero_linger();

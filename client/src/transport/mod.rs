@@ -3,7 +3,8 @@
 //! A request passes these layers, each of which knows only those below it:
 //!
 //! 1. `multi_shard_writes` splits a write by shard.
-//! 2. `retries` applies the time limit, and repeats the request after an error if that is safe.
+//! 2. `retries` applies the time limit, and repeats the request after an error if that is safe. Each
+//!    attempt needs one of the `places`.
 //! 3. `multiplexer` keeps it pending until its reply arrives, also across reconnects.
 //!
 //! One background task runs the `connection`. It writes the frames of the multiplexer, returns
@@ -30,6 +31,7 @@ mod multi_shard_writes;
 mod multiplexer;
 mod pending_requests;
 mod per_shard;
+mod places;
 mod removals;
 mod request;
 mod resp_socket;
@@ -65,8 +67,8 @@ use level::Level;
 pub(crate) use multi_shard_writes::first_shard;
 use multiplexer::Multiplexer;
 use per_shard::PerShard;
+pub(crate) use places::CONCURRENT_CALLS_MAX;
 pub(crate) use request::{Request, RetryPolicy};
-pub(crate) use retries::CONCURRENT_CALLS_MAX;
 use retries::Retrier;
 use scripts::Scripts;
 use subscribers::Subscribers;
@@ -253,7 +255,7 @@ impl Transport {
             return Err(error);
         }
         if error.code() == Some(Code::ClusterDown) {
-            // The node alone may be cut off. If it cannot resume the session, the client leaves it.
+            // The node alone may be cut off. If it cannot resume the session, the client checks it.
             self.multiplexer.suspend_session(ShardId(0));
         }
         tokio::time::sleep(with_jitter(OUTAGE_PAUSE)).await;

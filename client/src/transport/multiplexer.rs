@@ -12,13 +12,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_protocol::cause::Cause;
 use quorate_protocol::id::{ClientId, ShardId};
-use quorate_protocol::reply::{Code, Reply};
-use tokio::sync::Notify;
+use quorate_protocol::reply::{Code, Failure, Reply};
+use tokio::sync::{Notify, mpsc};
 use tokio::time::sleep;
 
 use super::backoff::Backoff;
 use super::connection_error::ConnectionError;
 use super::connection_state::ConnectionState;
+use super::liveness::CONFIRM_AFTER;
 use super::pending_requests::{Call, EarlierAttempts, Outcome, PendingRequests};
 use super::per_shard::PerShard;
 use super::request::{Request, RetryPolicy};
@@ -26,7 +27,7 @@ use crate::clock::{now, wall_time};
 use crate::error::Error;
 
 /// The maximum number of times that a node may reject the command SESSION, which opens a client
-/// session. After that, the client connects to another node.
+/// session. After that, the client looks for another node.
 const SESSION_REFUSALS_MAX: u32 = 4;
 /// A node that has served this client may refuse for so long, because all do during an election.
 const ELECTION_TIME_MAX: Duration = Duration::from_secs(5);
@@ -117,20 +118,28 @@ impl Multiplexer {
         loop {
             let mut released = std::pin::pin!(self.seq_released.notified());
             released.as_mut().enable();
-            let (number, is_open) = {
-                let mut pending = self.pending.lock();
-                let session = pending.session(shard);
-                (session.take_seq(), session.is_open())
-            };
-            if let Some(number) = number {
-                if !is_open {
-                    self.session_needed.notify_one();
-                }
-                return Seq { multiplexer: self, shard, number };
+            if let Some(seq) = self.try_take_seq(shard) {
+                return seq;
             }
-            self.window_full.notify_waiters();
             released.await;
         }
+    }
+
+    /// Like `take_seq`, but returns `None` in place of waiting.
+    pub(super) fn try_take_seq(&self, shard: ShardId) -> Option<Seq<'_>> {
+        let (number, is_open) = {
+            let mut pending = self.pending.lock();
+            let session = pending.session(shard);
+            (session.take_seq(), session.is_open())
+        };
+        let Some(number) = number else {
+            self.window_full.notify_waiters();
+            return None;
+        };
+        if !is_open {
+            self.session_needed.notify_one();
+        }
+        Some(Seq { multiplexer: self, shard, number })
     }
 
     /// Sends the request of a call, in a client session if it has a sequence number, and waits for
@@ -250,15 +259,19 @@ impl Multiplexer {
     }
 
     /// Opens or resumes the client session of each shard that needs one. Returns only if the
-    /// client must connect to another node.
+    /// client must connect to another node. `suspects` gets the shards that go on refusing.
     ///
     /// The sessions are opened concurrently, so a shard without a leader does not delay the others.
-    pub(super) async fn keep_sessions(&self, state: &ConnectionState) -> ConnectionError {
+    pub(super) async fn keep_sessions(
+        &self,
+        state: &ConnectionState,
+        suspects: &mpsc::Sender<ShardId>,
+    ) -> ConnectionError {
         let mut openings = PerShard::new();
         loop {
             for shard in (0..self.shards()).map(ShardId) {
                 if self.pending.lock().needs_session(shard) {
-                    openings.add(shard, self.open_session(shard, state));
+                    openings.add(shard, self.open_session(shard, state, suspects));
                 }
             }
             tokio::select! {
@@ -269,7 +282,12 @@ impl Multiplexer {
     }
 
     /// Retries until the session is open, or until no request needs it.
-    async fn open_session(&self, shard: ShardId, state: &ConnectionState) -> Result<(), ConnectionError> {
+    async fn open_session(
+        &self,
+        shard: ShardId,
+        state: &ConnectionState,
+        suspects: &mpsc::Sender<ShardId>,
+    ) -> Result<(), ConnectionError> {
         let mut backoff = Backoff::default();
         let (mut refusals, begun) = (0, now());
         while self.pending.lock().needs_session(shard) {
@@ -303,13 +321,20 @@ impl Multiplexer {
                     // Another node does not help against a full shard. But without a session in
                     // shard 0 the connection is not ready, and its end records the reason.
                     refusals += u32::from(shard == ShardId(0) || !is_full_shard(&reply));
-                    let may_be_election = state.is_ready() && now() - begun < self.election_time;
-                    if refusals >= SESSION_REFUSALS_MAX && !may_be_election {
+                    let has_no_leader = reply.failure().and_then(Failure::cause) == Some(Cause::NoLeader);
+                    // A new connection may already have deliveries, which need no session.
+                    let has_something_to_lose = state.is_ready() || (has_no_leader && self.is_bound());
+                    if refusals >= SESSION_REFUSALS_MAX && !has_something_to_lose {
                         let why = reply.failure().map_or_else(|| format!("{reply:?}"), ToString::to_string);
                         return Err(io::Error::other(format!(
                             "the node cannot open a client session: {why}"
                         ))
                         .into());
+                    }
+                    if refusals >= SESSION_REFUSALS_MAX && now() - begun + CONFIRM_AFTER >= self.election_time
+                    {
+                        // If the channel is full, a later refusal reports the shard.
+                        let _ = suspects.try_send(shard);
                     }
                     sleep(backoff.next()).await;
                 }

@@ -12,12 +12,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_protocol::frame::{Frame, RequestFrame};
 use quorate_protocol::id::{ClientId, ShardId};
 use quorate_protocol::reply::{Code, Reply};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::places::Place;
 use super::request::{Request, RetryPolicy};
 use super::shard_session::ShardSession;
 use crate::arguments::millis;
@@ -37,12 +39,23 @@ pub(super) struct Call {
     pub(super) request: Request,
     may_have_effect: AtomicBool,
     waits_since: Option<Instant>,
+    place: Mutex<Option<Place>>,
 }
 
 impl Call {
     pub(super) fn new(request: Request) -> Arc<Self> {
         let waits_since = request.is_wait().then(now);
-        Arc::new(Self { request, may_have_effect: AtomicBool::new(false), waits_since })
+        Arc::new(Self {
+            request,
+            may_have_effect: AtomicBool::new(false),
+            waits_since,
+            place: Mutex::default(),
+        })
+    }
+
+    /// The call keeps a place until it is dropped, or gets another one.
+    pub(super) fn set_place(&self, place: Option<Place>) {
+        *self.place.lock() = place;
     }
 
     /// Returns the arguments for an attempt that begins now. It waits only for the rest of the
@@ -117,6 +130,9 @@ pub(super) struct PendingRequests {
     requests: BTreeMap<u64, PendingRequest>,
     /// The correlation ids of the requests that must be sent, in the order of sending.
     send_queue: VecDeque<u64>,
+    /// Requests at the node whose callers have left. They keep their places until their replies, or
+    /// calls with short time limits would fill the connection.
+    abandoned: BTreeMap<u64, Arc<Call>>,
     last_correlation: u64,
     sessions: BTreeMap<ShardId, ShardSession>,
     is_closed: bool,
@@ -172,7 +188,12 @@ impl PendingRequests {
     /// Removes a request whose caller no longer waits for the reply, so that the request is not
     /// sent again.
     pub(super) fn forget(&mut self, correlation: u64) {
-        self.requests.remove(&correlation);
+        if let Some(entry) = self.requests.remove(&correlation)
+            && entry.is_sent
+            && entry.call.request.wait.is_zero()
+        {
+            self.abandoned.insert(correlation, entry.call);
+        }
     }
 
     /// Ends a cancelled request unless it is at the node, and returns true if it is there.
@@ -252,6 +273,7 @@ impl PendingRequests {
     pub(super) fn receive_reply(&mut self, correlation: u64, reply: Reply) {
         // This also counts if the caller has left, as each one does whose time limit is short.
         self.was_cluster_down |= reply.failure().is_some_and(|failure| failure.code == Code::ClusterDown);
+        self.abandoned.remove(&correlation);
         let Some(entry) = self.requests.remove(&correlation) else { return };
         if reply.rejected_before_log() && !entry.earlier.maybe_applied {
             entry.call.may_have_effect.store(false, Ordering::Relaxed);
@@ -262,6 +284,7 @@ impl PendingRequests {
     /// Handles the end of the connection: requests that may be resent are queued in their original
     /// order, and the others fail.
     pub(super) fn connection_lost(&mut self, why: &str) {
+        self.abandoned.clear();
         if self.is_closed {
             // Only SESSION CLOSE is left, which is not worth another connection.
             return self.requests.clear();

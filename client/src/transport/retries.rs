@@ -11,56 +11,36 @@ use std::time::Duration;
 use quorate_protocol::cause::Cause;
 use quorate_protocol::command::{Command, parse};
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::limits::{PIPELINE_MAX, WAITS_MAX};
+use quorate_protocol::id::ShardId;
 use quorate_protocol::reply::{Code, Failure, Reply};
-use tokio::sync::{AcquireError, Semaphore, SemaphorePermit};
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::backoff::Backoff;
 use super::brake::Brake;
-use super::multiplexer::Multiplexer;
+use super::multiplexer::{Multiplexer, Seq};
 use super::pending_requests::{Call, EarlierAttempts};
+use super::places::Places;
 use super::request::{Request, RetryPolicy};
 use crate::error::Error;
 use crate::options::Options;
-
-/// The maximum number of concurrent calls. Calls that may wait at the server (LOCK WAIT, FETCH
-/// BLOCK) and all other calls are counted separately, so waiting calls do not delay the others.
-/// Both together stay below `PIPELINE_MAX`, because a node stops reading from a connection that has
-/// so many pending requests.
-pub(crate) const CONCURRENT_CALLS_MAX: usize = PIPELINE_MAX / 2 - 16;
-/// Renewals have these further places, so that refused calls cannot make a lease end.
-const SPARE_RENEWALS_MAX: usize = 16;
-
-const _: () = assert!(CONCURRENT_CALLS_MAX <= WAITS_MAX, "a node accepts all waiting requests of a client");
 
 /// Runs calls within the client's limits on their number and their time.
 #[derive(Debug)]
 pub(super) struct Retrier {
     timeout: Option<Duration>,
     retry_for: Duration,
-    call_permits: Semaphore,
-    waiting_call_permits: Semaphore,
-    renewal_permits: Semaphore,
+    places: Places,
     brake: Arc<Brake>,
 }
 
 impl Retrier {
     pub(super) fn new(options: &Options, brake: Arc<Brake>) -> Self {
-        Self {
-            timeout: options.timeout,
-            retry_for: options.retry,
-            call_permits: Semaphore::new(CONCURRENT_CALLS_MAX),
-            waiting_call_permits: Semaphore::new(CONCURRENT_CALLS_MAX),
-            renewal_permits: Semaphore::new(SPARE_RENEWALS_MAX),
-            brake,
-        }
+        Self { timeout: options.timeout, retry_for: options.retry, places: Places::new(), brake }
     }
 
-    /// Fails the calls that wait for a permit, and all later ones.
+    /// Fails the calls that wait for a place, and all later ones.
     pub(super) fn close(&self) {
-        self.call_permits.close();
-        self.waiting_call_permits.close();
+        self.places.close();
     }
 
     /// Sends a request, and sends it again after errors, until the result is final.
@@ -78,24 +58,31 @@ impl Retrier {
         }
     }
 
-    async fn permit(&self, request: &Request) -> Result<SemaphorePermit<'_>, AcquireError> {
-        let permits = if request.wait.is_zero() { &self.call_permits } else { &self.waiting_call_permits };
-        tokio::select! {
-            biased;
-            permit = permits.acquire() => permit,
-            permit = self.renewal_permits.acquire(), if request.is_renewal() => permit,
+    /// Takes a sequence number for a call that has a place. While the session has no room, the
+    /// call gives its place up, because the session's shard may be lost.
+    async fn take_seq<'a>(&self, multiplexer: &'a Multiplexer, call: &Call) -> Result<Seq<'a>, Error> {
+        let request = &call.request;
+        if let Some(seq) = multiplexer.try_take_seq(request.shard) {
+            return Ok(seq);
         }
+        call.set_place(None);
+        let turn = self.places.turn_at_window(request.shard).await?;
+        let seq = multiplexer.take_seq(request.shard).await;
+        drop(turn);
+        call.set_place(Some(self.places.take(request).await?));
+        Ok(seq)
     }
 
     async fn send_with_retries(&self, multiplexer: &Multiplexer, call: &Arc<Call>) -> Result<Reply, Error> {
         let request = &call.request;
-        let permit = match &request.cancel {
-            Some(cancel) => cancel.run_until_cancelled(self.permit(request)).await,
-            None => Some(self.permit(request).await),
+        let place = match &request.cancel {
+            Some(cancel) => cancel.run_until_cancelled(self.places.take(request)).await,
+            None => Some(self.places.take(request).await),
         };
-        let Some(_permit) = permit.transpose().map_err(|_| Error::Closed)? else { return Ok(Reply::Nil) };
+        let Some(place) = place.transpose()? else { return Ok(Reply::Nil) };
+        call.set_place(Some(place));
         let mut seq = match request.retry_policy {
-            RetryPolicy::InSession => Some(multiplexer.take_seq(request.shard).await),
+            RetryPolicy::InSession => Some(self.take_seq(multiplexer, call).await?),
             _ => None,
         };
         let mut earlier = EarlierAttempts::default();
@@ -112,7 +99,7 @@ impl Retrier {
                 // The client session has stored this refusal as the result of the old number.
                 if seq.take().is_some() {
                     (seq, earlier) =
-                        (Some(multiplexer.take_seq(request.shard).await), EarlierAttempts::default());
+                        (Some(self.take_seq(multiplexer, call).await?), EarlierAttempts::default());
                 }
             }
             let Some(failure) = retryable_failure(&reply) else {
@@ -144,16 +131,43 @@ impl Retrier {
                 multiplexer.suspend_session(request.shard);
             }
             let mut pause = backoff.next();
-            // The permits limit the other calls, but waits have any number of connections.
+            // The places limit the other calls, but waits have any number of connections.
             if !request.wait.is_zero() {
                 pause += self.brake.next_delay();
+            }
+            let leaderless = leaderless_shard(request, failure);
+            if leaderless.is_some() {
+                call.set_place(None);
             }
             tokio::select! {
                 () = retry_deadline.as_mut() => return Err(final_error(request, earlier, failure)),
                 () = sleep(pause) => {}
             }
+            if let Some(shard) = leaderless {
+                // Such a write waits for its session beyond the time for retries.
+                let may_give_up = !(earlier.maybe_applied && seq.is_some());
+                tokio::select! {
+                    biased;
+                    place = self.places.take_for_leaderless(shard) => call.set_place(Some(place?)),
+                    () = retry_deadline.as_mut(), if may_give_up => {
+                        return Err(final_error(request, earlier, failure));
+                    }
+                }
+            }
         }
     }
+}
+
+/// Returns the shard for whose leader the call must wait. Waits and renewals have their own places.
+fn leaderless_shard(request: &Request, failure: &Failure) -> Option<ShardId> {
+    if !request.wait.is_zero() || request.is_renewal() {
+        return None;
+    }
+    if failure.code == Code::InDoubt && request.retry_policy == RetryPolicy::InSession {
+        return Some(request.shard);
+    }
+    let (number, _) = failure.text.strip_prefix("shard ")?.split_once(" has no leader")?;
+    number.parse().ok().map(ShardId)
 }
 
 /// If the reply is an error after which a retry may succeed, returns this error.

@@ -23,6 +23,17 @@ function encoded(reply) {
   return Buffer.concat([Buffer.of(4, CODES.indexOf(code)), u32(text.length), Buffer.from(text)]);
 }
 
+function frameOf(id, reply) {
+  const body = encoded(reply);
+  const frame = Buffer.concat([Buffer.of(0xb5, 1, 2, 0), u32(body.length), u32(id), Buffer.alloc(12), body]);
+  frame.writeUInt32LE(crc32(frame, 0, frame.length), 20);
+  return frame;
+}
+
+const CUT_OFF = "LOADING not ready: this node reaches no leader of shard 0";
+const NO_SESSION = "LOADING not ready: this node has no session in shard 0";
+const LOST = "CLUSTERDOWN shard 3 has no leader";
+
 /** The host, the wire and the clock of a channel that has sent one write in session 64. */
 class Script {
   backlog = 0;
@@ -31,6 +42,9 @@ class Script {
   deferred = [];
   sent = [];
   hosts = [];
+  /** Further connections, on which the client asks whether a node serves it. */
+  probes = [];
+  isConnected = false;
 
   constructor() {
     this.channel = new Channel(
@@ -59,12 +73,19 @@ class Script {
   }
 
   dial({ host }, turn, receiver) {
+    if (this.isConnected) {
+      const probe = { host, receiver, written: "", write: (data) => (probe.written += data), close() {} };
+      this.probes.push(probe);
+      return probe;
+    }
+    this.isConnected = true;
     this.hosts.push(host);
     this.receiver = receiver;
     return this;
   }
 
   close() {
+    this.isConnected = false;
     this.sent = [];
   }
 
@@ -95,18 +116,28 @@ class Script {
     const index = this.sent.findIndex(({ line }) => line.startsWith(start));
     assert(index >= 0, `${start} was not sent`);
     const [{ id, session }] = this.sent.splice(index, 1);
-    const body = encoded(reply);
-    const frame = Buffer.concat([
-      Buffer.of(0xb5, 1, 2, 0),
-      u32(body.length),
-      u32(id),
-      Buffer.alloc(12),
-      body,
-    ]);
-    frame.writeUInt32LE(crc32(frame, 0, frame.length), 20);
-    this.receiver.wireReceived(frame);
+    this.receiver.wireReceived(frameOf(id, reply));
     this.settle();
     return session;
+  }
+
+  /** The nodes a and b answer these commands for a while, each after 200 ms. */
+  play(duration, own, other) {
+    for (let time = 0; time < duration; time += 200) {
+      this.advance(200);
+      for (const sent of [...this.sent]) {
+        const reply = own[sent.line.split(" ")[0]];
+        if (this.sent.includes(sent) && reply) this.answer(sent.line, reply);
+      }
+      for (const probe of this.probes.splice(0)) {
+        const replies = probe.host === "a" ? own : other;
+        probe.receiver.wireOpened();
+        probe.receiver.wireReceived(frameOf(0, replies.READY));
+        if (!probe.written.includes("OPEN")) continue;
+        assert(probe.written.endsWith("3"));
+        probe.receiver.wireReceived(frameOf(0, replies.SESSION ?? LOST));
+      }
+    }
   }
 
   accept() {
@@ -262,14 +293,53 @@ for (const [line, seconds] of [
 ]) {
   scripted(`${line} leaves a node that is cut off for ${seconds} s`, (node) => {
     node.submit(line);
-    for (let second = 0; second < seconds; second++) {
-      node.advance(1000);
-      node.answer("READY", "LOADING");
-    }
-    node.advance(500);
+    node.play(seconds * 1000, { READY: CUT_OFF }, { READY: 1 });
+    assert.deepEqual(node.hosts, ["a"]);
+    node.play(600, { READY: CUT_OFF }, { READY: 1 });
     assert.deepEqual(node.hosts, ["a", "b"]);
   });
 }
+
+scripted("a node is kept while no other one serves", (node) => {
+  for (const READY of [1, NO_SESSION, CUT_OFF]) {
+    const replies = { INCR: LOST, SESSION: LOST, READY };
+    node.play(20_000, replies, replies);
+    assert.deepEqual(node.hosts, ["a"]);
+  }
+});
+
+scripted("a cut-off node is left while a shard is lost", (node) => {
+  const replies = { INCR: LOST, SESSION: LOST, READY: NO_SESSION };
+  node.play(12_000, replies, replies);
+  node.play(2400, { ...replies, READY: CUT_OFF }, replies);
+  assert.deepEqual(node.hosts, ["a", "b"]);
+});
+
+scripted("a node is left if only another one reaches a shard", (node) => {
+  node.play(4400, { INCR: LOST, SESSION: LOST, READY: 1 }, { SESSION: [67, 5], READY: 1 });
+  assert.deepEqual(node.hosts, ["a", "b"]);
+});
+
+scripted("a node is kept if it reaches a shard just after another one", (node) => {
+  const other = { SESSION: [67, 5], READY: 1 };
+  node.play(2600, { INCR: LOST, READY: 1 }, other);
+  node.play(1200, { INCR: 1, READY: 1 }, other);
+  node.answer("SESSION OPEN 3", [131, 5]);
+  node.answer("SESSION CLOSE 131", 1);
+  assert.deepEqual(node.hosts, ["a"]);
+});
+
+scripted("calls for a lost shard leave room for other calls", (node) => {
+  for (let count = 0; count < 2000; count++) node.submit("GET lost");
+  const renewal = Object.assign(new Request(["RENEW"], "read"), { isUrgent: true });
+  node.channel.submit(renewal);
+  node.settle();
+  assert(renewal.isSent);
+  const replies = { GET: LOST, RENEW: 1, READY: 1, SESSION: LOST };
+  node.play(3000, replies, replies);
+  for (let step = 0; step < 20; step++) node.advance(50);
+  assert(node.submit("TTL healthy").isSent);
+});
 
 scripted("calls with short time limits leave a node that refuses them all", (node) => {
   const hostsAfter = (replies) => {

@@ -340,6 +340,21 @@ async fn a_write_waits_for_room_in_a_full_shard_and_only_idle_sessions_are_close
     assert!(!rest.windows(5).any(|word| word == b"CLOSE"), "the session with an unanswered request stays");
 }
 
+/// Gives each request this reply, in the background.
+fn refuse_until_closed(mut peer: Peer, refusal: Reply) {
+    std::thread::spawn(move || {
+        let mut piece = [0; 4096];
+        while let Ok(count @ 1..) = peer.stream.read(&mut piece) {
+            peer.buffer.extend_from_slice(&piece[..count]);
+            while let Ok(Some(Frame::Request(request))) = frame::decode(&mut peer.buffer) {
+                let mut out = Vec::new();
+                Frame::Reply { correlation: request.correlation, reply: refusal.clone() }.encode(&mut out);
+                let _ = peer.stream.write_all(&out);
+            }
+        }
+    });
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_observer_leaves_a_node_that_reaches_no_leader() {
     let (client, listener, mut peer) = begin(Options { retry: Duration::ZERO, ..Options::default() }).await;
@@ -347,15 +362,18 @@ async fn an_observer_leaves_a_node_that_reaches_no_leader() {
     let states = tokio::spawn(async move { [key.next().await, key.next().await] });
     let state = |value, version| Reply::Array(vec![value, Reply::Int(version), Reply::Int(0)]);
     peer.serve("GETV k", state(Reply::Nil, 0));
-    let mut refusals = 0;
-    while refusals < 4 {
+    refuse_until_closed(peer, down());
+    // The client first asks whether its only address also stands for a node that is ready.
+    let (mut next, first) = loop {
+        let mut peer = Peer::accept(&listener);
         let (line, request) = peer.receive();
-        refusals += u32::from(line == "SESSION RESUME 640");
-        peer.reply(&request, down());
-    }
-    let mut next = Peer::accept(&listener);
-    for _ in 0..2 {
-        let (line, request) = next.receive();
+        if line != "READY" {
+            break (peer, (line, request));
+        }
+        peer.reply(&request, Reply::OK);
+    };
+    let second = next.receive();
+    for (line, request) in [first, second] {
         let is_read = line.starts_with("GETV k AFTER 0 WAIT ");
         next.reply(&request, if is_read { state(Reply::text("v"), 7) } else { Reply::Int(640) });
     }
@@ -398,10 +416,10 @@ async fn begin_with_two_nodes() -> (Client, TcpListener, Peer) {
 }
 
 /// The client must find out that only its own node is cut off, and connect to the other one.
-fn expect_move(mut own: Peer, other: &TcpListener) {
+fn expect_move(mut own: Peer, other: &TcpListener, ready: Reply) {
     let not_ready = || Reply::error(Code::Loading, "not ready: this node reaches no leader of shard 0");
     own.serve("READY", not_ready());
-    Peer::accept(other).serve("READY", Reply::OK);
+    Peer::accept(other).serve("READY", ready);
     own.serve("READY", not_ready());
     Peer::accept(other).expect("SESSION RESUME 640");
 }
@@ -414,7 +432,7 @@ async fn a_refusal_makes_the_client_leave_a_cut_off_node_even_if_the_caller_has_
     call.abort();
     assert!(call.await.is_err());
     own.reply(&request, down());
-    expect_move(own, &other);
+    expect_move(own, &other, Reply::OK);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -424,7 +442,18 @@ async fn a_subscriber_leaves_a_cut_off_node() {
     let call = tokio::spawn(async move { subscriber.subscribe_channels(["news"]).await });
     own.serve("SUBSCRIBE news", Reply::Int(1));
     let _subscription = call.await.expect("the task completes").expect("the node has accepted it");
-    expect_move(own, &other);
+    expect_move(own, &other, Reply::OK);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cut_off_node_is_left_while_the_others_have_no_session_in_a_lost_shard() {
+    let (client, other, mut own) = begin_with_two_nodes().await;
+    let call = incr(&client);
+    let request = own.expect("INCRBY n 1");
+    call.abort();
+    assert!(call.await.is_err());
+    own.reply(&request, down());
+    expect_move(own, &other, Reply::error(Code::Loading, "not ready: this node has no session in shard 0"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -443,4 +472,24 @@ async fn a_slow_upload_or_download_is_no_silence() {
         std::thread::sleep(Duration::from_millis(50));
     }
     assert_eq!((call.await.expect("the task completes"), client.connections()), (Ok(reply), 1));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn calls_that_time_out_do_not_fill_the_connection() {
+    let options = Options { timeout: Some(Duration::from_millis(200)), ..Options::default() };
+    let (client, _listener, mut peer) = begin(options).await;
+    for _ in 0..3 {
+        let mut calls = tokio::task::JoinSet::new();
+        for _ in 0..400 {
+            let client = client.clone();
+            calls.spawn(async move { client.get("abandoned").await });
+        }
+        calls.join_all().await;
+    }
+    tokio::spawn(async move { client.call(["RENEW", "lock", "OWNER", "me"]).await });
+    let mut reads = 0;
+    while peer.receive().0 == "GET abandoned" {
+        reads += 1;
+    }
+    assert!(reads <= 496, "{reads} requests are before the renewal");
 }

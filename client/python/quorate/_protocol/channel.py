@@ -18,20 +18,26 @@ from .._errors import ClosedError, Error, RefusedError, UnavailableError, has_ca
 from . import frames
 from .brake import Brake
 from .connection import NOT_EXECUTED, Connection, backoff
+from .leaderless import Leaderless, leaderless_shard
+from .node_check import NodeCheck
 from .ports import Host, clock
 from .request import Request, Resend
-from .routing import shard_of
+from .routing import name_in, shard_of
 from .session import Session
 from .url import Url
 
 # A node executes 1,024 requests of a connection at a time, of which 512 may wait.
 WAITS_MAX = 448
 _OTHERS_MAX = 448
+# Renewals have these further places, so that refused calls cannot make a lease end.
+_SPARE_RENEWALS_MAX = 64
 _BATCH_BYTES = 64 << 10
 # A node that is cut off from the others still answers PING. This is longer than an election.
 _PATIENCE = 3.0
 # Deliveries end with their connection, so a consumer also waits for an election on slow links.
 _CONSUMER_PATIENCE = 6.0
+# The check of a node takes a second and begins at a refusal, so it begins before the patience ends.
+_CHECK_EARLY_BY = 1.5
 _REPEAT_AFTER_PART = 0.5
 _SLOW_LINK_BYTES_PER_SECOND = 64 << 10
 _SWEEP_INTERVAL = 0.5
@@ -57,12 +63,15 @@ class Channel:
         self._database = url.database
         self._connection = Connection(url, host, self)
         self._alarm = host.alarm(self._sweep)
+        self._check = NodeCheck(url, host, self)
+        self._questions: dict[int, Callable[[Any], None]] = {}
         self._on_push = on_push
         self._on_disconnect = on_disconnect
         self._open: dict[Request, None] = {}
         self._wait_brake, self._call_brake = wait_brake, Brake()
         self._urgent: deque[Request] = deque()
         self._queue: deque[Request] = deque()
+        self._leaderless = Leaderless()
         self._paused: dict[Request, float] = {}
         self._sent: dict[int, Request] = {}
         self._sessions: dict[int, Session] = {}
@@ -87,6 +96,7 @@ class Channel:
         """Makes the next request go to this address. The channel must be idle."""
         for session in self._sessions.values():
             session.suspend([])
+        self._end_check()
         self._connection.move_to(index)
 
     def submit(self, request: Request) -> None:
@@ -142,6 +152,7 @@ class Channel:
 
     def close(self) -> None:
         self.close_sessions()
+        self._end_check()
         self._connection.close()
         self._fail_all(ClosedError("the client is closed"))
 
@@ -171,8 +182,20 @@ class Channel:
     def has_waits(self) -> bool:
         return bool(self.waits)
 
+    def on_not_ready(self, refusal: RefusedError, duration: float) -> None:
+        if duration >= self.patience - _CHECK_EARLY_BY:
+            self._check.begin(self.turn, 0)
+
+    def ask(self, words: list[bytes], on_reply: Callable[[Any], None]) -> None:
+        self._correlation += 1
+        self._questions[self._correlation] = on_reply
+        self._connection.write(frames.encode(self._correlation, words))
+
+    def leave(self, turn: int, why: str) -> None:
+        self._connection.leave(turn, UnavailableError(why))
+
     def flush(self) -> None:
-        while (self._urgent or self._queue) and self._connection.has_room:
+        while (self._urgent or self._queue or self._leaderless) and self._connection.has_room:
             batch, size, now = [], 0, clock()
             while size < _BATCH_BYTES and (request := self._take_next()):
                 if frame := self._encode(request, now):
@@ -188,7 +211,10 @@ class Channel:
             return
         request, reply = self._sent.pop(frame.correlation, None), frame.reply
         if request is None:
+            if on_reply := self._questions.pop(frame.correlation, None):
+                on_reply(reply)
             return
+        self._leaderless.note_reply(request)
         if request.size >= _SLOW_LINK_BYTES_PER_SECOND and not isinstance(reply, RefusedError):
             self._connection.transferred_at = clock()
         if request.is_done:
@@ -205,11 +231,13 @@ class Channel:
         if not isinstance(reply, RefusedError):
             self._down_since = None
         elif reply.code == "CLUSTERDOWN" and not request.wait and self._connection.is_ready:
-            self._leave_if_down(reply)
+            self._check_if_down(request, reply)
 
     def on_lost(self, why: str) -> None:
         self._down_since = None
         self.patience = _PATIENCE
+        self._end_check()
+        self._leaderless = Leaderless()
         self._sent.clear()
         self._paused.clear()
         self._last_refusal = ""
@@ -219,7 +247,7 @@ class Channel:
             request.maybe_applied |= request.is_sent
             # `_OTHERS_MAX` limits the other requests.
             request.needs_brake = bool(request.wait)
-            request.is_sent, request.first_sent_at = False, None
+            request.is_sent, request.first_sent_at, request.leaderless_shard = False, None, None
         self.waits = {request for request in self._open if request.wait}
         self._queue = deque(request for request in self._open if not request.is_urgent)
         self._urgent = deque(request for request in self._open if request.is_urgent)
@@ -238,8 +266,12 @@ class Channel:
         return self._urgent if request.is_urgent else self._queue
 
     def _take_next(self) -> Request | None:
-        queue = self._urgent or self._queue
-        return queue.popleft() if queue and len(self._sent) < _OTHERS_MAX + len(self.waits) else None
+        room = _OTHERS_MAX + len(self.waits) - len(self._sent)
+        if self._urgent and room + _SPARE_RENEWALS_MAX > 0:
+            return self._urgent.popleft()
+        if room <= 0:
+            return None
+        return self._leaderless.take() or (self._queue.popleft() if self._queue else None)
 
     def _brake(self, request: Request, now: float) -> bool:
         """Returns whether it has paused the request."""
@@ -269,6 +301,7 @@ class Channel:
                 return None
         self._correlation += 1
         self._sent[self._correlation] = request
+        self._leaderless.note_sent(request)
         request.begin_attempt(now)
         if request.words[0] == b"FETCH":
             self.patience = _CONSUMER_PATIENCE
@@ -283,7 +316,7 @@ class Channel:
             return
         words = [b"OPEN", b"%d" % shard] if session.id is None else [b"RESUME", b"%d" % session.id]
         request = Request([b"SESSION", *words], Resend.READ)
-        request.is_urgent, session.opening = True, request
+        request.is_urgent, request.shard, session.opening = True, shard, request
         request.on_done = lambda _: self._on_session_reply(session, request)
         self.submit(request)
 
@@ -339,25 +372,43 @@ class Channel:
         now = clock()
         self._last_refusal = str(error)
         self._pause(request, error, now + backoff(request.refusals))
+        if not (request.wait or request.is_urgent):
+            request.leaderless_shard = leaderless_shard(str(error))
         # A wait that a change of leader has ended says nothing about this node.
         if request.wait and (request.refusals == 1 or now - request.sent_at > 3 * _PATIENCE):
             request.first_sent_at = now
         if error.code != "BUSY":
-            self._leave_if_stuck(request, now)
+            self._check_if_stuck(request, now, error)
 
-    def _leave_if_down(self, refusal: RefusedError) -> None:
+    def _check_if_down(self, request: Request, refusal: RefusedError) -> None:
         """Counts the time across requests, because each may have a limit below the patience."""
         if self._down_since is None:
             self._down_since = clock()
-        elif clock() - self._down_since > self.patience:
-            self._connection.wire_failed(UnavailableError(str(refusal)))
+        else:
+            self._check_node(request, clock() - self._down_since - self.patience, refusal)
 
-    def _leave_if_stuck(self, request: Request, now: float) -> None:
+    def _check_if_stuck(self, request: Request, now: float, refusal: RefusedError | None = None) -> None:
         if request.first_sent_at is None:
             return
         late = now - max(request.first_sent_at, self._connection.transferred_at) - self.patience
-        if late > 0 and late > self.upload_time():
-            self._connection.wire_failed(UnavailableError(self._last_refusal or "no reply from the leader"))
+        if late > -_CHECK_EARLY_BY:
+            self._check_node(request, late - self.upload_time(), refusal)
+
+    def _check_node(self, request: Request, late: float, refusal: RefusedError | None) -> None:
+        """`late` is the time since the patience with this request has ended, or negative before."""
+        if refusal and refusal.code == "CLUSTERDOWN" and not has_cause(refusal, "no_leader"):
+            # The node itself says that it serves no more, as during its removal.
+            if late > 0:
+                self._connection.wire_failed(UnavailableError(str(refusal)))
+        elif late > -_CHECK_EARLY_BY:
+            shard = leaderless_shard(str(refusal or request.last_refusal))
+            if shard is None:
+                shard = request.shard or shard_of(request.name or name_in(request.words), self.shards)
+            self._check.begin(self.turn, shard)
+
+    def _end_check(self) -> None:
+        self._check.cancel()
+        self._questions.clear()
 
     def _fail(self, request: Request, error: Error) -> None:
         if not request.is_done:
@@ -412,11 +463,14 @@ class Channel:
                 self._alarm.set(until)
             else:
                 del self._paused[request]
-                self._queue_of(request).appendleft(request)
+                if request.leaderless_shard is None:
+                    self._queue_of(request).appendleft(request)
+                else:
+                    self._leaderless.add(request.leaderless_shard, request)
         for request in [request for request in self._open if request.on_done]:
             self._alarm.set(now + _SWEEP_INTERVAL)
             if now >= request.deadline:
                 self.expire(request)
             elif request.is_urgent and request.is_sent and not request.is_done:
-                self._leave_if_stuck(request, now)
+                self._check_if_stuck(request, now)
         self.flush()

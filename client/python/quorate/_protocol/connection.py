@@ -46,9 +46,6 @@ class _NoDatabasesError(RefusedError):
 class User(Protocol):
     """The sender of requests."""
 
-    patience: float
-    """How long the node may have no leader."""
-
     def flush(self) -> None:
         """The connection has room for frames."""
 
@@ -59,6 +56,9 @@ class User(Protocol):
 
     def on_no_node(self, refusal: RefusedError | None) -> None:
         """Each node was tried in vain. `refusal` is set if waiting cannot help."""
+
+    def on_not_ready(self, refusal: RefusedError, duration: float) -> None:
+        """The node has answered each READY of so many seconds with such a refusal."""
 
     def needs_node(self) -> bool: ...
 
@@ -197,6 +197,9 @@ class Connection:
         self._user.flush()
 
     def wire_failed(self, error: Error) -> None:
+        self.leave(self._turn + 1, error)
+
+    def leave(self, next_turn: int, error: Error) -> None:
         if self._wire is None:
             return
         address, was_ready = self.address, self.is_ready
@@ -204,11 +207,11 @@ class Connection:
         self._wire.discard_unsent()
         self.close()
         self._troubles[address] = str(error)
-        self._turn += 1
+        lost_turn, self._turn = self._turn, next_turn
         if was_ready:
             log.info("lost the connection to %s: %s", address, error)
             # The lost node is left out, because it may lead and still fail this client.
-            self._nodes_to_search = len(self._url.addresses) - 1
+            self._nodes_to_search = (lost_turn - next_turn) % len(self._url.addresses)
             self._pause()
             self._user.on_lost(f"{address}: {error}")
         else:
@@ -258,8 +261,8 @@ class Connection:
             self._is_pinging = False
             is_leaderless = has_cause(reply, "no_leader")
             self._leaderless_pings = self._leaderless_pings + 1 if is_leaderless else 0
-            if self._leaderless_pings * _PING_AFTER >= self._user.patience and len(self._url.addresses) > 1:
-                self.wire_failed(UnavailableError(str(reply)))
+            if is_leaderless:
+                self._user.on_not_ready(reply, self._leaderless_pings * _PING_AFTER)
         elif isinstance(reply, RefusedError):
             self._on_refusal(self._greeting_error(reply))
         elif len(self._greeting) > 1:

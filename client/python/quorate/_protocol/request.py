@@ -29,7 +29,7 @@ class Request:
 
     deadline = math.inf
     is_urgent = False
-    """A renewal: it passes the queue, and the channel leaves a node that does not answer it."""
+    """A renewal: it passes the queue, and the channel checks a node that does not answer it."""
     wait_max = math.inf
     """The longest wait of one attempt. The next attempt replaces it before it ends."""
     is_probe = False
@@ -58,6 +58,8 @@ class Request:
     refusals = 0
     last_refusal = ""
     """The reason why it has to be tried again."""
+    leaderless_shard: int | None = None
+    """The shard that had no leader for the last attempt. Waits and renewals do not set it."""
     wait_until: float | None = None
     shard = 0
     session_id: int | None = None

@@ -11,25 +11,32 @@ import type { QuorateError } from "../errors.js";
 import { Brake } from "./brake.js";
 import { backoff, Connection, isNotExecuted, type User } from "./connection.js";
 import { Fifo } from "./fifo.js";
-import { type Frame, FrameWriter, PUSH, type RawReply, type Stamp } from "./frames.js";
+import { type Frame, FrameWriter, PUSH, type RawReply, type Stamp, type Word } from "./frames.js";
+import { Leaderless, leaderlessShard } from "./leaderless.js";
+import { NodeCheck, type OwnNode } from "./node-check.js";
 import type { Alarm, Host } from "./ports.js";
 import { Request } from "./request.js";
-import { shardOf } from "./routing.js";
+import { nameIn, shardOf } from "./routing.js";
 import { Session } from "./session.js";
 import type { Url } from "./url.js";
 
 // A node executes 1,024 requests of a connection at a time, of which 512 may wait.
 const WAITS_MAX = 448;
 const OTHERS_MAX = 448;
+// Renewals have these further places, so that refused calls cannot make a lease end.
+const SPARE_RENEWALS_MAX = 64;
 const BATCH_BYTES = 64 << 10;
 // A node that is cut off from the others still answers PING.
 const PATIENCE_MS = 3000;
 // Messages end with their connection, so a consumer must outlast also an election on slow links.
 const CONSUMER_PATIENCE_MS = 6000;
+// The check of a node takes a second and begins at a refusal, so it begins before the patience ends.
+const CHECK_EARLY_BY_MS = 1500;
 const UPLOAD_BYTES_PER_MS = 16;
 const UPLOAD_MAX_MS = 15_000;
 // A sweep looks at all requests, so it must not run for each of them.
 const SWEEP_PAUSE_MS = 10;
+const CHECK_AGAIN_AFTER_MS = 500;
 // These say only that the last attempt had no effect. Rights and memory may have changed.
 const DEPENDS_ON_TIME = new Set(["OOM", "NOAUTH", "NOPERM"]);
 
@@ -38,13 +45,15 @@ export interface Listener {
   onDisconnect(why: string): void;
 }
 
-export class Channel implements User {
+export class Channel implements User, OwnNode {
   /** The number of shards, which the first session reveals. */
   shards = 1;
   readonly #host: Host;
   readonly #database: number;
   readonly #listener: Listener;
   readonly #connection: Connection;
+  readonly #check: NodeCheck;
+  readonly #questions = new Map<number, (reply: RawReply) => void>();
   readonly #alarm: Alarm;
   readonly #waitBrake: Brake;
   readonly #callBrake = new Brake();
@@ -55,6 +64,7 @@ export class Channel implements User {
   readonly #urgent = new Fifo<Request>();
   readonly #again = new Fifo<Request>();
   readonly #fresh = new Fifo<Request>();
+  readonly #leaderless = new Leaderless();
   readonly #paused = new Map<Request, number>();
   readonly #sent = new Map<number, Request>();
   readonly #sessions = new Map<number, Session>();
@@ -74,6 +84,7 @@ export class Channel implements User {
     this.#database = url.database;
     this.#listener = listener;
     this.#connection = new Connection(url, host, this);
+    this.#check = new NodeCheck(url, host, this);
     this.#alarm = host.alarm(() => this.#sweep());
   }
 
@@ -94,6 +105,7 @@ export class Channel implements User {
   moveTo(index: number): void {
     for (const session of this.#sessions.values()) session.isOpen = false;
     this.#cancels.clear();
+    this.#endCheck();
     this.#connection.moveTo(index);
   }
 
@@ -141,6 +153,7 @@ export class Channel implements User {
 
   close(): void {
     this.closeSessions();
+    this.#endCheck();
     this.#connection.close(true);
     this.#failAll(new ClosedError());
     for (const request of this.#sent.values()) request.onSettled?.(false);
@@ -157,7 +170,17 @@ export class Channel implements User {
 
   onNotReady(refusal: RefusedError, duration: number): void {
     this.#lastRefusal = refusal.message;
-    if (duration >= this.#patience) this.#leaveNode();
+    if (duration >= this.#patience - CHECK_EARLY_BY_MS) this.#check.begin(this.turn, 0);
+  }
+
+  ask(words: Word[], onReply: (reply: RawReply) => void): void {
+    this.#questions.set(++this.#correlation, onReply);
+    this.#writer.add(this.#correlation, words);
+    this.#connection.write(this.#writer.take());
+  }
+
+  leave(turn: number, why: string): void {
+    this.#connection.leave(turn, new UnavailableError(why));
   }
 
   /** A write into a dead connection may stay in doubt, so SESSION RESUME goes first. */
@@ -175,7 +198,7 @@ export class Channel implements User {
   }
 
   onRoom(): void {
-    if (this.#isFlushDue || this.#queued() === 0) return;
+    if (this.#isFlushDue || (this.#queued() === 0 && this.#leaderless.isEmpty)) return;
     this.#isFlushDue = true;
     this.#host.defer(this.#flush);
   }
@@ -187,9 +210,12 @@ export class Channel implements User {
       // Below feature level 3, the wait goes on.
       if (reply instanceof RefusedError) this.#cancels.get(correlation)?.onSettled?.(false);
       this.#cancels.delete(correlation);
-      return;
+      const onReply = this.#questions.get(correlation);
+      this.#questions.delete(correlation);
+      return onReply?.(reply);
     }
     this.#sent.delete(correlation);
+    this.#leaderless.noteReply(request);
     if (correlation !== request.correlation) {
       // If a replaced LOCK was granted, the last attempt returns the same token.
       if (reply !== null && !(reply instanceof RefusedError)) request.replaceAt = Infinity;
@@ -210,13 +236,15 @@ export class Channel implements User {
     if (!(reply instanceof RefusedError)) {
       this.#downSince = undefined;
     } else if (reply.code === "CLUSTERDOWN" && !request.wait && this.#connection.isReady) {
-      this.#leaveIfDown(reply);
+      this.#checkIfDown(request, reply);
     }
   }
 
   onLost(why: string): void {
     this.#downSince = undefined;
     for (const request of this.#sent.values()) request.onSettled?.(false);
+    this.#endCheck();
+    this.#leaderless.clear();
     this.#sent.clear();
     this.#cancels.clear();
     this.#patience = PATIENCE_MS;
@@ -232,6 +260,7 @@ export class Channel implements User {
       request.maybeApplied ||= request.isSent;
       request.isSent = false;
       request.firstSentAt = Infinity;
+      request.leaderlessShard = undefined;
       // `OTHERS_MAX` limits the other requests.
       request.needsBrake = request.wait > 0;
       if (request.wait) this.#waits.add(request);
@@ -257,7 +286,8 @@ export class Channel implements User {
   }
 
   #requeue(request: Request): void {
-    (request.isUrgent ? this.#urgent : this.#again).push(request);
+    if (request.leaderlessShard !== undefined) this.#leaderless.add(request.leaderlessShard, request);
+    else (request.isUrgent ? this.#urgent : this.#again).push(request);
     this.onRoom();
   }
 
@@ -265,8 +295,8 @@ export class Channel implements User {
     const now = this.#host.now();
     this.#connection.noticeThaw(now);
     while (this.#connection.hasRoom) {
-      while (this.#writer.length < BATCH_BYTES && this.#sent.size < OTHERS_MAX + this.#waits.size) {
-        const request = this.#urgent.shift() ?? this.#again.shift() ?? this.#fresh.shift();
+      while (this.#writer.length < BATCH_BYTES) {
+        const request = this.#takeNext();
         if (!request) break;
         if (!request.isDone && !this.#brake(request, now)) this.#attempt(request, now);
       }
@@ -275,6 +305,13 @@ export class Channel implements User {
     }
     this.#isFlushDue = false;
   };
+
+  #takeNext(): Request | undefined {
+    const room = OTHERS_MAX + this.#waits.size - this.#sent.size;
+    if (this.#urgent.length > 0 && room + SPARE_RENEWALS_MAX > 0) return this.#urgent.shift();
+    if (room <= 0) return undefined;
+    return this.#leaderless.take() ?? this.#again.shift() ?? this.#fresh.shift();
+  }
 
   /** Returns whether it has paused the request. */
   #brake(request: Request, now: number): boolean {
@@ -292,10 +329,11 @@ export class Channel implements User {
     if (request.resend === "session" && !stamp) return;
     this.#sent.set(++this.#correlation, request);
     request.correlation = this.#correlation;
+    this.#leaderless.noteSent(request);
     request.beginAttempt(now);
     if (request.wait) this.#alarm.set(request.replaceAt);
     if (request.words[0] === "FETCH") this.#patience = CONSUMER_PATIENCE_MS;
-    if (request.isUrgent) this.#alarm.set(request.firstSentAt + PATIENCE_MS);
+    if (request.isUrgent) this.#alarm.set(request.firstSentAt + PATIENCE_MS - CHECK_EARLY_BY_MS);
     // Only a node that has accepted SELECT is certain to know this field.
     const database = this.#database && request.usesDatabase0 ? 0 : undefined;
     this.#writer.add(this.#correlation, request.words, stamp, 0, database);
@@ -322,6 +360,7 @@ export class Channel implements User {
     const words = session.id === undefined ? ["OPEN", String(shard)] : ["RESUME", String(session.id)];
     const request = new Request(["SESSION", ...words], "read");
     request.isUrgent = session.isOpening = true;
+    request.shard = shard;
     request.onDone = () => this.#onSessionReply(session, request);
     this.submit(request);
   }
@@ -374,22 +413,37 @@ export class Channel implements User {
     const now = this.#host.now();
     this.#lastRefusal = error.message;
     this.#pause(request, error, now + backoff(request.refusals));
+    if (!request.wait && !request.isUrgent) request.leaderlessShard = leaderlessShard(error.message);
     // A wait that a change of leader has ended says nothing about this node. READY does.
     if (request.wait && (request.refusals === 1 || now - request.sentAt > 3 * PATIENCE_MS)) {
       request.firstSentAt = now;
     }
-    if (error.code !== "BUSY" && now >= request.firstSentAt + this.#patience) this.#leaveNode();
+    if (error.code !== "BUSY") this.#checkNode(request, now - request.firstSentAt - this.#patience, error);
   }
 
   /** Counts the time across requests, because each may have a limit below the patience. */
-  #leaveIfDown(refusal: RefusedError): void {
+  #checkIfDown(request: Request, refusal: RefusedError): void {
     const now = this.#host.now();
     this.#downSince ??= now;
-    this.onNotReady(refusal, now - this.#downSince);
+    this.#lastRefusal = refusal.message;
+    this.#checkNode(request, now - this.#downSince - this.#patience, refusal);
   }
 
-  #leaveNode(): void {
-    this.#connection.wireFailed(new UnavailableError(this.#lastRefusal || "no reply from the leader"));
+  /** `late` is the time since the patience with this request has ended, or negative before. */
+  #checkNode(request: Request, late: number, refusal?: RefusedError): void {
+    if (refusal?.code === "CLUSTERDOWN" && !hasCause(refusal, "no_leader")) {
+      // The node itself says that it serves no more, as during its removal.
+      if (late >= 0) this.#connection.wireFailed(new UnavailableError(refusal.message));
+    } else if (late >= -CHECK_EARLY_BY_MS) {
+      const named = leaderlessShard(refusal?.message ?? request.lastRefusal);
+      const shard = named ?? (request.shard || shardOf(request.name || nameIn(request.words), this.shards));
+      this.#check.begin(this.turn, shard);
+    }
+  }
+
+  #endCheck(): void {
+    this.#check.cancel();
+    this.#questions.clear();
   }
 
   #trouble(request: Request): string {
@@ -425,7 +479,7 @@ export class Channel implements User {
     request.onDone?.(request);
   }
 
-  /** Ends pauses and the requests whose time is over, and leaves a node that is stuck. */
+  /** Ends pauses and the requests whose time is over, and checks a node that is stuck. */
   #sweep(): void {
     const now = this.#host.now();
     let next = Infinity;
@@ -440,19 +494,22 @@ export class Channel implements User {
     const patience = this.#patience + this.uploadTime();
     for (const request of this.#open) {
       const quietSince = Math.max(request.firstSentAt, this.#connection.transferredAt);
-      const stuckAt = request.isUrgent && request.isSent ? quietSince + patience : Infinity;
+      let checkAt = request.isUrgent && request.isSent ? quietSince + patience - CHECK_EARLY_BY_MS : Infinity;
       if (now >= request.deadline) {
         this.#fail(request, new UnavailableError(`the time limit was reached; ${this.#trouble(request)}`));
         continue;
       }
-      if (now >= stuckAt) this.#leaveNode();
+      if (now >= checkAt) {
+        this.#checkNode(request, 0);
+        checkAt = now + CHECK_AGAIN_AFTER_MS;
+      }
       if (request.isSent && now >= request.replaceAt) {
         request.maybeApplied = true;
         request.refusals = 0;
         this.#attempt(request, now);
         this.#connection.write(this.#writer.take());
       }
-      next = Math.min(next, request.deadline, stuckAt, request.isSent ? request.replaceAt : Infinity);
+      next = Math.min(next, request.deadline, checkAt, request.isSent ? request.replaceAt : Infinity);
     }
     this.#alarm.set(Math.max(next, now + SWEEP_PAUSE_MS));
   }

@@ -213,14 +213,20 @@ export class Connection implements Receiver {
   }
 
   wireFailed(error: QuorateError): void {
+    this.leave(this.#turn + 1, error);
+  }
+
+  leave(nextTurn: number, error: QuorateError): void {
     if (!this.#wire) return;
     const { address, isReady } = this;
     this.close(false);
     this.#troubles.set(address.label, error.message);
-    this.#turn++;
+    const size = this.#url.addresses.length;
+    const passed = (nextTurn - this.#turn - 1) % size;
+    this.#turn = nextTurn;
     if (isReady) {
       // The lost node is left out, because it may lead and still fail this client.
-      this.#nodesToSearch = this.#url.addresses.length - 1;
+      this.#nodesToSearch = size - 1 - passed;
       this.#pause();
       this.#user.onLost(`${address.label}: ${error.message}`);
     } else if (this.#round.push(error) === this.#url.addresses.length) {

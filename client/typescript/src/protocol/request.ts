@@ -31,7 +31,7 @@ export class Request {
   /** One attempt of a LOCK waits at most so long. The next one replaces it in time. */
   attemptWait = Infinity;
   deadline = Infinity;
-  /** A renewal: it passes the queue, and the channel leaves a node that does not answer it. */
+  /** A renewal: it passes the queue, and the channel checks a node that does not answer it. */
   isUrgent = false;
   /** It fails as soon as each node was tried in vain. */
   isProbe = false;
@@ -65,6 +65,8 @@ export class Request {
   refusals = 0;
   /** The reason why it has to be tried again. */
   lastRefusal = "";
+  /** The shard that had no leader for the last attempt. Waits and renewals do not set it. */
+  leaderlessShard: number | undefined;
   shard = 0;
   sessionId: number | bigint | undefined;
   /** The sequence number in its session, or 0. */
