@@ -109,7 +109,7 @@ _HEADER_BYTES = 24
 _BYTES_OF_FLAGS = {1: 24, 2: 8, 4: 1}
 # Rust sends an opcode in place of the name of a command.
 _NAMES_OF_OPCODES = {17: ["FETCH"], 78: ["PING"], 130: ["READY"]}
-_ERROR_CODES = {"ERR": 0, "BUSY": 3, "OOM": 16}
+_ERROR_CODES = {"ERR": 0, "CLUSTERDOWN": 1, "BUSY": 3, "OOM": 16}
 
 
 class _FrameProxy(Proxy):

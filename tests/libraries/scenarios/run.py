@@ -19,6 +19,7 @@ from scenarios import (
     FOR_SECURE_CLUSTERS,
     FOR_THE_EXTRA_CLUSTER,
     FOR_THE_IDLE_CLUSTER,
+    FOR_THE_LARGE_CLUSTER,
     LEFT_OUT,
     NEED_AN_IDLE_MACHINE,
 )
@@ -115,6 +116,7 @@ def play_all(server: str, clients: dict[str, list[str]], shard_counts: list[int]
         for shards in shard_counts
     ]
     plans += [(FOR_THE_EXTRA_CLUSTER, {"has_peer_proxies": True}), (FOR_THE_IDLE_CLUSTER, {})]
+    plans += [(FOR_THE_LARGE_CLUSTER, {"size": 5, "shards": 5, "is_secure": True, "has_peer_proxies": True})]
     series: dict[Cluster, list[Scenario]] = {}
     with ExitStack() as cleanup:
         cleanup.callback(release_ports)
@@ -130,6 +132,7 @@ def play_all(server: str, clients: dict[str, list[str]], shard_counts: list[int]
 
 def main() -> int:
     known = FOR_ALL_CLUSTERS + FOR_SECURE_CLUSTERS + FOR_THE_EXTRA_CLUSTER + FOR_THE_IDLE_CLUSTER
+    known += FOR_THE_LARGE_CLUSTER
     names = [scenario.__name__ for scenario in known]
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument(

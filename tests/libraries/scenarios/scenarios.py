@@ -10,6 +10,7 @@ from arguments import arguments, long_delays
 from deploy import deploy
 from driver import RUST_TASKS, Driver
 from load import Load
+from lost_shards import lost_first_shard, lost_shard, unreached_shard
 from named_jobs import named_jobs
 from nodes import Node, at_once, fields, poll
 from orders import orders
@@ -199,6 +200,8 @@ FOR_THE_EXTRA_CLUSTER: list[Scenario] = [
     wait_scenarios.observer_cut_off,
 ]
 """These need proxies or nodes of their own, or would delay the others for long."""
+FOR_THE_LARGE_CLUSTER: list[Scenario] = [lost_shard, lost_first_shard, unreached_shard]
+"""Five nodes, so that one shard can lose its majority."""
 FOR_THE_IDLE_CLUSTER: list[Scenario] = [frozen_client]
 """This only waits."""
 LEFT_OUT: dict[str, list[Scenario]] = {
@@ -210,6 +213,7 @@ LEFT_OUT: dict[str, list[Scenario]] = {
         frozen_client,
         silent_first_node,
         first_node_cut_off,
+        unreached_shard,
         refusal_scenarios.refused_crowd,
         wait_scenarios.frozen_candidates,
         wait_scenarios.members_return,

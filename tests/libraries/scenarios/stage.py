@@ -48,7 +48,10 @@ class Stage:
 
     def with_own_node(self, *flags: str) -> "Stage":
         """Returns a stage with a new cluster of one node, which has these settings."""
-        cluster = Cluster(self.leader.command[0], *flags, size=1)
+        return self.with_own_cluster(*flags, size=1, shards=1)
+
+    def with_own_cluster(self, *flags: str, size: int, shards: int) -> "Stage":
+        cluster = Cluster(self.leader.command[0], *flags, size=size, shards=shards)
         self._cleanup.callback(cluster.close)
         if not any(flag.startswith("--max-feature-level") for flag in flags):
             cluster.wait_for_tasks()
