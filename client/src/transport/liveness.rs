@@ -86,7 +86,7 @@ impl Liveness<'_> {
     /// Returns when requests or subscriptions need a leader that the node lacks, while another node
     /// serves clients. The node itself would hold each wait for 10 s, and keep the connection open.
     pub(super) async fn cut_off(&self, addresses: &[String], subscribers: &Subscribers) -> io::Error {
-        for other in self.others(addresses) {
+        for other in addresses.iter().filter(|other| *other != self.address).cycle() {
             sleep(self.silence / 3).await;
             let needs_leader = self.multiplexer.take_need_for_leader() || subscribers.has_subscriptions();
             if needs_leader
@@ -110,12 +110,16 @@ impl Liveness<'_> {
         addresses: &[String],
         mut suspected: mpsc::Receiver<ShardId>,
     ) -> io::Error {
-        for other in self.others(addresses) {
+        // A single address may stand for several nodes.
+        for other in addresses.iter().filter(|other| *other != self.address || addresses.len() == 1).cycle() {
             let Some(shard) = suspected.recv().await else { break };
             let is_served = self.serves_shard(other, shard).await.is_some();
             sleep(CONFIRM_AFTER).await;
             if !is_served {
                 continue;
+            }
+            if self.lacks_leader().await {
+                return io::Error::other(format!("the node reaches no leader, but {other} does"));
             }
             let Some(reply) = self.ask_session(open_words(shard)).await else { continue };
             if let Some(failure) = reply.failure() {
@@ -126,11 +130,6 @@ impl Liveness<'_> {
             }
         }
         std::future::pending().await
-    }
-
-    /// Returns the other addresses, again and again. A single one may stand for several nodes.
-    fn others<'b>(&self, addresses: &'b [String]) -> impl Iterator<Item = &'b String> {
-        addresses.iter().filter(move |other| *other != self.address || addresses.len() == 1).cycle()
     }
 
     /// Returns `Some` if the node is ready, and opens a session in the shard.

@@ -364,16 +364,13 @@ async fn an_observer_leaves_a_node_that_reaches_no_leader() {
     peer.serve("GETV k", state(Reply::Nil, 0));
     refuse_until_closed(peer, down());
     // The client first asks whether its only address also stands for a node that is ready.
-    let (mut next, first) = loop {
-        let mut peer = Peer::accept(&listener);
-        let (line, request) = peer.receive();
-        if line != "READY" {
-            break (peer, (line, request));
-        }
-        peer.reply(&request, Reply::OK);
-    };
-    let second = next.receive();
-    for (line, request) in [first, second] {
+    let mut probe = Peer::accept(&listener);
+    probe.serve("READY", Reply::OK);
+    probe.serve("SESSION OPEN 0", opened(704, 1));
+    probe.serve("SESSION CLOSE 704", Reply::OK);
+    let mut next = Peer::accept(&listener);
+    for _ in 0..2 {
+        let (line, request) = next.receive();
         let is_read = line.starts_with("GETV k AFTER 0 WAIT ");
         next.reply(&request, if is_read { state(Reply::text("v"), 7) } else { Reply::Int(640) });
     }
