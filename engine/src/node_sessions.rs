@@ -128,11 +128,11 @@ impl NodeSessions {
         &mut self.users
     }
 
-    /// Returns true if the node has an open session in every shard where it needs one, and a valid
-    /// copy of the users.
+    /// Returns true if the node has its session in shard 0, and a valid copy of the users. Other
+    /// shards do not count, or the loss of one would take every node out of its load balancer.
     #[must_use]
-    pub(crate) fn are_open(&self) -> bool {
-        self.sessions.values().all(|session| matches!(session, Session::Live { .. }))
+    pub(crate) fn is_first_open(&self) -> bool {
+        matches!(self.sessions.get(&ShardId::FIRST), Some(Session::Live { .. }))
             && self.users.valid_until() > 0
     }
 
