@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::dial::Socket;
-use super::multiplexer::Multiplexer;
+use super::multiplexer::{CONFIRM_AFTER, Multiplexer};
 use super::request::{Request, RetryPolicy};
 use super::subscribers::Subscribers;
 
@@ -27,8 +27,6 @@ use super::subscribers::Subscribers;
 const UPLOAD_MIN_BYTES_PER_SECOND: usize = 16 << 10;
 /// The time for a reply is counted in steps, so that a pause of this process uses up only one.
 const STEPS: u32 = 4;
-/// After an election, one node learns of the leader before the other.
-pub(super) const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 /// A probe for a shard needs a write, which may take longer than `Options::silence`.
 const PROBE_WITHIN_MIN: Duration = Duration::from_secs(3);
 

@@ -3,7 +3,8 @@
 //! A request passes these layers, each of which knows only those below it:
 //!
 //! 1. `multi_shard_writes` splits a write by shard.
-//! 2. `retries` applies the time limit, and repeats the request after an error if that is safe. Each
+//! 2. `retries` applies the time limit, and repeats the request after an error if that is safe.
+//! Each
 //!    attempt needs one of the `places`.
 //! 3. `multiplexer` keeps it pending until its reply arrives, also across reconnects.
 //!

@@ -19,13 +19,14 @@ use tokio::time::sleep;
 use super::backoff::Backoff;
 use super::connection_error::ConnectionError;
 use super::connection_state::ConnectionState;
-use super::liveness::CONFIRM_AFTER;
 use super::pending_requests::{Call, EarlierAttempts, Outcome, PendingRequests};
 use super::per_shard::PerShard;
 use super::request::{Request, RetryPolicy};
 use crate::clock::{now, wall_time};
 use crate::error::Error;
 
+/// After an election, one node learns of the leader before the other.
+pub(super) const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 /// The maximum number of times that a node may reject the command SESSION, which opens a client
 /// session. After that, the client looks for another node.
 const SESSION_REFUSALS_MAX: u32 = 4;

@@ -23,9 +23,9 @@
 //! ```
 //!
 //! Invariants:
-//! - A node's lease is at most the rest of the leader lease, which ends by every clock before another
-//!   node can lead. So when a new leader starts, no node uses a cached key from the former leader,
-//!   and the new leader has nothing to invalidate.
+//! - A node's lease is at most the rest of the leader lease, which ends by every clock before
+//!   another node can lead. So when a new leader starts, no node uses a cached key from the former
+//!   leader, and the new leader has nothing to invalidate.
 //! - A write of a key is proposed only when every other node has dropped its copy of the key, or
 //!   the lease of that node has ended. From the arrival of the write until it is applied or known
 //!   to be lost, the key is *closed*: no node gets a grant for it.

@@ -4,8 +4,8 @@
 //! ```text
 //!  leader    sent s ─────┬──────────────── LEASE ───────────────▶ s + LEASE
 //!                        ▼ received             ▲ s comes back
-//!  replica               ├────────── vote lockout: ELECTION_TIMEOUT ─────────▶ votes for no other replica
-//! ```
+//!  replica               ├────────── vote lockout: ELECTION_TIMEOUT ─────────▶ votes for no other
+//! replica ```
 //!
 //! Every heartbeat and append contains the time `s` at which the leader sent it, by the clock of
 //! the leader. When a replica receives it, its vote lockout starts: it votes for no other replica
@@ -194,8 +194,8 @@ impl LeaderLease {
         self.given_up && self.term == term
     }
 
-    /// Returns true if the vote lockouts of the voters last as long as every lease from before their
-    /// last change.
+    /// Returns true if the vote lockouts of the voters last as long as every lease from before
+    /// their last change.
     pub(super) fn is_respected_by(&self, own: Promise, me: Replica, conf: &Configuration) -> bool {
         own.sent_us.max(self.end(own, me, conf)) >= self.former_leases_until
     }

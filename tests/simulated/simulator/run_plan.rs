@@ -277,7 +277,8 @@ impl Plan {
             _ => {}
         }
         if self.wrong_clock.is_none() && !self.stopping_clocks && Rng::new(self.seed, 63).chance(500) {
-            // A node with a slow clock relies on its session for too long, and so on its copy of the users.
+            // A node with a slow clock relies on its session for too long, and so on its copy of
+            // the users.
             (self.rates.are_slewed, self.users) = (true, false);
         }
     }

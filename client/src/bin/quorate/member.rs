@@ -17,9 +17,9 @@ use crate::connection::{Cluster, View};
 use crate::error::{CliError, INTERRUPTED};
 use crate::learner::Learner;
 use crate::output::Screen;
+use crate::placement::is_same_set;
 use crate::presence::{self, Presence};
 use crate::slow_moves::SlowMoves;
-use crate::status::is_same_set;
 use crate::survey::Survey;
 
 /// The interval between two requests for the progress.

@@ -23,6 +23,11 @@ pub(crate) struct Placement {
     pub(crate) silent: BTreeSet<u64>,
 }
 
+/// Returns whether two lists contain the same nodes.
+pub(crate) fn is_same_set(a: &[u64], b: &[u64]) -> bool {
+    a.iter().collect::<BTreeSet<_>>() == b.iter().collect::<BTreeSet<_>>()
+}
+
 fn text_in(map: &Reply, name: &str) -> Option<String> {
     Some(bytes_in(map, name).escape_ascii().to_string()).filter(|text| !text.is_empty())
 }

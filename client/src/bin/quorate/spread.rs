@@ -13,9 +13,9 @@ use crate::learner::view_of_voters;
 use crate::member::POLL_INTERVAL;
 use crate::obstacles::{self, Obstacles};
 use crate::output::{Screen, heading};
+use crate::placement::is_same_set;
 use crate::presence::{self, Presence};
 use crate::slow_moves::SlowMoves;
-use crate::status::is_same_set;
 use crate::survey::Survey;
 
 const MISFIT_CURE: &str = "enlarge that node, or delete data";

@@ -14,6 +14,7 @@ use crate::fields::field;
 use crate::levels::reported_level;
 use crate::node_notes;
 use crate::output::{self, Screen, heading};
+use crate::placement::is_same_set;
 use crate::spread;
 use crate::survey::Survey;
 
@@ -69,11 +70,6 @@ impl Shard {
             "ok".to_owned()
         }
     }
-}
-
-/// Returns whether two lists contain the same nodes.
-pub(crate) fn is_same_set(a: &[u64], b: &[u64]) -> bool {
-    a.iter().collect::<BTreeSet<_>>() == b.iter().collect::<BTreeSet<_>>()
 }
 
 fn numbers(nodes: &[u64]) -> String {

@@ -1,5 +1,5 @@
-//! A job near its limit of entries accepts each message that fits, and no other. It can receive them
-//! all and close its inbox, although these receives exceed the limit.
+//! A job near its limit of entries accepts each message that fits, and no other. It can receive
+//! them all and close its inbox, although these receives exceed the limit.
 
 use std::ops::Range;
 

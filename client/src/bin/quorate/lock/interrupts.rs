@@ -29,7 +29,8 @@ impl Interrupts {
     /// Must be called after each signal, because only a few are buffered.
     pub(super) fn update(&mut self) {
         for signal in self.received.pending() {
-            // On Linux, a positive code means that the kernel has sent the signal, for the terminal.
+            // On Linux, a positive code means that the kernel has sent the signal, for the
+            // terminal.
             self.has_happened |= signal.si_signo == SIGINT || signal.si_code > 0;
         }
     }

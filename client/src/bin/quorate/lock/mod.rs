@@ -98,7 +98,8 @@ async fn supervise(
     let mut signal_codes = BTreeSet::new();
     let status = loop {
         tokio::select! {
-            // A signal may also reach the program, and must be noticed before the end that it causes.
+            // A signal may also reach the program, and must be noticed before the end that it
+            // causes.
             biased;
             signal = signals.next() => {
                 was_signalled |= !program.ignores(signal);

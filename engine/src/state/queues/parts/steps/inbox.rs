@@ -62,8 +62,8 @@ impl Steps {
         Ok(())
     }
 
-    /// Returns true if the new entry of a QWAIT may exceed the limits of its job. A job must be able
-    /// to receive each message that it has accepted.
+    /// Returns true if the new entry of a QWAIT may exceed the limits of its job. A job must be
+    /// able to receive each message that it has accepted.
     pub(crate) fn may_exceed_limits(&self, level: FeatureLevel, job: JobKey, awaited: &Awaited) -> bool {
         if !level.has(LevelChange::MessagesReceivable) || self.bug.is(Bug::FullJobCannotReceive) {
             return false;
