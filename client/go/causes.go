@@ -155,4 +155,6 @@ var unknownToOldNodes = []levelRule{
 	{7, regexp.MustCompile(`^unknown command 'QREOPEN'`)},
 	{7, regexp.MustCompile(`^syntax error: unexpected argument 'CLOSE'; usage: QWAIT`)},
 	{7, regexp.MustCompile(`^syntax error: unknown option 'CLOSE'; usage: QWAIT`)},
+	{8, regexp.MustCompile(`^syntax error: unknown option 'DEADTTL'; usage: QSET`)},
+	{8, regexp.MustCompile(`^syntax error: unknown option 'MAXCRASHES'; usage: QSET`)},
 }

@@ -365,6 +365,20 @@ bugs! {
     SuspectsShareConnection,
     /// A suspect holds back other messages for as long as its handler runs.
     SuspectHoldsForever,
+    /// A crash excuses a job only for the jobs that its worker got after it.
+    EarlierJobsNotSuspected,
+    /// An isolated job goes to a worker that still has other jobs.
+    IsolatedJoinsOthers,
+    /// An isolated job waits for an idle worker, but busy ones go on getting other jobs.
+    BusyWorkerNeverReserved,
+    /// MAXCRASHES counts only the crashes that are failures of the job.
+    OnlyBlamedCrashesCount,
+    /// DEADTTL counts from the PUB of a job.
+    DeadTtlCountsFromPub,
+    /// DEADTTL removes a child whose parent exists.
+    DeadChildExpires,
+    /// A dead letter that had to stay at the end of its DEADTTL stays for ever.
+    KeptDeadLetterForgotten,
     /// Every deadline waits until all older ones have taken effect.
     TimersWaitForCrowd,
     /// A LOCK that is sent again searches the whole queue of its lock for a deadlock.

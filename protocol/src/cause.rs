@@ -221,6 +221,13 @@ pub const UNKNOWN_TO_OLD_NODES: &[(FeatureLevel, &[&str])] = &[
             "syntax error: unknown option 'CLOSE'; usage: QWAIT",
         ],
     ),
+    (
+        FeatureLevel(8),
+        &[
+            "syntax error: unknown option 'DEADTTL'; usage: QSET",
+            "syntax error: unknown option 'MAXCRASHES'; usage: QSET",
+        ],
+    ),
 ];
 
 fn begins_with(text: &str, pattern: &str) -> bool {

@@ -243,6 +243,10 @@ pub enum LevelChange {
 
     /// A message needs room only for its own entry, because no limit refuses its receive.
     ReceivesNotReserved,
+    /// QSET has the option MAXCRASHES. A message dies of a crash only if its consumer had no other.
+    CrashesLimited,
+    /// QSET has the option DEADTTL.
+    DeadLettersExpire,
 }
 
 impl LevelChange {
@@ -344,7 +348,7 @@ impl LevelChange {
             | Self::SnapshotsAwaitRoom
             | Self::KeyLimitRaised
             | Self::ShardsSpread => FeatureLevel(7),
-            Self::ReceivesNotReserved => FeatureLevel(8),
+            Self::ReceivesNotReserved | Self::CrashesLimited | Self::DeadLettersExpire => FeatureLevel(8),
         }
     }
 }

@@ -207,6 +207,11 @@ pub const DELAY_MAX: u64 = 400 * 24 * 3600 * 1000;
 pub const MESSAGE_LEASE: u64 = 30_000;
 /// The default number of failures after which a message becomes a dead letter.
 pub const MAX_DELIVER: u32 = 16;
+/// The lowest MAXCRASHES. Below this MAXDELIVER, no failure is excused: such a setting asks for a
+/// dead letter rather than a further attempt.
+pub const FAILURES_EXCUSED_FROM: u32 = 3;
+/// The highest MAXCRASHES.
+pub const MAX_CRASHES_MAX: u32 = 1000;
 /// The time after its delivery for which a suspect keeps other messages from its connection.
 pub const SUSPECT_HOLD: u64 = 10_000;
 /// The default priority of a message.

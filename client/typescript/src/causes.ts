@@ -131,4 +131,6 @@ export const UNKNOWN_TO_OLD_NODES: [number, RegExp][] = [
   [7, /^unknown command 'QREOPEN'/],
   [7, /^syntax error: unexpected argument 'CLOSE'; usage: QWAIT/],
   [7, /^syntax error: unknown option 'CLOSE'; usage: QWAIT/],
+  [8, /^syntax error: unknown option 'DEADTTL'; usage: QSET/],
+  [8, /^syntax error: unknown option 'MAXCRASHES'; usage: QSET/],
 ];

@@ -53,12 +53,15 @@ impl Old {
         Self { state, index, time: 1000, session: SessionId(0) }
     }
 
+    fn conn(&self) -> ConnId {
+        ConnId { node: NodeId(1), session: self.session, conn_number: 1 << 36 | 7 }
+    }
+
     fn apply(&mut self, client: Option<ClientSeq>, work: Work) -> Reply {
         self.index += 1;
         let ctx =
             Ctx { at: LogPos { index: self.index, offset: 0 }, time: self.time, level: FeatureLevel::NEWEST };
-        let conn = ConnId { node: NodeId(1), session: self.session, conn_number: 1 << 36 | 7 };
-        let requester = Requester { conn, request: self.index, client };
+        let requester = Requester { conn: self.conn(), request: self.index, client };
         let mut out = Outcomes::new();
         if self.state.dedup.admit(&requester, ctx.level) == Lookup::Execute {
             self.state.apply(&ctx, &requester, work, &mut out);
@@ -126,6 +129,15 @@ fn full() -> (Old, Vec<u64>) {
     assert_eq!(old.apply(None, Work::Forget(NodeId(3))), Reply::Int(1));
 
     old.session = old.open(1);
+    old.run("QSET crashing MAXCRASHES 3");
+    old.run("QSET crashing.dlq DEADTTL 60000");
+    for _ in 0..2 {
+        old.run("PUB crashing m");
+    }
+    for count in [1, 1, 2] {
+        old.run(&format!("FETCH crashing COUNT {count}"));
+        old.apply(None, Work::CloseConn(old.conn()));
+    }
     let client = ClientId(number(&old.apply(None, Work::OpenUserClient("app".into()))));
     let seq = ClientSeq { client, seq: 1, lowest: 1 };
     assert_eq!(old.run_as(Some(seq), "LOCK a OWNER me"), Reply::Int(1));
@@ -171,6 +183,7 @@ fn full() -> (Old, Vec<u64>) {
     old.run(&format!("PUB flow child PARENT flow {id}@1 child"));
     assert_eq!(old.run(&format!("QWAIT flow {id}@1 SIGNAL go TIMEOUT 9000")), Reply::Nil);
     assert_eq!(old.run(&format!("SET progress 1 EX 60 JOB flow {id}")), Reply::OK);
+    assert_eq!(old.run("FETCH crashing"), Reply::Nil, "the connection is reserved");
     old.apply(None, Work::SetUnreached([(NodeId(1), old.session)].into()));
     let hold = JobHold { begun_max: 1, ..JobHold::default() };
     old.apply(None, Work::HoldJobs(Some(hold.into())));
@@ -200,9 +213,9 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let mut fresh = table_rows(&mut State::new(HERE, &meta(2, &[1])));
     // Some tables have no rows in this test: tables 504, 505, 608, 613, 617, 620, 625, 626, 629,
     // 632, 642 and 645 have rows only while long work is in progress, table 609 only if there are
-    // message files, table 616 only if a consumer has not answered in time, table 619 only if a
-    // waiting message has a duplicate, and table 624 only just after the delivery of a suspect.
-    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 624, 625, 626, 629, 632, 642, 645];
+    // message files, table 616 only if a consumer has not answered in time, and table 619 only
+    // if a waiting message has a duplicate.
+    let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 625, 626, 629, 632, 642, 645];
     for (table, rows) in &before {
         assert!(rows != &fresh[table] || temporary.contains(table), "the test has no rows in table {table}");
     }
@@ -210,10 +223,11 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let after = table_rows(&mut state);
     // A restore keeps these tables unchanged: the feature level, keys, payloads, their times, the
     // ids that publishers gave them, the number of the last topic, reasons, throttles, tenants,
-    // steps, histories, the jobs with keys, the changes of the clock, scripts, and users.
+    // steps, histories, the jobs with keys, the changes of the clock, crashes, the holds of
+    // suspects, the passes over dead letters, scripts, and users.
     for table in [
-        207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 627, 628, 630, 631, 640, 641, 644, 646,
-        701, 801, 802,
+        207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 624, 627, 628, 630, 631, 640, 641, 644,
+        646, 647, 649, 701, 801, 802,
     ]
     .into_iter()
     .chain(411..=425)
@@ -231,7 +245,7 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     assert_eq!((header.index, header.term, header.time), (60 + (1 << 32), 6, 1234));
     assert_eq!(header.conf, founding(HERE, &meta(2, &[1])));
     assert!(state.has_users());
-    assert_eq!(state.queues.len(), 6, "topics with only consumers are removed");
+    assert_eq!(state.queues.len(), 8, "topics with only consumers are removed");
 
     let mut new = Old::new(state, 60 + SKIPPED_INDEXES);
     new.session = new.open(1);

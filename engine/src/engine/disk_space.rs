@@ -91,6 +91,11 @@ impl DiskSpace {
         (self.disk.free_bytes != u64::MAX).then_some(self.disk.free_bytes)
     }
 
+    /// The free space above the reserve. `None` until the server has measured the disk.
+    pub(super) fn spare_bytes(&self) -> Option<u64> {
+        self.free_bytes().map(|_| self.disk.room.spare_bytes.max(0).unsigned_abs())
+    }
+
     pub(super) fn is_full(&self) -> bool {
         self.disk.room.is_full
     }

@@ -79,6 +79,9 @@ pub(super) struct NodeStatus<'a> {
     pub(super) lost: Vec<ShardId>,
     pub(super) is_disk_full: bool,
     pub(super) free_memory_bytes: u64,
+    /// Each is `None` until the server has measured it, or if there is no limit.
+    pub(super) memory_capacity_bytes: Option<u64>,
+    pub(super) disk_spare_bytes: Option<u64>,
     pub(super) capacity_warnings: &'a CapacityWarnings,
     pub(super) usage: &'a NodeUsage,
     pub(super) lists_topics: bool,
@@ -114,6 +117,8 @@ pub(super) fn status(
             ("lag", own.map_or(Reply::Nil, |replica| Reply::int(replica.lag_entries))),
             ("snapshot_bytes", Reply::int(shard.snapshot_report().map_or(0, |report| report.bytes))),
             ("catch_up", health.catch_up(id, shard).map_or(Reply::Nil, catch_up)),
+            ("memory_bytes", Reply::int(shard.footprint().memory_bytes)),
+            ("disk_bytes", Reply::int(shard.footprint().stored_bytes)),
         ])
     };
     let disk_advice = if node.is_disk_full { node.usage.disk_advice() } else { None };
@@ -148,6 +153,12 @@ pub(super) fn status(
         ("disk_advice", disk_advice.map_or(Reply::Nil, Reply::text)),
         ("capacity_warnings", Reply::Array(node.capacity_warnings.texts().map(Reply::text).collect())),
         ("spread_advice", members.spread_advice().map_or(Reply::Nil, Reply::text)),
+        ("memory_capacity_bytes", node.memory_capacity_bytes.map_or(Reply::Nil, Reply::int)),
+        (
+            "memory_free_bytes",
+            node.memory_capacity_bytes.map_or(Reply::Nil, |_| Reply::int(node.free_memory_bytes)),
+        ),
+        ("disk_spare_bytes", node.disk_spare_bytes.map_or(Reply::Nil, Reply::int)),
     ]);
     if node.lists_topics
         && let Reply::Map(fields) = &mut reply

@@ -20,11 +20,12 @@ pub enum DropCause {
     ReplyLimit,
     HistoryLimit,
     HistoryRoom,
+    DeadTtl,
 }
 
 impl DropCause {
     /// Each cause with its label in the metrics.
-    pub const LABELS: [(Self, &str); 13] = [
+    pub const LABELS: [(Self, &str); 14] = [
         (Self::MessageTtl, "message_ttl"),
         (Self::NoGroup, "no_group"),
         (Self::Duplicate, "duplicate"),
@@ -38,6 +39,7 @@ impl DropCause {
         (Self::ReplyLimit, "reply_limit"),
         (Self::HistoryLimit, "history_limit"),
         (Self::HistoryRoom, "history_room"),
+        (Self::DeadTtl, "dead_ttl"),
     ];
 }
 

@@ -63,6 +63,7 @@ pub enum Item {
     Settings {
         topic: Bytes,
         keeps_expired: bool,
+        dead_ttl_ms: Option<u64>,
         encoded: Bytes,
     },
     /// The encoded pause and limits of a group.

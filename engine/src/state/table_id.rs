@@ -133,6 +133,9 @@ table_ids! {
     HashedIds = 644 since NamesHashed,
     HashedIdSweeps = 645 since NamesHashed,
     ClockChanges = 646 since JobsDated,
+    Crashes = 647 since CrashesLimited,
+    WorkerReservations = 648 since CrashesLimited,
+    DeadLetterPasses = 649 since DeadLettersExpire,
 
     Scripts = 701,
 }

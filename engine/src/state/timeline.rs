@@ -46,6 +46,11 @@ impl Timeline {
         self.0.range(..=number).next_back().map(|(_, span)| span.from_ms)
     }
 
+    /// Like `time_of`, but never too early.
+    pub(crate) fn latest_time_of(&self, number: u64) -> Option<u64> {
+        self.0.range(..=number).next_back().map(|(_, span)| span.until_ms)
+    }
+
     /// Notes that a number is issued now. Earlier numbers are forgotten unless `keeps_earlier`.
     pub(crate) fn note(&mut self, ctx: &Ctx, number: u64, keeps_earlier: bool) {
         self.note_with_gaps(ctx, number, keeps_earlier, |_, _| false);

@@ -6,7 +6,8 @@ use super::argument_reader::{Words, failure, job_id, shown, with_advice};
 use super::parsed::{Parsed, op};
 use super::tenants;
 use crate::limits::{
-    FETCH_MAX, HEADER_NAME_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, JOBS_COUNT, MANY_MAX, THROTTLE_MAX,
+    FAILURES_EXCUSED_FROM, FETCH_MAX, HEADER_NAME_MAX, HEADERS_BYTES_MAX, HEADERS_MAX, JOBS_COUNT, MANY_MAX,
+    MAX_CRASHES_MAX, THROTTLE_MAX,
 };
 use crate::op::{
     AwaitJob, DeadLetterRights, GetJob, Headers, JobFilter, JobIds, JobState, JobsPage, OnExpiry, Op, Pause,
@@ -47,6 +48,16 @@ pub(super) fn header(words: &mut Words<'_>, Headers(headers): &mut Headers) -> R
 /// Reads the next word if it is OFF.
 pub(super) fn takes_off(words: &mut Words<'_>) -> bool {
     words.rest.first().is_some_and(|word| word.eq_ignore_ascii_case(b"OFF")) && words.next().is_ok()
+}
+
+/// Returns `None` for OFF.
+pub(super) fn max_crashes(words: &mut Words<'_>) -> Result<Option<u32>, Failure> {
+    if takes_off(words) {
+        return Ok(None);
+    }
+    let advice = "fewer crashes cannot show which job is guilty, and OFF removes the limit";
+    let number = words.number("MAXCRASHES", FAILURES_EXCUSED_FROM.into(), MAX_CRASHES_MAX.into());
+    number.map(|number| u32::try_from(number).ok()).map_err(|error| with_advice(error, advice))
 }
 
 /// Reads the number of QSET RATE or MAXLEASED. Returns `None` for OFF.

@@ -238,6 +238,8 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
         "RESET",
         "HISTORY",
         "ATLEAST",
+        "MAXCRASHES",
+        "DEADTTL",
     ];
     let (mut tenant, mut resets, mut max_len, mut seen) = (None, false, None, 0);
     while let Some(option) = words.option(known, &mut seen)? {
@@ -251,6 +253,9 @@ pub(super) fn queue_set(words: &mut Words<'_>) -> Parsed {
             "TENANT" => tenant = Some(tenants::name_or_all(words)?),
             "HISTORY" => set.history.0 = Some(history::limits(words)?),
             "ATLEAST" => set.at_least.0 = Some(()),
+            "MAXCRASHES" => set.max_crashes.0 = Some(jobs::max_crashes(words)?),
+            "DEADTTL" if jobs::takes_off(words) => set.dead_ttl.0 = Some(None),
+            "DEADTTL" => set.dead_ttl.0 = Some(Some(words.long_millis("DEADTTL", 1)?)),
             "RESET" => resets = true,
             "RATE" => set.throttle.0.get_or_insert_default().rate = Some(jobs::rate(words)?),
             "MAXLEASED" => {

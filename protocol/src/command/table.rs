@@ -576,7 +576,8 @@ pub static TABLE: &[Spec] = &[
         "the number of jobs made ready, including retried children", "O(groups * log n) per job"),
     row!(22 "QSET" -2 WRITE, ONE, Queues, SoleWriter, queues::queue_set,
         "QSET topic [LEASE ms] [MAXDELIVER n] [BACKOFF ms ...] [DLQ topic] [DEDUP ms] [MAXLEN n] [KEYLIMIT n] \
-        [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [ONEXPIRY DROP|DEAD] [HISTORY n ms | HISTORY OFF] [ATLEAST] | \
+        [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [ONEXPIRY DROP|DEAD] [HISTORY n ms | HISTORY OFF] [ATLEAST] \
+        [MAXCRASHES n | MAXCRASHES OFF] [DEADTTL ms | DEADTTL OFF] | \
         QSET topic TENANT name [RESET] [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [MAXLEN n | MAXLEN OFF]",
         "Configures a topic. LEASE is the delivery lease (default 30 s), MAXDELIVER the failures before dead-lettering (16), \
         BACKOFF the retry delays (none), DLQ the dead-letter queue (topic.dlq), DEDUP the deduplication window (2 minutes), \
@@ -585,7 +586,9 @@ pub static TABLE: &[Spec] = &[
         dead-letters expired messages. TENANT (level 4) sets one tenant's limits, or with `*` the per-tenant defaults; RESET \
         first clears earlier values. HISTORY (level 5) keeps the newest n job failures and final outcomes, with bodies, each \
         for at most ms; OFF (default) deletes them. With ATLEAST (level 6), DEDUP and HISTORY's ms only increase, an \
-        existing history keeps its n, and an explicit HISTORY OFF stays.",
+        existing history keeps its n, and an explicit HISTORY OFF stays. MAXCRASHES (level 8) dead-letters a message after n \
+        consumers have vanished with it, from 3 on. DEADTTL (level 8), a setting of a dead-letter queue, removes each dead \
+        letter ms after its death. Both are OFF by default.",
         "OK; -CROSSSLOT if the DLQ belongs to another shard", "O(log n)"),
     row!(161 "QSIGNAL" -5 WRITE, ONE, Queues, No, steps::signal, "QSIGNAL topic id name value [INBOX]",
         "Signals a job, even before it waits (feature level 4). INBOX (level 6) appends a message to the job's inbox instead, \
@@ -699,10 +702,12 @@ pub static TABLE: &[Spec] = &[
         zone and leader_zone (or nil), survives_zone_loss (ok, or no and the reason; nil without zones), differing_settings \
         (one text per setting that differs between members), memory_usage and disk_usage (bytes by kind), memory_advice and \
         disk_advice (nil, or the largest part and what to do), capacity_warnings (one text per current or imminent loss from \
-        low memory or disk space), spread_advice (nil, or what MEMBER SPREAD would improve), and shards: for each its role, \
+        low memory or disk space), spread_advice (nil, or what MEMBER SPREAD would improve), memory_capacity_bytes and \
+        memory_free_bytes (the memory for data, and its unused part), disk_spare_bytes (the free space above the reserve), \
+        each nil if unknown, and shards: for each its role, \
         term, leader, commit and applied index, digest, snapshot index, level, differs_from (nodes whose replica differs), \
-        writes (ok, or why new data is refused), lag (as in SHARDS; nil if unknown), snapshot_bytes, and catch_up (nil, or \
-        the missing entries, and a snapshot's fetched_bytes and total_bytes). With TOPICS also topics: topic, memory_usage \
+        writes (ok, or why new data is refused), lag (as in SHARDS; nil if unknown), snapshot_bytes, catch_up (nil, or \
+        the missing entries, and a snapshot's fetched_bytes and total_bytes), memory_bytes and disk_bytes. With TOPICS also topics: topic, memory_usage \
         and disk_usage of the top ten by memory and by disk space", "O(shards)"),
     row!(159 "STRICT" 1 FAST, NONE, Connection, Never, keys::strict, "STRICT",
         "Makes a transaction all-or-nothing (feature level 4). Send it anywhere between MULTI and EXEC. If a command fails, \

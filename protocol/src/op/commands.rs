@@ -626,6 +626,8 @@ fn settings_level(op: &QSet) -> FeatureLevel {
         .max(option_level(op.on_expiry.is_some(), LevelChange::ExpiryShown))
         .max(option_level(op.history.is_some(), LevelChange::History))
         .max(option_level(op.at_least.is_some(), LevelChange::RetentionRaised))
+        .max(option_level(op.max_crashes.is_some(), LevelChange::CrashesLimited))
+        .max(option_level(op.dead_ttl.is_some(), LevelChange::DeadLettersExpire))
         .max(time_level(op.dedup.max(window).max(backoff)))
 }
 

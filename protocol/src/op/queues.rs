@@ -365,8 +365,12 @@ wire_struct! {
         pub at_least: Added<()>,
         /// The default time that a consumer has to acknowledge a message, in milliseconds.
         pub lease: Option<u64>,
+        /// The number of crashes after which a message becomes a dead letter; `Some(None)` is OFF.
+        pub max_crashes: Added<Option<u32>>,
         /// The number of failures after which a message becomes a dead letter.
         pub max_deliver: Option<u32>,
+        /// How long this topic keeps a dead letter, in milliseconds; `Some(None)` is OFF.
+        pub dead_ttl: Added<Option<u64>>,
         /// The time before the next delivery in milliseconds: after the first failure, after the
         /// second one, and so on. The last value applies to all further failures.
         pub backoff: Option<Vec<u64>>,

@@ -109,6 +109,10 @@ pub(crate) const EVENTS: Crowd = Crowd {
     stable_ms: 0,
     ..items("PUB crowd m NAME n# KEY k# TTL 1", |it| it.activity.events)
 };
+pub(crate) const OLD_DEAD_LETTERS: Crowd = Crowd {
+    host: Some("QSET crowd ONEXPIRY DEAD; QSET crowd.dlq DEADTTL @"),
+    ..items("PUB crowd m TTL 1", |it| it.activity.messages_dead)
+};
 pub(crate) const IDLE_WORKERS: Crowd = Crowd {
     host: Some("PAUSE; PUB crowd m"),
     ..members("FETCH crowd BLOCK 9000000; ACK crowd $ + PUB crowd m", NOBODY.left)

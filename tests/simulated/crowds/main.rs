@@ -69,6 +69,7 @@ crowds! {
     families: FAMILIES,
     named_jobs: NAMED_JOBS,
     events_of_history: EVENTS,
+    old_dead_letters: OLD_DEAD_LETTERS,
     idle_workers: IDLE_WORKERS,
     subscribers: SUBSCRIBERS,
     suspects: SUSPECTS,

@@ -260,6 +260,13 @@ impl Plan {
             | Bug::ResultsExhaustReserve
             | Bug::FoundedBySpread
             | Bug::SpreadNotRenewed
+            | Bug::EarlierJobsNotSuspected
+            | Bug::IsolatedJoinsOthers
+            | Bug::BusyWorkerNeverReserved
+            | Bug::OnlyBlamedCrashesCount
+            | Bug::DeadChildExpires
+            | Bug::KeptDeadLetterForgotten
+            | Bug::DeadTtlCountsFromPub
             | Bug::LeaderLeaseIgnoresSlew
             | Bug::CacheLeaseIgnoresSlew
             | Bug::ExpiryIgnoresSlew

@@ -32,7 +32,9 @@ transcripts! {
     causes
     children
     connections
+    crashes
     databases
+    dead_letters
     failovers
     fencing_tokens
     hashes

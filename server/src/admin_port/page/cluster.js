@@ -205,7 +205,8 @@ export function showCluster(data, problems, hints) {
     ...linked("graphs", slow > 0 && `${plural(slow, "slow command")} in the last minute; see SLOWLOG GET on this node`),
     ...hints,
   ];
-  const advice = linked("nodes", status.spread_advice?.replace(/`(.*)`/, "“$1”") ?? null);
+  const spread = status.spread_advice?.replace(/`(.*)`/, "“$1”");
+  const advice = linked("nodes", spread ? `${spread}; its option “--dry-run” checks whether the shards fit` : null);
   showAnswer("verdict", { ...verdict, lines }, problems, advice);
   showAnswer("stop", judgeStop(data.node, status));
   show("nodes", nodeTable(data.node, status, members, shards));

@@ -93,6 +93,7 @@ pub(super) fn growth(table: TableId) -> Growth {
         T::MessageChunks => By(&[BACKLOG, EVENTS]),
         T::Deliveries => By(&[DELAYED_JOBS]),
         T::LastServed => By(&[ORDERED_JOBS]),
+        T::Crashes => Like(T::Reasons),
         T::Reasons => By(&[FAILED_JOBS]),
         T::PublisherIds => By(&[NAMES]),
         T::HashedIds => By(&[ENDED_NAMES]),
@@ -119,5 +120,6 @@ pub(super) fn growth(table: TableId) -> Growth {
         T::LockDisconnects | T::UnfinishedGrants | T::QueueDisconnects | T::AbortedConnections => Little,
         T::AnsweredRedrives | T::Sweeps | T::TopicCommands | T::PublisherIdSweeps | T::Backfills => Little,
         T::TenantScans | T::SuspectHolds | T::EndedDurableJobs | T::HashedIdSweeps => Little,
+        T::WorkerReservations | T::DeadLetterPasses => Little,
     }
 }

@@ -62,6 +62,7 @@ const TOPICS: &[&str] = &[
     "/2 MOVE $ 4",
     "QSET $ ONEXPIRY DEAD",
     "QSET $ ONEXPIRY DROP",
+    "QSET $.dlq DEADTTL #00",
     "QSET $ HISTORY OFF",
     "QSET $.dlq HISTORY #0 #000",
     "PUB idle m|QSET idle LEASE #000|PURGE idle",

@@ -3,6 +3,7 @@
 
 mod cluster;
 pub(crate) mod cold_messages;
+pub(crate) mod crashing_jobs;
 pub(crate) mod dated_events;
 mod dead_children;
 mod differing_settings;
@@ -24,6 +25,7 @@ pub(crate) mod inbox;
 pub(crate) mod job_keys;
 mod late_founder;
 pub(crate) mod mixed_files;
+pub(crate) mod old_dead_letters;
 pub(crate) mod paced_snapshots;
 mod raised_retention;
 pub(crate) mod reopened_receive;
@@ -50,7 +52,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 48] = [
+const PROPERTIES: [(&str, Scenario); 51] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -99,6 +101,9 @@ const PROPERTIES: [(&str, Scenario); 48] = [
     (slewed_clocks::LEADER, slewed_clocks::cut_off_leader),
     (slewed_clocks::EXPIRY, slewed_clocks::expire),
     (slewed_clocks::LOCAL_READS, slewed_clocks::read_locally),
+    (crashing_jobs::HEALTHY, crashing_jobs::spare_healthy),
+    (crashing_jobs::GUILTY, crashing_jobs::end_guilty),
+    (old_dead_letters::PROPERTY, old_dead_letters::run),
 ];
 
 #[must_use]

@@ -33,6 +33,9 @@ impl Queues {
         self.consumers.remove_all();
         self.job_hold.set(None);
         self.deliveries.forget_all_answers();
+        for group in self.deliveries.reservations().groups().collect::<Vec<_>>() {
+            self.deliveries.reservations_mut().remove(group);
+        }
         let leased = self.deliveries.iter().filter(|(_, delivery)| delivery.lease().is_some());
         let leased: Vec<DeliveryKey> = leased.map(|(key, _)| key).collect();
         for key in leased {

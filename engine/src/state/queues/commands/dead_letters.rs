@@ -110,6 +110,7 @@ impl Queues {
             self.steps.add_dead_letter(id, job);
         }
         self.add_message(ctx, id, message, (&MessageState::Ready, Recipients::All));
+        self.watch_dead_letters(ctx, target);
     }
 
     /// Makes dead letters of the waiting messages of a group that have failed too often, because

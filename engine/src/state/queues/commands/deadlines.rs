@@ -42,6 +42,7 @@ impl Queues {
         self.continue_answered_redrives(ctx, &mut rest);
         self.remove_due_events(ctx, &mut rest, out);
         self.hash_old_names(ctx, &mut rest);
+        self.remove_old_dead_letters(ctx, &mut rest);
         self.deliver(ctx, out);
         budget.join(rest);
         while let Some((time, key)) = self.deliveries.first_scheduled() {
@@ -92,11 +93,7 @@ impl Queues {
             Due::Ttl(id) => _ = budget.take(MOVE_COST * self.expire_message(ctx, id)),
             Due::Rate(group) => self.change_throttle(ctx, group, |_| {}),
             Due::TenantRate(key) => self.refresh_tenant(ctx, &key),
-            Due::SuspectHold(key) => {
-                if self.deliveries.end_suspect_hold(time, key) {
-                    self.change_delivery(key, |row| row.lingers = true);
-                }
-            }
+            Due::SuspectHold(key) => self.end_suspect_hold(time, key),
             Due::FetchWaiter(position) => self.end_waiting_fetch(position, out),
             Due::Topic(topic) => {
                 self.topics.end_stay(topic);

@@ -144,6 +144,7 @@ impl Queues {
             self.add_default_group(ctx, number);
         }
         self.topics.reset(number);
+        self.dead_letter_passes.remove(number);
         self.history.delete(number);
         self.topics.forget_publisher_ids(number, self.counters.last_id(ctx));
         for group in self.topics.groups_of(number) {

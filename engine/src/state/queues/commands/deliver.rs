@@ -67,8 +67,9 @@ impl Queues {
                     Consumer::Subscription(conn) => self.push(ctx, group, conn, out),
                 };
                 served += self.dispatch.delivered(ctx) - before;
-                // A consumer gets nothing if all messages that it accepts have expired. The loop
-                // continues only if another consumer is next, which may accept a suspect.
+                // A consumer gets nothing if all messages that it accepts have expired, or if it
+                // has just been reserved. The loop continues only if another consumer is next,
+                // which may accept a suspect.
                 if !is_served && self.next_consumer(group) == Some(consumer) {
                     break;
                 }
@@ -91,8 +92,8 @@ impl Queues {
         if self.view().ready(group) == 0 || self.view().is_throttled(group) {
             return None;
         }
-        self.consumers.next(group, self.deliveries.has_leased_suspects(), |conn| {
-            match self.deliveries.accepts(conn) {
+        self.consumers.next(group, self.deliveries.restricts_connections(), |conn| {
+            match self.deliveries.accepts(conn, group) {
                 Accepts::All => true,
                 accepts => self.view().next_job(group, self.view().next_new(group), accepts).is_some(),
             }
@@ -110,7 +111,7 @@ impl Queues {
     }
 
     fn push(&mut self, ctx: &Ctx, group: GroupNumber, conn: ConnId, out: &mut Outcomes) -> bool {
-        let Some((id, size)) = self.next_message(ctx, group, self.deliveries.accepts(conn)) else {
+        let Some((id, size)) = self.next_message_for(ctx, group, conn) else {
             return false;
         };
         let row = self.consumers.serve((group, conn), ctx.at.serial());
@@ -168,7 +169,7 @@ impl Queues {
         let mut messages = Vec::new();
         let (mut leased, mut bytes) = (0, 0);
         while leased < count && (leased == 0 || budget.work != Some(0)) && !self.view().is_throttled(group) {
-            let Some((id, size)) = self.next_message(ctx, group, self.deliveries.accepts(terms.conn)) else {
+            let Some((id, size)) = self.next_message_for(ctx, group, terms.conn) else {
                 break;
             };
             bytes += size as usize;
@@ -204,6 +205,16 @@ impl Queues {
 
     fn leased_message(&self, id: u64) -> Message {
         self.messages.get(id).expect("a leased message is stored")
+    }
+
+    /// Like `next_message`, for a connection. If it must be reserved for the message, it gets none.
+    fn next_message_for(&mut self, ctx: &Ctx, group: GroupNumber, conn: ConnId) -> Option<(u64, u32)> {
+        let (id, size) = self.next_message(ctx, group, self.deliveries.accepts(conn, group))?;
+        if !self.deliveries.reserve_if_busy(ctx, conn, DeliveryKey { group, id }) {
+            return Some((id, size));
+        }
+        let goes_on = self.bug.is(Bug::BusyWorkerNeverReserved);
+        goes_on.then(|| self.next_message(ctx, group, Accepts::NoSuspects))?
     }
 
     /// Returns the ID and the size of the next message that a consumer of the group gets. Messages
@@ -250,6 +261,7 @@ impl Queues {
     ) -> (u32, DeliverySeq) {
         let LeaseTerms { conn, request, length, receiver, worker } = terms;
         let request = Added(request.filter(|_| ctx.level.has(LevelChange::FailedWaitsWithdrawn)));
+        self.end_reservation_for(key);
         self.deliveries.accompany_suspect(conn);
         self.throttles.count_delivery(key.group, ctx.time);
         let mut row = self.deliveries.get(key).cloned().unwrap_or_else(|| {

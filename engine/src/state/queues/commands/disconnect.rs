@@ -66,9 +66,9 @@ impl Queues {
         let mut failed_conn = ConnId { conn_number: progress.next, ..last };
         let mut leases = Vec::new();
         let is_done = self.visit_conns(ctx, last, &mut progress, budget, &mut leases, out);
-        let suspect_of = |conn| self.deliveries.first_suspect_of(conn);
-        let leases: Vec<_> = leases.into_iter().map(|(conn, key)| (conn, key, suspect_of(conn))).collect();
-        for (conn, key, suspect) in leases {
+        let held = |conn| (self.deliveries.first_suspect_of(conn), self.deliveries.has_several_leases(conn));
+        let leases: Vec<_> = leases.into_iter().map(|(conn, key)| (conn, key, held(conn))).collect();
+        for (conn, key, (suspect, had_company)) in leases {
             if core::mem::replace(&mut failed_conn, conn) != conn {
                 failed_groups.clear();
             }
@@ -80,7 +80,7 @@ impl Queues {
                 Some(cause) if cause == Cause::Aborted || !self.view().has_many_uncounted(key) => {
                     Cause::Aborted
                 }
-                _ => Cause::Disconnected { is_failure },
+                _ => Cause::Disconnected { is_failure, had_company },
             };
             self.return_message(ctx, key, cause, None);
         }
@@ -140,6 +140,9 @@ impl Queues {
 
     /// Returns false if `budget` does not suffice.
     fn remove_consumers(&mut self, conn: ConnId, budget: &mut WorkBudget, out: &mut Outcomes) -> bool {
+        if let Some(awaited) = self.deliveries.reservations().of_conn(conn) {
+            self.end_reservation(awaited.group);
+        }
         while let Some((_, group)) = self.consumers.subscriptions().first_of_conns(conn..=conn) {
             if !budget.take(RELEASE_COST) {
                 return false;

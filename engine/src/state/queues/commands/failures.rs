@@ -1,6 +1,7 @@
 //! Deliveries that end without an ACK: whether they count as failures, and when the message is
 //! delivered again.
 
+use alloc::format;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::op::{EventOutcome, OnExpiry};
@@ -12,7 +13,7 @@ use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
-use crate::state::queues::parts::deliveries::{Evidence, Suspicion};
+use crate::state::queues::parts::deliveries::{Blame, Case, Evidence, Suspicion};
 use crate::state::queues::types::{DeliveryKey, MessageLease, MessageState, Reason, Receiver};
 use crate::state::queues::views::replies::jobs::Returned;
 
@@ -30,7 +31,7 @@ pub(super) enum Cause {
     /// The connection has ended. If it held a suspect, this is a failure of the suspect. Otherwise
     /// only the oldest delivery of each group fails, because the client has probably not begun with
     /// the others.
-    Disconnected { is_failure: bool },
+    Disconnected { is_failure: bool, had_company: bool },
     /// The node is the reason why the connection has ended.
     Aborted,
     /// A node or a link has failed, and the consumer may have done nothing wrong. This is a failure
@@ -145,16 +146,18 @@ impl Queues {
             Cause::Rejected(_) => true,
             Cause::Expired => !self.bug.is(Bug::ExpiryIsNoFailure),
             Cause::Kept(_) => self.bug.is(Bug::KeepCountsAsFailure),
-            Cause::Disconnected { is_failure } => is_failure,
+            Cause::Disconnected { is_failure, .. } => is_failure,
         };
         let evidence = cause.evidence(is_failure);
-        let row = self.deliveries.get(key).expect("the caller has seen it");
-        let (failures, suspicion) =
-            if ctx.level.has(LevelChange::Suspects) && !self.view().is_dead_letter(key) {
-                row.blame(is_failure, evidence, self.topics.max_deliver(key.group))
-            } else {
-                (row.failures + u32::from(is_failure), Suspicion::None)
-            };
+        let Blame { failures, suspicion, is_crash } = self.blame(ctx, key, cause, is_failure);
+        let is_counted = is_failure || !self.bug.is(Bug::OnlyBlamedCrashesCount);
+        if is_crash && is_counted && ctx.level.has(LevelChange::CrashesLimited) {
+            if self.view().is_last_crash(key) {
+                self.dead_letter_after_crashes(ctx, key, cause);
+                return Returned::Dead;
+            }
+            self.deliveries.count_crash(key);
+        }
         let own = cause.reason().filter(|_| is_failure && ctx.level.has(LevelChange::Jobs));
         let reason = reason.or(own.map(|text| Reason { text: text.into(), time: ctx.time }));
         // QSET may have lowered MAXDELIVER during the lease, so earlier failures can suffice.
@@ -200,6 +203,35 @@ impl Queues {
         });
         self.dispatch.wake(key.group);
         Returned::After(delay)
+    }
+
+    fn blame(&self, ctx: &Ctx, key: DeliveryKey, cause: Cause, is_failure: bool) -> Blame {
+        let row = self.deliveries.get(key).expect("the caller has seen it");
+        if !ctx.level.has(LevelChange::Suspects) || self.view().is_dead_letter(key) {
+            let failures = row.failures + u32::from(is_failure);
+            return Blame { failures, suspicion: Suspicion::None, is_crash: false };
+        }
+        let had_company = match cause {
+            Cause::Disconnected { had_company, .. } => had_company,
+            _ => row.lease().is_some_and(|lease| self.deliveries.has_several_leases(lease.conn)),
+        };
+        row.blame(Case {
+            is_failure,
+            evidence: cause.evidence(is_failure),
+            had_company: had_company && self.deliveries.heeds_earlier_messages(ctx),
+            max_deliver: self.topics.max_deliver(key.group),
+            is_last_crash: self.view().is_last_crash(key),
+        })
+    }
+
+    fn dead_letter_after_crashes(&mut self, ctx: &Ctx, key: DeliveryKey, cause: Cause) {
+        // Digests depend on this text.
+        let text = format!(
+            "the job has reached MAXCRASHES, and probably crashes its worker; the last time, {}",
+            cause.reason().unwrap_or_default()
+        );
+        let failures = self.deliveries.failures(key) + 1;
+        self.dead_letter(ctx, key, failures, Some(&Reason { text: text.into(), time: ctx.time }));
     }
 
     /// The delay for NACK BACKOFF, of a delivery that is about to fail.

@@ -68,6 +68,7 @@ impl Queues {
         self.statistics.count_ended_unread(unread);
         // This group may have kept an expired message that another one could not give up alone.
         self.messages.review_ttl(id);
+        self.end_reservation_for(key);
         if let Some(row) = self.deliveries.remove(key) {
             self.uncount_lease(key, &row);
             if let Some(tenant) = &row.tenant {

@@ -124,11 +124,12 @@ impl Queues {
         if delivery.suspicion.is_suspect() && !self.bug.is(Bug::SuspectWakesNobody) {
             self.wake_consumers_of(lease.conn);
         }
+        self.note_fewer_leases(lease.conn);
         self.messages.count_leases(id, |leases| leases - 1);
     }
 
-    /// Called when the lease of a suspect ends, because its connection then accepts more.
-    fn wake_consumers_of(&mut self, conn: ConnId) {
+    /// Called when a connection accepts more, for example because the lease of its suspect ends.
+    pub(super) fn wake_consumers_of(&mut self, conn: ConnId) {
         for group in self.consumers.groups_of(conn) {
             if self.view().ready(group) > 0 && !self.topics.group(group).is_deleted {
                 self.dispatch.wake(group);

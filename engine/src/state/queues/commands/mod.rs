@@ -11,7 +11,8 @@
 //! | `job_end.rs` | the end of a job, by whichever path |
 //! | `messages.rs` | adds a message, and changes its state in a group |
 //! | `dead_letters.rs`, `redrive.rs` | messages that fail too often; their way back |
-//! | `ttl.rs` | messages whose TTL is over |
+//! | `isolation.rs` | the end of the reservations for isolated messages |
+//! | `ttl.rs`, `dead_letter_ttl.rs` | messages whose TTL is over; old dead letters |
 //! | `events.rs` | adds events to histories, and removes the oldest ones |
 //! | `jobs.rs` | QREMOVE and QRETRY |
 //! | `steps.rs`, `children.rs` | QSTEP, QWAIT and QSIGNAL; PARENT and RESULT |
@@ -39,6 +40,7 @@ mod backfill;
 mod backup_restore;
 mod children;
 mod consume;
+mod dead_letter_ttl;
 mod dead_letters;
 mod deadlines;
 mod deletions;
@@ -47,6 +49,7 @@ mod disconnect;
 mod events;
 mod failures;
 mod inbox;
+mod isolation;
 mod job_end;
 mod job_hold;
 mod jobs;
@@ -72,6 +75,7 @@ use crate::state::outcome::{Ctx, Outcomes};
 use crate::state::queues::parts::clock_changes::ClockChanges;
 use crate::state::queues::parts::consumers::Consumers;
 use crate::state::queues::parts::counters::Counters;
+use crate::state::queues::parts::dead_letter_passes::DeadLetterPasses;
 use crate::state::queues::parts::deliveries::Deliveries;
 use crate::state::queues::parts::disconnects::Disconnects;
 use crate::state::queues::parts::dispatch::Dispatch;
@@ -110,6 +114,7 @@ tables! {
             clock_changes: ClockChanges,
             job_hold: StoredJobHold,
             jobs_with_keys: JobsWithKeys,
+            dead_letter_passes: DeadLetterPasses,
             topic_work: TopicWork,
             disconnects: Disconnects,
         }
@@ -161,6 +166,7 @@ impl Queues {
             clock_changes: &self.clock_changes,
             job_hold: &self.job_hold,
             jobs_with_keys: &self.jobs_with_keys,
+            dead_letter_passes: &self.dead_letter_passes,
             topic_work: &self.topic_work,
             disconnects: &self.disconnects,
             statistics: &self.statistics,
@@ -270,6 +276,7 @@ impl Queues {
         self.steps.discard_index(deferred);
         self.tenants.discard_index(deferred);
         self.history.discard_index(deferred);
+        self.dead_letter_passes.discard_index(deferred);
         self.messages.discard_index(deferred);
         self.statistics.discard(deferred);
     }

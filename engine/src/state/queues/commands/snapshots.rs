@@ -129,6 +129,16 @@ impl Queues {
                 self.steps.load_job(JobKey { id, group }, row);
                 self.note_begun(DeliveryKey { group, id });
             }
+            TableId::WorkerReservations => {
+                let (group, reservation) = take_row(input)?;
+                self.check_group(group)?;
+                self.deliveries.reservations_mut().insert(group, reservation);
+            }
+            TableId::DeadLetterPasses => {
+                let (topic, pass) = take_row(input)?;
+                self.check_topic(topic)?;
+                self.dead_letter_passes.save(topic, pass);
+            }
             TableId::Throttles => take_row(input).map(|(group, row)| self.throttles.set(group, row))?,
             _ => self.load_unindexed(table, input)?,
         }

@@ -131,7 +131,7 @@ impl StateMachine for Queues {
                 consumers.all(|conn| self
                     .deliveries
                     .of(group)
-                    .next(new, self.deliveries.accepts(conn))
+                    .next(new, self.deliveries.accepts(conn, group))
                     .is_none())
                     || self.topics.group(group).is_interrupted
                     || self.view().is_backfilling(group)

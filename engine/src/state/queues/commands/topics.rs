@@ -98,6 +98,12 @@ impl Queues {
             push_reply(out, *requester, Reply::error(Code::QFull, full));
             return None;
         }
+        if let Some(Some(_)) = *op.dead_ttl
+            && let Err(text) = self.view().check_dead_letter_queue(&op.topic)
+        {
+            push_reply(out, *requester, Reply::error(Code::Err, text));
+            return None;
+        }
         let replies_last = op.max_deliver.is_some() && ctx.level.has(LevelChange::TopicCommandsReplyLast);
         let topic = self.open_topic(&op.topic);
         if let Some(change) = *op.throttle {
@@ -122,7 +128,11 @@ impl Queues {
             Some(None) => self.history.delete(topic),
             None => {}
         }
+        let changes_dead_ttl = op.dead_ttl.is_some();
         self.topics.apply_settings(topic, op);
+        if changes_dead_ttl {
+            self.restart_dead_letter_pass(ctx, topic);
+        }
         self.apply_key_limit(topic);
         let rest = (replies_last && self.view().has_failed_messages(topic)).then_some(Stage::MovingFailed);
         if rest.is_none() {

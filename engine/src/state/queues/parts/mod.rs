@@ -10,6 +10,7 @@
 pub(super) mod clock_changes;
 pub(super) mod consumers;
 pub(super) mod counters;
+pub(super) mod dead_letter_passes;
 pub(super) mod deliveries;
 pub(super) mod disconnects;
 pub(super) mod dispatch;

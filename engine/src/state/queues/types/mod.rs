@@ -22,4 +22,6 @@ pub(crate) use message_state::{
 };
 pub(crate) use rate_window::RateWindow;
 pub(crate) use seniority::Seniority;
-pub(crate) use topic::{Settings, TenantThrottle, ThrottleRules, Topic, UsedAttempts, is_at_max_leased};
+pub(crate) use topic::{
+    DeadLetterRules, Settings, TenantThrottle, ThrottleRules, Topic, UsedAttempts, is_at_max_leased,
+};

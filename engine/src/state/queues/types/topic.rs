@@ -77,6 +77,8 @@ wire_struct! {
         pub tenant_defaults: Added<Box<TenantLimits>>,
         /// The number of failures after which a message becomes a dead letter.
         pub max_deliver: Option<u32>,
+        /// The encoding is unambiguous because `backoff` has at most `BACKOFF_MAX` delays.
+        pub dead_letter_rules: Added<DeadLetterRules>,
         /// The delays before the next attempt, in milliseconds: the first one applies after the
         /// first failure, the second one after the second failure, and so on.
         pub backoff: Vec<u64>,
@@ -98,6 +100,15 @@ wire_struct! {
         pub throttle: Added<ThrottleRules>,
         /// The maximum number of messages with the same key that are processed at a time.
         pub key_limit: Option<u32>,
+    }
+}
+
+wire_struct! {
+    /// QSET MAXCRASHES and QSET DEADTTL.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct DeadLetterRules {
+        pub max_crashes: Option<u32>,
+        pub ttl_ms: Option<u64>,
     }
 }
 

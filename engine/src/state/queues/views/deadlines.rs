@@ -68,8 +68,13 @@ impl View<'_> {
         }
         let due = self.first_due().map(|(time, _)| time);
         let scheduled = self.deliveries.first_scheduled().map(|(time, _)| shard_time(time, clock));
+        due.into_iter().chain(scheduled).chain(self.first_retention_end()).min().map(over_at)
+    }
+
+    /// The shard time at which an event or a dead letter may be too old.
+    fn first_retention_end(&self) -> Option<u64> {
         let event = self.history.first_deadline().map(|(time, _)| time);
-        due.into_iter().chain(scheduled).chain(event).min().map(over_at)
+        event.into_iter().chain(self.dead_letter_passes.first().map(|(_, pass)| pass.deadline)).min()
     }
 
     /// Returns true while names or IDs of an earlier level wait for their hashes.
@@ -158,8 +163,8 @@ impl View<'_> {
         awaited.map(|(deadline, _)| deadline).chain(scheduled).any(|deadline| is_over(deadline, time))
             || self.topic_work.command_count() > 0
             || self.is_expiry_awaited(time)
-            // Nobody waits for events, but they are due only once a second, and may be millions.
-            || self.history.first_deadline().is_some_and(|(deadline, _)| is_over(deadline, time))
+            // Nobody waits for these, but they are due about once a second, and may be millions.
+            || self.first_retention_end().is_some_and(|deadline| is_over(deadline, time))
     }
 
     /// An expired message may become a dead letter, or let a consumer get the next one of its KEY.

@@ -152,6 +152,12 @@ impl View<'_> {
             && !self.is_dead_letter(key)
     }
 
+    /// Returns true if a further crash would reach MAXCRASHES.
+    pub(crate) fn is_last_crash(&self, key: DeliveryKey) -> bool {
+        self.topics.max_crashes(key.group).is_some_and(|max| self.deliveries.crashes(key) >= max - 1)
+            && !self.topics.group(key.group).is_deleted
+    }
+
     /// See `UNCOUNTED_MAX`.
     pub(crate) fn has_many_uncounted(&self, key: DeliveryKey) -> bool {
         self.deliveries.get(key).is_some_and(|row| {

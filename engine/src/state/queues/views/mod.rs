@@ -6,6 +6,7 @@
 //! | `groups.rs` | which messages a group has, and whether it may deliver them |
 //! | `jobs.rs` | where a job is, who may answer it, and whether it has failed too often |
 //! | `descendants.rs` | what the option CHILDREN reaches |
+//! | `dead_letters.rs` | when dead letters end, and which of them must stay |
 //! | `events.rs` | what an event keeps of a job, and the room that events need |
 //! | `begun_jobs.rs` | which job is next while a node is short of room |
 //! | `deadlines.rs` | the next deadline of any part |
@@ -16,6 +17,7 @@
 
 pub(super) mod begun_jobs;
 pub(super) mod checks;
+mod dead_letters;
 pub(super) mod deadlines;
 pub(super) mod descendants;
 pub(super) mod events;
@@ -30,6 +32,7 @@ use crate::deliberate_bugs::ActiveBug;
 use crate::state::queues::parts::clock_changes::ClockChanges;
 use crate::state::queues::parts::consumers::Consumers;
 use crate::state::queues::parts::counters::Counters;
+use crate::state::queues::parts::dead_letter_passes::DeadLetterPasses;
 use crate::state::queues::parts::deliveries::Deliveries;
 use crate::state::queues::parts::disconnects::Disconnects;
 use crate::state::queues::parts::history::History;
@@ -65,6 +68,7 @@ pub(crate) struct View<'a> {
     pub clock_changes: &'a ClockChanges,
     pub job_hold: &'a StoredJobHold,
     pub jobs_with_keys: &'a JobsWithKeys,
+    pub dead_letter_passes: &'a DeadLetterPasses,
     pub topic_work: &'a TopicWork,
     pub disconnects: &'a Disconnects,
     pub statistics: &'a Statistics,

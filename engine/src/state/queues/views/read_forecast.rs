@@ -117,6 +117,15 @@ impl<'a> ReadForecast<'a> {
             self.group(group).opens = true;
             self.add_failed_messages(group, units);
         }
+        if let Some((topic, pass)) = self.view.dead_letter_passes.first()
+            && is_over(pass.deadline, self.time)
+            && self.view.history.of_topic(topic).is_some()
+        {
+            let old =
+                self.view.dead_letter_ends(topic, pass.next).take_while(|(_, end)| is_over(*end, self.time));
+            let ids: Vec<u64> = old.map(|(id, _)| id).take(units).collect();
+            self.ids.extend(within_bytes(&self.view, ids.into_iter(), FETCH_BYTES_MAX));
+        }
         // A command gets what the earlier ones leave of the budget.
         match topic_work.commands_from(0).next().map(|(_, command)| (&command.stage, &command.topic)) {
             Some((Stage::Redriving(redrive), _)) => self.add_redrive(redrive.topic, redrive.next, units),
@@ -260,6 +269,7 @@ impl<'a> ReadForecast<'a> {
         let view = &self.view;
         let Some(row) = view.deliveries.get(key) else { return };
         if view.has_failed(key, row.failures + 1)
+            || view.is_last_crash(key)
             || view.is_expired(key, self.time)
             || view.messages.origin(id).is_some()
         {

@@ -27,7 +27,7 @@ paths! {
     Ack, Remove, Forget, Purge, QDel, GroupDel, DeadLetter, Redrive, MessageTtl,
     NoGroup, DuplicateId, DuplicateUnique, DedupWindow, NewReason, ReasonLimit, NewSettings, IdleTopic,
     Progress, RemoveChildren, HistoryOff, HistoryLimit, HistoryAge, HistoryRoom,
-    RemoveDeadChildren, ForgetOld,
+    RemoveDeadChildren, ForgetOld, DeadTtl,
     Unlock, ForceUnlock, ModeChange, LockLease, LockDisconnect, NodeSessionEnd, Withdrawal,
     SessionClose, SessionTimeout, SessionLimit, ReplyConfirmed, ReplyLimit,
     ScriptFlush, ScriptLimit, UserDelete,
@@ -45,6 +45,8 @@ pub(super) struct Change<'a> {
     pub closed: &'a BTreeSet<ConnId>,
     /// The parent of each child so far, by their first IDs. A dead letter does not list its parent.
     pub parents: &'a BTreeMap<u64, u64>,
+    /// The shard time at which each dead letter so far was first listed, by its ID.
+    pub deaths: &'a BTreeMap<u64, u64>,
     pub shards: u16,
 }
 

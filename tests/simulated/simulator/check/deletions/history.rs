@@ -101,7 +101,7 @@ fn outcome_of(path: Path) -> Option<EventOutcome> {
         Path::Remove | Path::RemoveChildren | Path::RemoveDeadChildren | Path::Redrive => {
             Some(EventOutcome::Removed)
         }
-        Path::MessageTtl => Some(EventOutcome::Expired),
+        Path::MessageTtl | Path::DeadTtl => Some(EventOutcome::Expired),
         _ => None,
     }
 }

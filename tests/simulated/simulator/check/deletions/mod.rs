@@ -42,6 +42,7 @@ pub struct Deletions {
     unfinished: BTreeMap<LogPos, Op>,
     closed: BTreeSet<ConnId>,
     parents: BTreeMap<u64, u64>,
+    deaths: BTreeMap<u64, u64>,
     names: Names,
     shards: u16,
 }
@@ -77,6 +78,7 @@ impl Deletions {
             added,
             closed: &self.closed,
             parents: &self.parents,
+            deaths: &self.deaths,
             shards: self.shards,
         };
         for (property, result) in [
@@ -89,7 +91,11 @@ impl Deletions {
             })?;
         }
         let added = change.added.iter().filter_map(|(item, _)| queues::message_of(item));
+        let dead = Vec::from_iter(added.clone().filter(|job| job.origin.is_some()).map(|job| job.id));
         let children = Vec::from_iter(added.filter_map(|job| Some((queues::first_id(job), job.parent?))));
+        for id in dead {
+            self.deaths.entry(id).or_insert(step.ctx.time);
+        }
         self.parents.extend(children);
         self.names = names;
         if let Some(Work::Op(op)) = work

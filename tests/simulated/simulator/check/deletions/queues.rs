@@ -88,7 +88,19 @@ pub(super) fn explain_message(
                 || change.withdrawn().is_some_and(|withdrawn| withdrawn.request.conn == conn)
                 || change.commands.iter().any(|(op, _)| is_returned(op))
         });
-    by_command.or_else(|| explain_move(change, message)).or(has_expired.then_some(Path::MessageTtl))
+    by_command
+        .or_else(|| explain_move(change, message))
+        .or(has_expired.then_some(Path::MessageTtl))
+        .or_else(|| is_old_dead_letter(change, message, lifetime).then_some(Path::DeadTtl))
+}
+
+fn is_old_dead_letter(change: &Change<'_>, message: &ListedMessage, lifetime: &Lifetime) -> bool {
+    let ttl_ms = change.before.items().find_map(|item| match item {
+        Item::Settings { topic, dead_ttl_ms, .. } if message.place.topic == topic => *dead_ttl_ms,
+        _ => None,
+    });
+    let end = change.deaths.get(&message.id).zip(ttl_ms).map(|(died, ttl_ms)| died + ttl_ms);
+    change.is_over(end) && lifetime.holder.is_none_or(|conn| change.has_ended(conn))
 }
 
 /// A message that moves must arrive whole.

@@ -19,7 +19,12 @@ fn run(parents: usize, bug: Option<Bug>) -> (usize, usize) {
         shard.send("FETCH parents COUNT 100");
         shard.ctx.time += SUSPECT_HOLD + 1;
         shard.finish();
-        assert!(shard.send("FETCH child").starts_with("1) "));
+        // Before its last attempt, the child waits in vain for the worker to finish its jobs.
+        if !shard.send("FETCH child").starts_with("1) ") {
+            shard.ctx.time += SUSPECT_HOLD + 1;
+            shard.finish();
+            assert!(shard.send("FETCH child").starts_with("1) "));
+        }
         shard.queues.set_bug(ActiveBug(bug));
         shard.queues.close(&shard.ctx, conn(1), EndedBy::Client, &mut Outcomes::new());
         shard.finish();

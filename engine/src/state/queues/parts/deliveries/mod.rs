@@ -9,22 +9,25 @@
 //! | `tenant_queue.rs`, `fair_queue.rs` | which message of a tenant is next: priorities and keys |
 //! | `upcoming.rs` | an estimate of the deliveries after the next one |
 //! | `begun.rs` | the jobs that have begun, which come first on a full node |
-//! | `suspects.rs` | which message is blamed when a consumer vanishes |
+//! | `suspects.rs`, `blame.rs` | which message is blamed when a consumer vanishes |
+//! | `reservations.rs` | which connection finishes its jobs for an isolated message |
 //! | `answers.rs` | how an answer prolongs the other leases of its consumer |
 //! | `reasons.rs` | why each message has last failed |
 //!
 //! Invariants:
 //! - Each of `rows` is indexed in `groups`. Depending on its state, it is also in `deadlines` or
 //!   `scheduled`, in `by_conn` or `detached`, and in `suspects`.
-//! - Each key of `reasons` is a key of `rows`.
+//! - Each key of `reasons` and `crashes` is a key of `rows`.
 //! - `last_served` and `tenants_served` have rows only for subqueues and tenants with messages, and
 //!   for the main subqueue. So the order is the same after a snapshot is loaded.
 
 mod answers;
 mod begun;
+mod blame;
 mod fair_queue;
 mod group;
 mod reasons;
+mod reservations;
 mod rows;
 mod share;
 mod shares;
@@ -51,10 +54,12 @@ use crate::state::queues::types::{
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 use answers::Answers;
+pub(crate) use blame::{Blame, Case};
 pub(crate) use fair_queue::Accepts;
 use fair_queue::RowChange;
 use group::GroupDeliveries;
 use reasons::Reasons;
+use reservations::Reservations;
 pub(crate) use rows::{Delivery, Evidence, ServedAt, Suspicion};
 pub(crate) use share::Share;
 pub(crate) use upcoming::Upcoming;
@@ -82,8 +87,10 @@ tables! {
             tenants_served: Table<(GroupNumber, Option<Tenant>), ServedAt> = Table::new(TableId::TenantsServed),
             answers: Answers,
             reasons: Reasons,
-            /// When delivered suspects begin to linger, each with its attempt. A row stays until
-            /// that time, also if the delivery ends earlier.
+            crashes: Table<DeliveryKey, u32> = Table::new(TableId::Crashes),
+            reservations: Reservations,
+            /// When delivered suspects begin to linger, and when reservations end, each with the
+            /// attempt. A row stays until that time, also if the delivery ends earlier.
             suspect_holds: Table<(u64, DeliveryKey), u32> = Table::new(TableId::SuspectHolds),
         }
         local {
@@ -188,8 +195,26 @@ impl Deliveries {
         self.by_conn.range(conns).next().map(|(conn, _)| *conn)
     }
 
-    pub(crate) fn has_leased_suspects(&self) -> bool {
-        !self.suspects.is_empty()
+    pub(crate) fn reservations(&self) -> &Reservations {
+        &self.reservations
+    }
+
+    pub(crate) fn reservations_mut(&mut self) -> &mut Reservations {
+        &mut self.reservations
+    }
+
+    /// The leases of a connection, also the detached ones.
+    fn all_leased_to(&self, conn: ConnId) -> impl Iterator<Item = DeliveryKey> {
+        let detached = self.detached.range((conn, 0, DeliveryKey::MIN)..=(conn, u64::MAX, DeliveryKey::MAX));
+        self.leased_to(conn).chain(detached.map(|(.., key)| *key))
+    }
+
+    pub(crate) fn has_leases(&self, conn: ConnId) -> bool {
+        self.all_leased_to(conn).next().is_some()
+    }
+
+    pub(crate) fn has_several_leases(&self, conn: ConnId) -> bool {
+        self.all_leased_to(conn).nth(1).is_some()
     }
 
     fn suspects_of(&self, conn: ConnId) -> impl Iterator<Item = (DeliveryKey, &Delivery)> {
@@ -399,6 +424,7 @@ impl Deliveries {
     pub(crate) fn remove(&mut self, key: DeliveryKey) -> Option<Delivery> {
         let delivery = self.rows.remove(&key)?;
         self.reasons.remove(key);
+        self.forget_crashes(key);
         let change = self.unindex(key, &delivery);
         self.forget_begun(key);
         self.store_last_served(key.group, &delivery.order(), change);

@@ -1,17 +1,18 @@
 //! Finds the message that kills its consumers, so that the others do not become dead letters.
 //!
-//! A consumer *vanishes* if its connection or a lease ends without an answer. A message whose
-//! consumer has vanished twice is a *suspect*, until a NACK without KEEP shows that a consumer has
-//! survived it.
+//! A consumer *vanishes* if its connection or a lease ends without an answer. That is a *crash* of
+//! each message that it holds. After two crashes, a message is a *suspect*, until a NACK without
+//! KEEP shows that a consumer has survived it.
 //!
 //! Invariants:
 //! - A connection holds one suspect at a time, over all topics of the shard. Other messages pass
 //!   the suspects that wait, unless they have the same key.
-//! - A message that the connection got after the suspect may be the guilty one. So the last failure
-//!   of such a suspect does not count. It is *isolated* instead: its next connection gets nothing
-//!   more until it has answered.
-//! - Both rules end `SUSPECT_HOLD` after the delivery, because the handler may wait for one of the
-//!   other jobs. The suspect then *lingers*, and the end of the connection still counts against it.
+//! - A message dies of a crash only if no other message could be guilty. Otherwise it is
+//!   *isolated*: it goes to a connection without leases (`reservations.rs`), which gets nothing
+//!   more until it has answered. Before `LevelChange::CrashesLimited`, only a suspect was excused,
+//!   only for later messages, and it went to any connection.
+//! - Each of these waits ends after `SUSPECT_HOLD`, because a handler may wait for one of the other
+//!   jobs. The suspect then *lingers*, and the end of the connection still counts against it.
 //!   It counts against a later suspect only after more deliveries than MAXDELIVER.
 
 use quorate_protocol::feature_level::LevelChange;
@@ -20,26 +21,64 @@ use quorate_protocol::limits::SUSPECT_HOLD;
 
 use super::Deliveries;
 use super::fair_queue::Accepts;
+use super::reservations::Reservation;
 use super::rows::{Delivery, Evidence, Suspicion};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
-use crate::state::queues::types::DeliveryKey;
+use crate::state::queues::types::{DeliveryKey, GroupNumber};
 
-/// Below this MAXDELIVER, no failure is excused: such a setting asks for a dead letter rather than
-/// a further attempt.
-const MAX_DELIVER_MIN: u32 = 3;
 /// See `delay_of_suspect`. A worker has usually started again within this time.
 const DELAY_FOR_OTHERS_MS: u64 = 30_000;
 
 impl Deliveries {
-    /// The messages that a connection may get now, given the suspect that it holds.
-    pub(crate) fn accepts(&self, conn: ConnId) -> Accepts {
+    /// The messages of a group that a connection may get now.
+    pub(crate) fn accepts(&self, conn: ConnId, group: GroupNumber) -> Accepts {
         match self.suspects_of(conn).find(|(_, row)| !row.lingers) {
             _ if self.bug.is(Bug::SuspectsShareConnection) => Accepts::All,
-            None => Accepts::All,
             Some((_, row)) if row.suspicion == Suspicion::Isolated => Accepts::Nothing,
-            Some(_) => Accepts::NoSuspects,
+            suspect => match self.accepts_beside_reservations(conn, group) {
+                Accepts::All if suspect.is_some() => Accepts::NoSuspects,
+                accepts => accepts,
+            },
         }
+    }
+
+    #[inline]
+    fn accepts_beside_reservations(&self, conn: ConnId, group: GroupNumber) -> Accepts {
+        if self.reservations.is_empty() {
+            return Accepts::All;
+        }
+        match self.reservations.of_conn(conn) {
+            Some(awaited) if awaited.group != group || self.has_leases(conn) => Accepts::Nothing,
+            // Otherwise one isolated message would stop all workers.
+            None if self.reservations.of_group(group).is_some() && self.has_leases(conn) => {
+                Accepts::NoSuspects
+            }
+            _ => Accepts::All,
+        }
+    }
+
+    /// Returns true if `accepts` may return less than all messages.
+    pub(crate) fn restricts_connections(&self) -> bool {
+        !self.suspects.is_empty() || !self.reservations.is_empty()
+    }
+
+    /// Called with the next message for a connection. If that must first answer its other
+    /// messages, reserves it and returns true.
+    #[inline]
+    pub(crate) fn reserve_if_busy(&mut self, ctx: &Ctx, conn: ConnId, key: DeliveryKey) -> bool {
+        let is_isolated = |row: &&Delivery| row.suspicion == Suspicion::Isolated && !row.lingers;
+        let Some(attempt) = self.get(key).filter(is_isolated).map(|row| row.attempt) else { return false };
+        let must_wait = ctx.level.has(LevelChange::CrashesLimited)
+            && self.has_leases(conn)
+            && !self.bug.is(Bug::IsolatedJoinsOthers)
+            && !self.bug.is(Bug::SuspectsShareConnection);
+        if must_wait && !self.bug.is(Bug::BusyWorkerNeverReserved) {
+            let until = ctx.time.saturating_add(SUSPECT_HOLD);
+            self.reservations.insert(key.group, Reservation { id: key.id, conn, until });
+            self.suspect_holds.insert((until, key), attempt);
+        }
+        must_wait
     }
 
     /// Notes that the suspect of a connection is no longer alone, because the connection is about
@@ -67,10 +106,17 @@ impl Deliveries {
             // Otherwise a guilty message would never die if each of its deliveries joined another
             // suspect that lingers.
             let was_excused = row.suspicion == Suspicion::Isolated;
-            if !was_excused && self.first_suspect_of(conn).is_some() {
+            let joins_others = self.first_suspect_of(conn).is_some()
+                || (self.heeds_earlier_messages(ctx) && self.has_leases(conn));
+            if !was_excused && joins_others {
                 row.suspicion = Suspicion::Accompanied;
             }
         }
+    }
+
+    /// Returns true if any other message of a consumer may be guilty, not only a later one.
+    pub(crate) fn heeds_earlier_messages(&self, ctx: &Ctx) -> bool {
+        ctx.level.has(LevelChange::CrashesLimited) && !self.bug.is(Bug::EarlierJobsNotSuspected)
     }
 
     pub(crate) fn first_suspect_hold(&self) -> Option<(u64, DeliveryKey)> {
@@ -93,27 +139,19 @@ impl Deliveries {
         let has_company = lease.is_some_and(|lease| self.suspects_of(lease.conn).nth(1).is_some());
         if has_company && matches!(evidence, Evidence::ConsumerVanished) { DELAY_FOR_OTHERS_MS } else { 0 }
     }
-}
 
-impl Delivery {
-    /// Returns the failures and the suspicion of the message after its present delivery. `max` is
-    /// the MAXDELIVER of its topic.
-    pub(crate) fn blame(&self, is_failure: bool, evidence: Evidence, max: u32) -> (u32, Suspicion) {
-        let failures = self.failures + u32::from(is_failure);
-        let reaches_limit = |failures: u32| max >= MAX_DELIVER_MIN && failures >= max;
-        let suspicion = match (evidence, self.suspicion) {
-            (Evidence::ConsumerSurvived, _) => Suspicion::None,
-            (Evidence::ConsumerVanished, Suspicion::Accompanied) if reaches_limit(failures) => {
-                return (self.failures, Suspicion::Isolated);
-            }
-            // A message with one attempt left is a suspect at once. After a second crash, it would
-            // be a dead letter without ever having run alone.
-            (Evidence::ConsumerVanished, Suspicion::None) if !reaches_limit(failures + 1) => Suspicion::Once,
-            (Evidence::ConsumerVanished, Suspicion::None | Suspicion::Once) | (_, Suspicion::Accompanied) => {
-                Suspicion::Suspect
-            }
-            (_, unchanged) => unchanged,
-        };
-        (failures, suspicion)
+    /// The number of crashes of a message since its last progress.
+    pub(crate) fn crashes(&self, key: DeliveryKey) -> u32 {
+        self.crashes.get(&key).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn count_crash(&mut self, key: DeliveryKey) {
+        self.crashes.insert(key, self.crashes(key).saturating_add(1));
+    }
+
+    pub(crate) fn forget_crashes(&mut self, key: DeliveryKey) {
+        if !self.crashes.is_empty() {
+            self.crashes.remove(&key);
+        }
     }
 }

@@ -23,7 +23,7 @@ fn group_with(messages: &[(Option<&str>, Option<&str>)]) -> Deliveries {
 /// Leases all messages that the group offers to connection 1, until the shard time 100.
 fn lease_all(deliveries: &mut Deliveries) -> Vec<u64> {
     let mut ids = Vec::new();
-    while let Some(id) = deliveries.of(GROUP).next(None, deliveries.accepts(conn(1))) {
+    while let Some(id) = deliveries.of(GROUP).next(None, deliveries.accepts(conn(1), GROUP)) {
         ids.push(id);
         let seq = DeliverySeq { entry: 100 + ids.len() as u64, number: 1 };
         let lease = MessageLease {
@@ -93,14 +93,22 @@ fn a_connection_gets_one_suspect_at_a_time() {
         deliveries.replace(key, Delivery { suspicion: Suspicion::Suspect, ..row });
     }
     assert_eq!(lease_all(&mut deliveries), [1, 3]);
-    assert_eq!(deliveries.of(GROUP).next(None, deliveries.accepts(conn(2))), Some(2));
+    assert_eq!(deliveries.of(GROUP).next(None, deliveries.accepts(conn(2), GROUP)), Some(2));
 }
 
 #[test]
 fn the_last_failure_of_a_suspect_counts_only_if_it_ran_alone() {
     let after_crash = |failures, suspicion| {
         let row = Delivery { failures, suspicion, ..Delivery::new(1, Order::MAIN, MessageState::Ready) };
-        row.blame(true, Evidence::ConsumerVanished, 5)
+        let evidence = Evidence::ConsumerVanished;
+        let blame = row.blame(Case {
+            is_failure: true,
+            evidence,
+            had_company: false,
+            max_deliver: 5,
+            is_last_crash: false,
+        });
+        (blame.failures, blame.suspicion)
     };
     assert_eq!(after_crash(0, Suspicion::None), (1, Suspicion::Once));
     assert_eq!(after_crash(1, Suspicion::Once), (2, Suspicion::Suspect));

@@ -186,6 +186,11 @@ impl Messages {
         self.times.time_of(id)
     }
 
+    /// Like `time_of`, but never too early.
+    pub(crate) fn latest_time_of(&self, id: u64) -> Option<u64> {
+        self.times.latest_time_of(id)
+    }
+
     /// The shard time of the PUB from which a message comes.
     pub(crate) fn published_at(&self, id: u64, message: &Message) -> Option<u64> {
         message.details().and_then(|details| details.published).or_else(|| self.time_of(id))

@@ -7,7 +7,7 @@
 //!
 //! Invariants:
 //! - `names[topic.number]` is the key of each topic in `rows`, and `deadlines` has each
-//!   `Topic::stays_until` that is set.
+//!   `Topic::stays_until` that is set. `chosen_dlqs` has each `Settings::dlq`.
 //! - Each of `groups` is in `positions`. It is in `deleted` if `Group::is_deleted`, and otherwise
 //!   in `by_topic`. It is in `interrupted` if `Group::is_interrupted`.
 //! - `Position::new` counts the messages of the main subqueue after `Position::cursor`.
@@ -72,6 +72,7 @@ tables! {
         local {
             names: BTreeMap<TopicNumber, Bytes>,
             deadlines: BTreeSet<(u64, TopicNumber)>,
+            chosen_dlqs: BTreeSet<(Bytes, TopicNumber)>,
             positions: BTreeMap<GroupNumber, Position>,
             /// The oldest group first.
             by_topic: BTreeMap<TopicNumber, Vec<GroupNumber>>,
@@ -119,6 +120,7 @@ impl Topics {
     pub(crate) fn insert(&mut self, name: Bytes, topic: Topic) {
         self.names.insert(topic.number, name.clone());
         self.deadlines.extend(deadline(&topic));
+        self.chosen_dlqs.extend(chosen_dlq(&topic));
         self.rows.insert(name, topic.into());
     }
 
@@ -161,20 +163,29 @@ impl Topics {
     fn change(&mut self, number: TopicNumber, change: impl FnOnce(&mut Topic)) {
         self.rows.change(&self.names[&number], |topic| {
             self.deadlines.remove(&(topic.stays_until, number));
+            if let Some(old) = chosen_dlq(topic) {
+                self.chosen_dlqs.remove(&old);
+            }
             change(topic);
             self.deadlines.extend(deadline(topic));
+            self.chosen_dlqs.extend(chosen_dlq(topic));
         });
     }
 
     /// Removes a topic that has no groups.
     pub(crate) fn remove(&mut self, number: TopicNumber) {
         let topic = self.names.remove(&number).and_then(|name| self.rows.remove(&name));
-        self.deadlines.remove(&(topic.expect("the caller has seen it").stays_until, number));
+        let topic = topic.expect("the caller has seen it");
+        self.deadlines.remove(&(topic.stays_until, number));
+        if let Some(dlq) = chosen_dlq(&topic) {
+            self.chosen_dlqs.remove(&dlq);
+        }
     }
 
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
         discard(self.names, deferred);
         discard(self.deadlines, deferred);
+        discard(self.chosen_dlqs, deferred);
         discard(self.positions, deferred);
         discard(self.by_topic, deferred);
     }
@@ -182,6 +193,10 @@ impl Topics {
 
 fn deadline(topic: &Topic) -> Option<(u64, TopicNumber)> {
     (topic.stays_until > 0).then_some((topic.stays_until, topic.number))
+}
+
+fn chosen_dlq(topic: &Topic) -> Option<(Bytes, TopicNumber)> {
+    Some((topic.settings.dlq.clone()?, topic.number))
 }
 
 #[cfg(test)]

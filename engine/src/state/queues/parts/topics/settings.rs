@@ -7,7 +7,9 @@ use quorate_protocol::limits::{DEDUPE_WINDOW, KEY_LIMIT, MAX_DELIVER, MESSAGE_LE
 use quorate_protocol::op::{DEAD_LETTERS, OnExpiry, QSet, TenantLimits, holds_dead_letters};
 
 use super::Topics;
-use crate::state::queues::types::{DeliveryKey, GroupNumber, Settings, ThrottleRules, TopicNumber};
+use crate::state::queues::types::{
+    DeadLetterRules, DeliveryKey, GroupNumber, Settings, ThrottleRules, TopicNumber,
+};
 
 /// NACK BACKOFF doubles this delay with each failure, up to the maximum.
 const FIRST_DELAY_MS: u64 = 1000;
@@ -21,6 +23,19 @@ impl Topics {
 
     pub(crate) fn max_deliver(&self, group: GroupNumber) -> u32 {
         self.settings_of(group).max_deliver.unwrap_or(MAX_DELIVER)
+    }
+
+    pub(crate) fn max_crashes(&self, group: GroupNumber) -> Option<u32> {
+        self.settings_of(group).dead_letter_rules.0?.max_crashes
+    }
+
+    pub(crate) fn dead_ttl_ms(&self, topic: TopicNumber) -> Option<u64> {
+        self.get(topic).settings.dead_letter_rules.0?.ttl_ms
+    }
+
+    /// Returns true if a topic has this name as its setting DLQ.
+    pub(crate) fn is_chosen_dlq(&self, name: &Bytes) -> bool {
+        self.chosen_dlqs.range((name.clone(), 0)..).next().is_some_and(|(dlq, _)| dlq == name)
     }
 
     /// The length of a lease in milliseconds. `requested` is the option LEASE of the consumer.
@@ -99,6 +114,12 @@ impl Settings {
         self.key_limit = changed(self.key_limit.take(), op.key_limit, KEY_LIMIT);
         self.on_expiry.0 = changed(*self.on_expiry, *op.on_expiry, OnExpiry::Drop);
         self.shows_retention.0 = self.shows_retention.or(*op.at_least);
+        let old = self.dead_letter_rules.unwrap_or_default();
+        let rules = DeadLetterRules {
+            max_crashes: op.max_crashes.unwrap_or(old.max_crashes),
+            ttl_ms: op.dead_ttl.unwrap_or(old.ttl_ms),
+        };
+        self.dead_letter_rules.0 = (rules != DeadLetterRules::default()).then_some(rules);
         if let Some(backoff) = op.backoff {
             self.backoff = if backoff.iter().all(|delay| *delay == 0) { Vec::new() } else { backoff };
         }

@@ -46,8 +46,9 @@ impl View<'_> {
         let share = row.and_then(|row| rows.share(row.tenant.as_ref()?));
         let tenant = share.map(Share::throttle).unwrap_or_default();
         // If no other hold applies although a consumer has room, the cause is a suspect: the
-        // connection of this consumer holds one, and so does not accept the message.
-        let is_passed_over = self.deliveries.has_leased_suspects()
+        // connection of this consumer holds one or is reserved for one, and so does not accept the
+        // message.
+        let is_passed_over = self.deliveries.restricts_connections()
             && (self.consumers.waiters().reached(group).next().is_some()
                 || self.consumers.subscriptions().with_credit(group).next().is_some());
         first_of([

@@ -17,9 +17,10 @@ impl View<'_> {
         for (name, topic) in self.topics.starting_at(Bytes::new()) {
             if topic.settings != Settings::default() {
                 let keeps_expired = *topic.settings.on_expiry == Some(OnExpiry::Dead);
+                let (dead_ttl_ms, encoded) =
+                    (self.topics.dead_ttl_ms(topic.number), topic.settings.to_wire());
                 items.push(
-                    Item::Settings { topic: name.clone(), keeps_expired, encoded: topic.settings.to_wire() }
-                        .lasting(),
+                    Item::Settings { topic: name.clone(), keeps_expired, dead_ttl_ms, encoded }.lasting(),
                 );
             }
             let tenants = self.tenants.starting_at((topic.tenant_scope(), Tenant::new(b"")));

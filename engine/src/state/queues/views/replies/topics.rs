@@ -15,7 +15,7 @@ use super::holds::rate_reply;
 use super::jobs::{reason_text, tenant_field, worker_field};
 use crate::state::list_page::page;
 use crate::state::queues::parts::messages::Message;
-use crate::state::queues::types::{DeliveryKey, GroupNumber, Topic, TopicNumber};
+use crate::state::queues::types::{DeadLetterRules, DeliveryKey, GroupNumber, Topic, TopicNumber};
 use crate::state::queues::views::View;
 use crate::state::read_context::{Field, ReadContext, count, map};
 
@@ -40,6 +40,7 @@ impl View<'_> {
         let groups = self.topics.groups_of(number);
         let backoff = settings.backoff.iter().map(|delay| Reply::int(*delay));
         let throttle = settings.throttle.unwrap_or_default();
+        let DeadLetterRules { max_crashes, ttl_ms } = settings.dead_letter_rules.unwrap_or_default();
         let fields = [
             ("topic", Reply::Bulk(name.clone())),
             ("messages", count(self.messages.backlog(number).len())),
@@ -63,7 +64,9 @@ impl View<'_> {
             .chain(self.tenant_fields(number))
             .chain(self.history_fields(number).into_iter().flatten())
             .chain(settings.is_history_off.map(|()| ("history_off", Reply::Int(1))))
-            .chain(self.retention_field(self.topics.get(number))))
+            .chain(self.retention_field(self.topics.get(number)))
+            .chain(max_crashes.map(|max| ("maxcrashes", Reply::int(max.into()))))
+            .chain(ttl_ms.map(|ms| ("deadttl", Reply::int(ms)))))
     }
 
     /// Describes a group. `None` stands for the group of a topic that was removed as idle.
