@@ -42,7 +42,7 @@ func TestAnUnreachableClusterNamesTheCause(t *testing.T) {
 	silent := must(net.Listen("tcp", "127.0.0.1:0"))
 	url := "quorate://" + silent.Addr().String()
 	_, err := quorate.Connect(within(t, time.Second), url, nil)
-	is(t, err, quorate.ErrUnavailable, silent.Addr().String(), "is not responding")
+	is(t, err, quorate.ErrUnavailable, silent.Addr().String(), "is not responding", "does not answer")
 	is(t, err, context.DeadlineExceeded)
 	silent.Close()
 	is(t, errOf(quorate.Connect(ctx, url, nil)), quorate.ErrUnavailable, "refused")

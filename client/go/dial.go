@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	errSilent = errors.New("the node is not responding")
+	errSilent = errors.New("the node is not responding (it does not answer)")
 	// A new cluster needs a moment to reach its level, so this counts as a node that is starting.
 	errOldLevel = errors.New("this client needs feature level 3; upgrade the cluster")
 )

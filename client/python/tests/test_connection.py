@@ -20,7 +20,7 @@ class UnreachableTest(unittest.TestCase):
         a, b = (f"127.0.0.1:{free_port()}" for _ in range(2))
         with self.assertRaisesRegex(quorate.UnavailableError, f"{a}: Connection refused; {b}: Connection"):
             quorate.connect(f"quorate://{a},{b}", timeout=1000)
-        with self.assertRaisesRegex(quorate.UnavailableError, f"time limit.*{a}"):
+        with self.assertRaisesRegex(quorate.UnavailableError, f"time limit was reached.*{a}.*limit is over"):
             quorate.Client(f"quorate://{a}", timeout=0.1).set("key", "was never sent")
 
     def test_a_silent_server_costs_only_the_time_limit(self) -> None:

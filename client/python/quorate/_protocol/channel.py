@@ -125,7 +125,8 @@ class Channel:
             why = f"{self._connection.address}: {request.last_refusal or self._last_refusal or 'no reply'}"
         if request.wait and request.is_sent:
             self.end_wait(request)
-        self._fail(request, error or UnavailableError(f"the time limit was reached; {why}"))
+        text = f"the time limit was reached; {why} (the time limit is over)"
+        self._fail(request, error or UnavailableError(text))
         self._drop_done()
         self.flush()
 

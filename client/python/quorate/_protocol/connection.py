@@ -304,7 +304,7 @@ class Connection:
             if self._user.needs_node():
                 self.open()
         elif now >= self._answer_by:
-            self.wire_failed(UnavailableError("the node is not responding"))
+            self.wire_failed(UnavailableError("the node is not responding (it does not answer)"))
         elif self._answer_by < math.inf:
             self._alarm.set(min(self._answer_by, now + _PING_AFTER))
         elif now < self._heard_at + _PING_AFTER:

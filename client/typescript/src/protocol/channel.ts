@@ -496,7 +496,8 @@ export class Channel implements User, OwnNode {
       const quietSince = Math.max(request.firstSentAt, this.#connection.transferredAt);
       let checkAt = request.isUrgent && request.isSent ? quietSince + patience - CHECK_EARLY_BY_MS : Infinity;
       if (now >= request.deadline) {
-        this.#fail(request, new UnavailableError(`the time limit was reached; ${this.#trouble(request)}`));
+        const why = `the time limit was reached; ${this.#trouble(request)} (the time limit is over)`;
+        this.#fail(request, new UnavailableError(why));
         continue;
       }
       if (now >= checkAt) {

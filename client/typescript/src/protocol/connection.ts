@@ -336,7 +336,7 @@ export class Connection implements Receiver {
     if (!this.#wire) {
       if (this.#user.needsNode()) this.open();
     } else if (now >= this.#answerBy) {
-      this.wireFailed(new UnavailableError("the node is not responding"));
+      this.wireFailed(new UnavailableError("the node is not responding (it does not answer)"));
     } else if (this.#answerBy < Infinity) {
       this.#checkAgain(Math.min(this.#answerBy, now + PING_AFTER_MS));
     } else if (now < this.#heardAt + PING_AFTER_MS) {
