@@ -4,8 +4,7 @@
 //!
 //! 1. `multi_shard_writes` splits a write by shard.
 //! 2. `retries` applies the time limit, and repeats the request after an error if that is safe.
-//! Each
-//!    attempt needs one of the `places`.
+//!    Each attempt needs one of the `places`.
 //! 3. `multiplexer` keeps it pending until its reply arrives, also across reconnects.
 //!
 //! One background task runs the `connection`. It writes the frames of the multiplexer, returns

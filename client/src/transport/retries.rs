@@ -103,17 +103,7 @@ impl Retrier {
                 }
             }
             let Some(failure) = retryable_failure(&reply) else {
-                return match reply {
-                    // These errors say only that this attempt had no effect. The memory or the
-                    // user's rights may have changed since an earlier one.
-                    Reply::Error(failure)
-                        if matches!(failure.code, Code::Oom | Code::NoAuth | Code::NoPerm) =>
-                    {
-                        Err(final_error(request, earlier, &failure))
-                    }
-                    Reply::Error(failure) => Err(Error::Refused(with_needed_level(request, *failure))),
-                    reply => Ok(reply),
-                };
+                return final_result(request, earlier, reply);
             };
             let in_doubt = failure.code == Code::InDoubt;
             earlier.maybe_applied |= in_doubt;
@@ -155,6 +145,19 @@ impl Retrier {
                 }
             }
         }
+    }
+}
+
+/// Returns the result of a call whose reply a retry cannot change.
+fn final_result(request: &Request, earlier: EarlierAttempts, reply: Reply) -> Result<Reply, Error> {
+    match reply {
+        // These errors say only that this attempt had no effect. The memory or the user's rights
+        // may have changed since an earlier one.
+        Reply::Error(failure) if matches!(failure.code, Code::Oom | Code::NoAuth | Code::NoPerm) => {
+            Err(final_error(request, earlier, &failure))
+        }
+        Reply::Error(failure) => Err(Error::Refused(with_needed_level(request, *failure))),
+        reply => Ok(reply),
     }
 }
 

@@ -5,7 +5,7 @@
 //!  leader    sent s ─────┬──────────────── LEASE ───────────────▶ s + LEASE
 //!                        ▼ received             ▲ s comes back
 //!  replica               ├────────── vote lockout: ELECTION_TIMEOUT ─────────▶ votes for no other
-//! replica ```
+//! ```
 //!
 //! Every heartbeat and append contains the time `s` at which the leader sent it, by the clock of
 //! the leader. When a replica receives it, its vote lockout starts: it votes for no other replica

@@ -122,6 +122,7 @@ pub(super) fn status(
         ])
     };
     let disk_advice = if node.is_disk_full { node.usage.disk_advice() } else { None };
+    let memory_free_bytes = node.memory_capacity_bytes.map(|_| node.free_memory_bytes);
     let mut reply = map([
         ("node", Reply::int(meta.node.0)),
         ("cluster", Reply::text(format!("{:016x}", meta.cluster.0))),
@@ -154,10 +155,7 @@ pub(super) fn status(
         ("capacity_warnings", Reply::Array(node.capacity_warnings.texts().map(Reply::text).collect())),
         ("spread_advice", members.spread_advice().map_or(Reply::Nil, Reply::text)),
         ("memory_capacity_bytes", node.memory_capacity_bytes.map_or(Reply::Nil, Reply::int)),
-        (
-            "memory_free_bytes",
-            node.memory_capacity_bytes.map_or(Reply::Nil, |_| Reply::int(node.free_memory_bytes)),
-        ),
+        ("memory_free_bytes", memory_free_bytes.map_or(Reply::Nil, Reply::int)),
         ("disk_spare_bytes", node.disk_spare_bytes.map_or(Reply::Nil, Reply::int)),
     ]);
     if node.lists_topics
