@@ -114,6 +114,19 @@ fn number(reply: &Reply) -> u64 {
     u64::try_from(*n).expect("the number is positive")
 }
 
+/// Leaves a job that must run alone, on a topic with the settings of level 8.
+fn crash_jobs(old: &mut Old) {
+    old.run("QSET crashing MAXCRASHES 3");
+    old.run("QSET crashing.dlq DEADTTL 60000");
+    for _ in 0..2 {
+        old.run("PUB crashing m");
+    }
+    for count in [1, 1, 2] {
+        old.run(&format!("FETCH crashing COUNT {count}"));
+        old.apply(None, Work::CloseConn(old.conn()));
+    }
+}
+
 /// Returns a shard with rows in all tables, and the ids of its messages.
 fn full() -> (Old, Vec<u64>) {
     let mut old = Old::new(State::new(HERE, &meta(1, &[1, 2, 3])), 0);
@@ -129,15 +142,7 @@ fn full() -> (Old, Vec<u64>) {
     assert_eq!(old.apply(None, Work::Forget(NodeId(3))), Reply::Int(1));
 
     old.session = old.open(1);
-    old.run("QSET crashing MAXCRASHES 3");
-    old.run("QSET crashing.dlq DEADTTL 60000");
-    for _ in 0..2 {
-        old.run("PUB crashing m");
-    }
-    for count in [1, 1, 2] {
-        old.run(&format!("FETCH crashing COUNT {count}"));
-        old.apply(None, Work::CloseConn(old.conn()));
-    }
+    crash_jobs(&mut old);
     let client = ClientId(number(&old.apply(None, Work::OpenUserClient("app".into()))));
     let seq = ClientSeq { client, seq: 1, lowest: 1 };
     assert_eq!(old.run_as(Some(seq), "LOCK a OWNER me"), Reply::Int(1));
@@ -155,8 +160,7 @@ fn full() -> (Old, Vec<u64>) {
     old.apply(None, Work::SetSettings((NodeId(1), settings)));
     let lines = [" a", " b TTL 90000", " c ID once", " d DELAY 70000", " e KEY k UNIQUE u"];
     let ids = lines.iter().map(|line| number(&old.run(&format!("PUB jobs{line}")))).collect();
-    let script = SaveScript { sha: "sha".into(), text: "return 1".into() };
-    old.apply(None, Work::Op(Op::SaveScript(script)));
+    old.apply(None, Work::Op(Op::SaveScript(SaveScript { sha: "sha".into(), text: "return 1".into() })));
     old.run("FETCH jobs");
     let first = number(&old.run("PUB long 1"));
     old.run("PUB long 2");
@@ -174,8 +178,8 @@ fn full() -> (Old, Vec<u64>) {
     old.state.begin_entry(FeatureLevel::NEWEST);
     old.run("QSET slow HISTORY 9 60000");
     let id = number(&old.run("PUB slow m HEADER trace 1 NAME named"));
-    for line in ["QSET slow RATE 1 1000", "FETCH slow", &format!("NACK slow {id} REASON why"), "QPAUSE slow"]
-    {
+    let nack = format!("NACK slow {id} REASON why");
+    for line in ["QSET slow RATE 1 1000", "FETCH slow", &nack, "QPAUSE slow"] {
         old.run(line);
     }
     let id = number(&old.run("PUB flow m TENANT acme"));

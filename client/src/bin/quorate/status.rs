@@ -205,6 +205,25 @@ fn node_health(member: &Member, survey: &Survey, shards: &BTreeMap<u64, Shard>) 
     }
 }
 
+/// Returns the table of shards, with its heading.
+fn shard_rows(shards: &BTreeMap<u64, Shard>) -> Vec<Vec<String>> {
+    let mut rows = vec![heading(&["shard", "leader", "term", "commit", "replicas", "lag", "health"])];
+    rows.extend(shards.iter().map(|(number, shard)| {
+        let leader = shard.leader.map_or_else(|| "-".to_owned(), |node| node.to_string());
+        let (term, commit) = (shard.term.to_string(), shard.commit.to_string());
+        vec![
+            number.to_string(),
+            leader,
+            term,
+            commit,
+            numbers(&shard.replicas),
+            shard.lag_cell(),
+            shard.health(),
+        ]
+    }));
+    rows
+}
+
 /// Prints nodes and shards.
 pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
     let (mut view, contacts) = cluster.contacts().await?;
@@ -248,21 +267,7 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
     }));
     screen.table(&rows);
     screen.line("");
-    let mut rows = vec![heading(&["shard", "leader", "term", "commit", "replicas", "lag", "health"])];
-    rows.extend(shards.iter().map(|(number, shard)| {
-        let leader = shard.leader.map_or_else(|| "-".to_owned(), |node| node.to_string());
-        let (term, commit) = (shard.term.to_string(), shard.commit.to_string());
-        vec![
-            number.to_string(),
-            leader,
-            term,
-            commit,
-            numbers(&shard.replicas),
-            shard.lag_cell(),
-            shard.health(),
-        ]
-    }));
-    screen.table(&rows);
+    screen.table(&shard_rows(&shards));
     screen.line("");
     let reported =
         |member: &Member| format!("node {}: {}", member.node, or_dash(reported_level(member.node, reports)));
