@@ -233,6 +233,13 @@ type TopicSettings struct {
 	// feature level 5.
 	History    int
 	HistoryFor time.Duration
+	// MaxCrashes makes a job a dead letter when so many workers have vanished with it, from 3 to 1000. By
+	// default, and after -1, only MaxFailures limits that. It needs feature level 8.
+	MaxCrashes int
+	// DeadTTL is a setting of a dead-letter queue, such as NewTopic[any](client, task.Topic()+".dlq"). It
+	// deletes each dead letter this long after its death. By default, and after -1, they stay. It needs
+	// feature level 8.
+	DeadTTL time.Duration
 }
 
 // OnExpiry says what happens to a job at the end of [PublishOptions.TTL].
@@ -257,6 +264,12 @@ func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
 	if s.OnExpiry != "" && s.OnExpiry != OnExpiryDrop && s.OnExpiry != OnExpiryDead {
 		return invalid("OnExpiry is %q; use OnExpiryDrop or OnExpiryDead", s.OnExpiry)
 	}
+	if s.MaxCrashes < -1 {
+		return invalid("MaxCrashes is %d; use 3 to 1000, or -1 to remove the limit", s.MaxCrashes)
+	}
+	if s.DeadTTL != 0 && s.DeadTTL != -1 && s.DeadTTL < time.Millisecond {
+		return invalid("DeadTTL is %v; give a time such as 30*24*time.Hour, or -1 to keep dead letters", s.DeadTTL)
+	}
 	words := with([]string{"QSET", t.name}, len(s.Backoff) > 0, "BACKOFF")
 	for _, delay := range s.Backoff {
 		// The cluster takes 0 for "not set", and a worker would then choose its own delays.
@@ -270,6 +283,10 @@ func (t *Topic[T]) Configure(ctx context.Context, s TopicSettings) error {
 	words = append(words, throttle...)
 	words = with(words, s.OnExpiry != "", "ONEXPIRY", string(s.OnExpiry))
 	words = append(words, history...)
+	words = with(words, s.MaxCrashes > 0, "MAXCRASHES", decimal(s.MaxCrashes))
+	words = with(words, s.MaxCrashes < 0, "MAXCRASHES", "OFF")
+	words = with(words, s.DeadTTL > 0, "DEADTTL", millis(s.DeadTTL))
+	words = with(words, s.DeadTTL < 0, "DEADTTL", "OFF")
 	if len(words) == 2 {
 		return nil
 	}

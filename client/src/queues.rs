@@ -270,6 +270,8 @@ pub struct TopicSettings {
     rate: Vec<Bytes>,
     max_leased: Option<Bytes>,
     on_expiry: Option<OnExpiry>,
+    max_crashes: Option<Bytes>,
+    dead_ttl: Option<Bytes>,
 }
 
 impl TopicSettings {
@@ -369,6 +371,38 @@ impl TopicSettings {
         self
     }
 
+    /// MAXCRASHES: a message becomes a dead letter when so many consumers have vanished with it,
+    /// from 3 to 1000. Default: only [`TopicSettings::max_deliver`] limits that. Needs feature
+    /// level 8.
+    #[must_use]
+    pub fn max_crashes(mut self, crashes: u32) -> Self {
+        self.max_crashes = Some(crashes.to_string().into());
+        self
+    }
+
+    /// Removes the limit of [`TopicSettings::max_crashes`].
+    #[must_use]
+    pub fn max_crashes_off(mut self) -> Self {
+        self.max_crashes = Some("OFF".into());
+        self
+    }
+
+    /// DEADTTL: deletes each dead letter this long after its death. It is a setting of a
+    /// dead-letter queue, so pass it to [`Client::set_topic`] with a name such as `orders.dlq`.
+    /// Default: dead letters stay. Needs feature level 8.
+    #[must_use]
+    pub fn dead_ttl(mut self, ttl: Duration) -> Self {
+        self.dead_ttl = Some(millis(ttl).to_string().into());
+        self
+    }
+
+    /// Removes the limit of [`TopicSettings::dead_ttl`].
+    #[must_use]
+    pub fn dead_ttl_off(mut self) -> Self {
+        self.dead_ttl = Some("OFF".into());
+        self
+    }
+
     fn args(self, topic: Bytes) -> Vec<Bytes> {
         let mut args = vec![topic];
         option(&mut args, "LEASE", self.lease.map(millis));
@@ -384,6 +418,8 @@ impl TopicSettings {
         args.extend(self.rate);
         option_bytes(&mut args, "MAXLEASED", self.max_leased);
         option(&mut args, "ONEXPIRY", self.on_expiry.map(OnExpiry::name));
+        option_bytes(&mut args, "MAXCRASHES", self.max_crashes);
+        option_bytes(&mut args, "DEADTTL", self.dead_ttl);
         args
     }
 }

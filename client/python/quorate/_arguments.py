@@ -123,6 +123,12 @@ def limit_option(name: bytes, limit: int | None) -> list[bytes]:
     return option(name, "OFF" if limit is False else limit)
 
 
+def lifetime_option(name: bytes, what: str, duration: Duration | Literal[False] | None) -> list[bytes]:
+    if duration is None or duration is False:
+        return limit_option(name, duration)
+    return [name, millis(what, positive_seconds(what, duration))]
+
+
 def count_and_time_option(
     name: bytes, unit: str, setting: tuple[int, Duration] | Literal[False] | None
 ) -> list[bytes]:

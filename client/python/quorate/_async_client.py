@@ -19,6 +19,7 @@ from ._arguments import (
     date_option,
     fence_option,
     job_flags,
+    lifetime_option,
     limit_option,
     millis,
     option,
@@ -747,6 +748,8 @@ class AsyncClient:
         max_leased: int | Literal[False] | None = None,
         on_expiry: Literal["drop", "dead"] | None = None,
         history: tuple[int, Duration] | Literal[False] | None = None,
+        max_crashes: int | Literal[False] | None = None,
+        dead_ttl: Duration | Literal[False] | None = None,
     ) -> None:
         """Changes the given settings of a topic, for all clients. A topic works without this call.
 
@@ -764,8 +767,13 @@ class AsyncClient:
           default is `"drop"`. It needs feature level 4.
         - `history`: with `(1000, 3600)`, the newest 1,000 failures and ends of jobs are kept for an
           hour, with bodies and step values. False, the default, deletes them. It needs level 5.
+        - `max_crashes`: a job becomes a dead letter when so many workers have vanished with it, from 3
+          to 1000. By default, only `max_failures` limits that.
+        - `dead_ttl`: a setting of a dead-letter queue, such as `TOPIC.dlq`. It deletes each dead letter
+          this long after its death. By default, they stay.
 
-        `rate` and `max_leased` need feature level 3, and False switches them off.
+        `rate` and `max_leased` need feature level 3, and `max_crashes` and `dead_ttl` level 8. False
+        switches each of them off.
         """
         if on_expiry not in (None, "drop", "dead"):
             raise UsageError(f"on_expiry must be 'drop' or 'dead', not {on_expiry!r}")
@@ -774,6 +782,7 @@ class AsyncClient:
         words += time_option(b"DEDUP", "dedup", dedup) + time_option(b"LEASE", "lease", lease)
         words += limit_option(b"MAXLEASED", max_leased) + rate_option(rate) + option(b"ONEXPIRY", on_expiry)
         words += count_and_time_option(b"HISTORY", "events", history)
+        words += limit_option(b"MAXCRASHES", max_crashes) + lifetime_option(b"DEADTTL", "dead_ttl", dead_ttl)
         if backoff is not None:
             # The cluster takes 0 for "not set", and a worker would then choose its own delays.
             delays = [millis("backoff", seconds("backoff", delay) or 0.001) for delay in backoff]

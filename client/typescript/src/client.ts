@@ -2,6 +2,7 @@
 
 import {
   addHistory,
+  addLifetime,
   addLimit,
   addOption,
   addRate,
@@ -179,6 +180,8 @@ const checkTopic = optionsCheck<TopicOptions>(
   "rate",
   "maxLeased",
   "onExpiry",
+  "maxCrashes",
+  "deadTtl",
   ...CALL,
 );
 const checkFetch = optionsCheck<FetchOptions>("count", "wait", "group", "lease", "detached", ...CALL);
@@ -826,6 +829,8 @@ export class Client {
       throw new UsageError('onExpiry must be "drop" or "dead"');
     }
     addOption(words, "ONEXPIRY", options.onExpiry);
+    addLimit(words, "MAXCRASHES", "maxCrashes", options.maxCrashes);
+    addLifetime(words, "DEADTTL", "deadTtl", options.deadTtl);
     if (words.length > 2) await this.#send(requestFor(words), options);
   }
 

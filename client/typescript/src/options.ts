@@ -329,6 +329,16 @@ export interface TopicOptions extends CallOptions {
    * needs feature level 4.
    */
   onExpiry?: "drop" | "dead" | undefined;
+  /**
+   * A job becomes a dead letter when so many workers have vanished with it, from 3 to 1000. With false,
+   * the default, only `maxFailures` limits that. It needs feature level 8.
+   */
+  maxCrashes?: number | false | undefined;
+  /**
+   * A setting of a dead-letter queue, such as `TOPIC.dlq`. It deletes each dead letter so many
+   * milliseconds after its death. With false, the default, they stay. It needs feature level 8.
+   */
+  deadTtl?: number | false | undefined;
 }
 
 /** The limits for `configureTenant`. Each replaces its default, also false, which means no limit. */
