@@ -19,6 +19,26 @@ type App struct {
 // NewApp returns an app without handlers. See [AddHandler].
 func NewApp() *App { return new(App) }
 
+// NewAppWith is like [NewApp], with defaults for the zero fields in the options of each handler. They cannot
+// have a Concurrency; see [RunOptions.Concurrency].
+func NewAppWith(defaults *HandlerOptions) *App {
+	return &App{registry: registry{defaults: orZero(defaults)}}
+}
+
+// Topics returns the topic of each task that has a handler, for example to [Topic.Configure] them all.
+func (a *App) Topics() []string {
+	if a == nil {
+		return nil
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	var topics []string
+	for _, h := range a.registry.handlers {
+		topics = append(topics, h.topic)
+	}
+	return topics
+}
+
 // HandlerOptions are the options of one task in an [App].
 type HandlerOptions struct {
 	// Concurrency limits this task within [RunOptions.Concurrency]. By default, it may use all slots.
@@ -30,6 +50,10 @@ type HandlerOptions struct {
 	Lease time.Duration
 	// Detached is like [WorkOptions.Detached].
 	Detached bool
+	// LockWait is how long a job keeps its slot in [Delivery.Lock], unless the context of that call has a
+	// deadline. Then the job runs again later, from the start of its handler and without a failure. By
+	// default there is no limit.
+	LockWait time.Duration
 }
 
 // RunOptions are the options of [App.Run] and [App.RunUntilEmpty].
@@ -58,13 +82,23 @@ func AddHandler[T, R any](
 ) error {
 	o := orZero(options)
 	newWorker := func(client *Client, concurrency int, schedules []Schedule) (*workerContext, error) {
-		return task.On(client).newWorker(handler, WorkOptions{
+		defaults := app.registry.defaults
+		lockWait := cmp.Or(o.LockWait, defaults.LockWait)
+		if lockWait != 0 && lockWait < time.Millisecond {
+			return nil, invalid("LockWait is %v; give a time such as 2*time.Second", lockWait)
+		}
+		w, err := task.On(client).newWorker(handler, WorkOptions{
 			Concurrency: cmp.Or(o.Concurrency, concurrency),
-			TimeLimit:   o.TimeLimit,
-			Lease:       o.Lease,
-			Detached:    o.Detached,
+			TimeLimit:   cmp.Or(o.TimeLimit, defaults.TimeLimit),
+			Lease:       cmp.Or(o.Lease, defaults.Lease),
+			Detached:    o.Detached || defaults.Detached,
 			Schedules:   schedules,
 		})
+		if err != nil {
+			return nil, err
+		}
+		w.lockWait = lockWait
+		return w, nil
 	}
 	return app.add(task.topic, func(r *registry) { r.handlers = append(r.handlers, taskHandler{task.topic, newWorker}) })
 }

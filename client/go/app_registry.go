@@ -7,6 +7,7 @@ import (
 
 // A registry has the handlers and schedules of an app. They need no connection until they become workers.
 type registry struct {
+	defaults  HandlerOptions
 	handlers  []taskHandler
 	schedules map[string][]Schedule // By topic.
 }
@@ -26,6 +27,9 @@ func (r *registry) addSchedule(topic string, schedule Schedule) {
 
 // workers checks all tasks, also those that Only leaves out.
 func (r *registry) workers(client *Client, o RunOptions) (selected []*workerContext, _ error) {
+	if r.defaults.Concurrency != 0 {
+		return nil, invalid("the defaults of handlers cannot have a Concurrency; use that of RunOptions")
+	}
 	hasHandler := map[string]bool{}
 	for _, h := range r.handlers {
 		if hasHandler[h.topic] {

@@ -37,6 +37,10 @@ func newAppRun(ctx context.Context, client *Client, workers []*workerContext, o 
 		w.pending = pending
 	}
 	r.slots = newSharedSlots(r.ctx, workers, o.Concurrency, r.stop)
+	locks := &appLocks{slots: r.slots}
+	for _, w := range workers {
+		w.appLocks = locks
+	}
 	return r
 }
 

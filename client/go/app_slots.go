@@ -148,6 +148,12 @@ func (s *sharedSlots) drain(grace context.Context) {
 	})
 }
 
+func (s *sharedSlots) isFull() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.turns.IsFull()
+}
+
 type activity struct {
 	isIdle      bool
 	startedJobs int64

@@ -150,6 +150,7 @@ type lockRequest struct {
 	LockOptions
 	name        string
 	wait        time.Duration // Of one attempt. With 0, there is only one.
+	waitsOnce   bool          // There is only one attempt.
 	isStandby   bool
 	endsWithJob bool
 	job         *Delivery
@@ -213,6 +214,9 @@ func (c *Client) acquire(ctx context.Context, q *lockRequest) (int64, time.Time,
 	for mayHold := false; ; {
 		// A repetition keeps the place in the line. If this process freezes, the place ends.
 		r := &request{lane: leaseLane, waits: q.wait > 0, repeatAfter: q.wait / 2}
+		if q.waitsOnce {
+			r.repeatAfter = 0 // A repetition would begin the wait again.
+		}
 		r.words = with(q.words(), r.waits, "WAIT", millis(q.wait))
 		token, err := call[int64](ctx, c, r)
 		isHeld, begunAt := token != 0, r.sentAt
@@ -226,7 +230,7 @@ func (c *Client) acquire(ctx context.Context, q *lockRequest) (int64, time.Time,
 		if isHeld {
 			return token, begunAt, nil
 		}
-		if err == nil && r.waits || q.isStandby && c.outlast(ctx, err, "campaign", q.name) {
+		if err == nil && r.waits && !q.waitsOnce || q.isStandby && c.outlast(ctx, err, "campaign", q.name) {
 			continue
 		}
 		if mayHold || r.abandoned != nil {

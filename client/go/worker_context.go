@@ -3,6 +3,7 @@ package quorate
 import (
 	"context"
 	"sync"
+	"time"
 
 	"github.com/quorate/quorate/client/go/internal/rules"
 )
@@ -23,6 +24,8 @@ type workerContext struct {
 	entryCache *entryCache
 	tickers    []*ticker
 	pending    *pendingResults                // It is nil outside an app.
+	appLocks   *appLocks                      // It is nil outside an app.
+	lockWait   time.Duration                  // Only an app sets it.
 	onOutcome  func(*Delivery, rules.Outcome) // It may be nil.
 	woken      sync.Map                       // The ids of the jobs that Delivery.wake has made ready.
 	warned     sync.Map                       // The texts of warnOnce.

@@ -101,6 +101,8 @@ func (d *Delivery) OnOutcome(listener func(err error)) {
 // [ErrUnavailable] or the loss of the lock, the job runs again without a failure.
 // With several shards, the name needs the topic's {tag}.
 //
+// Unless ctx has a deadline, [HandlerOptions.LockWait] limits the wait, and the error is then [ErrSuspended].
+//
 // The lock needs no [Lock.Unlock]. Its TTL is the worker's Lease.
 func (d *Delivery) Lock(ctx context.Context, name string) (*Lock, error) {
 	return d.LockWith(ctx, name, nil)
@@ -129,7 +131,7 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 	}
 	d.limit.pause()
 	defer d.limit.resume()
-	return d.locks.take(ctx, q, &d.tx, &d.guard)
+	return d.locks.take(ctx, q, d)
 }
 
 // SetProgress stores a value as JSON, for [Handle.Progress]. It returns [ErrJobLost] if the job was

@@ -25,12 +25,14 @@ type jobLocks struct {
 }
 
 // take fences tx with the lock. The loss of the lock ends the lease of the job.
-func (j *jobLocks) take(ctx context.Context, q lockRequest, tx *Tx, guard *callGuard) (*Lock, error) {
+func (j *jobLocks) take(ctx context.Context, q lockRequest, d *Delivery) (*Lock, error) {
+	tx, guard := &d.tx, &d.guard
 	if err := j.taking.take(ctx); err != nil {
 		return nil, err
 	}
 	defer j.taking.give()
 	q.TTL = cmp.Or(q.TTL, j.lease.ttl)
+	q.Owner = fmt.Sprintf("job-%d-%s", j.lease.presentID(), newOwner()) // The id leads an operator to the job.
 	for _, held := range j.held() {
 		if q.Owner = held.owner; held.name != q.name {
 			continue
@@ -45,7 +47,7 @@ func (j *jobLocks) take(ctx context.Context, q lockRequest, tx *Tx, guard *callG
 	} else if err != nil {
 		return nil, err
 	}
-	lock, err := j.waitForLock(ctx, q)
+	lock, err := d.waitForLock(ctx, q)
 	if isTransient(err) {
 		j.refusal.Store(&err)
 	}
@@ -69,6 +71,15 @@ func (j *jobLocks) take(ctx context.Context, q lockRequest, tx *Tx, guard *callG
 		}
 	})
 	return lock, nil
+}
+
+// waitForLock leaves the wait to the app, unless the call has its own: that of TryLock, or a deadline.
+func (d *Delivery) waitForLock(ctx context.Context, q lockRequest) (*Lock, error) {
+	_, hasDeadline := ctx.Deadline()
+	if d.worker.appLocks == nil || q.wait == 0 || hasDeadline {
+		return d.locks.waitForLock(ctx, q)
+	}
+	return d.worker.appLocks.take(ctx, d, q)
 }
 
 // waitForLock ends with the delivery, also if ctx does not come from the handler's context.

@@ -30,9 +30,18 @@ const WAIT_MIN: Duration = Duration::from_secs(1);
 
 /// Returns a new owner name: a random id, a space, and `label`.
 pub(crate) fn unique_owner(label: &str) -> Bytes {
+    format!("{} {label}", random_digits()).into()
+}
+
+/// Leads an operator from a lock to its job. Observers take the text after a space for an address.
+pub(crate) fn job_owner(id: u64) -> Bytes {
+    format!("job-{id}-{}", random_digits()).into()
+}
+
+fn random_digits() -> String {
     // The keys of a `RandomState` come from the operating system, but a fork copies them.
     let random = || RandomState::new().hash_one(std::process::id());
-    format!("{:016x}{:016x} {label}", random(), random()).into()
+    format!("{:016x}{:016x}", random(), random())
 }
 
 /// Dropping it withdraws a request whose outcome is unknown.

@@ -767,13 +767,13 @@ class AsyncClient:
           default is `"drop"`. It needs feature level 4.
         - `history`: with `(1000, 3600)`, the newest 1,000 failures and ends of jobs are kept for an
           hour, with bodies and step values. False, the default, deletes them. It needs level 5.
-        - `max_crashes`: a job becomes a dead letter when so many workers have vanished with it, from 3
-          to 1000. By default, only `max_failures` limits that.
-        - `dead_ttl`: a setting of a dead-letter queue, such as `TOPIC.dlq`. It deletes each dead letter
-          this long after its death. By default, they stay.
+        - `max_crashes`: a job becomes a dead letter when so many workers have vanished with it,
+          from 3 to 1000. By default, only `max_failures` limits that.
+        - `dead_ttl`: a setting of a dead-letter queue, such as `TOPIC.dlq`. It deletes each dead
+          letter this long after its death. By default, they stay.
 
-        `rate` and `max_leased` need feature level 3, and `max_crashes` and `dead_ttl` level 8. False
-        switches each of them off.
+        `rate` and `max_leased` need feature level 3, and `max_crashes` and `dead_ttl` level 8.
+        False switches each of them off.
         """
         if on_expiry not in (None, "drop", "dead"):
             raise UsageError(f"on_expiry must be 'drop' or 'dead', not {on_expiry!r}")

@@ -176,7 +176,8 @@ impl JobContext {
     ///
     /// # Errors
     /// `Client` after a deadlock or on a full node. If the handler returns that error, or fails
-    /// after it has lost the lock, the job runs again without a failure.
+    /// after it has lost the lock, the job runs again without a failure. So it does after
+    /// `Suspended`, at the end of [`lock_wait`](super::HandlerOptions::lock_wait).
     pub async fn lock(&self, name: impl AsRef<[u8]>) -> Result<u64, TaskError> {
         Ok(self.lock_with(name, JobLock::default()).await?.ok_or(Error::Timeout)?)
     }
@@ -201,7 +202,10 @@ impl JobContext {
         }
         // The commit of a dropped step may still release this lock.
         self.store.settle().await;
-        let token = Box::pin(lease.job.lock_with(name, options)).await?;
+        let token = match &lease.locks {
+            Some(locks) if !options.has_wait() => Box::pin(locks.take(&self.store, name, options)).await?,
+            _ => Box::pin(lease.job.lock_with(name, options)).await?,
+        };
         let mut writes = self.writes.lock();
         writes.has_lock_outside_steps |= token.is_some() && writes.of_step.is_none();
         Ok(token)

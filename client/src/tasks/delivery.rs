@@ -12,6 +12,7 @@ use super::context::JobContext;
 use super::error::{Choice, HandlerFailure, TaskError};
 use super::failures::Failures;
 use super::lease::{Fetched, JobLease};
+use super::lock_waits::TaskLocks;
 use super::steps::cache::EntryCache;
 use super::steps::store::StepStore;
 use super::supply::Slot;
@@ -54,6 +55,7 @@ pub(super) struct WorkerContext {
     setup: Arc<TopicSetup>,
     handler: Handler,
     run: Arc<RunContext>,
+    locks: Option<TaskLocks>,
     unsent_warning: Once,
     own_name_warning: Once,
 }
@@ -65,6 +67,7 @@ impl WorkerContext {
         setup: Arc<TopicSetup>,
         handler: Handler,
         run: Arc<RunContext>,
+        locks: Option<TaskLocks>,
     ) -> Self {
         Self {
             client,
@@ -72,6 +75,7 @@ impl WorkerContext {
             setup,
             handler,
             run,
+            locks,
             unsent_warning: Once::new(),
             own_name_warning: Once::new(),
         }
@@ -86,6 +90,7 @@ impl WorkerContext {
         let known = self.run.cache.lock().take(&(row.full.topic.clone(), row.full.id));
         let plain = self.deliveries.job(self.client.clone(), &row.delivery());
         let lease = JobLease {
+            locks: self.locks.clone(),
             row,
             job: plain,
             deliveries: Arc::clone(&self.deliveries),

@@ -8,6 +8,7 @@ use quorate_protocol::limits::EVENT_RESULT_BYTES_MAX;
 use quorate_protocol::reply::Reply;
 
 use super::format::{IDENTITY_HEADER, Identity, RESULT_HEADER, SCHEDULED_HEADER, beside, scheduled_time};
+use super::lock_waits::TaskLocks;
 use crate::arguments::millis;
 use crate::client::Client;
 use crate::decode::{Fields, bytes, number, optional};
@@ -73,6 +74,8 @@ impl Fetched {
 
 /// One delivery of a job of a task.
 pub(super) struct JobLease {
+    /// Only in an app.
+    pub(super) locks: Option<TaskLocks>,
     pub(super) row: Fetched,
     /// It has the locks, and the client of the program.
     pub(super) job: Job,

@@ -59,6 +59,7 @@ mod history;
 mod info;
 mod job;
 mod lease;
+mod lock_waits;
 mod nulls;
 mod options;
 mod pages;

@@ -57,6 +57,8 @@ pub(super) struct Settings {
     pub(super) lease: Duration,
     pub(super) grace: Duration,
     pub(super) time_limit: Option<Duration>,
+    /// Only an app sets it.
+    pub(super) lock_wait: Option<Duration>,
     pub(super) is_detached: bool,
     pub(super) waits_for_room: bool,
     /// Each with its body, or with the reason why JSON cannot hold it.
@@ -240,6 +242,7 @@ impl Settings {
             lease: Duration::from_millis(MESSAGE_LEASE),
             grace: GRACE,
             time_limit: None,
+            lock_wait: None,
             is_detached: false,
             waits_for_room: true,
             schedules: Vec::new(),
@@ -253,8 +256,12 @@ impl Settings {
         if self.time_limit == Some(Duration::ZERO) {
             return Err(Error::Usage("time_limit must be above 0; for no limit, do not set it".into()));
         }
-        if !(Duration::from_millis(1)..=Duration::from_millis(DURATION_MAX)).contains(&self.lease) {
+        let allowed = Duration::from_millis(1)..=Duration::from_millis(DURATION_MAX);
+        if !allowed.contains(&self.lease) {
             return Err(Error::Usage(format!("lease must be 1 ms to 30 days, not {:?}", self.lease)));
+        }
+        if let Some(wait) = self.lock_wait.filter(|wait| !allowed.contains(wait)) {
+            return Err(Error::Usage(format!("lock_wait must be 1 ms to 30 days, not {wait:?}")));
         }
         task::check(&self.setup.task)
     }
@@ -318,6 +325,7 @@ impl Settings {
             Arc::clone(&self.setup),
             Arc::clone(&self.handler),
             Arc::new(RunContext::new(None, None)),
+            None,
         ));
         let result = tokio::select! {
             biased;

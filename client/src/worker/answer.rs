@@ -268,7 +268,7 @@ impl<'a> Answer<'a> {
 }
 
 /// A random number from 0 to 1.
-fn random() -> f64 {
+pub(crate) fn random() -> f64 {
     with_jitter(Duration::from_secs(2)).as_secs_f64() - 1.0
 }
 

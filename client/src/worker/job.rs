@@ -10,7 +10,7 @@ use quorate_protocol::op::{DEFAULT_GROUP, shard_of, shard_of_topic};
 use super::job_lock::JobLock;
 use super::lease::{self, Lease};
 use super::locks::{SharedState, job_is_over};
-use crate::claim::{Claim, unique_owner};
+use crate::claim::{Claim, job_owner};
 use crate::client::Client;
 use crate::error::Error;
 use crate::jobs::JobInfo;
@@ -87,7 +87,7 @@ impl Job {
                 self.topic.escape_ascii()
             )));
         }
-        let owner = state.owner.get_or_init(|| unique_owner(&format!("job {}", self.id))).clone();
+        let owner = state.owner.get_or_init(|| job_owner(self.id)).clone();
         let locking = self.client.run_to_end(true, |client, abandoned| async move {
             let claim = Claim::new(
                 client.clone(),

@@ -40,10 +40,20 @@ impl JobLock {
         Self { ttl: Some(ttl), ..self }
     }
 
-    /// Sets how long to wait for the lock. Default: for ever.
+    /// Sets how long to wait for the lock. Default: for ever, or the `lock_wait` of an app.
     #[must_use]
     pub fn wait(self, wait: Duration) -> Self {
         Self { wait: Some(wait), ..self }
+    }
+
+    #[cfg(feature = "tasks")]
+    pub(crate) fn has_wait(self) -> bool {
+        self.wait.is_some()
+    }
+
+    #[cfg(feature = "tasks")]
+    pub(crate) fn is_shared(self) -> bool {
+        self.mode.shared
     }
 }
 

@@ -121,7 +121,12 @@ export function addLimit(words: Word[], name: string, what: string, limit: numbe
   if (limit !== undefined) addOption(words, name, limit === false ? "OFF" : count(what, limit));
 }
 
-export function addLifetime(words: Word[], name: string, what: string, time: number | false | undefined): void {
+export function addLifetime(
+  words: Word[],
+  name: string,
+  what: string,
+  time: number | false | undefined,
+): void {
   if (time !== undefined) addOption(words, name, time === false ? "OFF" : positiveMillis(what, time));
 }
 

@@ -6,7 +6,7 @@
 /// <reference types="node" preserve="true" />
 /// <reference lib="esnext.disposable" preserve="true" />
 
-export { App, type AppHandlerOptions, type AppRunOptions, type AppRunUntilEmptyOptions } from "./app/app.js";
+export { App, type AppRunOptions, type AppRunUntilEmptyOptions } from "./app/app.js";
 export type { Health } from "./app/health.js";
 export type { Cause } from "./causes.js";
 export { Client, connect } from "./client.js";
@@ -39,6 +39,7 @@ export type { Lock } from "./lock.js";
 export type { Delivery, Message, Published } from "./messages.js";
 export type { Member, Versioned, VersionedHash } from "./observers.js";
 export type {
+  AppHandlerOptions,
   CallOptions,
   CampaignOptions,
   CancelOptions,

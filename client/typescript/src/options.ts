@@ -425,3 +425,14 @@ export interface ScheduleOptions<Body = Value> {
   /** With false, one job of the schedule runs at a time, and at most one waits. Default: true. */
   overlap?: boolean | undefined;
 }
+
+/** The options of `App.handler`. */
+export interface AppHandlerOptions extends Pick<WorkerOptions, "timeLimit" | "lease" | "detached"> {
+  /** Limits this task within the limit of the app. By default, the task may use all slots. */
+  concurrency?: number | undefined;
+  /**
+   * A job that has waited so many milliseconds in a `job.lock` without its own `wait` runs again later,
+   * from the start and without a failure. By default, it keeps its slot until it has the lock.
+   */
+  lockWait?: number | undefined;
+}

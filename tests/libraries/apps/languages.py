@@ -1,8 +1,8 @@
 """All scenarios, for each library."""
 
-from . import life, results, slots
+from . import drills, life, locks, results, slots
 
-_SCENARIOS = slots.Slots, life.Life, results.Results
+_SCENARIOS = slots.Slots, life.Life, results.Results, locks.Locks, drills.Drills
 
 
 class Python(*_SCENARIOS):

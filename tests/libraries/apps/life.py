@@ -112,6 +112,17 @@ class Life(Stage):
         self.assertEqual(self.cluster.bodies(f"{guilty}.dlq"), ['"crash"'])
         self.until_done(*others)
 
+    def test_a_deploy_sets_and_removes_the_limits_of_crashes_and_dead_letters(self) -> None:
+        topics = self.topics(2)
+
+        def deploy(**settings: object) -> list[tuple[int, int]]:
+            self.assertIsNone(self.start(*topics, until_empty=True, **settings).exit_error())
+            return [(self.count(it, "maxcrashes"), self.count(f"{it}.dlq", "deadttl")) for it in topics]
+
+        self.assertEqual(deploy(max_crashes=4, dead_ttl_ms=90_000), [(4, 90_000)] * 2)
+        self.assertEqual(deploy(max_crashes=False, dead_ttl_ms=False), [(0, 0)] * 2)
+        self.assertRegex(self.start(*topics, max_crashes=2).exit_error(), "MAXCRASHES.* 3 to 1000")
+
     def test_a_late_job_knows_its_scheduled_time(self) -> None:
         long, nightly = self.topics(2)
         app = self.start(long, {"topic": nightly, "every_ms": 200})

@@ -3,7 +3,14 @@
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { format } from "node:util";
-import { App, Client, defineTask, Reject, Retry } from "../../../client/typescript/dist/index.js";
+import {
+  App,
+  Client,
+  defineTask,
+  LockTimeoutError,
+  Reject,
+  Retry,
+} from "../../../client/typescript/dist/index.js";
 
 const openGates = new Set();
 const taskOf = (topic) => defineTask(topic, { keep: 3_600_000 });
@@ -36,39 +43,65 @@ const VERBS = {
   },
   write: (job, key) => job.transaction.increment(key),
   lock: (job, name) => job.lock(name),
+  async hold(job, name, body) {
+    await job.lock(name);
+    await obey(job, body);
+  },
+  guarded: (job, name) => job.step("locked", async () => void (await job.lock(name))).catch(VERBS.reject),
+  try: (job, name) =>
+    job.lock(name, { wait: 0 }).catch((error) => {
+      throw error instanceof LockTimeoutError ? new Reject("a planned failure") : error;
+    }),
   client: (job, key) => job.client.increment(key),
   large: (_, bytes) => "x".repeat(Number(bytes)),
   spawn: async (job, topic, body) => (await job.spawn("child", taskOf(topic), body)).result(),
   follow: (job, topic, body) => job.transaction.submit(taskOf(topic), body, { unique: body }),
 };
 
+function obey(job, body) {
+  const [verb, argument, ...rest] = body.split(" ");
+  return VERBS[verb](job, argument, rest.join(" "));
+}
+
 async function handle(job) {
   const { topic, data: body, attempt, failures } = job;
   const times = { scheduled_at_ms: job.scheduledAt?.getTime() ?? null, at_ms: Date.now() };
   report("began", { topic, body, attempt, failures, ...times });
   try {
-    const [verb, argument, ...rest] = body.split(" ");
-    const result = await VERBS[verb](job, argument, rest.join(" "));
+    const result = await obey(job, body);
     return typeof result === "string" ? result : body;
   } finally {
     report("ended", { topic, body });
   }
 }
 
-async function run(app, { tasks, until_empty, grace_ms, health_address, ...options }) {
-  for (const { topic, concurrency, time_limit_ms, lease_ms, every_ms } of tasks) {
-    app.handler(taskOf(topic), handle, { concurrency, timeLimit: time_limit_ms, lease: lease_ms });
-    if (every_ms) app.schedule(taskOf(topic), "tick", { every: every_ms, body: "pass" });
-  }
-  if (until_empty) await app.runUntilEmpty(new Client(), options);
-  else await app.run(new Client(), { ...options, grace: grace_ms, healthAddress: health_address });
+function optionsOf({ time_limit_ms, lock_wait_ms, lease_ms } = {}) {
+  return { timeLimit: time_limit_ms, lockWait: lock_wait_ms, lease: lease_ms };
 }
 
-const app = new App();
+async function run(
+  app,
+  { tasks, until_empty, grace_ms, health_address, max_crashes, dead_ttl_ms, ...options },
+) {
+  for (const { topic, concurrency, every_ms, ...others } of tasks) {
+    app.handler(taskOf(topic), handle, { concurrency, ...optionsOf(others) });
+    if (every_ms) app.schedule(taskOf(topic), "tick", { every: every_ms, body: "pass" });
+  }
+  const q = new Client();
+  for (const { topic } of app.tasks) {
+    await q.configureTopic(topic, { maxCrashes: max_crashes });
+    await q.configureTopic(`${topic}.dlq`, { deadTtl: dead_ttl_ms });
+  }
+  if (until_empty) await app.runUntilEmpty(q, options);
+  else await app.run(q, { ...options, grace: grace_ms, healthAddress: health_address });
+}
+
+const { defaults, ...plan } = JSON.parse(process.argv.at(-1));
+const app = new App(optionsOf(defaults));
 process.once("SIGTERM", () => app.stop());
 createInterface({ input: process.stdin }).on("line", async (line) => {
   if (line === "health") report("health", await app.health());
   else openGates.add(line.split(" ")[1]);
 });
-report("exit", { error: await run(app, JSON.parse(process.argv.at(-1))).then(() => null, String) });
+report("exit", { error: await run(app, plan).then(() => null, String) });
 process.stdin.destroy();

@@ -41,6 +41,13 @@ async def nap(seconds: float) -> None:
     await value_of((time if IS_BLOCKING else asyncio).sleep(seconds))
 
 
+def lock_in_step(job: Any, name: str) -> Any:
+    async def token() -> int:
+        return (await job.lock(name)).token
+
+    return job.lock(name).token if IS_BLOCKING else token()
+
+
 async def obey(job: Any, verb: str, argument: str = "", rest: str = "") -> str:
     match verb:
         case "nap":
@@ -65,6 +72,19 @@ async def obey(job: Any, verb: str, argument: str = "", rest: str = "") -> str:
             job.transaction.increment(argument)
         case "lock":
             await value_of(job.lock(argument))
+        case "hold":
+            await value_of(job.lock(argument))
+            await obey(job, *rest.split(" ", 2))
+        case "guarded":
+            try:
+                await value_of(job.step("locked", lambda: lock_in_step(job, argument)))
+            except (Exception, quorate.Suspended):
+                raise quorate.Reject("a planned failure") from None
+        case "try":
+            try:
+                await value_of(job.lock(argument, wait=0))
+            except quorate.LockTimeoutError:
+                raise quorate.Reject("a planned failure") from None
         case "client":
             await value_of(job.client.increment(argument))
         case "large":
@@ -87,11 +107,15 @@ async def handle(job: Any) -> str:
         report("ended", topic=job.topic, body=job.data)
 
 
-def handle_blocking(job: Any) -> str:
+def run_blocking(work: Any) -> Any:
     try:
-        return handle(job).send(None)
+        return work.send(None)
     except StopIteration as end:
         return end.value
+
+
+def handle_blocking(job: Any) -> str:
+    return run_blocking(handle(job))
 
 
 def options_of(fields: dict[str, Any]) -> dict[str, Any]:
@@ -111,20 +135,29 @@ def read_commands(health: Callable[[], quorate.Health]) -> None:
                 report("health", alive=found.alive, ready=found.ready)
 
 
-def start(app: Any, client: Any, health: Callable[[], quorate.Health]) -> Any:
+async def set_up(app: Any, client: Any) -> None:
     for options in map(options_of, PLAN.pop("tasks")):
         task = task_of(options.pop("topic"))
         if every := options.pop("every", None):
             app.schedule(task, "tick", "pass", every=every)
         app.handler(task, **options)(handle_blocking if IS_BLOCKING else handle)
+    max_crashes, dead_ttl_ms = PLAN.pop("max_crashes", None), PLAN.pop("dead_ttl_ms", None)
+    for task in app.tasks:
+        await value_of(client.configure_topic(task.topic, max_crashes=max_crashes))
+        dead_ttl = dead_ttl_ms and dead_ttl_ms / 1000
+        await value_of(client.configure_topic(f"{task.topic}.dlq", dead_ttl=dead_ttl))
+
+
+def start(app: Any, client: Any, health: Callable[[], quorate.Health]) -> Any:
     threading.Thread(target=read_commands, args=[health], daemon=True).start()
     run = app.run_until_empty if PLAN.pop("until_empty", False) else app.run
     return run(client, **options_of(PLAN))
 
 
 async def run_asyncio() -> None:
-    app, loop = quorate.AsyncApp(), asyncio.get_running_loop()
+    app, loop = quorate.AsyncApp(**options_of(PLAN.pop("defaults", {}))), asyncio.get_running_loop()
     async with quorate.AsyncClient() as q:
+        await set_up(app, q)
         await start(app, q, lambda: asyncio.run_coroutine_threadsafe(app.health(), loop).result())
 
 
@@ -132,8 +165,10 @@ def main() -> None:
     logging.getLogger("quorate").addHandler(LogReporter())
     try:
         if IS_BLOCKING:
-            app = quorate.App()
-            start(app, quorate.Client(), app.health)
+            app = quorate.App(**options_of(PLAN.pop("defaults", {})))
+            q = quorate.Client()
+            run_blocking(set_up(app, q))
+            start(app, q, app.health)
         else:
             asyncio.run(run_asyncio())
     except Exception as error:

@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_client::Client;
 use quorate_client::tasks::{App, BoxError, HandlerOptions, Reject, Retry, Schedule, Submit, Task, TaskJob};
+use quorate_client::{Client, JobLock, TopicSettings};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
@@ -27,16 +27,27 @@ struct Plan {
     only: Option<Vec<String>>,
     #[serde(default)]
     until_empty: bool,
+    #[serde(default)]
+    defaults: OptionsPlan,
+    max_crashes: Option<Value>,
+    dead_ttl_ms: Option<Value>,
     tasks: Vec<TaskPlan>,
 }
 
 #[derive(Deserialize)]
 struct TaskPlan {
     topic: String,
+    every_ms: Option<u64>,
+    #[serde(flatten)]
+    options: OptionsPlan,
+}
+
+#[derive(Default, Deserialize)]
+struct OptionsPlan {
     concurrency: Option<u32>,
     time_limit_ms: Option<u64>,
+    lock_wait_ms: Option<u64>,
     lease_ms: Option<u64>,
-    every_ms: Option<u64>,
 }
 
 fn report(event: &Value) {
@@ -70,7 +81,7 @@ fn task_of(topic: &str) -> Task<String, String> {
     Task::with_topic(topic, Duration::from_secs(3600))
 }
 
-async fn handle(mut job: TaskJob, body: String) -> Result<String, BoxError> {
+async fn handle(job: TaskJob, body: String) -> Result<String, BoxError> {
     let unix_ms = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     report(&json!({
         "event": "began",
@@ -82,6 +93,10 @@ async fn handle(mut job: TaskJob, body: String) -> Result<String, BoxError> {
         "at_ms": UNIX_EPOCH.elapsed()?.as_millis(),
     }));
     let _ended = ReportOnDrop(json!({"event": "ended", "topic": job.topic(), "body": body}));
+    obey(job, &body).await
+}
+
+async fn obey(mut job: TaskJob, body: &str) -> Result<String, BoxError> {
     let mut words = body.splitn(3, ' ');
     let [verb, argument, rest] = std::array::from_fn(|_| words.next().unwrap_or_default().to_owned());
     match verb.as_str() {
@@ -102,6 +117,21 @@ async fn handle(mut job: TaskJob, body: String) -> Result<String, BoxError> {
         }
         "write" => job.transaction(|tx| tx.incr(argument, 1)),
         "lock" => _ = job.lock(argument).await?,
+        "hold" => {
+            job.lock(argument).await?;
+            return Box::pin(obey(job, &rest)).await;
+        }
+        "guarded" => {
+            let stored = job.step("locked", async |step| Ok(step.lock(&argument).await?)).await;
+            if stored.is_err() {
+                return Err(Reject::new(FAILURE).into());
+            }
+        }
+        "try" => {
+            if job.lock_with(argument, JobLock::default().wait(Duration::ZERO)).await?.is_none() {
+                return Err(Reject::new(FAILURE).into());
+            }
+        }
         "client" => _ = job.client().incr(argument, 1).await?,
         "large" => return Ok("x".repeat(argument.parse()?)),
         "spawn" => {
@@ -113,11 +143,10 @@ async fn handle(mut job: TaskJob, body: String) -> Result<String, BoxError> {
         }
         _ => {}
     }
-    Ok(body)
+    Ok(body.to_owned())
 }
 
-fn add_task(mut app: App, plan: &TaskPlan) -> App {
-    let task = task_of(&plan.topic);
+fn options_of(plan: &OptionsPlan) -> HandlerOptions {
     let mut options = HandlerOptions::default();
     if let Some(jobs) = plan.concurrency {
         options = options.concurrency(jobs);
@@ -128,10 +157,38 @@ fn add_task(mut app: App, plan: &TaskPlan) -> App {
     if let Some(ms) = plan.lease_ms {
         options = options.lease(Duration::from_millis(ms));
     }
+    if let Some(ms) = plan.lock_wait_ms {
+        options = options.lock_wait(Duration::from_millis(ms));
+    }
+    options
+}
+
+fn add_task(mut app: App, plan: &TaskPlan) -> App {
+    let task = task_of(&plan.topic);
     if let Some(ms) = plan.every_ms {
         app = app.schedule(&task, Schedule::every("tick", Duration::from_millis(ms)), &"pass".into());
     }
-    app.handler_with(&task, handle, options)
+    app.handler_with(&task, handle, options_of(&plan.options))
+}
+
+async fn configure(client: &Client, app: &App, plan: &Plan) -> Result<(), BoxError> {
+    for topic in app.topics() {
+        if let Some(value) = &plan.max_crashes {
+            let settings = match value.as_u64() {
+                Some(crashes) => TopicSettings::default().max_crashes(crashes.try_into()?),
+                None => TopicSettings::default().max_crashes_off(),
+            };
+            client.set_topic(topic.clone(), settings).await?;
+        }
+        if let Some(value) = &plan.dead_ttl_ms {
+            let settings = match value.as_u64() {
+                Some(ms) => TopicSettings::default().dead_ttl(Duration::from_millis(ms)),
+                None => TopicSettings::default().dead_ttl_off(),
+            };
+            client.set_topic(format!("{topic}.dlq"), settings).await?;
+        }
+    }
+    Ok(())
 }
 
 fn read_commands(app: Arc<App>) {
@@ -150,7 +207,11 @@ fn read_commands(app: Arc<App>) {
 
 pub(crate) async fn run(client: &Client, plan: &str) -> Result<(), BoxError> {
     let plan: Plan = serde_json::from_str(plan)?;
-    let mut app = plan.tasks.iter().fold(App::new(), add_task);
+    let mut app = plan.tasks.iter().fold(App::new(), add_task).handler_defaults(options_of(&plan.defaults));
+    if let Err(error) = configure(client, &app, &plan).await {
+        report(&json!({"event": "exit", "error": error.to_string()}));
+        return Ok(());
+    }
     if let Some(jobs) = plan.concurrency {
         app = app.concurrency(jobs);
     }

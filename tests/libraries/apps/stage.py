@@ -72,6 +72,9 @@ class Stage(unittest.TestCase):
     def failures(self, topic: str) -> list[int]:
         return [fields(job)["failures"] for job in self.cluster.call("PEEK", topic, "CURSOR", 0)[1]]
 
+    def reasons(self, topic: str) -> list[str | None]:
+        return [fields(job)["reason"] for job in self.cluster.call("PEEK", topic, "CURSOR", 0)[1]]
+
     def let_time_pass(self, milliseconds: int) -> None:
         """Only for a scenario in which something must not happen when a timer ends."""
         self.cluster.call("GETV", "never", "AFTER", 0, "WAIT", milliseconds)

@@ -16,6 +16,7 @@ const (
 	Returned  Kind = "returned"
 	Postponed Kind = "postponed"
 	LockLost  Kind = "lock_lost"
+	LockBusy  Kind = "lock_busy"
 	NoRoom    Kind = "no_room"
 	Retry     Kind = "retry"
 	Failed    Kind = "failed"
@@ -26,7 +27,7 @@ const (
 type Outcome struct {
 	Kind          Kind
 	Err           error
-	Delay         time.Duration // For Postponed and Retry.
+	Delay         time.Duration // For Postponed, LockBusy and Retry.
 	Reason        string
 	Warning       string // For the log, if the outcome is no failure.
 	IsProvisional bool   // A step was cancelled or has panicked. The error of the handler tells more.
@@ -61,6 +62,8 @@ func NackFor(o Outcome, attempt int, isDeadLetter bool, random float64) *Nack {
 		return &Nack{Keep: true, HasDelay: true, Delay: max(o.Delay, 0)}
 	case LockLost:
 		return &Nack{Keep: true, HasDelay: true, Delay: DoubledDelay(0, random)}
+	case LockBusy:
+		return &Nack{Keep: true, HasDelay: true, Delay: o.Delay, Reason: o.Reason}
 	case NoRoom:
 		return &Nack{Keep: true, HasDelay: true, Delay: DoubledDelay(attempt-1, random), Reason: o.Reason}
 	case Retry:

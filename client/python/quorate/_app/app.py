@@ -31,10 +31,24 @@ _Workers = list[AsyncTaskWorker[Any, Any]]
 class _AppBase:
     _is_blocking: bool
 
-    def __init__(self) -> None:
-        self._registry = Registry(is_blocking=self._is_blocking)
+    def __init__(
+        self,
+        *,
+        time_limit: Duration | None = None,
+        lock_wait: Duration | None = None,
+        lease: Duration = 30,
+        detached: bool = False,
+    ) -> None:
+        """Takes the defaults for the options of `handler`."""
+        defaults = {"time_limit": time_limit, "lock_wait": lock_wait, "lease": lease, "detached": detached}
+        self._registry = Registry(is_blocking=self._is_blocking, defaults=defaults)
         self._run: AppRun | None = None
         self._is_stop_requested = False
+
+    @property
+    def tasks(self) -> tuple[AnyTask, ...]:
+        """The tasks that have a handler, for example to configure all their topics."""
+        return self._registry.tasks
 
     def schedule(
         self,
@@ -165,9 +179,9 @@ class _AppBase:
 class App(_AppBase):
     """Runs the handlers of many tasks in one process, in threads, with one limit and one stop.
 
-        app = quorate.App()
+        app = quorate.App(time_limit=60, lock_wait=2)
 
-        @app.handler(orders, time_limit=60)
+        @app.handler(orders)
         def fulfil(job: quorate.TaskJob[Order]) -> Receipt: ...
 
         app.run(quorate.Client(), concurrency=5)
@@ -183,15 +197,23 @@ class App(_AppBase):
         *,
         concurrency: int | None = None,
         time_limit: Duration | None = None,
-        lease: Duration = 30,
-        detached: bool = False,
+        lock_wait: Duration | None = None,
+        lease: Duration | None = None,
+        detached: bool | None = None,
     ) -> Callable[[Callable[[TaskJob[Body, Inbox]], Result]], Callable[[TaskJob[Body, Inbox]], Result]]:
         """Returns a decorator that adds the task's handler, and leaves the function unchanged.
 
-        `concurrency` limits this task within the app's limit. See `Client.worker` for the others.
+        `concurrency` limits this task within the app's limit. A job that has waited `lock_wait` in
+        a `job.lock` without its own `wait` runs again later, from the start and without a failure.
+        See `Client.worker` for the other options. None means the default of the app.
         """
         return self._decorator(
-            task, concurrency=concurrency, time_limit=time_limit, lease=lease, detached=detached
+            task,
+            concurrency=concurrency,
+            time_limit=time_limit,
+            lock_wait=lock_wait,
+            lease=lease,
+            detached=detached,
         )
 
     def run(
@@ -263,15 +285,21 @@ class AsyncApp(_AppBase):
         *,
         concurrency: int | None = None,
         time_limit: Duration | None = None,
-        lease: Duration = 30,
-        detached: bool = False,
+        lock_wait: Duration | None = None,
+        lease: Duration | None = None,
+        detached: bool | None = None,
     ) -> Callable[
         [Callable[[AsyncTaskJob[Body, Inbox]], Awaitable[Result]]],
         Callable[[AsyncTaskJob[Body, Inbox]], Awaitable[Result]],
     ]:
         """See `App.handler`."""
         return self._decorator(
-            task, concurrency=concurrency, time_limit=time_limit, lease=lease, detached=detached
+            task,
+            concurrency=concurrency,
+            time_limit=time_limit,
+            lock_wait=lock_wait,
+            lease=lease,
+            detached=detached,
         )
 
     async def run(

@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from .._arguments import Duration
+from .._arguments import Duration, positive_seconds
 from .._async_client import AsyncClient
 from .._blocking import Client, TaskWorker
 from .._errors import Error, UsageError
@@ -25,11 +25,16 @@ class _Handler(NamedTuple):
 
 
 class Registry:
-    def __init__(self, *, is_blocking: bool) -> None:
+    def __init__(self, *, is_blocking: bool, defaults: dict[str, Any]) -> None:
+        self._defaults = defaults
         self._is_blocking = is_blocking
         self._handlers: dict[str, _Handler] = {}
         self._schedules: dict[str, dict[str, dict[str, Any]]] = {}
         """The arguments of each schedule, by topic and name."""
+
+    @property
+    def tasks(self) -> tuple[AnyTask, ...]:
+        return tuple(handler.task for handler in self._handlers.values())
 
     def add_handler(
         self, task: AnyTask, function: Callable[[Any], Any], concurrency: int | None, **options: Any
@@ -71,13 +76,19 @@ class Registry:
     ) -> AsyncTaskWorker[Any, Any]:
         topic = handler.task.topic
         limit = concurrency if handler.concurrency is None else handler.concurrency
+        own = {name: value for name, value in handler.options.items() if value is not None}
+        options = self._defaults | own
+        lock_wait = options.pop("lock_wait")
         with _naming(f"the task {topic!r}"):
-            decorate = client.task(handler.task).worker(concurrency=limit, grace=grace, **handler.options)
+            decorate = client.task(handler.task).worker(concurrency=limit, grace=grace, **options)
             worker = decorate(handler.function)
+            inner = worker._inner if isinstance(worker, TaskWorker) else worker
+            if lock_wait is not None:
+                inner._inner._settings.handler.lock_wait = positive_seconds("lock_wait", lock_wait)
         for name, arguments in self._schedules.get(topic, {}).items():
             with _naming(f"the schedule {name!r} of the task {topic!r}"):
                 worker.schedule(name, **arguments)
-        return worker._inner if isinstance(worker, TaskWorker) else worker
+        return inner
 
     def _selected(self, only: Selection) -> Iterable[str]:
         if only is None:

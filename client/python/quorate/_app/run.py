@@ -10,6 +10,7 @@ from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from .._schedules import Ticker
 from .._tasks.worker import AsyncTaskWorker
+from .._worker.lock_waits import AppLocks
 from .._worker.pending import PendingResults
 from .._worker.run import ASK_EMPTY_AFTER, OVERRUNS_MAX, Run
 from .._worker.steps.cache import EntryCache
@@ -44,8 +45,9 @@ class AppRun(Run):
         pending, entry_cache = PendingResults(self._transport, self._results), EntryCache()
         with self.runtime.mutex:
             self._feed = SharedSlots(settings, concurrency, self.event.set)
+        locks = AppLocks(self._transport, self._timeout, self._feed.turns)
         for its_settings, supply in zip(settings, self._feed.supplies, strict=True):
-            self._add_worker(its_settings, supply, entry_cache, pending)
+            self._add_worker(its_settings, supply, entry_cache, pending, locks)
         plans = [plan for worker in workers for plan in worker._inner._schedules.values()]
         self._tickers = [Ticker(self._transport, plan, self._timeout, self._schedules) for plan in plans]
 

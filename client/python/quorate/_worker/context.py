@@ -8,6 +8,7 @@ from .._core import Core
 from .._io.transport import Transport
 from .commits import Committer
 from .lease import JobLease
+from .lock_waits import AppLocks
 from .locks import ShardCheck
 from .mistakes import Mistakes
 from .pending import PendingResults
@@ -31,6 +32,8 @@ class WorkerContext:
     supply: Supply
     committer: Committer
     pending: PendingCommits | None
+    """Only the workers of an app have this."""
+    app_locks: AppLocks | None
     """Only the workers of an app have this."""
     mistakes: Mistakes
     shard_check: ShardCheck

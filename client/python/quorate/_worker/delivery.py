@@ -38,7 +38,7 @@ from .errors import (
 from .isolation import current_job
 from .job import NOT_PARSED, Job, Listener, LockOptions, Suspended, library_rejection, new_job
 from .lease import JobLease
-from .locks import JobLocks
+from .locks import JobLocks, LocksOfApp
 from .progress import Progress
 from .results import Result, result_of
 from .rules.decision import Decision
@@ -220,10 +220,19 @@ class Delivery:
     def _locks_and_unawaited(self) -> tuple[JobLocks, UnawaitedCalls]:
         worker = self._worker
         on_test = functools.partial(worker.mistakes.note_tested_call, self.lease, bool(worker.handler.task))
+        app = (
+            LocksOfApp(worker.app_locks, worker.handler.lock_wait, self.decide) if worker.app_locks else None
+        )
         with self._runtime.mutex:
             self._unawaited = self._unawaited or UnawaitedCalls(worker.handler.is_blocking, on_test)
             self._locks = self._locks or JobLocks(
-                worker.core, worker.transport, worker.timeout, self.lease, worker.shard_check, self._countdown
+                worker.core,
+                worker.transport,
+                worker.timeout,
+                self.lease,
+                worker.shard_check,
+                self._countdown,
+                app,
             )
             return self._locks, self._unawaited
 

@@ -175,7 +175,7 @@ class Job(Message):
 
         The lock fences `transaction`, and is released after the job's commit or failure. With
         several shards, its name needs the `{tag}` of the topic. The wait does not count toward
-        the worker's `time_limit`.
+        the worker's `time_limit`. Without a `wait`, an app's `lock_wait` applies.
 
         The options are those of the client's `lock`. By default, `ttl` is the worker's lease. A
         second call with this name returns the same lock, and must ask for the same mode.

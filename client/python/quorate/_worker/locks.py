@@ -3,6 +3,7 @@
 import contextlib
 import math
 import os
+from collections.abc import Callable
 from typing import NamedTuple
 
 from .._arguments import seconds, shown, word
@@ -27,6 +28,8 @@ from .countdown import Countdown
 from .errors import OtherShardError
 from .job import LockOptions
 from .lease import JobLease
+from .lock_waits import AppLocks
+from .rules.outcome import Outcome
 
 
 class ShardCheck:
@@ -64,6 +67,14 @@ class _Turn(NamedTuple):
     calls_behind: list[Event]
 
 
+class LocksOfApp(NamedTuple):
+    """What a job in an app needs for a lock without its own wait."""
+
+    locks: AppLocks
+    lock_wait: float
+    decide: Callable[[Outcome], BaseException]
+
+
 class JobLocks:
     def __init__(
         self,
@@ -73,6 +84,7 @@ class JobLocks:
         lease: JobLease,
         shard_check: ShardCheck,
         countdown: Countdown | None,
+        app: LocksOfApp | None,
     ) -> None:
         self._core = core
         self._transport = transport
@@ -81,9 +93,10 @@ class JobLocks:
         self._lease = lease
         self._shard_check = shard_check
         self._countdown = countdown
+        self._app = app
         self._held: dict[bytes, AsyncLock] = {}
         self._turns: dict[bytes, _Turn] = {}
-        self._owner = os.urandom(16).hex()
+        self._owner = self._new_owner()
         """With one owner for all locks, the cluster detects a deadlock."""
         self._lacks_lock = False
         """Whether the last call of `take` has not got its lock."""
@@ -115,6 +128,10 @@ class JobLocks:
             for event in turn.calls_behind:
                 event.set()
 
+    def _new_owner(self) -> str:
+        """Leads an operator from a lock to its job."""
+        return f"job-{self._lease.message.id}-{os.urandom(16).hex()}"
+
     def _new_lock(self, name: bytes, options: LockOptions) -> AsyncLock:
         return AsyncLock(
             self._core,
@@ -140,7 +157,10 @@ class JobLocks:
             await self._shard_check.check(topic_name(lease.message.topic), name)
             self._lacks_lock = True
             try:
-                await lock.__aenter__()
+                if self._app and options.wait == math.inf:
+                    lock = await self._acquire_in_app(self._app, name, options)
+                else:
+                    await lock.__aenter__()
             except Error:
                 if not lease.tell_loss():
                     raise
@@ -154,6 +174,15 @@ class JobLocks:
         await self._runtime.pause()  # A loop that tries again must not stop other tasks.
         raise LockLostError(f"{lease.label} is over, so it cannot take a lock")
 
+    async def _acquire_in_app(self, app: LocksOfApp, name: bytes, options: LockOptions) -> AsyncLock:
+        async def acquire(wait: float) -> AsyncLock:
+            return await self._new_lock(name, options._replace(wait=wait)).__aenter__()
+
+        result = await app.locks.take(name, bool(options.shared), app.lock_wait, acquire)
+        if isinstance(result, Outcome):
+            raise app.decide(result)
+        return result
+
     def holds_any(self) -> bool:
         return bool(self._held)
 
@@ -162,7 +191,7 @@ class JobLocks:
             with self._runtime.mutex:
                 held, self._held = self._held, {}
                 # With the same owner, the next step would wait for the replies to these releases.
-                self._owner = os.urandom(16).hex()
+                self._owner = self._new_owner()
                 for lock in held.values():
                     lock._drop()
 

@@ -29,6 +29,7 @@ from .errors import (
 )
 from .isolation import in_context, traces_on
 from .lease import JobLease
+from .lock_waits import AppLocks
 from .locks import ShardCheck
 from .mistakes import Mistakes
 from .pending import PendingResults
@@ -109,6 +110,7 @@ class Run(ABC):
         supply: Supply,
         entry_cache: EntryCache,
         pending: PendingResults | None,
+        app_locks: AppLocks | None = None,
     ) -> None:
         core, timeout = settings.core, settings.timeout
         is_task = settings.handler.task is not None
@@ -126,6 +128,7 @@ class Run(ABC):
             supply=supply,
             committer=new_committer(waits=self._transport),
             pending=PendingCommits(pending, new_committer(waits=pending)) if pending else None,
+            app_locks=app_locks,
             mistakes=mistakes,
             shard_check=ShardCheck(self._transport, timeout, is_task=is_task),
             wake=self.event.set,

@@ -1,5 +1,6 @@
 """The options of a worker, after they are checked."""
 
+import math
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -31,6 +32,8 @@ class Handler:
     time_limit: float
     results_in_history: bool
     task: TaskSettings | None = None
+    lock_wait: float = math.inf
+    """Only an app sets it."""
     is_blocking: bool = False
     present: Callable[[Coroutine[Any, Any, object]], object] = lambda call: call
     """Gives a call to the function: as an awaitable, or as its result if the function blocks."""

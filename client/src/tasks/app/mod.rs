@@ -105,6 +105,21 @@ impl App {
         self
     }
 
+    /// Sets the options of each handler that does not set them itself, whenever it was added. They
+    /// cannot have a concurrency; see [`App::concurrency`].
+    pub fn handler_defaults(mut self, defaults: HandlerOptions) -> Self {
+        self.registry.defaults = defaults;
+        self
+    }
+
+    /// Returns the topic of each task that has a handler, for example to configure them all with
+    /// [`Client::set_topic`].
+    #[must_use]
+    pub fn topics(&self) -> Vec<String> {
+        let handlers = self.registry.handlers.iter();
+        handlers.map(|added| String::from_utf8_lossy(&added.task.topic).into_owned()).collect()
+    }
+
     /// Submits one job with this body for each time of the schedule, however many processes run
     /// the task. Times that pass while none runs it give one job together.
     /// [`JobContext::scheduled_at`](super::JobContext::scheduled_at) has the planned time.

@@ -13,12 +13,14 @@ use crate::tasks::schedules::Schedule;
 use crate::tasks::worker::Settings;
 use crate::topic_setup::Declaration;
 
-/// Options of one task in an app, for [`App::handler_with`](super::App::handler_with).
+/// Options of one task in an app, for [`App::handler_with`](super::App::handler_with). Those
+/// of [`App::handler_defaults`](super::App::handler_defaults) apply to all tasks.
 #[derive(Debug, Clone, Default)]
 #[must_use]
 pub struct HandlerOptions {
     concurrency: Option<u32>,
     time_limit: Option<Duration>,
+    lock_wait: Option<Duration>,
     lease: Option<Duration>,
     is_detached: bool,
 }
@@ -33,6 +35,13 @@ impl HandlerOptions {
     /// the job has failed. Waits for a slot or a lock do not count. Default: no limit.
     pub fn time_limit(self, limit: Duration) -> Self {
         Self { time_limit: Some(limit), ..self }
+    }
+
+    /// Sets how long a job keeps its slot while it waits for a lock, unless the call has a wait of
+    /// its own. Then the job runs again later, from the start of its handler and without a failure.
+    /// Default: no limit.
+    pub fn lock_wait(self, wait: Duration) -> Self {
+        Self { lock_wait: Some(wait), ..self }
     }
 
     /// Sets the lease of a job: if this process hangs, others get its jobs after this time. The
@@ -63,6 +72,7 @@ pub(super) struct AddedSchedule {
 
 #[derive(Default)]
 pub(super) struct Registry {
+    pub(super) defaults: HandlerOptions,
     pub(super) handlers: Vec<AddedHandler>,
     pub(super) schedules: Vec<AddedSchedule>,
     pub(super) only: Option<Vec<String>>,
@@ -73,6 +83,10 @@ impl Registry {
     pub(super) fn tasks(&self, client: &Client, concurrency: u32) -> Result<Vec<Settings>, TaskError> {
         if concurrency == 0 {
             return Err(Error::Usage("the concurrency of the app must be at least 1".into()).into());
+        }
+        if self.defaults.concurrency.is_some() {
+            let text = "the defaults of handlers cannot have a concurrency; use App::concurrency";
+            return Err(Error::Usage(text.into()).into());
         }
         self.check_topics().map_err(Error::Usage)?;
         let mut tasks = Vec::new();
@@ -122,9 +136,10 @@ impl Registry {
         let schedules = self.schedules.iter().filter(|it| it.topic == task.topic);
         let settings = Settings {
             concurrency: options.concurrency.unwrap_or(concurrency),
-            lease: options.lease.unwrap_or(defaults.lease),
-            time_limit: options.time_limit,
-            is_detached: options.is_detached,
+            lease: options.lease.or(self.defaults.lease).unwrap_or(defaults.lease),
+            time_limit: options.time_limit.or(self.defaults.time_limit),
+            lock_wait: options.lock_wait.or(self.defaults.lock_wait),
+            is_detached: options.is_detached || self.defaults.is_detached,
             schedules: schedules.map(|it| (it.schedule.clone(), it.body.clone())).collect(),
             ..defaults
         };

@@ -17,6 +17,7 @@ use crate::error::Error;
 use crate::polling::try_join_all;
 use crate::tasks::delivery::{RunContext, WorkerContext};
 use crate::tasks::error::TaskError;
+use crate::tasks::lock_waits::{AppLocks, TaskLocks};
 use crate::tasks::worker::{EMPTY_CHECK_INTERVAL, Settings};
 use crate::worker::delivery::Deliveries;
 use crate::worker::pending::PendingResults;
@@ -51,6 +52,7 @@ pub(super) struct AppRun {
     grace: Duration,
     started_jobs: AtomicU64,
     unanswered_jobs: TaskTracker,
+    locks: Arc<AppLocks>,
 }
 
 impl AppRun {
@@ -59,7 +61,9 @@ impl AppRun {
         for task in &mut tasks {
             task.client = connections.next();
         }
+        let unanswered_jobs = TaskTracker::new();
         Self {
+            locks: Arc::new(AppLocks::new(concurrency as usize, unanswered_jobs.clone())),
             status: Arc::new(Status::new(client.clone(), &tasks)),
             client: client.clone(),
             connections,
@@ -67,7 +71,7 @@ impl AppRun {
             concurrency,
             grace,
             started_jobs: AtomicU64::new(0),
-            unanswered_jobs: TaskTracker::new(),
+            unanswered_jobs,
         }
     }
 
@@ -153,6 +157,7 @@ impl AppRun {
             Arc::clone(&task.setup),
             self.status.watched_handler(task),
             Arc::clone(shared),
+            Some(TaskLocks { app: Arc::clone(&self.locks), lock_wait: task.lock_wait }),
         ))
     }
 

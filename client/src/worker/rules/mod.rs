@@ -3,6 +3,8 @@
 
 #[cfg(feature = "tasks")]
 pub(crate) mod decision;
+#[cfg(feature = "tasks")]
+pub(crate) mod lock_waits;
 pub(crate) mod outcome;
 #[cfg(feature = "tasks")]
 pub(crate) mod overlap;

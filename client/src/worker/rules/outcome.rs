@@ -22,6 +22,9 @@ pub(crate) enum Outcome {
     Postponed(Duration),
     /// A lock of the job was lost, or has met a deadlock.
     LockLost(String),
+    /// The job has not got a lock within the `lock_wait` of its app.
+    #[cfg(feature = "tasks")]
+    LockBusy(Duration, String),
     NoRoom(String),
     Retry(Duration, String),
     Failed(String),
@@ -43,6 +46,7 @@ impl Outcome {
             Self::Returned => "returned",
             Self::Postponed(_) => "postponed",
             Self::LockLost(_) => "lock_lost",
+            Self::LockBusy(..) => "lock_busy",
             Self::NoRoom(_) => "no_room",
             Self::Retry(..) => "retry",
             Self::Failed(_) => "failed",
@@ -78,6 +82,8 @@ pub(crate) fn nack_for(outcome: Outcome, attempt: u32, is_dead_letter: bool, ran
         Outcome::Returned => nack.keep(),
         Outcome::Postponed(delay) => nack.keep().delay(delay),
         Outcome::LockLost(_) => nack.keep().delay(doubled_delay(0, random)),
+        #[cfg(feature = "tasks")]
+        Outcome::LockBusy(delay, reason) => nack.keep().delay(delay).reason(reason),
         Outcome::NoRoom(reason) => {
             nack.keep().delay(doubled_delay(attempt.saturating_sub(1), random)).reason(reason)
         }

@@ -3,7 +3,7 @@
 import { duration, flag, optionsCheck } from "../arguments.js";
 import type { Client } from "../client.js";
 import { UsageError } from "../errors.js";
-import type { ScheduleOptions, WorkerOptions } from "../options.js";
+import type { AppHandlerOptions, ScheduleOptions } from "../options.js";
 import type { TaskJob } from "../tasks/job.js";
 import { checkTask, type Task } from "../tasks/task.js";
 import type { Input, Output } from "../tasks/types.js";
@@ -15,12 +15,6 @@ import { AppRun, type RunOptions } from "./run.js";
 const checkRun = optionsCheck<AppRunOptions>("concurrency", "only", "grace", "healthAddress", "signal");
 const checkUntilEmpty = optionsCheck<AppRunUntilEmptyOptions>("concurrency", "only", "throwErrors", "signal");
 const checkStop = optionsCheck<{ grace?: unknown }>("grace");
-
-/** The options of `App.handler`. */
-export interface AppHandlerOptions extends Pick<WorkerOptions, "timeLimit" | "lease" | "detached"> {
-  /** Limits this task within the limit of the app. By default, the task may use all slots. */
-  concurrency?: number | undefined;
-}
 
 /** The options of `App.run`. */
 export interface AppRunOptions {
@@ -47,14 +41,19 @@ export interface AppRunUntilEmptyOptions extends Pick<AppRunOptions, "concurrenc
  * until it runs, so any module can add to it.
  */
 export class App {
-  readonly #registry = new Registry();
+  readonly #registry: Registry;
   #run: AppRun | undefined;
   #hasRun = false;
   #isStoppedEarly = false;
 
-  /** Creates an app without handlers. */
-  constructor() {
-    if (arguments.length > 0) throw new TypeError("new App takes no arguments; pass them to app.run");
+  /** Creates an app without handlers. It takes the defaults for the options of `handler`. */
+  constructor(defaults: Omit<AppHandlerOptions, "concurrency"> = {}) {
+    this.#registry = new Registry(defaults);
+  }
+
+  /** The tasks that have a handler, for example to configure all their topics. */
+  get tasks(): readonly Task[] {
+    return this.#registry.tasks;
   }
 
   /** Adds the handler of a task, and returns the app. The handler's return value is the job's result. */

@@ -1,17 +1,23 @@
 // The handlers and schedules of an app. They need no connection until the app runs.
 
-import { checkFunction, optionsCheck, text } from "../arguments.js";
+import { checkFunction, optionsCheck, positiveMillis, text } from "../arguments.js";
 import { Client } from "../client.js";
 import type { Core } from "../core.js";
 import { messageOf, UsageError } from "../errors.js";
-import type { ScheduleOptions } from "../options.js";
+import type { AppHandlerOptions, ScheduleOptions } from "../options.js";
 import { Ticker } from "../schedules.js";
-import type { TaskWorkerOptions } from "../tasks/client.js";
 import { Task } from "../tasks/task.js";
 import type { Settings } from "../worker/context.js";
 import { checkSchedule, type Handler } from "../worker/worker.js";
 
-const checkHandler = optionsCheck<TaskWorkerOptions>("concurrency", "timeLimit", "lease", "detached");
+const checkHandler = optionsCheck<AppHandlerOptions>(
+  "concurrency",
+  "timeLimit",
+  "lockWait",
+  "lease",
+  "detached",
+);
+const checkDefaults = optionsCheck<AppHandlerOptions>("timeLimit", "lockWait", "lease", "detached");
 
 /** One task of an app, bound to a client. */
 export interface TaskPlan {
@@ -25,16 +31,36 @@ export function labelOfTask(topic: string): string {
 }
 
 export class Registry {
-  readonly #handlers = new Map<string, { task: Task; handler: Handler; options: TaskWorkerOptions }>();
+  readonly #handlers = new Map<string, { task: Task; handler: Handler; options: AppHandlerOptions }>();
   /** The options of each schedule, by topic and name. */
   readonly #schedules = new Map<string, Map<string, ScheduleOptions<unknown>>>();
 
-  addHandler(task: Task, handler: Handler, options: TaskWorkerOptions): void {
+  readonly #defaults: AppHandlerOptions;
+
+  constructor(defaults: AppHandlerOptions) {
+    try {
+      if (defaults instanceof Client) throw new TypeError("this is a client");
+      checkDefaults(defaults);
+    } catch (error) {
+      const rule = "new App takes no arguments except defaults for its handlers";
+      throw new TypeError(
+        `${rule} (${messageOf(error)}); pass the client and the options of the run to app.run`,
+        { cause: error },
+      );
+    }
+    this.#defaults = { ...defaults };
+  }
+
+  get tasks(): Task[] {
+    return Array.from(this.#handlers.values(), ({ task }) => task);
+  }
+
+  addHandler(task: Task, handler: Handler, options: AppHandlerOptions): void {
     const label = labelOfTask(task.topic);
     checkFunction(`the handler of ${label}`, handler);
     naming(label, () => checkHandler(options));
     if (this.#handlers.has(task.topic)) throw new UsageError(`${label} has two handlers; remove one`);
-    this.#handlers.set(task.topic, { task, handler, options: { ...options } });
+    this.#handlers.set(task.topic, { task, handler, options: withDefaults(options, this.#defaults) });
   }
 
   addSchedule({ topic }: Task, name: string, options: ScheduleOptions<unknown>): void {
@@ -62,7 +88,9 @@ export class Registry {
     const plans = new Map<string, TaskPlan>();
     for (const [topic, { task, handler, options }] of this.#handlers) {
       const label = labelOfTask(topic);
-      const all = { ...options, concurrency: options.concurrency ?? concurrency };
+      const { lockWait = Infinity, ...others } = options;
+      if (lockWait !== Infinity) naming(label, () => positiveMillis("lockWait", lockWait));
+      const all = { ...others, concurrency: options.concurrency ?? concurrency };
       const { core, settings } = naming(label, () => client.task(task).bind(handler, all));
       const tickers = Array.from(this.#schedules.get(topic) ?? [], ([name, rule]) =>
         naming(
@@ -70,7 +98,7 @@ export class Registry {
           () => new Ticker(core, stop, settings, name, rule),
         ),
       );
-      plans.set(topic, { core, settings, tickers });
+      plans.set(topic, { core, settings: { ...settings, lockWait }, tickers });
     }
     return Array.from(this.#selected(only), (topic) => plans.get(topic)!);
   }
@@ -90,6 +118,11 @@ export class Registry {
     }
     return new Set(topics);
   }
+}
+
+function withDefaults(options: AppHandlerOptions, defaults: AppHandlerOptions): AppHandlerOptions {
+  const given = Object.entries(options).filter(([, value]) => value !== undefined);
+  return { ...defaults, ...Object.fromEntries(given) };
 }
 
 function naming<T>(subject: string, check: () => T): T {

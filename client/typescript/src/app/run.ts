@@ -13,6 +13,7 @@ import type { AppContext, Settings } from "../worker/context.js";
 import { Delivery } from "../worker/delivery.js";
 import { diesOfError } from "../worker/errors.js";
 import type { JobLease } from "../worker/lease.js";
+import { AppLocks } from "../worker/lock-waits.js";
 import { PendingResults } from "../worker/pending.js";
 import type { Outcome } from "../worker/rules/outcome.js";
 import { RoomWait } from "../worker/rules/room.js";
@@ -42,6 +43,7 @@ export class AppRun implements AppContext {
   readonly entryCache = new EntryCache();
   /** With `untilEmpty`: the error of each job whose latest delivery has failed. */
   readonly jobErrors = new Map<string, unknown>();
+  readonly locks: AppLocks;
   readonly #core: Core;
   readonly #plans: TaskPlan[];
   readonly #concurrency: number;
@@ -70,6 +72,7 @@ export class AppRun implements AppContext {
     this.#core = this.#plans[0]!.core;
     if (this.#core.transport.isClosing) throw new ClosedError();
     this.#slots = this.#newSlots();
+    this.locks = new AppLocks(this.#core, this.#slots.turns);
     for (const { settings } of this.#plans) this.#noteSetUpFault(settings.source.topic);
   }
 

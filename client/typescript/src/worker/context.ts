@@ -8,6 +8,7 @@ import type { Values } from "../values.js";
 import type { Committer } from "./commits.js";
 import type { Job, JobDelivery } from "./job.js";
 import type { JobLease } from "./lease.js";
+import type { AppLocks } from "./lock-waits.js";
 import type { Mistakes } from "./mistakes.js";
 import type { PendingResults } from "./pending.js";
 import type { Outcome } from "./rules/outcome.js";
@@ -28,12 +29,15 @@ export interface Settings extends SupplySettings, TaskSettings {
   readonly isJson: boolean;
   readonly resultsInHistory: boolean;
   readonly timeLimit: number;
+  /** Only an app sets it. */
+  readonly lockWait?: number;
   readonly grace: number;
 }
 
 /** What the deliveries of all tasks of an app share. */
 export interface AppContext {
   readonly pending: PendingResults;
+  readonly locks: AppLocks;
   readonly entryCache: EntryCache;
   /** Takes the end of a handler's time limit, or Infinity when the handler has ended or is given up. */
   noteDeadline(lease: JobLease, deadline: number): void;

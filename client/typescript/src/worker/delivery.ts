@@ -24,6 +24,7 @@ import {
   diesOfError,
   encodeOrReject,
   failed,
+  lockIsBusy,
   lost,
   outcomeFor,
   libraryReject,
@@ -170,13 +171,18 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
   }
 
   takeLock(name: string, options: JobLockOptions): Promise<JobLock> {
-    const { locks, shardCheck, task } = this.#worker;
+    const { locks, shardCheck, task, app, lockWait = Infinity } = this.#worker;
     this.checkOpen();
-    this.locks ??= new JobLocks(locks, (claim) =>
-      shardCheck.check(claim, this.#lease.renewal()).catch((error) => {
-        throw task ? this.fail(libraryReject(messageOf(error))) : error;
-      }),
-    );
+    this.locks ??= new JobLocks(locks, this.#lease.id, {
+      checkShard: (claim) =>
+        shardCheck.check(claim, this.#lease.renewal()).catch((error) => {
+          throw task ? this.fail(libraryReject(messageOf(error))) : error;
+        }),
+      acquire: (claim) =>
+        app && claim.wait === Infinity
+          ? app.locks.take(claim, lockWait, (busy) => this.decide(lockIsBusy(this.#lease, busy)))
+          : locks.acquireOrThrow(claim),
+    });
     return this.locks.take(name, options, this.#lease.ttl);
   }
 

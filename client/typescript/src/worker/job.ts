@@ -261,6 +261,7 @@ export class Job<Body = unknown> extends Message {
    * Waits for a lock that fences `transaction`, and is released with the job's commit or failure.
    * A second call with this name returns the same lock, or throws `UsageError` if it asks for
    * another mode. In a cluster with several shards, the name needs the `{tag}` of the topic.
+   * Without a `wait`, an app's `lockWait` applies.
    */
   lock(name: string, options: JobLockOptions = {}): Promise<JobLock> {
     return this.#delivery.guard.call(async () => {

@@ -8,11 +8,17 @@ import { type Claim, claimOf, type LockLease, type LockTable } from "../lock-tab
 import type { JobLockOptions } from "../options.js";
 import type { Word } from "../protocol/frames.js";
 
+/** Checks a claim, and waits for its lock. */
+export interface LockSource {
+  checkShard(claim: Claim): Promise<void> | undefined;
+  acquire(claim: Claim): Promise<LockLease>;
+}
+
 export class JobLocks {
   readonly #table: LockTable;
-  readonly #checkShard: (claim: Claim) => Promise<void> | undefined;
+  readonly #source: LockSource;
   // All locks of a job have one owner, so that the cluster can detect a deadlock.
-  readonly #owner = randomUUID();
+  readonly #owner: string;
   #ended = new AbortController();
   readonly #requested = new Map<string, { mode: string; lease: Promise<LockLease> }>();
   readonly #held: LockLease[] = [];
@@ -21,8 +27,10 @@ export class JobLocks {
   #waitingSince = 0;
   #waited = 0;
 
-  constructor(table: LockTable, checkShard: (claim: Claim) => Promise<void> | undefined) {
-    this.#checkShard = checkShard;
+  constructor(table: LockTable, jobId: number, source: LockSource) {
+    // The id leads an operator from a lock to its job.
+    this.#owner = `job-${jobId}-${randomUUID().replaceAll("-", "")}`;
+    this.#source = source;
     this.#table = table;
   }
 
@@ -108,9 +116,9 @@ export class JobLocks {
     const { signal } = this.#ended;
     if (this.#waits++ === 0) this.#waitingSince = now();
     try {
-      await this.#checkShard(claim);
+      await this.#source.checkShard(claim);
       signal.throwIfAborted();
-      const lease = await this.#table.acquireOrThrow(claim);
+      const lease = await this.#source.acquire(claim);
       if (signal.aborted) this.#table.discard(lease);
       signal.throwIfAborted();
       this.#held.push(lease);

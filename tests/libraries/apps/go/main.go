@@ -19,18 +19,32 @@ import (
 )
 
 type plan struct {
-	Concurrency   int      `json:"concurrency"`
-	GraceMS       int      `json:"grace_ms"`
-	Only          []string `json:"only"`
-	HealthAddress string   `json:"health_address"`
-	UntilEmpty    bool     `json:"until_empty"`
+	Concurrency   int         `json:"concurrency"`
+	GraceMS       int         `json:"grace_ms"`
+	Only          []string    `json:"only"`
+	HealthAddress string      `json:"health_address"`
+	UntilEmpty    bool        `json:"until_empty"`
+	Defaults      optionsPlan `json:"defaults"`
+	MaxCrashes    any         `json:"max_crashes"`
+	DeadTTLMS     any         `json:"dead_ttl_ms"`
 	Tasks         []struct {
-		Topic       string `json:"topic"`
-		Concurrency int    `json:"concurrency"`
-		TimeLimitMS int    `json:"time_limit_ms"`
-		LeaseMS     int    `json:"lease_ms"`
-		EveryMS     int    `json:"every_ms"`
+		optionsPlan
+		Topic   string `json:"topic"`
+		EveryMS int    `json:"every_ms"`
 	} `json:"tasks"`
+}
+
+type optionsPlan struct {
+	Concurrency int `json:"concurrency"`
+	TimeLimitMS int `json:"time_limit_ms"`
+	LockWaitMS  int `json:"lock_wait_ms"`
+	LeaseMS     int `json:"lease_ms"`
+}
+
+func (p optionsPlan) options() *quorate.HandlerOptions {
+	return &quorate.HandlerOptions{
+		Concurrency: p.Concurrency, TimeLimit: millis(p.TimeLimitMS), LockWait: millis(p.LockWaitMS), Lease: millis(p.LeaseMS),
+	}
 }
 
 type fields = map[string]any
@@ -75,8 +89,8 @@ func taskOf(topic string) quorate.TaskDefinition[string, string] {
 	return quorate.DefineTask[string, string](topic, quorate.TaskOptions{Keep: time.Hour})
 }
 
-func obey(ctx context.Context, job *quorate.Job[string]) (_ string, err error) {
-	verb, rest, _ := strings.Cut(job.Body, " ")
+func obey(ctx context.Context, job *quorate.Job[string], body string) (_ string, err error) {
+	verb, rest, _ := strings.Cut(body, " ")
 	argument, rest, _ := strings.Cut(rest, " ")
 	switch verb {
 	case "nap":
@@ -108,6 +122,22 @@ func obey(ctx context.Context, job *quorate.Job[string]) (_ string, err error) {
 		job.Tx().Increment(argument, 1)
 	case "lock":
 		_, err = job.Lock(ctx, argument)
+	case "hold":
+		if _, err = job.Lock(ctx, argument); err == nil {
+			_, err = obey(ctx, job, rest)
+		}
+	case "guarded":
+		_, err = quorate.Step(ctx, job.Delivery, "locked", func(ctx context.Context) (int, error) {
+			_, err := job.Lock(ctx, argument)
+			return 1, err
+		})
+		if err != nil {
+			err = quorate.Reject(errPlanned)
+		}
+	case "try":
+		if _, err = job.TryLock(ctx, argument, nil); errors.Is(err, quorate.ErrLocked) {
+			err = quorate.Reject(errPlanned)
+		}
 	case "client":
 		_, err = job.Client().Increment(ctx, argument, 1)
 	case "large":
@@ -134,7 +164,7 @@ func handle(ctx context.Context, job *quorate.Job[string]) (string, error) {
 		"scheduled_at_ms": scheduledAtMS, "at_ms": float64(time.Now().UnixMicro()) / 1000,
 	})
 	defer report("ended", fields{"topic": job.Topic, "body": job.Body})
-	return obey(ctx, job)
+	return obey(ctx, job, job.Body)
 }
 
 func readCommands(app *quorate.App) {
@@ -148,15 +178,36 @@ func readCommands(app *quorate.App) {
 	}
 }
 
+// setting takes a number, false or nil.
+func setting[T int | time.Duration](value any, unit T) T {
+	if value == false {
+		return -1
+	}
+	number, _ := value.(float64)
+	return T(number) * unit
+}
+
+func configure(ctx context.Context, q *quorate.Client, app *quorate.App, p plan) error {
+	for _, topic := range app.Topics() {
+		err := errors.Join(
+			quorate.NewTopic[any](q, topic).Configure(ctx, quorate.TopicSettings{MaxCrashes: setting(p.MaxCrashes, 1)}),
+			quorate.NewTopic[any](q, topic+".dlq").Configure(ctx, quorate.TopicSettings{DeadTTL: setting(p.DeadTTLMS, time.Millisecond)}),
+		)
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func run(ctx context.Context) error {
 	var p plan
 	if err := json.Unmarshal([]byte(os.Args[len(os.Args)-1]), &p); err != nil {
 		return err
 	}
-	app := quorate.NewApp()
+	app := quorate.NewAppWith(p.Defaults.options())
 	for _, t := range p.Tasks {
-		options := &quorate.HandlerOptions{Concurrency: t.Concurrency, TimeLimit: millis(t.TimeLimitMS), Lease: millis(t.LeaseMS)}
-		quorate.AddHandler(app, taskOf(t.Topic), handle, options)
+		quorate.AddHandler(app, taskOf(t.Topic), handle, t.options())
 		if t.EveryMS != 0 {
 			quorate.AddSchedule(app, taskOf(t.Topic), quorate.Schedule{Name: "tick", Every: millis(t.EveryMS), Body: "pass"})
 		}
@@ -165,6 +216,9 @@ func run(ctx context.Context) error {
 	logger := slog.New(slog.NewTextHandler(logReporter{}, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	// The client stays open, because Close would finish what the app has left unanswered.
 	q := must(quorate.New("", &quorate.Options{Logger: logger}))
+	if err := configure(ctx, q, app, p); err != nil {
+		return err
+	}
 	options := &quorate.RunOptions{Concurrency: p.Concurrency, Only: p.Only, Grace: millis(p.GraceMS), HealthAddress: p.HealthAddress}
 	if p.UntilEmpty {
 		return app.RunUntilEmpty(ctx, q, options)

@@ -4,7 +4,9 @@ from typing import Literal, NamedTuple
 
 from ..._arguments import Duration
 
-NackKind = Literal["returned", "postponed", "lock_lost", "no_room", "retry", "failed", "rejected"]
+NackKind = Literal[
+    "returned", "postponed", "lock_lost", "lock_busy", "no_room", "retry", "failed", "rejected"
+]
 Kind = Literal["done", "committed", "waiting", "lost"] | NackKind
 
 _DELAY_MAX = 300
@@ -50,6 +52,8 @@ def nack_for(
             return Nack(keep=True, delay=delay)
         case "lock_lost":
             return Nack(keep=True, delay=doubled_delay(0, random))
+        case "lock_busy":
+            return Nack(keep=True, delay=delay, reason=reason)
         case "no_room":  # As a failure, a full node would turn healthy jobs into dead letters.
             return Nack(keep=True, delay=doubled_delay(attempt - 1, random), reason=reason)
         case "retry":

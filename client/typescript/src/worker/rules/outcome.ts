@@ -25,6 +25,7 @@ const NACKS = {
   returned: () => ({ keep: true }),
   postponed: ({ delay }) => ({ keep: true, delay }),
   lock_lost: ({ random }) => ({ keep: true, delay: withJitter(LOST_LOCK_PAUSE_MS, random) }),
+  lock_busy: ({ delay, reason }) => ({ keep: true, delay, reason }),
   // A temporary refusal must not turn healthy jobs into dead letters.
   no_room: ({ attempt, random, reason }) => ({
     keep: true,

@@ -133,6 +133,10 @@ export class Turns {
     this.#update(it);
   }
 
+  get isFull(): boolean {
+    return this.#running >= this.concurrency;
+  }
+
   noteStart(task: number, time: number): void {
     const it = this.#tasks[task]!;
     it.running++;

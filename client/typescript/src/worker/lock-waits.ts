@@ -1,0 +1,77 @@
+// Applies the rule `LockWaits` to the calls of `job.lock` in an app that have no wait of their own.
+
+import type { Core } from "../core.js";
+import { LockTimeoutError } from "../errors.js";
+import { now, TimerAlarm } from "../io/time.js";
+import type { Claim, LockLease } from "../lock-table.js";
+import { Request } from "../protocol/request.js";
+import { LockWaits, LONG_WAIT_MS } from "./rules/lock-waits.js";
+import type { Turns } from "./rules/turns.js";
+
+/** The job must run again after `delay`. */
+export interface BusyLock {
+  readonly reason: string;
+  readonly delay: number;
+  readonly hasWaited: boolean;
+}
+
+/** The tasks of an app share it. */
+export class AppLocks {
+  readonly #core: Core;
+  readonly #turns: Turns;
+  readonly #rule = new LockWaits();
+
+  constructor(core: Core, turns: Turns) {
+    this.#core = core;
+    this.#turns = turns;
+  }
+
+  /** `onBusy` ends the delivery, and returns the error to throw. */
+  async take(claim: Claim, lockWait: number, onBusy: (busy: BusyLock) => unknown): Promise<LockLease> {
+    if (lockWait === Infinity) return this.#takeOrWarn(claim);
+    // The grant of a shared lock says nothing about the wait for an exclusive one.
+    const key = `${claim.mode.includes("SHARED")} ${claim.name}`;
+    const wait = this.#rule.beginWait(key, lockWait, now());
+    try {
+      const lease = await this.#core.locks.acquireOrThrow({ ...claim, wait });
+      this.#rule.noteGrant(key);
+      return lease;
+    } catch (error) {
+      if (!(error instanceof LockTimeoutError)) throw error;
+    }
+    const token = wait > 0 ? await this.#oldestToken(claim.name) : 0;
+    const delay = this.#rule.noteRefusal(key, wait, token, now(), Math.random());
+    // The step that has asked may have ended meanwhile.
+    claim.signal?.throwIfAborted();
+    throw onBusy({ reason: `the lock ${JSON.stringify(claim.name)} is busy`, delay, hasWaited: wait > 0 });
+  }
+
+  async #oldestToken(name: string): Promise<number> {
+    try {
+      const info = await this.#core.transport.send(new Request(["LOCKINFO", name], "read"));
+      const { holders } = info as unknown as { holders: { token: number | bigint }[] };
+      return holders.length === 0 ? 0 : Math.min(...holders.map(({ token }) => Number(token)));
+    } catch {
+      return 0;
+    }
+  }
+
+  async #takeOrWarn(claim: Claim): Promise<LockLease> {
+    let isLong = false;
+    const alarm = new TimerAlarm(() => {
+      isLong = true;
+      if (!this.#rule.beginLongWait(this.#turns.concurrency, this.#turns.isFull, now())) return;
+      this.#core.transport.warn(
+        `the app has no free slot, and its jobs have waited for 10 s for the lock ${JSON.stringify(claim.name)}; ` +
+          "set lockWait, so that such jobs give their slots to others",
+      );
+    });
+    alarm.set(now() + LONG_WAIT_MS);
+    try {
+      return await this.#core.locks.acquireOrThrow(claim);
+    } finally {
+      alarm.clear();
+      if (isLong) this.#rule.endLongWait();
+    }
+  }
+}

@@ -1,0 +1,87 @@
+"""Waiting for a lock, and the defaults of handlers."""
+
+from nodes import fields, poll
+
+from .stage import Stage
+
+
+class Locks(Stage):
+    def hold(self, lock: str, owner: str = "other") -> None:
+        self.cluster.call("LOCK", lock, "OWNER", owner, "TTL", 600_000)
+
+    def test_a_wrong_lock_wait_fails_at_the_start_with_the_name_of_the_task(self) -> None:
+        good, bad = self.topics(2)
+        # In Go, 0 means the default. In Rust, a time cannot be negative.
+        wrong = {"lock_wait_ms": 0 if self.language == "rust" else -5}
+        own = self.start(good, {"topic": bad} | wrong)
+        default = self.start({"topic": good, "lock_wait_ms": 100}, bad, defaults=wrong)
+        for app in own, default:
+            self.assertRegex(app.exit_error(), f"(?i){bad}.*lock_?wait")
+
+    def test_a_handler_has_the_defaults_of_its_app_unless_it_has_its_own_options(self) -> None:
+        plain, patient, lock = self.topics(3, "{one}")
+        self.hold(lock)
+        self.cluster.call("QSET", plain, "MAXDELIVER", 1)
+        self.submit(patient, f"hold {lock} nap 400")
+        self.submit(plain, "gate never")
+        own = {"topic": patient, "time_limit_ms": 600_000, "lock_wait_ms": 600_000}
+        app = self.start(plain, own, defaults={"time_limit_ms": 300, "lock_wait_ms": 1}, concurrency=2)
+        self.until(f"{plain}.dlq", messages=1)
+        self.cluster.call("UNLOCK", lock, "OWNER", "other")
+        self.until_done(patient)
+        self.assertEqual([it["attempt"] for it in app.wait_for("began", topic=patient)], [1])
+
+    def test_a_busy_lock_returns_a_job_whatever_its_handler_catches_but_an_own_wait_stays(self) -> None:
+        topic, lock = self.topics(2, "{one}")
+        self.hold(lock)
+        self.cluster.call("QSET", topic, "MAXDELIVER", 1)
+        self.submit(topic, f"guarded {lock}")
+        self.submit(topic, f"try {lock}")
+        self.start(topic, defaults={"lock_wait_ms": 100})
+        self.until(topic, messages=1, delayed=1)
+        self.cluster.call("UNLOCK", lock, "OWNER", "other")
+        self.until(topic, messages=0)
+        self.assertEqual(self.cluster.bodies(f"{topic}.dlq"), [f'"try {lock}"'])
+
+    def test_jobs_that_compete_for_a_lock_finish_once_and_in_the_order_of_their_keys(self) -> None:
+        topic, lock, *keys = self.topics(8, "{one}")
+        self.cluster.call("QSET", topic, "MAXDELIVER", 1)
+        self.hold(lock)
+        bodies = {key: [f"hold {lock} write {key} {number}" for number in range(3)] for key in keys}
+        for key in keys:
+            for body in bodies[key]:
+                self.submit(topic, body, "KEY", key)
+        app = self.start(topic, defaults={"lock_wait_ms": 100}, concurrency=3)
+        app.wait_for("ended", len(keys))
+        self.cluster.call("UNLOCK", lock, "OWNER", "other")
+        self.until_done(topic)
+        for key in keys:
+            app.wait_for("began", body=bodies[key][-1])
+            began = [it["body"] for it in app.events("began") if it["body"] in bodies[key]]
+            self.assertEqual((began, self.cluster.call("GET", key)), (sorted(began), "3"))
+
+    def test_a_job_gets_a_lock_that_others_always_hold_for_longer_than_lock_wait(self) -> None:
+        topic, rivals, lock = self.topics(3, "{one}")
+        self.submit(rivals, f"hold {lock} nap 150", count=600)
+        self.start(rivals, concurrency=4).wait_for("ended")
+        self.submit(topic, f"lock {lock}")
+        app = self.start(topic, defaults={"lock_wait_ms": 20})
+        self.until_done(topic)
+        self.assertGreater(self.count(rivals), 0)
+        self.assertGreater(len(app.events("began")), 1)
+
+    def test_an_app_without_lock_wait_says_why_it_stands_still(self) -> None:
+        topic, other, lock = self.topics(3, "{one}")
+        self.submit(topic, f"hold {lock} gate go")
+        full = self.start(topic, concurrency=3)
+        poll("a holder", lambda: fields(self.cluster.call("LOCKINFO", lock))["holding"])
+        self.submit(other, f"lock {lock}")
+        with_room = self.start(other, concurrency=2)
+        with_room.wait_for("began")
+        self.submit(topic, f"lock {lock}", count=2)
+        (warning,) = full.wait_for("log", level="warning")
+        self.assertIn(lock, warning["text"])
+        self.assertRegex(warning["text"], "(?i)set lock_?wait")
+        full.send("open go")
+        self.until_done(topic, other)
+        self.assertEqual((len(full.events("began")), with_room.events("log")), (3, []))
