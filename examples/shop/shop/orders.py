@@ -25,7 +25,7 @@ def decide(q: quorate.Client, number: int, is_approved: bool) -> bool:
         return False
 
 
-@app.handler(tasks.orders, time_limit=60)
+@app.handler(tasks.orders)
 def fulfil(job: quorate.TaskJob[Order]) -> str:
     payment = job.step("charge", lambda: charge(job))
     try:

@@ -9,6 +9,9 @@ from . import tasks
 
 
 def set_up(q: quorate.Client) -> None:
+    for task in tasks.app.tasks:
+        q.configure_topic(task.topic, max_crashes=3)
+        q.configure_topic(f"{task.topic}.dlq", dead_ttl=tasks.MONTH)
     q.configure_topic(tasks.orders.topic, max_failures=8, backoff=[1, 10, 60, 600])
     q.configure_topic(tasks.letters.topic, max_failures=3, rate=(10, 1))
 

@@ -33,7 +33,8 @@ class Letter:
     text: str
 
 
-app = quorate.App()
+# With these defaults, a handler that hangs stops no other task, even if it holds a lock.
+app = quorate.App(time_limit=60, lock_wait=2)
 
 # One tag puts the topics and the keys into one shard, so a job commits with its writes.
 orders = quorate.Task("{shop}orders", Order, str, keep=MONTH)

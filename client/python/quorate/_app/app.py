@@ -3,8 +3,9 @@
 import asyncio
 import concurrent.futures
 import contextlib
+import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from .._arguments import Duration, seconds
 from .._async_client import AsyncClient
@@ -25,7 +26,18 @@ from .registry import AnyTask, Registry, Selection
 from .run import READY_WITHIN, AppRun
 
 _Function = TypeVar("_Function", bound=Callable[[Any], Any])
+_Method = TypeVar("_Method", bound=Callable[..., Any])
 _Workers = list[AsyncTaskWorker[Any, Any]]
+
+
+def _with_defaults_of_app(method: _Method) -> _Method:
+    """The method itself cannot tell an absent option from one that has its usual value."""
+
+    @functools.wraps(method)
+    def call(self: "_AppBase", *arguments: Any, **options: Any) -> Any:
+        return method(self, *arguments, **(self._defaults | options))
+
+    return cast(_Method, call)
 
 
 class _AppBase:
@@ -40,8 +52,13 @@ class _AppBase:
         detached: bool = False,
     ) -> None:
         """Takes the defaults for the options of `handler`."""
-        defaults = {"time_limit": time_limit, "lock_wait": lock_wait, "lease": lease, "detached": detached}
-        self._registry = Registry(is_blocking=self._is_blocking, defaults=defaults)
+        self._defaults = {
+            "time_limit": time_limit,
+            "lock_wait": lock_wait,
+            "lease": lease,
+            "detached": detached,
+        }
+        self._registry = Registry(is_blocking=self._is_blocking)
         self._run: AppRun | None = None
         self._is_stop_requested = False
 
@@ -191,6 +208,7 @@ class App(_AppBase):
 
     _is_blocking = True
 
+    @_with_defaults_of_app
     def handler(
         self,
         task: Task[Body, Result, Inbox],
@@ -198,14 +216,14 @@ class App(_AppBase):
         concurrency: int | None = None,
         time_limit: Duration | None = None,
         lock_wait: Duration | None = None,
-        lease: Duration | None = None,
-        detached: bool | None = None,
+        lease: Duration = 30,
+        detached: bool = False,
     ) -> Callable[[Callable[[TaskJob[Body, Inbox]], Result]], Callable[[TaskJob[Body, Inbox]], Result]]:
         """Returns a decorator that adds the task's handler, and leaves the function unchanged.
 
         `concurrency` limits this task within the app's limit. A job that has waited `lock_wait` in
         a `job.lock` without its own `wait` runs again later, from the start and without a failure.
-        See `Client.worker` for the other options. None means the default of the app.
+        See `Client.worker` for the other options. An absent one has the default of the app.
         """
         return self._decorator(
             task,
@@ -279,6 +297,7 @@ class AsyncApp(_AppBase):
 
     _is_blocking = False
 
+    @_with_defaults_of_app
     def handler(
         self,
         task: Task[Body, Result, Inbox],
@@ -286,8 +305,8 @@ class AsyncApp(_AppBase):
         concurrency: int | None = None,
         time_limit: Duration | None = None,
         lock_wait: Duration | None = None,
-        lease: Duration | None = None,
-        detached: bool | None = None,
+        lease: Duration = 30,
+        detached: bool = False,
     ) -> Callable[
         [Callable[[AsyncTaskJob[Body, Inbox]], Awaitable[Result]]],
         Callable[[AsyncTaskJob[Body, Inbox]], Awaitable[Result]],

@@ -25,8 +25,7 @@ class _Handler(NamedTuple):
 
 
 class Registry:
-    def __init__(self, *, is_blocking: bool, defaults: dict[str, Any]) -> None:
-        self._defaults = defaults
+    def __init__(self, *, is_blocking: bool) -> None:
         self._is_blocking = is_blocking
         self._handlers: dict[str, _Handler] = {}
         self._schedules: dict[str, dict[str, dict[str, Any]]] = {}
@@ -76,8 +75,7 @@ class Registry:
     ) -> AsyncTaskWorker[Any, Any]:
         topic = handler.task.topic
         limit = concurrency if handler.concurrency is None else handler.concurrency
-        own = {name: value for name, value in handler.options.items() if value is not None}
-        options = self._defaults | own
+        options = dict(handler.options)
         lock_wait = options.pop("lock_wait")
         with _naming(f"the task {topic!r}"):
             decorate = client.task(handler.task).worker(concurrency=limit, grace=grace, **options)
