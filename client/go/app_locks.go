@@ -35,7 +35,10 @@ func (a *appLocks) take(ctx context.Context, d *Delivery, q lockRequest) (*Lock,
 	q.wait = min(a.rule.BeginWait(key, d.worker.lockWait, time.Now()), lockWaitMax)
 	a.mu.Unlock()
 	q.waitsOnce = true
-	lock, err := d.locks.waitForLock(ctx, q)
+	if a.slots.ctx.Err() != nil {
+		q.wait = 0
+	}
+	lock, err := a.waitUntilStop(ctx, d, q)
 	if errors.Is(err, ErrLocked) {
 		return nil, d.guard.decide(a.busyOutcome(d, key, q))
 	}
@@ -43,6 +46,21 @@ func (a *appLocks) take(ctx context.Context, d *Delivery, q lockRequest) (*Lock,
 		a.mu.Lock()
 		a.rule.NoteGrant(key)
 		a.mu.Unlock()
+	}
+	return lock, err
+}
+
+// waitUntilStop keeps a wait from using up the grace.
+func (a *appLocks) waitUntilStop(ctx context.Context, d *Delivery, q lockRequest) (*Lock, error) {
+	if q.wait == 0 {
+		return d.locks.waitForLock(ctx, q)
+	}
+	waiting, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(a.slots.ctx, cancel)()
+	lock, err := d.locks.waitForLock(waiting, q)
+	if err != nil && a.slots.ctx.Err() != nil {
+		return nil, d.guard.decide(suspension(rules.Returned, "the worker stops"))
 	}
 	return lock, err
 }

@@ -51,8 +51,19 @@ impl TaskLocks {
         };
         // The grant of a shared lock says nothing about the wait for an exclusive one.
         let key = [&[u8::from(options.is_shared())], &name[..]].concat();
-        let wait = self.app.rule.lock().begin_wait(&key, lock_wait, now());
-        if let Some(token) = job.lock_with(name.clone(), options.wait(wait)).await? {
+        let stop = &store.lease.deliveries.unsubscribed;
+        let wait = if stop.is_cancelled() {
+            Duration::ZERO
+        } else {
+            self.app.rule.lock().begin_wait(&key, lock_wait, now())
+        };
+        let granted = tokio::select! {
+            biased;
+            granted = job.lock_with(name.clone(), options.wait(wait)) => granted?,
+            // A wait must not use up the grace.
+            () = stop.cancelled(), if !wait.is_zero() => return Err(store.guard.decide(Outcome::Returned)),
+        };
+        if let Some(token) = granted {
             self.app.rule.lock().note_grant(&key);
             return Ok(Some(token));
         }

@@ -9,6 +9,9 @@ class Locks(Stage):
     def hold(self, lock: str, owner: str = "other") -> None:
         self.cluster.call("LOCK", lock, "OWNER", owner, "TTL", 600_000)
 
+    def until_lock(self, lock: str, field: str, count: int) -> None:
+        poll(f"{count} are {field}", lambda: fields(self.cluster.call("LOCKINFO", lock))[field] == count)
+
     def test_a_wrong_lock_wait_fails_at_the_start_with_the_name_of_the_task(self) -> None:
         good, bad = self.topics(2)
         # In Go, 0 means the default. In Rust, a time cannot be negative.
@@ -70,11 +73,26 @@ class Locks(Stage):
         self.assertGreater(self.count(rivals), 0)
         self.assertGreater(len(app.events("began")), 1)
 
+    def test_a_stop_ends_the_wait_for_a_lock_but_not_the_job_that_holds_it(self) -> None:
+        topic, lock = self.topics(2, "{one}")
+        app = self.start(topic, defaults={"lock_wait_ms": 600_000}, concurrency=3, grace_ms=600_000)
+        self.submit(topic, f"hold {lock} gate go")
+        self.until_lock(lock, "holding", 1)
+        self.submit(topic, f"lock {lock}")
+        self.submit(topic, f"guarded {lock}")
+        self.until_lock(lock, "waiting", 2)
+        app.process.terminate()
+        self.until(topic, ready=2)
+        self.until_lock(lock, "waiting", 0)
+        app.send("open go")
+        self.assertIsNone(app.exit_error())
+        self.assertEqual((self.failures(topic), app.events("log")), ([0, 0], []))
+
     def test_an_app_without_lock_wait_says_why_it_stands_still(self) -> None:
         topic, other, lock = self.topics(3, "{one}")
         self.submit(topic, f"hold {lock} gate go")
         full = self.start(topic, concurrency=3)
-        poll("a holder", lambda: fields(self.cluster.call("LOCKINFO", lock))["holding"])
+        self.until_lock(lock, "holding", 1)
         self.submit(other, f"lock {lock}")
         with_room = self.start(other, concurrency=2)
         with_room.wait_for("began")

@@ -45,9 +45,9 @@ class AppRun(Run):
         pending, entry_cache = PendingResults(self._transport, self._results), EntryCache()
         with self.runtime.mutex:
             self._feed = SharedSlots(settings, concurrency, self.event.set)
-        locks = AppLocks(self._transport, self._timeout, self._feed.turns)
+        self._locks = AppLocks(self._transport, self._timeout, self._feed.turns)
         for its_settings, supply in zip(settings, self._feed.supplies, strict=True):
-            self._add_worker(its_settings, supply, entry_cache, pending, locks)
+            self._add_worker(its_settings, supply, entry_cache, pending, self._locks)
         plans = [plan for worker in workers for plan in worker._inner._schedules.values()]
         self._tickers = [Ticker(self._transport, plan, self._timeout, self._schedules) for plan in plans]
 
@@ -151,6 +151,8 @@ class AppRun(Run):
             return self._feed.is_idle and self._feed.started_jobs == started_jobs
 
     async def _drain(self) -> None:
+        self._stop_taking_jobs()
+        self._locks.stop()
         await super()._drain()
         self._return_running_jobs()
         until = clock() + _SETTLE_WITHIN

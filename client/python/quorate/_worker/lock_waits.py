@@ -7,12 +7,14 @@ import random
 from collections.abc import Awaitable, Callable, Iterator
 
 from .._arguments import shown
-from .._errors import Error, LockTimeoutError
+from .._errors import Error, LockTimeoutError, UnavailableError
 from .._io.transport import Transport
 from .._locks import AsyncLock
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
+from .errors import suspended
 from .job import Suspended
+from .lease import JobLease
 from .rules.lock_waits import LONG_WAIT, LockWaits
 from .rules.outcome import Outcome, nack_for
 from .rules.turns import Turns
@@ -34,9 +36,24 @@ class AppLocks:
         self._timeout = timeout
         self._turns = turns
         self._rule = LockWaits()
+        self._waiting_jobs: list[JobLease] = []
+        self._is_stopping = False
+
+    def stop(self) -> None:
+        """Ends the waits under a `lock_wait`, so that none uses up the grace."""
+        with self._runtime.mutex:
+            self._is_stopping = True
+            for lease in self._waiting_jobs.copy():
+                for request in lease.waits:
+                    self._transport.abandon(request)
 
     async def take(
-        self, name: bytes, is_shared: bool, lock_wait: float, acquire: Callable[[float], Awaitable[AsyncLock]]
+        self,
+        lease: JobLease,
+        name: bytes,
+        is_shared: bool,
+        lock_wait: float,
+        acquire: Callable[[float], Awaitable[AsyncLock]],
     ) -> AsyncLock | Outcome:
         """`acquire` takes a wait. An outcome ends the delivery."""
         if lock_wait == math.inf:
@@ -45,9 +62,10 @@ class AppLocks:
         # The grant of a shared lock says nothing about the wait for an exclusive one.
         key = bytes([is_shared]) + name
         with self._runtime.mutex:
-            wait = self._rule.begin_wait(key, lock_wait, clock())
+            wait = 0.0 if self._is_stopping else self._rule.begin_wait(key, lock_wait, clock())
         try:
-            lock = await acquire(wait)
+            with self._ending_at_stop(lease):
+                lock = await acquire(wait)
         except LockTimeoutError:
             token = await self._oldest_token(name) if wait else 0
             with self._runtime.mutex:
@@ -57,9 +75,23 @@ class AppLocks:
             return Outcome(
                 "lock_busy", Suspended(reason), nack, f"will run again: {reason}" if wait else None
             )
+        except UnavailableError:
+            if not self._is_stopping:
+                raise
+            return suspended(lease, "the worker stops")
         with self._runtime.mutex:
             self._rule.note_grant(key)
         return lock
+
+    @contextlib.contextmanager
+    def _ending_at_stop(self, lease: JobLease) -> Iterator[None]:
+        with self._runtime.mutex:
+            self._waiting_jobs.append(lease)
+        try:
+            yield
+        finally:
+            with self._runtime.mutex:
+                self._waiting_jobs.remove(lease)
 
     async def _oldest_token(self, name: bytes) -> int:
         try:

@@ -178,7 +178,7 @@ class JobLocks:
         async def acquire(wait: float) -> AsyncLock:
             return await self._new_lock(name, options._replace(wait=wait)).__aenter__()
 
-        result = await app.locks.take(name, bool(options.shared), app.lock_wait, acquire)
+        result = await app.locks.take(self._lease, name, bool(options.shared), app.lock_wait, acquire)
         if isinstance(result, Outcome):
             raise app.decide(result)
         return result

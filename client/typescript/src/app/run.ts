@@ -72,7 +72,7 @@ export class AppRun implements AppContext {
     this.#core = this.#plans[0]!.core;
     if (this.#core.transport.isClosing) throw new ClosedError();
     this.#slots = this.#newSlots();
-    this.locks = new AppLocks(this.#core, this.#slots.turns);
+    this.locks = new AppLocks(this.#core, this.#slots.turns, this.#stopSignal);
     for (const { settings } of this.#plans) this.#noteSetUpFault(settings.source.topic);
   }
 

@@ -180,7 +180,10 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
         }),
       acquire: (claim) =>
         app && claim.wait === Infinity
-          ? app.locks.take(claim, lockWait, (busy) => this.decide(lockIsBusy(this.#lease, busy)))
+          ? app.locks.take(claim, lockWait, {
+              onBusy: (busy) => this.decide(lockIsBusy(this.#lease, busy)),
+              onStop: () => this.suspend("the worker stops"),
+            })
           : locks.acquireOrThrow(claim),
     });
     return this.locks.take(name, options, this.#lease.ttl);

@@ -2,7 +2,7 @@
 
 import type { Core } from "../core.js";
 import { LockTimeoutError } from "../errors.js";
-import { now, TimerAlarm } from "../io/time.js";
+import { now, onAbort, TimerAlarm } from "../io/time.js";
 import type { Claim, LockLease } from "../lock-table.js";
 import { Request } from "../protocol/request.js";
 import { LockWaits, LONG_WAIT_MS } from "./rules/lock-waits.js";
@@ -15,25 +15,32 @@ export interface BusyLock {
   readonly hasWaited: boolean;
 }
 
+/** Each of these ends the delivery, and returns the error to throw. */
+export interface Endings {
+  onBusy(busy: BusyLock): unknown;
+  onStop(): unknown;
+}
+
 /** The tasks of an app share it. */
 export class AppLocks {
   readonly #core: Core;
   readonly #turns: Turns;
+  readonly #stopSignal: AbortSignal;
   readonly #rule = new LockWaits();
 
-  constructor(core: Core, turns: Turns) {
+  constructor(core: Core, turns: Turns, stopSignal: AbortSignal) {
+    this.#stopSignal = stopSignal;
     this.#core = core;
     this.#turns = turns;
   }
 
-  /** `onBusy` ends the delivery, and returns the error to throw. */
-  async take(claim: Claim, lockWait: number, onBusy: (busy: BusyLock) => unknown): Promise<LockLease> {
+  async take(claim: Claim, lockWait: number, endings: Endings): Promise<LockLease> {
     if (lockWait === Infinity) return this.#takeOrWarn(claim);
     // The grant of a shared lock says nothing about the wait for an exclusive one.
     const key = `${claim.mode.includes("SHARED")} ${claim.name}`;
-    const wait = this.#rule.beginWait(key, lockWait, now());
+    const wait = this.#stopSignal.aborted ? 0 : this.#rule.beginWait(key, lockWait, now());
     try {
-      const lease = await this.#core.locks.acquireOrThrow({ ...claim, wait });
+      const lease = await this.#takeUntilStop({ ...claim, wait }, endings);
       this.#rule.noteGrant(key);
       return lease;
     } catch (error) {
@@ -43,7 +50,26 @@ export class AppLocks {
     const delay = this.#rule.noteRefusal(key, wait, token, now(), Math.random());
     // The step that has asked may have ended meanwhile.
     claim.signal?.throwIfAborted();
-    throw onBusy({ reason: `the lock ${JSON.stringify(claim.name)} is busy`, delay, hasWaited: wait > 0 });
+    throw endings.onBusy({
+      reason: `the lock ${JSON.stringify(claim.name)} is busy`,
+      delay,
+      hasWaited: wait > 0,
+    });
+  }
+
+  /** A wait must not use up the grace. */
+  async #takeUntilStop(claim: Claim, endings: Endings): Promise<LockLease> {
+    if (claim.wait === 0) return this.#core.locks.acquireOrThrow(claim);
+    const { signal } = claim;
+    const ended = new AbortController();
+    const unlistenStop = onAbort(this.#stopSignal, () => ended.abort(endings.onStop()));
+    const unlistenJob = signal && onAbort(signal, () => ended.abort(signal.reason));
+    try {
+      return await this.#core.locks.acquireOrThrow({ ...claim, signal: ended.signal });
+    } finally {
+      unlistenStop();
+      unlistenJob?.();
+    }
   }
 
   async #oldestToken(name: string): Promise<number> {
