@@ -24,7 +24,6 @@ import {
   diesOfError,
   encodeOrReject,
   failed,
-  lockIsBusy,
   lost,
   outcomeFor,
   libraryReject,
@@ -33,6 +32,7 @@ import {
 import { CallGuard, type GuardedDelivery, NOT_AWAITED } from "./guard.js";
 import { Job, type JobDelivery, type JobLock } from "./job.js";
 import type { Holder, JobLease } from "./lease.js";
+import { lockIsBusy } from "./lock-waits.js";
 import { JobLocks } from "./locks.js";
 import { Progress } from "./progress.js";
 import { storedResult, type StoredResult } from "./results.js";

@@ -7,7 +7,6 @@ import type { Word } from "../protocol/frames.js";
 import { tagOf, topicName } from "../protocol/routing.js";
 import { InexactError, type Values } from "../values.js";
 import { type JobLease, REMOVED } from "./lease.js";
-import type { BusyLock } from "./lock-waits.js";
 import type { JobLocks } from "./locks.js";
 import { failsForGood, type Nack, nackFor, type Outcome, type OutcomeKind } from "./rules/outcome.js";
 
@@ -94,12 +93,6 @@ export function deferred(kind: "lock_lost" | "no_room", lease: JobLease, error: 
   const reason = messageOf(error);
   const warning = [`${lease.label} will run again: ${reason}`] as const;
   return { ...outcomeFor(kind, lease, error, { reason }), warning };
-}
-
-/** Only a job that has waited is logged, because thousands may follow it. */
-export function lockIsBusy(lease: JobLease, { reason, delay, hasWaited }: BusyLock): Outcome {
-  const outcome = outcomeFor("lock_busy", lease, new Suspended(reason), { reason, delay: Math.ceil(delay) });
-  return hasWaited ? { ...outcome, warning: [`${lease.label} will run again: ${reason}`] } : outcome;
 }
 
 export function lost({ label }: JobLease, error: unknown, loss: string): Outcome {

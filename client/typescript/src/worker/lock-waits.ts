@@ -5,7 +5,10 @@ import { LockTimeoutError } from "../errors.js";
 import { now, onAbort, TimerAlarm } from "../io/time.js";
 import type { Claim, LockLease } from "../lock-table.js";
 import { Request } from "../protocol/request.js";
+import { outcomeFor, Suspended } from "./errors.js";
+import type { JobLease } from "./lease.js";
 import { LockWaits, LONG_WAIT_MS } from "./rules/lock-waits.js";
+import type { Outcome } from "./rules/outcome.js";
 import type { Turns } from "./rules/turns.js";
 
 /** The job must run again after `delay`. */
@@ -13,6 +16,12 @@ export interface BusyLock {
   readonly reason: string;
   readonly delay: number;
   readonly hasWaited: boolean;
+}
+
+/** Only a job that has waited is logged, because thousands may follow it. */
+export function lockIsBusy(lease: JobLease, { reason, delay, hasWaited }: BusyLock): Outcome {
+  const outcome = outcomeFor("lock_busy", lease, new Suspended(reason), { reason, delay: Math.ceil(delay) });
+  return hasWaited ? { ...outcome, warning: [`${lease.label} will run again: ${reason}`] } : outcome;
 }
 
 /** Each of these ends the delivery, and returns the error to throw. */
