@@ -58,10 +58,10 @@ class Drills(Stage):
         sick, healthy = topics = self.topics(2, "{one}")
         for topic in topics:
             self.cluster.call("QSET", topic, "MAXDELIVER", 3)
-        self.submit(sick, "crash", count=3)
-        self.submit(healthy, "nap 300", count=3)
-        self.restart_until_empty(sick, healthy, max_crashes=3, concurrency=8)
-        self.assertEqual(self.count(f"{sick}.dlq"), 3)
+        self.submit(sick, "crash", count=4)
+        self.submit(healthy, "nap 150", count=3)
+        self.restart_until_empty(sick, healthy, max_crashes=3, concurrency=2)
+        self.assertEqual(self.count(f"{sick}.dlq"), 4)
         self.until_done(healthy)
 
     def test_drill_half_the_jobs_of_one_task_raise_an_error(self) -> None:
