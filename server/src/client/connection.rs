@@ -182,7 +182,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
                 return self.time_out().map(|()| Next::End);
             }
             let reads_ahead = self.reading == Reading::Ahead
-                && (has_output || self.reader.undecoded().len() < READ_AHEAD_BYTES_MAX);
+                && (has_output || self.reader.undecoded_bytes() < READ_AHEAD_BYTES_MAX);
             // A closing connection discards what it reads. It must read nevertheless, because many
             // clients send all their requests before they read a reply.
             let may_read = self.pipeline.is_closed() || reads_ahead || self.may_decode();
@@ -283,7 +283,11 @@ impl<S: Session, T: Stream> Connection<S, T> {
     }
 
     pub(super) fn read(&mut self) -> io::Result<ReadResult> {
-        let result = self.reader.read_from(&mut self.stream)?;
+        let result = if self.reading == Reading::Ahead && !self.may_decode() {
+            self.reader.read_ahead(&mut self.stream)?
+        } else {
+            self.reader.read_from(&mut self.stream)?
+        };
         self.limit_refusals();
         if let ReadResult::All | ReadResult::Part = result {
             // A client that sends, but does not read, makes no progress.
@@ -339,7 +343,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
                 break;
             }
             if self.pipeline.follows_refusal() && self.reader.is_between_requests() {
-                let position = self.reader.read_bytes() - self.reader.undecoded().len() as u64;
+                let position = self.reader.read_bytes() - self.reader.undecoded_bytes() as u64;
                 self.pipeline.refusals.begin_request(position);
             }
             self.handle_plain_gets();
@@ -353,7 +357,11 @@ impl<S: Session, T: Stream> Connection<S, T> {
             }
             match handled {
                 Ok(Handled::Incomplete) if self.reader.is_interrupted() => self.time_slice.end(),
-                Ok(Handled::Incomplete) => break,
+                Ok(Handled::Incomplete) => {
+                    if !self.reader.refill() {
+                        break;
+                    }
+                }
                 Ok(Handled::Pending(mut call)) => {
                     self.meter.start(&mut call, self.pipeline.last_may_wait());
                     self.pipeline.set_last_call(call);
@@ -578,7 +586,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
     /// Returns the next step if the connection must wait for memory.
     fn enforce_memory_limits(&mut self) -> io::Result<Option<Next>> {
         if is_critical() {
-            let has_input = !self.reader.undecoded().is_empty();
+            let has_input = self.reader.undecoded_bytes() > 0;
             let verdict = self.memory.on_critical_memory(self.usage(), has_input, self.pipeline.is_closed());
             if matches!(verdict, Verdict::Pause) {
                 // Replies free the memory of their requests, and must not pile up meanwhile.

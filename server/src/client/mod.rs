@@ -18,6 +18,7 @@
 
 mod acl_commands;
 mod binary_session;
+mod blocks;
 mod cached_reads;
 mod call;
 mod config_commands;

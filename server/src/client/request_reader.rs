@@ -15,6 +15,7 @@ use quorate_protocol::limits::CLIENT_ALLOWANCE;
 use quorate_protocol::reply::{Code, Failure};
 use quorate_protocol::resp::{RequestDecoder, TextRequest, copy_args};
 
+use super::blocks::Blocks;
 use super::stream::{READ_BYTES, ReadResult, Stream};
 
 /// If a partly decoded request has more arguments than this, they are copied, so that the buffer
@@ -45,6 +46,8 @@ pub(super) struct RequestReader {
     /// The largest length of `buffer` since it was allocated. The buffer keeps this memory after
     /// its requests were decoded.
     peak_bytes: usize,
+    /// The input behind `buffer`, which was read while nothing could be decoded. Never empty.
+    stored: Option<Box<Blocks>>,
     read_bytes: u64,
     text_decoder: RequestDecoder,
 }
@@ -52,6 +55,9 @@ pub(super) struct RequestReader {
 impl RequestReader {
     /// Reads once. The caller must call `shrink` before it waits for anything.
     pub(super) fn read_from(&mut self, stream: &mut impl Stream) -> io::Result<ReadResult> {
+        if self.stored.is_some() {
+            return self.read_ahead(stream);
+        }
         if self.buffer.capacity() == 0 {
             self.buffer = SPARE_BUFFER.take();
         }
@@ -63,12 +69,47 @@ impl RequestReader {
         result
     }
 
+    /// Like `read_from`, for a connection that may not decode at present.
+    pub(super) fn read_ahead(&mut self, stream: &mut impl Stream) -> io::Result<ReadResult> {
+        let mut input = SPARE_BUFFER.take();
+        reserve_read_space(&mut input);
+        let result = stream.read(&mut input);
+        if !input.is_empty() {
+            self.read_bytes += input.len() as u64;
+            self.stored.get_or_insert_default().push(&input);
+            input.clear();
+        }
+        SPARE_BUFFER.set(input);
+        result
+    }
+
+    /// Continues `undecoded` with a part of what was read ahead. Returns false if there is nothing.
+    pub(super) fn refill(&mut self) -> bool {
+        let Some(stored) = &mut self.stored else { return false };
+        reserve_read_space(&mut self.buffer);
+        let mut space = (self.buffer.capacity() - self.buffer.len()).min(READ_BYTES);
+        while space > 0 && !stored.is_empty() {
+            let count = stored.first().len().min(space);
+            self.buffer.extend_from_slice(&stored.first()[..count]);
+            stored.remove(count);
+            space -= count;
+        }
+        self.stored.take_if(|stored| stored.is_empty());
+        self.peak_bytes = self.peak_bytes.max(self.buffer.len());
+        true
+    }
+
+    /// Returns the length of all input that was not decoded yet.
+    pub(super) fn undecoded_bytes(&self) -> usize {
+        self.buffer.len() + self.stored.as_ref().map_or(0, |stored| stored.len())
+    }
+
     /// Returns the length of all input that was ever read.
     pub(super) fn read_bytes(&self) -> u64 {
         self.read_bytes
     }
 
-    /// Returns the input that was not decoded yet.
+    /// Returns the input that was not decoded yet, without what waits for `refill`.
     pub(super) fn undecoded(&self) -> &[u8] {
         &self.buffer
     }
@@ -140,12 +181,15 @@ impl RequestReader {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.peak_bytes + self.text_decoder.held()
+        self.peak_bytes
+            + self.text_decoder.held()
+            + self.stored.as_ref().map_or(0, |stored| stored.held_bytes())
     }
 
     /// Drops all input.
     pub(super) fn clear(&mut self) {
         self.buffer.clear();
+        self.stored = None;
         self.text_decoder = RequestDecoder::default();
         self.shrink();
     }

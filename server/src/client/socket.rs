@@ -6,7 +6,7 @@
 //! - The other parts see only plain text. The buffers of TLS count as output of the socket.
 
 use std::future::poll_fn;
-use std::io;
+use std::io::{self, IoSlice};
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -21,6 +21,7 @@ use tokio::task::yield_now;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
+use super::blocks::Blocks;
 use super::stream::{READ_BYTES, ReadResult, Stream};
 use crate::os::clock;
 use crate::os::sockets::read_once;
@@ -28,6 +29,8 @@ use crate::tls::TlsSession;
 
 /// An empty write buffer keeps at most this much memory.
 const WRITE_BUFFER_BYTES: usize = 16 << 10;
+/// One write takes at most this many blocks.
+const WRITE_BLOCKS_MAX: usize = 64;
 /// `linger` ends when the client has sent nothing for this time.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// `linger` also ends after this time, although the client still sends.
@@ -38,16 +41,17 @@ const STALL_TIME: Duration = Duration::from_millis(100);
 pub(super) struct Socket {
     stream: TcpStream,
     tls: Option<Box<TlsSession>>,
+    /// The output since the last `flush`.
     write_buffer: Vec<u8>,
-    /// The length of the part of `write_buffer` that the stream, or `tls`, has accepted.
-    written_bytes: usize,
+    /// Earlier output that the stream, or `tls`, has not accepted. `None` if all was accepted.
+    backlog: Option<Box<Blocks>>,
     /// The second in which `input_end` has last asked the kernel.
     peeked_at_s: u64,
 }
 
 impl Socket {
     pub(super) fn new(stream: TcpStream) -> Self {
-        Self { stream, tls: None, write_buffer: Vec::new(), written_bytes: 0, peeked_at_s: 0 }
+        Self { stream, tls: None, write_buffer: Vec::new(), backlog: None, peeked_at_s: 0 }
     }
 
     /// Returns the stream, for its socket options.
@@ -87,18 +91,54 @@ impl Socket {
         Ok(self.stream.ready(Interest::READABLE).await?.is_read_closed())
     }
 
-    fn write_once(&mut self, send: impl FnOnce(&TcpStream, &[u8]) -> io::Result<usize>) -> io::Result<()> {
-        let (stream, unwritten) = (&self.stream, &self.write_buffer[self.written_bytes..]);
+    /// Writes from the front of `write_buffer`, and adds the accepted length to `taken_bytes`.
+    fn write_new_output(&mut self, taken_bytes: &mut usize) -> io::Result<()> {
+        let (stream, unwritten) = (&self.stream, &self.write_buffer[*taken_bytes..]);
         match &mut self.tls {
-            None => send(stream, unwritten).map(|count| self.written_bytes += count),
-            Some(tls) => tls.write(unwritten, &mut self.written_bytes, |records| send(stream, records)),
+            None => stream.try_write(unwritten).map(|count| *taken_bytes += count),
+            Some(tls) => tls.write(unwritten, taken_bytes, |records| stream.try_write(records)),
         }
+    }
+
+    /// Writes from the unsent records of TLS, or else from the backlog.
+    fn write_backlog(
+        &mut self,
+        send: impl FnOnce(&TcpStream, &[IoSlice<'_>]) -> io::Result<usize>,
+    ) -> io::Result<()> {
+        let (stream, empty, mut taken_bytes) = (&self.stream, Blocks::default(), 0);
+        let backlog = self.backlog.as_deref().unwrap_or(&empty);
+        let result = if let Some(tls) = &mut self.tls {
+            tls.write(backlog.first(), &mut taken_bytes, |records| send(stream, &[IoSlice::new(records)]))
+        } else {
+            let slices: Vec<_> = backlog.slices().take(WRITE_BLOCKS_MAX).map(IoSlice::new).collect();
+            send(stream, &slices).map(|count| taken_bytes = count)
+        };
+        if let Some(backlog) = &mut self.backlog {
+            backlog.remove(taken_bytes);
+        }
+        self.backlog.take_if(|backlog| backlog.is_empty());
+        result
+    }
+
+    /// Moves `write_buffer` to the backlog, except for its first `taken_bytes`.
+    fn store_new_output(&mut self, taken_bytes: usize) {
+        if taken_bytes < self.write_buffer.len() {
+            self.backlog.get_or_insert_default().push(&self.write_buffer[taken_bytes..]);
+            self.write_buffer = Vec::new();
+        } else {
+            self.write_buffer.clear();
+            self.write_buffer.shrink_to(WRITE_BUFFER_BYTES);
+        }
+    }
+
+    fn unsent_record_bytes(&self) -> usize {
+        self.tls.as_ref().map_or(0, |tls| tls.unsent_bytes())
     }
 
     /// Writes although the stream is not writable, and returns true if the client has read anything
     /// since the last write. A stream becomes writable only when much of its buffer is free.
     pub(super) fn probe_reader(&mut self) -> bool {
-        self.write_once(|stream, bytes| Ok(rustix::io::write(stream, bytes)?)).is_ok()
+        self.write_backlog(|stream, slices| Ok(rustix::io::writev(stream, slices)?)).is_ok()
     }
 
     /// Closes the sending side. Then discards the input of the client, until it closes the
@@ -173,33 +213,33 @@ impl Stream for Socket {
     }
 
     fn held_bytes(&self) -> usize {
-        self.write_buffer.len() + self.tls.as_ref().map_or(0, |tls| tls.held_bytes())
+        let backlog_bytes = self.backlog.as_ref().map_or(0, |backlog| backlog.held_bytes());
+        self.write_buffer.len() + backlog_bytes + self.tls.as_ref().map_or(0, |tls| tls.held_bytes())
     }
 
     fn unwritten_bytes(&self) -> usize {
-        self.write_buffer.len() - self.written_bytes + self.tls.as_ref().map_or(0, |tls| tls.unsent_bytes())
+        let backlog_bytes = self.backlog.as_ref().map_or(0, |backlog| backlog.len());
+        self.write_buffer.len() + backlog_bytes + self.unsent_record_bytes()
     }
 
     fn flush(&mut self) -> io::Result<bool> {
-        let mut has_written = false;
-        while self.unwritten_bytes() > 0 {
-            match self.write_once(TcpStream::try_write) {
+        let (mut has_written, mut taken_bytes) = (false, 0);
+        let result = loop {
+            let result = if self.backlog.is_some() {
+                self.write_backlog(TcpStream::try_write_vectored)
+            } else if taken_bytes < self.write_buffer.len() || self.unsent_record_bytes() > 0 {
+                self.write_new_output(&mut taken_bytes)
+            } else {
+                break Ok(has_written);
+            };
+            match result {
                 Ok(()) => has_written = true,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                Err(error) => return Err(error),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break Ok(has_written),
+                Err(error) => break Err(error),
             }
-        }
-        let (written, length) = (self.written_bytes, self.write_buffer.len());
-        if written == length {
-            self.write_buffer.clear();
-            self.write_buffer.shrink_to(WRITE_BUFFER_BYTES);
-            self.written_bytes = 0;
-        } else if written > WRITE_BUFFER_BYTES && written >= length / 2 {
-            self.write_buffer.drain(..written);
-            self.write_buffer.shrink_to(2 * (length - written));
-            self.written_bytes = 0;
-        }
-        Ok(has_written)
+        };
+        self.store_new_output(taken_bytes);
+        result
     }
 }
 
@@ -207,13 +247,13 @@ impl Drop for Socket {
     /// Tells a TLS client that it has got all output, or sends the alert of a TLS error, if the
     /// stream accepts that at once. OpenSSL reports an error for an end without either.
     fn drop(&mut self) {
-        let is_complete = self.written_bytes == self.write_buffer.len();
+        let is_complete = self.write_buffer.is_empty() && self.backlog.is_none();
         if let Some(tls) = &mut self.tls {
             if is_complete {
                 tls.end_output();
             }
             if tls.unsent_bytes() > 0 {
-                let _ = self.write_once(TcpStream::try_write);
+                let _ = self.write_backlog(TcpStream::try_write_vectored);
             }
         }
     }
