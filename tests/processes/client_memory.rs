@@ -5,6 +5,8 @@
 //! disconnects clients that hold memory without need. If there are none, it rejects further
 //! requests with `-BUSY`.
 
+mod stalled;
+
 use std::io::Write;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;

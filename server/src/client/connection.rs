@@ -24,7 +24,7 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_protocol::limits::{BEFORE_LOGIN_BYTES_MAX, LOGIN_FAILURE_DELAY, PUSHES_MAX};
+use quorate_protocol::limits::{BEFORE_LOGIN_BYTES_MAX, CLIENT_ALLOWANCE, LOGIN_FAILURE_DELAY, PUSHES_MAX};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::Dialect;
@@ -35,7 +35,7 @@ use super::cached_reads::{
 use super::call::Timing;
 use super::get_batch::{GetBatch, REPLY_BYTES_MAX};
 use super::login::{Login, Penalty};
-use super::memory::{ConnectionMemory, Usage, Verdict, log_unread_output};
+use super::memory::{ConnectionMemory, UNREAD_OUTPUT, Usage, Verdict, log_closing};
 use super::meter::Meter;
 use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, ReplyOrder, RequestClass, Response};
@@ -45,17 +45,22 @@ use super::stream::{ReadResult, Stream};
 use super::time_slice::TimeSlice;
 use crate::memory::client_memory::{Account, WaitsFor};
 use crate::memory::is_critical;
+use crate::memory::slow_clients::{Backlog, Dismissal};
 use crate::os::clock;
 use crate::task_queues::output_queue::Output;
 
 /// If the client has no unread output, the connection stores at most about this number of bytes of
 /// requests that it may not decode yet.
 const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
+/// A burst of output is written in parts of about this size, so that it needs no large buffer.
+const OUTPUT_PART_BYTES: usize = 256 << 10;
 /// After the client has closed its sending side, the connection ends if no reply comes for this
 /// time.
 pub(super) const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection that waits for the memory of the node looks at it again after this time.
 const MEMORY_PAUSE: Duration = Duration::from_millis(5);
+/// A connection that waits for its turn to complete a large request asks again after this time.
+const TURN_PAUSE: Duration = Duration::from_millis(20);
 /// After a protocol error, earlier requests have this time for their replies.
 const PROTOCOL_ERROR_TIMEOUT: Duration = Duration::from_secs(3);
 /// After any other error, the client has this time to read its output. After `PUSH_OVERFLOW`, the
@@ -181,8 +186,11 @@ impl<S: Session, T: Stream> Connection<S, T> {
             if self.is_past_deadline() {
                 return self.time_out().map(|()| Next::End);
             }
-            let reads_ahead = self.reading == Reading::Ahead
-                && (has_output || self.reader.undecoded_bytes() < READ_AHEAD_BYTES_MAX);
+            if !has_output && self.has_incomplete_request() && !self.memory.account().may_read() {
+                self.handle_output()?;
+                return Ok(Next::Sleep(TURN_PAUSE));
+            }
+            let reads_ahead = self.reading == Reading::Ahead && self.may_read_ahead();
             // A closing connection discards what it reads. It must read nevertheless, because many
             // clients send all their requests before they read a reply.
             let may_read = self.pipeline.is_closed() || reads_ahead || self.may_decode();
@@ -254,6 +262,18 @@ impl<S: Session, T: Stream> Connection<S, T> {
             && !self.memory.is_exhausted()
             && !self.session.login().has_penalty()
             && !self.has_too_much_output_before_login()
+    }
+
+    fn has_incomplete_request(&self) -> bool {
+        !self.has_undecoded && self.reader.held_bytes() > CLIENT_ALLOWANCE
+    }
+
+    fn may_read_ahead(&mut self) -> bool {
+        if self.stream.unwritten_bytes() > 0 {
+            self.memory.account().may_read()
+        } else {
+            self.reader.undecoded_bytes() < READ_AHEAD_BYTES_MAX
+        }
     }
 
     fn has_too_much_output_before_login(&self) -> bool {
@@ -378,7 +398,14 @@ impl<S: Session, T: Stream> Connection<S, T> {
             }
         }
         self.send_batch();
-        if self.pipeline.is_closed() { self.reader.clear() } else { self.reader.shrink() }
+        if self.pipeline.is_closed() {
+            self.reader.clear()
+        } else {
+            self.reader.shrink()
+        }
+        if self.has_undecoded {
+            self.reader.compact();
+        }
     }
 
     fn handle_plain_gets(&mut self) {
@@ -463,6 +490,9 @@ impl<S: Session, T: Stream> Connection<S, T> {
         self.check_login()?;
         self.meter.begin_batch();
         for out in outs {
+            if self.stream.output().len() > OUTPUT_PART_BYTES {
+                self.flush()?;
+            }
             self.pushed_bytes += out.pushed_bytes();
             match out {
                 Output::Close(why) if why.is_empty() => {
@@ -567,24 +597,40 @@ impl<S: Session, T: Stream> Connection<S, T> {
         }
     }
 
-    /// Charges the memory of the connection, and notes what it waits for. The output must be
-    /// flushed. Returns false if there is no memory.
-    fn charge_memory(&mut self) -> bool {
-        let is_charged = self.memory.charge(self.usage());
-        if self.memory.account().has_charge() {
-            let waits_for = match self.stream.unwritten_bytes() {
-                0 if self.expects_reply() => WaitsFor::Node,
-                0 => WaitsFor::ClientInput,
-                _ if self.session.is_subscriber() => WaitsFor::SubscriberRead,
-                _ => WaitsFor::ClientRead,
-            };
-            self.memory.account().note_wait(waits_for);
+    /// Reports the buffers that wait for the client. The output must be flushed, and the memory
+    /// charged. Returns a dismissal if the node needs the memory of these buffers.
+    fn note_backlog(&mut self) -> Option<Dismissal> {
+        if self.stream.unwritten_bytes() == 0 && !self.memory.account().has_charge() {
+            self.memory.account().end_backlog();
+            return None;
         }
-        is_charged
+        let waits_for = match self.stream.unwritten_bytes() {
+            0 if self.expects_reply() => WaitsFor::Node,
+            0 => WaitsFor::ClientInput,
+            // A binary session does not know its subscriptions.
+            _ if self.session.is_subscriber() || self.pushed_bytes > CLIENT_ALLOWANCE => {
+                WaitsFor::SubscriberRead
+            }
+            _ => WaitsFor::ClientRead,
+        };
+        let bytes = self.usage().backlog_bytes(waits_for);
+        let backlog = Backlog { bytes, waits_for, input_position: self.reader.read_bytes() };
+        let dismissal = self.memory.account().note_backlog(backlog)?;
+        if dismissal == Dismissal::Stalled && self.stream.probe_client() {
+            self.memory.account().note_progress();
+            return self.memory.account().note_backlog(backlog);
+        }
+        Some(dismissal)
     }
 
     /// Returns the next step if the connection must wait for memory.
     fn enforce_memory_limits(&mut self) -> io::Result<Option<Next>> {
+        let is_charged = self.memory.charge(self.usage());
+        if let Some(dismissal) = self.note_backlog() {
+            let verdict = self.memory.on_dismissal(dismissal, self.usage(), self.pipeline.is_closed());
+            self.enforce(verdict)?;
+            return Ok(Some(Next::Yield));
+        }
         if is_critical() {
             let has_input = self.reader.undecoded_bytes() > 0;
             let verdict = self.memory.on_critical_memory(self.usage(), has_input, self.pipeline.is_closed());
@@ -595,7 +641,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
             }
             self.enforce(verdict)?;
         }
-        if self.charge_memory() {
+        if is_charged {
             return Ok(None);
         }
         let verdict = self.memory.on_refused_charge(self.usage(), self.pipeline.is_closed());
@@ -604,16 +650,27 @@ impl<S: Session, T: Stream> Connection<S, T> {
 
     fn enforce(&mut self, verdict: Verdict) -> io::Result<()> {
         match verdict {
-            Verdict::Keep | Verdict::Pause => {}
-            Verdict::Refuse(why) if self.pipeline.blocking_requests() == 0 => {
-                self.close_with_error(Code::Busy, why, Unanswered::Await);
+            Verdict::Keep | Verdict::Pause => return Ok(()),
+            Verdict::Refuse(why) => {
+                log_closing(&self.node, self.usage(), &why);
+                let is_blocked = self.pipeline.blocking_requests() > 0;
+                let unanswered = if is_blocked { Unanswered::Abandon } else { Unanswered::Await };
+                self.close_with_error(Code::Busy, why, unanswered);
             }
-            Verdict::Refuse(why) | Verdict::Evict(why) => {
-                self.close_with_error(Code::Busy, why, Unanswered::Abandon)
+            Verdict::Evict(why) => {
+                log_closing(&self.node, self.usage(), &format!("it {why}"));
+                self.close_with_error(Code::Busy, format!("this connection {why}"), Unanswered::Abandon);
             }
-            Verdict::Disconnect(why) => return Err(io::Error::other(why)),
+            Verdict::Disconnect(why) => {
+                log_closing(&self.node, self.usage(), &why);
+                // The connection may have to wait for its writes, and for others that close.
+                self.stream.discard_output();
+                self.reader.clear();
+                self.memory.account().end_backlog();
+                return Err(io::Error::other(why));
+            }
         }
-        Ok(())
+        self.flush()
     }
 
     /// Accepts no further requests. The connection ends after its last reply, or after `limit`. An
@@ -649,7 +706,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
 
     /// Adds the reason to the output of a connection that has ended with `PUSH_OVERFLOW`.
     pub(super) fn explain_push_overflow(&mut self) {
-        log_unread_output(self.node.conn);
+        log_closing(&self.node, self.usage(), UNREAD_OUTPUT);
         let mib = PUSHES_MAX >> 20;
         let why = format!(
             "more than {mib} MiB of messages were waiting for this connection, so it is closed and messages are \
@@ -660,7 +717,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
 
     /// Writes output after the end. Returns false if the rest must be dropped.
     pub(super) fn flush_last_output(&mut self) -> bool {
-        self.flush().is_ok() && self.charge_memory()
+        self.flush().is_ok() && self.memory.charge(self.usage()) && self.note_backlog().is_none()
     }
 }
 

@@ -11,16 +11,23 @@
 //! - If a client does not read its output, an error message would have to wait behind this output.
 //!   So if there is no memory for push messages, or if other clients need the memory, the
 //!   connection of this client closes without a message.
+//! - The log names each client that is closed for memory.
 
 use quorate_protocol::limits::CLIENT_ALLOWANCE;
 use quorate_protocol::reply::{Code, Reply};
 
+use super::blocks::BLOCK_BYTES;
+use super::node_handle::NodeHandle;
 use super::pipeline::{NODE_REPLY_BYTES, RequestClass};
-use crate::memory::client_memory::Account;
+use crate::memory::client_memory::{Account, WaitsFor};
 use crate::memory::has_room_for;
+use crate::memory::slow_clients::Dismissal;
 
 /// A few replies up to this size are always allowed, even if there is no memory.
 const SMALL_REPLY_BYTES: usize = 1 << 10;
+
+/// Why a connection with too much unread output closes, for the log.
+pub(super) const UNREAD_OUTPUT: &str = "its client does not read its replies or messages";
 
 /// The memory that the parts of a connection hold.
 #[derive(Debug, Clone, Copy)]
@@ -34,6 +41,17 @@ pub(super) struct Usage {
 }
 
 impl Usage {
+    pub(super) fn total_bytes(self) -> usize {
+        self.input_bytes + self.request_bytes + self.output_bytes
+    }
+
+    /// The memory that waits for the client, with the free space of the last block. Requests that wait
+    /// only for the node are about to become data, and count as such.
+    pub(super) fn backlog_bytes(self, waits_for: WaitsFor) -> usize {
+        let request_bytes = if waits_for == WaitsFor::Node { 0 } else { self.request_bytes };
+        self.input_bytes + request_bytes + self.output_bytes.next_multiple_of(BLOCK_BYTES)
+    }
+
     fn has_little_output(self) -> bool {
         self.unwritten_bytes < CLIENT_ALLOWANCE / 2
     }
@@ -47,10 +65,10 @@ pub(super) enum Verdict {
     Pause,
     /// Close with this error, if possible after the replies to earlier requests.
     Refuse(String),
-    /// Close with this error at once.
+    /// Close at once, with an error that says this of the connection.
     Evict(String),
     /// Close without a message. The text is for the log.
-    Disconnect(&'static str),
+    Disconnect(String),
 }
 
 pub(super) struct ConnectionMemory {
@@ -149,8 +167,8 @@ impl ConnectionMemory {
         }
         let max = (!is_closing).then(|| self.account.note_refusal());
         if has_output && held - usage.input_bytes > covered {
-            log_unread_output(self.account.conn());
-            return Verdict::Disconnect("too much unread output");
+            self.account.note_disconnection();
+            return Verdict::Disconnect(format!("{UNREAD_OUTPUT}, and clients use all of client-max-memory"));
         }
         let Some(max) = max else { return Verdict::Keep };
         let advice = if has_output { "read replies while you send requests" } else { "retry later" };
@@ -164,7 +182,8 @@ impl ConnectionMemory {
     /// holds a few complete requests. So an operator can still delete data.
     pub(super) fn on_critical_memory(&mut self, usage: Usage, has_input: bool, is_closing: bool) -> Verdict {
         if usage.unwritten_bytes > NODE_REPLY_BYTES {
-            return Verdict::Disconnect("the node has no memory for unread output");
+            self.account.note_disconnection();
+            return Verdict::Disconnect(format!("{UNREAD_OUTPUT}, and this node has almost no memory left"));
         }
         if is_closing || !has_input && self.held_bytes(usage) <= 2 * NODE_REPLY_BYTES {
             return Verdict::Keep;
@@ -183,26 +202,38 @@ impl ConnectionMemory {
         if !self.account.end_eviction(held) {
             return Verdict::Keep;
         }
-        let conn = self.account.conn();
-        crate::os::log_limit::warn(
-            "other clients need memory",
-            format_args!(
-                "closing connection {conn}: it has held {held} bytes for too long, and other clients need memory"
-            ),
-        );
         if is_closing || usage.unwritten_bytes > CLIENT_ALLOWANCE {
-            return Verdict::Disconnect("other clients need memory");
+            return Verdict::Disconnect(format!(
+                "it has held {held} bytes for too long, and other clients need memory"
+            ));
         }
         Verdict::Evict(format!(
-            "this connection has held {held} bytes for too long, and other clients need memory; complete \
+            "has held {held} bytes for too long, and other clients need memory; complete \
              requests and read replies promptly, or raise client-max-memory"
         ))
     }
+
+    /// Called when the data of the node needs the memory of this connection.
+    pub(super) fn on_dismissal(&mut self, dismissal: Dismissal, usage: Usage, is_closing: bool) -> Verdict {
+        self.account.note_disconnection();
+        if dismissal == Dismissal::Behind || usage.unwritten_bytes > 0 {
+            return Verdict::Disconnect(format!("{UNREAD_OUTPUT}, and this node is short of memory"));
+        }
+        let why = format!(
+            "has held {} bytes for too long, and this node is short of memory; complete \
+             requests promptly, or give the node more memory",
+            self.held_bytes(usage)
+        );
+        if is_closing { Verdict::Disconnect(format!("it {why}")) } else { Verdict::Evict(why) }
+    }
 }
 
-pub(super) fn log_unread_output(conn: u64) {
+/// Tells the operator which client is closed for the memory that it holds.
+pub(super) fn log_closing(node: &NodeHandle, usage: Usage, why: &str) {
+    let (address, name) = node.client.address_and_name();
+    let (conn, name, bytes) = (node.conn, name.escape_ascii(), usage.total_bytes());
     crate::os::log_limit::warn(
-        "does not read its replies",
-        format_args!("closing connection {conn}: its client does not read its replies or messages"),
+        "clients closed for memory",
+        format_args!("closing connection {conn} (addr={address} name={name} bytes={bytes}): {why}"),
     );
 }

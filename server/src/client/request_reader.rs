@@ -15,7 +15,7 @@ use quorate_protocol::limits::CLIENT_ALLOWANCE;
 use quorate_protocol::reply::{Code, Failure};
 use quorate_protocol::resp::{RequestDecoder, TextRequest, copy_args};
 
-use super::blocks::Blocks;
+use super::blocks::{BLOCK_BYTES, Blocks};
 use super::stream::{READ_BYTES, ReadResult, Stream};
 
 /// If a partly decoded request has more arguments than this, they are copied, so that the buffer
@@ -58,15 +58,19 @@ impl RequestReader {
         if self.stored.is_some() {
             return self.read_ahead(stream);
         }
-        if self.buffer.capacity() == 0 {
-            self.buffer = SPARE_BUFFER.take();
-        }
-        reserve_read_space(&mut self.buffer);
+        self.prepare_buffer();
         let length = self.buffer.len();
         let result = stream.read(&mut self.buffer);
         self.read_bytes += (self.buffer.len() - length) as u64;
         self.peak_bytes = self.peak_bytes.max(self.buffer.len());
         result
+    }
+
+    fn prepare_buffer(&mut self) {
+        if self.buffer.capacity() == 0 {
+            self.buffer = SPARE_BUFFER.take();
+        }
+        reserve_read_space(&mut self.buffer);
     }
 
     /// Like `read_from`, for a connection that may not decode at present.
@@ -85,8 +89,8 @@ impl RequestReader {
 
     /// Continues `undecoded` with a part of what was read ahead. Returns false if there is nothing.
     pub(super) fn refill(&mut self) -> bool {
-        let Some(stored) = &mut self.stored else { return false };
-        reserve_read_space(&mut self.buffer);
+        let Some(mut stored) = self.stored.take() else { return false };
+        self.prepare_buffer();
         let mut space = (self.buffer.capacity() - self.buffer.len()).min(READ_BYTES);
         while space > 0 && !stored.is_empty() {
             let count = stored.first().len().min(space);
@@ -94,7 +98,7 @@ impl RequestReader {
             stored.remove(count);
             space -= count;
         }
-        self.stored.take_if(|stored| stored.is_empty());
+        self.stored = Some(stored).filter(|stored| !stored.is_empty());
         self.peak_bytes = self.peak_bytes.max(self.buffer.len());
         true
     }
@@ -181,9 +185,8 @@ impl RequestReader {
     }
 
     pub(super) fn held_bytes(&self) -> usize {
-        self.peak_bytes
-            + self.text_decoder.held()
-            + self.stored.as_ref().map_or(0, |stored| stored.held_bytes())
+        let stored_bytes = self.stored.as_ref().map_or(0, |stored| stored.held_bytes());
+        self.peak_bytes + self.text_decoder.held() + stored_bytes.next_multiple_of(BLOCK_BYTES)
     }
 
     /// Drops all input.
@@ -192,6 +195,17 @@ impl RequestReader {
         self.stored = None;
         self.text_decoder = RequestDecoder::default();
         self.shrink();
+    }
+
+    /// Moves a short input that must wait out of its buffer. Otherwise each of thousands of short
+    /// pipelines would keep a whole buffer, and count only its own bytes.
+    pub(super) fn compact(&mut self) {
+        let space = self.buffer.capacity() - self.buffer.len();
+        if self.peak_bytes <= READ_BYTES / 2 && space >= READ_SPACE_MIN_BYTES {
+            let input = BytesMut::from(&self.buffer[..]);
+            self.buffer.advance(input.len());
+            SPARE_BUFFER.set(std::mem::replace(&mut self.buffer, input));
+        }
     }
 
     /// Gives up the buffer if it is empty, and replaces it if most of its memory is unused.

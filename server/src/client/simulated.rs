@@ -67,6 +67,14 @@ impl Stream for Buffers {
         Ok(writes)
     }
 
+    fn discard_output(&mut self) {
+        self.unwritten = Vec::new();
+    }
+
+    fn probe_client(&mut self) -> bool {
+        !self.input.is_empty()
+    }
+
     fn held_bytes(&self) -> usize {
         self.unwritten.len()
     }

@@ -5,6 +5,7 @@
 //!   stream.
 //! - The other parts see only plain text. The buffers of TLS count as output of the socket.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::pin;
@@ -37,6 +38,12 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const LINGER_TIME_MAX: Duration = Duration::from_secs(2);
 /// The pause before `stalled` looks at the socket.
 const STALL_TIME: Duration = Duration::from_millis(100);
+
+thread_local! {
+    /// An empty buffer for the next connection that has output. If each connection kept its own, a
+    /// crowd of subscribers would hold much memory that nothing counts.
+    static SPARE_BUFFER: Cell<Vec<u8>> = Cell::default();
+}
 
 pub(super) struct Socket {
     stream: TcpStream,
@@ -122,12 +129,14 @@ impl Socket {
 
     /// Moves `write_buffer` to the backlog, except for its first `taken_bytes`.
     fn store_new_output(&mut self, taken_bytes: usize) {
-        if taken_bytes < self.write_buffer.len() {
-            self.backlog.get_or_insert_default().push(&self.write_buffer[taken_bytes..]);
-            self.write_buffer = Vec::new();
-        } else {
-            self.write_buffer.clear();
-            self.write_buffer.shrink_to(WRITE_BUFFER_BYTES);
+        let mut buffer = std::mem::take(&mut self.write_buffer);
+        if taken_bytes < buffer.len() {
+            self.backlog.get_or_insert_default().push(&buffer[taken_bytes..]);
+        }
+        if buffer.capacity() > 0 {
+            buffer.clear();
+            buffer.shrink_to(WRITE_BUFFER_BYTES);
+            SPARE_BUFFER.set(buffer);
         }
     }
 
@@ -209,7 +218,21 @@ impl Stream for Socket {
     }
 
     fn output(&mut self) -> &mut Vec<u8> {
+        if self.write_buffer.capacity() == 0 {
+            self.write_buffer = SPARE_BUFFER.take();
+        }
         &mut self.write_buffer
+    }
+
+    /// The empty backlog keeps TLS from telling the client that the output is complete.
+    fn discard_output(&mut self) {
+        self.write_buffer = Vec::new();
+        self.backlog = Some(Box::default());
+    }
+
+    fn probe_client(&mut self) -> bool {
+        let has_input = rustix::io::ioctl_fionread(&self.stream).is_ok_and(|bytes| bytes > 0);
+        has_input || (self.unwritten_bytes() > 0 && self.probe_reader())
     }
 
     fn held_bytes(&self) -> usize {

@@ -31,6 +31,12 @@ pub(super) trait Stream {
     /// Writes as much output as the client accepts. Returns true if it has accepted any.
     fn flush(&mut self) -> io::Result<bool>;
 
+    /// Frees the unwritten output of a connection that ends without it.
+    fn discard_output(&mut self);
+
+    /// Returns true if the client has read or sent anything that the connection has not noticed.
+    fn probe_client(&mut self) -> bool;
+
     fn held_bytes(&self) -> usize;
 
     fn unwritten_bytes(&self) -> usize;

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_PATIENCE, CLIENT_STALL};
 
 use super::paused_readers::PausedReaders;
+use super::slow_clients::{Backlog, ClientRoom, Dismissal, SlowClients};
 use crate::os::clock;
 use crate::task_queues::output_queue::{Output, OutputQueue};
 
@@ -48,8 +49,8 @@ pub enum WaitsFor {
 enum Fault {
     /// Its client has made no progress for `CLIENT_STALL`.
     Stalled(Reverse<usize>),
-    /// Its subscriber is behind with reading, and it holds more than the requester needs. Messages
-    /// can fill the memory in less time than `CLIENT_STALL`.
+    /// Its subscriber is behind with reading, and such subscribers together hold more than the
+    /// requester needs. Messages can fill the memory in less time than `CLIENT_STALL`.
     UnreadOutput { progress_us: u64 },
     /// It has had a charge for `CLIENT_PATIENCE` without a break.
     Overdue(Reverse<usize>),
@@ -71,11 +72,11 @@ impl Holder {
         self.waits_for != WaitsFor::Node && now >= self.progress_us + 1000 * CLIENT_STALL
     }
 
-    /// Returns why this connection may be evicted for one that needs `wanted` bytes in all.
-    fn fault(&self, wanted: usize, now: u64) -> Option<Fault> {
+    /// Returns why this connection may be evicted.
+    fn fault(&self, evicts_subscribers: bool, now: u64) -> Option<Fault> {
         if self.is_stalled(now) {
             Some(Fault::Stalled(Reverse(self.charged)))
-        } else if self.waits_for == WaitsFor::SubscriberRead && self.charged > wanted {
+        } else if self.waits_for == WaitsFor::SubscriberRead && evicts_subscribers {
             Some(Fault::UnreadOutput { progress_us: self.progress_us })
         } else if now >= self.charged_since_us + 1000 * CLIENT_PATIENCE {
             Some(Fault::Overdue(Reverse(self.charged)))
@@ -95,7 +96,7 @@ pub struct MemoryUsage {
     pub max: usize,
     /// The number of requests and replies that were refused because the limit was reached.
     pub refused: u64,
-    /// The number of connections that were closed because other clients needed their memory.
+    /// The number of connections that were closed because other clients or data needed their memory.
     pub disconnected: u64,
 }
 
@@ -105,6 +106,7 @@ struct Charges {
     usage: MemoryUsage,
     holders: HashMap<u64, Holder>,
     paused: PausedReaders,
+    slow: SlowClients,
 }
 
 impl Charges {
@@ -139,8 +141,10 @@ impl Charges {
     /// bytes in all. Returns false and evicts none if too few are at fault. A requester that is at
     /// fault itself evicts only those whose turn would come before its own.
     fn evict(&mut self, missing: usize, requester: u64, wanted: usize, now: u64) -> bool {
+        let subscribers = self.holders.values().filter(|holder| holder.waits_for == WaitsFor::SubscriberRead);
+        let evicts_subscribers = subscribers.map(|holder| holder.charged).sum::<usize>() > wanted;
         let faults = self.holders.iter().filter_map(|(&conn, holder)| {
-            let fault = holder.fault(wanted, now)?;
+            let fault = holder.fault(evicts_subscribers, now)?;
             Some((fault, conn, holder.charged))
         });
         let mut faults: Vec<_> = faults.collect();
@@ -172,11 +176,14 @@ impl ClientMemory {
         Self(Mutex::new(Charges { usage, ..Charges::default() }))
     }
 
-    /// The memory of the connections whose clients must read their output.
-    pub(super) fn reader_bytes(&self) -> usize {
-        let is_reader =
-            |holder: &&Holder| matches!(holder.waits_for, WaitsFor::ClientRead | WaitsFor::SubscriberRead);
-        self.0.lock().holders.values().filter(is_reader).map(|holder| holder.charged).sum()
+    /// The memory of the buffers that wait for clients.
+    pub(super) fn slow_bytes(&self) -> usize {
+        self.0.lock().slow.bytes()
+    }
+
+    /// See `SlowClients::set_room`.
+    pub(super) fn set_room(&self, room: ClientRoom, queued_bytes: usize, now_us: u64) -> usize {
+        self.0.lock().slow.set_room(room, queued_bytes, now_us)
     }
 
     /// Returns the present memory use.
@@ -196,19 +203,15 @@ pub struct Account {
     charged: usize,
     /// True if the client has made progress since the last call of `note_wait`.
     has_progress: bool,
+    /// True if `SlowClients` has a backlog of the connection.
+    has_backlog: bool,
 }
 
 impl Account {
     /// Creates the account of a new connection.
     #[must_use]
     pub fn new(conn: u64, memory: Arc<ClientMemory>, output_queue: Arc<OutputQueue>) -> Self {
-        Self { memory, conn, output_queue, charged: 0, has_progress: false }
-    }
-
-    /// Returns the number of the connection.
-    #[must_use]
-    pub fn conn(&self) -> u64 {
-        self.conn
+        Self { memory, conn, output_queue, charged: 0, has_progress: false, has_backlog: false }
     }
 
     /// Reserves memory for the connection, which now uses `held` bytes, or releases what it no
@@ -249,8 +252,34 @@ impl Account {
         self.has_progress = true;
     }
 
+    /// Records the buffers that wait for the client, and what the connection waits for from now on.
+    /// Returns a dismissal if the node needs their memory.
+    pub fn note_backlog(&mut self, backlog: Backlog) -> Option<Dismissal> {
+        let has_progress = self.has_progress;
+        self.note_wait(backlog.waits_for);
+        self.has_backlog = true;
+        let slow = &mut self.memory.0.lock().slow;
+        let earlier_bytes = slow.bytes();
+        let dismissal = slow.update(self.conn, &self.output_queue, backlog, has_progress, clock::mono());
+        super::reduce_reply_windows(slow.bytes().saturating_sub(earlier_bytes));
+        dismissal
+    }
+
+    /// Notes that no buffer waits for the client.
+    pub fn end_backlog(&mut self) {
+        if std::mem::take(&mut self.has_backlog) {
+            self.memory.0.lock().slow.remove(self.conn);
+        }
+    }
+
+    /// Returns true if the connection may add input to its backlog.
+    #[must_use]
+    pub fn may_read(&self) -> bool {
+        !self.has_backlog || self.memory.0.lock().slow.may_read(self.conn, clock::mono())
+    }
+
     /// Notes what the connection waits for from now on.
-    pub fn note_wait(&mut self, waits_for: WaitsFor) {
+    fn note_wait(&mut self, waits_for: WaitsFor) {
         let has_progress = std::mem::take(&mut self.has_progress);
         if let Some(holder) = self.memory.0.lock().holders.get_mut(&self.conn)
             && (has_progress || holder.waits_for != waits_for)
@@ -289,6 +318,11 @@ impl Account {
         CLIENT_ALLOWANCE + self.charged
     }
 
+    /// Counts a connection that closes without an eviction, because its memory is needed.
+    pub fn note_disconnection(&self) {
+        self.memory.0.lock().usage.disconnected += 1;
+    }
+
     /// Counts a refused request or reply. Returns the limit in bytes, for the error message.
     pub fn note_refusal(&self) -> usize {
         let usage = &mut self.memory.0.lock().usage;
@@ -299,6 +333,7 @@ impl Account {
 
 impl Drop for Account {
     fn drop(&mut self) {
+        self.end_backlog();
         if self.has_charge() {
             self.memory.0.lock().remove(self.conn);
         }
@@ -343,6 +378,12 @@ mod tests {
         let holders = [(4, WaitsFor::SubscriberRead), (9, WaitsFor::ClientInput), (9, WaitsFor::ClientRead)];
         assert_eq!(evicted(&holders, REQUESTER, 3, 0), Some(vec![0]));
         assert_eq!(evicted(&holders, REQUESTER, 4, 0), None);
+    }
+
+    #[test]
+    fn many_small_subscribers_make_room_at_once_for_a_larger_requester() {
+        let holders = [(2, WaitsFor::SubscriberRead); 3];
+        assert_eq!(evicted(&holders, REQUESTER, 3, 0), Some(vec![0, 1]));
     }
 
     #[test]

@@ -15,6 +15,16 @@
 use quorate_engine::effect::NodeMemory;
 use quorate_protocol::wire::Added;
 
+use super::slow_clients::ClientRoom;
+
+/// Beyond the memory that data leaves free, stalled clients may keep one part in this many of the
+/// reserve.
+const STALLED_CLIENTS_PARTS: u64 = 8;
+/// All slow clients together may fill the node up to one part in this many of the reserve.
+const SLOW_CLIENTS_PARTS: u64 = 2;
+/// They may take one part in this many even if data has used the reserve, so that workers get jobs.
+const SLOW_CLIENTS_MIN_PARTS: u64 = 4;
+
 /// The part of a limit that stays free for work in progress: requests, replies, log entries,
 /// snapshots and scripts.
 fn reserve_bytes(limit_bytes: u64) -> u64 {
@@ -29,6 +39,7 @@ pub(super) struct Headroom {
     pub(super) growth_bytes: u64,
     /// The number of bytes by which it may grow until it is about to reach the limit.
     pub(super) until_critical_bytes: u64,
+    reserve_bytes: u64,
     /// For reports: the freed memory that the process still has, and that of other processes.
     pub(super) reusable_bytes: u64,
     pub(super) others_bytes: u64,
@@ -39,6 +50,7 @@ impl Headroom {
         memory: NodeMemory::UNLIMITED,
         growth_bytes: u64::MAX,
         until_critical_bytes: u64::MAX,
+        reserve_bytes: u64::MAX,
         reusable_bytes: 0,
         others_bytes: 0,
     };
@@ -52,7 +64,23 @@ impl Headroom {
         };
         let growth_bytes = self.growth_bytes.min(other.growth_bytes);
         let tighter = if self.until_critical_bytes < other.until_critical_bytes { self } else { other };
-        Self { memory, growth_bytes, ..tighter }
+        Self { memory, growth_bytes, reserve_bytes: self.reserve_bytes.min(other.reserve_bytes), ..tighter }
+    }
+
+    /// The room for slow clients, if this headroom was computed without them.
+    pub(super) fn client_room(self) -> ClientRoom {
+        let NodeMemory { free_bytes, excess_bytes, .. } = self.memory;
+        let harmless_bytes = self.reserve_bytes / STALLED_CLIENTS_PARTS;
+        let max_bytes = free_bytes
+            .saturating_add(self.reserve_bytes / SLOW_CLIENTS_PARTS)
+            .saturating_sub(excess_bytes.unwrap_or(0))
+            .max(self.reserve_bytes / SLOW_CLIENTS_MIN_PARTS);
+        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+        ClientRoom {
+            stalled_bytes: size(free_bytes.saturating_add(harmless_bytes)),
+            max_bytes: size(max_bytes),
+            harmless_bytes: size(harmless_bytes),
+        }
     }
 }
 
@@ -63,6 +91,8 @@ pub(super) struct Gauge {
     allocated_bytes: u64,
     /// The part of the size that was freed, and neither used again nor returned to the system.
     reusable_bytes: u64,
+    /// The part of the size that is not allocated, and that slow clients may have left behind.
+    left_bytes: u64,
 }
 
 impl Gauge {
@@ -71,7 +101,28 @@ impl Gauge {
         let reusable =
             (self.reusable_bytes + self.allocated_bytes).saturating_sub(allocated_bytes + returned);
         let reusable_bytes = reusable.min(size_bytes.saturating_sub(allocated_bytes));
-        *self = Self { size_bytes, allocated_bytes, reusable_bytes };
+        let unused_bytes = size_bytes.saturating_sub(allocated_bytes);
+        let earlier_unused_bytes = self.size_bytes.saturating_sub(self.allocated_bytes);
+        let left_bytes = (self.left_bytes + unused_bytes).saturating_sub(earlier_unused_bytes);
+        *self = Self { size_bytes, allocated_bytes, reusable_bytes, left_bytes };
+    }
+
+    /// Slow clients cannot have left more behind than the most that they have held.
+    pub(super) fn limit_left_bytes(&mut self, peak_bytes: u64) {
+        self.left_bytes = self.left_bytes.min(peak_bytes);
+    }
+
+    /// The process without the `held_bytes` of slow clients, and without up to `left_bytes` that
+    /// they have left behind.
+    pub(super) fn without(&self, held_bytes: u64, left_bytes: u64) -> Self {
+        let left_bytes = left_bytes.min(self.left_bytes);
+        let size_bytes = self.size_bytes.saturating_sub(held_bytes + left_bytes);
+        Self {
+            size_bytes,
+            allocated_bytes: self.allocated_bytes.saturating_sub(held_bytes),
+            reusable_bytes: self.reusable_bytes.saturating_sub(left_bytes).min(size_bytes),
+            left_bytes: 0,
+        }
     }
 
     /// `others_bytes` is what other processes use of the limit. A node claims an eighth of the
@@ -98,6 +149,7 @@ impl Gauge {
             },
             growth_bytes: full.saturating_sub(self.size_bytes),
             until_critical_bytes: (full + reserve / 4 * 3).saturating_sub(size),
+            reserve_bytes: reserve,
             reusable_bytes: self.reusable_bytes,
             others_bytes,
         }
@@ -154,6 +206,21 @@ mod tests {
             grow_until(|memory| memory.is_exhausted),
         ];
         assert_eq!(sizes, [349, 367, 369, 372]);
+    }
+
+    #[test]
+    fn the_buffers_of_slow_clients_count_as_free_until_the_system_has_them_back() {
+        let gauge = &mut Gauge::default();
+        let free_mib = |gauge: Gauge| gauge.headroom(400 << 20, 0).memory.free_bytes >> 20;
+        assert_eq!(after(gauge, 350, 330, 0), (0, true));
+        gauge.limit_left_bytes(0);
+        assert_eq!(free_mib(gauge.without(80 << 20, 0)), 30);
+        let room = gauge.without(80 << 20, 0).headroom(400 << 20, 0).client_room();
+        assert_eq!((room.stalled_bytes >> 20, room.max_bytes >> 20), (42, 80));
+        assert_eq!(after(gauge, 350, 250, 0).0, 0, "the clients were closed");
+        assert_eq!(free_mib(gauge.without(0, 80 << 20)), 30);
+        after(gauge, 270, 250, 0);
+        assert_eq!(free_mib(gauge.without(0, 80 << 20)), 30);
     }
 
     #[test]

@@ -2,7 +2,8 @@
 //! measures its use.
 //!
 //! The thread measures the whole process, so it sees whatever fills the memory. The engine then
-//! refuses new data (docs/operating/memory.md). The sizes of the single parts are only reported.
+//! refuses new data (docs/operating/memory.md). Only the buffers of slow clients are left out
+//! (`slow_clients.rs`). The sizes of the other parts are only reported.
 
 pub mod allocator;
 mod churn;
@@ -10,6 +11,7 @@ pub mod client_memory;
 mod gauge;
 mod limits;
 mod paused_readers;
+pub mod slow_clients;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +24,7 @@ use quorate_protocol::limits::{CACHE_MEMORY, CLIENT_MEMORY, CLIENT_MEMORY_MIN, V
 
 use crate::os::clock;
 use crate::os::threads;
+use crate::task_queues::output_queue::queued_bytes;
 use churn::Churn;
 use client_memory::ClientMemory;
 use gauge::{Gauge, Headroom};
@@ -40,6 +43,8 @@ const RELEASED_MIN_BYTES: u64 = 8 << 20;
 /// Freed memory returns to the system if it was not needed for this time. A full node waits for the
 /// second time only. An exhausted one does not wait, nor one without `LARGE_WRITE_BYTES` of room.
 const RELEASE_DELAYS_US: (u64, u64) = (3_000_000, 200_000);
+/// The allocator keeps freed memory for at most this time.
+const KEPT_MAX_US: u64 = 10_000_000;
 /// The memory for the copies of the largest value on its way to the disk.
 const LARGE_WRITE_BYTES: u64 = 4 * VALUE_MAX as u64;
 
@@ -80,6 +85,13 @@ pub fn limit_bytes() -> Option<u64> {
 pub fn reply_window_bytes(max_bytes: usize) -> usize {
     let bytes = FREE_BYTES.load(Ordering::Relaxed) / REPLY_FREE_PARTS;
     usize::try_from(bytes).unwrap_or(max_bytes).max(REPLY_WINDOW_MIN_BYTES).min(max_bytes)
+}
+
+/// Counts new buffers of a slow client before the next measurement does. Otherwise many pipelines
+/// that begin together would each get the window of an empty node.
+fn reduce_reply_windows(bytes: usize) {
+    let reduce = |free_bytes: u64| Some(free_bytes.saturating_sub(bytes as u64));
+    let _ = FREE_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reduce);
 }
 
 /// Returns true if the process is about to reach its limit, although it takes no new data.
@@ -154,19 +166,15 @@ pub fn watch(setting: Option<u64>, clients: Arc<ClientMemory>, report: impl Fn(N
     let mut watcher = Watcher { setting, rlimits: limits::rlimits(), ..Watcher::default() };
     let mut reported = NodeMemory::UNLIMITED;
     let work = move || loop {
-        let mut headroom = watcher.measure(clock::mono());
+        let now_us = clock::mono();
+        let earlier_bytes = clients.slow_bytes() + queued_bytes();
+        let headroom = watcher.measure(now_us);
         FREE_BYTES.store(headroom.memory.free_bytes, Ordering::Relaxed);
-        // Unread replies are soon gone, with the old copies of their buffers. So up to a quarter of
-        // the reserve, they do not count against the shares of commands. Requests do count, because
-        // they become data.
-        if let Some(excess_bytes @ 1..) = &mut headroom.memory.excess_bytes.0
-            && !headroom.memory.is_exhausted
-        {
-            let reply_bytes = (2 * clients.reader_bytes() as u64).min(headroom.memory.capacity_bytes / 12);
-            *excess_bytes = excess_bytes.saturating_sub(reply_bytes);
-        }
-        if std::mem::replace(&mut reported, headroom.memory) != headroom.memory {
-            report(headroom.memory);
+        // The measurement may include buffers that were added or freed while it ran.
+        let slow_bytes = earlier_bytes.max(clients.slow_bytes() + queued_bytes());
+        let memory = watcher.memory_for_data(&clients, slow_bytes as u64, now_us);
+        if std::mem::replace(&mut reported, memory) != memory {
+            report(memory);
         }
         let pause_us = (headroom.growth_bytes / GROWTH_BYTES_PER_US).clamp(PAUSES_US.0, PAUSES_US.1);
         std::thread::sleep(Duration::from_micros(pause_us));
@@ -191,6 +199,9 @@ struct Watcher {
     /// The last time at which nearly `peak_bytes` were allocated.
     peak_at_us: u64,
     churn: Churn,
+    /// The most that slow clients have held recently. The process may still have what they freed.
+    slow_peak_bytes: u64,
+    slow_peak_ends_us: u64,
 }
 
 impl Watcher {
@@ -214,15 +225,7 @@ impl Watcher {
             }
             self.read_shared_use_at_us = now_us + SHARED_USE_INTERVAL_US;
         }
-        let each = self.limits.iter().map(|(limit, others)| {
-            let gauge = match limit.source {
-                Source::Setting | Source::Machine | Source::Cgroup { .. } => &self.resident,
-                Source::Data => &self.data,
-                Source::AddressSpace => &self.address_space,
-            };
-            gauge.headroom(limit.bytes, *others)
-        });
-        let headroom = each.fold(Headroom::UNLIMITED, Headroom::min);
+        let headroom = self.headroom_without(0, 0);
         *MEASURED.lock() = MeasuredMemory {
             resident_bytes: process.resident_bytes,
             allocated_bytes: allocated,
@@ -241,6 +244,36 @@ impl Watcher {
             allocator::release();
         }
         headroom
+    }
+
+    /// The headroom under all limits. See `Gauge::without`.
+    fn headroom_without(&self, held_bytes: u64, left_bytes: u64) -> Headroom {
+        let each = self.limits.iter().map(|(limit, others)| {
+            let gauge = match limit.source {
+                Source::Setting | Source::Machine | Source::Cgroup { .. } => &self.resident,
+                Source::Data => &self.data,
+                Source::AddressSpace => &self.address_space,
+            };
+            gauge.without(held_bytes, left_bytes).headroom(limit.bytes, *others)
+        });
+        each.fold(Headroom::UNLIMITED, Headroom::min)
+    }
+
+    /// Gives slow clients their room, and returns the memory of the node without what fits into it.
+    fn memory_for_data(&mut self, clients: &ClientMemory, slow_bytes: u64, now_us: u64) -> NodeMemory {
+        if slow_bytes > self.slow_peak_bytes || now_us >= self.slow_peak_ends_us {
+            self.slow_peak_bytes = slow_bytes;
+            self.slow_peak_ends_us = now_us + KEPT_MAX_US;
+        }
+        let peak_bytes = self.slow_peak_bytes;
+        for gauge in [&mut self.resident, &mut self.data, &mut self.address_space] {
+            gauge.limit_left_bytes(peak_bytes);
+        }
+        // New buffers do not always reuse what earlier ones have left. That reduces their room, and
+        // not the room of data.
+        let room = self.headroom_without(slow_bytes, peak_bytes - slow_bytes).client_room();
+        let unfitting_bytes = clients.set_room(room, queued_bytes(), now_us) as u64;
+        self.headroom_without(slow_bytes.saturating_sub(unfitting_bytes), peak_bytes).memory
     }
 
     /// The allocator returns freed memory only during later allocations, so an idle node would keep

@@ -27,8 +27,11 @@ pub(super) fn connections(shared: &Shared, client_registry: &ClientRegistry) -> 
             "Requests and replies of clients refused because client memory was full",
         )
         .of(memory.refused),
-        Family::counter("client_cut", "Client connections closed because other clients needed their memory")
-            .of(memory.disconnected),
+        Family::counter(
+            "client_cut",
+            "Client connections closed because other clients or data needed their memory",
+        )
+        .of(memory.disconnected),
     ]
 }
 

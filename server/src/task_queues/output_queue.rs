@@ -8,7 +8,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use quorate_engine::turn_budget::delivery_work;
@@ -20,6 +20,14 @@ use tokio::sync::futures::Notified;
 
 use super::script_action::ScriptAction;
 use crate::cache::client_tracking::Invalidation;
+
+static QUEUED_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The memory of all queues, with the jobs in them. The bytes of other output are not included,
+/// because subscribers share a live message, and a reply shares the stored value.
+pub(crate) fn queued_bytes() -> usize {
+    QUEUED_BYTES.load(Ordering::Relaxed)
+}
 
 /// Output for a client connection.
 #[derive(Debug)]
@@ -80,6 +88,8 @@ pub(crate) enum OutputKind {
 #[derive(Debug, Default)]
 struct PendingOutput {
     outs: Vec<Output>,
+    /// The part of `QUEUED_BYTES` that belongs to this queue.
+    queued_bytes: usize,
     pushed_bytes: usize,
     overflowed: bool,
     /// The work of sending the output of `add_and_schedule`.
@@ -97,11 +107,30 @@ impl PendingOutput {
         self.pushed_bytes += out.pushed_bytes();
         if self.pushed_bytes > PUSHES_MAX {
             self.overflowed = true;
-            self.outs.clear();
+            self.take_outs();
         }
         if !self.overflowed {
+            let is_job = matches!(&out, Output::Push(push) if !matches!(push, Push::Live(_)));
+            let job_bytes = if is_job { out.pushed_bytes() } else { 0 };
+            let capacity = self.outs.capacity();
             self.outs.push(out);
+            let added_bytes = job_bytes + (self.outs.capacity() - capacity) * size_of::<Output>();
+            if added_bytes > 0 {
+                self.queued_bytes += added_bytes;
+                QUEUED_BYTES.fetch_add(added_bytes, Ordering::Relaxed);
+            }
         }
+    }
+
+    fn take_outs(&mut self) -> Vec<Output> {
+        QUEUED_BYTES.fetch_sub(std::mem::take(&mut self.queued_bytes), Ordering::Relaxed);
+        std::mem::take(&mut self.outs)
+    }
+}
+
+impl Drop for PendingOutput {
+    fn drop(&mut self) {
+        self.take_outs();
     }
 }
 
@@ -167,7 +196,7 @@ impl OutputQueue {
         let mut pending = self.pending.lock();
         pending.pushed_bytes = 0;
         pending.work = 0;
-        (!pending.overflowed).then(|| std::mem::take(&mut pending.outs))
+        (!pending.overflowed).then(|| pending.take_outs())
     }
 }
 
