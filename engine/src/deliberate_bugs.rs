@@ -642,6 +642,8 @@ bugs! {
     SpareKeysKept,
     /// A learner that does not fit takes its snapshot, although the shard does not need it.
     SmallLearnerLimits,
+    /// A learner that its shard needs limits the writes, although it can never hold the data.
+    NeededLearnerLimits,
     /// A message file stays as long as any of its messages.
     DeletedMessagesKept,
     /// A leader delays its snapshot for a stopped follower until its own disk is full.

@@ -247,6 +247,8 @@ pub enum LevelChange {
     CrashesLimited,
     /// QSET has the option DEADTTL.
     DeadLettersExpire,
+    /// The offer of a snapshot to a learner has `SnapshotNeeds::least_bytes`.
+    SmallLearnersWait,
 }
 
 impl LevelChange {
@@ -348,7 +350,10 @@ impl LevelChange {
             | Self::SnapshotsAwaitRoom
             | Self::KeyLimitRaised
             | Self::ShardsSpread => FeatureLevel(7),
-            Self::ReceivesNotReserved | Self::CrashesLimited | Self::DeadLettersExpire => FeatureLevel(8),
+            Self::ReceivesNotReserved
+            | Self::CrashesLimited
+            | Self::DeadLettersExpire
+            | Self::SmallLearnersWait => FeatureLevel(8),
         }
     }
 }

@@ -143,6 +143,9 @@ wire_struct! {
         pub memory_bytes: u64,
         /// Present if the shard can do without the replica.
         pub voters: Option<VoterRoom>,
+        /// The part of `estimated_bytes` that the leader cannot evict or drop. Present for a
+        /// learner, from `LevelChange::SmallLearnersWait` on.
+        pub least_bytes: Added<u64>,
     }
 }
 

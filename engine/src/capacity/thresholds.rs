@@ -127,6 +127,9 @@ pub(super) fn buffer_bytes(memory: NodeMemory) -> u64 {
 /// differ a little: a part of the capacity, and a part of the disk reserve.
 pub(super) const EQUAL_MEMORY_PARTS: u64 = 32;
 pub(super) const EQUAL_DISK_PARTS: u64 = 4;
+/// A node is too small for data that exceeds its capacity by this part. No reserve is larger,
+/// so a node is never too small for the data of an equal one.
+pub(super) const TOO_SMALL_PARTS: u64 = 3;
 /// A voter counts as working until it has been silent for this time. Otherwise each restart would
 /// let a replica in that does not fit.
 pub(super) const VOTER_LOST_US: u64 = 30_000_000;

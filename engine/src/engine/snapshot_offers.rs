@@ -10,6 +10,7 @@ use quorate_protocol::resources::SnapshotNeeds;
 
 use super::local_shards::LocalShards;
 use crate::capacity::admission::offers::{Fetching, Lack};
+use crate::shard::Shard;
 
 /// An offer that is neither fetched nor repeated within this time is forgotten.
 const OFFER_VALID_US: u64 = 10_000_000;
@@ -51,10 +52,23 @@ impl SnapshotOffers {
         sum
     }
 
+    /// The least memory of all replicas, once those that fetch a snapshot have loaded it.
+    pub(super) fn least_memory_bytes(&self, shards: &LocalShards) -> u64 {
+        let least_bytes = |(id, shard): (ShardId, &Shard)| {
+            let fetched = self.0.get(&id).filter(|_| shard.has_fetch());
+            fetched.and_then(|offer| *offer.needs.least_bytes).unwrap_or_else(|| shard.least_memory_bytes())
+        };
+        shards.iter().map(least_bytes).fold(0, u64::saturating_add)
+    }
+
     /// Returns true if the shard must make room for the snapshot: the replica takes it, or the
-    /// shard needs the replica.
+    /// shard needs the replica and can free disk space for it.
     pub(super) fn is_binding(&self, id: ShardId) -> bool {
-        self.0.get(&id).is_some_and(|offer| offer.lack.is_none() || offer.needs.voters.is_none())
+        self.0.get(&id).is_some_and(|offer| match offer.lack {
+            None => true,
+            Some(Lack::Disk(_)) => offer.needs.voters.is_none(),
+            Some(Lack::Memory(_)) => false,
+        })
     }
 
     /// The size of the snapshot, if a replica waits although its shard needs it.

@@ -152,6 +152,16 @@ impl Shard {
         usage
     }
 
+    /// The estimated memory of the state without all that gives way: events, evictable keys, and
+    /// the keys of ended jobs.
+    pub(crate) fn least_memory_bytes(&self) -> u64 {
+        let keys = self.store();
+        let evictable_bytes =
+            keys.bytes().saturating_sub(keys.bytes_outside(self.resources().key_limit.evictable));
+        let spare_bytes = self.history_size().memory_bytes + evictable_bytes + keys.spare_bytes();
+        self.footprint().memory_bytes.saturating_sub(spare_bytes)
+    }
+
     pub(crate) fn largest_topics(&self, count: usize) -> Vec<TopicUsage> {
         self.applied.state.queues.view().largest_topics(count)
     }

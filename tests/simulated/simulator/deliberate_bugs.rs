@@ -233,6 +233,7 @@ impl Plan {
             | Bug::BoundKeyCachedForever
             | Bug::SpareKeysKept
             | Bug::SmallLearnerLimits
+            | Bug::NeededLearnerLimits
             | Bug::DeletedMessagesKept
             | Bug::FollowerFillsLeader
             | Bug::LearnerForgetsBuffers

@@ -240,6 +240,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::DeletedMessagesKept | Bug::FollowerFillsLeader => Property(mixed_files::PROPERTY),
         Bug::PeakRefusesLocks | Bug::LocksExhaustReserve => Property(steady_locks::PROPERTY),
         Bug::SmallLearnerLimits | Bug::LearnerForgetsBuffers => Property(small_learner::PROPERTY),
+        Bug::NeededLearnerLimits => Property(small_learner::TOO_SMALL),
         Bug::SpareKeysKept => Property(job_keys::ROOM),
         Bug::UnreachedNodeServed | Bug::UnreachedForever => Property(unreached_nodes::JOBS),
         Bug::FormerSessionsKept => Property(unreached_nodes::RESTART),

@@ -2,14 +2,15 @@
 //!
 //! Each snapshot must fit on the disk. A replica that its shard can do without must also cost the
 //! shard nothing: the node keeps its margins with it, or has as much room as the fullest voter.
+//! A learner that its shard needs waits only if no eviction and no dropped event can make it fit.
 
 use quorate_protocol::resources::SnapshotNeeds;
 
 use crate::capacity::thresholds::{
-    ADVISED_GROWTH_PARTS, EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, buffer_bytes, disk_margin_bytes,
-    event_margin_bytes,
+    ADVISED_GROWTH_PARTS, EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, TOO_SMALL_PARTS, buffer_bytes,
+    disk_margin_bytes, event_margin_bytes,
 };
-use crate::capacity::usage::peer_memory::MemoryWithData;
+use crate::capacity::usage::peer_memory::{MemoryWithData, allocated_bytes};
 use crate::capacity::usage::{Disk, Room, signed};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 
@@ -18,6 +19,8 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 pub(crate) struct Receiver {
     /// Its memory without the snapshots that it is loading.
     pub own: MemoryWithData,
+    /// The sum of `Shard::least_memory_bytes` over its replicas, and those that it is fetching.
+    pub least_bytes: u64,
     pub disk: Disk,
     /// What it will write before its next snapshots, if it takes the offer.
     pub growth_bytes: u64,
@@ -54,7 +57,7 @@ impl Lack {
 
 /// Returns `None` if the node fetches the snapshot.
 pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
-    let Receiver { own, disk, growth_bytes, next_snapshot_bytes, fetching, bug } = *node;
+    let Receiver { own, least_bytes, disk, growth_bytes, next_snapshot_bytes, fetching, bug } = *node;
     let fetched_bytes = needs.disk_bytes.saturating_add(fetching.unfetched_bytes);
     let mut disk_bytes = fetched_bytes.saturating_add(disk.floor_bytes()).saturating_sub(disk.free_bytes);
     if let Some(voters) = needs.voters {
@@ -81,6 +84,11 @@ pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
         let margin_bytes = signed(disk_margin_bytes(disk.reserve_bytes).saturating_add(growth_bytes));
         let as_voters_bytes = voters.disk_bytes.saturating_sub(signed(disk.reserve_bytes / EQUAL_DISK_PARTS));
         disk_bytes = disk_bytes.max(shortfall(spare_bytes, margin_bytes.min(as_voters_bytes)));
+    } else if let Some(bytes) = *needs.least_bytes {
+        let (bytes, capacity_bytes) = (bytes.saturating_add(least_bytes), own.memory.capacity_bytes);
+        if bytes > capacity_bytes.saturating_add(capacity_bytes / TOO_SMALL_PARTS) {
+            return Some(Lack::Memory(allocated_bytes(bytes) - capacity_bytes));
+        }
     }
     (disk_bytes > 0).then_some(Lack::Disk(disk_bytes))
 }

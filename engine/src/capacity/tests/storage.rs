@@ -3,6 +3,7 @@
 use alloc::vec::Vec;
 
 use quorate_protocol::resources::{SnapshotNeeds, VoterRoom};
+use quorate_protocol::wire::Added;
 
 use super::*;
 use crate::capacity::admission::offers::{Fetching, Lack, Receiver, advice, lack_for};
@@ -10,12 +11,19 @@ use crate::capacity::admission::storage::*;
 use crate::capacity::usage::peer_memory::MemoryWithData;
 use crate::deliberate_bugs::ActiveBug;
 
-const EMPTY: SnapshotNeeds =
-    SnapshotNeeds { disk_bytes: 0, file_bytes: 0, estimated_bytes: 0, memory_bytes: 0, voters: None };
+const EMPTY: SnapshotNeeds = SnapshotNeeds {
+    disk_bytes: 0,
+    file_bytes: 0,
+    estimated_bytes: 0,
+    memory_bytes: 0,
+    voters: None,
+    least_bytes: Added(None),
+};
 
 fn receiver(machine: Machine, disk_spare: i64) -> Receiver {
     Receiver {
         own: MemoryWithData { memory: machine.memory(machine.capacity), estimated_bytes: 0 },
+        least_bytes: 0,
         disk: disk(disk_spare),
         growth_bytes: size(32 * MIB),
         next_snapshot_bytes: 0,
@@ -46,6 +54,21 @@ fn a_learner_needs_its_margin_of_memory_or_as_much_as_the_voters() {
             };
             let lack = lack_for(needs, &Receiver { fetching, ..receiver(machine, GIB) });
             assert_eq!(lack, expected.map(size).map(Lack::Memory), "{machine:?}: {needs:?}");
+        }
+    }
+}
+
+#[test]
+fn a_needed_learner_waits_only_for_data_far_beyond_its_capacity() {
+    for machine in MACHINES {
+        let part = machine.capacity / 3;
+        let most = machine.capacity + part;
+        for (offered, held, waits) in
+            [(most, 0, false), (most + 1, 0, true), (machine.capacity, part + 1, true)]
+        {
+            let needs = SnapshotNeeds { least_bytes: Added(Some(size(offered))), ..EMPTY };
+            let lack = lack_for(needs, &Receiver { least_bytes: size(held), ..receiver(machine, GIB) });
+            assert_eq!(matches!(lack, Some(Lack::Memory(_))), waits, "{machine:?}: {needs:?}");
         }
     }
 }

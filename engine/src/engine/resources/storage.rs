@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::peer::RaftMessage;
 use quorate_protocol::resources::SnapshotNeeds;
-use quorate_protocol::wire::Wire;
+use quorate_protocol::wire::{Added, Wire};
 
 use super::Resources;
 use crate::capacity::admission::offers::{Receiver, lack_for};
@@ -31,6 +31,9 @@ impl Resources {
         }
         let is_learner = shard.consensus().conf().learners.contains(&offer.to);
         let estimated_bytes = shard.footprint().memory_bytes;
+        let may_be_too_small = is_learner
+            && shard.level().has(LevelChange::SmallLearnersWait)
+            && !self.bug.is(Bug::NeededLearnerLimits);
         let needs = SnapshotNeeds {
             disk_bytes: shard.snapshot_report().map_or(0, |report| report.bytes),
             file_bytes: shard.snapshot_size(),
@@ -40,6 +43,7 @@ impl Resources {
                 .resources()
                 .voter_room
                 .filter(|_| is_learner && !self.bug.is(Bug::SmallLearnerLimits)),
+            least_bytes: Added(may_be_too_small.then(|| shard.least_memory_bytes())),
         };
         let mut context = Vec::new();
         needs.put(&mut context);
@@ -57,6 +61,7 @@ impl Resources {
             log_max_bytes(self.log_floor_bytes, self.totals.snapshot_bytes.saturating_add(needs.file_bytes));
         let receiver = Receiver {
             own: self.reported_memory.without_loads(shards),
+            least_bytes: self.offers.least_memory_bytes(shards),
             disk,
             growth_bytes: growth_until_snapshot(
                 self.disk.own_log_bytes(),
@@ -69,7 +74,11 @@ impl Resources {
             bug: self.bug,
         };
         // A learner with a state has its place already, and a running fetch has its room.
-        let needs = SnapshotNeeds { voters: needs.voters.filter(|_| shard.applied() == 0), ..needs };
+        let needs = if shard.applied() == 0 {
+            needs
+        } else {
+            SnapshotNeeds { voters: None, least_bytes: Added(None), ..needs }
+        };
         let lack = if shard.has_fetch() { None } else { lack_for(needs, &receiver) };
         self.offers.insert(offer.shard, Offer { at_us: now, index: offer.index, needs, lack });
         lack.is_none()

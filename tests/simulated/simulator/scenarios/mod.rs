@@ -52,7 +52,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 51] = [
+const PROPERTIES: [(&str, Scenario); 52] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -104,6 +104,7 @@ const PROPERTIES: [(&str, Scenario); 51] = [
     (crashing_jobs::HEALTHY, crashing_jobs::spare_healthy),
     (crashing_jobs::GUILTY, crashing_jobs::end_guilty),
     (old_dead_letters::PROPERTY, old_dead_letters::run),
+    (small_learner::TOO_SMALL, small_learner::lose_voter),
 ];
 
 #[must_use]
