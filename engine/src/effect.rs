@@ -289,6 +289,12 @@ pub enum Input {
         /// The number of the client connection.
         conn: u64,
     },
+    /// Like `Disconnected`, but the node has closed the connection because it needed its memory.
+    /// The jobs of the client get no failure.
+    ClosedForMemory {
+        /// The number of the client connection.
+        conn: u64,
+    },
     /// Another node has connected to this one. The caller passes this input before the frames of
     /// the connection.
     Greeted {

@@ -250,7 +250,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
         if self.session.is_committing() {
             return false;
         }
-        self.pipeline.disconnect(self.node.conn, &self.node.shared.engine_queue);
+        self.pipeline.disconnect(self.node.conn, self.memory.is_evicted, &self.node.shared.engine_queue);
         true
     }
 
@@ -649,6 +649,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
     }
 
     fn enforce(&mut self, verdict: Verdict) -> io::Result<()> {
+        self.memory.is_evicted |= matches!(verdict, Verdict::Evict(_) | Verdict::Disconnect(_));
         match verdict {
             Verdict::Keep | Verdict::Pause => return Ok(()),
             Verdict::Refuse(why) => {

@@ -45,8 +45,8 @@ impl Usage {
         self.input_bytes + self.request_bytes + self.output_bytes
     }
 
-    /// The memory that waits for the client, with the free space of the last block. Requests that wait
-    /// only for the node are about to become data, and count as such.
+    /// The memory that waits for the client, with the free space of the last block. Requests that
+    /// wait only for the node are about to become data, and count as such.
     pub(super) fn backlog_bytes(self, waits_for: WaitsFor) -> usize {
         let request_bytes = if waits_for == WaitsFor::Node { 0 } else { self.request_bytes };
         self.input_bytes + request_bytes + self.output_bytes.next_multiple_of(BLOCK_BYTES)
@@ -77,11 +77,13 @@ pub(super) struct ConnectionMemory {
     /// that they can be sent although there is no memory.
     refusal_bytes: usize,
     is_exhausted: bool,
+    /// True if the node closes the connection because it needs its memory.
+    pub(super) is_evicted: bool,
 }
 
 impl ConnectionMemory {
     pub(super) fn new(account: Account) -> Self {
-        Self { account, refusal_bytes: 0, is_exhausted: false }
+        Self { account, refusal_bytes: 0, is_exhausted: false, is_evicted: false }
     }
 
     fn held_bytes(&self, usage: Usage) -> usize {

@@ -407,9 +407,11 @@ impl<C> Pipeline<C> {
     }
 
     /// Tells the engine that the connection has ended.
-    pub(super) fn disconnect(&self, conn: u64, engine_queue: &EngineQueue) {
+    pub(super) fn disconnect(&self, conn: u64, is_evicted: bool, engine_queue: &EngineQueue) {
         if self.is_known_to_engine {
-            engine_queue.post(Input::Disconnected { conn }, 64);
+            let input =
+                if is_evicted { Input::ClosedForMemory { conn } } else { Input::Disconnected { conn } };
+            engine_queue.post(input, 64);
         }
     }
 }

@@ -165,6 +165,8 @@ fn tracking_clients_give_way_to_stored_data() {
 #[test]
 fn consumers_give_way_to_stored_data() {
     let mut node = FilledNode::start(80 * MIB);
+    // One failure would make a dead letter.
+    assert_eq!(node.ask("QSET mails MAXDELIVER 1"), "OK");
     let body = "m".repeat(100_000);
     for _ in 0..960 {
         assert!(matches!(node.client.ask(["PUB", "mails", &body]), Value::Int(_)));
@@ -177,6 +179,10 @@ fn consumers_give_way_to_stored_data() {
     }
     node.write_until_closed(1, |_| {});
     node.assert_log_names_one_of(&stalled);
+    let topic = poll("the end of a subscription", || {
+        Some(node.ask("QINFO mails")).filter(|topic| !topic.contains(" subscriptions 12 "))
+    });
+    assert!(topic.contains(" messages 960 "), "{topic}");
 }
 
 #[test]
