@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -203,7 +204,13 @@ impl JobContext {
         // The commit of a dropped step may still release this lock.
         self.store.settle().await;
         let token = match &lease.locks {
-            Some(locks) if !options.has_wait() => Box::pin(locks.take(&self.store, name, options)).await?,
+            Some(locks) if !options.has_wait() => {
+                let stop = &lease.deliveries.unsubscribed;
+                match Box::pin(locks.take((&lease.job, lease.answer()), stop, name, options)).await? {
+                    ControlFlow::Continue(token) => token,
+                    ControlFlow::Break(outcome) => return Err(guard.decide(outcome)),
+                }
+            }
             _ => Box::pin(lease.job.lock_with(name, options)).await?,
         };
         let mut writes = self.writes.lock();

@@ -1,5 +1,6 @@
 //! Applies the rule `LockWaits` to the calls of `lock` in an app that have no wait of their own.
 
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,14 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::warn;
 
-use super::error::TaskError;
-use super::steps::store::StepStore;
 use crate::clock::now;
 use crate::error::Error;
-use crate::worker::answer::random;
+use crate::worker::answer::{Answer, random};
 use crate::worker::rules::lock_waits::{LONG_WAIT, LockWaits};
 use crate::worker::rules::outcome::Outcome;
 use crate::worker::{Job, JobLock};
@@ -39,19 +39,19 @@ pub(super) struct TaskLocks {
 }
 
 impl TaskLocks {
+    /// Returns the result of the call, or the outcome with which the delivery must end.
     pub(super) async fn take(
         &self,
-        store: &StepStore,
+        (job, answer): (&Job, Answer<'_>),
+        stop: &CancellationToken,
         name: Bytes,
         options: JobLock,
-    ) -> Result<Option<u64>, TaskError> {
-        let job = &store.lease.job;
+    ) -> Result<ControlFlow<Outcome, Option<u64>>, Error> {
         let Some(lock_wait) = self.lock_wait else {
-            return Ok(self.take_or_warn(job, name, options).await?);
+            return self.take_or_warn(job, name, options).await.map(Continue);
         };
         // The grant of a shared lock says nothing about the wait for an exclusive one.
         let key = [&[u8::from(options.is_shared())], &name[..]].concat();
-        let stop = &store.lease.deliveries.unsubscribed;
         let wait = if stop.is_cancelled() {
             Duration::ZERO
         } else {
@@ -61,21 +61,21 @@ impl TaskLocks {
             biased;
             granted = job.lock_with(name.clone(), options.wait(wait)) => granted?,
             // A wait must not use up the grace.
-            () = stop.cancelled(), if !wait.is_zero() => return Err(store.guard.decide(Outcome::Returned)),
+            () = stop.cancelled(), if !wait.is_zero() => return Ok(Break(Outcome::Returned)),
         };
         if let Some(token) = granted {
             self.app.rule.lock().note_grant(&key);
-            return Ok(Some(token));
+            return Ok(Continue(Some(token)));
         }
         let reason = format!("the lock \"{}\" is busy", name.escape_ascii());
         let mut token = 0;
         if !wait.is_zero() {
-            warn!(cause = ?reason, "{} will run again", store.lease.answer().label());
+            warn!(cause = ?reason, "{} will run again", answer.label());
             let holders = job.client().lock_info(name).await.map(|info| info.holders).unwrap_or_default();
             token = holders.iter().map(|holder| holder.token).min().unwrap_or(0);
         }
         let delay = self.app.rule.lock().note_refusal(&key, wait, token, now(), random());
-        Err(store.guard.decide(Outcome::LockBusy(delay, reason)))
+        Ok(Break(Outcome::LockBusy(delay, reason)))
     }
 
     async fn take_or_warn(&self, job: &Job, name: Bytes, options: JobLock) -> Result<Option<u64>, Error> {

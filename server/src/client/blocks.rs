@@ -1,8 +1,8 @@
 //! A queue of bytes in blocks of one size, for the input and output that wait for a slow client.
 //!
-//! One growing buffer would move again and again, and the allocator keeps each old copy resident for
-//! seconds. The process would then need three times the memory that the connections count. Blocks
-//! never move, and any connection can reuse those of another.
+//! One growing buffer would move again and again, and the allocator keeps each old copy resident
+//! for seconds. The process would then need three times the memory that the connections count.
+//! Blocks never move, and any connection can reuse those of another.
 
 use std::collections::VecDeque;
 

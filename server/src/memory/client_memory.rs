@@ -96,7 +96,7 @@ pub struct MemoryUsage {
     pub max: usize,
     /// The number of requests and replies that were refused because the limit was reached.
     pub refused: u64,
-    /// The number of connections that were closed because other clients or data needed their memory.
+    /// The number of connections that were closed because clients or data needed their memory.
     pub disconnected: u64,
 }
 

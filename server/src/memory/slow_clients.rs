@@ -1,15 +1,15 @@
 //! Makes the buffers that wait for clients give way before any stored data.
 //!
-//! These buffers are unread output, the requests behind it, and incomplete requests. The engine sees
-//! their memory as free, so it drops and refuses nothing for them. In return, they must fit into a
-//! `ClientRoom`: the memory that data leaves free, and a part of the reserve.
+//! These buffers are unread output, the requests behind it, and incomplete requests. The engine
+//! sees their memory as free, so it drops and refuses nothing for them. In return, they must fit
+//! into a `ClientRoom`: the memory that data leaves free, and a part of the reserve.
 //!
 //! This module only dismisses a connection. The connection closes itself, unless it finds that its
 //! client has made progress meanwhile.
 //!
 //! Subtlety: a client that sends a whole pipeline before it reads cannot be told from one that will
-//! never read. So when room is short, such clients send in turn, and the one whose turn it is stays.
-//! If it alone exceeds the room, the rest counts like data.
+//! never read. So when room is short, such clients send in turn, and the one whose turn it is
+//! stays. If it alone exceeds the room, the rest counts like data.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -164,8 +164,8 @@ impl SlowClients {
         Some(client)
     }
 
-    /// Dismisses the connections that do not fit. Returns the bytes by which the others still exceed
-    /// the room.
+    /// Dismisses the connections that do not fit. Returns the bytes by which the others still
+    /// exceed the room.
     pub(super) fn set_room(&mut self, room: ClientRoom, queued_bytes: usize, now_us: u64) -> usize {
         self.room = room;
         self.queued_bytes = queued_bytes;

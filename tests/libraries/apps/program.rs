@@ -128,9 +128,8 @@ async fn obey(mut job: TaskJob, body: &str) -> Result<String, BoxError> {
             }
         }
         "try" => {
-            if job.lock_with(argument, JobLock::default().wait(Duration::ZERO)).await?.is_none() {
-                return Err(Reject::new(FAILURE).into());
-            }
+            let token = job.lock_with(argument, JobLock::default().wait(Duration::ZERO)).await?;
+            token.ok_or_else(|| Reject::new(FAILURE))?;
         }
         "client" => _ = job.client().incr(argument, 1).await?,
         "large" => return Ok("x".repeat(argument.parse()?)),

@@ -2,7 +2,8 @@
 //!
 //! A lock is *busy* from a time-out until a job of the app gets it. Jobs try a busy lock without
 //! waiting, or each would hold a slot for its whole `lock_wait`. They would never get a lock that
-//! always has a line, so now and then one job waits, for as long as others have kept getting the lock.
+//! always has a line, so now and then one job waits, for as long as others have kept getting the
+//! lock.
 
 use std::collections::HashMap;
 use std::time::Duration;
