@@ -16,6 +16,8 @@ use crate::survey::Survey;
 const MARGIN_PARTS: u64 = 4;
 /// It also does if it keeps as much room as the fullest voter, less one part in this many.
 const EQUAL_PARTS: u64 = 32;
+/// An allocator adds at most one part in this many to the estimated size of a shard.
+const OVERHEAD_PARTS: u64 = 4;
 const DATA_KINDS: [&str; 6] = ["keys", "jobs", "steps", "names", "events", "locks"];
 
 /// By shard: the nodes that should have a replica.
@@ -60,6 +62,8 @@ struct Room {
 struct Gain {
     shard: u64,
     size: Replica,
+    /// The memory that the shard takes beyond its estimated size.
+    overhead_bytes: u64,
     /// The memory that the shard's fullest voter has beside its data, if it is known.
     voter_room_bytes: Option<u64>,
 }
@@ -111,10 +115,12 @@ impl Gain {
     /// Returns `None` if no voter has answered.
     fn of(shard: u64, rooms: &BTreeMap<u64, Room>) -> Option<Self> {
         let voter = |room: &Room| room.replicas.get(&shard).copied().filter(|replica| replica.votes);
-        let size = rooms.values().filter_map(voter).max_by_key(|replica| replica.applied)?;
+        let replicas = rooms.values().filter_map(|room| Some((voter(room)?, room)));
+        let (size, source) = replicas.max_by_key(|(replica, _)| replica.applied)?;
+        let overhead_bytes = source.overhead_bytes(size.memory_bytes);
         let voters = rooms.values().filter(|room| voter(room).is_some());
         let beside_data = |room: &Room| Some(room.memory?.capacity_bytes.saturating_sub(room.data_bytes));
-        Some(Self { shard, size, voter_room_bytes: voters.filter_map(beside_data).min() })
+        Some(Self { shard, size, overhead_bytes, voter_room_bytes: voters.filter_map(beside_data).min() })
     }
 }
 
@@ -162,6 +168,16 @@ impl Room {
         self.memory.is_some() && self.disk_spare_bytes.is_some()
     }
 
+    /// Returns the share of a replica in the memory that the node uses beyond its data.
+    fn overhead_bytes(&self, replica_bytes: u64) -> u64 {
+        let share_bytes = self.memory.and_then(|memory| {
+            let used_bytes = memory.capacity_bytes.saturating_sub(memory.free_bytes);
+            let others_bytes = u128::from(used_bytes.saturating_sub(self.data_bytes));
+            (others_bytes * u128::from(replica_bytes)).checked_div(self.data_bytes.into())?.try_into().ok()
+        });
+        share_bytes.unwrap_or(u64::MAX).min(replica_bytes / OVERHEAD_PARTS)
+    }
+
     /// Says what the node lacks for the `gains` and the shards that it `keeps`.
     fn lack(&self, gains: &[Gain], keeps: impl Fn(u64) -> bool) -> Option<String> {
         let kept = self.replicas.iter().filter(|(shard, _)| keeps(**shard)).map(|(_, replica)| *replica);
@@ -182,7 +198,9 @@ impl Room {
 
     fn memory_lack_bytes(&self, gains: &[Gain], planned_bytes: u64) -> u64 {
         let Some(Memory { capacity_bytes, free_bytes }) = self.memory else { return 0 };
-        let room_bytes = free_bytes.saturating_add(self.data_bytes);
+        let overhead_bytes =
+            sum(gains.iter().filter(|gain| gain.size.has_snapshot).map(|gain| gain.overhead_bytes));
+        let room_bytes = free_bytes.saturating_add(self.data_bytes).saturating_sub(overhead_bytes);
         let lack_for = |gain: &Gain| {
             // A shard without a snapshot is copied from its log, which needs no margin.
             let margin_bytes = if gain.size.has_snapshot { capacity_bytes / MARGIN_PARTS } else { 0 };
@@ -256,5 +274,17 @@ mod tests {
         let holding = || room(400, 450, &[[2, 100, 100]]);
         assert_eq!(lack(1000, holding(), true).unwrap(), "200 MiB more memory and 100 MiB more disk space");
         assert_eq!(lack(1000, holding(), false), None, "the node loses its shard first");
+    }
+
+    #[test]
+    fn a_shard_needs_the_overhead_that_it_has_on_its_voter_up_to_a_quarter() {
+        for (used, lack) in
+            [(300, None), (330, Some("60 MiB more memory")), (900, Some("150 MiB more memory"))]
+        {
+            let mut voter = room(1000, 0, &[[3, 300, 500]]);
+            voter.memory = Some(Memory { capacity_bytes: 1000 << 20, free_bytes: (1000 - used) << 20 });
+            let gain = Gain::of(3, &[(1, voter)].into()).unwrap();
+            assert_eq!(room(400, 500, &[]).lack(&[gain], |_| true).as_deref(), lack);
+        }
     }
 }
