@@ -125,6 +125,38 @@ fn ctrl_c_and_ctrl_backslash_stop_the_descendants_of_a_wrapper_that_ignores_them
 }
 
 #[test]
+fn ctrl_c_reaches_a_program_that_has_left_the_process_group() {
+    let cluster = Cluster::start(1);
+    let command = quorate_command(&cluster, 1, &["lock", "db", "--", "timeout", "300", "sh", "-c", WORK]);
+    let Some(mut terminal) = Dialog::on_terminal(&with_default_signals(&command)) else { return };
+    let process = Process::next_on(&mut terminal);
+    terminal.send("\x03");
+    assert_eq!(terminal.exit_code(), Some(130));
+    assert!(!process.exists());
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn ctrl_z_does_not_stop_the_renewals_for_a_program_that_has_left_the_process_group() {
+    let cluster = Cluster::start(1);
+    let command = quorate_command(&cluster, 1, &["lock", "db", "--", "timeout", "300", "sh", "-c", WORK]);
+    let mut command = with_default_signals(&command);
+    command.process_group(0);
+    let mut holder = Running::start(command);
+    let process = Process::next_of(&mut holder);
+    let id = Pid::from_child(&holder.child);
+    poll("the handler", || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", holder.child.id())).ok()?;
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:"))?;
+        (u64::from_str_radix(caught.trim(), 16).ok()? >> (Signal::TSTP.as_raw() - 1) & 1 == 1).then_some(())
+    });
+    kill_process_group(id, Signal::TSTP).expect("a process group");
+    kill_process(id, Signal::TERM).expect("a process");
+    poll("the end", || holder.child.try_wait().expect("a child process"));
+    assert!(!process.exists());
+}
+
+#[test]
 fn a_signal_for_the_group_stops_the_descendants_of_a_wrapper_that_ignores_it() {
     let cluster = Cluster::start(1);
     for (sent, end, code) in [(Signal::INT, "exit 0", 0), (Signal::QUIT, "exit $?", 131)] {

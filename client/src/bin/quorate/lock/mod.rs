@@ -105,7 +105,7 @@ async fn supervise(
                 was_signalled |= !program.ignores(signal);
                 signal_codes.insert(128 + signal.as_raw());
                 interrupts.update();
-                if signal != Signal::INT {
+                if signal != Signal::INT || program.has_left_process_group() {
                     program.signal(signal);
                 }
             }

@@ -9,7 +9,7 @@ use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
+use rustix::process::{Pid, Signal, WaitOptions, getpgid, getpgrp, kill_process, wait};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{sleep, timeout};
 
@@ -49,11 +49,21 @@ impl Program {
                 // This also finds the end if the parent has left SIGCHLD blocked.
                 () = sleep(RUN_POLL_INTERVAL) => self.note_descendants(),
             }
+            // Ctrl-Z would stop the renewals, but not such a program. The handler stays.
+            if self.has_left_process_group() {
+                let _ = unix::signal(SignalKind::from_raw(Signal::TSTP.as_raw()));
+            }
         }
     }
 
     pub(super) fn ignores(&self, signal: Signal) -> bool {
         process_table::has_own_proc() && signals::is_ignored_by(&self.id.to_string(), signal)
+    }
+
+    /// Returns true if the signals of the terminal miss the program, as they miss `timeout`.
+    pub(super) fn has_left_process_group(&self) -> bool {
+        let id = i32::try_from(self.id).ok().and_then(Pid::from_raw);
+        getpgid(id).is_ok_and(|group| group != getpgrp())
     }
 
     /// Returns the running processes that the program has started, as far as they can be listed.
