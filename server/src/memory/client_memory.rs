@@ -24,25 +24,14 @@ use parking_lot::Mutex;
 use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_PATIENCE, CLIENT_STALL};
 
 use super::paused_readers::PausedReaders;
+use super::reply_windows::reduce_reply_windows;
+pub use super::slow_clients::WaitsFor;
 use super::slow_clients::{Backlog, ClientRoom, Dismissal, SlowClients};
 use crate::os::clock;
 use crate::task_queues::output_queue::{Output, OutputQueue};
 
 /// A charge is a multiple of this number of bytes.
 const CHARGE_UNIT_BYTES: usize = CLIENT_ALLOWANCE;
-
-/// What must happen before a connection can free its memory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WaitsFor {
-    /// The node must answer requests.
-    Node,
-    /// The client must complete a request or a transaction, or a blocking request must end.
-    ClientInput,
-    /// The client must read the replies that it has asked for.
-    ClientRead,
-    /// The client must read its output, which grows with the commands of other clients.
-    SubscriberRead,
-}
 
 /// Why a connection may be evicted. The lowest value is evicted first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -261,7 +250,7 @@ impl Account {
         let slow = &mut self.memory.0.lock().slow;
         let earlier_bytes = slow.bytes();
         let dismissal = slow.update(self.conn, &self.output_queue, backlog, has_progress, clock::mono());
-        super::reduce_reply_windows(slow.bytes().saturating_sub(earlier_bytes));
+        reduce_reply_windows(slow.bytes().saturating_sub(earlier_bytes));
         dismissal
     }
 

@@ -11,6 +11,7 @@ pub mod client_memory;
 mod gauge;
 mod limits;
 mod paused_readers;
+mod reply_windows;
 pub mod slow_clients;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use churn::Churn;
 use client_memory::ClientMemory;
 use gauge::{Gauge, Headroom};
 use limits::{Limit, ProcessMemory, Source};
+pub use reply_windows::reply_window_bytes;
 
 /// The thread measures again before a process that grows by this many bytes in a microsecond is
 /// full, but within `PAUSES_US`.
@@ -48,18 +50,12 @@ const KEPT_MAX_US: u64 = 10_000_000;
 /// The memory for the copies of the largest value on its way to the disk.
 const LARGE_WRITE_BYTES: u64 = 4 * VALUE_MAX as u64;
 
-/// The replies of one connection may take one part in this many of the free memory, and always the
-/// second number of bytes.
-const REPLY_FREE_PARTS: u64 = 16;
-const REPLY_WINDOW_MIN_BYTES: usize = 128 << 10;
-
 /// With this many allocated bytes, the process is about to reach its limit. Clients can take the
 /// rest before the thread measures again, so they compare this number themselves.
 static CRITICAL_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 /// The latest measurements, for the metrics and INFO.
 static MEASURED: Mutex<MeasuredMemory> = Mutex::new(MeasuredMemory::UNKNOWN);
 static LIMIT_BYTES: AtomicU64 = AtomicU64::new(0);
-static FREE_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 
 /// The resident memory of the process without mapped files, as it was last measured.
 #[must_use]
@@ -77,21 +73,6 @@ pub fn measured() -> MeasuredMemory {
 #[must_use]
 pub fn limit_bytes() -> Option<u64> {
     Some(LIMIT_BYTES.load(Ordering::Relaxed)).filter(|&bytes| bytes > 0)
-}
-
-/// Reduces a limit for the replies of a connection as the node fills. Otherwise a few long
-/// pipelines would take the reserve that jobs need to end.
-#[must_use]
-pub fn reply_window_bytes(max_bytes: usize) -> usize {
-    let bytes = FREE_BYTES.load(Ordering::Relaxed) / REPLY_FREE_PARTS;
-    usize::try_from(bytes).unwrap_or(max_bytes).max(REPLY_WINDOW_MIN_BYTES).min(max_bytes)
-}
-
-/// Counts new buffers of a slow client before the next measurement does. Otherwise many pipelines
-/// that begin together would each get the window of an empty node.
-fn reduce_reply_windows(bytes: usize) {
-    let reduce = |free_bytes: u64| Some(free_bytes.saturating_sub(bytes as u64));
-    let _ = FREE_BYTES.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reduce);
 }
 
 /// Returns true if the process is about to reach its limit, although it takes no new data.
@@ -169,7 +150,7 @@ pub fn watch(setting: Option<u64>, clients: Arc<ClientMemory>, report: impl Fn(N
         let now_us = clock::mono();
         let earlier_bytes = clients.slow_bytes() + queued_bytes();
         let headroom = watcher.measure(now_us);
-        FREE_BYTES.store(headroom.memory.free_bytes, Ordering::Relaxed);
+        reply_windows::set_free_bytes(headroom.memory.free_bytes);
         // The measurement may include buffers that were added or freed while it ran.
         let slow_bytes = earlier_bytes.max(clients.slow_bytes() + queued_bytes());
         let memory = watcher.memory_for_data(&clients, slow_bytes as u64, now_us);

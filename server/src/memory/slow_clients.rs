@@ -17,7 +17,6 @@ use std::sync::Arc;
 
 use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_STALL};
 
-use super::client_memory::WaitsFor;
 use crate::task_queues::output_queue::OutputQueue;
 
 const STALL_US: u64 = 1000 * CLIENT_STALL;
@@ -47,6 +46,19 @@ pub enum Dismissal {
     Stalled,
     /// Of all clients with unread output, it has read nothing for the longest time.
     Behind,
+}
+
+/// What must happen before a connection can free its memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WaitsFor {
+    /// The node must answer requests.
+    Node,
+    /// The client must complete a request or a transaction, or a blocking request must end.
+    ClientInput,
+    /// The client must read the replies that it has asked for.
+    ClientRead,
+    /// The client must read its output, which grows with the commands of other clients.
+    SubscriberRead,
 }
 
 /// What a connection reports of its buffers.
