@@ -43,6 +43,7 @@ pub fn forms(spec: &Spec) -> Vec<Vec<Word>> {
             "number-of-fields" => count("field"),
             // The ordering key of a message.
             "key" if form[at - 1] == "KEY" => Word::Fixed("word".to_owned()),
+            "n" if form[at - 1] == "MAXCRASHES" => Word::Fixed("3".to_owned()),
             token => word(spec, token),
         };
         (0..form.len()).map(word).collect()
