@@ -22,6 +22,8 @@ struct Removals {
     /// The last sum of `Shard::removed_file_bytes`.
     replaced_bytes: u64,
     pending_bytes: u64,
+    /// The free space at the last update.
+    last_free_bytes: u64,
     free_before_bytes: u64,
     until_us: u64,
 }
@@ -31,10 +33,12 @@ impl Removals {
     fn update(&mut self, now: u64, replaced_bytes: u64, free_bytes: u64) -> u64 {
         if replaced_bytes > self.replaced_bytes {
             self.pending_bytes = replaced_bytes - self.replaced_bytes;
-            self.free_before_bytes = free_bytes;
+            // The present measurement may already show the removal.
+            self.free_before_bytes = free_bytes.min(self.last_free_bytes);
             self.until_us = now + REMOVAL_US;
         }
         self.replaced_bytes = replaced_bytes;
+        self.last_free_bytes = free_bytes;
         if now >= self.until_us || free_bytes.saturating_sub(self.free_before_bytes) > self.pending_bytes / 2
         {
             self.pending_bytes = 0;
@@ -173,10 +177,18 @@ mod tests {
     #[test]
     fn a_replaced_snapshot_counts_as_free_until_its_removal_is_measured() {
         let mut removals = Removals::default();
+        assert_eq!(removals.update(0, 0, 100), 0);
         assert_eq!(removals.update(0, 500, 100), 500);
         assert_eq!(removals.update(20_000, 500, 90), 500);
         assert_eq!(removals.update(40_000, 500, 580), 0);
         assert_eq!(removals.update(60_000, 1000, 100), 500);
         assert_eq!(removals.update(60_000 + REMOVAL_US, 1000, 100), 0, "another file may have kept it");
+    }
+
+    #[test]
+    fn a_removal_that_the_first_measurement_shows_does_not_count_twice() {
+        let mut removals = Removals::default();
+        assert_eq!(removals.update(0, 0, 100), 0);
+        assert_eq!(removals.update(20_000, 500, 600), 0);
     }
 }
