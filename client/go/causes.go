@@ -155,6 +155,8 @@ var unknownToOldNodes = []levelRule{
 	{7, regexp.MustCompile(`^unknown command 'QREOPEN'`)},
 	{7, regexp.MustCompile(`^syntax error: unexpected argument 'CLOSE'; usage: QWAIT`)},
 	{7, regexp.MustCompile(`^syntax error: unknown option 'CLOSE'; usage: QWAIT`)},
+	{8, regexp.MustCompile(`^unknown command 'QSERVE'`)},
+	{8, regexp.MustCompile(`^unknown command 'QWORKERS'`)},
 	{8, regexp.MustCompile(`^syntax error: unknown option 'DEADTTL'; usage: QSET`)},
 	{8, regexp.MustCompile(`^syntax error: unknown option 'MAXCRASHES'; usage: QSET`)},
 }

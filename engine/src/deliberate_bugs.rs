@@ -373,6 +373,8 @@ bugs! {
     BusyWorkerNeverReserved,
     /// MAXCRASHES counts only the crashes that are failures of the job.
     OnlyBlamedCrashesCount,
+    /// The end of a connection does not end its QSERVE.
+    ClosedWorkerStays,
     /// DEADTTL counts from the PUB of a job.
     DeadTtlCountsFromPub,
     /// DEADTTL removes a child whose parent exists.

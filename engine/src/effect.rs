@@ -28,6 +28,7 @@ use bytes::Bytes;
 use quorate_protocol::acl::User;
 pub use quorate_protocol::command::NodeCommand;
 use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::health::ClosedClient;
 use quorate_protocol::id::{Boot, ClientId, ClientSeq, Index, NodeId, ShardId};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 pub use quorate_protocol::members::MemberList;
@@ -295,6 +296,8 @@ pub enum Input {
         /// The number of the client connection.
         conn: u64,
     },
+    /// The node closes a client for the memory that it holds, with or without `ClosedForMemory`.
+    SlowClientClosed(Box<ClosedClient>),
     /// Another node has connected to this one. The caller passes this input before the frames of
     /// the connection.
     Greeted {

@@ -224,6 +224,8 @@ pub const UNKNOWN_TO_OLD_NODES: &[(FeatureLevel, &[&str])] = &[
     (
         FeatureLevel(8),
         &[
+            "unknown command 'QSERVE'",
+            "unknown command 'QWORKERS'",
             "syntax error: unknown option 'DEADTTL'; usage: QSET",
             "syntax error: unknown option 'MAXCRASHES'; usage: QSET",
         ],

@@ -249,6 +249,10 @@ pub enum LevelChange {
     DeadLettersExpire,
     /// The offer of a snapshot to a learner has `SnapshotNeeds::least_bytes`.
     SmallLearnersWait,
+    /// QSERVE and QWORKERS exist.
+    WorkersListed,
+    /// Nodes send `LinkFrame::Warnings`.
+    WarningsShared,
 }
 
 impl LevelChange {
@@ -353,7 +357,9 @@ impl LevelChange {
             Self::ReceivesNotReserved
             | Self::CrashesLimited
             | Self::DeadLettersExpire
-            | Self::SmallLearnersWait => FeatureLevel(8),
+            | Self::SmallLearnersWait
+            | Self::WorkersListed
+            | Self::WarningsShared => FeatureLevel(8),
         }
     }
 }

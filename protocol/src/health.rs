@@ -3,6 +3,8 @@
 //! A follower answers heartbeats even if it cannot store or apply entries. So each node reports
 //! what hinders it, and the leader of a shard reports to all nodes what it concludes.
 
+use bytes::Bytes;
+
 use crate::id::{NodeId, ShardId};
 use crate::{wire_enum, wire_struct};
 
@@ -87,5 +89,67 @@ impl HealthReport {
     #[must_use]
     pub fn weight(&self) -> usize {
         8 * (self.behind.len() + self.silent.len()) + 128 * self.led.len()
+    }
+}
+
+wire_enum! {
+    /// What a warning of a node is about.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum WarningCause {
+        /// A lack of memory or disk space costs data, or is about to.
+        Capacity = 1,
+        /// The data of a shard does not fit on the node.
+        WaitingReplica = 2,
+        /// A shard that the node leads refuses new data.
+        RefusedWrites = 3,
+        /// The node has closed clients for the memory that they held.
+        ClosedClients = 4,
+        /// The recent writes of the node were all slow.
+        SlowDisk = 5,
+    }
+}
+
+impl WarningCause {
+    /// The name in MEMBERS.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Capacity => "capacity",
+            Self::WaitingReplica => "waiting_replica",
+            Self::RefusedWrites => "refused_writes",
+            Self::ClosedClients => "closed_clients",
+            Self::SlowDisk => "slow_disk",
+        }
+    }
+}
+
+wire_struct! {
+    /// A client that a node has closed for the memory that it held.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct ClosedClient {
+        /// Its IP address and port.
+        pub address: String,
+        /// The beginning of its name from CLIENT SETNAME, or nothing.
+        pub name: Bytes,
+    }
+}
+
+wire_struct! {
+    /// What a node repeats to all others while it has warnings (`LevelChange::WarningsShared`).
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct WarningReport {
+        /// The texts are for operators.
+        pub warnings: Vec<(WarningCause, String)>,
+        /// The last ones, the newest first.
+        pub closed_clients: Vec<ClosedClient>,
+    }
+}
+
+impl WarningReport {
+    /// The approximate memory that the report holds, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        let texts = self.warnings.iter().map(|(_, text)| text.len());
+        texts.chain(self.closed_clients.iter().map(|client| client.address.len() + client.name.len())).sum()
     }
 }

@@ -248,8 +248,13 @@ pub const UNREAD_BYTES_MAX: usize = ENTRIES_BYTES_MAX / 4;
 pub const ENTRIES_WITH_RECEIVES_MAX: usize = 13_000;
 /// The entry of a child counts at least this much for its value, so that a reason always fits.
 pub const CHILD_REASON_BYTES: usize = 256;
-/// The maximum length of the option WORKER of FETCH and SUB.
+/// The maximum length of the option WORKER of FETCH and SUB, and of the name in QSERVE.
 pub const WORKER_NAME_MAX: usize = 128;
+/// QWORKERS examines this many topics, requests and leases of a connection, and a page ends after
+/// as many.
+pub const WORKER_ITEMS_MAX: usize = 10_000;
+/// QWORKERS lists this many jobs of a worker.
+pub const WORKER_JOBS_MAX: usize = 256;
 /// The maximum number of events in the history of a topic.
 pub const EVENTS_MAX: u32 = 64 << 20;
 /// An event leaves out a message whose body and headers are longer than this.

@@ -57,7 +57,7 @@ pub use members::{MemberAdd, MemberOp};
 pub(crate) use needs::Need;
 pub use queues::{
     Ack, DEFAULT_GROUP, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet,
-    Receipt, Start, Sub, holds_dead_letters,
+    Receipt, Serve, Start, Sub, holds_dead_letters,
 };
 pub use routing::Home;
 pub use scripts::{Reserve, SaveScript};

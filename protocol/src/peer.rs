@@ -29,7 +29,7 @@ use bytes::Bytes;
 
 use crate::cache::{CacheClaim, CacheMessage, Grant};
 use crate::feature_level::NodeLevels;
-use crate::health::HealthReport;
+use crate::health::{HealthReport, WarningReport};
 use crate::id::{Boot, ClientSeq, ClusterId, ConnId, Identity, Index, NodeId, Replica, ShardId, Term};
 use crate::limits::{MESSAGE_OVERHEAD_BYTES, URGENT_FRAME_MAX};
 use crate::live_messages::LiveRequest;
@@ -510,6 +510,8 @@ wire_enum! {
         TrackedPushes(pushes: Vec<(ConnId, TrackedPush)>) = 10,
         /// From the node that opened the link (`LevelChange::SentinelReports`).
         Sentinel(report: Box<SentinelReport>) = 11,
+        /// The warnings of the node that opened the link (`LevelChange::WarningsShared`).
+        Warnings(report: WarningReport) = 12,
     }
 }
 
@@ -583,6 +585,7 @@ impl LinkFrame {
             Self::Resources(report) => MESSAGE_OVERHEAD_BYTES + 16 * report.replica_bytes.len(),
             Self::Health(report) => MESSAGE_OVERHEAD_BYTES + report.weight(),
             Self::Sentinel(report) => MESSAGE_OVERHEAD_BYTES + report.weight(),
+            Self::Warnings(report) => MESSAGE_OVERHEAD_BYTES + report.weight(),
             Self::UsersChanged(_) => MESSAGE_OVERHEAD_BYTES,
             Self::LiveReplies(replies) => replies
                 .iter()

@@ -169,7 +169,12 @@ impl Rights {
             }
             Command::Connection(command) => self.check_connection(command, verb)?,
             Command::Script(ScriptCommand::Flush)
-            | Command::Node(NodeCommand::Snapshot | NodeCommand::Snapshots | NodeCommand::SnapshotRead(_))
+            | Command::Node(
+                NodeCommand::StatusWithClients
+                | NodeCommand::Snapshot
+                | NodeCommand::Snapshots
+                | NodeCommand::SnapshotRead(_),
+            )
             | Command::Acl(
                 AclCommand::List
                 | AclCommand::Users

@@ -5,9 +5,12 @@ use quorate_protocol::command::{Family, Spec};
 /// The values for the placeholders that are no key, lock, topic or channel. An unknown placeholder
 /// fails the test, so that the author of a new command must say which kind it is.
 const VALUES: &[(&str, &str)] = &[
-    ("1", "n ms s seconds token offset start end index increment count bits unix-seconds unix-ms 0-9"),
+    ("1", "n ms s seconds token offset start end index increment count slots bits unix-seconds unix-ms 0-9"),
     ("0", "cursor database shard version revision mark"),
-    ("word", "field value message text g group owner argument name user password command section pattern"),
+    (
+        "word",
+        "field value message text g group owner worker argument name user password command section pattern",
+    ),
     ("string", "type"),
     ("all", "category"),
     ("on", "rule"),

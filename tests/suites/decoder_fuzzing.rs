@@ -22,7 +22,9 @@ use quorate_protocol::cache::{
 };
 use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
 use quorate_protocol::frame::{self, Frame, RequestFrame};
-use quorate_protocol::health::{HealthReport, Impairment, ReplicaHealth};
+use quorate_protocol::health::{
+    ClosedClient, HealthReport, Impairment, ReplicaHealth, WarningCause, WarningReport,
+};
 use quorate_protocol::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, NodeId, Replica, SessionId, ShardId,
 };
@@ -270,6 +272,7 @@ fn link_frames() -> Vec<LinkFrame> {
         }),
         LinkFrame::Answers(answers),
         LinkFrame::Health(health_report()),
+        warning_report(),
         sentinel_report(),
         tracked_pushes(Push::Message(delivery.clone())),
         LinkFrame::Pushes(vec![(conn(), Push::Message(delivery)), (conn(), lost), (conn(), ended)]),
@@ -375,6 +378,12 @@ fn raft_frame() -> RaftFrame {
         members_version: Some(8),
         members: Some(members()),
     }
+}
+
+fn warning_report() -> LinkFrame {
+    let client = ClosedClient { address: "10.0.0.1:5000".into(), name: "shop".into() };
+    let warnings = vec![(WarningCause::ClosedClients, "has closed 1 slow client".into())];
+    LinkFrame::Warnings(WarningReport { warnings, closed_clients: vec![client] })
 }
 
 fn health_report() -> HealthReport {

@@ -133,6 +133,8 @@ UNKNOWN_TO_OLD_NODES = [
     (7, r"^unknown command 'QREOPEN'"),
     (7, r"^syntax error: unexpected argument 'CLOSE'; usage: QWAIT"),
     (7, r"^syntax error: unknown option 'CLOSE'; usage: QWAIT"),
+    (8, r"^unknown command 'QSERVE'"),
+    (8, r"^unknown command 'QWORKERS'"),
     (8, r"^syntax error: unknown option 'DEADTTL'; usage: QSET"),
     (8, r"^syntax error: unknown option 'MAXCRASHES'; usage: QSET"),
 ]

@@ -131,6 +131,8 @@ export const UNKNOWN_TO_OLD_NODES: [number, RegExp][] = [
   [7, /^unknown command 'QREOPEN'/],
   [7, /^syntax error: unexpected argument 'CLOSE'; usage: QWAIT/],
   [7, /^syntax error: unknown option 'CLOSE'; usage: QWAIT/],
+  [8, /^unknown command 'QSERVE'/],
+  [8, /^unknown command 'QWORKERS'/],
   [8, /^syntax error: unknown option 'DEADTTL'; usage: QSET/],
   [8, /^syntax error: unknown option 'MAXCRASHES'; usage: QSET/],
 ];

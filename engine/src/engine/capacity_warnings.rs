@@ -6,6 +6,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use quorate_protocol::health::WarningCause;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::STORE_MAX;
 
@@ -57,6 +58,14 @@ impl CapacityWarnings {
 
     pub(super) fn texts(&self) -> impl Iterator<Item = &str> {
         self.present.iter().map(|(_, text)| text.as_str())
+    }
+
+    /// The warnings for other nodes.
+    pub(super) fn shared(&self) -> impl Iterator<Item = (WarningCause, String)> {
+        self.present.iter().map(|(cause, text)| match cause {
+            CapacityCause::WaitingReplica => (WarningCause::WaitingReplica, text.clone()),
+            _ => (WarningCause::Capacity, text.clone()),
+        })
     }
 
     /// Called in each tick, because a node may lack room only until the next one.

@@ -7,7 +7,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::health::ReplicaHealth;
+use quorate_protocol::health::{ClosedClient, ReplicaHealth};
 use quorate_protocol::id::{Index, NodeId, ShardId, Term};
 use quorate_protocol::members::Member;
 use quorate_protocol::placement::Zone;
@@ -18,6 +18,7 @@ use super::catch_up::CatchUp;
 use super::health::{HealthWatch, StopRisk};
 use super::local_shards::LocalShards;
 use super::members::Members;
+use super::node_warnings::NodeWarnings;
 use super::peer_reports::PeerReports;
 use super::round_trips::RoundTrips;
 use crate::consensus::Role;
@@ -85,6 +86,7 @@ pub(super) struct NodeStatus<'a> {
     pub(super) capacity_warnings: &'a CapacityWarnings,
     pub(super) usage: &'a NodeUsage,
     pub(super) lists_topics: bool,
+    pub(super) closed_clients: Option<&'a NodeWarnings>,
 }
 
 pub(super) fn status(
@@ -158,12 +160,19 @@ pub(super) fn status(
         ("memory_free_bytes", memory_free_bytes.map_or(Reply::Nil, Reply::int)),
         ("disk_spare_bytes", node.disk_spare_bytes.map_or(Reply::Nil, Reply::int)),
     ]);
-    if node.lists_topics
-        && let Reply::Map(fields) = &mut reply
-    {
-        fields.push((Reply::text("topics"), largest_topics(shards)));
+    if let Reply::Map(fields) = &mut reply {
+        fields.extend(node.lists_topics.then(|| (Reply::text("topics"), largest_topics(shards))));
+        fields.extend(node.closed_clients.map(|all| (Reply::text("closed_clients"), closed_clients(all))));
     }
     reply
+}
+
+fn closed_clients(warnings: &NodeWarnings) -> Reply {
+    let describe = |(node, client): (NodeId, &ClosedClient)| {
+        let (address, name) = (Reply::text(client.address.as_str()), Reply::Bulk(client.name.clone()));
+        map([("node", Reply::int(node.0)), ("address", address), ("name", name)])
+    };
+    Reply::Array(warnings.closed_clients().map(describe).collect())
 }
 
 fn catch_up(progress: CatchUp) -> Reply {
@@ -240,6 +249,21 @@ pub(super) fn members(
         ])
     };
     Reply::Array(members.list().members.iter().map(describe).collect())
+}
+
+/// Adds the field `warnings` to each row of MEMBERS.
+pub(super) fn with_warnings(mut list: Reply, members: &Members, warnings: &NodeWarnings) -> Reply {
+    let Reply::Array(rows) = &mut list else { return list };
+    for (row, member) in rows.iter_mut().zip(&members.list().members) {
+        let own = warnings.of(member.node).iter();
+        let own = own.map(|(cause, text)| {
+            map([("cause", Reply::text(cause.name())), ("text", Reply::text(text.as_str()))])
+        });
+        if let Reply::Map(fields) = row {
+            fields.push((Reply::text("warnings"), Reply::Array(own.collect())));
+        }
+    }
+    list
 }
 
 pub(super) fn leader(members: &Members, router: &Router) -> Reply {

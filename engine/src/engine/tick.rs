@@ -1,6 +1,8 @@
 //! The regular work of a tick: timers, reports to other nodes, and the placement of replicas.
 
+use alloc::collections::BTreeSet;
 use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::health::{Impairment, WarningCause};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::members::MemberStanding;
 
@@ -110,11 +112,25 @@ impl Engine {
         self.capacity_warnings.watch_histories(now, self.resources.history_risks(&self.shards));
         if is_report_due {
             self.capacity_warnings.update(now, &self.resources, &self.shards, self.meta.shards, fx);
+            self.share_warnings(now, fx);
             self.resources.disk_mut().renew_credit(&self.shards, oldest_write.is_some());
         }
         if (is_report_due || self.resources.has_news()) && level.has(LevelChange::ResourcesReported) {
             self.resources.send_report(level, &self.shards, self.members.list(), fx);
         }
+    }
+
+    fn share_warnings(&mut self, now: u64, fx: &mut Effects) {
+        let led = self.led_shards.iter().filter_map(|(id, _)| self.shards.get(id));
+        let refusals = BTreeSet::from_iter(led.filter_map(|shard| shard.describe_shortage()));
+        let refusals = refusals.into_iter().map(|why| (WarningCause::RefusedWrites, why));
+        let has_slow_disk = self.health.disk_speed.is_slow();
+        let slow_disk =
+            has_slow_disk.then(|| (WarningCause::SlowDisk, Impairment::SlowDisk.predicate().into()));
+        let warnings = self.capacity_warnings.shared().chain(refusals).chain(slow_disk).collect();
+        let may_send = self.levels.known().has(LevelChange::WarningsShared);
+        let peers = self.router.linked_nodes().filter(|_| may_send);
+        self.node_warnings.update(now, self.meta.node, warnings, peers, fx);
     }
 
     fn check_health(&mut self, now: u64, fx: &mut Effects) {

@@ -587,6 +587,7 @@ impl State {
             Op::Pause(op) => self.queues.set_paused(ctx, requester, &op, true, out),
             Op::Resume(op) => self.queues.set_paused(ctx, requester, &op, false, out),
             Op::Sub(op) => self.queues.sub(ctx, requester, op, out),
+            Op::Serve(op) => self.queues.serve(ctx, requester, &op, out),
             Op::Unsub(op) => self.queues.unsub(ctx, requester, &op, out),
             Op::Extend(op) => self.queues.extend(ctx, requester, &op, out),
             Op::GroupAdd(_)
@@ -717,6 +718,7 @@ impl State {
             Op::LocksPage(page) => self.locks.holders_page(cx, page),
             Op::LockWaitsPage(page) => self.locks.waits_page(cx, page),
             Op::TopicsPage(page) => self.queues.view().topics_page(page),
+            Op::WorkersPage(page) => self.queues.view().workers_page(cx, page),
             Op::TopicStatsPage(page) => self.queues.view().stats_page(cx, page),
             Op::CheckFence(fence) => Reply::Int(i64::from(self.locks.is_held(time, fence))),
             Op::QInfo(topic) => self.queues.view().info(cx, topic),

@@ -136,6 +136,7 @@ table_ids! {
     Crashes = 647 since CrashesLimited,
     WorkerReservations = 648 since CrashesLimited,
     DeadLetterPasses = 649 since DeadLettersExpire,
+    Workers = 650 since WorkersListed,
 
     Scripts = 701,
 }

@@ -11,6 +11,9 @@ use super::table::{Family, Flags, Spec, TABLE};
 use crate::acl::{ALL_COMMANDS, CONNECTION, CommandRule, TRANSACTION, UserRule};
 use crate::reply::{Code, Failure};
 
+/// A rule that names the second command also covers the first. Programs send the first by
+/// themselves, also for users whose rules are older than it.
+const COVERED_BY: [(&str, &str); 2] = [("QSERVE", "FETCH"), ("QWORKERS", "QLEASES")];
 /// The categories that have commands, without `@`.
 pub const CATEGORIES: &[&str] = &[
     "all",
@@ -192,7 +195,11 @@ impl Verb {
             Some((command, subcommand)) => {
                 self.is_named_by(command) && self.is_subcommand(subcommand.as_bytes())
             }
-            None => name.eq_ignore_ascii_case(self.spec.name),
+            None => {
+                let elder =
+                    COVERED_BY.iter().find(|(own, _)| *own == self.spec.name).map(|(_, elder)| *elder);
+                elder.into_iter().chain([self.spec.name]).any(|own| name.eq_ignore_ascii_case(own))
+            }
         }
     }
 

@@ -15,7 +15,8 @@ pub(super) fn status(words: &mut Words<'_>) -> Parsed {
     }
     match subcommand(words)?.as_str() {
         "TOPICS" => Ok(Command::Node(NodeCommand::StatusWithTopics)),
-        _ => Err(words.syntax("STATUS takes only TOPICS")),
+        "CLIENTS" => Ok(Command::Node(NodeCommand::StatusWithClients)),
+        _ => Err(words.syntax("STATUS takes only TOPICS or CLIENTS")),
     }
 }
 

@@ -19,6 +19,8 @@ pub enum NodeCommand {
     Status,
     /// STATUS TOPICS: also lists the largest topics of this node.
     StatusWithTopics,
+    /// STATUS CLIENTS: also names the last clients that the nodes have closed for their memory.
+    StatusWithClients,
     /// MEMBERS: lists the nodes of the cluster.
     Members,
     /// LEADER: shows the leader of shard 0.

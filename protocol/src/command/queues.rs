@@ -13,8 +13,8 @@ use crate::limits::{
     PRIORITY_MAX, REASON_BYTES_MAX, TOPIC_MESSAGES_MAX, TOPICS_COUNT, TOPICS_COUNT_MAX, WORKER_NAME_MAX,
 };
 use crate::op::{
-    Ack, DEAD_LETTERS, Extend, Fence, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Op, Pub, QSet,
-    Start, Sub, cut_text,
+    Ack, DEAD_LETTERS, Extend, Fence, Fetch, Group, GroupAdd, ListCursor, ListLeases, ListPage, ListTopics,
+    Nack, Op, Pub, QSet, Serve, Start, Sub, cut_text,
 };
 use crate::reply::{Code, Failure};
 use crate::wire::Added;
@@ -198,6 +198,22 @@ pub(super) fn subscribe(words: &mut Words<'_>) -> Parsed {
         }
     }
     op(Op::Sub(sub))
+}
+
+pub(super) fn serve(words: &mut Words<'_>) -> Parsed {
+    let (topic, worker) = (words.topic()?, words.next()?);
+    check_name(&worker, "worker", WORKER_NAME_MAX)?;
+    let slots = u32::try_from(words.number("slots", 0, u32::MAX.into())?).unwrap_or(u32::MAX);
+    op(Op::Serve(Serve { topic, group: only_group(words)?, worker, slots }.into()))
+}
+
+pub(super) fn workers(words: &mut Words<'_>) -> Parsed {
+    op(Op::WorkersPage(match list_options(words, TOPICS_COUNT, TOPICS_COUNT_MAX)? {
+        ListOptions::EachShard(pattern, count) => {
+            ListPage { cursor: ListCursor::default(), pattern, count }.into()
+        }
+        ListOptions::Page(page) => page,
+    }))
 }
 
 pub(super) fn unsubscribe(words: &mut Words<'_>) -> Parsed {

@@ -449,7 +449,8 @@ pub static TABLE: &[Spec] = &[
         "a map per node: node, client and peer (addresses), standing (active, draining, leaving, closing), leads and holds \
         (shard counts), reported_level (nil if unknown), contact (ok, or none if this node does not hear from it), stop (as \
         in STATUS), fault (nil, unreachable or cloned), impairment (nil, or why its replicas are unreliable, such as `has a \
-        slow disk`), zone (or nil)", "O(nodes × shards)"),
+        slow disk`), zone (or nil), warnings (cause and text of each; those of other nodes from feature \
+        level 8 on)", "O(nodes × shards)"),
     row!(123 "MEMORY" -2 READ, (2, 2, 1), Keys, Read, keys::memory, "MEMORY USAGE key [SAMPLES n]",
         "Returns a key's memory usage.", "bytes, or nil for a missing key", "O(log n)"),
     row!(58 "MGET" -2 READ, ALL, Keys, Read, keys::m_get, "MGET key [key ...]",
@@ -574,6 +575,11 @@ pub static TABLE: &[Spec] = &[
         "Makes delayed jobs ready, and returns dead letters to the groups where they failed (feature level 3). CHILDREN \
         (level 5) also retries failed children, recursively.",
         "the number of jobs made ready, including retried children", "O(groups * log n) per job"),
+    row!(171 "QSERVE" -4 WRITE, ONE, Queues, Idempotent, queues::serve, "QSERVE topic worker slots [GROUP g]",
+        "Declares this connection a worker of a topic (feature level 8), so that it is a consumer also while it is too busy to \
+        FETCH. It delivers nothing. The topics of one worker on one connection share its slots. It ends with the connection, or \
+        with 0 slots. A rule for FETCH also covers it.",
+        "OK; -NOGROUP for an unknown group", "O(log n)"),
     row!(22 "QSET" -2 WRITE, ONE, Queues, SoleWriter, queues::queue_set,
         "QSET topic [LEASE ms] [MAXDELIVER n] [BACKOFF ms ...] [DLQ topic] [DEDUP ms] [MAXLEN n] [KEYLIMIT n] \
         [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [ONEXPIRY DROP|DEAD] [HISTORY n ms | HISTORY OFF] [ATLEAST] \
@@ -597,8 +603,8 @@ pub static TABLE: &[Spec] = &[
         new message to a closed inbox", "O(log n)"),
     row!(132 "QSTATS" -1 READ, NONE, Queues, Read, queues::queue_stats, "QSTATS [CURSOR cursor] [MATCH pattern] [COUNT n]",
         "Shows statistics for the topics with the most messages (feature level 2).",
-        "an array of maps: topic, messages, age, published, acknowledged, redelivered, dead_letters, dead, is_dlq, groups; at \
-        most COUNT per shard (default 100). With CURSOR: `[cursor, [map, ...]]`, a page of all topics by name",
+        "an array of maps: topic, messages, age, published, acknowledged, redelivered, dead_letters, dead, is_dlq, groups, \
+        failures, crashes; at most COUNT per shard (default 100). With CURSOR: `[cursor, [map, ...]]`, a page of all topics by name",
         "O(COUNT); with MATCH up to O(topics)"),
     row!(162 "QSTEP" 5 WRITE, ONE, Queues, Attempt, steps::step, "QSTEP topic id@attempt name value",
         "Stores a job's step (feature level 4). Other commands in its transaction take effect exactly once.",
@@ -621,6 +627,12 @@ pub static TABLE: &[Spec] = &[
         oldest unread message, and stores it under this name. With CLOSE (level 7), a receive that would time out takes any \
         unread message, or else closes the inbox. It waits only with TIMEOUT.",
         "an array of QSTEPS maps; nil if the job now waits; 0 if the delivery is stale", "O(log n) per name"),
+    row!(172 "QWORKERS" -1 READ, NONE, Queues, Read, queues::workers, "QWORKERS [CURSOR cursor] [MATCH pattern] [COUNT n]",
+        "Lists the connections that serve, subscribe to, wait for or hold jobs of the matching topics (feature level 8). A worker \
+        appears once for each shard that has such a topic. Jobs of FETCH DETACHED belong to no connection. A rule for \
+        QLEASES also covers it.",
+        "`[cursor, [map, ...]]`, a page of maps: worker (or nil), node, client, slots (nil without QSERVE), leased, age (of \
+        the oldest lease), topics, jobs (topic, id and age of the 256 oldest leases)", "O(topics + leases) per worker"),
     row!(130 "READY" 1 FAST, NONE, Cluster, Read, connection::ready, "READY",
         "Checks this node's readiness, like `/readyz`. Needs no login.", "OK, or -LOADING with the reason", "O(1)"),
     row!(29 "REDRIVE" 2 WRITE, ONE, Queues, SoleWriter, queues::redrive, "REDRIVE dlq",
@@ -694,8 +706,10 @@ pub static TABLE: &[Spec] = &[
     row!(110 "SSUBSCRIBE" -2 Flags::PUBSUB, NONE, LiveMessages, Idempotent, live_messages::subscribe_sharded, "SSUBSCRIBE channel [channel ...]",
         "Subscribes to channels of SPUBLISH. Messages arrive as `smessage channel message`.",
         "per channel: ssubscribe, channel, number of these subscriptions", "O(log n) per channel"),
-    row!(64 "STATUS" -1 FAST, NONE, Cluster, Read, cluster::status, "STATUS [TOPICS]",
-        "Shows the state of this node and its replicas. TOPICS adds its largest topics, and needs read access to all names.",
+    row!(64 "STATUS" -1 FAST, NONE, Cluster, Read, cluster::status, "STATUS [TOPICS | CLIENTS]",
+        "Shows the state of this node and its replicas. TOPICS adds its largest topics, and needs read access to all names. \
+        CLIENTS adds closed_clients: node, address and name of the last clients that each node has closed for their memory. It \
+        needs access to all names and channels.",
         "a map: node, cluster, boot, role, level (the cluster's feature level), reported_level (this node's; nil until the \
         cluster has stored it), session, stop (ok, or no and the reason), lost (shards whose local replica must be \
         replaced), disk and memory (ok or full), election_timeout_ms, links (node and round_trip_us per responding node), \

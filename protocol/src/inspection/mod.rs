@@ -1,4 +1,4 @@
-//! Answers the questions of operators about jobs, for the status page and the command line alike.
+//! Answers the questions of operators, for the status page and the command line alike.
 //!
 //! Each answer comes from ordinary reads, which a `Reader` sends with the rights of its user.
 //!
@@ -8,17 +8,22 @@ mod dead_letters;
 mod entries;
 mod events;
 mod job_output;
+mod lists;
+pub mod problems;
 mod reader;
 mod reasons;
 mod retry_plan;
 mod search;
 mod topic_list;
+mod workers;
 
 pub use dead_letters::{DeadLetterCounts, count_by_tenant};
 pub use entries::{entry_name, entry_time_ms};
 pub use events::{HistorySetting, JobEvents, events_of_job, turn_on_history};
 pub use job_output::{JobOutput, JobValue, result_in_event};
+pub use lists::{List, ListReader, Scope, Topics};
 pub use reader::Reader;
 pub use reasons::{ReasonCounts, first_line, has_reason, literal_part};
 pub use retry_plan::{ChildAfterRetry, FailedChild, RESULT_TOO_LARGE, RetryPlan, plan_retry};
 pub use search::{Found, Hit, STATES, Search, SearchCursor};
+pub use workers::{LeasedJob, LockUser, Worker, Workers, awaited_lock};

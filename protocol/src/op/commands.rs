@@ -19,7 +19,8 @@ use super::list_page::ListPage;
 use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
 use super::members::MemberOp;
 use super::queues::{
-    Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Start, Sub,
+    Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Serve,
+    Start, Sub,
 };
 use super::scripts::{Reserve, SaveScript};
 use super::steps::{AwaitEntries, Awaited, ListEntries, ListNewEntries, Reopen, SetEntry, Spawn};
@@ -317,6 +318,9 @@ commands! {
         /// QSTATS with CURSOR.
         TopicStatsPage(op: Box<ListPage>) = 88, "QSTATS", LevelChange::ListCursors.level(), Takes::Nothing =>
             page(Names::TopicsFrom(op.cursor.shard), op);
+        /// Lists the workers.
+        WorkersPage(op: Box<ListPage>) = 126, "QWORKERS", LevelChange::WorkersListed.level(), Takes::Nothing =>
+            page(Names::TopicsFrom(op.cursor.shard), op);
         /// Describes a topic.
         QInfo(topic: Bytes) = 23, "QINFO", FIRST, Takes::Nothing => read(Topic(topic));
         /// Lists topics.
@@ -431,6 +435,9 @@ commands! {
         /// Subscribes to a topic.
         Sub(op: Sub) = 20, "SUB", consumer_level(op.full.is_some(), op.worker.is_some()), Takes::Nothing =>
             write(Topic(&op.topic), Little, InOrder).acquires();
+        /// Declares a worker.
+        Serve(op: Box<Serve>) = 127, "QSERVE", LevelChange::WorkersListed.level(), Takes::Nothing =>
+            write(Topic(&op.topic), if op.slots == 0 { Frees } else { Little }, InOrder).acquires();
         /// Ends a subscription.
         Unsub(op: Group) = 21, "UNSUB", FIRST, Takes::Nothing =>
             write(Topic(&op.topic), Frees, InOrder).needs_session(true);

@@ -312,6 +312,21 @@ wire_struct! {
     }
 }
 
+wire_struct! {
+    /// `QSERVE topic worker slots [GROUP g]`: declares the connection a worker of a group.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct Serve {
+        /// The topic.
+        pub topic: Bytes,
+        /// The consumer group; `None` for the default group.
+        pub group: Option<Bytes>,
+        /// The name of the worker.
+        pub worker: Bytes,
+        /// How many jobs the worker runs at a time. With 0, it ends its work for this group.
+        pub slots: u32,
+    }
+}
+
 impl Sub {
     /// A SUB with this PREFETCH, and without other options.
     #[must_use]

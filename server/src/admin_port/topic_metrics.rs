@@ -35,7 +35,7 @@ pub(super) async fn respond(query: &Query<'_>, pattern: &[u8], shared: &Shared) 
     ok(metrics::CONTENT_TYPE, metrics::encode(families))
 }
 
-fn of_topics(topics: &[Reply]) -> [Family; 6] {
+fn of_topics(topics: &[Reply]) -> [Family; 8] {
     [
         ("messages", Family::gauge("topic_messages", "Messages that some group has not settled")),
         ("is_dlq", Family::gauge("topic_is_dlq", "1 if the topic holds dead letters")),
@@ -43,6 +43,8 @@ fn of_topics(topics: &[Reply]) -> [Family; 6] {
         ("acknowledged", Family::counter("topic_acknowledged", "Acknowledgements of all groups")),
         ("redelivered", Family::counter("topic_redelivered", "Deliveries after the first one of a message")),
         ("dead_letters", Family::counter("topic_dead_letters", "Messages that have become dead letters")),
+        ("failures", Family::counter("topic_failures", "Deliveries that count as a failure of their job")),
+        ("crashes", Family::counter("topic_crashes", "Deliveries whose consumer has vanished")),
     ]
     .map(|(name, family)| {
         family.by(
@@ -86,7 +88,8 @@ fn run_times(topics: &[Reply]) -> Family {
 fn of_groups(topics: &[Reply]) -> [Family; 4] {
     let mut messages = Family::gauge("group_messages", "Messages that the group has not settled, by state");
     let mut age = Family::gauge("group_oldest_ready_seconds", "How long the oldest ready message has waited");
-    let mut consumers = Family::gauge("group_consumers", "Connections that subscribe, wait or hold a lease");
+    let mut consumers =
+        Family::gauge("group_consumers", "Connections that serve, subscribe, wait or hold a lease");
     let mut acknowledged = Family::counter("group_acknowledged", "Acknowledged messages");
     let groups = topics
         .iter()

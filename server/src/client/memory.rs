@@ -13,7 +13,11 @@
 //!   connection of this client closes without a message.
 //! - The log names each client that is closed for memory.
 
+use bytes::Bytes;
+use quorate_engine::effect::Input;
+use quorate_protocol::health::ClosedClient;
 use quorate_protocol::limits::CLIENT_ALLOWANCE;
+use quorate_protocol::limits::WORKER_NAME_MAX;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::blocks::BLOCK_BYTES;
@@ -233,6 +237,9 @@ impl ConnectionMemory {
 /// Tells the operator which client is closed for the memory that it holds.
 pub(super) fn log_closing(node: &NodeHandle, usage: Usage, why: &str) {
     let (address, name) = node.client.address_and_name();
+    let short_name = Bytes::copy_from_slice(&name[..name.len().min(WORKER_NAME_MAX)]);
+    let client = ClosedClient { address: address.to_string(), name: short_name };
+    node.shared.engine_queue.post(Input::SlowClientClosed(client.into()), 256);
     let (conn, name, bytes) = (node.conn, name.escape_ascii(), usage.total_bytes());
     crate::os::log_limit::warn(
         "clients closed for memory",

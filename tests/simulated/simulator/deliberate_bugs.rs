@@ -265,6 +265,7 @@ impl Plan {
             | Bug::IsolatedJoinsOthers
             | Bug::BusyWorkerNeverReserved
             | Bug::OnlyBlamedCrashesCount
+            | Bug::ClosedWorkerStays
             | Bug::DeadChildExpires
             | Bug::KeptDeadLetterForgotten
             | Bug::DeadTtlCountsFromPub

@@ -7,9 +7,9 @@ use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
     cold_messages, crashing_jobs, dated_events, ended_names, endless_workflow, failed_waits, frozen_leader,
-    full_catch_up, full_follower, full_job, handovers, inbox, job_keys, mixed_files, old_dead_letters,
-    paced_snapshots, reopened_receive, returning_node, sentinels, slewed_clocks, slow_disks, small_learner,
-    small_replica, spread, steady_locks, unreached_nodes,
+    full_catch_up, full_follower, full_job, handovers, inbox, job_keys, listed_workers, mixed_files,
+    old_dead_letters, paced_snapshots, reopened_receive, returning_node, sentinels, slewed_clocks,
+    slow_disks, small_learner, small_replica, spread, steady_locks, unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -206,6 +206,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::EarlierJobsNotSuspected | Bug::IsolatedJoinsOthers => Property(crashing_jobs::HEALTHY),
         Bug::BusyWorkerNeverReserved | Bug::OnlyBlamedCrashesCount => Property(crashing_jobs::GUILTY),
         Bug::DeadChildExpires | Bug::KeptDeadLetterForgotten => Property(old_dead_letters::PROPERTY),
+        Bug::ClosedWorkerStays => Property(listed_workers::PROPERTY),
         Bug::DeadTtlCountsFromPub => Property(deletions::PROPERTY),
         Bug::DirectReadOutlastsLease => Property(frozen_leader::PROPERTY),
         Bug::FoundedBySpread | Bug::SpreadNotRenewed | Bug::UnfinishedSpreadStored => {

@@ -150,8 +150,10 @@ pub(crate) fn heading(names: &[&str]) -> Vec<String> {
 pub(crate) fn drop_empty_columns(table: &mut [Vec<String>], optional: &[&str]) {
     for name in optional {
         let at = table.first().and_then(|names| names.iter().position(|it| it == name));
-        if let Some(at) = at.filter(|at| table[1..].iter().all(|row| row[*at] == "-")) {
-            for row in &mut *table {
+        if let Some(at) =
+            at.filter(|at| table[1..].iter().all(|row| row.get(*at).is_none_or(|cell| cell == "-")))
+        {
+            for row in table.iter_mut().filter(|row| at < row.len()) {
                 row.remove(at);
             }
         }

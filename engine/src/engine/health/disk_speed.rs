@@ -51,7 +51,7 @@ impl DiskSpeed {
         self.writes_us.into_iter().min().filter(|least_us| *least_us > SLOW_WRITE_US).unwrap_or(0)
     }
 
-    pub(super) fn is_slow(&self) -> bool {
+    pub(in crate::engine) fn is_slow(&self) -> bool {
         self.slow_write_us() > 0
     }
 

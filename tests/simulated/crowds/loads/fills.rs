@@ -59,6 +59,7 @@ pub(super) const SLEEPING_JOBS: Fill = items(
 pub(super) const WAITERS: Fill = items("CONNECT; FETCH t? BLOCK ~");
 pub(super) const SUBSCRIBERS: Fill =
     items("CONNECT; SUB # PREFETCH 2 LEASE 9000000; PUB # m; PUB # m; ACK # $");
+pub(super) const WORKERS: Fill = items("CONNECT; QSERVE # host:1 8");
 pub(super) const SILENT_SUBSCRIBERS: Fill = items("CONNECT; SUB # PREFETCH 1 LEASE 10; PUB # m");
 
 /// How a table can become large.
@@ -104,6 +105,7 @@ pub(super) fn growth(table: TableId) -> Growth {
         T::EndedJobsWithKeys => Like(T::JobsWithKeys),
         T::Waiters => By(&[WAITERS]),
         T::Subscriptions | T::Answers => By(&[SUBSCRIBERS]),
+        T::Workers => By(&[WORKERS]),
         T::Unanswered => By(&[SILENT_SUBSCRIBERS]),
         // At most some rows for each node or user.
         T::Users | T::ConfirmedUsers | T::UserChanges | T::Members | T::RetiredDirectories | T::Nodes => {

@@ -24,6 +24,7 @@ pub(crate) mod handovers;
 pub(crate) mod inbox;
 pub(crate) mod job_keys;
 mod late_founder;
+pub(crate) mod listed_workers;
 pub(crate) mod mixed_files;
 pub(crate) mod old_dead_letters;
 pub(crate) mod paced_snapshots;
@@ -52,7 +53,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 52] = [
+const PROPERTIES: [(&str, Scenario); 53] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -104,6 +105,7 @@ const PROPERTIES: [(&str, Scenario); 52] = [
     (crashing_jobs::HEALTHY, crashing_jobs::spare_healthy),
     (crashing_jobs::GUILTY, crashing_jobs::end_guilty),
     (old_dead_letters::PROPERTY, old_dead_letters::run),
+    (listed_workers::PROPERTY, listed_workers::run),
     (small_learner::TOO_SMALL, small_learner::lose_voter),
 ];
 

@@ -105,6 +105,7 @@ impl Queues {
         self.count_run_time(ctx, key);
         let reason = op.reason.0.map(|text| Reason { text, time: ctx.time });
         let returned = if op.dead {
+            self.count(ctx, &op.topic, Counted::Failed { is_failure: true, is_crash: false });
             self.dead_letter(ctx, key, self.deliveries.failures(key) + 1, reason.as_ref());
             Returned::Dead
         } else {

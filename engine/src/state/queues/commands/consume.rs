@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{NodeId, SessionId};
 use quorate_protocol::limits::{CONSUMERS_MAX, FETCH_BYTES_MAX};
-use quorate_protocol::op::{Fetch, Group as GroupName, Sub};
+use quorate_protocol::op::{Fetch, Group as GroupName, Serve, Sub};
 use quorate_protocol::peer::CancelledRequest;
 use quorate_protocol::reply::{Code, Reply};
 
@@ -14,7 +14,7 @@ use super::Queues;
 use super::failures::Cause;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
-use crate::state::queues::parts::consumers::{FetchWaiter, Subscription};
+use crate::state::queues::parts::consumers::{FetchWaiter, Subscription, Worker};
 use crate::state::queues::types::{DeliveryKey, GroupNumber, Label, Receiver};
 use crate::state::queues::views::checks::plan::FetchBudget;
 
@@ -134,6 +134,32 @@ impl Queues {
         push_reply(out, *requester, Reply::Int(i64::from(existed)));
     }
 
+    /// Applies QSERVE: the connection becomes a worker of a group, or with no slots ends that.
+    pub fn serve(&mut self, ctx: &Ctx, requester: &Requester, op: &Serve, out: &mut Outcomes) {
+        let result = self.topics.find_group(&op.topic, op.group.as_ref()).and_then(|group| {
+            let workers = self.consumers.workers();
+            let known = group.and_then(|group| Some((group, workers.get((requester.conn, group))?)));
+            if op.slots == 0 {
+                // Another worker on this connection may have replaced the row.
+                if let Some((group, _)) = known.filter(|(_, worker)| *worker.name == *op.worker) {
+                    self.consumers.workers_mut().remove((requester.conn, group));
+                    self.dispatch.wake(group);
+                }
+                return Ok(());
+            }
+            let group = match group {
+                Some(group) if known.is_some() || workers.count(group) < CONSUMERS_MAX => group,
+                Some(_) => return Err(too_many_consumers()),
+                None => self.open_for_consumer(ctx, &op.topic, None)?,
+            };
+            let worker = Worker { name: Label::new(&op.worker), slots: op.slots };
+            self.consumers.workers_mut().insert((requester.conn, group), worker);
+            Ok(())
+        });
+        self.deliver(ctx, out);
+        push_reply(out, *requester, result.err().unwrap_or(Reply::OK));
+    }
+
     /// Returns the group for a new consumer. Creates the topic if it does not exist.
     ///
     /// At a limit, the error code is ERR, because BUSY tells the client that its command was not
@@ -150,9 +176,7 @@ impl Queues {
             self.view().check_topic_limit(ctx, topic).map_err(|full| Reply::error(Code::Err, full))?;
         }
         if group.is_some_and(|group| self.consumers.count(group) >= CONSUMERS_MAX) {
-            let text =
-                format!("the group has {CONSUMERS_MAX} consumers, which is the limit; end some of them");
-            return Err(Reply::error(Code::Err, text));
+            return Err(too_many_consumers());
         }
         Ok(group.unwrap_or_else(|| {
             let topic = self.open_topic(topic);
@@ -207,6 +231,11 @@ impl Queues {
             self.topics.interrupt(group);
         }
     }
+}
+
+fn too_many_consumers() -> Reply {
+    let text = format!("the group has {CONSUMERS_MAX} consumers, which is the limit; end some of them");
+    Reply::error(Code::Err, text)
 }
 
 fn waiter(ctx: &Ctx, requester: &Requester, op: &Fetch, group: GroupNumber) -> FetchWaiter {

@@ -99,6 +99,7 @@ impl Queues {
     /// Ends the waiting FETCHes and the subscriptions of a deleted group, and notifies their
     /// clients.
     fn end_consumers(&mut self, group: GroupNumber, out: &mut Outcomes) {
+        self.consumers.workers_mut().leave_group(group, None);
         while let Some(position) = self.consumers.waiters().first_of_group(group) {
             let requester = self.consumers.remove_waiter(position).requester;
             push_reply(out, requester, Reply::error(Code::NoGroup, "the consumer group was deleted"));

@@ -9,13 +9,13 @@
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
-use core::ops::RangeInclusive;
 use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
 
 use super::Queues;
 use super::dead_letters::MOVED_BYTES_PER_UNIT;
 use super::failures::Cause;
+use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, EndedBy, Outcomes};
 use crate::state::queues::parts::disconnects::Disconnecting;
 use crate::state::queues::types::{DeliveryKey, GroupNumber};
@@ -107,7 +107,8 @@ impl Queues {
         out: &mut Outcomes,
     ) -> bool {
         loop {
-            if let Some(conn) = self.first_holder(ConnId { conn_number: progress.next, ..last }..=last) {
+            if let Some(conn) = self.view().first_holder(ConnId { conn_number: progress.next, ..last }..=last)
+            {
                 progress.next = conn.conn_number;
                 if !budget.take(1) || !self.remove_consumers(conn, budget, out) {
                     return false;
@@ -133,11 +134,6 @@ impl Queues {
         }
     }
 
-    /// The first connection with a subscription, a waiting FETCH or a lease.
-    fn first_holder(&self, conns: RangeInclusive<ConnId>) -> Option<ConnId> {
-        self.consumers.first_conn(conns.clone()).into_iter().chain(self.deliveries.first_conn(conns)).min()
-    }
-
     /// Returns false if `budget` does not suffice.
     fn remove_consumers(&mut self, conn: ConnId, budget: &mut WorkBudget, out: &mut Outcomes) -> bool {
         if let Some(awaited) = self.deliveries.reservations().of_conn(conn) {
@@ -157,6 +153,16 @@ impl Queues {
                 return false;
             }
             self.end_waiting_fetch(position, out);
+        }
+        while let Some((_, group)) = self.consumers.workers().first_of_conn(conn) {
+            if !budget.take(RELEASE_COST) {
+                return false;
+            }
+            if self.bug.is(Bug::ClosedWorkerStays) {
+                break;
+            }
+            self.consumers.workers_mut().remove((conn, group));
+            self.dispatch.wake(group);
         }
         true
     }

@@ -14,6 +14,7 @@ use crate::shard_time::is_over;
 use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::queues::parts::deliveries::{Blame, Case, Evidence, Suspicion};
+use crate::state::queues::parts::statistics::Counted;
 use crate::state::queues::types::{DeliveryKey, MessageLease, MessageState, Reason, Receiver};
 use crate::state::queues::views::replies::jobs::Returned;
 
@@ -148,6 +149,30 @@ impl Queues {
             Cause::Kept(_) => self.bug.is(Bug::KeepCountsAsFailure),
             Cause::Disconnected { is_failure, .. } => is_failure,
         };
+        let is_crash = matches!(cause.evidence(is_failure), Evidence::ConsumerVanished);
+        if !is_failure && !is_crash {
+            return self.store_return(ctx, key, cause, false, reason);
+        }
+        let topic = self.topics.topic_name_of(key.group).clone();
+        self.count(ctx, &topic, Counted::Failed { is_failure, is_crash });
+        let has_crashed = self.deliveries.get(key).is_some_and(|row| row.suspicion != Suspicion::None);
+        let returned = self.store_return(ctx, key, cause, is_failure, reason);
+        if is_crash && has_crashed {
+            let groups = self.topics.number(&topic).map_or(&[][..], |topic| self.topics.groups_of(topic));
+            let is_suspect = |id| self.deliveries.is_suspect_in(groups, id);
+            self.statistics.note_suspect(&topic, key.id, matches!(returned, Returned::Dead), is_suspect);
+        }
+        returned
+    }
+
+    fn store_return(
+        &mut self,
+        ctx: &Ctx,
+        key: DeliveryKey,
+        cause: Cause,
+        is_failure: bool,
+        reason: Option<Reason>,
+    ) -> Returned {
         let evidence = cause.evidence(is_failure);
         let Blame { failures, suspicion, is_crash } = self.blame(ctx, key, cause, is_failure);
         let is_counted = is_failure || !self.bug.is(Bug::OnlyBlamedCrashesCount);

@@ -9,7 +9,7 @@ use super::Queues;
 use crate::compact_bytes::compact_bytes;
 use crate::state::inventory::Listed;
 use crate::state::ordered_table::take_row;
-use crate::state::queues::parts::consumers::{FetchWaiter, SubscriptionKey};
+use crate::state::queues::parts::consumers::{FetchWaiter, SubscriptionKey, WorkerKey};
 use crate::state::queues::parts::deliveries::{Delivery, SubqueueKey};
 use crate::state::queues::parts::history::{Event, HistoryRow};
 use crate::state::queues::parts::messages::{LoadedMessage, MappedChunk, Message};
@@ -133,6 +133,11 @@ impl Queues {
                 let (group, reservation) = take_row(input)?;
                 self.check_group(group)?;
                 self.deliveries.reservations_mut().insert(group, reservation);
+            }
+            TableId::Workers => {
+                let (key, worker) = take_row::<WorkerKey, _>(input)?;
+                self.check_group(key.1)?;
+                self.consumers.workers_mut().insert(key, worker);
             }
             TableId::DeadLetterPasses => {
                 let (topic, pass) = take_row(input)?;

@@ -55,6 +55,7 @@ impl View<'_> {
     fn unused_default_group(&self, topic: TopicNumber) -> Option<GroupNumber> {
         let &[group] = self.topics.groups_of(topic) else { return None };
         let is_unused = self.consumers.count(group) == 0
+            && self.consumers.workers().count(group) == 0
             && self.throttles.rules(group).is_none()
             && self.history.of_topic(topic).is_none()
             && self.tenants.counts(self.topics.get(topic).tenant_scope()).configured == 0

@@ -1,5 +1,5 @@
 //! The consumers of each group: waiting FETCHes (`waiters.rs`) and subscriptions
-//! (`subscriptions.rs`).
+//! (`subscriptions.rs`). The workers that QSERVE declares (`workers.rs`) get no messages by that.
 //!
 //! The consumer with the fewest unacknowledged messages is served first; among equals, the one that
 //! has waited longest. A waiting FETCH is treated as a consumer without unacknowledged messages,
@@ -15,6 +15,7 @@
 
 mod subscriptions;
 mod waiters;
+mod workers;
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -24,13 +25,15 @@ use quorate_protocol::op::Receipt;
 
 use crate::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::Table;
-use crate::state::queues::types::GroupNumber;
+use crate::state::queues::types::{GroupNumber, Label};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 pub(crate) use subscriptions::{Subscription, SubscriptionKey};
 use subscriptions::{Subscriptions, UnansweredKey};
 pub(crate) use waiters::FetchWaiter;
 use waiters::Waiters;
+use workers::Workers;
+pub(crate) use workers::{Worker, WorkerKey};
 
 /// The search for a consumer passes at most this many that hold a suspect. The others then wait
 /// until one of these has answered.
@@ -50,6 +53,7 @@ tables! {
             unreached: Table<(NodeId, SessionId), ()> = Table::new(TableId::UnreachedSessions),
             waiters: Waiters,
             subscriptions: Subscriptions,
+            workers: Workers,
         }
     }
 }
@@ -61,6 +65,14 @@ impl Consumers {
 
     pub(crate) fn subscriptions(&self) -> &Subscriptions {
         &self.subscriptions
+    }
+
+    pub(crate) fn workers(&self) -> &Workers {
+        &self.workers
+    }
+
+    pub(crate) fn workers_mut(&mut self) -> &mut Workers {
+        &mut self.workers
     }
 
     pub(crate) fn has_subscriptions(&self) -> bool {
@@ -83,11 +95,20 @@ impl Consumers {
         fetched.chain(self.subscriptions.groups_of(conn)).collect()
     }
 
-    /// The first of these connections that has a consumer.
+    /// The group and the option WORKER of each waiting FETCH and subscription of a connection.
+    pub(crate) fn named_requests(&self, conn: ConnId) -> impl Iterator<Item = (GroupNumber, Option<&Label>)> {
+        let waiters = self.waiters.of_conn(conn).map(|position| self.waiters.get(position));
+        let subscribed = self.subscriptions.groups_of(conn);
+        let subscribed = subscribed.map(move |group| (group, self.subscriptions.worker((group, conn))));
+        waiters.map(|waiter| (waiter.group, waiter.worker.as_ref())).chain(subscribed)
+    }
+
+    /// The first of these connections that has a consumer, or is a worker.
     pub(crate) fn first_conn(&self, conns: RangeInclusive<ConnId>) -> Option<ConnId> {
         let subscriber = self.subscriptions.first_of_conns(conns.clone()).map(|(conn, _)| conn);
-        let waiter = self.waiters.first_of_conns(conns).map(|(conn, _)| conn);
-        subscriber.into_iter().chain(waiter).min()
+        let waiter = self.waiters.first_of_conns(conns.clone()).map(|(conn, _)| conn);
+        let worker = self.workers.of_conns(conns).next().map(|((conn, _), _)| conn);
+        [subscriber, waiter, worker].into_iter().flatten().min()
     }
 
     /// One connection of each node session that has a consumer, in their order.
@@ -221,6 +242,7 @@ impl Consumers {
 
     /// Moves all consumers to the group that replaces theirs, for PURGE.
     pub(crate) fn move_all(&mut self, old: GroupNumber, new: GroupNumber) {
+        self.workers.leave_group(old, Some(new));
         while let Some(position) = self.waiters.first_of_group(old) {
             let waiter = self.waiters.remove(position);
             self.add_waiter(position, FetchWaiter { group: new, ..waiter });
@@ -242,6 +264,7 @@ impl Consumers {
     pub(crate) fn remove_all(&mut self) {
         self.waiters = Waiters::default();
         self.subscriptions.remove_all();
+        self.workers = Workers::default();
         self.set_unreached(&[]);
     }
 
@@ -252,6 +275,7 @@ impl Consumers {
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
         self.waiters.discard_index(deferred);
         self.subscriptions.discard_index(deferred);
+        self.workers.discard_index(deferred);
     }
 }
 

@@ -140,6 +140,10 @@ impl Subscriptions {
         self.rows.contains(&key)
     }
 
+    pub(super) fn worker(&self, key: SubscriptionKey) -> Option<&Label> {
+        self.rows.get(&key)?.worker.as_ref()
+    }
+
     pub(crate) fn count(&self, group: GroupNumber) -> usize {
         self.by_group.get(&group).map_or(0, |group| group.credits.len())
     }

@@ -140,6 +140,12 @@ impl Deliveries {
         if has_company && matches!(evidence, Evidence::ConsumerVanished) { DELAY_FOR_OTHERS_MS } else { 0 }
     }
 
+    /// Returns true if a message is a suspect in one of these groups.
+    pub(crate) fn is_suspect_in(&self, groups: &[GroupNumber], id: u64) -> bool {
+        let mut rows = groups.iter().filter_map(|&group| self.get(DeliveryKey { group, id }));
+        rows.any(|row| row.suspicion.is_suspect())
+    }
+
     /// The number of crashes of a message since its last progress.
     pub(crate) fn crashes(&self, key: DeliveryKey) -> u32 {
         self.crashes.get(&key).copied().unwrap_or(0)

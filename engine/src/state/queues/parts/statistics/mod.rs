@@ -2,6 +2,7 @@
 //!
 //! | file | purpose |
 //! |---|---|
+//! | `failures.rs` | how many deliveries of each topic have failed recently |
 //! | `summaries.rs` | how many messages each topic holds, and since when |
 //! | `throughput.rs` | how many messages each topic has passed on |
 //!
@@ -11,6 +12,7 @@
 //! - The summary of a topic is right unless `mark_changed` was called for it or for one of its
 //!   groups since.
 
+mod failures;
 mod summaries;
 mod throughput;
 
@@ -54,6 +56,11 @@ pub(crate) enum Counted<'a> {
     },
     Redelivered,
     DeadLetter,
+    /// A delivery has failed, or its consumer has vanished, or both.
+    Failed {
+        is_failure: bool,
+        is_crash: bool,
+    },
 }
 
 #[derive(Default)]
@@ -92,6 +99,9 @@ impl Statistics {
                 Counted::Published => [&mut all.published, &mut one.published],
                 Counted::Redelivered => [&mut all.redelivered, &mut one.redelivered],
                 Counted::DeadLetter => [&mut all.dead_letters, &mut one.dead_letters],
+                Counted::Failed { is_failure, is_crash } => {
+                    return one.count_failure(now, is_failure, is_crash);
+                }
                 Counted::Returned { started } => return one.count_run(now.saturating_sub(started)),
                 Counted::Acknowledged { group, messages, started } => {
                     for started in started {
@@ -105,6 +115,19 @@ impl Statistics {
                 *counter += 1;
             }
         });
+    }
+
+    /// Called after `Counted::Failed`. See `RecentFailures::note_suspect`.
+    pub(crate) fn note_suspect(
+        &mut self,
+        topic: &Bytes,
+        id: u64,
+        is_dead: bool,
+        is_suspect: impl Fn(u64) -> bool,
+    ) {
+        if let Some(recent) = self.throughput.of_mut(topic).and_then(|one| one.recent.as_mut()) {
+            recent.note_suspect(id, is_dead, is_suspect);
+        }
     }
 
     /// Counts the messages that were in the inbox of a job at its end.

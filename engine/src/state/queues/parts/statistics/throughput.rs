@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::limits::RUN_TIME_BOUNDS_MS;
 
+use super::failures::{RecentFailures, Totals};
 use crate::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::discard;
 
@@ -30,6 +31,10 @@ pub(crate) struct TopicThroughput {
     pub acknowledged: u64,
     pub redelivered: u64,
     pub dead_letters: u64,
+    pub failures: u64,
+    pub crashes: u64,
+    /// `None` until the first failure or crash.
+    pub recent: Option<Box<RecentFailures>>,
     /// The shard time of the last change.
     pub changed_ms: u64,
     /// `None` until the first answer.
@@ -40,6 +45,18 @@ pub(crate) struct TopicThroughput {
 impl TopicThroughput {
     pub(crate) fn acknowledged_by(&self, group: &[u8]) -> u64 {
         self.acknowledged_by_group.iter().find(|(name, _)| name == group).map_or(0, |(_, count)| *count)
+    }
+
+    pub(crate) fn totals(&self) -> Totals {
+        Totals { failures: self.failures, crashes: self.crashes, acknowledged: self.acknowledged }
+    }
+
+    /// Counts a delivery that was a failure, a crash, or both.
+    pub(super) fn count_failure(&mut self, now: u64, is_failure: bool, is_crash: bool) {
+        let totals = self.totals();
+        self.recent.get_or_insert_with(|| RecentFailures::new(now, totals).into()).note(now, totals);
+        self.failures += u64::from(is_failure);
+        self.crashes += u64::from(is_crash);
     }
 
     pub(super) fn count_run(&mut self, run_ms: u64) {
@@ -73,6 +90,10 @@ impl Throughput {
         self.newer.get(topic).or_else(|| self.older.get(topic))
     }
 
+    pub(super) fn of_mut(&mut self, topic: &Bytes) -> Option<&mut TopicThroughput> {
+        self.newer.get_mut(topic).or(self.older.get_mut(topic))
+    }
+
     /// For each generation, the topics in the order of their names, beginning with `first`.
     pub(crate) fn starting_at(&self, first: &Bytes) -> [impl Iterator<Item = &Bytes> + use<'_>; 2] {
         [&self.newer, &self.older].map(|generation| generation.range(first.clone()..).map(|(name, _)| name))
@@ -98,7 +119,7 @@ impl Throughput {
     }
 
     pub(super) fn remove_group(&mut self, topic: &Bytes, group: &[u8]) {
-        if let Some(throughput) = self.newer.get_mut(topic).or(self.older.get_mut(topic)) {
+        if let Some(throughput) = self.of_mut(topic) {
             throughput.acknowledged_by_group.retain(|(name, _)| name != group);
         }
     }

@@ -6,6 +6,7 @@
 //! | `jobs.rs` | QGET, and the option FULL of FETCH, SUB and NACK |
 //! | `job_search.rs` | PEEK with CURSOR |
 //! | `history.rs` | QFIND and QHISTORY |
+//! | `workers.rs` | QWORKERS |
 //! | `steps.rs` | QSTEPS and QWAIT |
 //! | `holds.rs` | what a job or a tenant waits for; QTENANTS |
 //! | `ages.rs`, `statistics.rs` | how long messages have waited; QSTATS and metrics |
@@ -20,3 +21,4 @@ pub(crate) mod jobs;
 mod statistics;
 pub(crate) mod steps;
 mod topics;
+mod workers;

@@ -90,32 +90,75 @@ impl View<'_> {
         ranked.sort_unstable();
         ranked.truncate(op.count as usize);
         let rows = ranked.iter().map(|(_, name, topic)| self.topic_stats(cx, name, *topic));
-        // The run times do not count toward the limit. Otherwise a COUNT that fits at feature level
-        // 4 could be refused after the upgrade.
+        // The later fields do not count toward the limit. Otherwise a COUNT that fits an older
+        // release could be refused after the upgrade.
         match bounded_list(rows, "use a smaller COUNT") {
             Reply::Array(rows) => Reply::Array(
                 rows.into_iter()
                     .zip(&ranked)
-                    .map(|(row, (_, name, _))| self.with_run_times(row, name))
+                    .map(|(row, (_, name, topic))| self.with_later_fields(cx, row, name, *topic))
                     .collect(),
             ),
             refusal => refusal,
         }
     }
 
-    /// Adds the fields `run_times` and `run_time_sum`, if a consumer of the topic has answered.
-    fn with_run_times(&self, mut row: Reply, name: &Bytes) -> Reply {
-        let times = self.statistics.throughput().of(name).and_then(|one| one.run_times.as_deref());
-        if let (Reply::Map(fields), Some(times)) = (&mut row, times) {
+    /// Adds the run times if a consumer of the topic has answered, and the failures.
+    fn with_later_fields(
+        &self,
+        cx: &ReadContext<'_>,
+        mut row: Reply,
+        name: &Bytes,
+        topic: Option<TopicNumber>,
+    ) -> Reply {
+        let Reply::Map(fields) = &mut row else { return row };
+        let none = TopicThroughput::default();
+        let throughput = self.statistics.throughput().of(name).unwrap_or(&none);
+        if let Some(times) = &throughput.run_times {
             fields.push((Reply::text("run_times"), Reply::Array(times.counts.map(Reply::int).into())));
             fields.push((Reply::text("run_time_sum"), Reply::int(times.sum_ms)));
         }
+        fields.push((Reply::text("failures"), Reply::int(throughput.failures)));
+        fields.push((Reply::text("crashes"), Reply::int(throughput.crashes)));
+        fields.extend(
+            self.recent_failures(cx, throughput, topic).map(|recent| (Reply::text("recent"), recent)),
+        );
         row
+    }
+
+    fn recent_failures(
+        &self,
+        cx: &ReadContext<'_>,
+        throughput: &TopicThroughput,
+        topic: Option<TopicNumber>,
+    ) -> Option<Reply> {
+        let recent = throughput.recent.as_deref()?;
+        let (age_ms, counts) = (recent.age_ms(cx.time)?, recent.counts(throughput.totals()));
+        let groups = topic.map_or(&[][..], |topic| self.topics.groups_of(topic));
+        let suspects = recent.suspects().iter();
+        let suspects =
+            suspects.filter(|it| it.is_dead || self.deliveries.is_suspect_in(groups, it.id)).map(|it| {
+                let is_dead = Reply::Int(it.is_dead.into());
+                map([
+                    ("id", Reply::int(it.id)),
+                    ("crashes", Reply::int(it.crashes.into())),
+                    ("is_dead", is_dead),
+                ])
+            });
+        Some(map([
+            ("age", Reply::int(age_ms)),
+            ("failures", Reply::int(counts.failures)),
+            ("crashes", Reply::int(counts.crashes)),
+            ("acknowledged", Reply::int(counts.acknowledged)),
+            ("suspects", Reply::Array(suspects.collect())),
+        ]))
     }
 
     /// Answers QSTATS with CURSOR: describes the existing topics in the order of their names.
     pub(crate) fn stats_page(&self, cx: &ReadContext<'_>, op: &ListPage) -> Reply {
-        self.page_of(op, |name, topic| self.with_run_times(self.topic_stats(cx, name, Some(topic)), name))
+        self.page_of(op, |name, topic| {
+            self.with_later_fields(cx, self.topic_stats(cx, name, Some(topic)), name, Some(topic))
+        })
     }
 
     /// The matching names among which QSTATS chooses. `None` if the comparisons take too long.

@@ -4,6 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::{
     DEDUPE_WINDOW, KEY_LIMIT, MATCH_WORK, MAX_DELIVER, MESSAGE_LEASE, TOPIC_MESSAGES_MAX, VALUES_MAX,
 };
@@ -99,14 +100,20 @@ impl View<'_> {
         .chain(hold.map(|hold| ("held_by", Reply::text(hold))))
     }
 
-    /// The number of connections that subscribe to a group, wait for it, or have its messages.
+    /// The number of connections that serve a group, subscribe, wait for it, or have its messages.
     pub(crate) fn consuming_connections(&self, group: GroupNumber) -> usize {
         let (holders, requests) = (self.deliveries.of(group).holders(), self.consumers.count(group));
-        if requests > COMPARED_CONSUMERS_MAX {
-            return requests.max(holders.distinct());
+        let (workers, declared) =
+            (self.consumers.workers().of_group(group), self.consumers.workers().count(group));
+        if requests.max(declared) > COMPARED_CONSUMERS_MAX {
+            return requests.max(declared).max(holders.distinct());
         }
-        let idle = self.consumers.conns_of(group).filter(|conn| !holders.contains(*conn));
-        holders.distinct() + idle.collect::<BTreeSet<_>>().len()
+        let is_declared = |conn: &ConnId| workers.is_some_and(|workers| workers.contains(conn));
+        let others =
+            self.consumers.conns_of(group).filter(|conn| !is_declared(conn)).collect::<BTreeSet<_>>();
+        let idle =
+            others.iter().chain(workers.into_iter().flatten()).filter(|conn| !holders.contains(**conn));
+        holders.distinct() + idle.count()
     }
 
     /// Answers QLEASES: lists the leased messages of a topic, each with its consumer.

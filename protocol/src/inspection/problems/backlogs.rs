@@ -1,0 +1,178 @@
+//! The problems of jobs that wait: late ones, overdue schedules, and dead letters.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use super::facts::{Facts, LateSchedule};
+use super::problem::{Kind, Problem, SEPARATE_MAX};
+use super::text::{LATE_MS, Place, Text, over, plural, topic_of};
+use crate::inspection::reader::{bytes_in, field, number_in, rows_of};
+use crate::inspection::workers::Worker;
+use crate::op::DEAD_LETTERS;
+use crate::reply::Reply;
+
+/// A topic with a job that has been ready for `LATE_MS`, and that nothing holds back on purpose.
+pub(super) struct LateTopic<'a> {
+    pub(super) place: Place,
+    pub(super) has_consumer: bool,
+    /// Its workers that have declared their slots, if they are all full.
+    pub(super) full_workers: Vec<&'a Worker>,
+}
+
+fn count(row: &Reply, name: &str) -> u64 {
+    number_in(row, name).unwrap_or(0)
+}
+
+fn has_consumer(group: &Reply) -> bool {
+    ["consumers", "subscriptions", "waiting", "unacknowledged"].iter().any(|name| count(group, name) > 0)
+}
+
+fn is_late(group: &Reply) -> bool {
+    let is_held = count(group, "paused") > 0 || !bytes_in(group, "held_by").is_empty();
+    count(group, "ready") > 0 && count(group, "age") >= LATE_MS && !is_held
+}
+
+fn groups(topic: &Reply) -> &[Reply] {
+    rows_of(field(topic, "groups"))
+}
+
+/// The oldest come first.
+pub(super) fn late_topics<'a>(facts: &Facts<'a>) -> Vec<LateTopic<'a>> {
+    let mut late = Vec::new();
+    for row in facts.topics.list.rows.iter().filter(|row| count(row, "is_dlq") == 0) {
+        let Some(group) = groups(row).iter().filter(|group| is_late(group)).min_by_key(|it| has_consumer(it))
+        else {
+            continue;
+        };
+        let topic = Bytes::copy_from_slice(bytes_in(row, "topic"));
+        let workers =
+            facts.workers.all.iter().filter(|worker| worker.slots.is_some() && worker.serves(&topic));
+        let has_consumer = has_consumer(group);
+        let are_full = has_consumer && workers.clone().all(Worker::is_full);
+        let full_workers = workers.filter(|_| are_full).collect();
+        let name = (groups(row).len() > 1).then(|| Bytes::copy_from_slice(bytes_in(group, "group")));
+        let place = Place::Jobs { topic, state: "ready", group: name };
+        late.push((count(group, "age"), LateTopic { place, has_consumer, full_workers }));
+    }
+    late.sort_by_key(|(age_ms, _)| Reverse(*age_ms));
+    late.into_iter().map(|(_, topic)| topic).collect()
+}
+
+pub(super) fn check(facts: &Facts<'_>, late: Vec<LateTopic<'_>>) -> Vec<Problem> {
+    let mut by_filler = BTreeMap::<Bytes, Vec<LateTopic<'_>>>::new();
+    let (mut unserved, mut others) = (Vec::new(), Vec::new());
+    for topic in late {
+        match filler(&topic.full_workers) {
+            Some(filler) => by_filler.entry(filler).or_default().push(topic),
+            None if topic.has_consumer => others.push(topic.place),
+            None => unserved.push(topic.place),
+        }
+    }
+    let mut by_filler = Vec::from_iter(by_filler);
+    by_filler.sort_by_key(|(_, victims)| Reverse(victims.len()));
+    let rest = by_filler.split_off(by_filler.len().min(SEPARATE_MAX));
+    others.extend(rest.into_iter().flat_map(|(_, victims)| victims).map(|victim| victim.place));
+
+    let mut problems =
+        Vec::from_iter(by_filler.iter().map(|(filler, victims)| full_workers(filler, victims)));
+    let advice = match facts.workers.failure {
+        None => "Start a worker, and check that the last deploy still has this handler.",
+        Some(_) => "The workers are stopped, or busy with other tasks.",
+    };
+    problems.extend(of_topics(Kind::NoWorker, "Ready jobs have no worker in ", &unserved, advice));
+    let advice = "Their workers do not keep up. Add workers, or look at the jobs that they have.";
+    problems.extend(of_topics(Kind::LateJobs, "Jobs are late in ", &others, advice));
+    problems.extend(late_schedules(facts.late_schedules));
+    problems.extend(dead_letters(&facts.topics.list.rows));
+    problems
+}
+
+/// The topic of which these workers have the most jobs.
+fn filler(workers: &[&Worker]) -> Option<Bytes> {
+    let mut counts = BTreeMap::<&Bytes, usize>::new();
+    for job in workers.iter().flat_map(|worker| &worker.jobs) {
+        *counts.entry(&job.topic).or_default() += 1;
+    }
+    counts.into_iter().max_by_key(|(_, jobs)| *jobs).map(|(topic, _)| topic.clone())
+}
+
+fn full_workers(filler: &Bytes, victims: &[LateTopic<'_>]) -> Problem {
+    let all = victims.iter().flat_map(|victim| &victim.full_workers);
+    let workers =
+        BTreeMap::from_iter(all.map(|worker| ((&worker.name, worker.node, worker.client), *worker)));
+    let workers = Vec::from_iter(workers.into_values());
+    let jobs = Vec::from_iter(workers.iter().flat_map(|worker| &worker.jobs));
+    let own = Vec::from_iter(jobs.iter().filter(|job| job.topic == filler));
+    let share =
+        if own.len() == jobs.len() { "all" } else { &format!("{} % of", 100 * own.len() / jobs.len()) };
+    let mut text =
+        Text::of("Jobs of ").topic(filler, "leased").words(format!(" fill {share} the slots of the "));
+    text = text.words(if workers.len() == 1 { "worker " } else { "workers " });
+    text =
+        text.list(&workers, "worker", |text, worker| text.worker(worker), |_| Place::Table("workers", None));
+    text = text.words(if workers.len() == 1 { ", which is full." } else { ", which are full." });
+    let oldest = own.iter().filter_map(|job| Some((job.age_ms?, job.id))).max();
+    if let Some((age_ms, id)) = oldest.filter(|(age_ms, _)| *age_ms >= LATE_MS) {
+        text = text.words(" Its ").job(filler, id).words(format!(" has run for {}.", over(age_ms)));
+    }
+    let places = Vec::from_iter(victims.iter().map(|victim| victim.place.clone()));
+    let text = text.words(" Jobs are late in ").topics(&places).words(".");
+    let advice =
+        "Add workers or slots, or give this task workers of its own. If its jobs hang, give it a time limit.";
+    let others = places.iter().map(topic_of).filter(|topic| topic != filler);
+    Problem {
+        topics: [filler.clone()].into_iter().chain(others).collect(),
+        ..Problem::new(Kind::FullWorkers, text, advice)
+    }
+}
+
+pub(super) fn of_topics(kind: Kind, start: &str, places: &[Place], advice: &str) -> Option<Problem> {
+    places.first()?;
+    let text = Text::of(start).topics(places).words(".");
+    Some(Problem { topics: places.iter().map(topic_of).collect(), ..Problem::new(kind, text, advice) })
+}
+
+fn late_schedules(late: &[LateSchedule]) -> Option<Problem> {
+    late.first()?;
+    let table = || Place::Table("schedules", None);
+    let text = Text::of(if late.len() == 1 { "Schedule " } else { "The schedules " });
+    let text =
+        text.list(late, "schedule", |text, schedule| text.name(&schedule.name, Some(table())), |_| table());
+    let text = text.words(if late.len() == 1 { " is late." } else { " are late." });
+    Some(Problem::new(
+        Kind::LateSchedule,
+        text,
+        "A schedule runs only while a worker that declares it does. Start one.",
+    ))
+}
+
+/// A topic stands for its queue `TOPIC.dlq`. Another dead-letter queue stands for itself, because
+/// several topics may share it, and QSTATS gives only its length.
+fn dead_letters(rows: &[Reply]) -> Option<Problem> {
+    let (dlqs, topics): (Vec<&Reply>, Vec<&Reply>) = rows.iter().partition(|row| count(row, "is_dlq") > 0);
+    let mut dlqs = BTreeMap::from_iter(dlqs.into_iter().map(|dlq| (bytes_in(dlq, "topic"), dlq)));
+    let lengths = BTreeSet::from_iter(dlqs.values().map(|dlq| count(dlq, "messages")));
+    let is_handled = |dlq: &Reply| {
+        !groups(dlq).is_empty() && groups(dlq).iter().all(|it| has_consumer(it) && !is_late(it))
+    };
+    let mut found = Vec::new();
+    for row in topics.into_iter().filter(|row| count(row, "dead") > 0) {
+        let (topic, dead) = (bytes_in(row, "topic"), count(row, "dead"));
+        let name = [topic, DEAD_LETTERS].concat();
+        let is_own = dlqs.get(&name[..]).is_some_and(|dlq| count(dlq, "messages") == dead);
+        let own = if is_own { dlqs.remove(&name[..]) } else { None };
+        if !own.map_or(lengths.contains(&dead), is_handled) {
+            found.push((topic, dead));
+        }
+    }
+    found.extend(
+        dlqs.iter().filter(|(_, dlq)| !is_handled(dlq)).map(|(name, dlq)| (*name, count(dlq, "messages"))),
+    );
+    found.retain(|(_, dead)| *dead > 0);
+    found.sort_by_key(|(topic, dead)| (Reverse(*dead), *topic));
+    let start = format!("{} in ", plural(found.iter().map(|(_, dead)| dead).sum(), "dead letter"));
+    let places = Vec::from_iter(found.iter().map(|(topic, _)| Place::jobs(topic, "dead")));
+    of_topics(Kind::DeadLetters, &start, &places, "Read their reasons, and retry or remove them.")
+}

@@ -1,0 +1,255 @@
+//! The problems of nodes and shards.
+
+use std::collections::BTreeMap;
+
+use super::problem::{Kind, Problem};
+use super::text::{Place, Text};
+use crate::health::WarningCause;
+use crate::inspection::reader::{bytes_in, field, number_in, rows_of};
+use crate::reply::Reply;
+
+/// The list has at most this many similar problems, such as one for each shard.
+const SIMILAR_MAX: usize = 4;
+
+/// What one node says about the cluster. A reply may be an error.
+#[derive(Debug)]
+pub struct ClusterState {
+    /// The reply to STATUS, with CLIENTS if the user may send that.
+    pub status: Reply,
+    /// The reply to MEMBERS.
+    pub members: Reply,
+    /// The reply to SHARDS.
+    pub shards: Reply,
+    /// Why the node is not ready.
+    pub not_ready: Option<String>,
+}
+
+impl ClusterState {
+    /// For each shard, whether it has a leader. Empty if that is unknown.
+    #[must_use]
+    pub fn leaders(&self) -> Vec<bool> {
+        rows_of(&self.shards).iter().map(|shard| number_in(shard, "leader").is_some()).collect()
+    }
+
+    pub(super) fn problems(&self) -> Vec<Problem> {
+        let mut problems = Vec::from_iter(self.no_leader());
+        let not_ready = self.not_ready.as_ref().filter(|_| problems.is_empty());
+        let not_ready = not_ready.map(|why| Problem::new(Kind::CatchUp, Text::sentence(why, "nodes"), WAIT));
+        problems.extend(self.damage().into_iter().chain(self.refusals()).chain(self.impaired_nodes()));
+        for cause in [WarningCause::WaitingReplica, WarningCause::ClosedClients, WarningCause::Capacity] {
+            problems.extend(self.shared_warnings(cause));
+        }
+        problems.extend(self.shortages().into_iter().chain(self.catch_ups()).chain(not_ready));
+        problems
+    }
+
+    fn own_node(&self) -> u64 {
+        number_in(&self.status, "node").unwrap_or(0)
+    }
+
+    fn own_shards(&self) -> &[Reply] {
+        rows_of(field(&self.status, "shards"))
+    }
+
+    /// The nodes with a warning of this cause, by its text.
+    fn warnings(&self, cause: WarningCause) -> BTreeMap<String, Vec<u64>> {
+        let mut nodes = BTreeMap::<_, Vec<_>>::new();
+        for member in rows_of(&self.members) {
+            let warnings = rows_of(field(member, "warnings")).iter();
+            for warning in warnings.filter(|warning| bytes_in(warning, "cause") == cause.name().as_bytes()) {
+                nodes.entry(text_in(warning, "text")).or_default().extend(number_in(member, "node"));
+            }
+        }
+        // A node of an earlier release has its warnings only in STATUS.
+        if cause == WarningCause::Capacity
+            && rows_of(&self.members).iter().all(|it| *field(it, "warnings") == Reply::Nil)
+        {
+            let own = rows_of(field(&self.status, "capacity_warnings")).iter();
+            nodes.extend(own.map(|warning| (text(warning), vec![self.own_node()])));
+        }
+        nodes
+    }
+
+    fn no_leader(&self) -> Option<Problem> {
+        let shards = rows_of(&self.shards).iter().filter(|shard| number_in(shard, "leader").is_none());
+        let ids = Vec::from_iter(shards.filter_map(|shard| number_in(shard, "shard")));
+        ids.first()?;
+        let clause = format!(
+            "node {} sees no leader of {}, whose keys, locks and topics are unavailable and were not checked",
+            self.own_node(),
+            numbered("shard", &ids)
+        );
+        let advice = "Start the nodes that do not answer, or repair the network between them.";
+        Some(Problem::new(Kind::NoLeader, Text::sentence(&clause, "shards"), advice))
+    }
+
+    fn damage(&self) -> Vec<Problem> {
+        let differing =
+            self.own_shards().iter().filter(|shard| !rows_of(field(shard, "differs_from")).is_empty());
+        let differing = Vec::from_iter(differing.filter_map(|shard| number_in(shard, "shard")));
+        let lost = Vec::from_iter(rows_of(field(&self.status, "lost")).iter().filter_map(number));
+        let mut problems = Vec::new();
+        if !differing.is_empty() {
+            let text = Text::sentence(
+                &format!("the replicas of {} differ", numbered("shard", &differing)),
+                "shards",
+            );
+            problems.push(Problem::new(
+                Kind::DamagedReplica,
+                text,
+                "Save a backup, and replace the replica that differs from the others.",
+            ));
+        }
+        if !lost.is_empty() {
+            let clause =
+                format!("node {} has lost its data of {}", self.own_node(), numbered("shard", &lost));
+            let advice = "Keep the other nodes running until it has a new replica. Its log names the cause.";
+            problems.push(Problem::new(Kind::DamagedReplica, Text::sentence(&clause, "shards"), advice));
+        }
+        problems
+    }
+
+    fn refusals(&self) -> Vec<Problem> {
+        let mut reasons = self.warnings(WarningCause::RefusedWrites);
+        for shard in self.own_shards() {
+            if let Some(why) = text_in(shard, "writes").strip_prefix("no: ") {
+                reasons.entry(why.to_owned()).or_default();
+            }
+        }
+        let problem = |why: &String| {
+            let text = Text::sentence(&format!("new data is refused: {why}"), "usage");
+            Problem::new(
+                Kind::RefusedWrites,
+                text,
+                "Look at what uses the room, and delete data or add room.",
+            )
+        };
+        at_most(reasons.keys().map(problem).collect(), "cause")
+    }
+
+    fn impaired_nodes(&self) -> Vec<Problem> {
+        let slow = Vec::from_iter(self.warnings(WarningCause::SlowDisk).into_values().flatten());
+        let problem = |member: &Reply| {
+            let (node, impairment) = (number_in(member, "node")?, text_in(member, "impairment"));
+            let (trouble, advice) = match (bytes_in(member, "fault"), bytes_in(member, "contact")) {
+                (b"cloned", _) => ("is running twice", "Stop the copy."),
+                (b"unreachable", _) => {
+                    ("cannot be reached at its peer address", "Check that address, and the firewall.")
+                }
+                (_, b"none") => ("does not answer", "Start it, or check its network. Stop no other node."),
+                _ if !impairment.is_empty() => (impairment.as_str(), "Read its log. Stop no other node."),
+                _ if slow.contains(&node) => ("has a slow disk", "Check what else uses that disk."),
+                _ => return None,
+            };
+            Some(Problem::new(
+                Kind::ImpairedNode,
+                Text::sentence(&format!("node {node} {trouble}"), "nodes"),
+                advice,
+            ))
+        };
+        rows_of(&self.members).iter().filter_map(problem).collect()
+    }
+
+    fn shared_warnings(&self, cause: WarningCause) -> Vec<Problem> {
+        let problem = |(text, nodes): (String, Vec<u64>)| {
+            let on_nodes = || Text::sentence(&format!("on {}, {text}", numbered("node", &nodes)), "usage");
+            match cause {
+                WarningCause::ClosedClients => self.closed_clients(&nodes, &text),
+                WarningCause::WaitingReplica => Problem::new(
+                    Kind::WaitingReplica,
+                    on_nodes(),
+                    "Until then, this replica does not protect the shard.",
+                ),
+                // The text of the node says what to do.
+                _ => Problem::new(Kind::Capacity, on_nodes(), ""),
+            }
+        };
+        at_most(self.warnings(cause).into_iter().map(problem).collect(), "capacity warning")
+    }
+
+    fn closed_clients(&self, nodes: &[u64], predicate: &str) -> Problem {
+        let clients = rows_of(field(&self.status, "closed_clients")).iter();
+        let clients = Vec::from_iter(
+            clients.filter(|it| number_in(it, "node").is_some_and(|node| nodes.contains(&node))),
+        );
+        let subject = if nodes.len() > 1 { "each of " } else { "" };
+        let mut text = Text::sentence(&format!("{subject}{} {predicate}", numbered("node", nodes)), "usage");
+        if !clients.is_empty() {
+            let add = |text: Text, client: &&Reply| match bytes_in(client, "name") {
+                [] => text.words(text_in(client, "address")),
+                name => text.name(name, None).words(format!(" at {}", text_in(client, "address"))),
+            };
+            text = text
+                .words(" Among them: ")
+                .list(&clients, "client", add, |_| Place::Table("nodes", None))
+                .words(".");
+        }
+        let advice = "They had stopped reading or sending; the node's log names each. Let them keep up, or add memory.";
+        Problem::new(Kind::ClosedClients, text, advice)
+    }
+
+    fn shortages(&self) -> Vec<Problem> {
+        let is_refusing = self.own_shards().iter().any(|shard| bytes_in(shard, "writes").starts_with(b"no"));
+        let mut predicates = Vec::new();
+        if bytes_in(&self.status, "memory") == b"full" && !is_refusing {
+            predicates.push("is out of memory; delete data, or add memory".to_owned());
+        }
+        for (resource, name) in [("memory", "memory_advice"), ("disk space", "disk_advice")] {
+            let advice = Some(text_in(&self.status, name)).filter(|advice| !advice.is_empty());
+            predicates.extend(advice.map(|advice| format!("is low on {resource}; {advice}")));
+        }
+        let text = |predicate| Text::sentence(&format!("node {} {predicate}", self.own_node()), "usage");
+        predicates.into_iter().map(|predicate| Problem::new(Kind::Capacity, text(predicate), "")).collect()
+    }
+
+    fn catch_ups(&self) -> Vec<Problem> {
+        let problem = |shard: &Reply| {
+            let progress = field(shard, "catch_up");
+            let mib = |name| number_in(progress, name).map(|bytes| bytes.div_ceil(1 << 20));
+            let state = match (mib("fetched_bytes"), mib("total_bytes")) {
+                (Some(fetched), Some(total)) => {
+                    format!("it has fetched {fetched} of {total} MiB of a snapshot")
+                }
+                (Some(fetched), None) => format!("it has fetched {fetched} MiB of a snapshot"),
+                (None, _) => format!("{} log entries remain", number_in(progress, "entries")?),
+            };
+            let clause = format!(
+                "node {} is catching up in shard {}: {state}",
+                self.own_node(),
+                number_in(shard, "shard")?
+            );
+            Some(Problem::new(Kind::CatchUp, Text::sentence(&clause, "shards"), WAIT))
+        };
+        at_most(self.own_shards().iter().filter_map(problem).collect(), "shard")
+    }
+}
+
+const WAIT: &str = "Wait before you stop another node.";
+
+/// Cuts a list of similar problems. The last one counts the others.
+fn at_most(mut problems: Vec<Problem>, noun: &str) -> Vec<Problem> {
+    let others = problems.len().saturating_sub(SIMILAR_MAX) as u64;
+    problems.truncate(SIMILAR_MAX);
+    if let Some(last) = problems.last_mut().filter(|_| others > 0) {
+        let count = super::text::plural(others, &format!("more {noun}"));
+        last.text = std::mem::take(&mut last.text).words(format!(" Not listed: {count}."));
+    }
+    problems
+}
+
+fn numbered(noun: &str, numbers: &[u64]) -> String {
+    let list = Vec::from_iter(numbers.iter().map(u64::to_string)).join(", ");
+    format!("{noun}{} {list}", if numbers.len() == 1 { "" } else { "s" })
+}
+
+fn number(reply: &Reply) -> Option<u64> {
+    if let Reply::Int(number) = reply { u64::try_from(*number).ok() } else { None }
+}
+
+fn text(reply: &Reply) -> String {
+    if let Reply::Bulk(text) = reply { String::from_utf8_lossy(text).into_owned() } else { String::new() }
+}
+
+fn text_in(map: &Reply, name: &str) -> String {
+    text(field(map, name))
+}

@@ -1,0 +1,69 @@
+//! Finds what is wrong in a cluster and its applications, for the status page and the command line.
+//!
+//! Invariants:
+//! - A cause comes before its victims: the order is that of `Kind`.
+//! - The victims of one cause share one problem.
+//! - If something could not be checked, `Findings::limits` says so.
+
+mod backlogs;
+mod cluster;
+mod facts;
+mod failures;
+mod locks;
+mod problem;
+mod text;
+
+use super::reader::Reader;
+use crate::cause::Cause;
+use crate::reply::{Failure, Reply};
+pub use cluster::ClusterState;
+pub use facts::{Facts, LateSchedule};
+pub use problem::{Findings, Kind, Problem};
+pub use text::{LATE_MS, Part, Place, Text};
+
+impl Facts<'_> {
+    /// Finds the problems. Only for their details does it read more.
+    pub async fn check(&self, reader: &impl Reader) -> Findings {
+        let mut findings = Findings { problems: self.cluster.problems(), limits: self.limits() };
+        let late = backlogs::late_topics(self);
+        let (locks, late) = locks::check(reader, self, late, &mut findings.limits).await;
+        findings.problems.extend(locks);
+        findings.problems.extend(failures::check(reader, self).await);
+        findings.problems.extend(backlogs::check(self, late));
+        findings.problems.sort_by_key(|problem| problem.kind);
+        findings
+    }
+
+    fn limits(&self) -> Vec<String> {
+        let unchecked =
+            |what: &str, failure: &Failure| format!("The {what} could not be checked: {}.", failure.text);
+        let mut limits = Vec::new();
+        let nodes = [&self.cluster.status, &self.cluster.members, &self.cluster.shards];
+        limits.extend(nodes.into_iter().find_map(Reply::failure).map(|failure| unchecked("nodes", failure)));
+        match &self.topics.list.failure {
+            Some(failure) => limits.push(unchecked("topics", failure)),
+            None if self.topics.has_unchecked => limits.push(
+                "So many topics have jobs that the shortest may be unchecked. Check them by a pattern."
+                    .into(),
+            ),
+            None => {}
+        }
+        for (what, has_more, failure) in [
+            ("workers", self.workers.has_more, &self.workers.failure),
+            ("waits for locks", self.lock_waits.has_more, &self.lock_waits.failure),
+        ] {
+            match failure {
+                Some(failure) if failure.cause() == Some(Cause::NeedsLevel) => {
+                    limits.push("Below feature level 8, a busy worker looks like a missing one.".into());
+                }
+                Some(failure) if Some(failure) == self.topics.list.failure.as_ref() => {}
+                Some(failure) => limits.push(unchecked(what, failure)),
+                None if has_more => {
+                    limits.push(format!("Not all {what} were checked. Check them by a pattern."))
+                }
+                None => {}
+            }
+        }
+        limits
+    }
+}
