@@ -26,7 +26,7 @@ pub trait ListReader: Reader {
 }
 
 /// The names and shards that an inspection covers.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Scope {
     /// The pattern that names must match.
     pub wanted: Vec<u8>,

@@ -128,6 +128,27 @@ impl Workers {
         let worker = with_job.map(|(worker, _)| worker).or_else(|| of_connection.next());
         LockUser { worker, job_id, topic: with_job.map(|(_, topic)| topic) }
     }
+
+    /// Adds the fields `worker`, `job` and `topic` to each holder and waiter in a reply to LOCKINFO,
+    /// or to a row of LOCKS or LOCKWAITS. Each is nil if it is unknown.
+    pub fn add_lock_users(&self, reply: &mut Reply) {
+        let user = (*field(reply, "mode") != Reply::Nil).then(|| self.lock_user(reply));
+        match reply {
+            Reply::Array(rows) => rows.iter_mut().for_each(|row| self.add_lock_users(row)),
+            Reply::Map(fields) => match user {
+                None => fields.iter_mut().for_each(|(_, value)| self.add_lock_users(value)),
+                Some(LockUser { worker, job_id, topic }) => {
+                    let name = |name: Option<&Bytes>| name.cloned().map_or(Reply::Nil, Reply::Bulk);
+                    fields.extend([
+                        (Reply::text("worker"), name(worker.and_then(|worker| worker.name.as_ref()))),
+                        (Reply::text("job"), job_id.map_or(Reply::Nil, Reply::int)),
+                        (Reply::text("topic"), name(topic)),
+                    ]);
+                }
+            },
+            _ => {}
+        }
+    }
 }
 
 fn text(reply: &Reply) -> Option<Bytes> {

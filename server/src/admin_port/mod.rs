@@ -20,6 +20,7 @@ mod node;
 mod open_job;
 mod page_data;
 mod parameters;
+mod problems;
 mod query;
 mod response;
 mod routes;

@@ -1,7 +1,7 @@
 //! Describes the job that the viewer has opened: as it is now, and as its history knows it.
 
 use quorate_protocol::inspection::{
-    FailedChild, HistorySetting, JobEvents, JobOutput, events_of_job, plan_retry,
+    FailedChild, HistorySetting, JobEvents, JobOutput, awaited_lock, events_of_job, plan_retry,
 };
 use quorate_protocol::limits::EVENT_VALUE_BYTES_MAX;
 use quorate_protocol::reply::Reply;
@@ -44,11 +44,17 @@ impl OpenJob<'_> {
             return Description { job: to_json(&job, 0), ..rest };
         }
         let first_id = number_of(field(&job, "first_id"));
-        let (entries, plan, rest) =
-            tokio::join!(self.entries(&job, id), self.plan(&job), self.past_and_output(first_id, false));
+        let (reader, scope) = (TimedReader::new(self.query, POLLED_TIME_MAX_US), self.query.scope(b"*"));
+        let (entries, plan, lock, rest) = tokio::join!(
+            self.entries(&job, id),
+            self.plan(&job),
+            awaited_lock(&reader, &scope, &job),
+            self.past_and_output(first_id, false)
+        );
         let mut described = self.content.job(&job, usize::MAX);
         self.content.add_details(&mut described, &job);
         described["entries"] = entries;
+        described["awaited_lock"] = json!(lock.as_deref().map(printable));
         described["retry_plan"] = plan;
         Description { job: described, ..rest }
     }

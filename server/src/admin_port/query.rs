@@ -7,6 +7,7 @@ use quorate_engine::effect::RequestKind;
 use quorate_protocol::acl::Access;
 use quorate_protocol::command::Command;
 use quorate_protocol::id::ShardId;
+use quorate_protocol::inspection::Scope;
 use quorate_protocol::limits::MATCH_WORK;
 use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::reply::{Code, Reply};
@@ -35,6 +36,18 @@ impl<'a> Query<'a> {
     /// The name of the viewer, if it has logged in.
     pub(super) fn user(&self) -> Option<&str> {
         self.caller.identity()?.name()
+    }
+
+    /// What the viewer can inspect of the names that match `pattern`.
+    pub(super) fn scope(&self, pattern: &[u8]) -> Scope {
+        let (wanted, patterns) = (pattern.to_vec(), self.readable_patterns(pattern));
+        Scope { wanted, patterns, lacks_patterns: false, has_leader: self.readable_shards() }
+    }
+
+    /// For each shard, whether it has a leader. If none has, all count, so that the lists show why.
+    pub(super) fn readable_shards(&self) -> Vec<bool> {
+        let leaders = Vec::from_iter(self.shared.health.lock().shards.iter().map(|shard| shard.has_leader));
+        if leaders.contains(&true) { leaders } else { vec![true; leaders.len()] }
     }
 
     /// Returns the patterns under which the viewer may look for the names that match `pattern`. No

@@ -20,7 +20,7 @@ use crate::metrics;
 const EVENT_LOOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The path, the type and the content of each file of the status page.
-const PAGE_FILES: [(&str, &str, &str); 24] = [
+const PAGE_FILES: [(&str, &str, &str); 25] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/page/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
     ("/page/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
@@ -28,6 +28,7 @@ const PAGE_FILES: [(&str, &str, &str); 24] = [
     ("/page/cluster.js", JAVASCRIPT, include_str!("page/cluster.js")),
     ("/page/usage.js", JAVASCRIPT, include_str!("page/usage.js")),
     ("/page/work.js", JAVASCRIPT, include_str!("page/work.js")),
+    ("/page/workers.js", JAVASCRIPT, include_str!("page/workers.js")),
     ("/page/attention.js", JAVASCRIPT, include_str!("page/attention.js")),
     ("/page/order.js", JAVASCRIPT, include_str!("page/order.js")),
     ("/page/topic.js", JAVASCRIPT, include_str!("page/topic.js")),

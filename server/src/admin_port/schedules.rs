@@ -6,6 +6,8 @@
 //!
 //! Invariant: of a value, only the fields of a schedule leave the node.
 
+use bytes::Bytes;
+use quorate_protocol::inspection::problems::{LATE_MS, LateSchedule};
 use quorate_protocol::reply::Reply;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -34,12 +36,17 @@ struct Rule {
     timezone: Option<String>,
 }
 
-/// Describes up to `max` schedules, and removes their topics from the rows of QSTATS.
-pub(super) async fn take(query: &Query<'_>, topics: &mut Vec<Reply>, max: usize) -> Vec<Value> {
+/// Describes up to `max` schedules, and removes their topics from the rows of QSTATS. Also
+/// returns the late ones.
+pub(super) async fn take(
+    query: &Query<'_>,
+    topics: &mut Vec<Reply>,
+    max: usize,
+) -> (Vec<Value>, Vec<LateSchedule>) {
     let keys = topics.iter().filter_map(base_and_name).take(max);
     let keys: Vec<Vec<u8>> = keys.map(|(base, name)| [base, b":schedule:", name].concat()).collect();
     if keys.is_empty() {
-        return Vec::new();
+        return (Vec::new(), Vec::new());
     }
     let words: Vec<&[u8]> = [&b"MGET"[..]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
     let reply = query.ask(&words).await;
@@ -48,11 +55,16 @@ pub(super) async fn take(query: &Query<'_>, topics: &mut Vec<Reply>, max: usize)
         let schedule = base_and_name(row).and_then(|names| describe(row, names, values.next()?));
         schedule.map(|schedule| schedules.push(schedule)).is_none()
     });
-    schedules
+    let (described, late): (Vec<_>, Vec<_>) = schedules.into_iter().unzip();
+    (described, late.into_iter().flatten().collect())
 }
 
 /// `value` is `None` if the viewer cannot read the key. Then the topic must look like one of ticks.
-fn describe(row: &Reply, (base, name): (&[u8], &[u8]), value: Option<&Reply>) -> Option<Value> {
+fn describe(
+    row: &Reply,
+    (base, name): (&[u8], &[u8]),
+    value: Option<&Reply>,
+) -> Option<(Value, Option<LateSchedule>)> {
     let number = |name| number_of(field(row, name));
     let stored: Option<Stored> = match value.map(bytes_of) {
         Some(value) if value.len() <= VALUE_BYTES_MAX => Some(serde_json::from_slice(value).ok()?),
@@ -63,13 +75,19 @@ fn describe(row: &Reply, (base, name): (&[u8], &[u8]), value: Option<&Reply>) ->
     let now_ms = i64::try_from(seconds * 1000 + micros / 1000).unwrap_or(0);
     let half = &base[..base.len().saturating_sub(2) / 2];
     let has_added_tag = base == [half, b"{", half, b"}"].concat();
-    Some(json!({
-        "topic": printable(if has_added_tag { half } else { base }),
+    let topic = if has_added_tag { half } else { base };
+    let due_in_ms = stored.as_ref().map(|stored| stored.next.saturating_sub(now_ms));
+    let is_late = due_in_ms.is_some_and(|ms| ms < 0 && ms.unsigned_abs() >= LATE_MS);
+    let late = is_late
+        .then(|| LateSchedule { name: Bytes::copy_from_slice(name), topic: Bytes::copy_from_slice(topic) });
+    let described = json!({
+        "topic": printable(topic),
         "name": printable(name),
         "workers": rows_of(field(row, "groups")).iter().map(consumers_of).sum::<u64>(),
-        "due_in": stored.as_ref().map(|stored| stored.next.saturating_sub(now_ms)),
+        "due_in": due_in_ms,
         "rule": stored.map(|stored| stored.rule),
-    }))
+    });
+    Some((described, late))
 }
 
 fn base_and_name(row: &Reply) -> Option<(&[u8], &[u8])> {

@@ -1,7 +1,8 @@
 //! Lets an inspection of jobs read with the rights of the viewer, for a limited time.
 
 use bytes::Bytes;
-use quorate_protocol::inspection::Reader;
+use quorate_protocol::id::ShardId;
+use quorate_protocol::inspection::{ListReader, Reader};
 use quorate_protocol::reply::Reply;
 
 use super::query::Query;
@@ -29,5 +30,14 @@ impl Reader for TimedReader<'_> {
 
     fn has_time(&self) -> bool {
         clock::mono() < self.until_us
+    }
+}
+
+impl ListReader for TimedReader<'_> {
+    async fn read_each_shard(&self, words: Vec<Bytes>) -> Option<Reply> {
+        let words = Vec::from_iter(words.iter().map(Bytes::as_ref));
+        let shards = (0..).map(ShardId).zip(self.query.readable_shards());
+        let shards = Vec::from_iter(shards.filter_map(|(shard, is_readable)| is_readable.then_some(shard)));
+        Some(self.query.list(&words, &shards).await)
     }
 }

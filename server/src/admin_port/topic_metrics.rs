@@ -2,7 +2,10 @@
 //!
 //! A node reports the topics of the shards that it leads, so a sum over all nodes is right.
 
+use std::cmp::Reverse;
+
 use hyper::StatusCode;
+use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::RUN_TIME_BOUNDS_MS;
 use quorate_protocol::reply::{Code, Reply};
 
@@ -19,8 +22,7 @@ pub(super) async fn respond(query: &Query<'_>, pattern: &[u8], shared: &Shared) 
     let shards = shared.health.lock().shards.clone();
     let led: Vec<_> =
         shards.iter().filter(|shard| shard.lag_entries.is_some()).map(|led| led.shard).collect();
-    let count = (ROWS_MAX / led.len().max(1)).to_string();
-    let reply = query.list(&[b"QSTATS", b"MATCH", pattern, b"COUNT", count.as_bytes()], &led).await;
+    let reply = longest_topics(query, pattern, &led).await;
     if let Some(failure) = reply.failure() {
         return match failure.code {
             Code::NoPerm => {
@@ -33,6 +35,39 @@ pub(super) async fn respond(query: &Query<'_>, pattern: &[u8], shared: &Shared) 
     let families = of_topics(topics).into_iter().chain([run_times(topics)]).chain(of_groups(topics));
     let families = families.chain(of_largest(&query.largest_topics(pattern).await));
     ok(metrics::CONTENT_TYPE, metrics::encode(families))
+}
+
+/// Returns the rows of QSTATS for the longest `ROWS_MAX` topics, in whichever shards they are. Only
+/// a shard that has more than its share of them is asked for more.
+async fn longest_topics(query: &Query<'_>, pattern: &[u8], shards: &[ShardId]) -> Reply {
+    let read = async |shard, count: usize| {
+        query.list(&[b"QSTATS", b"MATCH", pattern, b"COUNT", count.to_string().as_bytes()], shard).await
+    };
+    // Without a shard, this only checks the rights.
+    if let refusal @ Reply::Error(_) = read(&[], 1).await {
+        return refusal;
+    }
+    let (share, mut lists) = (ROWS_MAX.div_ceil(shards.len().max(1)), Vec::new());
+    for shard in shards.chunks(1) {
+        match read(shard, share).await {
+            Reply::Array(rows) => lists.push(rows),
+            error => return error,
+        }
+    }
+    let length = |topic: &Reply| number_of(field(topic, "messages"));
+    for (at, shard) in shards.chunks(1).enumerate().filter(|_| share < ROWS_MAX) {
+        let Some(shortest) = lists[at].get(share - 1).map(length) else { continue };
+        let better = lists.iter().flatten().filter(|topic| length(topic) >= shortest).count();
+        if better < ROWS_MAX
+            && let Reply::Array(rows) = read(shard, share + ROWS_MAX - better).await
+        {
+            lists[at] = rows;
+        }
+    }
+    let mut topics = lists.concat();
+    topics.sort_by_cached_key(|topic| Reverse(length(topic)));
+    topics.truncate(ROWS_MAX);
+    Reply::Array(topics)
 }
 
 fn of_topics(topics: &[Reply]) -> [Family; 8] {

@@ -187,8 +187,17 @@ pub(crate) enum Verb {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ShowVerb {
+    /// Show what is wrong in the cluster and its applications, the cause first, and what to do.
+    Problems {
+        /// Check only the topics and locks that match this pattern. Default: all that the user may
+        /// read.
+        #[arg(value_parser = word())]
+        pattern: Option<Bytes>,
+    },
     /// Show the topics with the most messages: their depth, age, rates and dead letters.
     Queues(Selection),
+    /// Show the workers of the topics, with their slots and jobs. The oldest jobs come first.
+    Workers(Selection),
     /// Show the holders of locks, and who waits for whom. Locks with waiters come first.
     Locks(Selection),
     /// Show each node's memory and disk usage, and the largest topics.
@@ -201,7 +210,7 @@ pub(crate) struct Selection {
     /// may read.
     #[arg(value_parser = word())]
     pub(crate) pattern: Option<Bytes>,
-    /// Show at most this many topics or locks.
+    /// Show at most this many topics, workers or locks.
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub(crate) count: u16,
 }

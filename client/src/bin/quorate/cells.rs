@@ -12,6 +12,11 @@ pub(crate) fn name(name: &[u8]) -> String {
     if text.is_empty() || text.contains(['\\', ' ', '\'']) { format!("\"{text}\"") } else { text }
 }
 
+/// Like `name`, for a name in a sentence.
+pub(crate) fn quoted(name: &[u8]) -> String {
+    format!("\"{}\"", escaped(name, &['"', '\\']))
+}
+
 /// Returns a field of a map as a name, or a dash.
 pub(crate) fn name_in(map: &Reply, field_name: &str) -> String {
     if let Some(Reply::Bulk(bytes)) = field(map, field_name) { name(bytes) } else { "-".to_owned() }

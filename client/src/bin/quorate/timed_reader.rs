@@ -6,17 +6,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Code, Error};
-use quorate_protocol::inspection::Reader;
+use quorate_protocol::inspection::{ListReader, Reader};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The time for an inspection that only adds to the output of a command.
 pub(crate) const DETAILS_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// The time for lists of the whole cluster, which take a round trip for each shard.
+pub(crate) const LISTS_TIME_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct TimedReader<'a> {
     client: &'a Client,
     until: Duration,
     /// The first error that is no reply of the cluster. It ends the inspection.
     error: OnceLock<Error>,
+    has_all_leaders: bool,
 }
 
 fn now(clock: ClockId) -> Duration {
@@ -30,7 +34,17 @@ pub(crate) fn now_ms() -> u64 {
 
 impl<'a> TimedReader<'a> {
     pub(crate) fn new(client: &'a Client, time: Duration) -> Self {
-        Self { client, until: now(ClockId::Monotonic).saturating_add(time), error: OnceLock::new() }
+        Self {
+            client,
+            until: now(ClockId::Monotonic).saturating_add(time),
+            error: OnceLock::new(),
+            has_all_leaders: true,
+        }
+    }
+
+    /// Takes for each shard whether it has a leader.
+    pub(crate) fn with_leaders(self, leaders: &[bool]) -> Self {
+        Self { has_all_leaders: !leaders.contains(&false), ..self }
     }
 
     /// Fails if a read has not reached the cluster.
@@ -50,5 +64,15 @@ impl Reader for TimedReader<'_> {
 
     fn has_time(&self) -> bool {
         self.error.get().is_none() && now(ClockId::Monotonic) < self.until
+    }
+}
+
+impl ListReader for TimedReader<'_> {
+    async fn read_each_shard(&self, words: Vec<Bytes>) -> Option<Reply> {
+        if !self.has_all_leaders {
+            return None;
+        }
+        // The rows of all shards together may be too long for one reply.
+        Some(self.read(words).await).filter(|reply| reply.failure().is_none_or(|it| it.code != Code::TooBig))
     }
 }

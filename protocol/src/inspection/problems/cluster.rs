@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::problem::{Kind, Problem};
+use super::problem::{Findings, Kind, Problem};
 use super::text::{Place, Text};
 use crate::health::WarningCause;
 use crate::inspection::reader::{bytes_in, field, number_in, rows_of};
@@ -29,6 +29,20 @@ impl ClusterState {
     #[must_use]
     pub fn leaders(&self) -> Vec<bool> {
         rows_of(&self.shards).iter().map(|shard| number_in(shard, "leader").is_some()).collect()
+    }
+
+    /// Returns true if STATUS CLIENTS has something to add.
+    #[must_use]
+    pub fn has_closed_clients(&self) -> bool {
+        !self.warnings(WarningCause::ClosedClients).is_empty()
+    }
+
+    /// Finds only the problems of nodes and shards, for a reader that cannot read more.
+    #[must_use]
+    pub fn check_alone(&self) -> Findings {
+        let mut problems = self.problems();
+        problems.sort_by_key(|problem| problem.kind);
+        Findings { problems, limits: vec!["No topics, workers or locks could be checked.".into()] }
     }
 
     pub(super) fn problems(&self) -> Vec<Problem> {

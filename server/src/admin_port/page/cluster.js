@@ -1,5 +1,6 @@
 // Says whether the cluster is healthy and this node can stop, and shows nodes, shards and traffic.
 
+import { problemLines } from "./attention.js";
 import { link } from "./routes.js";
 import {
   badge,
@@ -16,7 +17,6 @@ import {
   plural,
   sentence,
   show,
-  size,
   table,
 } from "./view.js";
 
@@ -29,10 +29,9 @@ import {
 /** @typedef {import("./view.js").Content} Content */
 /** @typedef {{ tone: Tone, title: string, lines: Content[] }} Answer */
 
-/** A disk is slow if its last syncs each took longer than this, as in the log. */
-const SLOW_SYNC_MS = 100;
-/** The verdict shows the progress of at most this many shards. */
-const SIMILAR_LINES_MAX = 4;
+/** With these kinds of problems, the cluster is unhealthy. With the others of `WARNINGS`, it is available. */
+const FAULTS = ["damaged_replica", "refused_writes"];
+const WARNINGS = ["waiting_replica", "closed_clients", "impaired_node", "capacity", "catch_up"];
 /** The time between two points of the history. */
 const POINT_MS = 2000;
 /** A slow command is mentioned for a minute. */
@@ -40,9 +39,6 @@ const RECENT_POINTS = 60_000 / POINT_MS;
 
 /** @type {(answer: string) => string} */
 const reason = (answer) => answer.replace(/^no: /, "");
-
-/** @type {(shards: number[]) => string} */
-const shardList = (shards) => `${shards.length === 1 ? "shard" : "shards"} ${shards.join(", ")}`;
 
 /**
  * Returns the rest of a sentence about the node, or null if it is healthy.
@@ -54,66 +50,23 @@ function troubleOf(member) {
   return member.contact === "none" ? "does not answer" : member.impairment;
 }
 
-/** @type {(status: Status) => string[]} */
-function catchUps({ shards }) {
-  return shards.flatMap(({ shard, catch_up: progress }) => {
-    if (!progress) return [];
-    const start = `this node is catching up in shard ${shard}`;
-    if (progress.fetched_bytes === null) return [`${start}: ${count(progress.entries)} log entries remain`];
-    const whole = progress.total_bytes === null ? "" : ` of ${size(progress.total_bytes)}`;
-    return [`${start}: it has fetched ${size(progress.fetched_bytes)}${whole} of a snapshot`];
-  });
-}
-
 /**
  * Returns each text as a sentence that links to a table.
  * @type {(section: string, ...texts: (string | false | null)[]) => Content[]}
  */
 const linked = (section, ...texts) => texts.flatMap((text) => (text ? [link({ section }, sentence(text))] : []));
 
-/** @type {(status: Status) => Content[]} */
-function capacityWarnings({ capacity_warnings: warnings }) {
-  const rest = warnings.length - SIMILAR_LINES_MAX;
-  return linked("usage", ...warnings.slice(0, SIMILAR_LINES_MAX), rest > 0 && plural(rest, "more capacity warning"));
-}
-
-/** @type {(data: Data, status: Status, members: Member[], shards: Shard[]) => Answer} */
-function judgeCluster(data, status, members, shards) {
-  const leaderless = shards.filter((shard) => shard.leader === null).map((shard) => shard.shard);
-  const refusals = new Set(status.shards.filter((shard) => shard.writes !== "ok").map((shard) => reason(shard.writes)));
-  const differing = status.shards.filter((shard) => shard.differs_from.length > 0).map((shard) => shard.shard);
-  const faults = [
-    ...linked(
-      "shards",
-      leaderless.length > 0 && `this node sees no leader of ${shardList(leaderless)}, whose topics and locks are not shown`,
-      differing.length > 0 && `the replicas of ${shardList(differing)} differ`,
-      status.lost.length > 0 && `this node has lost its data of ${shardList(status.lost)}`,
-    ),
-    ...linked("usage", ...[...refusals].map((why) => `new data is refused: ${why}`)),
-  ];
-  const syncs = data.history.flatMap((point) => point.sync_ms ?? []).slice(-3);
-  const isImpaired = members.some((member) => member.node === data.node && member.impairment);
-  const hasSlowDisk = syncs.length === 3 && Math.min(...syncs) > SLOW_SYNC_MS;
-  const warnings = [
-    ...linked("nodes", ...members.map((member) => troubleOf(member) && `node ${member.node} ${troubleOf(member)}`)),
-    ...linked("graphs", hasSlowDisk && !isImpaired && "this node has a slow disk"),
-    ...linked(
-      "usage",
-      status.memory === "full" && refusals.size === 0 && "this node is out of memory",
-      status.memory_advice && `this node is low on memory; ${status.memory_advice}`,
-      status.disk_advice && `this node is low on disk space; ${status.disk_advice}`,
-    ),
-    ...capacityWarnings(status),
-    ...linked("shards", ...catchUps(status).slice(0, SIMILAR_LINES_MAX)),
-    ...linked("nodes", leaderless.length === 0 && data.not_ready),
-  ];
-  const lines = [...faults, ...warnings];
-  if (leaderless.length > 0) {
-    const part = leaderless.length === shards.length ? "down" : "partly down";
-    return { tone: "bad", title: `The cluster is ${part}, or this node is cut off`, lines };
+/** @type {(data: Data, members: Member[], shards: Shard[]) => Answer} */
+function judgeCluster({ problems }, members, shards) {
+  /** @type {(kinds: string[]) => boolean} */
+  const has = (kinds) => problems.some(({ kind }) => kinds.includes(kind));
+  if (has(["no_leader"])) {
+    const part = shards.every((shard) => shard.leader === null) ? "down" : "partly down";
+    return { tone: "bad", title: `The cluster is ${part}, or this node is cut off`, lines: [] };
   }
-  if (faults.length > 0) return { tone: "bad", title: "The cluster is unhealthy", lines };
-  if (warnings.length > 0) return { tone: "warning", title: "The cluster is available, but has warnings", lines };
+  if (has(FAULTS)) return { tone: "bad", title: "The cluster is unhealthy", lines: [] };
+  if (has(WARNINGS)) return { tone: "warning", title: "The cluster is available, but has warnings", lines: [] };
+  if (problems.length > 0) return { tone: "warning", title: "The cluster is healthy, but its work is not", lines: [] };
   const summary = `${plural(members.length, "node")} and ${plural(shards.length, "shard")}, all up to date.`;
   return { tone: "good", title: "The cluster is healthy", lines: [summary] };
 }
@@ -141,7 +94,8 @@ function showAnswer(id, { tone, title, lines }, problems = [], advice = []) {
   const list = (className, items) => element("ul", className, ...items.map((item) => element("li", "", item)));
   const attention = problems.length > 0 ? [element("h3", "", "Needs attention"), list("problems", problems)] : [];
   byId(id).className = `answer ${tone}`;
-  show(id, element("h2", "", title), list("", lines), ...attention, ...(advice.length > 0 ? [list("", advice)] : []));
+  const notes = [...lines, ...advice];
+  show(id, element("h2", "", title), ...attention, ...(notes.length > 0 ? [list("", notes)] : []));
 }
 
 /** @type {(lags: number[]) => Content} */
@@ -185,19 +139,18 @@ function shardTable(shards) {
 }
 
 /**
- * `problems` and `hints` are about the applications. Returns the state for the title of the page.
- * @type {(data: Data, problems: Content[], hints: Content[]) => string}
+ * `hints` say why a problem may be missing. Returns the state for the title of the page.
+ * @type {(data: Data, hints: Content[]) => string}
  */
-export function showCluster(data, problems, hints) {
-  const { status, members, shards } = data;
+export function showCluster(data, hints) {
+  const [{ status, members, shards }, problems] = [data, problemLines(data)];
   if (hasFailed(status) || hasFailed(members) || hasFailed(shards)) {
-    const lines = [status, members, shards].filter(hasFailed).map((part) => sentence(part.error));
-    showAnswer("verdict", { tone: "unknown", title: "The state of the cluster is unknown", lines: [...lines, ...hints] }, problems);
+    showAnswer("verdict", { tone: "unknown", title: "The state of the cluster is unknown", lines: hints }, problems);
     showAnswer("stop", { tone: "unknown", title: `Stopping node ${data.node} may be unsafe`, lines: [] });
     for (const id of ["nodes", "shards"]) show(id, note("Not available."));
     return "Unknown";
   }
-  const verdict = judgeCluster(data, status, members, shards);
+  const verdict = judgeCluster(data, members, shards);
   const slow = data.history.slice(-RECENT_POINTS).reduce((sum, point) => sum + point.slow_commands, 0);
   const lines = [
     ...verdict.lines,
@@ -211,8 +164,8 @@ export function showCluster(data, problems, hints) {
   showAnswer("stop", judgeStop(data.node, status));
   show("nodes", nodeTable(data.node, status, members, shards));
   show("shards", shardTable(shards));
-  const good = problems.length > 0 ? "Needs attention" : "Healthy";
-  return { good, warning: "Warning", bad: "Unhealthy", unknown: "Unknown" }[verdict.tone];
+  const warning = data.problems.some(({ kind }) => WARNINGS.includes(kind)) ? "Warning" : "Needs attention";
+  return { good: "Healthy", warning, bad: "Unhealthy", unknown: "Unknown" }[verdict.tone];
 }
 
 /** @type {(data: Data) => void} */

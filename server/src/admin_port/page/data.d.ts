@@ -12,15 +12,16 @@ export type List<Row> = { rows: Row[]; has_more: boolean } | Failure;
 export interface Data {
   node: number;
   identity: string;
-  not_ready: string | null;
   status: Status | Failure;
   members: Member[] | Failure;
   shards: Shard[] | Failure;
   largest_topics: { topic: string; memory_usage: Parts; disk_usage: Parts }[];
   history: Point[];
   topics: List<Topic>;
-  /** True if there may be topics with jobs that the node has not read. */
-  has_unchecked_topics: boolean;
+  problems: Problem[];
+  /** Why a problem may be missing. */
+  limits: string[];
+  workers: List<Worker>;
   schedules: Schedule[];
   locks: List<Holder & { name: string }>;
   waits: List<Wait>;
@@ -28,32 +29,47 @@ export interface Data {
   lock_details: Lock[];
 }
 
-/** STATUS. `stop`, `survives_zone_loss` and `writes` are "ok", or "no: " and a reason. */
+/** See problems.rs. */
+export interface Problem {
+  kind: string;
+  text: Part[];
+  advice: Part[];
+  topics: string[];
+}
+
+export interface Part {
+  text: string;
+  is_name: boolean;
+  place: Record<string, string> | null;
+}
+
+/** `topics` and `jobs` are the first ones. */
+export interface Worker {
+  worker: string | null;
+  node: number | null;
+  client: number | null;
+  slots: number | null;
+  leased: number;
+  age: number | null;
+  topic_count: number;
+  topics: string[];
+  jobs: { topic: string; id: string }[];
+}
+
+/** STATUS. `stop` and `survives_zone_loss` are "ok", or "no: " and a reason. */
 export interface Status {
   stop: string;
   survives_zone_loss: string | null;
   leader_zone: string | null;
   links: { node: number; round_trip_us: number }[];
-  lost: number[];
-  disk: "ok" | "full";
-  memory: "ok" | "full";
-  shards: { shard: number; differs_from: number[]; writes: string; catch_up: CatchUp | null }[];
   memory_usage: Parts;
   disk_usage: Parts;
-  memory_advice: string | null;
-  disk_advice: string | null;
   capacity_warnings: string[];
   spread_advice: string | null;
 }
 
 /** Bytes by kind. */
 export type Parts = Record<string, number>;
-
-export interface CatchUp {
-  entries: number;
-  fetched_bytes: number | null;
-  total_bytes: number | null;
-}
 
 /** A row of MEMBERS. */
 export interface Member {
@@ -95,6 +111,7 @@ export interface Topic {
   age: number;
   published: number;
   acknowledged: number;
+  failures?: number;
   dead: number;
   is_dlq: 0 | 1;
   paused_tenants?: number;
@@ -278,7 +295,8 @@ export interface Details extends Message {
   entries: { rows: Entry[]; earlier: number } | Failure | null;
 }
 
-export type OpenJob = Job & Details & { retry_plan: { rows: FailedChild[]; has_more: boolean } | null };
+export type OpenJob = Job &
+  Details & { retry_plan: { rows: FailedChild[]; has_more: boolean } | null; awaited_lock: string | null };
 
 /** `text` says what a retry of its parent does with it. */
 export interface FailedChild {
@@ -322,7 +340,13 @@ export interface JobInGroup {
   waits_for: string | null;
 }
 
-interface Request {
+export interface LockUser {
+  worker: string | null;
+  job: number | null;
+  topic: string | null;
+}
+
+interface Request extends LockUser {
   mode: string;
   node: number | null;
   client: number | null;

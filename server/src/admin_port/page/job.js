@@ -118,10 +118,15 @@ function buttons(data, job, target) {
   ];
 }
 
+/** @type {(lock: string) => HTMLElement} */
+const lockPart = (lock) =>
+  part("lock", line(badge("waiting", "waiting"), "for the lock", link({ section: "locks", row: lock }, name(lock))));
+
 /** @type {(job: OpenJob) => HTMLElement[]} */
 const presentParts = (job) => [
   ...(job.parent_gone ? [part("parent gone", element("p", "notice warning", `Its parent is gone. ${PARENT_GONE}`))] : []),
   ...job.groups.map((group) => groupPart(job, group, true)),
+  ...(job.awaited_lock === null ? [] : [lockPart(job.awaited_lock)]),
   ...(canRetry(job) ? retryParts(job) : []),
 ];
 

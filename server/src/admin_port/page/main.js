@@ -1,7 +1,7 @@
 // Polls the node, and passes its data to the parts of the page.
 
 import { act } from "./actions.js";
-import { queuesOf, topicProblems } from "./attention.js";
+import { queuesOf } from "./attention.js";
 import { showCluster, showTraffic } from "./cluster.js";
 import { beginSearch, search, showFound, typedSearch } from "./finder.js";
 import { showJob } from "./job.js";
@@ -10,8 +10,9 @@ import { fragment, here, request } from "./routes.js";
 import { fillSearch, hasUnsentSearch, submitSearch } from "./search.js";
 import { beginTopic, showTopic } from "./topic.js";
 import { showUsage } from "./usage.js";
-import { byId, hasFailed, show } from "./view.js";
-import { lockProblems, scheduleProblems, showLocks, showSchedules, showTopics } from "./work.js";
+import { byId, show } from "./view.js";
+import { showLocks, showSchedules, showTopics } from "./work.js";
+import { showWorkers } from "./workers.js";
 
 /** @typedef {import("./data.d.ts").Data} Data */
 /** @typedef {import("./data.d.ts").JobData} JobData */
@@ -20,8 +21,6 @@ import { lockProblems, scheduleProblems, showLocks, showSchedules, showTopics } 
 
 const POLL_MS = 2000;
 const TYPING_PAUSE_MS = 200;
-/** As in page_data.rs. */
-const LISTED_TOPICS_MAX = 200;
 
 const filter = /** @type {HTMLInputElement} */ (byId("filter"));
 const wantedId = /** @type {HTMLInputElement} */ (byId("wanted-id"));
@@ -88,23 +87,6 @@ function showTopicData(data, place) {
   shown = place;
 }
 
-/**
- * Says why the summary may lack a problem.
- * @type {(data: Data, queues: import("./attention.js").Queue[], filterText: string) => string[]}
- */
-function summaryLimits(data, queues, filterText) {
-  const limits = filterText ? ["Only topics and locks that match the filter were checked."] : [];
-  if (hasFailed(data.topics)) return [...limits, "The topics could not be checked."];
-  if (data.has_unchecked_topics) {
-    limits.push("So many topics have jobs that the shortest may be unchecked. Use the filter to check them.");
-  }
-  // The node sends the topics with problems first.
-  if (data.topics.has_more && queues.filter(({ problems }) => problems.length > 0).length >= LISTED_TOPICS_MAX) {
-    limits.push("More topics may have problems than this page lists. Use the filter to find them.");
-  }
-  return limits;
-}
-
 /** Moves to the table that a link of the summary names. */
 function goToSection() {
   const place = here();
@@ -122,13 +104,14 @@ function showData(data, filterText) {
   const atMs = performance.now();
   show("identity", data.identity);
   const queues = queuesOf(data);
-  const problems = [...topicProblems(queues), ...scheduleProblems(data), ...lockProblems(data)];
+  const limits = filterText ? ["Only topics and locks that match the filter were checked."] : [];
   keepTableInPlace(() => {
-    const state = showCluster(data, problems, summaryLimits(data, queues, filterText));
+    const state = showCluster(data, [...limits, ...data.limits]);
     document.title = `${state} · Quorate node ${data.node}`;
   });
   showTraffic(data);
   showTopics(data, queues, filterText, last?.data, (atMs - (last?.atMs ?? 0)) / 1000);
+  showWorkers(data);
   showSchedules(data);
   showLocks(data);
   showUsage(data);

@@ -45,6 +45,20 @@ export function hasFailed(part) {
 /** @type {(text: string) => HTMLElement} */
 export const note = (text) => element("p", "", text);
 
+/**
+ * @template Row
+ * @param {string} id
+ * @param {import("./data.d.ts").List<Row>} list
+ * @param {string} whenEmpty
+ * @param {(rows: Row[]) => HTMLElement} toTable
+ */
+export function showList(id, list, whenEmpty, toTable) {
+  if (hasFailed(list)) return show(id, note(`Not available: ${list.error}.`));
+  const more = list.has_more ? [note("This list may be incomplete. Use the filter to find the rest.")] : [];
+  if (list.rows.length === 0) return show(id, ...more, ...(list.has_more ? [] : [note(whenEmpty)]));
+  show(id, toTable(list.rows), ...more);
+}
+
 /** @type {(text: string) => HTMLElement} */
 export const muted = (text) => element("span", "muted", text);
 

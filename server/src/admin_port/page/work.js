@@ -1,10 +1,11 @@
 // Shows the topics, the schedules, the held locks, and their waiters.
 
-import { consumersOf, isLate, lacksWorker, LATE_MS } from "./attention.js";
+import { consumersOf, lacksWorker, LATE_MS } from "./attention.js";
 import { rowOrder } from "./order.js";
 import { link } from "./routes.js";
-import { badge, byId, count, duration, element, exactly, hasFailed, line, muted, name, note } from "./view.js";
-import { plural, quoted, roughly, show, table } from "./view.js";
+import { badge, byId, count, duration, element, exactly, hasFailed, line, muted, name } from "./view.js";
+import { plural, roughly, show, showList, table } from "./view.js";
+import { origin } from "./workers.js";
 
 /** @typedef {import("./data.d.ts").Data} Data */
 /** @typedef {import("./data.d.ts").Topic} Topic */
@@ -14,20 +15,6 @@ import { plural, quoted, roughly, show, table } from "./view.js";
 /** @typedef {import("./data.d.ts").Wait} Wait */
 /** @typedef {import("./view.js").Content} Content */
 /** @typedef {import("./attention.js").Queue} Queue */
-
-/**
- * @template Row
- * @param {string} id
- * @param {import("./data.d.ts").List<Row>} list
- * @param {string} whenEmpty
- * @param {(rows: Row[]) => HTMLElement} toTable
- */
-function showList(id, list, whenEmpty, toTable) {
-  if (hasFailed(list)) return show(id, note(`Not available: ${list.error}.`));
-  const more = list.has_more ? [note("This list may be incomplete. Use the filter to find the rest.")] : [];
-  if (list.rows.length === 0) return show(id, ...more, ...(list.has_more ? [] : [note(whenEmpty)]));
-  show(id, toTable(list.rows), ...more);
-}
 
 /** @type {(ms: number | null) => Content} */
 function waited(ms) {
@@ -58,7 +45,7 @@ export const GROUP_TITLES = ["#Oldest ready", "#Consumers", "#Ready", "#Leased",
 /** @type {(group: Group, place: import("./routes.js").Place, isDlq: boolean) => Content[]} */
 export function groupCells(group, place, isDlq) {
   const mayWait = isDlq || group.paused || group.held_by;
-  const isUnserved = isLate(group) && lacksWorker(group);
+  const isUnserved = group.age >= LATE_MS && lacksWorker(group);
   /** @type {(state: string, jobs: number) => Content} */
   const jobs = (state, jobs) => link(isDlq ? { topic: place.topic, state: "dead" } : { ...place, state }, amount(jobs));
   return [
@@ -95,6 +82,7 @@ function topicRows({ topic, deadLetters, problems }, before, seconds) {
   const totals = [
     rate(topic.published, before?.published),
     rate(topic.acknowledged, before?.acknowledged),
+    rate(topic.failures ?? 0, before?.failures),
     deadLetters > 0 ? link({ ...place, state: "dead" }, count(deadLetters)) : muted("0"),
   ];
   const noGroup = GROUP_TITLES.map(() => "");
@@ -108,7 +96,7 @@ function topicRows({ topic, deadLetters, problems }, before, seconds) {
     const acknowledged = before?.groups.find((earlier) => earlier.group === group.group)?.acknowledged;
     const label = line(muted("↳ group"), name(group.group));
     const own = groupCells(group, { ...place, group: group.group }, false);
-    const cells = [label, line(...holdBadge(group)), "", ...own, "", rate(group.acknowledged, acknowledged), ""];
+    const cells = [label, line(...holdBadge(group)), "", ...own, "", rate(group.acknowledged, acknowledged), "", ""];
     return { key: `${key}\n${group.group}`, cells };
   });
   const omitted = topic.group_count - groups.length;
@@ -121,7 +109,7 @@ function topicRows({ topic, deadLetters, problems }, before, seconds) {
 export function showTopics(data, queues, filter, before, seconds) {
   const earlier = before && !hasFailed(before.topics) ? before.topics.rows : [];
   const byName = new Map(earlier.map((topic) => [topic.topic, topic]));
-  const titles = ["Topic", "State", "#Messages", ...GROUP_TITLES, "#In/s", "#Done/s", "#Dead letters"];
+  const titles = ["Topic", "State", "#Messages", ...GROUP_TITLES, "#In/s", "#Done/s", "#Failed/s", "#Dead letters"];
   const listed = new Map(queues.map((queue) => [queue.topic.topic, queue]));
   showList("topics", data.topics, "No topics.", () => {
     const rows = rowOrder(queues, filter, byName).flatMap((key) => {
@@ -160,8 +148,17 @@ export function showSchedules(data) {
   show("schedules", table(["Schedule", "Topic", "Rule", "#Next job", "#Workers"], rows, schedules.map(keyOf)));
 }
 
-/** @type {(requester: { node: number | null, client: number | null }) => Content} */
-const origin = ({ node, client }) => muted(node === null ? "unknown" : `node ${node}, client ${client}`);
+/**
+ * The job that holds a lock or waits for it, or else its owner, and the worker.
+ * @type {(owner: string, user: import("./data.d.ts").LockUser | undefined) => Content[]}
+ */
+function lockUser(owner, user) {
+  const worker = user?.worker ? [muted("on"), link({ section: "workers" }, name(user.worker))] : [];
+  if (!user || user.job === null) return [name(owner), ...worker];
+  const { topic, job } = user;
+  const title = topic === null ? [`job ${job}`] : [link({ topic, job: String(job) }, `job ${job}`), muted("of"), name(topic)];
+  return [Object.assign(line(...title), { title: owner, className: "job" }), ...worker];
+}
 
 /** @type {(holder: Holder) => Content} */
 function heldFor({ held }) {
@@ -197,7 +194,7 @@ export function showLocks(data) {
     const holder = details.get(wait.name)?.holders.find((holder) => holder.owner === owner);
     const next = waitingFor.get(owner);
     return line(
-      name(owner),
+      ...lockUser(owner, holder),
       ...(holder ? [muted("for"), heldFor(holder)] : []),
       ...(next === undefined ? [] : [muted("→ waits for"), name(next)]),
     );
@@ -208,7 +205,7 @@ export function showLocks(data) {
       rows.map((wait) => {
         const holders = element("div", "", ...wait.holders.map((owner) => blocker(wait, owner)));
         const time = wait.standby ? muted(`${duration(Number(wait.waited))} (standby)`) : waited(wait.waited);
-        return [name(wait.waiter), name(wait.name), holders, time, wait.mode, origin(wait)];
+        return [line(...lockUser(wait.waiter, wait)), name(wait.name), holders, time, wait.mode, origin(wait)];
       }),
     ),
   );
@@ -223,31 +220,9 @@ export function showLocks(data) {
         const known = details.get(hold.name)?.waiting ?? (hasFailed(waits) || waits.has_more ? null : listed);
         const waiters = known === null ? muted("–") : amount(known);
         const lease = hold.ttl < 0 ? muted("on disconnect") : duration(hold.ttl);
-        const token = String(hold.token);
-        return [name(hold.name), name(hold.owner), heldFor(hold), waiters, lease, token, hold.mode, origin(hold)];
+        const [owner, token] = [line(...lockUser(hold.owner, hold)), String(hold.token)];
+        return [name(hold.name), owner, heldFor(hold), waiters, lease, token, hold.mode, origin(hold)];
       }),
     ),
   );
-}
-
-/** @type {(data: Data) => Content[]} */
-export function scheduleProblems({ schedules }) {
-  const late = schedules.filter(isOverdue);
-  const [first] = late;
-  if (!first) return [];
-  const text = late.length > 1 ? [`${count(late.length)} schedules are late.`] : ["Schedule ", quoted(first.name), " is late."];
-  return [link({ section: "schedules" }, ...text)];
-}
-
-/**
- * Returns a sentence about the lock with the longest wait, if that is long.
- * @type {(data: Data) => Content[]}
- */
-export function lockProblems(data) {
-  const waits = waitsOf(data);
-  const requests = hasFailed(waits) ? [] : waits.rows.filter((wait) => !wait.standby);
-  const [wait] = requests.toSorted((a, b) => Number(b.waited) - Number(a.waited));
-  if (!wait || Number(wait.waited) < LATE_MS) return [];
-  const lock = link({ section: "waits" }, quoted(wait.name));
-  return [element("span", "", `A request has waited over ${exactly(LATE_MS)} for the lock `, lock, ".")];
 }

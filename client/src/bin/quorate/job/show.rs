@@ -1,9 +1,10 @@
 //! `quorate job show`: all that the cluster knows about one job, also after its end.
 
+use bytes::Bytes;
 use quorate_client::Client;
 use quorate_client::reply::Reply;
 use quorate_protocol::inspection::{
-    HistorySetting, JobEvents, JobOutput, JobValue, RetryPlan, events_of_job, plan_retry,
+    HistorySetting, JobEvents, JobOutput, JobValue, RetryPlan, Scope, awaited_lock, events_of_job, plan_retry,
 };
 use quorate_protocol::limits::VALUE_MAX;
 use serde_json::json;
@@ -55,8 +56,12 @@ pub(super) async fn run(
     if job == Reply::Nil {
         return Err(show_ended(client, hints, args, &history, &output).await);
     }
+    let lock = find_lock(&reader, &job).await;
     if screen.is_json() {
         let mut value = json(&job);
+        if let Some(lock) = lock {
+            value["awaited_lock"] = json(&Reply::Bulk(lock));
+        }
         if entries != Reply::Nil {
             value["entries"] = json(&entries);
         }
@@ -78,6 +83,9 @@ pub(super) async fn run(
     drop_empty_columns(&mut table, &["worker"]);
     screen.line("");
     screen.table(&table);
+    if let Some(lock) = &lock {
+        screen.line(&format!("\nit waits for the lock {}", cells::name(lock)));
+    }
     events::print(screen, &history);
     print_entries(screen, entries, &job);
     children::print_plan(screen, &plan);
@@ -91,6 +99,15 @@ pub(super) async fn run(
     events::explain(hints, &args.topic, &history);
     suggest(hints, args, &job, entries, &plan);
     Ok(())
+}
+
+/// Returns the lock that a job waits for. Only for a leased job does this need requests.
+async fn find_lock(reader: &TimedReader<'_>, job: &Reply) -> Option<Bytes> {
+    let scope = match bytes_in(job, "state") {
+        b"leased" => Scope::find(reader, b"*", Vec::new()).await,
+        _ => Scope::default(),
+    };
+    awaited_lock(reader, &scope, job).await
 }
 
 /// Prints what the history knows. Scripts tell by the exit code that the job is gone, so the result

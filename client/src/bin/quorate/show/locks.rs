@@ -11,7 +11,7 @@ use serde_json::json;
 use super::requests::{self, Selection};
 use crate::cells;
 use crate::fields::{bytes_in, field, items, number_in};
-use crate::output::{Screen, heading, json};
+use crate::output::{Screen, drop_empty_columns, heading, json};
 
 /// A table has at most this many holders, and as many waiters, of one lock.
 const ROWS_PER_LOCK_MAX: usize = 10;
@@ -21,6 +21,9 @@ const NAMED_HOLDERS_MAX: usize = 3;
 /// with waiters among those that match, and to get past a lock with many holders.
 const LISTED_HOLDERS: usize = 5000;
 
+/// These columns appear only if a lock belongs to a job or a worker.
+const USER_COLUMNS: [&str; 2] = ["job", "worker"];
+
 /// Returns true if there are further locks.
 pub(super) async fn show(client: &Client, screen: &Screen, selection: &Selection) -> Result<bool, Error> {
     let (names, has_more) = choose(client, selection).await?;
@@ -28,18 +31,26 @@ pub(super) async fn show(client: &Client, screen: &Screen, selection: &Selection
     let mut locks = locks.into_iter().collect::<Result<Vec<_>, _>>()?;
     locks.retain(|lock| number_in(lock, "holding") != Some(0) || number_in(lock, "waiting") != Some(0));
     locks.sort_by_key(|lock| Reverse(number_in(lock, "waiting")));
+    if !locks.is_empty() {
+        let workers = super::workers::read(client, b"*").await;
+        locks.iter_mut().for_each(|lock| workers.add_lock_users(lock));
+    }
     if screen.is_json() {
         screen.value(&json!({ "locks": locks.iter().map(json).collect::<Vec<_>>(), "more": has_more }));
         return Ok(has_more);
     }
-    let mut holders =
-        vec![heading(&["lock", "holder", "mode", "token", "held", "ttl", "node", "client", "waiters"])];
+    let mut holders = vec![heading(&[
+        "lock", "holder", "mode", "token", "held", "ttl", "node", "client", "waiters", "job", "worker",
+    ])];
     holders.extend(locks.iter().flat_map(|lock| rows(lock, "holders", "holding", holder_cells)));
+    drop_empty_columns(&mut holders, &USER_COLUMNS);
     screen.table(&holders);
-    let mut waiters = vec![heading(&["lock", "waiter", "mode", "waited", "node", "client", "waits for"])];
+    let mut waiters =
+        vec![heading(&["lock", "waiter", "mode", "waited", "node", "client", "waits for", "job", "worker"])];
     waiters.extend(locks.iter().flat_map(|lock| rows(lock, "waiters", "waiting", waiter_cells)));
     if waiters.len() > 1 {
         screen.line("");
+        drop_empty_columns(&mut waiters, &USER_COLUMNS);
         screen.table(&waiters);
     }
     Ok(has_more)
@@ -98,13 +109,21 @@ fn rows(
     let name = cells::name(bytes_in(lock, "name"));
     let row = |entry: &Reply| {
         let mode = String::from_utf8_lossy(bytes_in(entry, "mode")).into_owned();
-        [vec![name.clone(), cells::name(bytes_in(entry, "owner")), mode], details(lock, entry)].concat()
+        let user = vec![job_cell(entry), cells::name_in(entry, "worker")];
+        [vec![name.clone(), cells::name(bytes_in(entry, "owner")), mode], details(lock, entry), user].concat()
     };
     let mut rows: Vec<_> = items(field(lock, list)).iter().take(ROWS_PER_LOCK_MAX).map(row).collect();
     if let Some(more @ 1..) = number_in(lock, total).and_then(|total| total.checked_sub(rows.len() as u64)) {
         rows.push(vec![name.clone(), format!("({more} more)")]);
     }
     rows
+}
+
+fn job_cell(entry: &Reply) -> String {
+    match (bytes_in(entry, "topic"), number_in(entry, "job")) {
+        (topic @ [_, ..], Some(id)) => format!("{} {id}", cells::name(topic)),
+        (_, id) => cells::number(id),
+    }
 }
 
 fn holder_cells(lock: &Reply, holder: &Reply) -> Vec<String> {

@@ -1,13 +1,15 @@
-//! `quorate show`: lists the queues, the locks or the usage, as a table or as JSON.
+//! `quorate show`: lists the problems, queues, workers, locks or usage, as text or as JSON.
 //!
 //! Invariant: the commands of the `--monitor` user are enough. No message is read, and no value
-//! except the rule of a schedule.
+//! except the rule of a schedule. Problems name the reasons of failures if the user may read them.
 
 mod locks;
+mod problems;
 mod queues;
 mod requests;
 mod schedules;
 mod usage;
+mod workers;
 
 use std::process::ExitCode;
 
@@ -27,16 +29,22 @@ pub(crate) async fn run(
     hints: &Hints<'_>,
     verb: ShowVerb,
 ) -> Result<ExitCode, CliError> {
-    let (ShowVerb::Queues(args) | ShowVerb::Locks(args)) = &verb else {
-        return usage::show(cluster, screen).await;
+    let args = match &verb {
+        ShowVerb::Usage => return usage::show(cluster, screen).await,
+        ShowVerb::Problems { pattern } => {
+            return problems::show(cluster, hints, pattern.as_deref().unwrap_or(b"*")).await;
+        }
+        ShowVerb::Queues(args) | ShowVerb::Workers(args) | ShowVerb::Locks(args) => args,
     };
     let client = cluster.client().await?;
     let show = async |patterns, is_partial| {
         let selection = Selection { patterns, count: args.count.into(), is_partial };
-        if matches!(verb, ShowVerb::Queues(_)) {
-            queues::show(&client, screen, hints, &selection).await
-        } else {
-            locks::show(&client, screen, &selection).await
+        match verb {
+            ShowVerb::Queues(_) => queues::show(&client, screen, hints, &selection).await,
+            ShowVerb::Workers(_) => {
+                workers::show(&client, hints, args.pattern.as_deref().unwrap_or(b"*"), selection.count).await
+            }
+            _ => locks::show(&client, screen, &selection).await,
         }
     };
     let has_more = match show(vec![args.pattern.clone()], false).await {

@@ -22,7 +22,8 @@ use crate::hints::Hints;
 use crate::output::{Screen, heading, json};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-const COUNTERS: [&str; 4] = ["published", "acknowledged", "redelivered", "dead_letters"];
+const COUNTERS: [&str; 6] =
+    ["published", "acknowledged", "redelivered", "dead_letters", "failures", "crashes"];
 /// The fields of QSTATS, which the JSON has also if their values are unknown.
 const OPTIONAL_FIELDS: [&str; 5] = ["age", "dead", "is_dlq", "run_times", "run_time_sum"];
 /// At most this many topics get a hint of each kind.
@@ -34,7 +35,7 @@ struct Topic {
     /// The messages in the topic for dead letters.
     dead: Option<u64>,
     /// How much each of `COUNTERS` rises in a second.
-    rates: [Option<f64>; 4],
+    rates: [Option<f64>; COUNTERS.len()],
     /// The schedule whose ticks the topic holds.
     schedule: Option<Schedule>,
 }
@@ -183,7 +184,7 @@ async fn describe(client: &Client, selection: &Selection, count: usize) -> Resul
         let dlq = if bytes_in(&row, "dlq").is_empty() { Some(Ok(Reply::Nil)) } else { dlqs.next() };
         // The user may lack the right to the other topic.
         let dead = dlq.and_then(Result::ok).map(|dlq| number_in(&dlq, "messages").unwrap_or(0));
-        Topic { row, dead, rates: [None; 4], schedule: None }
+        Topic { row, dead, rates: [None; COUNTERS.len()], schedule: None }
     };
     Ok(rows.into_iter().map(topic).collect())
 }
@@ -225,7 +226,7 @@ impl Topic {
 
     fn rows(&self) -> Vec<Vec<String>> {
         let groups = self.groups();
-        let [published, acknowledged, redelivered, _] =
+        let [published, acknowledged, redelivered, ..] =
             self.rates.map(|rate| rate.map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}")));
         let start = [cells::name(self.name()), cells::number(number_in(&self.row, "messages"))];
         let end = [published, acknowledged, redelivered, cells::number(self.dead), self.pause()];

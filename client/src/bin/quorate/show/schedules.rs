@@ -16,11 +16,12 @@ use crate::output::json;
 const TICKS: &[u8] = b":ticks:";
 
 pub(super) struct Schedule {
-    topic: Bytes,
-    name: Bytes,
+    pub(super) topic: Bytes,
+    pub(super) name: Bytes,
     /// Null if the user may not read the key.
     rule: Value,
     due_in_ms: Option<u64>,
+    pub(super) overdue_ms: u64,
 }
 
 pub(super) struct Finder<'a> {
@@ -39,7 +40,7 @@ impl<'a> Finder<'a> {
         let [base, topic, name] = split(ticks)?;
         let key = [base, b":schedule:", name].concat();
         let [topic, name] = [topic, name].map(Bytes::copy_from_slice);
-        let mut schedule = Schedule { topic, name, rule: Value::Null, due_in_ms: None };
+        let mut schedule = Schedule { topic, name, rule: Value::Null, due_in_ms: None, overdue_ms: 0 };
         if self.may_read {
             match self.client.get(key).await {
                 Err(error) if error.code() == Some(Code::NoPerm) => self.may_read = false,
@@ -47,7 +48,9 @@ impl<'a> Finder<'a> {
                     let stored: Value = serde_json::from_slice(&value.ok()??).ok()?;
                     let next = stored["next"].as_u64()?;
                     schedule.rule = stored.get("rule")?.clone();
-                    schedule.due_in_ms = self.unix_ms().await.map(|now| next.saturating_sub(now));
+                    let now_ms = self.unix_ms().await;
+                    schedule.due_in_ms = now_ms.map(|now| next.saturating_sub(now));
+                    schedule.overdue_ms = now_ms.map_or(0, |now| now.saturating_sub(next));
                 }
             }
         }

@@ -1,0 +1,161 @@
+//! `quorate show problems`: the list of the status page, with the cause first.
+
+use std::process::ExitCode;
+
+use bytes::Bytes;
+use quorate_client::reply::Reply;
+use quorate_client::{Client, Code, Error};
+use quorate_protocol::inspection::problems::{
+    ClusterState, Facts, Findings, Kind, LATE_MS, LateSchedule, Place, Problem, Text,
+};
+use quorate_protocol::inspection::{Scope, Topics, Workers};
+use serde_json::{Value, json};
+
+use super::schedules::Finder;
+use crate::cells;
+use crate::connection::Cluster;
+use crate::error::CliError;
+use crate::fields::{bytes_in, number_in};
+use crate::hints::Hints;
+use crate::output::json;
+use crate::timed_reader::{LISTS_TIME_MAX, TimedReader};
+
+/// The topic of a schedule has its next tick, and perhaps that of an earlier rule.
+const TICKS_MAX: u64 = 2;
+
+pub(super) async fn show(
+    cluster: &mut Cluster,
+    hints: &Hints<'_>,
+    pattern: &[u8],
+) -> Result<ExitCode, CliError> {
+    let state = ask_node(cluster).await?;
+    let leaders = state.leaders();
+    // A client needs the first shard for its session.
+    let findings = if leaders.first() == Some(&false) {
+        state.check_alone()
+    } else {
+        check(&cluster.client().await?, &state, pattern, leaders).await
+    };
+    let screen = hints.screen;
+    if screen.is_json() {
+        let problems = Vec::from_iter(findings.problems.iter().map(describe));
+        screen.value(&json!({ "problems": problems, "limits": findings.limits }));
+        return Ok(ExitCode::SUCCESS);
+    }
+    for (number, problem) in (1..).zip(&findings.problems) {
+        screen.line(&format!("{number}. {}", plain(&problem.text)));
+        if let advice @ [_, ..] = plain(&problem.advice).as_bytes() {
+            screen.line(&format!("   {}", cells::text(advice)));
+        }
+    }
+    if findings.problems.is_empty() {
+        screen.line("no problems found");
+    }
+    for limit in &findings.limits {
+        screen.note(&cells::text(limit.as_bytes()));
+    }
+    if let Some(first) = findings.problems.first() {
+        suggest(hints, first);
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// A refusal is a reply here, because a user without these commands can still check topics.
+async fn ask_node(cluster: &mut Cluster) -> Result<ClusterState, Error> {
+    let mut ask = async |words: &[&'static str]| match cluster
+        .ask_node(words.iter().map(|it| (*it).into()).collect())
+        .await
+    {
+        Err(Error::Refused(failure)) if failure.code != Code::NoAuth => Ok(Reply::Error(failure.into())),
+        result => result,
+    };
+    let (status, members, shards) =
+        (ask(&["STATUS"]).await?, ask(&["MEMBERS"]).await?, ask(&["SHARDS"]).await?);
+    let ready = ask(&["READY"]).await?;
+    let not_ready = ready.failure().filter(|it| it.code == Code::Loading).map(|it| it.text.to_string());
+    let mut state = ClusterState { status, members, shards, not_ready };
+    if state.has_closed_clients()
+        && let status @ Reply::Map(_) = ask(&["STATUS", "CLIENTS"]).await?
+    {
+        state.status = status;
+    }
+    Ok(state)
+}
+
+async fn check(client: &Client, cluster: &ClusterState, pattern: &[u8], leaders: Vec<bool>) -> Findings {
+    let reader = TimedReader::new(client, LISTS_TIME_MAX).with_leaders(&leaders);
+    let scope = Scope::find(&reader, pattern, leaders).await;
+    let mut topics = scope.topics(&reader).await;
+    let (workers, lock_waits) = (Workers::read(&reader, &scope).await, scope.lock_waits(&reader).await);
+    let late_schedules = take_schedules(client, &mut topics).await;
+    let (topics, workers, lock_waits, late_schedules) = (&topics, &workers, &lock_waits, &late_schedules[..]);
+    Facts { cluster, topics, workers, lock_waits, late_schedules, may_show_reasons: true }
+        .check(&reader)
+        .await
+}
+
+/// Removes the topics of schedules, and returns the late ones.
+async fn take_schedules(client: &Client, topics: &mut Topics) -> Vec<LateSchedule> {
+    let (mut finder, mut late) = (Finder::new(client), Vec::new());
+    for row in std::mem::take(&mut topics.list.rows) {
+        let may_be_ticks =
+            number_in(&row, "messages") <= Some(TICKS_MAX) && number_in(&row, "is_dlq") == Some(0);
+        match if may_be_ticks { finder.find(bytes_in(&row, "topic")).await } else { None } {
+            Some(schedule) if schedule.overdue_ms >= LATE_MS => {
+                late.push(LateSchedule { name: schedule.name, topic: schedule.topic });
+            }
+            Some(_) => {}
+            None => topics.list.rows.push(row),
+        }
+    }
+    late
+}
+
+fn plain(text: &Text) -> String {
+    let parts = text.parts.iter();
+    parts.map(|part| if part.is_name { cells::quoted(&part.text) } else { cells::text(&part.text) }).collect()
+}
+
+/// The job that a problem names first.
+fn first_job(problem: &Problem) -> Option<(&Bytes, u64)> {
+    problem.text.parts.iter().find_map(|part| match &part.place {
+        Some(Place::Job(topic, id)) => Some((topic, *id)),
+        _ => None,
+    })
+}
+
+fn describe(problem: &Problem) -> Value {
+    let name = |name: &Bytes| json(&Reply::Bulk(name.clone()));
+    json!({
+        "kind": problem.kind.name(),
+        "text": plain(&problem.text),
+        "advice": plain(&problem.advice),
+        "topics": Vec::from_iter(problem.topics.iter().map(name)),
+        "job": first_job(problem).map(|(topic, id)| json!({ "topic": name(topic), "id": id })),
+    })
+}
+
+fn suggest(hints: &Hints<'_>, problem: &Problem) {
+    if let Some((topic, id)) = first_job(problem) {
+        hints.suggest("to see the job", "job show", &[topic, id.to_string().as_bytes()], &[]);
+    }
+    let topic = Vec::from_iter(problem.topics.first().map(|topic| &topic[..]));
+    match problem.kind {
+        Kind::Crashes => hints.suggest("to pause the topic", "queue pause", &topic, &[]),
+        Kind::Failures => {
+            hints.suggest("to see the reasons", "job list", &topic, &[("state", b"delayed")]);
+            hints.suggest("to pause the topic", "queue pause", &topic, &[]);
+        }
+        Kind::StuckLock => hints.suggest("to see holders and waiters", "show locks", &[], &[]),
+        Kind::FullWorkers | Kind::NoWorker | Kind::LateJobs | Kind::LateSchedule => {
+            hints.suggest("to see the workers", "show workers", &[], &[]);
+        }
+        Kind::DeadLetters => hints.suggest("to see the reasons", "job list", &topic, &[("state", b"dead")]),
+        Kind::RefusedWrites | Kind::ClosedClients | Kind::Capacity => {
+            hints.suggest("to see what uses the room", "show usage", &[], &[]);
+        }
+        Kind::NoLeader | Kind::DamagedReplica | Kind::WaitingReplica | Kind::ImpairedNode | Kind::CatchUp => {
+            hints.suggest("to see all nodes", "status", &[], &[]);
+        }
+    }
+}
