@@ -80,6 +80,7 @@ type Client struct {
 	resultWaiters  atomic.Int64 // The callers that poll for the result of a job.
 	warnedOfValues sync.Map     // The keys are a use and a fault.
 	setups         sync.Map     // From the declaration of a task to its *topicSetup.
+	runNames       sync.Map     // The keys are the names of the running workers and apps in QSERVE.
 
 	progressWarnedAt atomic.Pointer[time.Time]
 }

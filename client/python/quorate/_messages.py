@@ -25,9 +25,9 @@ def idle_block() -> float:
     return _IDLE_BLOCK_MAX - time.time() % 60
 
 
-def worker_name() -> bytes:
+def worker_name(suffix: bytes = b"") -> bytes:
     """Returns the host and the id of this process, for the history of its jobs."""
-    pid = b":%d" % os.getpid()
+    pid = b":%d%s" % (os.getpid(), suffix)
     return socket.gethostname().encode(errors="replace")[: _WORKER_BYTES_MAX - len(pid)] + pid
 
 

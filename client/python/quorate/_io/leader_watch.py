@@ -20,7 +20,7 @@ _FIRST_PAUSE = 1.0
 _PAUSE_MAX = 60.0
 _STATUS_WITHIN = 5.0
 # A lock with an owner would survive a move, but the message about its loss could be missed.
-_BINDING_WORDS = names("LOCK RENEW FETCH SUB SUBSCRIBE PSUBSCRIBE SSUBSCRIBE FILL")
+_BINDING_WORDS = names("LOCK RENEW FETCH QSERVE SUB SUBSCRIBE PSUBSCRIBE SSUBSCRIBE FILL")
 
 Start = Callable[[Request, float, Callable[[Request], None]], None]
 

@@ -29,6 +29,8 @@ class Transport:
         self.level = Level()
         self.on_push: list[Callable[[Any], None]] = []
         self.on_disconnect: list[Callable[[], None]] = []
+        self.run_numbers: set[int] = set()
+        """Each worker or app that runs has one, for its name in QSERVE."""
         self._url = url
         self._channels: list[Channel] = []
         self._wait_brake = Brake()

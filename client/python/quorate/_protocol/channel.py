@@ -216,6 +216,9 @@ class Channel:
                 on_reply(reply)
             return
         self._leaderless.note_reply(request)
+        if request.is_optional and isinstance(reply, RefusedError):
+            self._fail(request, reply)
+            return
         if request.size >= _SLOW_LINK_BYTES_PER_SECOND and not isinstance(reply, RefusedError):
             self._connection.transferred_at = clock()
         if request.is_done:

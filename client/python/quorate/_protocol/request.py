@@ -34,6 +34,8 @@ class Request:
     """The longest wait of one attempt. The next attempt replaces it before it ends."""
     is_probe = False
     """It fails as soon as each node was tried in vain."""
+    is_optional = False
+    """Each refusal is final, and is no reason to check or leave the node."""
     uses_database_0 = False
     reports_full_disk = False
     """The BUSY of a full disk is final, because the sender decides how long it waits for room."""

@@ -222,6 +222,7 @@ export class Channel implements User, OwnNode {
       return;
     }
     request.isSent = false;
+    if (request.isOptional && reply instanceof RefusedError) return this.#fail(request, reply);
     if (request.isDone) {
       this.#waits.delete(request);
       if (!(reply instanceof RefusedError)) request.undo?.(reply);

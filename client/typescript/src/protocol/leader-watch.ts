@@ -16,7 +16,7 @@ const FIRST_PAUSE_MS = 1000;
 const PAUSE_MAX_MS = 60_000;
 const STATUS_WITHIN_MS = 5000;
 // A lock with an owner would survive a move, but the message about its loss could be missed.
-const BINDING_WORDS = names("LOCK RENEW FETCH SUB SUBSCRIBE PSUBSCRIBE SSUBSCRIBE FILL");
+const BINDING_WORDS = names("LOCK RENEW FETCH QSERVE SUB SUBSCRIBE PSUBSCRIBE SSUBSCRIBE FILL");
 
 /** Returns whether the command may get something that belongs to its connection. */
 function binds(words: Word[]): boolean {

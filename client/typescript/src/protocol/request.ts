@@ -35,6 +35,8 @@ export class Request {
   isUrgent = false;
   /** It fails as soon as each node was tried in vain. */
   isProbe = false;
+  /** Each refusal is final, and is no reason to check or leave the node. */
+  isOptional = false;
   usesDatabase0 = false;
   /** The BUSY of a full disk is final, because the sender decides how long it waits for room. */
   reportsFullDisk = false;

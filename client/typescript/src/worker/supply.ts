@@ -38,6 +38,11 @@ export const TURN_MS = 10;
 // With the process id, the name of a worker then fits into its 128 bytes.
 const HOST_BYTES_MAX = 112;
 
+/** Returns what leases and events show of this process. */
+export function workerName(): string {
+  return `${Buffer.from(hostname()).toString("utf8", 0, HOST_BYTES_MAX)}:${process.pid}`;
+}
+
 export interface SupplySettings {
   readonly source: Source;
   readonly lease: number;
@@ -65,7 +70,7 @@ export class Supply {
     // The reply that delivers a removed job may have come in the same read, and must be handled first.
     onPush: (push: RawReply) => void setImmediate(() => this.#onPush(push)),
   };
-  readonly #name = `${Buffer.from(hostname()).toString("utf8", 0, HOST_BYTES_MAX)}:${process.pid}`;
+  readonly #name = workerName();
   protected readonly ready = new Fifo<JobLease>();
   readonly #running = new Set<JobLease>();
   /** The jobs with pending results. */
