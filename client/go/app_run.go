@@ -100,6 +100,7 @@ func (r *appRun) work(startHelpers func()) error {
 	isStarted := r.client.work.start(func() {
 		startHelpers()
 		stopListening := r.slots.start()
+		r.requests.start(r.keepPresence)
 		if !await(r.client.open, r.ctx.Done()) {
 			r.stop(ErrClosed)
 		}
@@ -120,6 +121,14 @@ func (r *appRun) work(startHelpers func()) error {
 	case <-time.After(closeWithin): // In an outage, the last answers go on in the background.
 	}
 	return orZero(r.failure.Load())
+}
+
+func (r *appRun) keepPresence() {
+	sources := make([]source, len(r.workers))
+	for at, w := range r.workers {
+		sources[at] = w.source
+	}
+	r.client.keepPresence(r.ctx, sources, r.Concurrency)
 }
 
 func (r *appRun) setUp(setUpTopic func(*workerContext) error) error {

@@ -74,6 +74,7 @@ func (w *workerRun) untilStopped(ctx context.Context) error {
 		} else if w.UntilEmpty {
 			w.requests.start(func() { w.stop(w.waitUntilEmpty(ctx)) })
 		}
+		w.requests.start(func() { w.client.keepPresence(ctx, []source{w.source}, w.Concurrency) })
 		w.dispatch(ctx, sync.OnceFunc(func() { close(drained) }))
 		<-w.requests.finish()
 		close(answered)

@@ -17,6 +17,7 @@ from typing import Any, Protocol
 
 from .._errors import Error
 from .._io.runtime import Event
+from .._messages import Source
 from .._protocol.ports import clock
 from .._schedules import Ticker
 from .commits import Committer
@@ -33,6 +34,7 @@ from .lock_waits import AppLocks
 from .locks import ShardCheck
 from .mistakes import Mistakes
 from .pending import PendingResults
+from .presence import Presence
 from .rules.outcome import Outcome
 from .rules.room import RoomWait
 from .settings import WorkerSettings
@@ -94,6 +96,8 @@ class Run(ABC):
         self._variables = contextvars.copy_context()
         self._contexts: dict[bytes, WorkerContext] = {}
         """By topic."""
+        self._sources: list[Source] = []
+        self._presence: Presence | None = None
         self._time_limit_min = math.inf
         self._slots: set[object] = set()
         self._deliveries: dict[object, Delivery] = {}
@@ -120,6 +124,7 @@ class Run(ABC):
             Committer, core, timeout, room, mistakes, lambda: supply.is_stopping, is_task=is_task
         )
         self._time_limit_min = min(self._time_limit_min, settings.handler.time_limit)
+        self._sources.append(settings.source)
         self._contexts[settings.source.topic] = WorkerContext(
             core=core,
             transport=self._transport,
@@ -141,7 +146,7 @@ class Run(ABC):
     def stop(self, grace: float) -> None:
         with self.runtime.mutex:
             self._grace = grace
-            self._feed.stop()
+            self._stop_feed()
         self.event.set()
 
     async def until_stopped(self) -> None:
@@ -149,6 +154,8 @@ class Run(ABC):
             # A thread may take a job at once, so the supply must listen for removals before.
             with self.runtime.mutex:
                 self._feed.start()
+                if not (self._feed.is_stopping or self._is_stop_requested()):
+                    self._presence = Presence(self._transport, self._sources, self._concurrency)
             self._fill_slots()
             self._start_helpers()
             await self._supervise()
@@ -215,9 +222,14 @@ class Run(ABC):
 
     def _stop_taking_jobs(self) -> None:
         with self.runtime.mutex:
-            self._feed.stop()
+            self._stop_feed()
             for ticker in self._tickers:
                 ticker.stop()
+
+    def _stop_feed(self) -> None:
+        if self._presence:
+            self._presence.stop()
+        self._feed.stop()
 
     def _abort(self) -> None:
         self._stop_taking_jobs()

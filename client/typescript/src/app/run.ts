@@ -15,6 +15,7 @@ import { diesOfError } from "../worker/errors.js";
 import type { JobLease } from "../worker/lease.js";
 import { AppLocks } from "../worker/lock-waits.js";
 import { PendingResults } from "../worker/pending.js";
+import { Presence } from "../worker/presence.js";
 import type { Outcome } from "../worker/rules/outcome.js";
 import { RoomWait } from "../worker/rules/room.js";
 import { EMPTY_CHECK_MS, newContext } from "../worker/run.js";
@@ -57,6 +58,7 @@ export class AppRun implements AppContext {
   readonly #errors: unknown[] = [];
   /** The reason for each topic that is not set up yet. */
   readonly #setUpFaults = new Map<string, string>();
+  #presence: Presence | undefined;
   #overruns = 0;
   #startedJobs = 0;
   #graceEndsAt = Infinity;
@@ -92,6 +94,7 @@ export class AppRun implements AppContext {
 
   async stop(grace = this.#grace): Promise<void> {
     this.#graceEndsAt = Math.min(this.#graceEndsAt, now() + grace);
+    this.#presence?.stop();
     this.#slots.stop();
     this.#stopper.abort();
     this.#bell.ring();
@@ -179,6 +182,10 @@ export class AppRun implements AppContext {
     const slots = this.#slots;
     await this.#probes?.listen(() => this.health(), this.#fail).catch(this.#fail);
     const helpers = this.#startHelpers().map((helper) => helper.catch(this.#fail));
+    if (!this.#stopSignal.aborted) {
+      const sources = this.#plans.map(({ settings }) => settings.source);
+      this.#presence = new Presence(this.#core.transport, sources, this.#concurrency);
+    }
     await this.#bell.until(
       () => this.#stopSignal.aborted && slots.isDrained,
       () => this.#graceEndsAt,

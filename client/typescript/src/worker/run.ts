@@ -14,6 +14,7 @@ import { Committer } from "./commits.js";
 import type { Settings, WorkerContext } from "./context.js";
 import { Delivery, JOB_SCOPE } from "./delivery.js";
 import { Mistakes } from "./mistakes.js";
+import { Presence } from "./presence.js";
 import { RoomWait } from "./rules/room.js";
 import { ShardCheck } from "./shard-check.js";
 import { EntryCache } from "./steps/cache.js";
@@ -47,6 +48,7 @@ export class WorkerRun {
   readonly #bell = new Bell();
   readonly #errors: unknown[] = [];
   #supply: Supply | undefined;
+  #presence: Presence | undefined;
   /** Resolves after the stop. It is undefined until the run has begun. */
   ended: Promise<void> | undefined;
   #graceEndsAt = Infinity;
@@ -71,6 +73,7 @@ export class WorkerRun {
 
   async stop(grace = this.#settings.grace): Promise<void> {
     this.#graceEndsAt = Math.min(this.#graceEndsAt, now() + grace);
+    this.#presence?.stop();
     this.#supply?.stop();
     this.#stopper.abort();
     this.#bell.ring();
@@ -94,6 +97,8 @@ export class WorkerRun {
     const ticking = tickers.map((ticker) => ticker.run().catch((error) => this.#fail(error)));
     if (this.#core.isStrict || this.#settings.resultsInHistory) await this.#waitForLevel();
     supply.start();
+    const { source, concurrency } = this.#settings;
+    if (!this.stopSignal.aborted) this.#presence = new Presence(this.#core.transport, [source], concurrency);
     await this.#bell.until(
       () => this.stopSignal.aborted && supply.isDrained,
       () => this.#graceEndsAt,
