@@ -15,7 +15,7 @@ use crate::transport::{Delivery, Request, RetryPolicy, Source};
 /// Options of [`Client::subscribe`].
 #[derive(Debug, Clone, Default)]
 pub struct Subscribe {
-    group: Option<Bytes>,
+    pub(crate) group: Option<Bytes>,
     prefetch: Option<u32>,
     lease: Option<Duration>,
     is_full: bool,

@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
-use quorate_protocol::limits::WORKER_NAME_MAX;
-use quorate_protocol::op::{DEFAULT_GROUP, cut_text};
+use quorate_protocol::op::DEFAULT_GROUP;
 use quorate_protocol::reply::Reply;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -20,6 +19,7 @@ use crate::error::Error;
 use crate::topic_setup::is_full;
 use crate::transport::{Delivery, Request, RetryPolicy};
 use crate::worker::answer::Answer;
+use crate::worker::presence::worker_name;
 use crate::worker::rules::prefetch::Limits;
 
 /// After the runtime was blocked, late commits get this time before the next FETCH.
@@ -42,15 +42,12 @@ pub(super) struct Consumer {
 
 impl Consumer {
     pub(super) fn new(client: Client, topic: Bytes, lease: Duration, is_detached: bool) -> Self {
-        let pid = format!(":{}", std::process::id());
-        let host = Bytes::from(gethostname::gethostname().to_string_lossy().into_owned());
-        let name = [&cut_text(&host, WORKER_NAME_MAX - pid.len())[..], pid.as_bytes()].concat().into();
         Self {
             client,
             topic,
             lease,
             is_detached,
-            name,
+            name: worker_name(""),
             told_connection: Arc::default(),
             stop: CancellationToken::new(),
         }

@@ -31,6 +31,7 @@ use crate::error::Error;
 use crate::topic_setup::{TopicSetup, is_full};
 use crate::transport::RetryPolicy;
 use crate::worker::delivery::Deliveries;
+use crate::worker::presence::Presence;
 use crate::worker::run::Run;
 use crate::worker::strict::wait_for_level;
 
@@ -327,11 +328,14 @@ impl Settings {
             Arc::new(RunContext::new(None, None)),
             None,
         ));
+        let topics = vec![self.setup.task.topic.clone()];
+        let presence = Presence::start(&self.client, topics, None, self.concurrency);
         let result = tokio::select! {
             biased;
             result = stop => result,
             error = run.handle_jobs(|(row, slot)| Arc::clone(&context).start(row, slot)) => Err(error),
         };
+        drop(presence);
         run.stop(self.grace).await;
         result
     }

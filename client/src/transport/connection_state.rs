@@ -62,7 +62,7 @@ impl ConnectionState {
         self.0.send_modify(|state| state.refusal = refusal);
     }
 
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.0.borrow().is_ready
     }
 

@@ -40,10 +40,12 @@ mod scripts;
 mod shard_session;
 mod subscribers;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_security::{Dialer, Target};
@@ -86,6 +88,8 @@ pub(crate) struct Transport {
     pub(crate) state: ConnectionState,
     pub(crate) subscribers: Subscribers,
     pub(crate) level: Level,
+    /// The names of the running workers and apps in QSERVE.
+    pub(crate) run_names: Mutex<BTreeSet<Bytes>>,
     /// For the waiting requests of all connections of a client.
     pub(crate) brake: Arc<Brake>,
     route: Route,
@@ -152,6 +156,7 @@ impl Transport {
             state: ConnectionState::new(route.target.database),
             subscribers: Subscribers::default(),
             level: Level::default(),
+            run_names: Mutex::default(),
             scripts: Scripts::new(route.target.clone(), Arc::clone(&route.dialers)),
             route,
             runtime,
@@ -201,6 +206,18 @@ impl Transport {
             results.push(running.next().await);
         }
         multi_shard_writes::combine(results)
+    }
+
+    /// Queues a request now, which gets one attempt without a time limit, also if the future is
+    /// dropped. An error reply becomes an `Error`.
+    pub(crate) fn send_once(&self, request: Request) -> impl Future<Output = Result<Reply, Error>> + use<> {
+        let reply = self.multiplexer.queue_once(request);
+        async move {
+            match reply.await? {
+                Reply::Error(failure) => Err(Error::Refused(*failure)),
+                reply => Ok(reply),
+            }
+        }
     }
 
     /// Completes when a write must wait for the oldest request of its session, from this call on.

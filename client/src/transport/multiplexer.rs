@@ -208,6 +208,13 @@ impl Multiplexer {
         self.attempt(&Call::new(request), None, EarlierAttempts::default()).await?.result
     }
 
+    /// Like `send_once`, but queues the request now, and sends it also if the future is dropped.
+    pub(super) fn queue_once(&self, request: Request) -> impl Future<Output = Result<Reply, Error>> + use<> {
+        let submitted = self.pending.lock().submit(Call::new(request), None, EarlierAttempts::default());
+        self.request_queued.notify_one();
+        async move { submitted?.1.await.map_err(|_| Error::Closed)?.result }
+    }
+
     /// Waits until requests can be sent, and writes their frames into the empty buffer `out`.
     pub(super) async fn next_frames(&self, out: &mut Vec<u8>, last_write: &mut SystemTime) {
         loop {

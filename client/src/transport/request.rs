@@ -114,8 +114,8 @@ impl Request {
     /// Returns whether the request may get something that belongs to its connection. A lock with an
     /// owner would survive a move, but the message about its loss could be missed.
     pub(super) fn binds_connection(&self) -> bool {
-        const BINDING_WORDS: [&str; 8] =
-            ["LOCK", "RENEW", "FETCH", "SUB", "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "FILL"];
+        const BINDING_WORDS: [&str; 9] =
+            ["LOCK", "RENEW", "FETCH", "QSERVE", "SUB", "SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "FILL"];
         let is_binding =
             |word: &Bytes| BINDING_WORDS.iter().any(|binding| word.eq_ignore_ascii_case(binding.as_bytes()));
         match find_number(self.opcode).map(|spec| spec.name) {

@@ -13,6 +13,7 @@ mod lease;
 mod locks;
 #[cfg(feature = "tasks")]
 pub(crate) mod pending;
+pub(crate) mod presence;
 pub(crate) mod rules;
 pub(crate) mod run;
 pub(crate) mod strict;
@@ -33,6 +34,7 @@ use crate::transaction::Transaction;
 use delivery::Deliveries;
 pub use job::{Job, JobError};
 pub use job_lock::JobLock;
+use presence::Presence;
 use run::Run;
 use supply::Subscribed;
 
@@ -201,7 +203,9 @@ impl Worker {
             () = earlier_workers.wait() => {}
             _ = &mut stop => return Ok(()),
         }
-        let subscription = client.subscribe(topic, subscribe.prefetch(window).lease(lease)).await?;
+        let group = subscribe.group.clone();
+        let subscription = client.subscribe(topic.clone(), subscribe.prefetch(window).lease(lease)).await?;
+        let presence = Presence::start(&client, vec![topic], group, concurrency);
         let slots = Arc::new(Semaphore::new(concurrency as usize));
         let deliveries = Arc::new(Deliveries::new(client.clone(), lease, time_limit));
         let mut run = Run::new(Arc::clone(&deliveries), Subscribed { client, subscription, slots });
@@ -212,6 +216,7 @@ impl Worker {
             _ = stop => Ok(()),
             error = run.handle_jobs(start) => Err(error),
         };
+        drop(presence);
         run.stop(grace).await;
         result
     }

@@ -21,6 +21,7 @@ use crate::tasks::lock_waits::{AppLocks, TaskLocks};
 use crate::tasks::worker::{EMPTY_CHECK_INTERVAL, Settings};
 use crate::worker::delivery::Deliveries;
 use crate::worker::pending::PendingResults;
+use crate::worker::presence::Presence;
 use crate::worker::run::Run;
 
 /// The other waiting requests that a connection allows are left to locks and waiting reads.
@@ -134,6 +135,7 @@ impl AppRun {
             self.started_jobs.fetch_add(1, Ordering::Relaxed);
             self.unanswered_jobs.track_future(WorkerContext::start(Arc::clone(&workers[task]), row, slot))
         };
+        let presences = self.start_presences();
         let result = tokio::select! {
             biased;
             result = stop => result,
@@ -146,8 +148,18 @@ impl AppRun {
             error!(cause = ?cause.to_string(), "the app stops because of an error");
         }
         self.status.note_stop(result.clone());
+        drop(presences);
         run.stop(self.grace).await;
         result
+    }
+
+    /// Announces each task on the connection that it fetches with.
+    fn start_presences(&self) -> Vec<Presence> {
+        let start = |tasks: &[Settings]| {
+            let topics = tasks.iter().map(|task| task.setup.task.topic.clone()).collect();
+            Presence::start(&tasks[0].client, topics, None, self.concurrency)
+        };
+        self.tasks.chunks(FETCHES_PER_CONNECTION).map(start).collect()
     }
 
     fn worker(&self, task: &Settings, first: &Deliveries, shared: &Arc<RunContext>) -> Arc<WorkerContext> {
