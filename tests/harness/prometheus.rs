@@ -57,18 +57,28 @@ impl Prometheus {
     /// If it is not installed and `CI` is set, or does not start.
     #[must_use]
     pub fn start(clusters: &[&Cluster], interval_s: u32) -> Option<Self> {
-        if !is_installed("prometheus", Command::new("prometheus").arg("--version")) {
-            return None;
-        }
         let nodes =
             clusters.iter().flat_map(|cluster| (1..=cluster.size()).map(|node| instance(cluster, node)));
-        let (nodes, scratch, [port]) = (nodes.collect::<Vec<_>>(), Scratch::new(), free_ports());
+        let nodes: Vec<_> = nodes.collect();
         let example = std::fs::read_to_string(monitoring_file("prometheus.yml")).expect("the example exists");
         let config = example
             .replace(r#"["node1:7413", "node2:7413", "node3:7413"]"#, &format!("{nodes:?}"))
             .replace("scrape_interval: 10s", &format!("scrape_interval: {interval_s}s"))
             .replace("- alerts.yml", &format!("- {:?}", monitoring_file("alerts.yml")));
         assert!(!config.contains("node1"), "only the nodes of the test may be scraped: {config}");
+        Self::with_config(&config, nodes.len() * config.matches("job_name").count())
+    }
+
+    /// Like `start`, with any configuration. It waits until it has tried so many targets.
+    ///
+    /// # Panics
+    /// As `start`.
+    #[must_use]
+    pub fn with_config(config: &str, targets: usize) -> Option<Self> {
+        if !is_installed("prometheus", Command::new("prometheus").arg("--version")) {
+            return None;
+        }
+        let (scratch, [port]) = (Scratch::new(), free_ports());
         std::fs::write(scratch.path().join("prometheus.yml"), config).expect("the directory is writable");
         let mut command = Command::new("prometheus");
         command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data", "--log.level=error"]);
@@ -76,7 +86,7 @@ impl Prometheus {
         let child = command.stdout(Stdio::null()).spawn().expect("Prometheus starts");
         let this = Self { child, port, _scratch: scratch };
         poll("a ready Prometheus", || http_get(port, "/-/ready").filter(|text| text.contains("is Ready")));
-        poll("a scrape of each node", || (this.query("up").len() == nodes.len()).then_some(()));
+        poll("a scrape of each target", || (this.query("up").len() == targets).then_some(()));
         Some(this)
     }
 

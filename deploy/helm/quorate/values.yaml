@@ -72,6 +72,11 @@ backup:
 podMonitor:
   enabled: false
   labels: {}
+  # To scrape /metrics/topics too, for autoscalers and the alerts about tasks: the name of a Secret with the `username`
+  # and `password` of a monitor user, and with `ca.pem`.
+  topicsSecret: ""
+  # A pattern such as `shop:*`, to scrape only these topics. A user with prefixes needs one.
+  topicsMatch: ""
 
 clusterDomain: cluster.local
 # True if the first address of a pod is an IPv6 address.

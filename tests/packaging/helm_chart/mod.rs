@@ -3,6 +3,7 @@
 
 mod api_server;
 mod chart;
+mod monitoring;
 mod operations;
 mod pods;
 mod values;

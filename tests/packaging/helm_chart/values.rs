@@ -38,6 +38,7 @@ fn wrong_values_are_refused_with_their_cause() {
         ("storage: {size: 10GB}", "size"),
         ("replicas: 1", "for a new cluster set founders=1"),
         ("founders: 1", "a single founder would found an empty cluster"),
+        ("podMonitor: {topicsSecret: metrics}", "set podMonitor.enabled=true"),
         ("settings: {initial-quorum: majority}", "the chart sets initial-quorum itself"),
     ] {
         let output = template(values);

@@ -12,6 +12,10 @@
   {{- end -}}
 {{- end -}}
 
+{{- if and .Values.podMonitor.topicsSecret (not .Values.podMonitor.enabled) -}}
+  {{- fail "only the PodMonitor uses podMonitor.topicsSecret; set podMonitor.enabled=true" -}}
+{{- end -}}
+
 {{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "quorate.name" .) -}}
 {{- $founding := dig "metadata" "annotations" "quorate/founding" "" $installed -}}
 {{- if and $founding (ne $founding (include "quorate.founding" .)) -}}
