@@ -412,6 +412,63 @@ tests:
         exp_samples:
           - { labels: '{instance="bad"}', value: 1 }
 
+  - name: QuorateTaskFails
+    interval: 30s
+    input_series:
+      - series: quorate_topic_failures_total{job="any", instance="bad", topic="half"}
+        values: 0+50x20
+      - series: quorate_topic_run_seconds_count{job="any", instance="bad", topic="half"}
+        values: 0+100x20
+      - series: quorate_topic_failures_total{job="any", instance="bad", topic="quiet"}
+        values: 0+1x20
+      - series: quorate_topic_run_seconds_count{job="any", instance="bad", topic="quiet"}
+        values: 0+1x20
+      - series: quorate_topic_failures_total{job="any", instance="well", topic="occasional-retries"}
+        values: 0+20x20
+      - series: quorate_topic_run_seconds_count{job="any", instance="well", topic="occasional-retries"}
+        values: 0+100x20
+      - series: quorate_topic_failures_total{job="any", instance="well", topic="waits-or-postpones"}
+        values: 7x20
+      - series: quorate_topic_run_seconds_count{job="any", instance="well", topic="waits-or-postpones"}
+        values: 0+100x20
+      - series: quorate_topic_failures_total{job="any", instance="well", topic="one-bad-minute"}
+        values: 0 100 200x18
+      - series: quorate_topic_run_seconds_count{job="any", instance="well", topic="one-bad-minute"}
+        values: 0+100x2 200x17
+      # The pauses between the retries of one job double.
+      - series: quorate_topic_failures_total{job="any", instance="well", topic="one-job"}
+        values: 0 5 6 7 7 8x3 9x8 10x3
+      - series: quorate_topic_run_seconds_count{job="any", instance="well", topic="one-job"}
+        values: 0 5 6 7 7 8x3 9x8 10x3
+    alert_rule_test:
+      - { eval_time: 5m, alertname: QuorateTaskFails, exp_alerts: [] }
+    promql_expr_test:
+      - eval_time: 10m
+        expr: count by (instance, topic) (last_over_time(ALERTS{alertname="QuorateTaskFails", alertstate="firing"}[10m]))
+        exp_samples:
+          - { labels: '{instance="bad", topic="half"}', value: 1 }
+          - { labels: '{instance="bad", topic="quiet"}', value: 1 }
+
+  - name: QuorateWorkersCrash
+    interval: 1m
+    input_series:
+      # Kubernetes delays each restart by up to five minutes.
+      - series: quorate_topic_crashes_total{job="any", instance="bad", topic="restarts"}
+        values: 0 1x4 2x4 3x4 4x4 5x4
+      - series: quorate_topic_crashes_total{job="any", instance="well", topic="one-crash"}
+        values: 0 500x24
+      - series: quorate_topic_crashes_total{job="any", instance="well", topic="rolling-restart"}
+        values: 0 40 80 120x22
+      - series: quorate_topic_crashes_total{job="any", instance="well", topic="new-leader"}
+        values: 90x3 0x21
+    alert_rule_test:
+      - { eval_time: 20m, alertname: QuorateWorkersCrash, exp_alerts: [] }
+    promql_expr_test:
+      - eval_time: 22m
+        expr: count by (instance) (ALERTS{alertname="QuorateWorkersCrash", alertstate="firing"})
+        exp_samples:
+          - { labels: '{instance="bad"}', value: 1 }
+
   - name: QuorateLoginsFail
     interval: 10s
     input_series:

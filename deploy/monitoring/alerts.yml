@@ -190,6 +190,25 @@ groups:
           summary: 'Messages have become dead letters; see QSTATS.'
           runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quoratedeadletters
 
+      # This rule and the next need /metrics/topics. The histogram counts each delivery that gets an answer.
+      - alert: QuorateTaskFails
+        expr: |
+          increase(quorate_topic_failures_total[3m]) >= 3
+          and increase(quorate_topic_failures_total[3m]) > 0.25 * increase(quorate_topic_run_seconds_count[3m])
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: 'More than a quarter of the deliveries of {{ $labels.topic }} fail; see `quorate show problems`.'
+          runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quoratetaskfails
+
+      # One crash counts for each job of the process, so the rule counts the minutes with a crash.
+      - alert: QuorateWorkersCrash
+        expr: count_over_time((quorate_topic_crashes_total > quorate_topic_crashes_total offset 1m)[30m:1m]) >= 5
+        labels: { severity: warning }
+        annotations:
+          summary: 'Workers of {{ $labels.topic }} have vanished in {{ $value }} of the last 30 minutes; see `quorate show problems`.'
+          runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quorateworkerscrash
+
       - alert: QuorateLoginsFail
         expr: increase(quorate_auth_failures_total[5m]) >= 10
         labels: { severity: warning }

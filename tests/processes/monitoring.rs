@@ -77,7 +77,7 @@ fn prometheus_evaluates_the_dashboard_and_the_rules_for_two_clusters() {
     let mut client = cluster.client(1);
     for query in dashboard_queries() {
         poll(&format!("a result of {query}"), || {
-            for command in ["SET k v", "GET k", "LOCK l", "UNLOCK l", "NONSENSE"] {
+            for command in ["SET k v", "GET k", "LOCK l", "UNLOCK l", "NONSENSE", "QSET t MAXDELIVER 9"] {
                 client.ask(command);
             }
             prometheus.query(&query).pop()
