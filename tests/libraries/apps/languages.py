@@ -1,8 +1,8 @@
 """All scenarios, for each library."""
 
-from . import drills, life, locks, results, slots
+from . import drills, life, locks, presence, results, slots
 
-_SCENARIOS = slots.Slots, life.Life, results.Results, locks.Locks, drills.Drills
+_SCENARIOS = slots.Slots, life.Life, results.Results, locks.Locks, drills.Drills, presence.Presence
 
 
 class Python(*_SCENARIOS):

@@ -8,6 +8,7 @@ mod errors;
 mod fixture;
 mod locks;
 mod plain;
+mod presence;
 mod proxy;
 mod round_trips;
 mod runs;
