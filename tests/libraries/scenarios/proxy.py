@@ -108,8 +108,12 @@ class Proxy:
 _HEADER_BYTES = 24
 _BYTES_OF_FLAGS = {1: 24, 2: 8, 4: 1}
 # Rust sends an opcode in place of the name of a command.
-_NAMES_OF_OPCODES = {17: ["FETCH"], 78: ["PING"], 130: ["READY"]}
+_NAMES_OF_OPCODES = {17: ["FETCH"], 78: ["PING"], 130: ["READY"], 171: ["QSERVE"]}
 _ERROR_CODES = {"ERR": 0, "CLUSTERDOWN": 1, "BUSY": 3, "OOM": 16}
+
+
+def _name_of_opcode(frame: bytes) -> list[str]:
+    return [*_NAMES_OF_OPCODES.get(int.from_bytes(frame[16:18], "little"), [])]
 
 
 class _FrameProxy(Proxy):
@@ -145,7 +149,8 @@ class RefusingProxy(_FrameProxy):
         super().__init__(node_port)
 
     def _passes(self, client: socket.socket, frame: bytes) -> bool:
-        if not self.is_refusing or self._marker not in frame:
+        is_marked = self._marker in frame or _name_of_opcode(frame) == [self._marker.decode()]
+        if not (self.is_refusing and is_marked):
             return True
         header = struct.pack("<BBBBI8s4x", 0xB5, 1, 2, 0, len(self._error), frame[8:16])
         checksum = zlib.crc32(header + bytes(4) + self._error)
@@ -163,7 +168,7 @@ class RecordingProxy(_FrameProxy):
 
     def _passes(self, client: socket.socket, frame: bytes) -> bool:
         at = _HEADER_BYTES + sum(size for flag, size in _BYTES_OF_FLAGS.items() if frame[3] & flag) + 4
-        words = [*_NAMES_OF_OPCODES.get(int.from_bytes(frame[16:18], "little"), [])]
+        words = _name_of_opcode(frame)
         while at < len(frame):
             end = at + 4 + int.from_bytes(frame[at : at + 4], "little")
             words.append(frame[at + 4 : end].decode(errors="replace"))
