@@ -75,9 +75,16 @@ fn prometheus_evaluates_the_dashboard_and_the_rules_for_two_clusters() {
     let (mut cluster, other) = (Cluster::start_sharded(3), Cluster::start(1));
     let Some(prometheus) = Prometheus::start(&[&cluster, &other], 1) else { return };
     let mut client = cluster.client(1);
+    // A topic has its run times only after a delivery.
+    poll("a job with a run time", || {
+        let id = client.ask("PUB t x");
+        client.ask_all("FETCH t");
+        client.ask(&format!("ACK t {}", id.trim_start_matches(':')));
+        prometheus.query("quorate_topic_run_seconds_count").pop()
+    });
     for query in dashboard_queries() {
         poll(&format!("a result of {query}"), || {
-            for command in ["SET k v", "GET k", "LOCK l", "UNLOCK l", "NONSENSE", "QSET t MAXDELIVER 9"] {
+            for command in ["SET k v", "GET k", "LOCK l", "UNLOCK l", "NONSENSE"] {
                 client.ask(command);
             }
             prometheus.query(&query).pop()
