@@ -97,8 +97,8 @@ func (r *appRun) serveProbes(address string) (stop func(), _ error) {
 func (r *appRun) answerProbe(reply http.ResponseWriter, probe *http.Request) {
 	var reason string
 	switch {
-	case probe.Method != http.MethodGet && probe.Method != http.MethodHead:
-		reply.Header().Set("Allow", "GET, HEAD")
+	case probe.Method != http.MethodGet && probe.Method != http.MethodHead && probe.Method != http.MethodOptions:
+		reply.Header().Set("Allow", "GET, HEAD, OPTIONS")
 		http.Error(reply, "use GET or HEAD", http.StatusMethodNotAllowed)
 		return
 	case probe.URL.Path == "/livez":

@@ -9,7 +9,11 @@ use axum::routing::get;
 use quorate_client::tasks::{App, Health};
 
 pub fn router(app: Arc<App>) -> Router {
-    Router::new().route("/livez", get(liveness)).route("/readyz", get(readiness)).with_state(app)
+    // HAProxy checks with OPTIONS by default.
+    Router::new()
+        .route("/livez", get(liveness).options(liveness))
+        .route("/readyz", get(readiness).options(readiness))
+        .with_state(app)
 }
 
 async fn liveness(State(app): State<Arc<App>>) -> (StatusCode, String) {

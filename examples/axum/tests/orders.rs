@@ -145,6 +145,8 @@ async fn an_outage_fails_only_the_readiness_probe() {
         while probe("/readyz").await != 200 {
             tokio::task::yield_now().await;
         }
+        let options = Request::options("/readyz").body(Body::empty()).unwrap();
+        assert_eq!(shop::probes::router(app.clone()).oneshot(options).await.unwrap().status(), 200);
         drop(node);
         assert_eq!([probe("/livez").await, probe("/readyz").await], [200, 503]);
     };

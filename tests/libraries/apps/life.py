@@ -10,9 +10,9 @@ from proxy import Proxy
 from .stage import Stage
 
 
-def status_of(port: int, path: str) -> int:
+def status_of(port: int, path: str, method: str = "GET") -> int:
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)) as connection:
-        connection.request("GET", path)
+        connection.request(method, path)
         return connection.getresponse().status
 
 
@@ -79,6 +79,8 @@ class Life(Stage):
             poll("readiness", lambda: status_of(port, "/readyz?verbose") == 200)
             proxy.is_cut = True
             self.assertEqual([status_of(port, path) for path in ("/livez", "/readyz", "/")], [200, 503, 404])
+            # HAProxy checks with this method by default.
+            self.assertEqual([status_of(port, path, "OPTIONS") for path in ("/livez", "/readyz")], [200, 503])
 
     def test_abandoned_handlers_have_one_bound(self) -> None:
         topics = self.topics(3)

@@ -100,10 +100,13 @@ def _answerer(probes: dict[str, Probe]) -> Callable[[socket.socket], None]:
             self.send_header("Content-Type", "text/plain; charset=utf-8")
             self.send_header("Content-Length", str(len(body)))
             self.end_headers()
-            if self.command == "GET":
+            if self.command != "HEAD":
                 self.wfile.write(body)
 
         def do_HEAD(self) -> None:
+            self.do_GET()
+
+        def do_OPTIONS(self) -> None:
             self.do_GET()
 
         def log_message(self, format: str, *args: object) -> None:

@@ -55,14 +55,14 @@ function whyNotReady() {
 async function answerTo({ method, url }) {
   const path = url.split("?")[0];
   if (path !== "/livez" && path !== "/readyz") return [404, "use /livez or /readyz"];
-  if (method !== "GET" && method !== "HEAD") return [405, "use GET or HEAD"];
+  if (!["GET", "HEAD", "OPTIONS"].includes(method)) return [405, "use GET or HEAD"];
   const reason = whyNotAlive() ?? (path === "/readyz" ? await whyNotReady() : null);
   return reason ? [503, reason] : [200, "ok"];
 }
 
 const server = createServer(async (request, response) => {
   const [status, text] = await answerTo(request);
-  const headers = { "Content-Type": "text/plain; charset=utf-8", Allow: "GET, HEAD", Connection: "close" };
+  const headers = { "Content-Type": "text/plain; charset=utf-8", Allow: "GET, HEAD, OPTIONS", Connection: "close" };
   response.writeHead(status, headers).end(text + "\\n");
 });
 server.setTimeout(${CLIENT_TIMEOUT_MS}).listen({ host, port }, () => {
