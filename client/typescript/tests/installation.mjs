@@ -2,7 +2,7 @@
 // as it is, so build first. It needs no network.
 
 import assert from "node:assert/strict";
-import { copyFileSync, symlinkSync, writeFileSync } from "node:fs";
+import { copyFileSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { test } from "node:test";
 import { connect } from "quorate";
 import { environment, freePort, run, start, temporaryDirectory, untilReady } from "./nodes.mjs";
@@ -106,4 +106,16 @@ test("both kinds of module have strict types", async () => {
     [...flags, "consumer.mts", "consumer.cts", "task-types.mts"],
     { cwd },
   );
+});
+
+test("each entry point has types with `module: commonjs`, which ignores `exports`", async () => {
+  symlinkSync(`${PACKAGE}/node_modules/@opentelemetry`, `${cwd}/node_modules/@opentelemetry`);
+  const entries = Object.keys(JSON.parse(readFileSync(`${PACKAGE}/package.json`, "utf8")).exports);
+  const modules = entries.filter((entry) => !entry.endsWith(".json"));
+  write(
+    "classic.ts",
+    modules.map((entry, at) => `export * as m${at} from "quorate${entry.slice(1)}";`).join("\n"),
+  );
+  const flags = ["--noEmit", "--strict", "--module", "commonjs", "--target", "es2022", "--skipLibCheck"];
+  await run(`${PACKAGE}/node_modules/.bin/tsc`, [...flags, "classic.ts"], { cwd });
 });
