@@ -1,6 +1,7 @@
 """The health of an app, and the HTTP server for its probes."""
 
 import contextlib
+import os
 import re
 import selectors
 import socket
@@ -17,6 +18,8 @@ _ACCEPT_PAUSE = 0.1
 
 Probe = Callable[[], str | None]
 """Returns the reason why it fails, or None."""
+
+_listeners: set[socket.socket] = set()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -39,11 +42,25 @@ def serving_probes(address: str, probes: dict[str, Probe]) -> Iterator[None]:
         arguments = listener, stop_reader, _answerer(probes)
         thread = threading.Thread(target=_accept, args=arguments, name="quorate-health", daemon=True)
         thread.start()
+        _listeners.add(listener)
         try:
             yield
         finally:
-            stop_writer.send(b"\0")
-            thread.join()
+            # A forked child must not stop the thread of its parent.
+            if listener in _listeners:
+                stop_writer.send(b"\0")
+                thread.join()
+                _listeners.remove(listener)
+
+
+def _close_listeners() -> None:
+    """A child, such as that of a process pool, can outlive the app, and would keep its port."""
+    while _listeners:
+        _listeners.pop().close()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_close_listeners)
 
 
 def _listen(address: str) -> socket.socket:
@@ -74,7 +91,8 @@ def _accept_until_stop(
     selector: selectors.BaseSelector,
     answer: Callable[[socket.socket], None],
 ) -> None:
-    while not any(key.fileobj is stop for key, _ in selector.select()):
+    # With gevent, this loop survives a fork, in which the listener is closed.
+    while not any(key.fileobj is stop for key, _ in selector.select()) and listener.fileno() >= 0:
         try:
             connection, _ = listener.accept()
             threading.Thread(target=answer, args=[connection], name="quorate-probe", daemon=True).start()
