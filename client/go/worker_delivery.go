@@ -192,9 +192,9 @@ func (d *Delivery) finish(o rules.Outcome) {
 	}
 	// A single worker logs each failure as an error, and alerts may rely on that.
 	if isInApp := d.worker.pending != nil; d.isError(o) || (o.IsFailure() && !isInApp) {
-		l.log().ErrorContext(l.logContext(), "quorate: a job has failed", "error", o.Err)
+		l.log().ErrorContext(l.logContext(), "quorate: a job has failed", d.failureFields(o)...)
 	} else if o.IsFailure() {
-		l.log().WarnContext(l.logContext(), "quorate: a job has failed", "error", o.Err)
+		l.log().WarnContext(l.logContext(), "quorate: a job has failed", d.failureFields(o)...)
 	} else if o.Warning != "" {
 		l.log().WarnContext(l.logContext(), "quorate: "+o.Warning, "error", o.Err)
 	}

@@ -93,6 +93,16 @@ func (d *Delivery) isError(o rules.Outcome) bool {
 	return o.IsFailure() && !o.IsIntended
 }
 
+// failureFields tell a dead letter from a retry, because the log can have both at one level.
+func (d *Delivery) failureFields(o rules.Outcome) []any {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if (o.Kind == rules.Rejected || d.LastAttempt) && !d.lease.isAmongDeadLetters() {
+		return []any{"error", o.Err, "dead_letter", true}
+	}
+	return []any{"error", o.Err}
+}
+
 func reasonOf(err error) string {
 	for o, ok := err.(*rules.Outcome); ok; o, ok = err.(*rules.Outcome) {
 		err = o.Err

@@ -81,13 +81,17 @@ impl<'a> Answer<'a> {
 
     /// Logs the outcome, and sends its NACK.
     pub(crate) async fn end(&self, outcome: Outcome, is_last_attempt: bool) -> Result<(), Error> {
+        let is_dead_letter =
+            holds_dead_letters(&self.message.topic) || self.full.is_some_and(|it| it.dead_letter.is_some());
+        // Without this field, the record of the last failure would equal that of a retry.
+        let dead_letter = (is_last_attempt && !is_dead_letter).then_some(true);
         match &outcome {
             Outcome::LockLost(cause) | Outcome::NoRoom(cause) => {
                 warn!(?cause, "{} will run again", self.label())
             }
             Outcome::Failed(cause) => match cause.strip_prefix(COMMIT_FAILED) {
-                Some(cause) => error!(?cause, "{} cannot be committed", self.label()),
-                None => error!(?cause, "{} has failed", self.label()),
+                Some(cause) => error!(?cause, dead_letter, "{} cannot be committed", self.label()),
+                None => error!(?cause, dead_letter, "{} has failed", self.label()),
             },
             Outcome::Retry(_, cause) if is_last_attempt => {
                 error!(?cause, "{} has failed, and no retry is left", self.label());
@@ -96,8 +100,6 @@ impl<'a> Answer<'a> {
             Outcome::RejectedByHandler(reason) => warn!(?reason, "{} is rejected", self.label()),
             _ => {}
         }
-        let is_dead_letter =
-            holds_dead_letters(&self.message.topic) || self.full.is_some_and(|it| it.dead_letter.is_some());
         let Some(nack) = nack_for(outcome, self.message.attempt, is_dead_letter, random()) else {
             return Ok(());
         };

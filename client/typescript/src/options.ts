@@ -58,8 +58,11 @@ export interface ClientOptions {
    * use, or the error of a job's handler. The default writes to `console.warn`, or to `console.error`
    * if an error makes a dead letter. The console also gets the warnings for which this one throws.
    * For the outcome of a job, it runs in the `AsyncLocalStorage` context that hooks gave the handler.
+   *
+   * A function that names its first two parameters also gets the level, which is `"error"` for such a
+   * dead letter. For pino: `(message, err, level = "warn") => log[level]({ err }, message)`.
    */
-  onWarning?: ((message: string, cause?: unknown) => void) | undefined;
+  onWarning?: ((message: string, cause?: unknown, level?: "warn" | "error") => void) | undefined;
 }
 
 /** The options of every call. */

@@ -52,3 +52,15 @@ nodeTest("onWarning gets only the last Retry", async ({ q, name, warnings }) => 
   await q.worker(name, throwing(error)).runUntilEmpty();
   assert.deepEqual(warnings, [[`job ${id} of "${name}" failed in attempt 3`, error]]);
 });
+
+nodeTest("onWarning gets the level of a retry and of a dead letter", async ({ url, open, name }) => {
+  const levels = [];
+  const q = await open(url, { onWarning: (_message, _cause, level = "none") => levels.push(level) });
+  await q.configureTopic(name, { maxFailures: 2, backoff: [1] });
+  const handle = await q.submit(name, "");
+  const worker = q.worker(name, throwing(new RangeError("down")));
+  void worker.run();
+  await assert.rejects(handle.result(), { name: "JobFailedError" });
+  await worker.stop();
+  assert.deepEqual(levels, ["warn", "error"]);
+});

@@ -2,6 +2,7 @@
 
 import contextlib
 import http.client
+import re
 import socket
 
 from nodes import PATIENCE, free_port, poll
@@ -150,6 +151,16 @@ class Life(Stage):
                 self.assertEqual(record["level"], "error" if is_error else "warning")
                 self.assertIn(topic, record["text"])
                 self.assertEqual(self.count(f"{topic}.dlq"), 1)
+
+    def test_the_log_tells_a_dead_letter_from_a_retry(self) -> None:
+        (topic,) = self.topics(1)
+        self.cluster.call("QSET", topic, "MAXDELIVER", 2, "BACKOFF", 1)
+        self.submit(topic, "raise")
+        records = self.start(topic).wait_for("log", 2)
+        if self.language == "typescript":
+            self.assertEqual([it["level"] for it in records], ["warning", "error"])
+        else:
+            self.assertEqual([bool(re.search("dead.letter", it["text"])) for it in records], [False, True])
 
     def test_a_test_fails_for_a_job_that_waits_for_its_retry(self) -> None:
         (topic,) = self.topics(1)

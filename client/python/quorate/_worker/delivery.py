@@ -434,7 +434,10 @@ class Delivery:
         text, level = outcome.log_text, _LOG_LEVELS.get(outcome.kind, logging.WARNING)
         traceback = outcome.error if outcome.logs_traceback else None
         if dies_of_error(outcome, self.lease):
-            text = text or f"failed in attempt {self.lease.message.attempt}, which was its last"
+            if not text:
+                text = f"failed in attempt {self.lease.message.attempt}, which was its last"
+            elif outcome.kind == "failed":
+                text += "; the job is now a dead letter"
             level, traceback = logging.ERROR, outcome.error
         if text:
             # An error reporter reads the job's tags from the variables that the hooks have set.

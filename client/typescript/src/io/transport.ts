@@ -4,6 +4,7 @@
 // process alive.
 
 import { ClosedError, type QuorateError, UnavailableError } from "../errors.js";
+import type { ClientOptions } from "../options.js";
 import { Brake } from "../protocol/brake.js";
 import { Channel, type Listener } from "../protocol/channel.js";
 import type { RawReply } from "../protocol/frames.js";
@@ -17,6 +18,8 @@ import { after, Bell, nextTurn, now, onAbort, TIMER_MAX_MS } from "./time.js";
 // It is longer than an election on slow links.
 export const SETTLE_WITHIN_MS = 5000;
 export const WITHDRAWN = "the request was withdrawn";
+
+type OnWarning = NonNullable<ClientOptions["onWarning"]>;
 
 const inUse = new Set<Channel>();
 
@@ -42,7 +45,7 @@ export class Transport {
   readonly timeout: number;
   readonly #url: Url;
   readonly #host: Host;
-  readonly #onWarning: (message: string, cause?: unknown) => void;
+  readonly #onWarning: OnWarning;
   readonly #waitBrake = new Brake();
   readonly #channels: Channel[] = [];
   readonly #idle = new Bell();
@@ -51,7 +54,7 @@ export class Transport {
   #holds = 0;
   #isClosed = false;
 
-  constructor(url: Url, host: Host, timeout: number, onWarning: (message: string, cause?: unknown) => void) {
+  constructor(url: Url, host: Host, timeout: number, onWarning: OnWarning) {
     this.#url = url;
     this.#host = host;
     this.timeout = timeout;
@@ -127,13 +130,16 @@ export class Transport {
 
   /**
    * Reports trouble that no caller learns of. The user's function runs outside of the protocol, and
-   * its failure does not end the process. Only the console has a level for `isError`.
+   * its failure does not end the process.
    */
   warn(message: string, cause?: unknown, isError = false): void {
     const onConsole = isError ? errorOnConsole : warnOnConsole;
     const onWarning = this.#onWarning === warnOnConsole ? onConsole : this.#onWarning;
+    // A function such as `console.warn` would print a level that it has not asked for.
+    const takesLevel = onWarning.length >= 2;
+    const level = isError ? "error" : "warn";
     Promise.resolve()
-      .then(() => onWarning(message, cause))
+      .then(() => (takesLevel ? onWarning(message, cause, level) : onWarning(message, cause)))
       .catch((failure) => {
         onConsole(message, cause);
         warnOnConsole("onWarning has failed", failure);
