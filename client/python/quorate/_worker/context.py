@@ -46,3 +46,5 @@ class WorkerContext:
     forget_handler: Callable[[JobLease], None]
     """Stops counting a handler that was given up, because it will never run again."""
     entry_cache: EntryCache
+    keeps_frames: bool
+    """In a test, a debugger may want the variables of a handler that has failed."""

@@ -35,6 +35,7 @@ from .errors import (
     outcome_for,
     taken_away,
 )
+from .frames import drop_frames
 from .isolation import current_job
 from .job import NOT_PARSED, Job, Listener, LockOptions, Suspended, library_rejection, new_job
 from .lease import JobLease
@@ -73,6 +74,8 @@ class Delivery:
     """What the handler has raised."""
     _listeners: list[Listener] | None = None
     _outcome: Outcome | None = None
+    _is_finished = False
+    """The log and the listeners have seen the outcome."""
     _is_dropped = False
 
     def __init__(self, lease: JobLease, worker: WorkerContext, task_id: int) -> None:
@@ -128,10 +131,12 @@ class Delivery:
             self._error = error
         self._decision.close()
         self.transaction._is_sealed = True
+        if self._is_finished:
+            self._free_memory()
 
     async def answer(self) -> None:
         """Ends the delivery after its handler. Raises an error of it that must end the worker."""
-        outcome, error, self._error = _INTERRUPTED, self._error, None
+        outcome, error = _INTERRUPTED, self._error
         is_pending = False
         try:
             if self._steps:
@@ -429,6 +434,21 @@ class Delivery:
                     self._worker.entry_cache.take(self.lease.job_key)
                 if self._locks:
                     self._locks.release()
+            self._is_finished = True
+            if self.has_handler_ended:
+                self._free_memory()
+
+    def _free_memory(self) -> None:
+        """Ends the cycles in which the data of this job would wait for the garbage collector."""
+        error, self._error, self._hook_context = self._error, None, None
+        if self._steps or self._locks:
+            with self._runtime.mutex:
+                self._steps = self._locks = None
+        if self._worker.keeps_frames or (error is not None and any(map(_ends_worker, leaves(error)))):
+            return
+        outcomes = self._outcome, self._decision.outcome
+        if error is not None or (self._outcome and self._outcome.error is not None):
+            drop_frames([error, *(outcome.error for outcome in outcomes if outcome)])
 
     def _log(self, outcome: Outcome) -> None:
         text, level = outcome.log_text, _LOG_LEVELS.get(outcome.kind, logging.WARNING)

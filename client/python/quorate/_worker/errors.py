@@ -27,6 +27,11 @@ class OtherShardError(Reject):
     _is_from_library = True
 
 
+def members(error: BaseException) -> tuple[BaseException, ...]:
+    """Returns the errors directly within a group, or none."""
+    return tuple(error.exceptions) if isinstance(error, _GROUP) else ()
+
+
 def leaves(error: BaseException) -> Iterator[BaseException]:
     """Yields the error, or the errors within a group."""
     if isinstance(error, _GROUP):

@@ -141,6 +141,7 @@ class Run(ABC):
             give_up=self._give_up_looping_handler,
             forget_handler=self._forget_overrun,
             entry_cache=entry_cache,
+            keeps_frames=self._until_empty,
         )
 
     def stop(self, grace: float) -> None:
