@@ -4,6 +4,7 @@ import asyncio
 import dis
 import os
 import signal
+import subprocess
 import sys
 import unittest
 from asyncio.proactor_events import BaseProactorEventLoop
@@ -103,6 +104,63 @@ with q.lock(name) as lock:
 """)
         self.assertEqual(next_line(program), "1 False")
         self.assertEqual(next_line(program), "2 False")
+
+
+class SecondSignalTest(NodeTest):
+    def stopping(self, first: signal.Signals, prelude: str = "") -> "subprocess.Popen[str]":
+        """Returns a program whose app has got one signal, and whose job ends at a line of input."""
+        self.q.publish(self.name, 1)
+        program = self.start_program(f"""{prelude}
+app = quorate.App()
+@app.handler(quorate.Task(name, int, None, keep=3600))
+def handler(job):
+    print("begun")
+    while app.health().reason != "the app is stopping":
+        time.sleep(0.002)
+    print("stopping")
+    os.read(0, 1)
+try:
+    app.run(q, grace=3600)
+except KeyboardInterrupt:
+    sys.exit(130)
+print("stopped")
+os.read(0, 1)
+""")
+        self.assertEqual(next_line(program), "begun")
+        program.send_signal(first)
+        self.assertEqual(next_line(program), "stopping")
+        return program
+
+    def end_job(self, program: "subprocess.Popen[str]") -> None:
+        os.write(program.stdin.fileno(), b"\n")
+        self.assertEqual((next_line(program), self.stored_messages(self.name)), ("stopped", 0))
+
+    def terminate_until_end(self, program: "subprocess.Popen[str]") -> int:
+        return poll("the end", lambda: program.terminate() or program.poll())
+
+    def test_the_copy_of_a_launcher_is_the_same_stop_also_after_the_run(self) -> None:
+        # foreman and honcho answer Ctrl-C with SIGTERM.
+        for first in signal.SIGTERM, signal.SIGINT:
+            with self.subTest(first):
+                program = self.stopping(first, "quorate._worker.stop_signals._COPY_ARRIVES_WITHIN = 600")
+                program.terminate()
+                self.end_job(program)
+                program.terminate()
+                self.assertEqual((program.communicate("\n", PATIENCE)[0], program.returncode), ("", 0))
+
+    def test_a_later_sigterm_ends_the_process(self) -> None:
+        self.assertEqual(self.terminate_until_end(self.stopping(signal.SIGTERM)), -signal.SIGTERM)
+
+    def test_a_later_sigterm_ends_the_process_after_the_run(self) -> None:
+        program = self.stopping(signal.SIGTERM)
+        self.end_job(program)
+        self.assertEqual(self.terminate_until_end(program), -signal.SIGTERM)
+
+    def test_a_second_ctrl_c_interrupts_at_once_and_counts_no_failure(self) -> None:
+        program = self.stopping(signal.SIGINT)
+        program.send_signal(signal.SIGINT)
+        self.assertEqual(program.wait(PATIENCE), 130)
+        self.assertEqual([job.failures for job in self.q.jobs(self.name)], [0])
 
 
 def unguarded_loops(code: CodeType) -> Iterator[str]:
