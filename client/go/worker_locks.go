@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/quorate/quorate/client/go/internal/rules"
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -20,8 +21,9 @@ type jobLocks struct {
 	taking         turn
 	mu             sync.Mutex
 	locks          []*Lock
-	isOutsideSteps atomic.Bool           // A lock was taken while no step ran.
-	refusal        atomic.Pointer[error] // The last error of take that came from a full or unavailable cluster.
+	waitEndsAt     atomic.Pointer[time.Time] // Nil unless a call waits; zero if it has no deadline.
+	isOutsideSteps atomic.Bool               // A lock was taken while no step ran.
+	refusal        atomic.Pointer[error]     // The last error of take that came from a full or unavailable cluster.
 }
 
 // take fences tx with the lock. The loss of the lock ends the lease of the job.
@@ -88,11 +90,22 @@ func (j *jobLocks) waitForLock(ctx context.Context, q lockRequest) (*Lock, error
 	defer cancel(nil)
 	stop := context.AfterFunc(j.lease.ctx, func() { cancel(context.Cause(j.lease.ctx)) })
 	defer stop()
+	if q.wait > 0 {
+		deadline, _ := ctx.Deadline()
+		j.waitEndsAt.Store(&deadline)
+		defer j.waitEndsAt.Store(nil)
+	}
 	lock, err := j.lease.client.lock(waiting, q)
 	if ctx.Err() == nil && isCancellation(waiting, err) {
 		return nil, fmt.Errorf("%w: %w", errLockAfterEnd, err)
 	}
 	return lock, err
+}
+
+// waitsUntil reports whether a call waits for a lock, and would not give up before this time.
+func (j *jobLocks) waitsUntil(at time.Time) bool {
+	endsAt := j.waitEndsAt.Load()
+	return endsAt != nil && (endsAt.IsZero() || !endsAt.Before(at))
 }
 
 func (j *jobLocks) checkShard(ctx context.Context, name string) error {

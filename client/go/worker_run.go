@@ -110,7 +110,8 @@ func (w *workerRun) dispatch(ctx context.Context, drained func()) {
 		}
 	}
 	stop, closing := ctx.Done(), w.client.open.Done()
-	var grace, readyCheck <-chan time.Time
+	var grace, readyCheck, stallCheck <-chan time.Time
+	var stall stallWatch
 	removals, leave := w.client.removals.listen(w.source)
 	defer leave()
 	for {
@@ -146,6 +147,12 @@ func (w *workerRun) dispatch(ctx context.Context, drained func()) {
 			readyCheck = nil
 		case <-stop:
 			stop, grace = nil, time.After(w.Grace)
+			stall.graceEndsAt, stallCheck = time.Now().Add(w.Grace), time.After(0)
+		case <-stallCheck:
+			stallCheck = time.After(stallCheckEvery)
+			if stall.isStalled(maps.Keys(w.running)) {
+				grace, stallCheck = time.After(0), nil
+			}
 		case <-closing:
 			w.stop(ErrClosed)
 			closing, stop, grace = nil, nil, time.After(0)

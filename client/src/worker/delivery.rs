@@ -16,6 +16,7 @@ use super::answer::Answer;
 use super::commits::Committer;
 use super::job::{Job, JobError};
 use super::lease;
+use super::lock_waiters::LockWaiters;
 use super::locks::SharedState;
 use crate::client::Client;
 use crate::clock::now;
@@ -34,6 +35,7 @@ pub(crate) struct Deliveries {
     /// A job that is released from now on does not come back to this worker.
     pub(crate) unsubscribed: CancellationToken,
     pub(crate) committer: Committer,
+    pub(super) lock_waiters: Arc<LockWaiters>,
     plain_lock_warning: Once,
     #[cfg(feature = "tasks")]
     pub(crate) progress_warned_at: parking_lot::Mutex<Option<Instant>>,
@@ -56,6 +58,7 @@ impl Deliveries {
             cancelled,
             unsubscribed,
             committer,
+            lock_waiters: Arc::default(),
             plain_lock_warning: Once::new(),
             #[cfg(feature = "tasks")]
             progress_warned_at: parking_lot::Mutex::default(),
@@ -67,6 +70,7 @@ impl Deliveries {
     pub(crate) fn stop_with(&mut self, other: &Self) {
         self.cancelled = other.cancelled.clone();
         self.unsubscribed = other.unsubscribed.clone();
+        self.lock_waiters = Arc::clone(&other.lock_waiters);
         self.committer = Committer::new(self.lease, other.unsubscribed.clone());
     }
 
@@ -107,7 +111,7 @@ impl Deliveries {
             first_id: full.map(|full| full.first_id),
             tenant: full.and_then(|full| full.tenant.clone()),
             dead_letter: full.and_then(|full| full.dead_letter.clone().map(Box::new)),
-            state: Arc::new(SharedState::new(self.lease)),
+            state: Arc::new(SharedState::new(self.lease, Arc::clone(&self.lock_waiters))),
         }
     }
 

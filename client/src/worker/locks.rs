@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::job_lock::{JobLock, Mode};
+use super::lock_waiters::LockWaiters;
 use crate::claim::Claim;
 use crate::client::Client;
 use crate::clock::now;
@@ -29,6 +30,7 @@ pub(crate) struct SharedState {
     /// Calls wait in turn, so that a job takes its locks in the order in which it has asked.
     turn_to_wait: tokio::sync::Mutex<()>,
     locks: Mutex<Locks>,
+    waiters_of_run: Arc<LockWaiters>,
     /// The start of the job, moved by the time that it has waited for locks.
     counted_since: Mutex<Instant>,
 }
@@ -55,13 +57,14 @@ impl Locks {
 }
 
 impl SharedState {
-    pub(super) fn new(lease: Duration) -> Self {
+    pub(super) fn new(lease: Duration, waiters_of_run: Arc<LockWaiters>) -> Self {
         Self {
             lease,
             over: CancellationToken::new(),
             owner: OnceLock::new(),
             turn_to_wait: tokio::sync::Mutex::default(),
             locks: Mutex::default(),
+            waiters_of_run,
             counted_since: Mutex::new(now()),
         }
     }
@@ -125,7 +128,9 @@ impl SharedState {
         let asked_at = now();
         let wait = options.wait.map(|wait| wait.saturating_sub(asked_at - called_at));
         self.locks.lock().awaited = (wait != Some(Duration::ZERO)).then(|| name.clone());
+        let waiter = self.waiters_of_run.add(asked_at, wait);
         let result = self.acquire(name, claim, wait, cancel).await;
+        drop(waiter);
         self.locks.lock().awaited = None;
         *self.counted_since.lock() += now() - asked_at;
         self.note(name, options.mode, result)

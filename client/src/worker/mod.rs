@@ -10,6 +10,7 @@ pub(crate) mod delivery;
 mod job;
 mod job_lock;
 mod lease;
+mod lock_waiters;
 mod locks;
 #[cfg(feature = "tasks")]
 pub(crate) mod pending;

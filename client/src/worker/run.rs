@@ -5,13 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::{JoinError, JoinHandle, JoinSet};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{error, warn};
 
 use super::answer::Answer;
 use super::delivery::Deliveries;
 use super::supply::Supply;
+use crate::clock::now;
 use crate::error::Error;
 
 /// How long a worker that stops waits for a cluster that does not reply: for the end of the
@@ -19,6 +20,7 @@ use crate::error::Error;
 const LAST_CALLS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for a worker that has no job to return. The rest goes on in the background.
 const EARLY_STOP_TIMEOUT: Duration = Duration::from_secs(1);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Dropping it stops the worker in the background, without a grace.
 pub(crate) struct Run<S: Supply> {
@@ -70,17 +72,15 @@ impl<S: Supply> Run<S> {
     }
 
     fn begin_stop(&mut self, grace: Duration) -> Option<JoinHandle<()>> {
-        let (supply, mut tasks) = (self.supply.take()?, std::mem::take(&mut self.tasks));
+        let (supply, tasks) = (self.supply.take()?, std::mem::take(&mut self.tasks));
         let deliveries = Arc::clone(&self.deliveries);
+        let grace_ends_at = now().checked_add(grace);
         Some(self.deliveries.client.transport().clean_up(async move {
             let finish = async {
                 let closed = timeout(LAST_CALLS_TIMEOUT, close(&deliveries, supply)).await;
-                let mut result = closed.unwrap_or(Err(Error::Timeout));
+                let result = closed.unwrap_or(Err(Error::Timeout));
                 deliveries.unsubscribed.cancel();
-                while let Some(ended) = tasks.join_next().await {
-                    result = result.and(result_of(ended));
-                }
-                result
+                result.and(drain(&deliveries, tasks, grace_ends_at).await)
             };
             let give_up = async {
                 let shutting_down = deliveries.client.transport().shutting_down();
@@ -96,6 +96,26 @@ impl<S: Supply> Run<S> {
                 warn!(cause = ?error.to_string(), "a worker has stopped, and may not have returned all jobs");
             }
         }))
+    }
+}
+
+/// Waits for all deliveries, and ends the grace early if they only wait for locks. That needs two
+/// checks in a row, because the lock of a job that has just ended may be on its way to the next.
+async fn drain(
+    deliveries: &Deliveries,
+    mut tasks: JoinSet<Result<(), Error>>,
+    grace_ends_at: Option<Instant>,
+) -> Result<(), Error> {
+    let only_wait = |jobs: usize| deliveries.lock_waiters.count_outlasting(grace_ends_at) >= jobs;
+    let mut result = Ok(());
+    loop {
+        let was_stalled = only_wait(tasks.len());
+        match timeout(STALL_CHECK_INTERVAL, tasks.join_next()).await {
+            Ok(Some(ended)) => result = result.and(result_of(ended)),
+            Ok(None) => return result,
+            Err(_) if was_stalled && only_wait(tasks.len()) => deliveries.cancelled.cancel(),
+            Err(_) => {}
+        }
     }
 }
 

@@ -100,6 +100,11 @@ class Delivery:
     def has_handler_ended(self) -> bool:
         return self.transaction._is_sealed
 
+    def waits_for_lock_until(self, time: float) -> bool:
+        """It needs the mutex."""
+        locks = self._locks
+        return locks is not None and locks.waits_until(time)
+
     def is_dropped(self) -> bool:
         """True if the handler must never be resumed, because no exception ends it."""
         return self._is_dropped

@@ -183,6 +183,10 @@ class JobLocks:
             raise app.decide(result)
         return result
 
+    def waits_until(self, time: float) -> bool:
+        """Returns whether a call waits, and would not give up before `time`. It needs the mutex."""
+        return any(turn.waits_until >= time for turn in self._turns.values())
+
     def holds_any(self) -> bool:
         return bool(self._held)
 

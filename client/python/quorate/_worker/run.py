@@ -39,11 +39,13 @@ from .rules.outcome import Outcome
 from .rules.room import RoomWait
 from .settings import WorkerSettings
 from .steps.cache import EntryCache
+from .stop_signals import restore_after_signal
 from .supply import Supply
 
 # With more handlers that still run after they were given up, a run replaces no further one.
 OVERRUNS_MAX = 32
 ASK_EMPTY_AFTER = 0.02
+_STALL_CHECK_INTERVAL = 1.0
 
 log = logging.getLogger("quorate")
 
@@ -213,13 +215,32 @@ class Run(ABC):
             self._fill_slots()
 
     async def _drain(self) -> None:
-        begun_at = clock()
+        """Ends early if all remaining jobs only wait for locks.
+
+        That needs two checks in a row, because the lock of a job that has just ended may be on its
+        way to the next.
+        """
+        begun_at = check_at = clock()
+        waiters = 0
         self._stop_taking_jobs()
         while clock() < (until := begun_at + self._grace):
             with self.runtime.mutex:
                 if self._feed.is_drained:
                     return
-            await self.event.wait(min(until, self._end_late_jobs()))
+            if clock() >= check_at:
+                earlier, waiters = waiters, self._count_if_all_wait(until)
+                if waiters > 0 and waiters == earlier:
+                    return
+                check_at = clock() + _STALL_CHECK_INTERVAL
+            restore_after_signal()
+            await self.event.wait(min(until, check_at, self._end_late_jobs()))
+
+    def _count_if_all_wait(self, until: float) -> int:
+        """Returns the number of jobs if each would wait for a lock until this time, or else 0."""
+        with self.runtime.mutex:
+            jobs = sum(len(worker.supply.leases()) for worker in self._contexts.values())
+            waiters = sum(it.waits_for_lock_until(until) for it in self._deliveries.copy().values())
+        return jobs if waiters == jobs else 0
 
     def _stop_taking_jobs(self) -> None:
         with self.runtime.mutex:

@@ -156,7 +156,7 @@ class Supply:
     def abort(self) -> None:
         """Gives all jobs back, without a new failure. Their handlers can no longer commit."""
         self.stop()
-        for lease in self._leases():
+        for lease in self.leases():
             self.finish(lease, lease.announced_nack or Nack(keep=True))
         if self._fetch:
             self._transport.abandon(self._fetch)
@@ -165,7 +165,7 @@ class Supply:
             self._transport.on_disconnect.remove(self._return_unstarted)
             self._transport.on_push.remove(self._on_push)
 
-    def _leases(self) -> list[JobLease]:
+    def leases(self) -> list[JobLease]:
         return [*self._running, *self._committing]
 
     def _take_next(self, now: float) -> JobLease | None:
@@ -327,7 +327,7 @@ class Supply:
 
     def _adopt(self, message: Message) -> bool:
         """Gives a job to the handler that still runs it, and has blocked its lease's renewal."""
-        for lease in self._leases():
+        for lease in self.leases():
             is_next = (lease.message.id, lease.message.attempt + 1) == (message.id, message.attempt)
             may_have_ended = lease.is_decided or lease.may_be_waiting or lease.loss
             if is_next and not may_have_ended and lease.is_overdue():
@@ -370,7 +370,7 @@ class Supply:
         source = self._source
         if not isinstance(push, list) or push[:3] != [b"removed", source.topic, source.group or b"default"]:
             return
-        for lease in [lease for lease in self._leases() if lease.message.id == push[3]]:
+        for lease in [lease for lease in self.leases() if lease.message.id == push[3]]:
             self._keeper.lose(lease, "it was removed")
         for entry in [entry for entry in self._ready if source.message(entry[0]).id == push[3]]:
             self._ready.remove(entry)

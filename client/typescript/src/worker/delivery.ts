@@ -127,6 +127,10 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
     return true;
   }
 
+  waitsForLockUntil(time: number): boolean {
+    return this.locks?.waitsUntil(time) ?? false;
+  }
+
   returnAtStop(): void {
     this.#giveUp(STOPPED, outcomeFor("returned", this.#lease, this.#lease.error(STOPPED)));
     this.#finish(this.#outcome()!);

@@ -21,6 +21,8 @@ export interface Holder {
   onLoss(loss: string): void;
   /** Returns whether the handler goes on with the next delivery of its job, after an overdue lease. */
   takeNextDelivery(): boolean;
+  /** Returns whether the handler waits for a lock, and would not give up before `time`. */
+  waitsForLockUntil(time: number): boolean;
   returnAtStop(): void;
 }
 

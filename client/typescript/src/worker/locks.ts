@@ -23,7 +23,8 @@ export class JobLocks {
   readonly #requested = new Map<string, { mode: string; lease: Promise<LockLease> }>();
   readonly #held: LockLease[] = [];
   readonly #refusals = new Set<unknown>();
-  #waits = 0;
+  /** When each call that waits would give up. */
+  readonly #waits = new Map<Claim, number>();
   #waitingSince = 0;
   #waited = 0;
 
@@ -35,7 +36,11 @@ export class JobLocks {
   }
 
   get isWaiting(): boolean {
-    return this.#waits > 0;
+    return this.#waits.size > 0;
+  }
+
+  waitsUntil(time: number): boolean {
+    return [...this.#waits.values()].some((endsAt) => endsAt >= time);
   }
 
   /** A lock that the job still waits for counts too. */
@@ -114,7 +119,8 @@ export class JobLocks {
 
   async #acquire(claim: Claim): Promise<LockLease> {
     const { signal } = this.#ended;
-    if (this.#waits++ === 0) this.#waitingSince = now();
+    if (!this.isWaiting) this.#waitingSince = now();
+    this.#waits.set(claim, now() + claim.wait);
     try {
       await this.#source.checkShard(claim);
       signal.throwIfAborted();
@@ -127,7 +133,8 @@ export class JobLocks {
       if (lacksRoom(error)) this.#refusals.add(error);
       throw error;
     } finally {
-      if (--this.#waits === 0) this.#waited += now() - this.#waitingSince;
+      this.#waits.delete(claim);
+      if (!this.isWaiting) this.#waited += now() - this.#waitingSince;
     }
   }
 }

@@ -13,6 +13,7 @@ import type { TopicSetup } from "../tasks/setup.js";
 import { Committer } from "./commits.js";
 import type { Settings, WorkerContext } from "./context.js";
 import { Delivery, JOB_SCOPE } from "./delivery.js";
+import { untilGraceEnds } from "./grace.js";
 import { Mistakes } from "./mistakes.js";
 import { Presence } from "./presence.js";
 import { RoomWait } from "./rules/room.js";
@@ -99,10 +100,7 @@ export class WorkerRun {
     supply.start();
     const { source, concurrency } = this.#settings;
     if (!this.stopSignal.aborted) this.#presence = new Presence(this.#core.transport, [source], concurrency);
-    await this.#bell.until(
-      () => this.stopSignal.aborted && supply.isDrained,
-      () => this.#graceEndsAt,
-    );
+    await untilGraceEnds(this.#bell, this.stopSignal, [supply], () => this.#graceEndsAt);
     supply.abort();
     await Promise.all(ticking);
     await this.#bell.until(() => supply.isDrained, after(SETTLE_WITHIN_MS));

@@ -98,6 +98,11 @@ export class Supply {
     return this.ready.length + this.#running.size + this.#committing.size + this.#answers.backlog === 0;
   }
 
+  /** Returns the jobs whose handlers or commits are running. */
+  startedJobs(): JobLease[] {
+    return [...this.#running, ...this.#committing];
+  }
+
   start(): void {
     this.#transport.listeners.add(this.#listener);
     this.#advance();
