@@ -138,7 +138,7 @@ func (s *sharedSlots) drain(grace context.Context) {
 			supply.giveBackReady()
 		}
 	})
-	await(grace, s.unanswered.finish())
+	awaitUnlessStalled(grace, s.unanswered.finish(), s.deliveries)
 	s.update(func(time.Time) {
 		for _, supply := range s.supplies {
 			for d := range supply.running {
@@ -146,6 +146,19 @@ func (s *sharedSlots) drain(grace context.Context) {
 			}
 		}
 	})
+}
+
+// deliveries yields all that have no answer yet, while it has the mutex.
+func (s *sharedSlots) deliveries(yield func(*Delivery) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, supply := range s.supplies {
+		for d := range supply.deliveries {
+			if !yield(d) {
+				return
+			}
+		}
+	}
 }
 
 func (s *sharedSlots) isFull() bool {

@@ -88,6 +88,42 @@ class Locks(Stage):
         self.assertIsNone(app.exit_error())
         self.assertEqual((self.failures(topic), app.events("log")), ([0, 0], []))
 
+    def test_a_stop_spends_no_grace_on_jobs_that_only_wait_for_locks(self) -> None:
+        topic, other, lock = self.topics(3, "{one}")
+        self.hold(lock)
+        app = self.start(topic, other, concurrency=3, grace_ms=600_000)
+        self.submit(topic, f"lock {lock}")
+        self.submit(topic, f"within {lock} 3600000")
+        self.submit(other, f"guarded {lock}")
+        self.until_lock(lock, "waiting", 3)
+        app.process.terminate()
+        self.assertIsNone(app.exit_error())
+        self.assertEqual((self.failures(topic), self.failures(other), app.events("log")), ([0, 0], [0], []))
+        self.until_lock(lock, "waiting", 0)
+
+    def test_a_job_that_waits_for_a_running_job_keeps_its_grace(self) -> None:
+        topic, lock = self.topics(2, "{one}")
+        app = self.start(topic, concurrency=2, grace_ms=600_000)
+        self.submit(topic, f"hold {lock} gate go")
+        self.until_lock(lock, "holding", 1)
+        self.submit(topic, f"lock {lock}")
+        self.until_lock(lock, "waiting", 1)
+        app.process.terminate()
+        self.let_time_pass(2500)
+        app.send("open go")
+        self.assertIsNone(app.exit_error())
+        self.assertEqual(self.count(topic), 0)
+
+    def test_a_wait_that_ends_within_the_grace_takes_its_course(self) -> None:
+        topic, lock = self.topics(2, "{one}")
+        self.hold(lock)
+        app = self.start(topic, grace_ms=600_000)
+        self.submit(topic, f"within {lock} 3500")
+        self.until_lock(lock, "waiting", 1)
+        app.process.terminate()
+        self.assertIsNone(app.exit_error())
+        self.assertEqual(self.count(topic), 0)
+
     def test_an_app_without_lock_wait_says_why_it_stands_still(self) -> None:
         topic, other, lock = self.topics(3, "{one}")
         self.submit(topic, f"hold {lock} gate go")

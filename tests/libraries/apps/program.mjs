@@ -52,6 +52,10 @@ const VERBS = {
     job.lock(name, { wait: 0 }).catch((error) => {
       throw error instanceof LockTimeoutError ? new Reject("a planned failure") : error;
     }),
+  within: (job, name, ms) =>
+    job.lock(name, { wait: Number(ms) }).catch((error) => {
+      if (!(error instanceof LockTimeoutError)) throw error;
+    }),
   client: (job, key) => job.client.increment(key),
   large: (_, bytes) => "x".repeat(Number(bytes)),
   spawn: async (job, topic, body) => (await job.spawn("child", taskOf(topic), body)).result(),
@@ -96,9 +100,9 @@ async function run(
   else await app.run(q, { ...options, grace: grace_ms, healthAddress: health_address });
 }
 
-const { defaults, ...plan } = JSON.parse(process.argv.at(-1));
+const { defaults, without_handler, ...plan } = JSON.parse(process.argv.at(-1));
 const app = new App(optionsOf(defaults));
-process.once("SIGTERM", () => app.stop());
+if (!without_handler) process.on("SIGTERM", () => app.stop());
 createInterface({ input: process.stdin }).on("line", async (line) => {
   if (line === "health") report("health", await app.health());
   else openGates.add(line.split(" ")[1]);

@@ -85,6 +85,9 @@ async def obey(job: Any, verb: str, argument: str = "", rest: str = "") -> str:
                 await value_of(job.lock(argument, wait=0))
             except quorate.LockTimeoutError:
                 raise quorate.Reject("a planned failure") from None
+        case "within":
+            with contextlib.suppress(quorate.LockTimeoutError):
+                await value_of(job.lock(argument, wait=int(rest) / 1000))
         case "client":
             await value_of(job.client.increment(argument))
         case "large":

@@ -28,6 +28,8 @@ struct Plan {
     #[serde(default)]
     until_empty: bool,
     #[serde(default)]
+    without_handler: bool,
+    #[serde(default)]
     defaults: OptionsPlan,
     max_crashes: Option<Value>,
     dead_ttl_ms: Option<Value>,
@@ -131,6 +133,10 @@ async fn obey(mut job: TaskJob, body: &str) -> Result<String, BoxError> {
             let token = job.lock_with(argument, JobLock::default().wait(Duration::ZERO)).await?;
             token.ok_or_else(|| Reject::new(FAILURE))?;
         }
+        "within" => {
+            let wait = Duration::from_millis(rest.parse()?);
+            job.lock_with(argument, JobLock::default().wait(wait)).await?;
+        }
         "client" => _ = job.client().incr(argument, 1).await?,
         "large" => return Ok("x".repeat(argument.parse()?)),
         "spawn" => {
@@ -224,6 +230,8 @@ pub(crate) async fn run(client: &Client, plan: &str) -> Result<(), BoxError> {
     read_commands(Arc::clone(&app));
     let result = if plan.until_empty {
         app.run_until_empty(client).await
+    } else if plan.without_handler {
+        app.run(client).await
     } else {
         app.run_until(client, signal(SignalKind::terminate())?.recv()).await
     };

@@ -12,6 +12,7 @@ import { GRACE_MS } from "../tasks/client.js";
 import type { AppContext, Settings } from "../worker/context.js";
 import { Delivery } from "../worker/delivery.js";
 import { diesOfError } from "../worker/errors.js";
+import { untilGraceEnds } from "../worker/grace.js";
 import type { JobLease } from "../worker/lease.js";
 import { AppLocks } from "../worker/lock-waits.js";
 import { PendingResults } from "../worker/pending.js";
@@ -186,10 +187,8 @@ export class AppRun implements AppContext {
       const sources = this.#plans.map(({ settings }) => settings.source);
       this.#presence = new Presence(this.#core.transport, sources, this.#concurrency);
     }
-    await this.#bell.until(
-      () => this.#stopSignal.aborted && slots.isDrained,
-      () => this.#graceEndsAt,
-    );
+    await untilGraceEnds(this.#bell, this.#stopSignal, slots.supplies, () => this.#graceEndsAt);
+    this.#graceEndsAt = Math.min(this.#graceEndsAt, now());
     for (const supply of slots.supplies) supply.returnRunningJobs();
     await this.#bell.until(() => this.pending.isEmpty, after(RESULTS_SETTLE_WITHIN_MS));
     for (const supply of slots.supplies) supply.abort();

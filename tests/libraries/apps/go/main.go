@@ -19,15 +19,16 @@ import (
 )
 
 type plan struct {
-	Concurrency   int         `json:"concurrency"`
-	GraceMS       int         `json:"grace_ms"`
-	Only          []string    `json:"only"`
-	HealthAddress string      `json:"health_address"`
-	UntilEmpty    bool        `json:"until_empty"`
-	Defaults      optionsPlan `json:"defaults"`
-	MaxCrashes    any         `json:"max_crashes"`
-	DeadTTLMS     any         `json:"dead_ttl_ms"`
-	Tasks         []struct {
+	Concurrency    int         `json:"concurrency"`
+	GraceMS        int         `json:"grace_ms"`
+	Only           []string    `json:"only"`
+	HealthAddress  string      `json:"health_address"`
+	UntilEmpty     bool        `json:"until_empty"`
+	WithoutHandler bool        `json:"without_handler"`
+	Defaults       optionsPlan `json:"defaults"`
+	MaxCrashes     any         `json:"max_crashes"`
+	DeadTTLMS      any         `json:"dead_ttl_ms"`
+	Tasks          []struct {
 		optionsPlan
 		Topic   string `json:"topic"`
 		EveryMS int    `json:"every_ms"`
@@ -138,6 +139,12 @@ func obey(ctx context.Context, job *quorate.Job[string], body string) (_ string,
 		if _, err = job.TryLock(ctx, argument, nil); errors.Is(err, quorate.ErrLocked) {
 			err = quorate.Reject(errPlanned)
 		}
+	case "within":
+		waiting, cancel := context.WithTimeout(ctx, millis(must(strconv.Atoi(rest))))
+		defer cancel()
+		if _, err = job.Lock(waiting, argument); ctx.Err() == nil {
+			err = nil
+		}
 	case "client":
 		_, err = job.Client().Increment(ctx, argument, 1)
 	case "large":
@@ -205,6 +212,9 @@ func run(ctx context.Context) error {
 	if err := json.Unmarshal([]byte(os.Args[len(os.Args)-1]), &p); err != nil {
 		return err
 	}
+	if !p.WithoutHandler {
+		ctx, _ = signal.NotifyContext(ctx, syscall.SIGTERM) // The handler stays until the exit.
+	}
 	app := quorate.NewAppWith(p.Defaults.options())
 	for _, t := range p.Tasks {
 		quorate.AddHandler(app, taskOf(t.Topic), handle, t.options())
@@ -227,10 +237,8 @@ func run(ctx context.Context) error {
 }
 
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
 	var text any
-	if err := run(ctx); err != nil {
+	if err := run(context.Background()); err != nil {
 		text = err.Error()
 	}
 	report("exit", fields{"error": text})
