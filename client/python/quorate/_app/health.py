@@ -91,8 +91,10 @@ def _accept_until_stop(
     selector: selectors.BaseSelector,
     answer: Callable[[socket.socket], None],
 ) -> None:
-    # With gevent, this loop survives a fork, in which the listener is closed.
-    while not any(key.fileobj is stop for key, _ in selector.select()) and listener.fileno() >= 0:
+    while not any(key.fileobj is stop for key, _ in selector.select()):
+        if listener.fileno() < 0:
+            # This greenlet has survived a fork. If it ended, gevent would print an error.
+            threading.Event().wait()
         try:
             connection, _ = listener.accept()
             threading.Thread(target=answer, args=[connection], name="quorate-probe", daemon=True).start()

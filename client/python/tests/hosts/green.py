@@ -2,7 +2,7 @@
 
 import signal
 
-from nodes import PATIENCE
+from nodes import PATIENCE, free_port
 
 from ..support import shared_node
 from .support import PATCHES, HostTest
@@ -84,6 +84,27 @@ q.set(f"{name}{child}", value)
 assert q.get(f"{name}{child}") == value
 assert not child or os.waitpid(child, 0)[1] == 0"""
         self.run_source(source, QUORATE_URL=url, QUORATE_CA_FILE=str(cluster.ca_file))
+        self.check_end()
+
+    def test_a_forked_child_leaves_the_probes_to_its_parent(self):
+        self.q.publish(self.name, 1)
+        self.run_source(f"""
+import time, urllib.request
+app = quorate.App()
+@app.handler(quorate.Task(name, int, None, keep=3600))
+def handler(job):
+    while not app.health().ready:
+        time.sleep(0.01)
+    if not (child := os.fork()):
+        if "eventlet" in globals():
+            eventlet.hubs.use_hub()
+        time.sleep(0.2)  # The greenlets of the parent get a turn.
+        os._exit(0)
+    assert os.waitpid(child, 0)[1] == 0
+    urllib.request.build_opener(urllib.request.ProxyHandler({{}})).open(f"http://{{address}}/livez")
+    app.stop()
+address = "127.0.0.1:{free_port()}"
+app.run(q, health_address=address)""")
         self.check_end()
 
     def test_an_unknown_certificate_is_refused(self):
