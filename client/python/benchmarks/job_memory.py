@@ -1,8 +1,9 @@
-"""The peak memory of a worker after 300 jobs with 10 MiB of local data: `job_memory.py SERVER`.
+"""The peak memory of a worker after 300 jobs with 10 MiB of local data each.
 
 It prints a row for each API and each way in which a job ends. It needs Linux.
 """
 
+import argparse
 import asyncio
 import contextlib
 import json
@@ -77,7 +78,7 @@ def peak_mib(url: str, api: str, ending: str) -> int:
             info = q.call("QINFO", topic)
             return bool(info["ready"] == info["unacknowledged"] == 0)
 
-        with servers.running([sys.executable, Path(__file__).name, api, url, topic]) as worker:
+        with servers.running([sys.executable, Path(__file__).name, "--work", api, url, topic]) as worker:
             poll("all jobs have run", has_run_all)
             status = Path(f"/proc/{worker.pid}/status").read_text()
     return int(re.findall(r"VmHWM:\s+(\d+)", status)[0]) >> 10
@@ -93,7 +94,9 @@ def main(server: str) -> None:
 
 
 if __name__ == "__main__":
-    if len(sys.argv) == 2:
-        main(sys.argv[1])
+    if sys.argv[1:2] == ["--work"]:
+        work(*sys.argv[2:])
     else:
-        work(*sys.argv[1:])
+        parser = argparse.ArgumentParser(description=__doc__)
+        parser.add_argument("server", help="the path of quorate-server")
+        main(parser.parse_args().server)
