@@ -16,6 +16,8 @@ class SentryTags(quorate.Hook):
     def around_handle(self, job: quorate.Job) -> Iterator[None]:
         with sentry_sdk.isolation_scope() as scope:
             scope.set_tags({"task": job.topic.decode(), "job": job.first_id})
+            # Errors of the library, such as a time limit, look the same in each task.
+            scope.fingerprint = ["{{ default }}", job.topic.decode()]
             yield
 
 

@@ -74,3 +74,4 @@ def test_sentry_gets_one_report_of_a_dead_job_with_its_tags(q, monkeypatch):
     with mock.patch.dict("shop.orders.CENTS", tea="cheap"), pytest.raises(quorate.Reject, match="the result"):
         app.run_until_empty(q)
     assert [report["tags"] for report in reports] == [{"task": tasks.prices.topic, "job": job.id}]
+    assert reports[0]["fingerprint"] == ["{{ default }}", tasks.prices.topic]
