@@ -4,6 +4,6 @@ import { ConsoleSpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@o
 import { app, q, web } from "./app.js";
 
 new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(new ConsoleSpanExporter())] }).register();
-for (const signal of ["SIGINT", "SIGTERM"]) process.once(signal, () => void web.close());
+for (const signal of ["SIGINT", "SIGTERM"]) process.on(signal, () => void web.close());
 console.log(await web.listen({ host: "127.0.0.1", port: Number(process.env.PORT ?? 8000) }));
 await app.run(q, { concurrency: 8 });
