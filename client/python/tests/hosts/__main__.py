@@ -1,4 +1,4 @@
-"""Runs all tests of hosts. They need requirements.txt, and a build of the TypeScript client."""
+"""Runs the tests of hosts that need requirements.txt, and a build of the TypeScript client."""
 
 from ..modules import run_modules
 

@@ -1,0 +1,200 @@
+"""The sections on frameworks in docs/coding/hosts.md. The first line of a block names its file."""
+
+import json
+import os
+import re
+import signal
+import sys
+from pathlib import Path
+
+import psycopg
+
+from nodes import PATIENCE, free_port
+
+from .. import REPOSITORY
+from .postgres import Postgres
+from .support import ProjectTest, request
+
+JOBS = 20
+
+DJANGO_PROJECT = {
+    "manage.py": "from django.core import management\nmanagement.execute_from_command_line()\n",
+    "settings.py": """
+SECRET_KEY, INSTALLED_APPS = "test", ["orders"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "CONN_MAX_AGE": AGE}}
+""",
+    "orders/__init__.py": "",
+    "orders/models.py": """
+from django.db import models
+class Order(models.Model):
+    id = models.AutoField(primary_key=True)
+    is_confirmed = models.BooleanField(default=False)
+    class Meta:
+        db_table = "orders"
+""",
+}
+FASTAPI_MODELS = """
+from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
+class Base(DeclarativeBase):
+    pass
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+    is_confirmed: Mapped[bool] = mapped_column(default=False)
+"""
+NEST_MAILER = """
+import { once } from "node:events";
+import { Injectable } from "@nestjs/common";
+@Injectable()
+export class Mailer {
+  private isDestroyed = false;
+  async send(to: string) {
+    if (to === "nobody") throw new Error("no such mailbox");
+    console.log("sending");
+    await once(process.stdin, "data");
+    process.stdin.destroy();
+    if (this.isDestroyed) throw new Error("the mailer is closed");
+  }
+  onApplicationShutdown() {
+    this.isDestroyed = true;
+  }
+}
+"""
+
+
+class GuideTest(ProjectTest):
+    def write_section(self, heading: str, files: dict[str, str]) -> None:
+        """`files` has what the guide leaves to its reader. A block for one of them is appended."""
+        page = (REPOSITORY / "docs/coding/hosts.md").read_text()
+        section = page.split(f"\n## {heading}\n")[1].split("\n## ")[0]
+        blocks = re.findall(r"(?s)```\w+\n(?:#|//) (\S+)\n(.*?)```", section)
+        self.assertEqual(len(blocks), section.count("```") // 2, "a block does not name its file")
+        self.write(files)
+        self.write({name: files.get(name, "") + source for name, source in blocks})
+
+    def stop_all_processes(self, topic: str) -> None:
+        """Returns when the app takes no more jobs."""
+        self.wait_for("a waiting FETCH", lambda: self.q.call("QINFO", topic)["waiting"])
+        os.killpg(self.process.pid, signal.SIGTERM)
+        self.wait_for("the stop", lambda: not self.q.call("QINFO", topic)["waiting"])
+
+
+class DatabaseChecks:
+    """The subclass has `start_worker` and `place_orders`."""
+
+    def setUp(self) -> None:
+        super().setUp()
+        self.database = Postgres()
+        self.addCleanup(self.database.close)
+        self.database.query("CREATE TABLE orders (id serial PRIMARY KEY, is_confirmed boolean NOT NULL)")
+        self.environment |= self.database.environment
+        # Each failure makes a dead letter.
+        self.q.configure_topic("confirmations", max_failures=1)
+
+    def check_confirmed(self, count: int) -> None:
+        self.wait_for("the end of all jobs", lambda: not self.stored_messages("confirmations"))
+        confirmed = self.database.query("SELECT count(*) FROM orders WHERE is_confirmed")[0][0]
+        self.assertEqual((confirmed, self.stored_messages("confirmations.dlq")), (count, 0), self.log())
+
+    def test_no_job_fails_after_a_restart_of_postgres(self) -> None:
+        self.start_worker()
+        self.place_orders(JOBS)
+        self.check_confirmed(JOBS)
+        self.database.restart()
+        # Without a request, which could replace the broken connections of a pool.
+        text = f"INSERT INTO orders (is_confirmed) SELECT false FROM generate_series(1, {JOBS}) RETURNING id"
+        self.q.publish_many("confirmations", [row[0] for row in self.database.query(text)])
+        self.check_confirmed(2 * JOBS)
+
+    def test_a_dead_letter_is_logged_once_with_its_level_and_its_cause(self) -> None:
+        self.start_worker()
+        self.q.publish("confirmations", 404)
+        self.wait_for("the dead letter", lambda: self.stored_messages("confirmations.dlq"))
+        self.assertRegex(self.log(), r"(?s)ERROR.quorate: ?job .* dead letter.*(DoesNotExist|NoResultFound)")
+        self.assertEqual(self.log().count("dead letter"), 1)
+
+    def test_a_stop_lets_the_running_job_finish(self) -> None:
+        self.start_worker()
+        ((order,),) = self.database.query("INSERT INTO orders (is_confirmed) VALUES (false) RETURNING id")
+        with psycopg.connect(host=self.environment["PGHOST"], user="postgres") as blocker:
+            blocker.execute("LOCK TABLE orders")
+            self.q.publish("confirmations", order)
+            self.wait_for("a job", lambda: self.database.query("SELECT 1 FROM pg_locks WHERE NOT granted"))
+            self.stop_all_processes("confirmations")
+        # uvicorn raises the signal again at its end.
+        self.assertIn(self.process.wait(PATIENCE), (0, -signal.SIGTERM), self.log())
+        self.check_confirmed(1)
+
+    def test_the_test_of_the_guide_passes(self) -> None:
+        self.assertIn("1 passed", self.run_to_end(sys.executable, "-m", "pytest"))
+
+
+class DjangoTest(DatabaseChecks, GuideTest):
+    connection_age: int | None = 0
+
+    def setUp(self) -> None:
+        super().setUp()
+        settings = DJANGO_PROJECT["settings.py"].replace(": AGE", f": {self.connection_age}")
+        self.write_section("Django", DJANGO_PROJECT | {"settings.py": settings})
+        self.environment["DJANGO_SETTINGS_MODULE"] = "settings"
+
+    def start_worker(self) -> None:
+        self.start_in_project(sys.executable, "manage.py", "worker")
+
+    def place_orders(self, count: int) -> None:
+        source = f"from orders.jobs import place_order\nfor _ in range({count}): place_order()"
+        self.run_to_end(sys.executable, "manage.py", "shell", "--command", source)
+
+
+class DjangoWithPersistentConnectionsTest(DjangoTest):
+    connection_age = None
+
+
+class FastApiTest(DatabaseChecks, GuideTest):
+    def setUp(self) -> None:
+        super().setUp()
+        self.write_section("FastAPI and SQLAlchemy", {"models.py": FASTAPI_MODELS})
+        self.environment["DATABASE_URL"] = "postgresql+psycopg://"
+        self.port = free_port()
+
+    def start_worker(self) -> None:
+        options = [f"--port={self.port}", "--timeout-graceful-shutdown=5"]
+        self.start_in_project(sys.executable, "-m", "uvicorn", "main:api", *options)
+        self.wait_for("the web server", lambda: request(self.port, "GET", "/"))
+
+    def place_orders(self, count: int) -> None:
+        self.assertEqual([request(self.port, "POST", "/orders")[0] for _ in range(count)], [200] * count)
+
+
+class NestTest(GuideTest):
+    def setUp(self) -> None:
+        super().setUp()
+        options = {"module": "commonjs", "target": "es2023", "strict": True, "skipLibCheck": True}
+        options |= {"experimentalDecorators": True, "emitDecoratorMetadata": True, "outDir": "dist"}
+        config = json.dumps({"compilerOptions": options})
+        self.write_section("NestJS", {"mailer.ts": NEST_MAILER, "tsconfig.json": config})
+        packages = Path(self.project, "node_modules")
+        packages.mkdir()
+        for package in (REPOSITORY / "tests/libraries/nest/node_modules").iterdir():
+            (packages / package.name).symlink_to(package)
+        (packages / "quorate").symlink_to(REPOSITORY / "client/typescript")
+        self.run_to_end("node", "node_modules/typescript/bin/tsc")
+
+    def test_the_test_of_the_guide_passes(self) -> None:
+        self.assertIn("# pass 1", self.run_to_end("node", "--test-reporter=tap", "dist/jobs.test.js"))
+
+    def test_it_logs_each_level_and_lets_a_job_finish_at_a_stop(self) -> None:
+        port = free_port()
+        self.q.configure_topic("mails", max_failures=2, backoff=[0])
+        self.environment |= {"PORT": str(port), "NO_COLOR": "1"}
+        self.start_in_project("node", "dist/main.js")
+        self.wait_for("the web server", lambda: request(port, "GET", "/"))
+        self.assertEqual(request(port, "POST", "/mails", {"to": "nobody"})[0], 201)
+        self.wait_for("the dead letter", lambda: self.stored_messages("mails.dlq"))
+        request(port, "POST", "/mails", {"to": "ann"})
+        self.wait_for("the job", lambda: "sending" in self.log())
+        self.stop_all_processes("mails")
+        self.process.terminate()  # The copy of a launcher.
+        self.process.communicate(b"\n", PATIENCE)
+        self.assertEqual((self.stored_messages("mails"), self.stored_messages("mails.dlq")), (0, 1))
+        self.assertEqual(re.findall(r"(\w+) \[Quorate\] .*no such mailbox", self.log()), ["WARN", "ERROR"])
