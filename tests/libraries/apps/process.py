@@ -1,11 +1,14 @@
 """A running program, and the events that it has reported."""
 
+import contextlib
 import functools
 import itertools
 import json
 import os
+import signal
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +17,8 @@ from nodes import PATIENCE, clean_environment, in_thread, poll
 from . import ROOT
 
 Event = dict[str, Any]
+Launcher = Callable[[list[str]], list[str]]
+"""Takes the command of a program, and returns one that starts it."""
 _HERE = Path(__file__).parent
 
 
@@ -32,10 +37,13 @@ def command_of(language: str) -> list[str]:
 
 
 class AppProcess:
-    def __init__(self, language: str, url: str, plan: dict[str, Any]) -> None:
+    def __init__(self, language: str, url: str, plan: dict[str, Any], launcher: Launcher | None) -> None:
+        command = [*command_of(language), json.dumps(plan)]
+        self._has_group = launcher is not None
         self.all_events: list[Event] = []
         self.process = subprocess.Popen(
-            [*command_of(language), json.dumps(plan)],
+            launcher(command) if launcher else command,
+            start_new_session=self._has_group,
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             env=clean_environment() | {"QUORATE_URL": url, "PYTHONPATH": str(ROOT / "client" / "python")},
@@ -43,6 +51,9 @@ class AppProcess:
         self._reader = in_thread(lambda: self.all_events.extend(map(json.loads, self.process.stdout)))
 
     def kill(self) -> None:
+        if self._has_group:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
         self.process.kill()
         with self.process:
             self._reader.exception()

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 from nodes import Cluster, fields, poll, release_ports
 from proxy import Proxy
 
-from .process import AppProcess
+from .process import AppProcess, Launcher
 
 P = TypeVar("P", bound=Proxy)
 
@@ -39,9 +39,11 @@ class Stage(unittest.TestCase):
         self.address = proxy.address
         return proxy
 
-    def start(self, *tasks: str | dict[str, Any], **plan: object) -> AppProcess:
+    def start(
+        self, *tasks: str | dict[str, Any], launcher: Launcher | None = None, **plan: object
+    ) -> AppProcess:
         plan["tasks"] = [{"topic": task} if isinstance(task, str) else task for task in tasks]
-        app = AppProcess(self.language, f"quorate://{self.login}{self.address}", plan)
+        app = AppProcess(self.language, f"quorate://{self.login}{self.address}", plan, launcher)
         self.addCleanup(app.kill)
         return app
 
