@@ -1,5 +1,6 @@
-# The workers of the shop. Replace the image with yours, and create the Secret `shop` with QUORATE_URL, `ca.pem` and,
-# if you use Sentry, SENTRY_DSN.
+# The shop: its workers, its web server, and the set-up of its topics. Build the image from the Dockerfile, and replace
+# `shop:1` with its name in your registry. Create the Secret `shop` with QUORATE_URL, `ca.pem` and, if you use Sentry,
+# SENTRY_DSN. Then run `kubectl apply --filename kubernetes.yaml` for each deploy.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -14,6 +15,8 @@ spec:
     spec:
       # Above the app's grace of 20 s, so that unfinished jobs are requeued without a failure.
       terminationGracePeriodSeconds: 30
+      # Otherwise the worker is process 1, ignores a SIGTERM during its imports, and takes jobs until it is killed.
+      shareProcessNamespace: true
       containers:
         - name: worker
           image: shop:1
@@ -27,6 +30,11 @@ spec:
               valueFrom: {secretKeyRef: {name: shop, key: SENTRY_DSN, optional: true}}
           volumeMounts:
             - {name: ca, mountPath: /etc/quorate, readOnly: true}
+          securityContext:
+            runAsNonRoot: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
           ports:
             - {name: health, containerPort: 8080}
           startupProbe:
@@ -41,6 +49,95 @@ spec:
           readinessProbe:
             httpGet: {path: /readyz, port: health}
             timeoutSeconds: 5
+      volumes:
+        - name: ca
+          secret:
+            secretName: shop
+            items: [{key: ca.pem, path: ca.pem}]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: shop-web
+spec:
+  replicas: 2
+  selector:
+    matchLabels: {app: shop-web}
+  template:
+    metadata:
+      labels: {app: shop-web}
+    spec:
+      # A request can wait 30 s for a result.
+      terminationGracePeriodSeconds: 45
+      shareProcessNamespace: true
+      containers:
+        - name: web
+          image: shop:1
+          command: [uvicorn, "shop.web:api", --host=0.0.0.0, --port=8000]
+          env:
+            - name: QUORATE_URL
+              valueFrom: {secretKeyRef: {name: shop, key: QUORATE_URL}}
+            - name: QUORATE_CA_FILE
+              value: /etc/quorate/ca.pem
+            - name: SENTRY_DSN
+              valueFrom: {secretKeyRef: {name: shop, key: SENTRY_DSN, optional: true}}
+          volumeMounts:
+            - {name: ca, mountPath: /etc/quorate, readOnly: true}
+          securityContext:
+            runAsNonRoot: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
+          ports:
+            - {name: http, containerPort: 8000}
+          # During an outage of the cluster, the server stays in the Service, and answers with status 503.
+          readinessProbe:
+            tcpSocket: {port: http}
+          # The Service still sends requests for a moment after the stop has begun.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
+      volumes:
+        - name: ca
+          secret:
+            secretName: shop
+            items: [{key: ca.pem, path: ca.pem}]
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: shop-web
+spec:
+  selector: {app: shop-web}
+  ports:
+    - {name: http, port: 80, targetPort: http}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: shop-setup
+spec:
+  # A Job cannot be changed. Once this one is deleted, the next deploy creates it again, with its own image.
+  ttlSecondsAfterFinished: 60
+  template:
+    spec:
+      restartPolicy: Never
+      containers:
+        - name: setup
+          image: shop:1
+          command: [python, -m, shop.setup]
+          env:
+            - name: QUORATE_URL
+              valueFrom: {secretKeyRef: {name: shop, key: QUORATE_URL}}
+            - name: QUORATE_CA_FILE
+              value: /etc/quorate/ca.pem
+          volumeMounts:
+            - {name: ca, mountPath: /etc/quorate, readOnly: true}
+          securityContext:
+            runAsNonRoot: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+            seccompProfile: {type: RuntimeDefault}
       volumes:
         - name: ca
           secret:

@@ -158,3 +158,24 @@ fn kubernetes_creates_the_pods_at_the_restricted_level_and_numbers_them_from_1()
         "backup",
     );
 }
+
+#[test]
+fn kubernetes_accepts_the_manifest_of_the_shop_at_the_restricted_level() {
+    if !has_tools()
+        || !SERVERS.iter().all(|program| is_installed(program, tool(program).arg("--version")))
+        || !is_installed("openssl", tool("openssl").arg("version"))
+    {
+        return;
+    }
+    let mut plane = ControlPlane::start();
+    let manifest = include_str!("../../../examples/shop/kubernetes.yaml");
+    fs::write(plane.file("shop.yaml"), manifest).expect("the directory is writable");
+    plane.succeed("kubectl", "create namespace apps");
+    let level = "pod-security.kubernetes.io/enforce=restricted pod-security.kubernetes.io/warn=restricted";
+    plane.succeed("kubectl", &format!("label namespace apps {level}"));
+    plane.wait_for("get serviceaccount default -oname", "serviceaccount/default\n");
+
+    let created = plane.succeed("kubectl", "apply --validate=strict --filename=shop.yaml");
+    assert_eq!(created.matches(" created\n").count(), 4, "{created}");
+    plane.wait_for("get pods -ojsonpath={.items[*].spec.containers[0].name}", "setup");
+}
