@@ -141,11 +141,20 @@ wire_struct! {
         pub estimated_bytes: u64,
         /// The memory that the state takes on the leader.
         pub memory_bytes: u64,
-        /// Present if the shard can do without the replica.
+        /// Present for a learner. Below `LevelChange::SmallLearnersWait`, only if the shard can do
+        /// without it.
         pub voters: Option<VoterRoom>,
-        /// The part of `estimated_bytes` that the leader cannot evict or drop. Present for a
-        /// learner, from `LevelChange::SmallLearnersWait` on.
+        /// The part of `estimated_bytes` that does not give way. Present for a learner that its
+        /// shard needs, from `LevelChange::SmallLearnersWait` on.
         pub least_bytes: Added<u64>,
+    }
+}
+
+impl SnapshotNeeds {
+    /// Returns true unless the shard can do without the replica.
+    #[must_use]
+    pub fn is_needed(&self) -> bool {
+        self.voters.is_none() || self.least_bytes.is_some()
     }
 }
 

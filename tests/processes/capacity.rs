@@ -1,6 +1,6 @@
 //! What a node that is short of room tells its operator, and which keys it keeps.
 
-use quorate_harness::metrics::metrics;
+use quorate_harness::metrics::{metric, metrics};
 use quorate_harness::resp::RespClient;
 use quorate_harness::{Cluster, poll, quorate};
 
@@ -78,4 +78,33 @@ fn results_keep_a_quarter_of_a_full_cache_in_another_database() {
     assert!(count(&mut cache) >= 70);
     assert_eq!(ask(&mut jobs, "EXISTS result99"), "1");
     wait_for_warning(&cluster, "job_keys", "deleted before their TTL");
+}
+
+fn write_waits(cluster: &Cluster, reason: &str) -> u64 {
+    metric(cluster, 1, &format!("quorate_write_waits_total{{reason=\"{reason}\"}}"))
+}
+
+#[test]
+fn a_write_that_waits_for_eviction_is_counted_once_and_causes_no_warning() {
+    let (cluster, mut client) = start(1, &["--store-max-memory", "4m", "--store-eviction", "lru"]);
+    // Four of these values fit.
+    for n in 0..10 {
+        assert_eq!(ask(&mut client, &format!("SETRANGE page{n} 999999 v")), "1000000");
+    }
+    poll("six waits", || (write_waits(&cluster, "eviction") == 6).then_some(()));
+    assert_eq!(write_waits(&cluster, "history"), 0);
+    assert!(!quorate(&cluster, 1, &["status"]).out.contains("writes wait"));
+}
+
+#[test]
+fn the_status_and_the_log_say_why_a_write_waits_for_memory() {
+    let (cluster, mut client) = start(1, &["--store-max-memory", "4m"]);
+    assert_eq!(ask(&mut client, &format!("SET result {} PX 3600000 JOB jobs 0", "v".repeat(1 << 20))), "OK");
+    assert_eq!(ask(&mut client, "SETRANGE large 3499999 v"), "3500000");
+    poll("the wait", || (write_waits(&cluster, "job_keys") == 1).then_some(()));
+    let words = "writes wait for memory until results of finished jobs are deleted";
+    poll(words, || {
+        (quorate(&cluster, 1, &["status"]).out.contains(words) && cluster.log(1).contains(words))
+            .then_some(())
+    });
 }

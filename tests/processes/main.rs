@@ -57,6 +57,7 @@ mod service_manager;
 mod slow_links;
 mod slow_log;
 mod slow_services;
+mod small_nodes;
 mod startup;
 mod status;
 mod system_limits;

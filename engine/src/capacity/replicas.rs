@@ -60,17 +60,24 @@ impl Replicas<'_> {
         })
     }
 
-    /// Returns `None` if the shard needs its learners, because too few voters work. A node without
-    /// a report has been silent for the `uptime_us` of this one.
-    pub(crate) fn voter_room(self, uptime_us: u64) -> Option<VoterRoom> {
-        let voters = || self.conf.voters.iter().map(|voter| self.states.get(&voter.node));
-        let working = voters().filter(|node| node.map_or(uptime_us, |node| node.silent_us) < VOTER_LOST_US);
-        if working.count() < REPLICAS {
-            return None;
-        }
-        let memory =
-            voters().flatten().map(|node| signed(node.memory.capacity_bytes) - signed(node.estimated_bytes));
-        let disks = voters().flatten().filter_map(|node| Some(node.disk?.spare_bytes));
+    fn voters(self) -> impl Iterator<Item = Option<NodeState>> {
+        self.conf.voters.iter().map(move |voter| self.states.get(&voter.node).copied())
+    }
+
+    /// Returns true if too few voters work. A node without a report has been silent for the
+    /// `uptime_us` of this one.
+    pub(crate) fn needs_learners(self, uptime_us: u64) -> bool {
+        let working =
+            self.voters().filter(|node| node.map_or(uptime_us, |node| node.silent_us) < VOTER_LOST_US);
+        working.count() < REPLICAS
+    }
+
+    pub(crate) fn voter_room(self) -> Option<VoterRoom> {
+        let memory = self
+            .voters()
+            .flatten()
+            .map(|node| signed(node.memory.capacity_bytes) - signed(node.estimated_bytes));
+        let disks = self.voters().flatten().filter_map(|node| Some(node.disk?.spare_bytes));
         Some(VoterRoom { memory_bytes: memory.min()?, disk_bytes: disks.min()? })
     }
 

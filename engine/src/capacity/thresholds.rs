@@ -6,10 +6,20 @@ use quorate_protocol::resources::{NodeMemory, ReserveShare};
 
 // --- The reserves ---
 
-/// A third of the capacity, unless that is large (`server/src/memory/gauge.rs`). The reserve of the
-/// disk is `Config::disk_reserve`.
+/// The part of a memory limit that stays free for work in progress: requests, replies, log entries,
+/// snapshots and scripts. The reserve of the disk is `Config::disk_reserve`.
+#[must_use]
+pub fn reserve_of_limit_bytes(limit_bytes: u64) -> u64 {
+    reserve_bytes(limit_bytes, 0)
+}
+
+/// Nodes report only their capacity, which is the limit without the part for the reserve.
 pub(super) fn memory_reserve_bytes(memory: NodeMemory) -> u64 {
-    (memory.capacity_bytes / 3).min((256 << 20) + memory.capacity_bytes / 15)
+    reserve_bytes(memory.capacity_bytes, 1)
+}
+
+fn reserve_bytes(bytes: u64, missing_parts: u64) -> u64 {
+    (bytes / (4 - missing_parts)).min((256 << 20) + bytes / (16 - missing_parts))
 }
 
 pub(super) const RESERVE_PARTS: i64 = 32;
@@ -75,8 +85,8 @@ pub(super) fn disk_margin_bytes(disk_reserve_bytes: u64) -> u64 {
     disk_reserve_bytes / 2
 }
 
-/// The keys of finished jobs may take this part of the room that they share with a cache.
-pub(super) const JOB_KEY_CACHE_PARTS: u64 = 4;
+/// A cache gives up this part of its room: for the keys of finished jobs, and for a needed learner.
+pub(super) const YIELDED_CACHE_PARTS: u64 = 4;
 
 /// A shortage lasts until more than this part of a margin is free. Events of that size stay,
 /// because the shortage would be back at once.
@@ -127,9 +137,6 @@ pub(super) fn buffer_bytes(memory: NodeMemory) -> u64 {
 /// differ a little: a part of the capacity, and a part of the disk reserve.
 pub(super) const EQUAL_MEMORY_PARTS: u64 = 32;
 pub(super) const EQUAL_DISK_PARTS: u64 = 4;
-/// A node is too small for data that exceeds its capacity by this part. No reserve is larger,
-/// so a node is never too small for the data of an equal one.
-pub(super) const TOO_SMALL_PARTS: u64 = 3;
 /// A voter counts as working until it has been silent for this time. Otherwise each restart would
 /// let a replica in that does not fit.
 pub(super) const VOTER_LOST_US: u64 = 30_000_000;
@@ -146,7 +153,7 @@ pub(super) const DISK_DROP_US: u64 = 10_000_000;
 pub(super) const REPORTED_WITHIN_US: u64 = 500_000;
 /// After this time, the report of a silent node no longer counts.
 pub(crate) const REPORT_VALID_US: u64 = 2_000_000;
-/// Writes wait this long for evicted memory, which is well below the timeouts of clients.
+/// Writes wait this long for evicted memory or freed files, well below the timeouts of clients.
 pub(super) const PAUSE_MAX_US: u64 = 2_000_000;
 /// A refusal lets leaders evict for this time, which is enough for all slices.
 pub(crate) const BACKGROUND_EVICTION_US: u64 = 5_000_000;

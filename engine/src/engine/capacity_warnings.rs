@@ -16,11 +16,51 @@ use crate::capacity::admission::offers::{Lack, advice};
 use crate::capacity::risks::{HistoryRisk, is_near_key_limit};
 use crate::capacity::thresholds::LOSS_SHOWN_US;
 use crate::effect::{Effect, Effects, Level};
-use crate::shard::Shard;
+use crate::shard::{Shard, WriteWait};
 use crate::usage::Size;
 
 /// The log repeats a cause that has been absent for this time.
 const LOGGED_AGAIN_US: u64 = 600_000_000;
+
+/// The waits that get a warning, each with its text. The others last only for a commit, and are
+/// usual in a full cache.
+const LONG_WAITS: [(WriteWait, &str); 4] = [
+    (
+        WriteWait::JobKeys,
+        "writes wait for memory until results of finished jobs are deleted; add memory, raise --store-max-memory, or \
+         shorten their TTL",
+    ),
+    (
+        WriteWait::History,
+        "writes wait for memory until history events are dropped; add memory, or lower QSET HISTORY",
+    ),
+    (
+        WriteWait::EvictedMemory,
+        "writes wait for memory until evicted keys are freed, which a snapshot delays; add memory, or lower \
+         --store-max-memory",
+    ),
+    (
+        WriteWait::Disk,
+        "writes wait for disk space until history events are dropped; add disk space, or lower QSET HISTORY",
+    ),
+];
+
+/// A counter whose last rise is shown for `LOSS_SHOWN_US`.
+#[derive(Debug, Default)]
+struct Rise {
+    count: u64,
+    shown_until_us: u64,
+}
+
+impl Rise {
+    /// Returns true while a rise is shown.
+    fn update(&mut self, now: u64, count: u64) -> bool {
+        if core::mem::replace(&mut self.count, count) < count {
+            self.shown_until_us = now + LOSS_SHOWN_US;
+        }
+        now < self.shown_until_us
+    }
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CapacityCause {
@@ -28,10 +68,12 @@ pub enum CapacityCause {
     JobKeys,
     KeyLimit,
     WaitingReplica,
+    /// It has no label, because it costs no data, and the waits have their own metric.
+    WaitingWrites,
 }
 
 impl CapacityCause {
-    /// Each cause with its label in the metrics.
+    /// The causes that have a label in the metrics.
     pub const LABELS: [(Self, &str); 4] = [
         (Self::History, "history"),
         (Self::JobKeys, "job_keys"),
@@ -44,9 +86,9 @@ impl CapacityCause {
 pub(super) struct CapacityWarnings {
     /// The risk for the histories in memory and on the disk, and until when it is shown.
     history: [Option<(HistoryRisk, u64)>; 2],
-    /// `ShardCounters::job_keys_dropped` of all replicas, and until when its last rise is shown.
-    job_keys_dropped: u64,
-    job_keys_until_us: u64,
+    /// `ShardCounters::job_keys_dropped` of all replicas.
+    job_keys_dropped: Rise,
+    long_waits: [Rise; LONG_WAITS.len()],
     present: Vec<(CapacityCause, String)>,
     last_seen_us: BTreeMap<CapacityCause, u64>,
 }
@@ -95,10 +137,7 @@ impl CapacityWarnings {
             }
         }
         let dropped = shards.values().map(|shard| shard.counters().job_keys_dropped).sum();
-        if core::mem::replace(&mut self.job_keys_dropped, dropped) < dropped {
-            self.job_keys_until_us = now + LOSS_SHOWN_US;
-        }
-        if now < self.job_keys_until_us {
+        if self.job_keys_dropped.update(now, dropped) {
             let text = "results and progress of finished jobs are deleted before their TTL, for lack of room; add \
                         memory or disk space, raise --store-max-memory, or shorten their TTL";
             self.present.push((CapacityCause::JobKeys, text.into()));
@@ -111,6 +150,12 @@ impl CapacityWarnings {
         let (ids, waiting): (Vec<_>, Vec<_>) = resources.waiting_replicas().unzip();
         for lack in advice(&waiting) {
             self.present.push((CapacityCause::WaitingReplica, describe_lack(&ids, lack)));
+        }
+        for (rise, (reason, text)) in self.long_waits.iter_mut().zip(LONG_WAITS) {
+            let waits = shards.values().map(|shard| shard.counters().write_waits[reason as usize]).sum();
+            if rise.update(now, waits) {
+                self.present.push((CapacityCause::WaitingWrites, text.into()));
+            }
         }
         for (cause, text) in &self.present {
             if self.last_seen_us.insert(*cause, now).is_none_or(|at_us| now > at_us + LOGGED_AGAIN_US) {

@@ -10,7 +10,7 @@ use super::capacity_warnings::CapacityCause;
 use super::catch_up::CatchUp;
 use super::health::StopRisk;
 use crate::capacity::usage::Shortage;
-use crate::shard::Shard;
+use crate::shard::{Shard, WriteWait};
 use crate::state::activity::Activity;
 use crate::usage::Usage;
 
@@ -62,6 +62,9 @@ pub struct Counts {
     /// The number of writes that this node, as leader, refused with -OOM because of the memory
     /// limit.
     pub refused_for_room: u64,
+    /// The number of writes that have waited for each of `WriteWait::LABELS`, with this node as
+    /// leader.
+    pub write_waits: [u64; WriteWait::LABELS.len()],
     /// The number of requests that had to wait and then continued, in the shards that this node
     /// leads. They waited until other nodes had dropped a cached key, or until there was free
     /// memory.
@@ -115,6 +118,9 @@ impl Counts {
         self.message_bytes += shard.message_bytes();
         self.refused_busy += counters.refused_busy;
         self.refused_for_room += counters.refused_for_room;
+        for (sum, count) in self.write_waits.iter_mut().zip(counters.write_waits) {
+            *sum += count;
+        }
         self.continued += counters.continued;
         self.examined += counters.examined;
         self.cold_reads += counters.cold_reads;

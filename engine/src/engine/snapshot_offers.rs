@@ -66,7 +66,7 @@ impl SnapshotOffers {
     pub(super) fn is_binding(&self, id: ShardId) -> bool {
         self.0.get(&id).is_some_and(|offer| match offer.lack {
             None => true,
-            Some(Lack::Disk(_)) => offer.needs.voters.is_none(),
+            Some(Lack::Disk(_)) => offer.needs.is_needed(),
             Some(Lack::Memory(_)) => false,
         })
     }

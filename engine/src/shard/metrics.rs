@@ -2,6 +2,29 @@
 
 use crate::state::activity::Activity;
 
+/// What a write waits for, when memory or disk space is short.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WriteWait {
+    /// Other writes, whose effect decides whether it fits.
+    OtherWrites,
+    /// The deletion of keys of finished jobs.
+    JobKeys,
+    /// The memory of dropped events.
+    History,
+    /// The eviction of keys.
+    Eviction,
+    /// The memory of evicted keys, which a running snapshot still holds.
+    EvictedMemory,
+    /// The disk space of dropped events.
+    Disk,
+}
+
+impl WriteWait {
+    /// The labels in the metrics, in the order of the variants.
+    pub const LABELS: [&str; 6] =
+        ["other_writes", "job_keys", "history", "eviction", "evicted_memory", "disk"];
+}
+
 /// Counters since the node started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ShardCounters {
@@ -12,6 +35,8 @@ pub(crate) struct ShardCounters {
     pub refused_busy: u64,
     /// The number of writes that were rejected because the memory limit was reached.
     pub refused_for_room: u64,
+    /// The number of writes that have waited for each `WriteWait`.
+    pub write_waits: [u64; WriteWait::LABELS.len()],
     /// The keys of finished jobs that this leader has evicted, or has not stored.
     pub job_keys_dropped: u64,
     /// The number of invalidations that were sent to other nodes, because a key changed that they

@@ -67,6 +67,7 @@ use load::{check_entry, copy_newest, load_snapshot};
 pub(crate) use log_size::LogSize;
 use message_files::MessageFiles;
 use metrics::ShardCounters;
+pub use metrics::WriteWait;
 use newest_snapshot::NewestSnapshot;
 pub(crate) use newest_snapshot::SnapshotReport;
 use output::PendingOutput;

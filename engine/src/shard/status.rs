@@ -11,6 +11,7 @@ use super::Shard;
 use super::footprint::Footprint;
 use super::leader::{Leader, describe_stuck_topic};
 use super::metrics::ShardCounters;
+use crate::capacity::admission::offers::yielded_bytes;
 use crate::capacity::usage::ShardResources;
 use crate::consensus::{Consensus, Role, SNAPSHOT};
 use crate::journal::COMMANDS;
@@ -152,14 +153,14 @@ impl Shard {
         usage
     }
 
-    /// The estimated memory of the state without all that gives way: events, evictable keys, and
-    /// the keys of ended jobs.
+    /// The estimated memory of the state without all that gives way for a needed learner.
     pub(crate) fn least_memory_bytes(&self) -> u64 {
         let keys = self.store();
         let evictable_bytes =
             keys.bytes().saturating_sub(keys.bytes_outside(self.resources().key_limit.evictable));
-        let spare_bytes = self.history_size().memory_bytes + evictable_bytes + keys.spare_bytes();
-        self.footprint().memory_bytes.saturating_sub(spare_bytes)
+        let yielded_bytes =
+            yielded_bytes(self.history_size().memory_bytes, keys.spare_bytes(), evictable_bytes);
+        self.footprint().memory_bytes.saturating_sub(yielded_bytes)
     }
 
     pub(crate) fn largest_topics(&self, count: usize) -> Vec<TopicUsage> {

@@ -13,6 +13,7 @@
 //! full, and the next quarter remains for locks, results and deliveries.
 
 use quorate_engine::effect::NodeMemory;
+use quorate_engine::engine::reserve_of_limit_bytes;
 use quorate_protocol::wire::Added;
 
 use super::slow_clients::ClientRoom;
@@ -24,12 +25,8 @@ const STALLED_CLIENTS_PARTS: u64 = 8;
 const SLOW_CLIENTS_PARTS: u64 = 2;
 /// They may take one part in this many even if data has used the reserve, so that workers get jobs.
 const SLOW_CLIENTS_MIN_PARTS: u64 = 4;
-
-/// The part of a limit that stays free for work in progress: requests, replies, log entries,
-/// snapshots and scripts.
-fn reserve_bytes(limit_bytes: u64) -> u64 {
-    (limit_bytes / 4).min((256 << 20) + limit_bytes / 16)
-}
+/// The allocator may round each size up by one part in this many.
+const ROUNDING_PARTS: u64 = 4;
 
 /// The memory of a node under one limit, or under all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -107,6 +104,18 @@ impl Gauge {
         *self = Self { size_bytes, allocated_bytes, reusable_bytes, left_bytes };
     }
 
+    /// Like `update`, for resident memory, which grows only through allocations. Growth beyond them
+    /// and the allocator's rounding is from buffers that were freed between two measurements, such
+    /// as the slices of a snapshot.
+    pub(super) fn update_resident(&mut self, size_bytes: u64, allocated_bytes: u64) {
+        let added_bytes = allocated_bytes.saturating_sub(self.allocated_bytes);
+        let explained_bytes = self.size_bytes + added_bytes + added_bytes / ROUNDING_PARTS;
+        if self.size_bytes > 0 {
+            self.reusable_bytes += size_bytes.saturating_sub(explained_bytes);
+        }
+        self.update(size_bytes, allocated_bytes);
+    }
+
     /// Slow clients cannot have left more behind than the most that they have held.
     pub(super) fn limit_left_bytes(&mut self, peak_bytes: u64) {
         self.left_bytes = self.left_bytes.min(peak_bytes);
@@ -128,7 +137,7 @@ impl Gauge {
     /// `others_bytes` is what other processes use of the limit. A node claims an eighth of the
     /// limit in any case, because a smaller one would help nobody by refusing writes.
     pub(super) fn headroom(&self, limit_bytes: u64, others_bytes: u64) -> Headroom {
-        let reserve = reserve_bytes(limit_bytes);
+        let reserve = reserve_of_limit_bytes(limit_bytes);
         let capacity_bytes = limit_bytes - reserve;
         let full = capacity_bytes.saturating_sub(others_bytes).max(limit_bytes / 8);
         // The more is reusable, the larger are the free blocks, and the more data fits into them.
@@ -162,7 +171,7 @@ mod tests {
 
     /// Returns the free MiB under a limit of 400 MiB, and whether the memory is exhausted.
     fn after(gauge: &mut Gauge, size: u64, allocated: u64, others: u64) -> (u64, bool) {
-        gauge.update(size << 20, allocated << 20);
+        gauge.update_resident(size << 20, allocated << 20);
         let memory = gauge.headroom(400 << 20, others << 20).memory;
         (memory.free_bytes >> 20, memory.is_exhausted)
     }
@@ -177,6 +186,15 @@ mod tests {
         assert_eq!(after(gauge, 304, 250, 0), (0, false), "new data has taken their place");
         assert_eq!(after(gauge, 304, 10, 0).0, 51, "all was deleted");
         assert_eq!(after(gauge, 24, 10, 0), (276, false), "the system has got it back");
+    }
+
+    #[test]
+    fn buffers_that_no_measurement_has_seen_count_as_freed() {
+        let gauge = &mut Gauge::default();
+        assert_eq!(after(gauge, 250, 100, 0).0, 50);
+        assert_eq!(after(gauge, 270, 100, 0).0, 50);
+        assert_eq!(after(gauge, 250, 100, 0).0, 50, "the system has got them back");
+        assert_eq!(after(gauge, 275, 120, 0).0, 25, "rounding stays in use");
     }
 
     #[test]

@@ -189,7 +189,7 @@ impl Watcher {
     fn measure(&mut self, now_us: u64) -> Headroom {
         let allocated = allocator::live_bytes();
         let process = ProcessMemory::read(allocated);
-        self.resident.update(process.resident_bytes, allocated);
+        self.resident.update_resident(process.resident_bytes, allocated);
         self.data.update(process.data_bytes, allocated);
         self.address_space.update(process.address_space_bytes, allocated);
         if now_us >= self.read_limits_at_us {

@@ -1,6 +1,6 @@
 //! The metrics about the connections and the commands of a node's clients.
 
-use quorate_engine::engine::Counts;
+use quorate_engine::engine::{Counts, WriteWait};
 
 use super::family::Family;
 use crate::client::registry::ClientRegistry;
@@ -57,5 +57,10 @@ pub(super) fn commands(shared: &Shared, counts: &Counts) -> Vec<Family> {
         .of(counts.refused_busy),
         Family::counter("refused_oom", "Writes refused with -OOM by shards led by this node")
             .of(counts.refused_for_room),
+        Family::counter(
+            "write_waits",
+            "Writes that waited for memory or disk space in shards led by this node",
+        )
+        .by("reason", WriteWait::LABELS.into_iter().zip(counts.write_waits)),
     ]
 }

@@ -229,6 +229,18 @@ fn incomplete_requests_give_way_to_stored_data() {
     node.assert_log_names_one_of(&stalled);
 }
 
+/// The allocator keeps the slices of a fast snapshot for a moment. That took the last room when
+/// many clients had connected.
+#[test]
+fn snapshots_cost_no_event() {
+    let mut node = FilledNode::start(15 * MIB);
+    for _ in 0..5 {
+        assert_eq!(node.ask("SNAPSHOT"), "OK");
+        node.write();
+    }
+    node.assert_nothing_is_lost();
+}
+
 /// redis-py sends a whole pipeline before it reads the first reply.
 #[test]
 fn a_long_pipeline_works_on_a_node_that_is_full_of_events() {

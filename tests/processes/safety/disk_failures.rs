@@ -5,6 +5,7 @@
 //! that clients of the other nodes are served, and that the node gets all data back.
 
 mod deletions;
+mod histories;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -11,8 +11,8 @@ use quorate_protocol::resources::{Demand, NodeMemory, ReserveShare};
 
 use crate::capacity::reclaim::{Kind, ORDER, Reclaiming};
 use crate::capacity::thresholds::{
-    AMPLE_MEMORY_PARTS, CACHING_FREE_PARTS, KEY_TOLERANCE_PARTS, NODE_TOLERANCE_BYTES, SHORT_WRITE_BYTES,
-    ample_key_bytes,
+    AMPLE_MEMORY_PARTS, CACHING_FREE_PARTS, KEY_TOLERANCE_PARTS, NODE_TOLERANCE_BYTES, PAUSE_MAX_US,
+    SHORT_WRITE_BYTES, ample_key_bytes,
 };
 use crate::capacity::usage::{Fill, Growth, Room, ShardResources, ShardUsage, signed};
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -254,6 +254,30 @@ fn verdict(fill: Fill, demand: Demand, can_evict: bool) -> Verdict {
 /// Returns true if a shard with a full disk accepts a write.
 pub(crate) fn fits_on_full_disk(disk: Room, demand: Demand, share: ReserveShare) -> bool {
     verdict(disk.fill(share, 0, 0), demand, false) == Verdict::Accept
+}
+
+/// On a full disk, as with full memory, a write waits if dropped events can make room for it.
+///
+/// Invariant: writes wait for at most `PAUSE_MAX_US`, and again only after the disk has had room.
+#[derive(Debug, Default)]
+pub(crate) struct DiskPause {
+    since_us: Option<u64>,
+}
+
+impl DiskPause {
+    /// Returns true if a write that does not fit on the disk waits, instead of being refused.
+    pub(crate) fn delays_write(&mut self, now: u64, nodes: &ShardResources) -> bool {
+        if nodes.history_disk.can_make_room() {
+            self.since_us.get_or_insert(now);
+        }
+        self.since_us.is_some_and(|since_us| now < since_us + PAUSE_MAX_US)
+    }
+
+    pub(crate) fn note_measured(&mut self, nodes: &ShardResources) {
+        if nodes.full_disk.is_none() {
+            self.since_us = None;
+        }
+    }
 }
 
 /// A full node still opens as many client sessions as level 3, because workers may need one.

@@ -1,16 +1,18 @@
 //! Decides whether a node fetches the snapshot that a leader offers, or waits for room.
 //!
-//! Each snapshot must fit on the disk. A replica that its shard can do without must also cost the
-//! shard nothing: the node keeps its margins with it, or has as much room as the fullest voter.
-//! A learner that its shard needs waits only if no eviction and no dropped event can make it fit.
+//! Each snapshot must fit on the disk. A learner must also have as much room as the fullest voter,
+//! or else cost its shard little:
+//! - If the shard can do without it, the node must keep its margins with all the data.
+//! - If the shard needs it, the data that does not give way must fit. Otherwise the shard would
+//!   refuse writes for it, which frees nothing.
 
-use quorate_protocol::resources::SnapshotNeeds;
+use quorate_protocol::resources::{SnapshotNeeds, VoterRoom};
 
 use crate::capacity::thresholds::{
-    ADVISED_GROWTH_PARTS, EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, TOO_SMALL_PARTS, buffer_bytes,
+    ADVISED_GROWTH_PARTS, EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, YIELDED_CACHE_PARTS, buffer_bytes,
     disk_margin_bytes, event_margin_bytes,
 };
-use crate::capacity::usage::peer_memory::{MemoryWithData, allocated_bytes};
+use crate::capacity::usage::peer_memory::MemoryWithData;
 use crate::capacity::usage::{Disk, Room, signed};
 use crate::deliberate_bugs::{ActiveBug, Bug};
 
@@ -55,40 +57,51 @@ impl Lack {
     }
 }
 
-/// Returns `None` if the node fetches the snapshot.
-pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
-    let Receiver { own, least_bytes, disk, growth_bytes, next_snapshot_bytes, fetching, bug } = *node;
-    let fetched_bytes = needs.disk_bytes.saturating_add(fetching.unfetched_bytes);
-    let mut disk_bytes = fetched_bytes.saturating_add(disk.floor_bytes()).saturating_sub(disk.free_bytes);
-    if let Some(voters) = needs.voters {
+/// What a shard gives up for a learner that it needs.
+pub(crate) fn yielded_bytes(history_bytes: u64, job_key_bytes: u64, evictable_bytes: u64) -> u64 {
+    history_bytes + job_key_bytes + evictable_bytes / YIELDED_CACHE_PARTS
+}
+
+/// The memory that a learner lacks.
+fn missing_memory_bytes(needs: SnapshotNeeds, voters: VoterRoom, node: &Receiver) -> u64 {
+    let Receiver { own, least_bytes, fetching, bug, .. } = *node;
+    let missing_bytes = if let Some(offered_bytes) = *needs.least_bytes {
+        // The data is expected to exceed its estimate by as much as on the leader.
+        let estimated_bytes = u128::from(offered_bytes.saturating_add(least_bytes));
+        let bytes =
+            estimated_bytes * u128::from(needs.memory_bytes) / u128::from(needs.estimated_bytes.max(1));
+        u64::try_from(bytes).unwrap_or(u64::MAX).saturating_sub(own.memory.capacity_bytes)
+    } else {
         let taken_bytes = needs.memory_bytes.saturating_add(fetching.memory_bytes);
         let buffer_bytes = if bug.is(Bug::LearnerForgetsBuffers) { 0 } else { buffer_bytes(own.memory) };
-        let with_margin = Room::of_memory(own.memory)
-            .after(signed(taken_bytes))
-            .after(signed(buffer_bytes + event_margin_bytes(own.memory)));
-        let estimated_bytes = needs
-            .estimated_bytes
-            .saturating_add(own.estimated_bytes)
-            .saturating_add(fetching.estimated_bytes);
-        let tolerance_bytes = signed(own.memory.capacity_bytes / EQUAL_MEMORY_PARTS);
-        let below_voters_bytes = shortfall(
-            signed(own.memory.capacity_bytes) - signed(estimated_bytes),
-            voters.memory_bytes.saturating_sub(tolerance_bytes),
-        );
-        if let bytes @ 1.. = with_margin.missing_bytes().min(below_voters_bytes) {
-            return Some(Lack::Memory(bytes));
-        }
+        let margin_bytes = buffer_bytes + event_margin_bytes(own.memory);
+        Room::of_memory(own.memory).after(signed(taken_bytes)).after(signed(margin_bytes)).missing_bytes()
+    };
+    let estimated_bytes =
+        needs.estimated_bytes.saturating_add(own.estimated_bytes).saturating_add(fetching.estimated_bytes);
+    let tolerance_bytes = signed(own.memory.capacity_bytes / EQUAL_MEMORY_PARTS);
+    let below_voters_bytes = shortfall(
+        signed(own.memory.capacity_bytes) - signed(estimated_bytes),
+        voters.memory_bytes.saturating_sub(tolerance_bytes),
+    );
+    missing_bytes.min(below_voters_bytes)
+}
+
+/// Returns `None` if the node fetches the snapshot.
+pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
+    if let Some(bytes @ 1..) = needs.voters.map(|voters| missing_memory_bytes(needs, voters, node)) {
+        return Some(Lack::Memory(bytes));
+    }
+    let Receiver { disk, growth_bytes, next_snapshot_bytes, fetching, .. } = *node;
+    let fetched_bytes = needs.disk_bytes.saturating_add(fetching.unfetched_bytes);
+    let mut disk_bytes = fetched_bytes.saturating_add(disk.floor_bytes()).saturating_sub(disk.free_bytes);
+    if let Some(voters) = needs.voters.filter(|_| !needs.is_needed()) {
         let set_aside_bytes = needs.file_bytes.saturating_sub(next_snapshot_bytes);
         let spare_bytes =
             disk.room.spare_bytes.saturating_sub(signed(fetched_bytes.saturating_add(set_aside_bytes)));
         let margin_bytes = signed(disk_margin_bytes(disk.reserve_bytes).saturating_add(growth_bytes));
         let as_voters_bytes = voters.disk_bytes.saturating_sub(signed(disk.reserve_bytes / EQUAL_DISK_PARTS));
         disk_bytes = disk_bytes.max(shortfall(spare_bytes, margin_bytes.min(as_voters_bytes)));
-    } else if let Some(bytes) = *needs.least_bytes {
-        let (bytes, capacity_bytes) = (bytes.saturating_add(least_bytes), own.memory.capacity_bytes);
-        if bytes > capacity_bytes.saturating_add(capacity_bytes / TOO_SMALL_PARTS) {
-            return Some(Lack::Memory(allocated_bytes(bytes) - capacity_bytes));
-        }
     }
     (disk_bytes > 0).then_some(Lack::Disk(disk_bytes))
 }

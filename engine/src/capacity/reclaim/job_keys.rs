@@ -9,7 +9,7 @@
 use quorate_protocol::database::Database;
 
 use crate::capacity::thresholds::{
-    JOB_KEY_CACHE_PARTS, REPORTED_WITHIN_US, disk_margin_bytes, job_key_margin_bytes,
+    REPORTED_WITHIN_US, YIELDED_CACHE_PARTS, disk_margin_bytes, job_key_margin_bytes,
 };
 use crate::capacity::usage::{ShardUsage, signed};
 
@@ -48,7 +48,7 @@ fn cache_share_bytes(usage: &ShardUsage<'_>) -> u64 {
     if usage.nodes.key_limit.evictable.contains(Database::FIRST) {
         return 0;
     }
-    cache_bytes / (JOB_KEY_CACHE_PARTS - 1)
+    cache_bytes / (YIELDED_CACHE_PARTS - 1)
 }
 
 #[derive(Debug, Default)]

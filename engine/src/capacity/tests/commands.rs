@@ -7,6 +7,7 @@ use super::*;
 use crate::capacity::admission::commands::Decision::{Accept, Reclaim, Refuse, Wait};
 use crate::capacity::admission::commands::*;
 use crate::capacity::reclaim::{Kind, Reclaiming};
+use crate::capacity::usage::HistoryRoom;
 use crate::deliberate_bugs::ActiveBug;
 
 const FULL: Decision = Refuse(Refusal::FullNode);
@@ -203,4 +204,22 @@ fn shortcuts_caches_and_sessions_have_their_edges() {
             assert_eq!(may_open_session(machine.memory(spare), CLIENTS_MAX_AT_LEVEL_3 - fewer), expected);
         }
     }
+}
+
+#[test]
+fn writes_wait_once_for_two_seconds_if_events_can_make_room_on_a_full_disk() {
+    let free = MACHINES[0].nodes(MIB);
+    let full = |history_mib: i64| ShardResources {
+        full_disk: Some(NodeId(1)),
+        history_disk: HistoryRoom::of_disk(-20 * MIB, size(DISK_RESERVE), size(history_mib * MIB)),
+        ..free
+    };
+    let mut pause = DiskPause::default();
+    assert!(!pause.delays_write(0, &full(30)));
+    assert!(pause.delays_write(0, &full(31)));
+    assert!(pause.delays_write(1_999_999, &full(10)), "the events are gone, but their files are not");
+    pause.note_measured(&full(31));
+    assert!(!pause.delays_write(2_000_000, &full(31)));
+    pause.note_measured(&free);
+    assert!(pause.delays_write(2_000_000, &full(31)));
 }

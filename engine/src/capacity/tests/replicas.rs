@@ -86,10 +86,11 @@ fn a_learner_limits_its_shard_only_once_it_is_reported() {
 fn a_shard_needs_its_learner_when_a_voter_has_been_silent_for_30_seconds() {
     let [small, medium, large] = MACHINES.map(|machine| node(machine.memory(0), Some(GIB)));
     let least = Some(VoterRoom { memory_bytes: 47 * MIB, disk_bytes: GIB });
-    for (silent_us, expected) in [(29_999_999, least), (30_000_000, None)] {
+    for (silent_us, expected) in [(29_999_999, false), (30_000_000, true)] {
         let silent = NodeState { silent_us, disk: None, ..medium };
-        assert_eq!(Cluster::new([large, small, silent]).replicas().voter_room(u64::MAX), expected);
-        assert_eq!(Cluster::new([large, small]).replicas().voter_room(silent_us), expected);
+        assert_eq!(Cluster::new([large, small, silent]).replicas().needs_learners(u64::MAX), expected);
+        assert_eq!(Cluster::new([large, small]).replicas().needs_learners(silent_us), expected);
+        assert_eq!(Cluster::new([large, small, silent]).replicas().voter_room(), least);
     }
 }
 

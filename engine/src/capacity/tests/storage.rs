@@ -59,16 +59,26 @@ fn a_learner_needs_its_margin_of_memory_or_as_much_as_the_voters() {
 }
 
 #[test]
-fn a_needed_learner_waits_only_for_data_far_beyond_its_capacity() {
+fn a_needed_learner_waits_if_it_is_smaller_than_the_voters_and_the_kept_data_does_not_fit() {
     for machine in MACHINES {
-        let part = machine.capacity / 3;
-        let most = machine.capacity + part;
-        for (offered, held, waits) in
-            [(most, 0, false), (most + 1, 0, true), (machine.capacity, part + 1, true)]
-        {
-            let needs = SnapshotNeeds { least_bytes: Added(Some(size(offered))), ..EMPTY };
-            let lack = lack_for(needs, &Receiver { least_bytes: size(held), ..receiver(machine, GIB) });
-            assert_eq!(matches!(lack, Some(Lack::Memory(_))), waits, "{machine:?}: {needs:?}");
+        let (capacity, estimated) = (machine.capacity, 2 * machine.capacity);
+        // The data takes a quarter more than its estimate.
+        let most = capacity / 5 * 4;
+        for (offered, held, voter_room, waits) in [
+            (most, 0, 0, false),
+            (most + MIB, 0, 0, true),
+            (most, MIB, 0, true),
+            (most + MIB, 0, capacity - estimated, false),
+        ] {
+            let needs = SnapshotNeeds {
+                estimated_bytes: size(estimated),
+                memory_bytes: size(estimated / 4 * 5),
+                voters: Some(VoterRoom { memory_bytes: voter_room, disk_bytes: 1024 * GIB }),
+                least_bytes: Added(Some(size(offered))),
+                ..EMPTY
+            };
+            let lack = lack_for(needs, &Receiver { least_bytes: size(held), ..receiver(machine, 0) });
+            assert_eq!(lack.map(|lack| matches!(lack, Lack::Memory(_))), waits.then_some(true), "{needs:?}");
         }
     }
 }

@@ -77,8 +77,10 @@ pub(crate) struct ShardResources {
     pub needs_full_replicas: bool,
     /// The space that the local disk and a majority have.
     pub disk: Room,
-    /// `None` if the shard needs its learners.
+    /// `None` until a voter has reported.
     pub voter_room: Option<VoterRoom>,
+    /// True if too few voters work.
+    pub needs_learners: bool,
     /// The node with the least free memory, its memory, and its evictable keys.
     pub fullest_node: NodeId,
     pub memory: NodeMemory,
@@ -118,6 +120,7 @@ impl ShardResources {
             needs_full_replicas: false,
             disk: Room::of_disk(i64::MAX, 0, false),
             voter_room: None,
+            needs_learners: true,
             fullest_node: node,
             memory: NodeMemory::UNLIMITED,
             evictable_bytes: 0,

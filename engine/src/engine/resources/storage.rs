@@ -31,19 +31,21 @@ impl Resources {
         }
         let is_learner = shard.consensus().conf().learners.contains(&offer.to);
         let estimated_bytes = shard.footprint().memory_bytes;
-        let may_be_too_small = is_learner
-            && shard.level().has(LevelChange::SmallLearnersWait)
-            && !self.bug.is(Bug::NeededLearnerLimits);
+        let may_wait = is_learner
+            && if shard.resources().needs_learners {
+                shard.level().has(LevelChange::SmallLearnersWait) && !self.bug.is(Bug::NeededLearnerLimits)
+            } else {
+                !self.bug.is(Bug::SmallLearnerLimits)
+            };
         let needs = SnapshotNeeds {
             disk_bytes: shard.snapshot_report().map_or(0, |report| report.bytes),
             file_bytes: shard.snapshot_size(),
             estimated_bytes,
             memory_bytes: expected_bytes(estimated_bytes, self.memory, self.totals.memory_bytes),
-            voters: shard
-                .resources()
-                .voter_room
-                .filter(|_| is_learner && !self.bug.is(Bug::SmallLearnerLimits)),
-            least_bytes: Added(may_be_too_small.then(|| shard.least_memory_bytes())),
+            voters: shard.resources().voter_room.filter(|_| may_wait),
+            least_bytes: Added(
+                (may_wait && shard.resources().needs_learners).then(|| shard.least_memory_bytes()),
+            ),
         };
         let mut context = Vec::new();
         needs.put(&mut context);

@@ -138,17 +138,7 @@ impl Admission {
     }
 
     fn check_disk_space(&mut self, cx: &Context<'_>, pending: Growth, work: &Work) -> Result<(), Reply> {
-        let (Some(node), Work::Op(op)) = (cx.resources.full_disk, work) else { return Ok(()) };
-        let share = reserve_share(cx, pending, op);
-        let demand = match share {
-            _ if cx.config.bug.is(Bug::FullDiskRefusesDeletes) => Demand::Adds,
-            None => Demand::Little,
-            Some(_) => op.demand(),
-        };
-        let share = share.unwrap_or(ReserveShare::None);
-        if work.is_read() || fits_on_full_disk(cx.usage(pending).disk_room(), demand, share) {
-            return Ok(());
-        }
+        let Some((node, op)) = lacks_disk_space(cx, pending, work) else { return Ok(()) };
         self.jobs.note_refused(cx.now, op);
         let text = format!(
             "shard {} rejects writes: {}; delete data (DEL, FLUSHALL, ACK, PURGE, QDEL), or free some space there",
@@ -210,8 +200,8 @@ impl Admission {
             let fits = |pending| self.memory.fits(cx, pending, down.invalidations, (conn, &write.logged));
             match fits_with_backfills(cx, down.proposals.growth(), &write.logged, fits) {
                 Fits::Yes(growth) => claim(&mut write, growth, down),
-                Fits::Later { .. } => {
-                    self.memory.waiting.push_back(conn);
+                Fits::Later { reason, .. } => {
+                    self.memory.begin_wait(conn, reason, cx.counters);
                     self.blocked.block(conn, write, Stage::FindMemory);
                     return Flow::Blocked;
                 }
@@ -306,10 +296,13 @@ impl Admission {
         while !self.blocked.is_over_budget() {
             let pending = down.proposals.growth();
             let first =
-                self.memory.waiting.front().and_then(|&conn| Some((conn, self.blocked.first_write(conn)?)));
+                self.memory.first_waiting().and_then(|conn| Some((conn, self.blocked.first_write(conn)?)));
             let needed = match first.map(|first| self.memory.fits(cx, pending, down.invalidations, first)) {
                 None => 0,
-                Some(Fits::Later { needed_bytes }) => needed_bytes,
+                Some(Fits::Later { reason, needed_bytes }) => {
+                    self.memory.count_first_wait(reason, cx.counters);
+                    needed_bytes
+                }
                 Some(Fits::Yes(growth)) => {
                     self.end_memory_wait(cx, down, Ok(growth));
                     continue;
@@ -355,7 +348,7 @@ impl Admission {
         down: &mut Downstream<'_>,
         found: Result<Growth, Reply>,
     ) {
-        let conn = self.memory.waiting.pop_front().expect("a write waits");
+        let conn = self.memory.end_first_wait().expect("a write waits");
         let Request::Write(mut write) = self.blocked.pop_first(conn) else {
             unreachable!("only writes block")
         };
@@ -445,7 +438,7 @@ impl Admission {
         self.memory.reclaiming.keys.note_measured(
             resources,
             proposals.growth(),
-            !self.memory.waiting.is_empty(),
+            self.memory.first_waiting().is_some(),
         );
     }
 
@@ -463,9 +456,27 @@ impl Admission {
     }
 }
 
+/// Returns the node with the full disk, and the command, if `work` does not fit there.
+pub(super) fn lacks_disk_space<'a>(
+    cx: &Context<'_>,
+    pending: Growth,
+    work: &'a Work,
+) -> Option<(NodeId, &'a Op)> {
+    let (Some(node), Work::Op(op)) = (cx.resources.full_disk, work) else { return None };
+    let share = reserve_share(cx, pending, op);
+    let demand = match share {
+        _ if cx.config.bug.is(Bug::FullDiskRefusesDeletes) => Demand::Adds,
+        None => Demand::Little,
+        Some(_) => op.demand(),
+    };
+    let share = share.unwrap_or(ReserveShare::None);
+    let fits = work.is_read() || fits_on_full_disk(cx.usage(pending).disk_room(), demand, share);
+    (!fits).then_some((node, op))
+}
+
 /// A node has few such requests at a time, and its clients would lose their locks without them. So
 /// they pass in any load, and also after another request of their node was rejected.
-fn keeps_sessions(work: &Work) -> bool {
+pub(super) fn keeps_sessions(work: &Work) -> bool {
     matches!(work, Work::OpenSession(_) | Work::Renew(_) | Work::ReportClients(_))
 }
 

@@ -72,7 +72,6 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
 
 pub(super) fn lose_voter(cluster: &mut Cluster) -> CheckResult {
     let mut plan = cluster.world.plan.for_large_data();
-    plan.store_evicts = false;
     plan.shards = 1;
     plan.spares = 1;
     cluster.replace_plan(plan);
