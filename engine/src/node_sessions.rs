@@ -26,12 +26,12 @@ use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::peer::{ClientReport, OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
 
+use crate::collections::shard_set::ShardSet;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, ReleaseOutcome};
 use crate::journal::Meta;
 use crate::release_reports::ReleaseReports;
 use crate::router::{InternalRequest, REPORTED_CLIENTS_MAX, Release, Router};
-use crate::shard_set::ShardSet;
 use crate::shard_time::{RENEWAL_LEAD_US, whole_second_us};
 use crate::state::outcome::EndedBy;
 use crate::user_copy::UserCopy;

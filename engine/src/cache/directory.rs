@@ -38,7 +38,7 @@ use super::answer_times::resend_after_us;
 use super::broadcast_tracking::Watchers;
 use super::key_map::KeyMap;
 use super::mesi_states::{Event, State};
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::timing::Timing;
 

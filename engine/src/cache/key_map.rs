@@ -10,7 +10,7 @@ use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::hash_trie::{HashTrie, Occupied};
+use crate::collections::hash_trie::{HashTrie, Occupied};
 
 #[derive(Debug, Clone)]
 pub(super) struct KeyMap<V> {

@@ -12,7 +12,7 @@ use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 use raft::eraftpb::Entry as RawEntry;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 
 /// The number of entries in a full chunk.
 const CHUNK: usize = 256;

@@ -25,7 +25,7 @@ use raft::{Storage, StorageError};
 use super::entries::{Entries, size_of_entry};
 use super::raft_conversion::{is_change, raw_id, replica_of, to_raw_entry};
 use super::setup::Setup;
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::Configuration;
 

@@ -4,7 +4,7 @@ use quorate_protocol::id::{NodeId, Replica, ShardId};
 use quorate_protocol::peer::{RaftEntry, RaftMessage};
 use raft::eraftpb::{Entry as RawEntry, EntryType, Message, MessageType};
 
-use crate::compact_bytes::compact_bytes;
+use crate::collections::compact_bytes::compact_bytes;
 use crate::journal::{COMMANDS, CONFIGURATION, Entry};
 
 /// Returns the ID of a replica in the `raft` crate. It has the node in the low 32 bits, and the

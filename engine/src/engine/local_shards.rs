@@ -11,10 +11,10 @@ use alloc::vec::Vec;
 
 use quorate_protocol::id::{NodeId, ShardId};
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
+use crate::collections::shard_set::ShardSet;
 use crate::journal::{File, ReplicaRecord};
 use crate::shard::{Shard, ShardOutput};
-use crate::shard_set::ShardSet;
 use crate::state::activity::Activity;
 
 /// What a replica leaves on the disk when it stops.

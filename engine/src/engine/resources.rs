@@ -36,10 +36,10 @@ use crate::capacity::risks::{HistoryRisk, history_risk};
 use crate::capacity::thresholds::REPORT_VALID_US;
 use crate::capacity::usage::peer_memory::{MemoryWithData, expected_memory, is_capacity_alone};
 use crate::capacity::usage::{DiskRoom, HistoryRoom, NodeState, Room, ShardResources, Shortage, signed};
+use crate::collections::shard_set::ShardSet;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, Side};
 use crate::shard::Shard;
-use crate::shard_set::ShardSet;
 
 /// A node repeats its report after this number of ticks.
 pub(super) const RESOURCE_REPORT_TICKS: u64 = 24;

@@ -23,10 +23,10 @@ use crate::capacity::reclaim::files::{
     Shrinkage, is_disk_short, is_memory_short, log_max_bytes_when_full, may_await_followers,
     room_for_log_bytes, shrinkage,
 };
+use crate::collections::shard_set::ShardSet;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::{BLOCK, Entry, Recovered};
 use crate::shard::{LogSize, Shard};
-use crate::shard_set::ShardSet;
 use crate::upkeep_pace::UpkeepPace;
 
 /// A follower that is far behind needs the present snapshot and the log entries after it, so it

@@ -12,10 +12,10 @@ use quorate_protocol::peer::{LedShard, LinkFrame, RaftFrame};
 use super::Engine;
 use super::local_shards::{incarnation_of, nodes_of};
 use super::outgoing_messages::{send_live_messages, send_raft_messages};
+use crate::collections::shard_set::ShardSet;
 use crate::consensus::{APPLY_BYTES, SNAPSHOT};
 use crate::effect::{Effect, Effects, Side};
 use crate::shard::Shard;
-use crate::shard_set::ShardSet;
 
 /// What a round has done in a shard.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use quorate_protocol::live_messages::{ChannelNames, LiveCommand, LiveRequest};
 
 use super::subscriptions::Scope;
 use super::unanswered::ReplyForm;
-use crate::compact_bytes::compact_bytes;
+use crate::collections::compact_bytes::compact_bytes;
 use crate::router::LiveTask;
 
 /// The approximate memory of the bookkeeping of a request, without its content.

@@ -5,7 +5,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use quorate_protocol::id::ClientId;
 
-use crate::multiset::Multiset;
+use crate::collections::multiset::Multiset;
 
 /// A report names at most this many sessions, so that it is applied in a short turn.
 pub(crate) const REPORTED_CLIENTS_MAX: usize = 1024;

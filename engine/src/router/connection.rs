@@ -36,7 +36,7 @@ use super::id_runs::IdRuns;
 use super::order::Order;
 use super::pending_request::{Kind, Part, Parts, PendingRequest, session_not_adopted};
 use super::write_windows::WindowShare;
-use crate::deque_map::DequeMap;
+use crate::collections::deque_map::DequeMap;
 use crate::effect::{Request, RequestKind};
 
 /// The number of the connection on which the node sends requests for itself.

@@ -10,7 +10,7 @@ use quorate_protocol::reply::Reply;
 
 use super::context::Context;
 use crate::cache::client::Fill;
-use crate::compact_bytes::{INLINE_VALUE_MAX, compact_bytes};
+use crate::collections::compact_bytes::{INLINE_VALUE_MAX, compact_bytes};
 use crate::deliberate_bugs::Bug;
 use crate::hash;
 

@@ -37,10 +37,10 @@ use quorate_protocol::peer::{Answer, Forward, Response, WithdrawnRequest, Work};
 use quorate_protocol::reply::Reply;
 
 use crate::cache::client::CacheClient;
+use crate::collections::shard_set::ShardSet;
 use crate::deliberate_bugs::ActiveBug;
 use crate::effect::{Effect, Effects, InputEnd, Request};
 use crate::flow_control::WINDOW_BYTES_MIN;
-use crate::shard_set::ShardSet;
 use crate::timing::{FORMER_LEADER_US, Timing};
 use arrived_pushes::ArrivedPushes;
 use connected_clients::ConnectedClients;

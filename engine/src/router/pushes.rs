@@ -7,7 +7,7 @@ use quorate_protocol::tracked_push::{NumberedPush, PushInDoubt, TrackedPush};
 
 use super::Router;
 use super::unseen_messages::nack;
-use crate::compact_bytes::compact_bytes;
+use crate::collections::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::Bug;
 use crate::effect::Effect;
 

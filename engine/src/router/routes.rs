@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use quorate_protocol::id::{NodeId, SessionId, ShardId, Term};
 
 use super::wait::WaitReason;
-use crate::shard_set::ShardSet;
+use crate::collections::shard_set::ShardSet;
 
 /// What this node knows about one shard.
 #[derive(Debug, Clone, Copy, Default)]

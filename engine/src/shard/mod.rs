@@ -46,8 +46,8 @@ use quorate_protocol::peer::{Forward, RaftMessage, Response};
 use quorate_protocol::reply::Reply;
 
 use crate::capacity::usage::ShardResources;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::consensus::{Consensus, SNAPSHOT, Setup};
-use crate::deferred_drop::DeferredDrop;
 use crate::journal::{Configuration, Entry, File, HardState, Meta, RESET, ReplicaRecord, Standing};
 use crate::state::State;
 use crate::state::command_batch::BatchReader;

@@ -10,7 +10,7 @@ use quorate_protocol::peer::Answer;
 use super::applied_state::AppliedState;
 use super::apply::Applier;
 use super::output::{PendingOutput, ShardOutput};
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
 use crate::journal::{COMMANDS, CONFIGURATION, Configuration, Entry, Meta};
 use crate::snapshot::Header;

@@ -9,7 +9,7 @@ use quorate_protocol::wire::{Malformed, Wire};
 
 use super::header::Header;
 use super::sections::Sections;
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::persistent_types::Meta;
 use crate::state::State;
 use crate::state::queues::{FileNumber, MappedChunk};

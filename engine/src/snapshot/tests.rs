@@ -11,7 +11,7 @@ use quorate_protocol::op::{Expiry, Fetch, Op, Peek, Pub, Set, Start, When};
 use quorate_protocol::peer::Work;
 use quorate_protocol::wire::Malformed;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::persistent_types::{Configuration, Meta};
 use crate::state::State;
 use crate::state::outcome::{Ctx, Outcomes, Requester};

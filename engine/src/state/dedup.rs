@@ -28,7 +28,7 @@ use quorate_protocol::peer::Work;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Malformed;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::activity::{ActivityCounter, DropCause};
 use crate::state::inventory::{Item, Listed};

@@ -57,7 +57,7 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::{key_read, key_write, leader_read, other_read, other_write};
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::persistent_types::Meta;
 use crate::state::activity::{Activity, ActivityCounter, DropCause};

@@ -19,7 +19,7 @@ use core::marker::PhantomData;
 use quorate_protocol::wire::{Malformed, Wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::sorted_map::SortedMap;
 use crate::state::table_id::TableId;
 

@@ -19,7 +19,7 @@ use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::{Rows, excess, hash_row, take_row};
 use crate::state::outcome::Requester;
 use crate::state::table_id::TableId;

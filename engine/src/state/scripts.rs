@@ -13,7 +13,7 @@ use quorate_protocol::reply::Reply;
 use quorate_protocol::wire::Malformed;
 use quorate_protocol::wire_struct;
 
-use crate::compact_bytes::compact_bytes;
+use crate::collections::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::activity::{ActivityCounter, DropCause};
 use crate::state::inventory::{Item, Listed};

@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::collections::btree_map::Entry;
 use core::ops::Bound;
 
-use crate::deque_map::DequeMap;
+use crate::collections::deque_map::DequeMap;
 
 #[expect(clippy::len_without_is_empty, reason = "only `Table` calls it")]
 pub trait SortedMap<K, V>: Default + IntoIterator<Item = (K, V)> {

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::wire::Malformed;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::inventory::Listed;
 use crate::state::ordered_table::Rows;
 use crate::state::table_id::TableId;

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_engine::deque_map::DequeMap;
+use quorate_engine::collections::deque_map::DequeMap;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::command::{Command, ConnectionCommand};
 use quorate_protocol::frame::{Frame, RequestFrame};

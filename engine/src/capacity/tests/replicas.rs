@@ -9,9 +9,9 @@ use super::*;
 use crate::capacity::reclaim::files::reported_gain_bytes;
 use crate::capacity::replicas::Replicas;
 use crate::capacity::usage::NodeState;
+use crate::collections::shard_set::ShardSet;
 use crate::deliberate_bugs::ActiveBug;
 use crate::persistent_types::Configuration;
-use crate::shard_set::ShardSet;
 
 /// Node 1 leads, nodes 2 and 3 vote, and node 4 learns.
 struct Cluster {

@@ -5,7 +5,7 @@ use quorate_protocol::resources::{EvictionReport, HistoryDiskReport, NodeMemory}
 use super::history_room::HistoryRoom;
 use super::room::signed;
 use crate::capacity::thresholds::{DISK_FLOOR_PARTS, key_margin_bytes};
-use crate::shard_set::ShardSet;
+use crate::collections::shard_set::ShardSet;
 
 /// What a node reports of its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,8 +12,8 @@ use quorate_protocol::id::{NodeId, ShardId, Term};
 
 use super::alarm::list;
 use super::figures::ShardHealth;
+use crate::collections::shard_set::ShardSet;
 use crate::effect::{Effect, Effects, Level};
-use crate::shard_set::ShardSet;
 use crate::timing::Timing;
 
 /// A shard has no leader if none was heard for this time. An election with a split vote is shorter.

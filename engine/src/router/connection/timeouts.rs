@@ -10,15 +10,15 @@ use quorate_protocol::reply::{Code, Reply};
 
 use super::responses::PartStates;
 use super::{Connection, NODE_CONNECTION};
+use crate::collections::deque_map::DequeMap;
+use crate::collections::shard_set::ShardSet;
 use crate::deliberate_bugs::Bug;
-use crate::deque_map::DequeMap;
 use crate::router::context::Context;
 use crate::router::id_runs::IdRuns;
 use crate::router::pending_request::{
     Access, Kind, Part, PartState, PendingRequest, Sent, ShardWait, in_doubt, unanswered_read,
 };
 use crate::router::routes::Routes;
-use crate::shard_set::ShardSet;
 use crate::timing::FORMER_LEADER_US;
 
 /// If a request cannot be sent because its shard has no known leader, it is refused after this

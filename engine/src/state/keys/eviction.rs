@@ -9,8 +9,8 @@ use bytes::Bytes;
 use quorate_protocol::database::DatabaseSet;
 
 use super::{Keys, Row};
+use crate::collections::hash_trie::Hashed;
 use crate::deliberate_bugs::Bug;
-use crate::hash_trie::Hashed;
 
 /// A key of a random sample, which the leader may evict.
 #[derive(Debug, Clone, PartialEq, Eq)]

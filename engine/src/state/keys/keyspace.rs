@@ -14,7 +14,7 @@ use super::expired_count::ExpiredCount;
 use super::job_index::JobIndex;
 use super::row::{ByDeadline, Row};
 use super::row_map::RowMap;
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::{self, Rows, Table};
 use crate::state::table_id::TableId;
 use crate::state::tables::Tables;

@@ -48,7 +48,7 @@ use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::{key_read, leader_read, other_read, other_write};
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::hash::{Fields, wrong_type};
 use crate::shard_time::{is_over, over_at};

@@ -15,7 +15,7 @@ use quorate_protocol::{key_write, leader_read, other_read, other_write};
 
 use super::write::bit_place;
 use super::{Keys, Row};
-use crate::compact_bytes::INLINE_VALUE_MAX;
+use crate::collections::compact_bytes::INLINE_VALUE_MAX;
 use crate::hash::{self, Fields, Hash, wrong_type};
 use crate::numbers::parse_integer;
 

@@ -17,9 +17,9 @@ use triomphe::{Arc, ThinArc};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::value::Value;
-use crate::compact_bytes::{INLINE_VALUE_MAX, compact_loaded_value};
+use crate::collections::compact_bytes::{INLINE_VALUE_MAX, compact_loaded_value};
+use crate::collections::hash_trie::Hashed;
 use crate::hash::{Hash, Tree};
-use crate::hash_trie::Hashed;
 use crate::state::table_id::TableId;
 
 /// A name and a value up to this total length are joined on the stack.

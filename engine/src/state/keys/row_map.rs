@@ -10,7 +10,7 @@ use core::ops::Bound::{Excluded, Unbounded};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::row::Row;
-use crate::hash_trie::{self, HashTrie, Hashed, Occupied};
+use crate::collections::hash_trie::{self, HashTrie, Hashed, Occupied};
 use crate::state::sorted_map::SortedMap;
 
 /// A snapshot prefetches about as many rows as a processor can read at once.

@@ -21,7 +21,7 @@ use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::Keys;
-use crate::hash_trie::Hashed;
+use crate::collections::hash_trie::Hashed;
 
 impl Keys {
     /// Answers SCAN. The reply contains the cursor for the next call. After the last key of this

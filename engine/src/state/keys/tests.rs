@@ -15,7 +15,7 @@ use quorate_protocol::op::{
 use quorate_protocol::wire::Added;
 
 use super::*;
-use crate::hash_trie::Hashed;
+use crate::collections::hash_trie::Hashed;
 
 struct Script {
     store: Keys,

@@ -10,7 +10,7 @@ use quorate_protocol::database::Database;
 
 use super::keyspace::Keyspaces;
 use super::row::Row;
-use crate::hash_trie::Hashed;
+use crate::collections::hash_trie::Hashed;
 
 /// The vectors keep their memory from one transaction to the next.
 #[derive(Default)]

@@ -12,7 +12,7 @@ use quorate_protocol::op::{
 use quorate_protocol::reply::{Code, Reply};
 
 use super::{Keys, Row, Value};
-use crate::compact_bytes::compact_value;
+use crate::collections::compact_bytes::compact_value;
 use crate::deliberate_bugs::Bug;
 use crate::numbers::{SumError, decimal, parse_integer};
 use crate::state::outcome::Ctx;

@@ -50,7 +50,7 @@ use quorate_protocol::op::{Downgrade, Fence, KeepAlive, Lock, LockMode, Op, Rene
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Malformed;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::shard_time::{is_over, over_at};
 use crate::state::activity::ActivityCounter;

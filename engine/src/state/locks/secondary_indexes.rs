@@ -10,7 +10,7 @@ use quorate_protocol::id::{ClientId, ConnId};
 
 use super::name::Name;
 use super::rows::{Hold, Key, LockWait, NO_DEADLINE, Owner, Terms};
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::discard;
 
 /// What ends at a deadline. At equal times, a lease ends first, so that a waiting request can still

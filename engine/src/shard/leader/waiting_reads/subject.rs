@@ -8,7 +8,7 @@ use quorate_protocol::op::{AwaitJob, DeadLetterRights, GetJob, Op, WaitingRead};
 use quorate_protocol::peer::Work;
 use quorate_protocol::reply::Reply;
 
-use crate::compact_bytes::compact_bytes;
+use crate::collections::compact_bytes::compact_bytes;
 use crate::shard::applied_state::AppliedState;
 use crate::state::queues::JobChange;
 

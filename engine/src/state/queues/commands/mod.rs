@@ -68,7 +68,7 @@ mod ttl;
 
 use bytes::Bytes;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
 use crate::state::activity::Activity;
 use crate::state::outcome::{Ctx, Outcomes};

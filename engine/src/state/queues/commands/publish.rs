@@ -10,7 +10,7 @@ use quorate_protocol::wire::Added;
 
 use super::Queues;
 use super::messages::Recipients;
-use crate::compact_bytes::compact_bytes;
+use crate::collections::compact_bytes::compact_bytes;
 use crate::deliberate_bugs::Bug;
 use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use quorate_protocol::wire::{Malformed, Wire};
 
 use super::Queues;
-use crate::compact_bytes::compact_bytes;
+use crate::collections::compact_bytes::compact_bytes;
 use crate::state::inventory::Listed;
 use crate::state::ordered_table::take_row;
 use crate::state::queues::parts::consumers::{FetchWaiter, SubscriptionKey, WorkerKey};

@@ -20,7 +20,7 @@ use bytes::Bytes;
 use quorate_protocol::op::{SetTenant, TenantLimits};
 use quorate_protocol::wire_struct;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::ordered_table::{Table, discard};
 use crate::state::queues::types::{

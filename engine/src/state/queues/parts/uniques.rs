@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::wire_struct;
 
-use crate::compact_bytes::compact_bytes;
+use crate::collections::compact_bytes::compact_bytes;
 use crate::state::ordered_table::Table;
 use crate::state::queues::types::{MessageState, TopicNumber};
 use crate::state::table_id::TableId;

@@ -23,7 +23,7 @@ use core::ops::RangeInclusive;
 use quorate_protocol::id::{ConnId, NodeId, SessionId};
 use quorate_protocol::op::Receipt;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::Table;
 use crate::state::queues::types::{GroupNumber, Label};
 use crate::state::table_id::TableId;

@@ -17,7 +17,7 @@ use quorate_protocol::limits::FETCH_BYTES_MAX;
 use quorate_protocol::op::Receipt;
 use quorate_protocol::wire::{Added, Malformed, Wire};
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::queues::types::{GroupNumber, Label};
 use crate::state::table_id::TableId;

@@ -8,8 +8,8 @@ use quorate_protocol::id::{ClientId, ConnId};
 use quorate_protocol::peer::CancelledRequest;
 use quorate_protocol::wire::{Added, Malformed, Wire};
 
-use crate::deferred_drop::DeferredDrop;
-use crate::deque_map::DequeSet;
+use crate::collections::deferred_drop::DeferredDrop;
+use crate::collections::deque_map::DequeSet;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::outcome::Requester;
 use crate::state::queues::types::{GroupNumber, Label, Receiver};

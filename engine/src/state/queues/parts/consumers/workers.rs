@@ -9,7 +9,7 @@ use core::ops::RangeInclusive;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::wire_struct;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::queues::types::{GroupNumber, Label};
 use crate::state::table_id::TableId;

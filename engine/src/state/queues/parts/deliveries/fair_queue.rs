@@ -23,7 +23,7 @@ use quorate_protocol::limits::{PRIORITY, PRIORITY_MAX};
 
 use super::rows::{Delivery, ServedAt};
 use super::upcoming::{Lane, Upcoming, in_turns};
-use crate::deque_map::DequeSet;
+use crate::collections::deque_map::DequeSet;
 use crate::state::queues::types::{MessageKey, Order, Subqueue};
 
 /// The subqueue with the lowest rank is served next.

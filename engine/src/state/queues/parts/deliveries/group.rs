@@ -10,9 +10,9 @@ use super::share::Share;
 use super::shares::Shares;
 use super::tenant_queue::{BegunId, TenantQueue};
 use super::upcoming::{Lane, Upcoming};
+use crate::collections::deque_map::DequeSet;
+use crate::collections::multiset::Multiset;
 use crate::deliberate_bugs::ActiveBug;
-use crate::deque_map::DequeSet;
-use crate::multiset::Multiset;
 use crate::state::queues::types::{MessageKey, MessageState, Order, Tenant};
 
 #[derive(Default, PartialEq)]

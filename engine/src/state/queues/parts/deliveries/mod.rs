@@ -42,9 +42,9 @@ use core::ops::RangeInclusive;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::wire::Added;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
+use crate::collections::deque_map::DequeSet;
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::deque_map::DequeSet;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::outcome::Ctx;
 use crate::state::queues::types::{

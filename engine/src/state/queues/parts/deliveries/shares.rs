@@ -20,8 +20,8 @@ use super::rows::{Delivery, ServedAt};
 use super::share::Share;
 use super::tenant_queue::BegunId;
 use super::upcoming::{Lane, Upcoming, in_turns};
+use crate::collections::multiset::Multiset;
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::multiset::Multiset;
 use crate::state::queues::types::Tenant;
 
 /// The memory of a share with its offer, and of its name in the share and in the first row.

@@ -5,7 +5,7 @@ use quorate_protocol::limits::PRIORITY;
 
 use super::fair_queue::{Accepts, FairQueue, RowChange};
 use super::rows::{Delivery, ServedAt};
-use crate::multiset::Multiset;
+use crate::collections::multiset::Multiset;
 use crate::state::queues::types::{MessageState, Order, Seniority};
 use crate::state::timeline::RESOLUTION_MS;
 

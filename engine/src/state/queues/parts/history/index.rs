@@ -12,7 +12,7 @@ use quorate_protocol::op::{EventOutcome, ListEvents, TimeRange};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::event::Event;
-use crate::deque_map::{DequeMap, DequeSet};
+use crate::collections::deque_map::{DequeMap, DequeSet};
 use crate::state::queues::types::shard_time;
 
 /// The hashes are short, so a search must still compare the texts of the events that they select.

@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 use quorate_protocol::op::HistoryLimits;
 use quorate_protocol::wire_struct;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::queues::types::{HistoryNumber, TopicNumber};
 use crate::state::table_id::TableId;

@@ -10,9 +10,9 @@ use core::num::NonZeroU64;
 use quorate_protocol::limits::VALUE_MAX;
 
 use super::rows::{Message, MessageOptions};
-use crate::compact_bytes::compact_bytes;
-use crate::deferred_drop::DeferredDrop;
-use crate::deque_map::DequeSet;
+use crate::collections::compact_bytes::compact_bytes;
+use crate::collections::deferred_drop::DeferredDrop;
+use crate::collections::deque_map::DequeSet;
 use crate::state::ordered_table::discard;
 use crate::state::queues::types::TopicNumber;
 

@@ -29,7 +29,7 @@ use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{Pub, Start};
 use quorate_protocol::wire::{Added, Malformed};
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::ordered_table::discard;
 use crate::state::outcome::Ctx;

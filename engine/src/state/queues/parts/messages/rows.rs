@@ -8,7 +8,7 @@ use quorate_protocol::op::Headers;
 use quorate_protocol::wire::Added;
 use quorate_protocol::wire_struct;
 
-use crate::compact_bytes::COPY_BELOW_BYTES;
+use crate::collections::compact_bytes::COPY_BELOW_BYTES;
 use crate::state::queues::types::{Order, Reason};
 
 wire_struct! {

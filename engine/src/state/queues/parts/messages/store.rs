@@ -38,10 +38,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::pages::{FileNumber, FileSlice, InChunk, Reads, Trial};
 use super::rows::Message;
-use crate::compact_bytes::compact_bytes;
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::compact_bytes::compact_bytes;
+use crate::collections::deferred_drop::DeferredDrop;
+use crate::collections::deque_map::DequeMap;
 use crate::deliberate_bugs::ActiveBug;
-use crate::deque_map::DequeMap;
 use crate::state::ordered_table::{Rows, take_row};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;

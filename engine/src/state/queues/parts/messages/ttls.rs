@@ -8,8 +8,8 @@ use quorate_protocol::wire::Added;
 use quorate_protocol::wire_struct;
 
 use super::backlogs::IndexedOptions;
-use crate::deferred_drop::DeferredDrop;
-use crate::deque_map::DequeSet;
+use crate::collections::deferred_drop::DeferredDrop;
+use crate::collections::deque_map::DequeSet;
 use crate::shard_time::is_over;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::table_id::TableId;

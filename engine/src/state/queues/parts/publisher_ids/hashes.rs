@@ -11,8 +11,8 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
-use crate::deferred_drop::DeferredDrop;
-use crate::deque_map::{DequeMap, DequeSet};
+use crate::collections::deferred_drop::DeferredDrop;
+use crate::collections::deque_map::{DequeMap, DequeSet};
 use crate::state::id_hash::IdHash;
 use crate::state::ordered_table::{Row, Table, discard};
 use crate::state::queues::types::{HashedId, HashedKey, Topic, TopicNumber, U48};

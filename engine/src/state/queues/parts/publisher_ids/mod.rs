@@ -20,7 +20,7 @@ mod texts;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::id_hash::IdHash;
 use crate::state::outcome::Ctx;
 use crate::state::queues::types::{HashedId, HashedKey, Topic, TopicNumber};

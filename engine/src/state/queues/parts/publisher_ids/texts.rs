@@ -13,9 +13,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::wire_struct;
 
-use crate::compact_bytes::compact_bytes;
-use crate::deferred_drop::DeferredDrop;
-use crate::deque_map::{DequeMap, DequeSet};
+use crate::collections::compact_bytes::compact_bytes;
+use crate::collections::deferred_drop::DeferredDrop;
+use crate::collections::deque_map::{DequeMap, DequeSet};
 use crate::state::ordered_table::{Table, discard};
 use crate::state::queues::types::{NEVER, Topic, TopicNumber};
 use crate::state::table_id::TableId;

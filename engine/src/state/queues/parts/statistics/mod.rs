@@ -18,7 +18,7 @@ mod throughput;
 
 use bytes::Bytes;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::activity::{Activity, ActivityCounter, DropCause};
 use crate::state::queues::types::{GroupNumber, TopicNumber};
 use summaries::TopicSummaries;

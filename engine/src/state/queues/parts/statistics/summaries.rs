@@ -9,7 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use core::cmp::Reverse;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::discard;
 use crate::state::queues::types::TopicNumber;
 use crate::usage::Space;

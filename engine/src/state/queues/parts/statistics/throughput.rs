@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_protocol::limits::RUN_TIME_BOUNDS_MS;
 
 use super::failures::{RecentFailures, Totals};
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::discard;
 
 /// A generation has room for all existing topics, and for this many removed ones.

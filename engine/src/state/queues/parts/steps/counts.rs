@@ -4,7 +4,7 @@ use alloc::collections::BTreeMap;
 use core::ops::{AddAssign, SubAssign};
 
 use super::rows::DurableJob;
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::discard;
 use crate::state::queues::types::GroupNumber;
 

@@ -35,7 +35,7 @@ use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{CHILD_REASON_BYTES, ENTRIES_BYTES_MAX, ENTRIES_MAX, ENTRY_VALUE_MAX};
 use quorate_protocol::wire::Added;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
 use crate::state::ordered_table::{ORDINARY_ROW_BYTES, ROW_MEMORY_BYTES, Rows, Table};
 use crate::state::queues::types::{GroupNumber, Label, Seniority};

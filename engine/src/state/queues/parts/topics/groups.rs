@@ -13,7 +13,7 @@ use quorate_protocol::op::DEFAULT_GROUP;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::{Group, Position, Topics};
-use crate::deque_map::DequeSet;
+use crate::collections::deque_map::DequeSet;
 use crate::state::queues::types::{DeliveryKey, GroupNumber, TopicNumber, UsedAttempts};
 
 impl Topics {

@@ -22,7 +22,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::wire_struct;
 
-use crate::deferred_drop::DeferredDrop;
+use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::queues::types::{GroupNumber, Settings, TenantScope, Topic, TopicNumber, UsedAttempts};
 use crate::state::table_id::TableId;

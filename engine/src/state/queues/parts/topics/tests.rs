@@ -3,7 +3,7 @@
 use quorate_protocol::op::{DEFAULT_GROUP, Rate, TenantLimits};
 
 use super::*;
-use crate::deque_map::DequeSet;
+use crate::collections::deque_map::DequeSet;
 use crate::state::queues::types::DeliveryKey;
 
 /// The topic `t` with the number 1, and its default group with the number 2.

@@ -21,7 +21,7 @@ use alloc::collections::VecDeque;
 use core::cell::Cell;
 use core::ops::{Bound, Index, RangeBounds};
 
-use crate::paged_list::PagedList;
+use crate::collections::paged_list::PagedList;
 
 /// The maximum number of elements in a block. Tests use small blocks, so that they get many.
 const BLOCK: usize = if cfg!(test) { 8 } else { 64 };

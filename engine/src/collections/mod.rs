@@ -1,0 +1,9 @@
+//! General data structures, which know nothing of locks, queues or keys.
+
+pub(crate) mod compact_bytes;
+pub(crate) mod deferred_drop;
+pub mod deque_map;
+pub(crate) mod hash_trie;
+pub(crate) mod multiset;
+pub(crate) mod paged_list;
+pub(crate) mod shard_set;
