@@ -16,6 +16,8 @@ use tokio_util::sync::CancellationToken;
 use crate::access::logins::Logins;
 use crate::cache::client_tracking::Tracking;
 use crate::cache::read_cache::ReadCache;
+use crate::handoff::engine_queue::EngineQueue;
+use crate::handoff::output_queue::OutputQueues;
 use crate::memory::client_memory::ClientMemory;
 use crate::peers::Peers;
 use crate::scripts::Scripts;
@@ -25,8 +27,6 @@ use crate::statistics::histogram::Histogram;
 use crate::statistics::node_description::NodeDescription;
 use crate::statistics::slow_log::SlowLog;
 use crate::statistics::traffic::Traffic;
-use crate::task_queues::engine_queue::EngineQueue;
-use crate::task_queues::output_queue::OutputQueues;
 
 /// The state that all tasks of the node share.
 #[derive(Debug)]

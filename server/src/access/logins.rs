@@ -16,9 +16,9 @@ use quorate_protocol::limits::LOGIN_TIMEOUT;
 use quorate_protocol::reply::{Code, Failure};
 
 use super::{Account, Identity, Refusals};
+use crate::handoff::output_queue::{Output, OutputQueues};
 use crate::os::clock;
 use crate::security::Security;
-use crate::task_queues::output_queue::{Output, OutputQueues};
 
 /// Why a login has failed.
 #[derive(Debug)]

@@ -14,8 +14,8 @@ use quorate_protocol::reply::{Code, Reply};
 use tokio::time::timeout;
 
 use crate::access::{Caller, CommandName, Identity};
+use crate::handoff::inner_connection::InnerConnection;
 use crate::shared_state::Shared;
-use crate::task_queues::inner_connection::InnerConnection;
 
 /// Without a majority, a read waits for seconds. The page must show the nodes in the meantime.
 const REPLY_TIMEOUT: Duration = Duration::from_millis(1500);

@@ -28,7 +28,7 @@ use super::switches::Switches;
 use super::transaction::{LocalReplies, engine_request, exec_request};
 use super::{acl_commands, local_commands};
 use crate::access::CommandName;
-use crate::task_queues::output_queue::Output;
+use crate::handoff::output_queue::Output;
 
 type Correlation = u64;
 

@@ -43,11 +43,11 @@ use super::request_reader::{InvalidRequest, RequestReader};
 use super::session::{Handled, Session, Unanswered};
 use super::stream::{ReadResult, Stream};
 use super::time_slice::TimeSlice;
+use crate::handoff::output_queue::Output;
 use crate::memory::client_memory::{Account, WaitsFor};
 use crate::memory::is_critical;
 use crate::memory::slow_clients::{Backlog, Dismissal};
 use crate::os::clock;
-use crate::task_queues::output_queue::Output;
 
 /// If the client has no unread output, the connection stores at most about this number of bytes of
 /// requests that it may not decode yet.

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::registry::RegisteredClient;
+use crate::handoff::output_queue::OutputQueue;
 use crate::shared_state::Shared;
-use crate::task_queues::output_queue::OutputQueue;
 
 /// What the parts of a connection use of the node. Nothing in it changes while the connection
 /// exists.

@@ -22,7 +22,7 @@ use super::pipeline_order::PipelineOrder;
 use super::refusals::Refusals;
 use super::{keyspace_events, unix_times};
 use crate::aliases::AliasFields;
-use crate::task_queues::engine_queue::EngineQueue;
+use crate::handoff::engine_queue::EngineQueue;
 
 /// The pipeline is full while the replies to its requests together may exceed this size.
 const EXPECTED_BYTES_MAX: usize = 2 * VALUE_MAX;

@@ -8,7 +8,7 @@ use super::login::Login;
 use super::node_handle::NodeHandle;
 use super::pipeline::{Pipeline, ReplyOrder, Response};
 use super::request_reader::{InvalidRequest, RequestReader};
-use crate::task_queues::output_queue::Output;
+use crate::handoff::output_queue::Output;
 
 /// What has become of the next request.
 pub(super) enum Handled<C> {

@@ -17,9 +17,9 @@ use super::request_reader::RequestReader;
 use super::session::Session;
 use super::stream::{ReadResult, Stream};
 use super::text_session::TextSession;
+use crate::handoff::output_queue::Output;
 use crate::os::clock;
 use crate::shared_state::Shared;
-use crate::task_queues::output_queue::Output;
 
 /// The bytes between a client and its connection.
 #[derive(Debug, Default)]

@@ -22,7 +22,7 @@ use super::session::Session;
 use super::socket::Socket;
 use super::stream::{ReadResult, Stream};
 use super::subscriber_check::{SubscriberCheck, client_failure};
-use crate::task_queues::engine_queue::Priority;
+use crate::handoff::engine_queue::Priority;
 
 /// Serves the connection until it ends.
 pub(super) async fn serve<S: Session>(mut connection: Box<Connection<S, Socket>>) {

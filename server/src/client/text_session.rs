@@ -40,9 +40,9 @@ use super::transaction::{LocalReplies, Transaction, TransactionAction, engine_re
 use super::{acl_commands, local_commands, sentinel_commands};
 use crate::access::CommandName;
 use crate::cache::client_tracking::TrackedReply;
+use crate::handoff::output_queue::Output;
+use crate::handoff::script_action::{ScriptAction, ScriptEnd, ScriptResult};
 use crate::scripts::{EvalRequest, ScriptClient, ScriptRequest, Ticket, warn_of_several_shards};
-use crate::task_queues::output_queue::Output;
-use crate::task_queues::script_action::{ScriptAction, ScriptEnd, ScriptResult};
 use long_delete::DeleteSlice;
 use queued_select::QueuedSelect;
 use script::PendingScript;

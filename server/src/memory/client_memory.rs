@@ -27,8 +27,8 @@ use super::paused_readers::PausedReaders;
 use super::reply_windows::reduce_reply_windows;
 pub use super::slow_clients::WaitsFor;
 use super::slow_clients::{Backlog, ClientRoom, Dismissal, SlowClients};
+use crate::handoff::output_queue::{Output, OutputQueue};
 use crate::os::clock;
-use crate::task_queues::output_queue::{Output, OutputQueue};
 
 /// A charge is a multiple of this number of bytes.
 const CHARGE_UNIT_BYTES: usize = CLIENT_ALLOWANCE;

@@ -23,9 +23,9 @@ use quorate_engine::effect::NodeMemory;
 use quorate_engine::usage::MeasuredMemory;
 use quorate_protocol::limits::{CACHE_MEMORY, CLIENT_MEMORY, CLIENT_MEMORY_MIN, VALUE_MAX};
 
+use crate::handoff::output_queue::queued_bytes;
 use crate::os::clock;
 use crate::os::threads;
-use crate::task_queues::output_queue::queued_bytes;
 use churn::Churn;
 use client_memory::ClientMemory;
 use gauge::{Gauge, Headroom};

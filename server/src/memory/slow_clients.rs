@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use quorate_protocol::limits::{CLIENT_ALLOWANCE, CLIENT_STALL};
 
-use crate::task_queues::output_queue::OutputQueue;
+use crate::handoff::output_queue::OutputQueue;
 
 const STALL_US: u64 = 1000 * CLIENT_STALL;
 

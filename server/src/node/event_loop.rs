@@ -31,15 +31,15 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 
 use crate::cache::client_tracking::Invalidations;
+use crate::handoff::engine_queue::TurnInputs;
+use crate::handoff::output_queue::{Output, OutputKind};
+use crate::handoff::wake_queue::WakeQueue;
 use crate::memory::allocator::release_if_requested;
 use crate::os::clock;
 use crate::os::log_limit;
 use crate::shared_engine::SharedEngine;
 use crate::shared_state::Shared;
 use crate::storage::{Listener, StorageThreads};
-use crate::task_queues::engine_queue::TurnInputs;
-use crate::task_queues::output_queue::{Output, OutputKind};
-use crate::task_queues::wake_queue::WakeQueue;
 
 /// Passes events of the disk to the engine, for example that a commit is on stable storage.
 #[derive(Debug)]

@@ -26,8 +26,8 @@ use super::pings::{self, FrameOrPing};
 use super::send_queue::BoundedQueue;
 use super::state::{Peers, RaftLane, RaftQueue, SnapshotQueue};
 use super::stream::{PeerReader, PeerStream};
+use crate::handoff::engine_queue::Priority;
 use crate::os::sockets;
-use crate::task_queues::engine_queue::Priority;
 
 /// The connection for snapshot transfers is closed if no frame is sent on it for this time.
 const SNAPSHOT_IDLE_TIMEOUT: Duration =

@@ -22,9 +22,9 @@ use super::handshake::{GreetingFailure, LocalNode, greet};
 use super::peer_tls::PeerTls;
 use super::resolver::Resolver;
 use super::state::Peers;
+use crate::handoff::output_queue::{Output, OutputQueue};
 use crate::os::clock;
 use crate::security::Security;
-use crate::task_queues::output_queue::{Output, OutputQueue};
 
 /// Time limit for the cluster to decide whether it admits the new node.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);

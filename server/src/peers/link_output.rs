@@ -14,7 +14,7 @@ use quorate_protocol::wire::Wire;
 use tokio::sync::Notify;
 
 use super::stream::PeerWriter;
-use crate::task_queues::engine_queue::EngineQueue;
+use crate::handoff::engine_queue::EngineQueue;
 
 #[derive(Debug)]
 pub(super) struct LinkOutput {

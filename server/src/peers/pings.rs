@@ -14,8 +14,8 @@ use tokio::time::sleep;
 
 use super::send_queue::BoundedQueue;
 use super::stream::{PeerReader, PeerWriter};
+use crate::handoff::engine_queue::EngineQueue;
 use crate::os::clock;
-use crate::task_queues::engine_queue::EngineQueue;
 
 const INTERVAL_US: u64 = 250_000;
 

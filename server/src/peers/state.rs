@@ -19,10 +19,10 @@ use super::peer_tls::PeerTls;
 use super::pings::FrameOrPing;
 use super::resolver::Resolver;
 use super::send_queue::BoundedQueue;
+use crate::handoff::engine_queue::EngineQueue;
+use crate::handoff::output_queue::OutputQueues;
 use crate::os::clock;
 use crate::security::Security;
-use crate::task_queues::engine_queue::EngineQueue;
-use crate::task_queues::output_queue::OutputQueues;
 
 /// If this number of reads of snapshot pieces is pending, further requests are dropped.
 const PENDING_READS_MAX: usize = 256;

@@ -24,8 +24,8 @@ use super::link_output::LinkOutput;
 use super::log_throttle::WarningKind;
 use super::stream::PeerStream;
 use super::*;
+use crate::handoff::engine_queue::TurnInputs;
 use crate::security::{Allow, Keys, Security};
-use crate::task_queues::engine_queue::TurnInputs;
 
 /// A node without an engine, and the inputs that its engine would receive.
 struct Node {

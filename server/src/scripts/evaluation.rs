@@ -23,8 +23,8 @@ use super::source::Source;
 use super::ticket::Ticket;
 use super::work_limit::Work;
 use crate::access::Caller;
+use crate::handoff::script_action::ScriptResult;
 use crate::os::clock;
-use crate::task_queues::script_action::ScriptResult;
 
 /// A script begins again up to this many times because other clients have changed its keys.
 const ATTEMPTS_MAX: usize = 1000;

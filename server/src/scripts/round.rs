@@ -26,8 +26,8 @@ use quorate_protocol::reply::Reply;
 use super::evaluation::{BATCH_US, Evaluation, Run, ScriptTime};
 use super::key_values::KeyValues;
 use super::library::ScriptLibrary;
+use crate::handoff::script_action::{ScriptEnd, ScriptResult};
 use crate::os::clock;
-use crate::task_queues::script_action::{ScriptEnd, ScriptResult};
 
 /// A script runs alone if its changes and its reply are larger. They then count towards the memory
 /// of its connection. Its successors count towards this size too.

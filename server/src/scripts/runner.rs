@@ -24,7 +24,7 @@ use super::round::{Batch, Participant, Round};
 use super::ticket::Ticket;
 use crate::access::Identity;
 use crate::access::logins::Logins;
-use crate::task_queues::script_action::ScriptResult;
+use crate::handoff::script_action::ScriptResult;
 
 /// A `Contention` lasts for this time.
 const CONTENTION_US: u64 = 1_000_000;

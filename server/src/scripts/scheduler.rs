@@ -26,8 +26,8 @@ use super::round::{Batch, Round};
 use super::runner::{Contention, Need, Runner};
 use super::ticket::Ticket;
 use crate::access::logins::Logins;
+use crate::handoff::output_queue::OutputQueues;
 use crate::shared_engine::SharedEngine;
-use crate::task_queues::output_queue::OutputQueues;
 
 /// The node remembers the contention of this number of keys without a runner.
 const CONTENDED_KEYS_MAX: NonZeroUsize = NonZeroUsize::new(1024).expect("not zero");

@@ -17,10 +17,10 @@ use super::scheduler::{Effects, Event, Job, Scheduler, Sender};
 use super::thread::ScriptThread;
 use super::ticket::Ticket;
 use crate::access::logins::Logins;
+use crate::handoff::engine_queue::EngineQueue;
+use crate::handoff::output_queue::{Output, OutputQueue, OutputQueues};
 use crate::os::clock;
 use crate::shared_engine::SharedEngine;
-use crate::task_queues::engine_queue::EngineQueue;
-use crate::task_queues::output_queue::{Output, OutputQueue, OutputQueues};
 
 /// The approximate memory of an input for the engine, without its command.
 const INPUT_BYTES: usize = 256;

@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::reply::Reply;
 
-use crate::task_queues::output_queue::{Output, OutputQueue};
-use crate::task_queues::script_action::{ScriptAction, ScriptEnd};
+use crate::handoff::output_queue::{Output, OutputQueue};
+use crate::handoff::script_action::{ScriptAction, ScriptEnd};
 
 #[derive(Debug, Default)]
 struct State {

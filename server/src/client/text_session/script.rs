@@ -11,8 +11,8 @@ use quorate_protocol::reply::Reply;
 use super::successors::{Lookahead, Successor};
 use crate::cache::client_tracking::TrackedReply;
 use crate::client::node_handle::NodeHandle;
+use crate::handoff::script_action::ScriptEnd;
 use crate::scripts::{ScriptRequest, Ticket};
-use crate::task_queues::script_action::ScriptEnd;
 
 /// The approximate memory of a successor, without its arguments.
 const SUCCESSOR_BYTES: usize = 768;

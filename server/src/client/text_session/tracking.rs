@@ -13,8 +13,8 @@ use quorate_protocol::resp::{self, Dialect};
 
 use crate::cache::client_tracking::{Invalidation, Invalidations, TrackedReply};
 use crate::client::node_handle::NodeHandle;
+use crate::handoff::output_queue::Output;
 use crate::os::clock;
-use crate::task_queues::output_queue::Output;
 
 #[derive(Debug, Default)]
 pub(super) struct ClientTracking {

@@ -13,7 +13,7 @@ use super::profile::{Profile, Site};
 /// Each stage with parts of the paths of its source files. The first match counts.
 pub(super) const STAGES: [(&str, &[&str]); 9] = [
     ("parse, encode", &["protocol/src/command", "protocol/src/resp", "protocol/src/frame"]),
-    ("connection", &["server/src/client/", "server/src/task_queues/"]),
+    ("connection", &["server/src/client/", "server/src/handoff/"]),
     ("router", &["engine/src/router/"]),
     ("cache, directory", &["src/cache/", "leader/invalidation"]),
     ("admission, proposal", &["engine/src/shard/leader/"]),
