@@ -207,6 +207,23 @@ fn each_topic_has_its_metrics_on_one_node() {
     assert!(!request(&cluster, 1, false, "/metrics", LOCALHOST).contains("deep"));
 }
 
+#[test]
+fn the_topics_of_one_shard_may_take_all_rows_of_the_metrics() {
+    let mut cluster = Cluster::plan(1);
+    cluster.shards = 32;
+    cluster.spawn_all();
+    cluster.wait_for_all_shards(1);
+    let mut client = cluster.resp_client(1);
+    for (topics, listed) in [(41, 41), (1200, 1000)] {
+        let create = |n| ["QSET".to_owned(), format!("{{app}}{n}"), "MAXDELIVER".to_owned(), "3".to_owned()];
+        client.pipeline((0..topics).map(create));
+        client.ask(["PUB", &format!("{{app}}{}", topics - 1), "x"]);
+        let page = request(&cluster, 1, false, "/metrics/topics", LOCALHOST);
+        assert_eq!(page.matches("topic_messages{").count(), listed);
+        assert!(page.contains(&format!("quorate_topic_messages{{topic=\"{{app}}{}\"}} 1\n", topics - 1)));
+    }
+}
+
 fn with_full_access(mut cluster: Cluster) -> Cluster {
     cluster.flags = vec!["--page-access", "full"];
     start(&mut cluster);

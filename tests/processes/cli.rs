@@ -8,6 +8,7 @@ mod import;
 mod input;
 mod jobs;
 mod lock_descendants;
+mod problems;
 mod readiness;
 mod show;
 mod spread;

@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import json
 import os
 import random
 import re
@@ -290,6 +291,31 @@ class Cluster:
         password = os.urandom(16).hex()
         self.call("ACL", "SETUSER", name, "on", f">{password}", f"~{prefix}*", "+@all")
         return f"{name}:{password}@"
+
+    def problems(self, node: Node, login: str = "") -> list[dict[str, Any]]:
+        """Returns the list of `quorate show problems`. The default user is the administrator."""
+        login = login or (":".join(node.login[1:]) + "@" if node.login else "")
+        tool = str(Path(node.command[0]).with_name("quorate"))
+        url = f"--url=quorate://{login}{node.address}"
+        problems: list[dict[str, Any]] = json.loads(
+            _output([tool, url, "--output=json", "show", "problems"])
+        )["problems"]
+        return problems
+
+    def first_problem(self, kind: str, node: Node, login: str = "") -> dict[str, Any]:
+        """Waits until the first problem is of this kind."""
+        problems: list[dict[str, Any]] = []
+
+        def is_first() -> bool:
+            time.sleep(0.5)
+            problems[:] = self.problems(node, login)
+            return bool(problems) and problems[0]["kind"] == kind
+
+        try:
+            poll(f"a first problem of the kind {kind}", is_first)
+        except AssertionError as error:
+            raise AssertionError(f"{error}; the list is {problems}") from None
+        return problems[0]
 
 
 _ADD_ADMIN = ["user", "add", "ops", "--admin"]

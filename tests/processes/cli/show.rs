@@ -8,16 +8,16 @@ use quorate_harness::{Client, Cluster, cli, poll, quorate, quorate_command, run}
 use serde_json::{Value, json};
 
 /// As it is typed in an inline request, and as a table shows it.
-const ODD_NAME: &str = r#""a\x1b[2J \xfe""#;
+pub(super) const ODD_NAME: &str = r#""a\x1b[2J \xfe""#;
 const ODD_HEX: &str = "611b5b324a20fe";
 
-fn json(command: &mut Command) -> Value {
+pub(super) fn json(command: &mut Command) -> Value {
     let output = run(command.args(["-o", "json"]), "");
     serde_json::from_str(&output.out).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
 /// Returns the output, with one space between the cells.
-fn table(command: &mut Command) -> String {
+pub(super) fn table(command: &mut Command) -> String {
     let output = run(command, "");
     assert!(output.code == Some(0) && !output.out.contains('\x1b'), "{output:?}");
     output.out.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n").collect()

@@ -3,7 +3,7 @@
 use quorate_harness::metrics::metric;
 use quorate_harness::raw_connection::{Socket, request};
 use quorate_harness::resp::{self, RespClient, Value};
-use quorate_harness::{Cluster, poll};
+use quorate_harness::{Cluster, poll, quorate};
 
 const MIB: usize = 1 << 20;
 const DROPPED_EVENTS: &str = "quorate_dropped_total{cause=\"history_room\"}";
@@ -103,13 +103,18 @@ impl FilledNode {
         assert_eq!(self.ask("DBSIZE"), self.keys.to_string());
     }
 
-    fn assert_log_names_one_of(&self, clients: &[Socket]) {
+    fn assert_operator_learns_of(&self, clients: &[Socket]) {
         let addresses = clients.iter().map(|client| client.stream.local_addr().expect("an address"));
         let names: Vec<String> =
             addresses.map(|address| format!("(addr={address} name=stalled bytes=")).collect();
         poll("a closed client in the log", || {
             let log = self.cluster.log(1);
             names.iter().any(|name| log.contains(name)).then_some(())
+        });
+        poll("the closed clients as the first problem", || {
+            let list = quorate(&self.cluster, 1, &["show", "problems"]).out;
+            let first = list.lines().next()?;
+            (first.contains(" has closed ") && first.contains(" at 127.")).then_some(())
         });
     }
 }
@@ -136,7 +141,7 @@ fn subscribers_give_way_to_stored_data_and_to_a_subscriber_that_reads() {
             assert!(replies.iter().all(|reply| matches!(reply, Value::Int(_))), "{replies:?}");
             reader.expect(format!("message news {body}\r\n").repeat(messages).as_bytes());
         });
-        node.assert_log_names_one_of(&stalled);
+        node.assert_operator_learns_of(&stalled);
     }
 }
 
@@ -159,7 +164,7 @@ fn tracking_clients_give_way_to_stored_data() {
             assert_eq!(node.client.ask(["DEL", &key]).text(), "1");
         }
     });
-    node.assert_log_names_one_of(&stalled);
+    node.assert_operator_learns_of(&stalled);
 }
 
 #[test]
@@ -178,7 +183,7 @@ fn consumers_give_way_to_stored_data() {
         while client.line() != "+OK" {}
     }
     node.write_until_closed(1, |_| {});
-    node.assert_log_names_one_of(&stalled);
+    node.assert_operator_learns_of(&stalled);
     let topic = poll("the end of a subscription", || {
         Some(node.ask("QINFO mails")).filter(|topic| !topic.contains(" subscriptions 12 "))
     });
@@ -192,7 +197,7 @@ fn pipelines_give_way_to_stored_data() {
     let gets = resp::encode(["GET", "key1"]).repeat(40);
     stalled.iter_mut().for_each(|client| client.send(&gets));
     node.write_until_closed(1, |_| {});
-    node.assert_log_names_one_of(&stalled);
+    node.assert_operator_learns_of(&stalled);
 }
 
 #[test]
@@ -213,7 +218,7 @@ fn pipelines_that_go_on_sending_give_way_to_stored_data() {
     node.write_until_closed(8, |_| {});
     let stalled: Vec<Socket> = senders.into_iter().map(|sender| sender.join().expect("no panic")).collect();
     node.assert_nothing_is_lost();
-    node.assert_log_names_one_of(&stalled);
+    node.assert_operator_learns_of(&stalled);
 }
 
 #[test]
@@ -226,7 +231,7 @@ fn incomplete_requests_give_way_to_stored_data() {
         node.write();
     }
     node.write_until_closed(1, |_| {});
-    node.assert_log_names_one_of(&stalled);
+    node.assert_operator_learns_of(&stalled);
 }
 
 /// The allocator keeps the slices of a fast snapshot for a moment. That took the last room when

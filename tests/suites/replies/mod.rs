@@ -56,6 +56,7 @@ transcripts! {
     tenants
     tracking
     waiting_reads
+    workers
 }
 
 #[test]

@@ -44,8 +44,9 @@ pub(super) async fn show(
     }
     for (number, problem) in (1..).zip(&findings.problems) {
         screen.line(&format!("{number}. {}", plain(&problem.text)));
-        if let advice @ [_, ..] = plain(&problem.advice).as_bytes() {
-            screen.line(&format!("   {}", cells::text(advice)));
+        let advice = plain(&problem.advice);
+        if !advice.is_empty() {
+            screen.line(&format!("   {advice}"));
         }
     }
     if findings.problems.is_empty() {

@@ -1,0 +1,103 @@
+//! `quorate show problems` and `quorate show workers`. The drills of tests/libraries/apps check the
+//! first problem of each incident with the libraries.
+
+use quorate_harness::added_users::AddedUser;
+use quorate_harness::{Client, Cluster, poll, quorate, quorate_command};
+use serde_json::json;
+
+use super::show::{ODD_NAME, json, table};
+
+/// Takes a job, and returns its ID and the owner that a library gives to its locks.
+fn take_job(worker: &mut Client, topic: &str) -> (String, String) {
+    let id = worker.ask(&format!("PUB {topic} x"));
+    worker.ask_all(&format!("FETCH {topic} LEASE 600000"));
+    let owner = format!("job-{id}-{}", "f".repeat(32));
+    (id, owner)
+}
+
+#[test]
+fn a_stuck_lock_is_one_problem_with_its_job_its_worker_and_its_victims() {
+    let cluster = Cluster::start_secured(1);
+    let [monitor, other] =
+        ["monitor --monitor", "other --prefix z:"].map(|words| AddedUser::add(&cluster, words));
+    let [mut root, mut holder, mut waiter] = [(); 3].map(|()| cluster.root(1));
+    poll("level 8", || (holder.ask(&format!("QSERVE sick {ODD_NAME} 1")) == "+OK").then_some(()));
+    for topic in ["sick", "victim1", "victim2"] {
+        assert_eq!(waiter.ask(&format!("QSERVE {topic} second 1")), "+OK");
+    }
+    let (held_id, owner) = take_job(&mut holder, "sick");
+    holder.ask(&format!("LOCK stock OWNER {owner} TTL 600000"));
+    let (waiting_id, owner) = take_job(&mut waiter, "sick");
+    waiter.send(&format!("LOCK stock OWNER {owner} WAIT 600000"));
+    poll("a waiter", || root.ask_all("LOCKINFO stock").contains("waiting: 1").then_some(()));
+    root.ask("PUB victim1 x");
+    root.ask("PUB victim2 x");
+    assert_eq!(table(&mut monitor.quorate("show problems")), "no problems found\n");
+
+    let workers = table(&mut monitor.quorate("show workers"));
+    assert!(workers.contains(&format!("\n{ODD_NAME} 1 ")), "{workers}");
+    assert!(workers.contains(&format!(" sick {waiting_id} sick, victim1, victim2\n")), "{workers}");
+    let locks = table(&mut monitor.quorate("show locks"));
+    assert!(locks.contains(&format!(" sick {held_id} {ODD_NAME}\n")), "{locks}");
+    assert!(locks.ends_with(&format!(" sick {waiting_id} second\n")), "{locks}");
+    let admin = AddedUser::add(&cluster, "admin --admin");
+    assert_eq!(json(&mut admin.quorate(&format!("job show sick {waiting_id}")))["awaited_lock"], "stock");
+
+    let problems = poll("the victims", || {
+        root.ask("GETV never AFTER 0 WAIT 1000");
+        let problems = json(&mut monitor.quorate("show problems"))["problems"].take();
+        (problems[0]["topics"].as_array()?.len() == 3).then_some(problems)
+    });
+    assert_eq!([&problems[0]["kind"], &problems[1]], [&json!("stuck_lock"), &json!(null)]);
+    assert_eq!(problems[0]["job"]["id"].to_string(), held_id);
+    let text = table(&mut monitor.quorate("show problems"));
+    assert!(
+        text.contains(&format!("on the worker {ODD_NAME} has held")) && text.contains("lock_wait"),
+        "{text}"
+    );
+
+    assert_eq!(json(&mut other.quorate("show problems"))["problems"], json!([]));
+    assert_eq!(json(&mut other.quorate("show workers"))["workers"], json!([]));
+}
+
+#[test]
+fn a_reason_stays_text_and_needs_the_right_to_read_jobs() {
+    let cluster = Cluster::start_secured(1);
+    let [monitor, app] =
+        ["monitor --monitor", "app --prefix z:"].map(|words| AddedUser::add(&cluster, words));
+    let mut root = cluster.root(1);
+    poll("level 8", || (root.ask("QSERVE z:mail first 1") == "+OK").then_some(()));
+    for _ in 0..10 {
+        let (id, _) = take_job(&mut root, "z:mail");
+        assert_eq!(root.ask(&format!("NACK z:mail {id} DELAY 600000 REASON {ODD_NAME}")), "1");
+    }
+    let text = table(&mut app.quorate("show problems"));
+    assert!(text.contains("100 % of the attempts") && text.contains(r#"reason is "a\x1b[2J "#), "{text}");
+    let text = table(&mut monitor.quorate("show problems"));
+    assert!(text.contains("100 % of the attempts") && !text.contains("reason is"), "{text}");
+}
+
+#[test]
+fn below_level_8_the_list_says_what_it_cannot_tell() {
+    for level in ["1", "7"] {
+        let mut cluster = Cluster::plan(1);
+        cluster.flags = vec!["--max-feature-level", level];
+        cluster.spawn_all();
+        let list = json(&mut quorate_command(&cluster, 1, &["show", "problems"]));
+        assert_eq!(list["problems"], json!([]));
+        assert!(list["limits"].to_string().contains("Below feature level 8"), "{list}");
+        let workers = quorate(&cluster, 1, &["show", "workers"]);
+        assert!(workers.code == Some(1) && workers.err.contains("feature level 8"), "{workers:?}");
+    }
+}
+
+#[test]
+fn a_cluster_without_a_majority_still_has_a_list() {
+    let mut cluster = Cluster::start(3);
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    let list = poll("the lost shard", || {
+        let list = json(&mut quorate_command(&cluster, 1, &["show", "problems"]));
+        (list["problems"][0]["kind"] == "no_leader").then_some(list)
+    });
+    assert_eq!(list["limits"], json!(["No topics, workers or locks could be checked."]));
+}
