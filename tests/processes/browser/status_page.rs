@@ -80,7 +80,11 @@ fn a_user_logs_in_over_tls_and_sees_its_own_names() {
     cluster.flags = vec!["--page-access", "full"];
     cluster.spawn_all();
     poll("READY", || (cluster.client(1).ask("READY") == "+OK").then_some(()));
-    add_user(&cluster, "app", "~app:* ~app:j* ~app:jobs %R~shared:* ~exact %W~foreign +@all -mget");
+    add_user(
+        &cluster,
+        "app",
+        "~app:* ~app:j* ~app:jobs %R~shared:* ~exact %W~foreign +@all -mget -lockwaits",
+    );
     assert!(cluster.root(1).ask("PUB shared:news x").parse::<u64>().is_ok());
     assert!(cluster.root(1).ask("PUB foreign x").parse::<u64>().is_ok());
     assert_eq!(cluster.root(1).ask("SET exact{exact}:result:7 json:SECRET"), "+OK");

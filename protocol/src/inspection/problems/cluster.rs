@@ -267,3 +267,20 @@ fn text(reply: &Reply) -> String {
 fn text_in(map: &Reply, name: &str) -> String {
     text(field(map, name))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn many_similar_warnings_are_counted() {
+        let warnings = (0..6).map(|shard| Reply::text(format!("shard {shard} does not fit")));
+        let fields = vec![(Reply::text("capacity_warnings"), Reply::Array(warnings.collect()))];
+        let none = || Reply::Array(Vec::new());
+        let state =
+            ClusterState { status: Reply::Map(fields), members: none(), shards: none(), not_ready: None };
+        let problems = state.problems();
+        let last = problems.last().and_then(|problem| problem.text.parts.last()).expect("a problem");
+        assert_eq!((problems.len(), &last.text[..]), (4, &b" Not listed: 2 more capacity warnings."[..]));
+    }
+}

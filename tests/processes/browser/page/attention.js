@@ -53,6 +53,7 @@ async function problemsComeFirst(page, { stuck, late, grouped, failing, shared }
   assert.equal((await rowOf(page, "topics", failing))["Dead letters"], "1");
   await sees(page, "#verdict", "3 dead letters in");
   assert.equal(await page.locator("#verdict .problems a", { hasNotText: /stock|nightly/ }).count(), 5);
+  assert.match(await page.innerText("#verdict .problems li:first-child"), /for the lock “stock”/);
   assert.match(await page.title(), /^(Needs attention|Warning)/);
 }
 
@@ -75,15 +76,16 @@ async function theSummaryLinksToTables(page) {
   await page.route(/page\/data/, async (route) => {
     const json = await (await route.fetch()).json();
     json.status.capacity_warnings = times(6, (shard) => `shard ${shard} does not fit on this node`);
+    const text = [{ text: "Shard 0 does not fit.", is_name: false, place: { section: "usage", row: null } }];
+    json.problems.push({ kind: "waiting_replica", text, advice: [], topics: [] });
     json.status.spread_advice = "node 1 holds 4 of 4 shards; after `quorate member spread`, none does";
     await route.fulfill({ json });
   });
   for (const [text, id] of [
     ["Shard 0 does not fit", "usage"],
-    ["2 more capacity warnings", "usage"],
     ["Node 1 holds 4", "nodes"],
     ["“stock”", "waits"],
-    ["“nightly” is late", "schedules"],
+    ["“nightly”", "schedules"],
   ]) {
     await summaryLink(page, text).click();
     await until(async () => {

@@ -40,6 +40,22 @@ async function ownersWaitForEachOther(page) {
   assert.deepEqual([lock.Owner, lock["Fencing token"], lock.Waiters], ["ann", token, "1"]);
 }
 
+async function aLockLeadsToItsJobAndWorker(page) {
+  const worker = await Client.connect(nodes[1].client);
+  const [, id] = await worker.ask(`QSERVE reserve "${MARKUP.slice(0, 28)}" 1`, "PUB reserve SECRET-BODY");
+  await worker.askAll("FETCH reserve LEASE 600000");
+  await worker.ask(`LOCK stock OWNER job-${id}-${"0".repeat(32)} TTL 600000`);
+  await sees(page, "#workers tr", /onerror.*full.*reserve/);
+  assert.match((await rowOf(page, "locks", "stock")).Owner, /^job \d+\s*of\s*reserve\s*on\s*<img/);
+  assert.equal(await page.locator("main img").count(), 0);
+  await page.click(`#locks a:has-text('job ${id}')`);
+  await sees(page, "#topic-name", "reserve");
+  await page.goBack();
+  await worker.ask(`ACK reserve ${id}`);
+  worker.socket.end();
+  await sees(page, "#workers", "No worker is connected");
+}
+
 async function namesStayText(page, client) {
   const odd = `"odd:${MARKUP}\\xff\\xe2\\x80\\xae\\n"`;
   await client.ask(`PUB ${odd} SECRET-BODY`, `LOCK ${odd} OWNER ${odd} TTL 600000`);
@@ -108,6 +124,7 @@ async function openCluster() {
   await sees(page, "figure", /^Latency.*peak [\d.]+ m?s/);
   await aQueueGrows(page, client);
   await ownersWaitForEachOther(page);
+  await aLockLeadsToItsJobAndWorker(page);
   await namesStayText(page, client);
   await itFitsAPhoneInTheDark(url);
   assert.doesNotMatch(await (await fetch(`${url}page/data`)).text(), /SECRET/);
@@ -116,7 +133,7 @@ async function openCluster() {
   assert.deepEqual([faults, await page.context().cookies()], [[], []]);
 }
 
-/** The user `app` has several patterns, some of which overlap, and may not send MGET. */
+/** The user `app` has several patterns, some of which overlap, and may not send MGET and LOCKWAITS. */
 async function securedCluster() {
   const url = `https://localhost:${nodes[0].admin}/`;
   const [holder, waiter] = [await Client.connect(nodes[0].client), await Client.connect(nodes[0].client)];
