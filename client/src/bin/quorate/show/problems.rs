@@ -34,7 +34,12 @@ pub(super) async fn show(
     let findings = if leaders.first() == Some(&false) {
         state.check_alone()
     } else {
-        check(&cluster.client().await?, &state, pattern, leaders).await
+        match cluster.client().await {
+            Ok(client) => check(&client, &state, pattern, leaders).await,
+            // The node had not yet noticed that the shard has lost its majority.
+            Err(Error::Unreachable(_) | Error::Timeout) => ask_node(cluster).await?.check_alone(),
+            Err(error) => return Err(error.into()),
+        }
     };
     let screen = hints.screen;
     if screen.is_json() {
