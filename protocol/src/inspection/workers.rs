@@ -11,6 +11,8 @@ use crate::reply::{Failure, Reply};
 
 /// The libraries end the owner of a job's lock with so many hexadecimal digits.
 const RANDOM_DIGITS: usize = 32;
+/// A lock may be read this much later than the workers.
+const READS_APART_MS: u64 = 5000;
 
 /// What one connection does under one name, in all shards.
 #[derive(Debug, Clone, Default)]
@@ -56,7 +58,7 @@ pub struct Workers {
 /// Who holds a lock, or waits for it.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LockUser<'a> {
-    /// The worker of the connection.
+    /// The worker of the job, or else of the connection.
     pub worker: Option<&'a Worker>,
     /// The ID in the owner, for the lock of a job.
     pub job_id: Option<u64>,
@@ -82,7 +84,7 @@ impl Worker {
     }
 
     /// `row` has the fields `node` and `client`.
-    pub(super) fn has_connection_of(&self, row: &Reply) -> bool {
+    fn has_connection_of(&self, row: &Reply) -> bool {
         self.client.is_some()
             && (self.node, self.client) == (number_in(row, "node"), number_in(row, "client"))
     }
@@ -122,15 +124,23 @@ impl Workers {
     pub fn lock_user(&self, row: &Reply) -> LockUser<'_> {
         let job_id = job_in_owner(row);
         let mut of_connection = self.all.iter().filter(|worker| worker.has_connection_of(row));
+        // The library for Go has further connections for locks. A delivery that is younger than the
+        // lock is not the one that has asked for it.
+        let asked_ms = number_in(row, "held").or(number_in(row, "waited")).unwrap_or(0);
+        let is_user = |job: &&LeasedJob| {
+            Some(job.id) == job_id && job.age_ms.is_none_or(|age_ms| age_ms + READS_APART_MS >= asked_ms)
+        };
+        let of_node = self.all.iter().filter(|worker| worker.node == number_in(row, "node"));
         let with_job = of_connection
             .clone()
-            .find_map(|worker| Some((worker, &worker.jobs.iter().find(|job| Some(job.id) == job_id)?.topic)));
+            .chain(of_node)
+            .find_map(|worker| Some((worker, &worker.jobs.iter().find(is_user)?.topic)));
         let worker = with_job.map(|(worker, _)| worker).or_else(|| of_connection.next());
         LockUser { worker, job_id, topic: with_job.map(|(_, topic)| topic) }
     }
 
-    /// Adds the fields `worker`, `job` and `topic` to each holder and waiter in a reply to LOCKINFO,
-    /// or to a row of LOCKS or LOCKWAITS. Each is nil if it is unknown.
+    /// Adds the fields `worker`, `job` and `topic` to each holder and waiter in a reply to
+    /// LOCKINFO, or to a row of LOCKS or LOCKWAITS. Each is nil if it is unknown.
     pub fn add_lock_users(&self, reply: &mut Reply) {
         let user = (*field(reply, "mode") != Reply::Nil).then(|| self.lock_user(reply));
         match reply {
@@ -198,9 +208,10 @@ pub async fn awaited_lock(reader: &impl ListReader, scope: &Scope, job: &Reply) 
         return in_state(b"delayed").find_map(|group| lock_in_reason(bytes_in(group, "reason")));
     }
     let is_own = |wait: &&Reply| {
-        let place = |row| ["node", "client"].map(|name| number_in(row, name));
-        in_state(b"leased")
-            .any(|group| place(group) == place(wait) && number_in(group, "id") == job_in_owner(wait))
+        in_state(b"leased").any(|group| {
+            number_in(group, "node") == number_in(wait, "node")
+                && number_in(group, "id") == job_in_owner(wait)
+        })
     };
     text(field(scope.lock_waits(reader).await.rows.iter().find(is_own)?, "name"))
 }

@@ -123,8 +123,9 @@ class Drills(Stage):
         self.cluster.call("QSET", busy, "BACKOFF", 3_600_000)
         for body in [*["pass"] * 19, "raise"] * 10:
             self.submit(busy, body)
-        self.submit(other, "gate go", count=5)
         self.start(busy, concurrency=2)
-        self.start(other, concurrency=2).wait_for("began", 2)
         self.until(busy, messages=10, delayed=10)
+        app = self.start_idle(other, concurrency=2)
+        self.submit(other, "gate go", count=5)
+        app.wait_for("began", 2)
         self.assertEqual(self.cluster.problems(self.cluster.nodes[0], self.login), [])

@@ -28,7 +28,9 @@ fn a_stuck_lock_is_one_problem_with_its_job_its_worker_and_its_victims() {
     let (held_id, owner) = take_job(&mut holder, "sick");
     holder.ask(&format!("LOCK stock OWNER {owner} TTL 600000"));
     let (waiting_id, owner) = take_job(&mut waiter, "sick");
-    waiter.send(&format!("LOCK stock OWNER {owner} WAIT 600000"));
+    // As in Go, this lock has a connection of its own.
+    let mut for_locks = cluster.root(1);
+    for_locks.send(&format!("LOCK stock OWNER {owner} WAIT 600000"));
     poll("a waiter", || root.ask_all("LOCKINFO stock").contains("waiting: 1").then_some(()));
     root.ask("PUB victim1 x");
     root.ask("PUB victim2 x");

@@ -114,7 +114,7 @@ impl FilledNode {
         poll("the closed clients as the first problem", || {
             let list = quorate(&self.cluster, 1, &["show", "problems"]).out;
             let first = list.lines().next()?;
-            (first.contains(" has closed ") && first.contains(" at 127.")).then_some(())
+            (first.contains(" has closed ") && first.contains(" 127.")).then_some(())
         });
     }
 }

@@ -3,7 +3,7 @@
 //! A job with `lock_wait` waits as a delayed job, whose reason names the lock.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -71,8 +71,9 @@ pub(super) async fn check<'a>(
     let unlisted = long.max(stuck.len()).saturating_sub(SEPARATE_MAX) as u64;
     let mut problems = Vec::new();
     for (name, waiters, holder) in stuck.into_iter().take(SEPARATE_MAX) {
-        let is_blocked =
-            |worker: &&Worker| waiters.requests.iter().any(|wait| worker.has_connection_of(wait));
+        let blocked = waiters.requests.iter().filter_map(|wait| facts.workers.lock_user(wait).worker);
+        let blocked = BTreeSet::from_iter(blocked.map(|worker| (worker.node, worker.client)));
+        let is_blocked = |worker: &&Worker| blocked.contains(&(worker.node, worker.client));
         let victims = late.extract_if(.., |topic| topic.full_workers.iter().any(is_blocked));
         let victims = Vec::from_iter(victims.map(|victim| victim.place));
         problems.push(describe(facts, name, waiters, holder.as_ref(), &victims));
