@@ -36,11 +36,8 @@ pub(super) fn read(path: &Path) -> Result<NodeFlags, SettingsError> {
 /// An error has the offset of the fault in `text`.
 fn parse(text: &str) -> Result<NodeFlags, (usize, String)> {
     let settings: BTreeMap<Spanned<String>, Value> = toml::from_str(text).map_err(|error| {
-        let fault = error.message().lines().next().unwrap_or("the file is not TOML");
-        (
-            error.span().map_or(0, |span| span.start),
-            format!("{fault}; write each setting as name = \"value\""),
-        )
+        let offset = error.span().map_or(0, |span| span.start);
+        (offset, syntax_fault(text, offset, error.message()))
     })?;
     let command = NodeFlags::augment_args(Command::new("quorate-server").no_binary_name(true));
     let known = command.get_arguments().filter(|arg| arg.get_env().is_some() && arg.get_id() != "config");
@@ -70,6 +67,19 @@ fn parse(text: &str) -> Result<NodeFlags, (usize, String)> {
         updated.map_err(|error| failed(usage_error(&error)))?;
     }
     Ok(flags)
+}
+
+/// Text from a web page often has no-break spaces. They look like plain ones, so the parser's own
+/// message would blame a line that seems right.
+fn syntax_fault(text: &str, offset: usize, message: &str) -> String {
+    let lines_before = text.bytes().take(offset).filter(|&byte| byte == b'\n').count();
+    let line = text.lines().nth(lines_before).unwrap_or_default();
+    if let Some(space) = line.chars().find(|c| c.is_whitespace() && !c.is_ascii()) {
+        let code = u32::from(space);
+        return format!("the line has a no-break or other special space (U+{code:04X}); use a plain space");
+    }
+    let fault = message.lines().next().unwrap_or("the file is not TOML");
+    format!("{fault}; write each setting as name = \"value\"")
 }
 
 fn unknown(key: &str, known: &[&str]) -> String {
