@@ -98,6 +98,8 @@ fn unknown(verb: &Bytes, rest: &[Bytes]) -> Failure {
     }
     if let Some((kind, advice)) = redis_types::advice(verb) {
         text.push_str(&format!("(Quorate has no {kind}; {advice})"));
+    } else if verb.eq_ignore_ascii_case(b"user") {
+        text.push_str("(for a line of an ACL file such as users.acl, send ACL SETUSER instead of 'user')");
     }
     failure(Code::Err, text)
 }

@@ -133,6 +133,11 @@ fn errors_say_what_is_wrong_and_what_to_send() {
         ("GET", "ERR wrong number of arguments for 'get' command; usage: GET key"),
         ("GET a b", "ERR wrong number of arguments"),
         ("FOO a b", "ERR unknown command 'FOO', with args beginning with: 'a' 'b' "),
+        (
+            "user ann on >secret",
+            "ERR unknown command 'user', with args beginning with: 'ann' 'on' '>...' (for a line of an ACL \
+             file such as users.acl, send ACL SETUSER instead of 'user')",
+        ),
         ("CLUSTER SLOTS", "ERR CLUSTER is not implemented yet;"),
         ("LOCK db SLOTS 0", "ERR SLOTS must be a number from 1 to 4096, not 0"),
         ("LOCK db SHARED SLOTS 2", "ERR syntax error: SHARED and SLOTS exclude each other"),
