@@ -78,7 +78,7 @@ func headersIn(row wire.Map) map[string]string {
 	return headers
 }
 
-// idempotencyKey returns a UUID of version 5, as docs/reference/commands/queues.md describes it.
+// idempotencyKey returns a UUID of version 5, as docs/reference/commands/jobs.md describes it.
 func idempotencyKey(parts ...string) string {
 	name := []byte(idempotencyNamespace)
 	for _, part := range parts {

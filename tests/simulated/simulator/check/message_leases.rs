@@ -1,4 +1,4 @@
-//! Check of message leases (docs/reference/commands/queues.md): a message that a subscription
+//! Check of message leases (docs/reference/commands/delivery.md): a message that a subscription
 //! has delivered is not delivered again before its lease has ended. The lease begins with the
 //! delivery, and begins again when the client answers an earlier delivery of the subscription.
 //! After an EXTEND, it lasts at least as long as the extended one.

@@ -1,5 +1,5 @@
 //! Checks of queue messages with keys (PUB … KEY), unique messages (PUB … UNIQUE) and consumer
-//! groups (docs/reference/commands/queues.md):
+//! groups (docs/reference/commands/delivery.md):
 //! - A message with a key is not delivered to a consumer group before the group has settled the
 //!   earlier messages with this key: they are acknowledged or dead letters. The same holds for
 //!   messages with the same UNIQUE text.

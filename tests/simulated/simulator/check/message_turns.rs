@@ -1,4 +1,4 @@
-//! Checks which message a FETCH gets (docs/reference/commands/queues.md):
+//! Checks which message a FETCH gets (docs/reference/commands/delivery.md):
 //! - Key limits: consumers have at most KEYLIMIT messages of a key, and get the oldest one first.
 //! - Priorities: no message is delivered while one with a higher priority could be.
 //! - Turns: a key does not get a second turn while another key waits for one.

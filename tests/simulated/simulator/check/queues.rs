@@ -1,4 +1,4 @@
-//! Checks of queues (docs/reference/commands/queues.md):
+//! Checks of queues (docs/reference/commands/delivery.md):
 //! - Every delivered message was published. Each body has one message ID. If a publisher gives the
 //!   same ID to several PUBs (PUB … ID), they create only one message.
 //! - Each delivery of a message has a higher attempt number than the one before.
