@@ -18,7 +18,7 @@ const FRAGMENTED_PARTS: u64 = 12;
 /// are refused before the last byte is used.
 const NEARLY_FULL_PARTS: u64 = 64;
 
-/// A kind of content. docs/operating/memory.md describes them.
+/// A kind of content. docs/operating/sizing.md describes them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     Keys,

@@ -2,7 +2,7 @@
 //! measures its use.
 //!
 //! The thread measures the whole process, so it sees whatever fills the memory. The engine then
-//! refuses new data (docs/operating/memory.md). Only the buffers of slow clients are left out
+//! refuses new data (docs/operating/full-node.md). Only the buffers of slow clients are left out
 //! (`slow_clients.rs`). The sizes of the other parts are only reported.
 
 pub mod allocator;

@@ -35,7 +35,7 @@ impl Shortage {
     }
 
     /// A backlog of small jobs drains only as fast as their results expire
-    /// (docs/operating/memory.md).
+    /// (docs/operating/full-node.md).
     pub(super) fn result_ttl_ms(self) -> Option<u64> {
         self.has_small_jobs().then_some(RESULT_TTL_MS)
     }

@@ -170,7 +170,7 @@ impl Plan {
         }
     }
 
-    /// By default, the smallest disk has what docs/operating/disk-space.md asks for.
+    /// By default, the smallest disk has what docs/operating/sizing.md asks for.
     pub(super) fn disk_bytes(&self, node: usize) -> u64 {
         const FILE_SYSTEM_BYTES: u64 = 64 * MIB;
         let needed_bytes = 3 * (self.backlog_bytes + self.memory_bytes) + 64 * MIB;
