@@ -37,7 +37,7 @@ use transcript::{Channel, Scenario, probes};
 const RECORDING: &str = "interface.txt";
 
 /// The facts of the first release that later releases exclude: the beginning of the probe, and the
-/// beginning of the fact. docs/operating/first-release.md explains them.
+/// beginning of the fact. docs/operating/older-releases.md explains them.
 const DIFFERENCES_OF_THE_FIRST_RELEASE: &[(&str, &str)] = &[
     // The reply was the id, and is `[id, shards]`.
     ("SESSION OPEN", "binary: int"),
