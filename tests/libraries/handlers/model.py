@@ -1,4 +1,4 @@
-"""Works out how a program must end, by the rules of docs/reference/workers.md.
+"""Works out how a program must end, by the rules of docs/reference/tasks.md.
 
 It runs the deliveries of the job one after the other. It predicts nothing for a program whose end
 depends on a race, so that no verdict depends on the load of the machine.

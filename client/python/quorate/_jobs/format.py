@@ -1,6 +1,6 @@
 """The formats of bodies, results, progress and idempotency keys, which all libraries share.
 
-docs/reference/workers.md describes them.
+docs/reference/tasks.md describes them.
 """
 
 import hashlib

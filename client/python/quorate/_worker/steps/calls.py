@@ -1,4 +1,4 @@
-"""The calls of durable steps in one delivery. docs/reference/workers.md has the rules.
+"""The calls of durable steps in one delivery. docs/reference/tasks.md has the rules.
 
 Invariant: once the `Decision` has an outcome or is closed, no call runs a function or writes.
 """
