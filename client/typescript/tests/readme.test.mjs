@@ -1,4 +1,4 @@
-// The examples of the README run. The test of the installation checks their types.
+// The examples of the README and of examples.md run. The test of the installation checks their types.
 
 import assert from "node:assert/strict";
 import typescript from "typescript";

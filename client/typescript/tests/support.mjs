@@ -16,9 +16,11 @@ export function server() {
   return process.env.QUORATE_SERVER;
 }
 
-/** Returns the code blocks of the README in one language. */
+/** Returns the code blocks of the README and of examples.md, in one language. */
 export function examples(language) {
-  const text = readFileSync(`${PACKAGE}/README.md`, "utf8");
+  const text = ["README.md", "examples.md"]
+    .map((name) => readFileSync(`${PACKAGE}/${name}`, "utf8"))
+    .join("");
   return [...text.matchAll(new RegExp(`^\`\`\`${language}\n(.*?)^\`\`\``, "gms"))].map((match) => match[1]);
 }
 
