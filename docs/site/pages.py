@@ -1,8 +1,9 @@
 """Copies the manual into the directory in the argument, in the form that mdBook reads.
 
-The navigation follows docs/README.md. If it lists the README.md of a directory, the pages of that
-directory follow below it, in the order of their links. What the manual links to outside docs/
-becomes a page too, so that the site needs no git host.
+The navigation follows the bullet lists of the two indexes, for users and for contributors. If one
+lists the README.md of a directory, the pages of that directory follow below it, in the order of
+their links. What the manual links to outside docs/ becomes a page too, so that the site needs no
+git host.
 """
 
 import os
@@ -15,6 +16,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 DOCS = ROOT / "docs"
 INDEX = DOCS / "README.md"
+CONTRIBUTORS_INDEX = DOCS / "internals/README.md"
+ENTRY = re.compile(r"^( *)- \[(.+?)\]\((.+?)\)", re.MULTILINE)
 IMAGES = (".png", ".svg")
 # Code comes first in this pattern, so that nothing in it is taken for a link.
 LINK = re.compile(r"^ *```.*?^ *```|`[^`]*`|\]\((?P<file>[^)#:\s]*)(?P<anchor>#[^)\s]*)?\)", re.DOTALL | re.MULTILINE)
@@ -97,17 +100,23 @@ def navigation(links: dict[Path, list[Path]]) -> list[str]:
             title = title or text_of(source).partition("\n")[0].lstrip("# ").strip("`")
             lines.append(f"{indent}- [{title}]({place_of(source)})")
 
-    for line in text_of(INDEX).splitlines():
-        if line.startswith("## "):
-            lines.append(f"\n{line[1:]}\n")
-        elif entry := re.match(r"( *)- \[(.+?)\]\((.+?)\)", line):
-            page = target_of(INDEX, entry[3])
-            add(page, entry[1], entry[2])
+    def add_entries(index: Path, text: str) -> None:
+        for indent, title, link in ENTRY.findall(text):
+            page = target_of(index, link)
+            add(page, indent, title)
             for child in links[page] if page.name == "README.md" else []:
                 if child.parent == page.parent and child.suffix == ".md":
-                    add(child, f"{entry[1]}  ")
+                    add(child, f"{indent}  ")
+
+    for section in text_of(INDEX).split("\n## "):
+        if ENTRY.search(section):
+            lines.append(f"\n# {section.splitlines()[0]}\n")
+            add_entries(INDEX, section)
+    lines.append("\n# Contributing\n")
+    add(CONTRIBUTORS_INDEX)
+    add_entries(CONTRIBUTORS_INDEX, text_of(CONTRIBUTORS_INDEX))
     if missing := sorted(str(page.relative_to(ROOT)) for page in DOCS.rglob("*.md") if page not in listed):
-        sys.exit(f"docs/README.md does not list {', '.join(missing)}")
+        sys.exit(f"neither docs/README.md nor docs/internals/README.md lists {', '.join(missing)}")
 
     lines += ["\n# Libraries and repository\n", *API_NAVIGATION]
     others = sorted(links.keys() - listed, key=lambda source: (len(source.parts), source))

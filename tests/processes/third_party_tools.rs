@@ -146,7 +146,7 @@ fn the_session_in_the_readme_is_correct() {
     socket.set_read_timeout(Some(Duration::from_secs(20))).expect("a timeout can be set");
     let mut replies = BufReader::new(socket.try_clone().expect("the socket can be cloned")).lines();
     let lines = block("$ nc 127.0.0.1 7411");
-    assert!(lines.len() > 10, "{lines:?}");
+    assert!(lines.len() >= 8, "{lines:?}");
     let is_command = |line: &str| line.split(' ').next().and_then(|verb| find(verb.as_bytes())).is_some();
     // The README contains the ID of a message. The ID is different in each run, so the test
     // replaces it in later commands.

@@ -20,7 +20,7 @@ from .support import next_line, server, skip
 class ManualTest(PageTest):
     def test_the_readme(self):
         self.open("README.md")
-        example = re.sub(r'quorate://[^"?]+', self.url, self.examples.pop("Try it"))
+        example = re.sub(r'quorate://[^"?]+', self.url, self.examples.pop("A program"))
         # The second run repeats the order of the first, and then finds another one.
         for revenue in b"12", b"17":
             program = self.start_program(example.replace("\napp.run(q)", "\nprint('sent')\napp.run(q)"))
