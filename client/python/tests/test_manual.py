@@ -40,7 +40,7 @@ class ManualTest(PageTest):
         page = (ROOT / "docs/coding/recipes.md").read_text()
         quotes = re.findall(r"(?s)```python\n(.*?)```", page)
         for name, quote in zip(
-            ("saga", "subscription", "approval", "account", "account"), quotes, strict=True
+            ("saga", "subscription", "approval", "account", "account", "imports"), quotes, strict=True
         ):
             self.assertIn(quote, (ROOT / f"examples/recipes/python/{name}.py").read_text())
 

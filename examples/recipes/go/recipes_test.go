@@ -65,6 +65,10 @@ func (f *fake) Notify(_ context.Context, _ string, cents int, key string) error 
 	return f.note(key, fmt.Sprint("balance ", cents))
 }
 
+func (f *fake) Load(_ context.Context, _, key string) (int, error) { return 3, f.note(key, "load") }
+
+func (f *fake) SetStatus(_ context.Context, file, status string) error { return f.note(file, status) }
+
 func must[T any](value T, err error) T {
 	if err != nil {
 		panic(err)
@@ -148,4 +152,16 @@ func TestAnAccountCountsEachDepositOnceWhileItsJobsFollowEachOther(t *testing.T)
 	equal(t, <-ended, nil)
 	equal(t, app.RunUntilEmpty(ctx, q, nil), nil)
 	equal(t, []any{len(services.byKey), services.calls[len(services.calls)-1]}, []any{221, "balance 221"})
+}
+
+func TestAnImportIsMarkedAsFailedWhenItsJobHasDiedAndAsDoneAfterARetry(t *testing.T) {
+	q, services := quoratetest.Client(t), newFake("load")
+	handle := must(Imports.On(q).Submit(ctx, "rows.csv", nil))
+	equal(t, NewApp(services).RunUntilEmpty(ctx, q, &quorate.RunOptions{IgnoreJobErrors: true}), nil)
+	equal(t, must(handle.State(ctx)), quorate.JobDead)
+	services.refuses = ""
+	must(handle.Retry(ctx))
+	equal(t, NewApp(services).RunUntilEmpty(ctx, q, nil), nil)
+	equal(t, must(handle.Result(ctx)), 3)
+	equal(t, services.calls, []string{"load", "failed", "load", "done"})
 }

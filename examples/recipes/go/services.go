@@ -1,4 +1,4 @@
-// Package recipes has four durable workflows. A program runs them like this:
+// Package recipes has five durable workflows. A program runs them like this:
 //
 //	err := recipes.NewApp(services).Run(ctx, q, &quorate.RunOptions{Concurrency: 8})
 package recipes
@@ -23,6 +23,9 @@ type Services interface {
 	AskForReview(ctx context.Context, draft string, round int, key string) error
 	Publish(ctx context.Context, draft, key string) error
 	Notify(ctx context.Context, account string, cents int, key string) error
+	Load(ctx context.Context, file, key string) (rows int, err error)
+	// SetStatus needs no key, because a repetition changes nothing.
+	SetStatus(ctx context.Context, file, status string) error
 }
 
 // Handlers gives the handlers their services.
@@ -37,6 +40,8 @@ func NewApp(services Services) *quorate.App {
 	quorate.AddHandler(app, Articles, h.WriteArticle, nil)
 	quorate.AddHandler(app, Accounts, h.KeepAccount, nil)
 	quorate.AddHandler(app, Deposits, Forward, nil)
+	quorate.AddHandler(app, Imports, h.RunImport, nil)
+	quorate.AddHandler(app, Loads, h.LoadFile, nil)
 	return app
 }
 

@@ -37,3 +37,13 @@ def publish(draft: str, key: str) -> None:
 
 def notify(account: str, cents: int, key: str) -> None:
     print(f"telling {account} the balance of {cents} cents with the key {key}")
+
+
+def load(file: str, key: str) -> int:
+    print(f"loading {file} with the key {key}")
+    return 3
+
+
+def set_status(file: str, status: str) -> None:
+    """Needs no key, because a repetition changes nothing."""
+    print(f"the import of {file} is {status}")

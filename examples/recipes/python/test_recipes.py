@@ -1,5 +1,8 @@
 """Tests the recipes with a real node, and waits for no timer. Run `pytest`."""
 
+import os
+import subprocess
+import sys
 from datetime import date
 from decimal import Decimal
 from unittest import mock
@@ -7,6 +10,7 @@ from unittest import mock
 import pytest
 
 import approval
+import imports
 import quorate
 import saga
 import services
@@ -19,7 +23,7 @@ from quorate.testing import Node
 def node():
     with Node() as node:
         node.attach(q)
-        yield
+        yield node
 
 
 def spy(name):
@@ -78,3 +82,36 @@ def test_a_draft_without_a_review_is_not_published():
     with spy("publish") as publish:
         approval.app.run_until_empty(q)
     assert (article.result(0), publish.mock_calls) == (None, [])
+
+
+def test_an_import_is_marked_as_failed_at_each_death_and_as_done_after_a_retry():
+    handle = q.task(imports.imports).submit("rows.csv")
+    with spy("load") as load, spy("set_status") as set_status:
+        load.side_effect = [quorate.Reject("a bad row"), quorate.Reject("another one"), 3]
+        for _ in range(2):
+            imports.app.run_until_empty(q, raise_errors=False)
+            assert handle.state() == "dead"
+            handle.retry()
+        imports.app.run_until_empty(q)
+    assert [call.args[1] for call in set_status.mock_calls] == ["failed", "failed", "done"]
+    assert handle.result(0) == 3
+
+
+def test_an_import_is_marked_as_failed_after_crashes_and_an_outage_of_the_database(node):
+    q.configure_topic(imports.loads.topic, max_crashes=3)
+    handle = q.task(imports.imports).submit("huge.csv")
+    imports.app.run_until_empty(q, only=[imports.imports])
+    crashing = (
+        "import imports, os, quorate, services; services.load = lambda *_: os._exit(9); "
+        f"imports.app.run_until_empty(quorate.Client({node.url!r}), only=[imports.loads])"
+    )
+    variables = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
+    for _ in range(4):  # With this limit, the job ends at most four processes.
+        subprocess.run([sys.executable, "-c", crashing], env=variables, timeout=60)
+    assert len(list(q.jobs(imports.loads.topic, state="dead"))) == 1
+    with spy("set_status") as set_status:
+        set_status.side_effect = [OSError("the database is down"), None]
+        imports.app.run_until_empty(q, raise_errors=False)
+        handle.retry(children=False)  # Skips the backoff.
+        imports.app.run_until_empty(q, raise_errors=False)
+    assert (handle.state(), set_status.mock_calls) == ("dead", [mock.call("huge.csv", "failed")] * 2)

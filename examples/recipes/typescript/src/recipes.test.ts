@@ -14,6 +14,7 @@ const { trips } = await import("./saga.js");
 const { subscriptions } = await import("./subscription.js");
 const { articles, review } = await import("./approval.js");
 const { deposits, send } = await import("./account.js");
+const { imports } = await import("./imports.js");
 
 const day = new Date("2027-05-01");
 
@@ -90,4 +91,18 @@ void test("an account counts each deposit once while its jobs follow each other"
   await q.commit(new Transaction().submit(deposits, deposit(0)).submit(deposits, deposit(220, 1000)));
   await running;
   assert.deepEqual([notify.callCount(), notify.calls.at(-1)?.arguments[1]], [221, 1220]);
+});
+
+void test("an import is marked as failed when its job has died, and as done after a retry", async (t) => {
+  const setStatus = t.mock.method(services, "setStatus").mock;
+  t.mock.method(services, "load").mock.mockImplementationOnce(() => {
+    throw new Reject("a bad row");
+  });
+  const handle = await imports.submit("rows.csv");
+  await app.runUntilEmpty(q, { throwErrors: false });
+  assert.equal(await handle.state(), "dead");
+  await handle.retry();
+  await app.runUntilEmpty(q);
+  const statuses = setStatus.calls.map((call) => call.arguments[1]);
+  assert.deepEqual([await handle.result(), statuses], [3, ["failed", "done"]]);
 });

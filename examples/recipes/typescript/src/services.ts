@@ -28,4 +28,12 @@ export const services = {
   notify(account: string, cents: number, key: string): void {
     console.log(`telling ${account} the balance of ${cents} cents with the key ${key}`);
   },
+  load(file: string, key: string): number {
+    console.log(`loading ${file} with the key ${key}`);
+    return 3;
+  },
+  /** Needs no key, because a repetition changes nothing. */
+  setStatus(file: string, status: string): void {
+    console.log(`the import of ${file} is ${status}`);
+  },
 };
