@@ -620,6 +620,19 @@ class Guides(Clients, SendJobs, RunJobs, PlainTopics, ExactlyOnce, Steps, Tenant
 class Python(Guides, Stage):
     build = staticmethod(languages.build_python)
 
+    @runs("elections#elect-a-leader", "elections#join-a-service")
+    def test_a_copy_of_sigterm_does_not_interrupt_a_release(self, elect, join):
+        candidate = self.start(elect)
+        candidate.until_printed("leading")
+        candidate.stop_with_many_signals()
+
+        is_serving, has_ended = threading.Event(), threading.Event()
+        member = self.start(join, serve=lambda: (is_serving.set(), has_ended.wait()))
+        self.addCleanup(has_ended.set)
+        member.until("the server runs", is_serving.is_set)
+        member.stop_with_many_signals()
+        self.assertEqual(self.q.call("LOCKS"), [])
+
 
 class TypeScript(Guides, Stage):
     build = staticmethod(languages.build_typescript)

@@ -108,6 +108,19 @@ class Program:
         self._process.terminate()
         self.wait()
 
+    def stop_with_many_signals(self) -> None:
+        """Repeats SIGTERM until the end, so that a copy arrives in each part of the clean-up."""
+
+        def has_ended() -> bool:
+            for _ in range(100):
+                self._process.terminate()
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    self._process.wait(0.0002)
+            return self._process.poll() is not None
+
+        self.until("the end", has_ended)
+        self.wait()
+
     def kill(self) -> None:
         self._process.kill()
         self._process.wait(PATIENCE)
