@@ -130,7 +130,8 @@ impl Workers {
         let is_user = |job: &&LeasedJob| {
             Some(job.id) == job_id && job.age_ms.is_none_or(|age_ms| age_ms + READS_APART_MS >= asked_ms)
         };
-        let of_node = self.all.iter().filter(|worker| worker.node == number_in(row, "node"));
+        let node = number_in(row, "node");
+        let of_node = self.all.iter().filter(|worker| job_id.is_some() && worker.node == node);
         let with_job = of_connection
             .clone()
             .chain(of_node)
