@@ -52,7 +52,7 @@ async function problemsComeFirst(page, { stuck, late, grouped, failing, shared }
   }
   assert.equal((await rowOf(page, "topics", failing))["Dead letters"], "1");
   await sees(page, "#verdict", "3 dead letters in");
-  assert.equal(await page.locator("#verdict .problems a", { hasNotText: /stock|nightly/ }).count(), 5);
+  assert.equal(await page.locator("#verdict .problems a", { hasNotText: /stock|nightly|^client / }).count(), 5);
   assert.match(await page.innerText("#verdict .problems li:first-child"), /for the lock “stock”/);
   assert.match(await page.title(), /^(Needs attention|Warning)/);
 }
