@@ -111,7 +111,7 @@ def page_share_of_core(node: Node) -> float:
 
 
 def measure_workers(server: str) -> None:
-    """Opens the page beside 100 idle workers of 200 tasks, and then replaces a quarter at a time."""
+    """Opens the page beside 100 idle workers of 200 tasks, then replaces a quarter at a time."""
     tasks: list[Task] = [quorate.Task(f"task{number}", float, float, keep=3600) for number in range(200)]
     with started(server) as (cluster, q), contextlib.ExitStack() as stack:
         leader, run = cluster.leader(), app_of(q, tasks)

@@ -715,7 +715,7 @@ pub static TABLE: &[Spec] = &[
         replaced), disk and memory (ok or full), election_timeout_ms, links (node and round_trip_us per responding node), \
         zone and leader_zone (or nil), survives_zone_loss (ok, or no and the reason; nil without zones), differing_settings \
         (one text per setting that differs between members), memory_usage and disk_usage (bytes by kind), memory_advice and \
-        disk_advice (nil, or the largest part and what to do), capacity_warnings (one text per current or imminent loss from \
+        disk_advice (nil, or the largest part and what to do), capacity_warnings (one text per current or imminent loss or delay from \
         low memory or disk space), spread_advice (nil, or what MEMBER SPREAD would improve), memory_capacity_bytes and \
         memory_free_bytes (the memory for data, and its unused part), disk_spare_bytes (the free space above the reserve), \
         each nil if unknown, and shards: for each its role, \
