@@ -20,6 +20,7 @@ struct Worker {
     name: String,
     connection: Connection,
     topics: BTreeSet<&'static str>,
+    is_closed: bool,
 }
 
 pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
@@ -30,7 +31,7 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
         for number in 0..cluster.rng.between(2..5) {
             let at = cluster.any_node();
             let (name, connection) = (format!("w{round}-{number}"), cluster.connect(at));
-            let mut worker = Worker { name, connection, topics: BTreeSet::new() };
+            let mut worker = Worker { name, connection, topics: BTreeSet::new(), is_closed: false };
             for _ in 0..cluster.rng.between(1..6) {
                 worker.change(cluster)?;
             }
@@ -46,6 +47,7 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
             let at = cluster.any_node();
             cluster.write_snapshots(at)?;
             cluster.restart(at, REPORT_US / 10);
+            workers.retain(|worker| worker.connection.at != at);
             cluster.run_for(REPORT_US)?;
             cluster.wait_for_preferred_leaders()?;
         }
@@ -56,12 +58,19 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
 
 impl Worker {
     fn change(&mut self, cluster: &mut Cluster) -> CheckResult {
+        if self.is_closed {
+            return Ok(());
+        }
         let (topic, slots) = (cluster.rng.pick(&TOPICS), cluster.rng.pick(&[0, 8, 8, 8]));
         match cluster.send(&mut self.connection, &format!("QSERVE {topic} {} {slots}", self.name))? {
             Reply::OK if slots == 0 => _ = self.topics.remove(topic),
             Reply::OK => _ = self.topics.insert(topic),
             // The outcome is unknown, so the worker ends.
-            _ => cluster.close(&self.connection),
+            _ => {
+                cluster.close(&self.connection);
+                self.topics.clear();
+                self.is_closed = true;
+            }
         }
         Ok(())
     }
