@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::lists::{ListReader, Scope};
 use super::reader::{Reader, bytes_in, field, number_in, rows_of};
+use crate::cause::Cause;
 use crate::reply::{Failure, Reply};
 
 /// The libraries end the owner of a job's lock with so many hexadecimal digits.
@@ -117,6 +118,11 @@ impl Workers {
         // Steps of ten seconds keep the order of busy, healthy workers steady.
         all.sort_by_key(|worker| Reverse(worker.age_ms().unwrap_or(0) / 10_000));
         Self { all, has_more: list.has_more, failure: list.failure }
+    }
+
+    /// Returns true if the cluster is below the feature level that lists workers.
+    pub(super) fn needs_level(&self) -> bool {
+        self.failure.as_ref().and_then(Failure::cause) == Some(Cause::NeedsLevel)
     }
 
     /// Takes a holder or a waiter of LOCKINFO, LOCKS or LOCKWAITS.

@@ -90,7 +90,7 @@ async fn cluster_state(query: &Query<'_>, node: &Node) -> ClusterState {
     let status = if query.may_send(&with_clients) { &with_clients[..] } else { &with_clients[..1] };
     let (status, members, shards) =
         tokio::join!(query.ask(status), query.ask(&[b"MEMBERS"]), query.ask(&[b"SHARDS"]));
-    ClusterState { status, members, shards, not_ready: node.shared.why_not_ready(node.own).map(Into::into) }
+    ClusterState::new(status, members, shards, node.shared.why_not_ready(node.own).map(Into::into))
 }
 
 /// Keeps the topics with problems, then those with dead letters, then the longest. Dead-letter

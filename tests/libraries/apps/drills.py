@@ -93,7 +93,7 @@ class Drills(Stage):
         self.until(sick, messages=10, delayed=10)
         self.assertTrue(all("a planned failure" in (it or "") for it in self.reasons(sick)))
         self.assertRegex(
-            self.first_problem("failures", sick)["text"], r" (5\d) % .*reason is .*a planned failure"
+            self.first_problem("failures", sick)["text"], r" 5\d % .*reason is .*a planned failure"
         )
 
     def test_drill_a_deploy_drops_a_handler(self) -> None:

@@ -116,8 +116,9 @@ def _outlast(stage: Stage, layout: _Layout, dead: list[Node], crowd_size: int) -
     at_once(lambda worker: worker.use_lost_shard(crowd_size), workers)
     poll("a lease ends", lambda: not fields(stage.cluster.call("LOCKINFO", timer))["holders"])
     at_once(_Worker.wait_for_healthy_writes, workers)
-    text = stage.cluster.first_problem("no_leader", layout.kept[0])["text"]
-    assert str(layout.lost) in text.partition("no leader of")[2], text
+    for node in set(stage.cluster.nodes) - set(dead):
+        text = stage.cluster.first_problem("no_leader", node)["text"]
+        assert str(layout.lost) in text.partition("no leader of")[2], text
     for node in dead:
         node.start()
     stage.cluster.wait_until_ready()

@@ -74,9 +74,53 @@ fn a_reason_stays_text_and_needs_the_right_to_read_jobs() {
         assert_eq!(root.ask(&format!("NACK z:mail {id} DELAY 600000 REASON {ODD_NAME}")), "1");
     }
     let text = table(&mut app.quorate("show problems"));
-    assert!(text.contains("100 % of the attempts") && text.contains(r#"reason is "a\x1b[2J "#), "{text}");
+    assert!(text.contains("100 % of the last 10") && text.contains(r#"reason is "a\x1b[2J "#), "{text}");
     let text = table(&mut monitor.quorate("show problems"));
-    assert!(text.contains("100 % of the attempts") && !text.contains("reason is"), "{text}");
+    assert!(text.contains("100 % of the last 10") && !text.contains("reason is"), "{text}");
+}
+
+#[test]
+fn a_worker_that_lets_its_lease_end_and_fetches_nothing_is_named_with_the_job() {
+    let cluster = Cluster::start(1);
+    let [mut client, mut worker] = [(); 2].map(|()| cluster.client(1));
+    poll("level 8", || (worker.ask("QSERVE render frozen 4") == "+OK").then_some(()));
+    assert_eq!(worker.ask("QSERVE mail frozen 4"), "+OK");
+    client.ask("PUB mail x");
+    let id = client.ask("PUB render x");
+    worker.ask_all("FETCH render LEASE 100");
+    let problems = poll("both late topics", || {
+        client.ask("GETV never AFTER 0 WAIT 1000");
+        let problems = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"].take();
+        problems[0]["text"].as_str()?.ends_with(r#"late in "mail" and "render"."#).then_some(problems)
+    });
+    assert_eq!([&problems[0]["kind"], &problems[1]], [&json!("blocked_workers"), &json!(null)]);
+    assert_eq!(
+        [problems[0]["job"]["id"].to_string(), problems[0]["topics"][0].to_string()],
+        [&id, "\"render\""]
+    );
+}
+
+#[test]
+fn no_job_is_blamed_for_crashes_that_several_shards_have_seen() {
+    let mut cluster = Cluster::plan(1);
+    cluster.shards = 4;
+    cluster.spawn_all();
+    cluster.wait_for_all_shards(1);
+    let mut client = cluster.client(1);
+    let topics = ["{a}mail", "{b}render", "{c}bills"];
+    topics.iter().for_each(|topic| drop(client.ask(&format!("PUB {topic} x"))));
+    // The guilty task also kills the workers that have no other job.
+    for crash in 0..5 {
+        let mut worker = cluster.client(1);
+        for topic in if crash < 3 { &topics[..] } else { &topics[1..2] } {
+            assert!(worker.ask_all(&format!("FETCH {topic} BLOCK 60000")).contains(" x"));
+        }
+    }
+    let problem = poll("the last crash", || {
+        let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].take();
+        (problem["topics"][0] == "{b}render").then_some(problem)
+    });
+    assert!(problem["job"].is_null() && problem["text"].to_string().contains("cannot tell"), "{problem}");
 }
 
 #[test]

@@ -223,7 +223,9 @@ fn unreachable_text(request: &PendingRequest, routes: &Routes) -> String {
     {
         return format!("this node has no session, so use another one: {reason}");
     }
-    match (routes.refusal(), request.pending_parts().next()) {
+    // The parts for healthy shards may be pending too, if they wait for this one.
+    let part = request.pending_parts().min_by_key(|part| routes.has_leader(part.shard));
+    match (routes.refusal(), part) {
         (Some(refusal), _) => refusal.into(),
         (None, Some(part)) => format!("shard {} has no leader with a majority; {advice}", part.shard.0),
         (None, None) => format!("no leader with a majority; {advice}"),

@@ -13,12 +13,17 @@ use crate::inspection::workers::Worker;
 use crate::op::DEAD_LETTERS;
 use crate::reply::Reply;
 
+/// A task fills its workers if it has this share of their jobs.
+const FILLED_PERCENT_MIN: usize = 40;
+
 /// A topic with a job that has been ready for `LATE_MS`, and that nothing holds back on purpose.
 pub(super) struct LateTopic<'a> {
     pub(super) place: Place,
     pub(super) has_consumer: bool,
     /// Its workers that have declared their slots, if they are all full.
     pub(super) full_workers: Vec<&'a Worker>,
+    /// The same workers, if none has a job or asks for one.
+    pub(super) idle_workers: Vec<&'a Worker>,
 }
 
 fn count(row: &Reply, name: &str) -> u64 {
@@ -51,10 +56,12 @@ pub(super) fn late_topics<'a>(facts: &Facts<'a>) -> Vec<LateTopic<'a>> {
             facts.workers.all.iter().filter(|worker| worker.slots.is_some() && worker.serves(&topic));
         let has_consumer = has_consumer(group);
         let are_full = has_consumer && workers.clone().all(Worker::is_full);
+        let are_idle = count(group, "waiting") == 0 && workers.clone().all(|worker| worker.leased == 0);
+        let idle_workers = workers.clone().filter(|_| are_idle).collect();
         let full_workers = workers.filter(|_| are_full).collect();
         let name = (groups(row).len() > 1).then(|| Bytes::copy_from_slice(bytes_in(group, "group")));
         let place = Place::Jobs { topic, state: "ready", group: name };
-        late.push((count(group, "age"), LateTopic { place, has_consumer, full_workers }));
+        late.push((count(group, "age"), LateTopic { place, has_consumer, full_workers, idle_workers }));
     }
     late.sort_by_key(|(age_ms, _)| Reverse(*age_ms));
     late.into_iter().map(|(_, topic)| topic).collect()
@@ -82,20 +89,22 @@ pub(super) fn check(facts: &Facts<'_>, late: Vec<LateTopic<'_>>) -> Vec<Problem>
         Some(_) => "The workers are stopped, or busy with other tasks.",
     };
     problems.extend(of_topics(Kind::NoWorker, "Ready jobs have no worker in ", &unserved, advice));
-    let advice = "Their workers do not keep up. Add workers, or look at the jobs that they have.";
+    let advice = "Their workers are behind. If the backlog does not shrink, add workers, or look at the jobs that they have.";
     problems.extend(of_topics(Kind::LateJobs, "Jobs are late in ", &others, advice));
     problems.extend(late_schedules(facts.late_schedules));
     problems.extend(dead_letters(&facts.topics.list.rows));
     problems
 }
 
-/// The topic of which these workers have the most jobs.
+/// The topic of which these workers have the most jobs, unless they have a mixture.
 fn filler(workers: &[&Worker]) -> Option<Bytes> {
     let mut counts = BTreeMap::<&Bytes, usize>::new();
     for job in workers.iter().flat_map(|worker| &worker.jobs) {
         *counts.entry(&job.topic).or_default() += 1;
     }
-    counts.into_iter().max_by_key(|(_, jobs)| *jobs).map(|(topic, _)| topic.clone())
+    let all: usize = counts.values().sum();
+    let (topic, jobs) = counts.into_iter().max_by_key(|(_, jobs)| *jobs)?;
+    (100 * jobs >= FILLED_PERCENT_MIN * all).then(|| topic.clone())
 }
 
 fn full_workers(filler: &Bytes, victims: &[LateTopic<'_>]) -> Problem {
@@ -119,8 +128,7 @@ fn full_workers(filler: &Bytes, victims: &[LateTopic<'_>]) -> Problem {
     }
     let places = Vec::from_iter(victims.iter().map(|victim| victim.place.clone()));
     let text = text.words(" Jobs are late in ").topics(&places).words(".");
-    let advice =
-        "Add workers or slots, or give this task workers of its own. If its jobs hang, give it a time limit.";
+    let advice = "Add workers, or limit the concurrency of this handler, so that slots stay free. If its jobs hang, give it a time limit.";
     let others = places.iter().map(topic_of).filter(|topic| topic != filler);
     Problem {
         topics: [filler.clone()].into_iter().chain(others).collect(),

@@ -25,6 +25,15 @@ pub struct ClusterState {
 }
 
 impl ClusterState {
+    /// Takes the replies to STATUS, MEMBERS and SHARDS.
+    #[must_use]
+    pub fn new(status: Reply, members: Reply, mut shards: Reply, not_ready: Option<String>) -> Self {
+        if let Reply::Array(rows) = &mut shards {
+            rows.iter_mut().for_each(|shard| forget_lost_leader(shard, &members));
+        }
+        Self { status, members, shards, not_ready }
+    }
+
     /// For each shard, whether it has a leader. Empty if that is unknown.
     #[must_use]
     pub fn leaders(&self) -> Vec<bool> {
@@ -53,8 +62,16 @@ impl ClusterState {
         for cause in [WarningCause::WaitingReplica, WarningCause::ClosedClients, WarningCause::Capacity] {
             problems.extend(self.shared_warnings(cause));
         }
-        problems.extend(self.shortages().into_iter().chain(self.catch_ups()).chain(not_ready));
+        problems.extend(self.shortages());
+        if !self.has_waiting_replica(self.own_node()) {
+            problems.extend(self.catch_ups().into_iter().chain(not_ready));
+        }
         problems
+    }
+
+    /// Such a node is behind because of that, and waiting does not help.
+    fn has_waiting_replica(&self, node: u64) -> bool {
+        self.warnings(WarningCause::WaitingReplica).values().any(|nodes| nodes.contains(&node))
     }
 
     fn own_node(&self) -> u64 {
@@ -151,6 +168,7 @@ impl ClusterState {
                     ("cannot be reached at its peer address", "Check that address, and the firewall.")
                 }
                 (_, b"none") => ("does not answer", "Start it, or check its network. Stop no other node."),
+                _ if self.has_waiting_replica(node) => return None,
                 _ if !impairment.is_empty() => (impairment.as_str(), "Read its log. Stop no other node."),
                 _ if slow.contains(&node) => ("has a slow disk", "Check what else uses that disk."),
                 _ => return None,
@@ -164,9 +182,15 @@ impl ClusterState {
         rows_of(&self.members).iter().filter_map(problem).collect()
     }
 
+    /// The table `usage` shows only the node that serves the page.
+    fn table_of(&self, nodes: &[u64]) -> &'static str {
+        if nodes.contains(&self.own_node()) { "usage" } else { "nodes" }
+    }
+
     fn shared_warnings(&self, cause: WarningCause) -> Vec<Problem> {
         let problem = |(text, nodes): (String, Vec<u64>)| {
-            let on_nodes = || Text::sentence(&format!("on {}, {text}", numbered("node", &nodes)), "usage");
+            let clause = format!("on {}, {}", numbered("node", &nodes), text.replace(" on this node", ""));
+            let on_nodes = || Text::sentence(&clause, self.table_of(&nodes));
             match cause {
                 WarningCause::ClosedClients => self.closed_clients(&nodes, &text),
                 WarningCause::WaitingReplica => Problem::new(
@@ -187,7 +211,10 @@ impl ClusterState {
             clients.filter(|it| number_in(it, "node").is_some_and(|node| nodes.contains(&node))),
         );
         let subject = if nodes.len() > 1 { "each of " } else { "" };
-        let mut text = Text::sentence(&format!("{subject}{} {predicate}", numbered("node", nodes)), "usage");
+        let mut text = Text::sentence(
+            &format!("{subject}{} {predicate}", numbered("node", nodes)),
+            self.table_of(nodes),
+        );
         if !clients.is_empty() {
             let add = |text: Text, client: &&Reply| match bytes_in(client, "name") {
                 [] => text.words(text_in(client, "address")),
@@ -238,6 +265,21 @@ impl ClusterState {
     }
 }
 
+/// A node without a replica of a shard keeps the name of its last leader.
+fn forget_lost_leader(shard: &mut Reply, members: &Reply) {
+    let is_silent = |node: &Reply| {
+        rows_of(members).iter().any(|it| field(it, "node") == node && bytes_in(it, "contact") == b"none")
+    };
+    let replicas = rows_of(field(shard, "replicas"));
+    let lacks_majority = 2 * replicas.iter().filter(|node| is_silent(node)).count() > replicas.len();
+    if (lacks_majority || is_silent(field(shard, "leader")))
+        && let Reply::Map(fields) = shard
+        && let Some((_, leader)) = fields.iter_mut().find(|(name, _)| *name == Reply::text("leader"))
+    {
+        *leader = Reply::Nil;
+    }
+}
+
 const WAIT: &str = "Wait before you stop another node.";
 
 /// Cuts a list of similar problems. The last one counts the others.
@@ -277,8 +319,7 @@ mod tests {
         let warnings = (0..6).map(|shard| Reply::text(format!("shard {shard} does not fit")));
         let fields = vec![(Reply::text("capacity_warnings"), Reply::Array(warnings.collect()))];
         let none = || Reply::Array(Vec::new());
-        let state =
-            ClusterState { status: Reply::Map(fields), members: none(), shards: none(), not_ready: None };
+        let state = ClusterState::new(Reply::Map(fields), none(), none(), None);
         let problems = state.problems();
         let last = problems.last().and_then(|problem| problem.text.parts.last()).expect("a problem");
         assert_eq!((problems.len(), &last.text[..]), (4, &b" Not listed: 2 more capacity warnings."[..]));

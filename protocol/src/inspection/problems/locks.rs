@@ -27,13 +27,12 @@ struct Waiters<'a> {
     delayed: Vec<Place>,
 }
 
-/// Returns the problems, and those of the late topics that no lock explains.
 pub(super) async fn check<'a>(
     reader: &impl Reader,
     facts: &Facts<'a>,
-    mut late: Vec<LateTopic<'a>>,
+    late: &mut Vec<LateTopic<'a>>,
     limits: &mut Vec<String>,
-) -> (Vec<Problem>, Vec<LateTopic<'a>>) {
+) -> Vec<Problem> {
     let mut locks = BTreeMap::<Bytes, Waiters<'_>>::new();
     for wait in facts.lock_waits.rows.iter().filter(|wait| number_in(wait, "standby") != Some(1)) {
         let waiters = locks.entry(Bytes::copy_from_slice(bytes_in(wait, "name"))).or_default();
@@ -82,7 +81,7 @@ pub(super) async fn check<'a>(
         let text = std::mem::take(&mut last.text).words(" Requests also wait for ");
         last.text = text.link(plural(unlisted, "more lock"), Place::Table("waits", None)).words(".");
     }
-    (problems, late)
+    problems
 }
 
 /// Finds the locks that the reasons of delayed jobs name, each with the topic of these jobs.
@@ -157,12 +156,12 @@ fn describe(
             }
             match (user.job_id, user.worker) {
                 (Some(_), Some(_)) => {
-                    "If that job hangs, restart its worker, and give the task a time limit."
+                    "If that job hangs, restart its worker; remove the job first if it would hang again. A time limit for the task prevents this."
                 }
-                (Some(_), None) => {
+                (Some(_), None) if facts.workers.failure.is_none() => {
                     "If its worker is gone, the lock is free after its TTL. LOCKFORCE frees it now."
                 }
-                (None, _) => {
+                _ => {
                     "If the holder hangs, restart it. LOCKFORCE frees the lock, but does not stop the holder."
                 }
             }

@@ -6,11 +6,14 @@
 //! - If something could not be checked, `Findings::limits` says so.
 
 mod backlogs;
+mod blocked_workers;
 mod cluster;
+mod crashes;
 mod facts;
 mod failures;
 mod locks;
 mod problem;
+mod recent;
 mod text;
 
 use super::reader::Reader;
@@ -25,10 +28,14 @@ impl Facts<'_> {
     /// Finds the problems. Only for their details does it read more.
     pub async fn check(&self, reader: &impl Reader) -> Findings {
         let mut findings = Findings { problems: self.cluster.problems(), limits: self.limits() };
-        let late = backlogs::late_topics(self);
-        let (locks, late) = locks::check(reader, self, late, &mut findings.limits).await;
-        findings.problems.extend(locks);
-        findings.problems.extend(failures::check(reader, self).await);
+        // Each check takes the late topics that its problems explain.
+        let mut late = backlogs::late_topics(self);
+        let recent = recent::of_topics(self);
+        let crashes = crashes::check(self, &recent, &mut late);
+        findings.problems.extend(failures::check(reader, self, &recent, !crashes.is_empty()).await);
+        findings.problems.extend(crashes);
+        findings.problems.extend(blocked_workers::check(reader, &recent, &mut late).await);
+        findings.problems.extend(locks::check(reader, self, &mut late, &mut findings.limits).await);
         findings.problems.extend(backlogs::check(self, late));
         findings.problems.sort_by_key(|problem| problem.kind);
         findings

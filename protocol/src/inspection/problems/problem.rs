@@ -16,6 +16,7 @@ pub enum Kind {
     WaitingReplica,
     RefusedWrites,
     Crashes,
+    BlockedWorkers,
     StuckLock,
     Failures,
     ClosedClients,
@@ -39,6 +40,7 @@ impl Kind {
             Self::WaitingReplica => "waiting_replica",
             Self::RefusedWrites => "refused_writes",
             Self::Crashes => "crashes",
+            Self::BlockedWorkers => "blocked_workers",
             Self::StuckLock => "stuck_lock",
             Self::Failures => "failures",
             Self::ClosedClients => "closed_clients",
@@ -65,11 +67,13 @@ pub struct Problem {
     pub advice: Text,
     /// All topics that it concerns, also those that the text only counts. The cause is first.
     pub topics: Vec<Bytes>,
+    /// True if the advice is to pause the first topic.
+    pub advises_pause: bool,
 }
 
 impl Problem {
     pub(super) fn new(kind: Kind, text: Text, advice: &str) -> Self {
-        Self { kind, text, advice: Text::of(advice), topics: Vec::new() }
+        Self { kind, text, advice: Text::of(advice), topics: Vec::new(), advises_pause: false }
     }
 }
 

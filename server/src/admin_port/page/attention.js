@@ -18,11 +18,13 @@ import { element, hasFailed, quoted } from "./view.js";
 export const LATE_MS = 30_000;
 
 /**
- * For each kind of problem: the badge of its topics, and the state of the jobs that it links to.
- * @type {Record<string, [string, string]>}
+ * For each kind of problem: the badge of its topics, the state of the jobs that it links to, and the badge of the
+ * topics after the first, if these are only victims.
+ * @type {Record<string, [string, string, string?]>}
  */
 const MARKS = {
-  crashes: ["crashes", "ready"],
+  crashes: ["crashes", "ready", "interrupted"],
+  blocked_workers: ["blocked workers", "ready"],
   stuck_lock: ["stuck lock", "leased"],
   failures: ["failing", "delayed"],
   full_workers: ["full workers", "ready"],
@@ -43,8 +45,11 @@ function marksByTopic({ problems }) {
   /** @type {Map<string, Mark[]>} */
   const marks = new Map();
   for (const problem of problems) {
-    const [kind, state] = MARKS[problem.kind] ?? [problem.kind, "ready"];
-    for (const topic of problem.topics) marks.set(topic, [...(marks.get(topic) ?? []), { kind, place: { topic, state } }]);
+    const [cause, state, victim = cause] = MARKS[problem.kind] ?? [problem.kind, "ready"];
+    for (const [at, topic] of problem.topics.entries()) {
+      const mark = { kind: at === 0 ? cause : victim, place: { topic, state } };
+      marks.set(topic, [...(marks.get(topic) ?? []), mark]);
+    }
   }
   return marks;
 }

@@ -57,7 +57,7 @@ function troubleOf(member) {
 const linked = (section, ...texts) => texts.flatMap((text) => (text ? [link({ section }, sentence(text))] : []));
 
 /** @type {(data: Data, members: Member[], shards: Shard[]) => Answer} */
-function judgeCluster({ problems }, members, shards) {
+function judgeCluster({ problems, limits }, members, shards) {
   /** @type {(kinds: string[]) => boolean} */
   const has = (kinds) => problems.some(({ kind }) => kinds.includes(kind));
   if (has(["no_leader"])) {
@@ -68,7 +68,8 @@ function judgeCluster({ problems }, members, shards) {
   if (has(WARNINGS)) return { tone: "warning", title: "The cluster is available, but has warnings", lines: [] };
   if (problems.length > 0) return { tone: "warning", title: "The cluster is healthy, but its work is not", lines: [] };
   const summary = `${plural(members.length, "node")} and ${plural(shards.length, "shard")}, all up to date.`;
-  return { tone: "good", title: "The cluster is healthy", lines: [summary] };
+  const title = limits.length > 0 ? "The cluster is healthy, but not all its work was checked" : "The cluster is healthy";
+  return { tone: "good", title, lines: [summary] };
 }
 
 /** @type {(status: Status) => Content[]} */
@@ -158,7 +159,8 @@ export function showCluster(data, hints) {
     ...linked("graphs", slow > 0 && `${plural(slow, "slow command")} in the last minute; see SLOWLOG GET on this node`),
     ...hints,
   ];
-  const spread = status.spread_advice?.replace(/`(.*)`/, "“$1”");
+  const lacksNode = members.some((member) => member.contact === "none");
+  const spread = !lacksNode && status.spread_advice?.replace(/`(.*)`/, "“$1”");
   const advice = linked("nodes", spread ? `${spread}; its option “--dry-run” checks whether the shards fit` : null);
   showAnswer("verdict", { ...verdict, lines }, problems, advice);
   showAnswer("stop", judgeStop(data.node, status));

@@ -55,7 +55,8 @@ pub(super) async fn show(
         }
     }
     if findings.problems.is_empty() {
-        screen.line("no problems found");
+        let rest = if findings.limits.is_empty() { "" } else { ", but not everything was checked" };
+        screen.line(&format!("no problems found{rest}"));
     }
     for limit in &findings.limits {
         screen.note(&cells::text(limit.as_bytes()));
@@ -79,7 +80,7 @@ async fn ask_node(cluster: &mut Cluster) -> Result<ClusterState, Error> {
         (ask(&["STATUS"]).await?, ask(&["MEMBERS"]).await?, ask(&["SHARDS"]).await?);
     let ready = ask(&["READY"]).await?;
     let not_ready = ready.failure().filter(|it| it.code == Code::Loading).map(|it| it.text.to_string());
-    let mut state = ClusterState { status, members, shards, not_ready };
+    let mut state = ClusterState::new(status, members, shards, not_ready);
     if state.has_closed_clients()
         && let status @ Reply::Map(_) = ask(&["STATUS", "CLIENTS"]).await?
     {
@@ -146,14 +147,14 @@ fn suggest(hints: &Hints<'_>, problem: &Problem) {
         hints.suggest("to see the job", "job show", &[topic, id.to_string().as_bytes()], &[]);
     }
     let topic = Vec::from_iter(problem.topics.first().map(|topic| &topic[..]));
+    if problem.advises_pause {
+        hints.suggest("to pause the topic", "queue pause", &topic, &[]);
+    }
     match problem.kind {
-        Kind::Crashes => hints.suggest("to pause the topic", "queue pause", &topic, &[]),
-        Kind::Failures => {
-            hints.suggest("to see the reasons", "job list", &topic, &[("state", b"delayed")]);
-            hints.suggest("to pause the topic", "queue pause", &topic, &[]);
-        }
+        Kind::Crashes => {}
+        Kind::Failures => hints.suggest("to see the reasons", "job list", &topic, &[("state", b"delayed")]),
         Kind::StuckLock => hints.suggest("to see holders and waiters", "show locks", &[], &[]),
-        Kind::FullWorkers | Kind::NoWorker | Kind::LateJobs | Kind::LateSchedule => {
+        Kind::BlockedWorkers | Kind::FullWorkers | Kind::NoWorker | Kind::LateJobs | Kind::LateSchedule => {
             hints.suggest("to see the workers", "show workers", &[], &[]);
         }
         Kind::DeadLetters => hints.suggest("to see the reasons", "job list", &topic, &[("state", b"dead")]),

@@ -1,0 +1,64 @@
+//! The problem of workers that are connected, but neither have jobs nor ask for them.
+//!
+//! A handler that blocks its process causes this: the leases end, and the connection stays.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::backlogs::LateTopic;
+use super::problem::{Kind, Problem, SEPARATE_MAX};
+use super::recent::Recent;
+use super::text::{Place, Text, topic_of};
+use crate::inspection::reader::{Reader, bytes_in, number_in, page, words};
+
+/// The reason of a job whose worker has not renewed its lease.
+const LEASE_ENDED: &[u8] = b"the lease has ended without an answer";
+/// The search for such jobs reads this many topics.
+const SEARCHED_TOPICS_MAX: usize = 3 * SEPARATE_MAX;
+
+pub(super) async fn check(
+    reader: &impl Reader,
+    recent: &[Recent<'_>],
+    late: &mut Vec<LateTopic<'_>>,
+) -> Option<Problem> {
+    let all = late.iter().flat_map(|topic| &topic.idle_workers);
+    let workers =
+        BTreeMap::from_iter(all.map(|worker| ((&worker.name, worker.node, worker.client), *worker)));
+    let workers = Vec::from_iter(workers.into_values());
+    let served = recent.iter().filter(|it| workers.iter().any(|worker| worker.serves(it.topic)));
+    // Without such a job, the workers may only be between two deliveries.
+    let (topic, id) = unanswered_job(reader, served.collect()).await?;
+    let (subject, predicate) = match workers.len() {
+        1 => ("The worker ", " is connected, but takes no jobs."),
+        _ => ("The workers ", " are connected, but take no jobs."),
+    };
+    let mut text = Text::of(subject)
+        .list(&workers, "worker", |text, worker| text.worker(worker), |_| Place::Table("workers", None))
+        .words(predicate);
+    text = text.words(" The lease of ").job(topic, id).words(" of ").topic(topic, "ready");
+    text = text.words(" has ended without an answer.");
+    let victims = late.extract_if(.., |topic| !topic.idle_workers.is_empty());
+    let places = Vec::from_iter(victims.map(|victim| victim.place));
+    let others = places.iter().map(topic_of).filter(|other| other != topic);
+    let topics = [Bytes::copy_from_slice(topic)].into_iter().chain(others).collect();
+    let text = text.words(" Jobs are late in ").topics(&places).words(".");
+    let advice = "A handler may block its whole process, for example the event loop. Remove its job or pause its \
+                  topic, and restart the workers.";
+    Some(Problem { topics, ..Problem::new(Kind::BlockedWorkers, text, advice) })
+}
+
+/// Finds the job with the most failures among those whose last lease has ended without an answer.
+async fn unanswered_job<'a>(reader: &impl Reader, mut topics: Vec<&Recent<'a>>) -> Option<(&'a [u8], u64)> {
+    topics.sort_by_key(|it| std::cmp::Reverse(it.failures));
+    let mut found = Vec::new();
+    for topic in topics.iter().take(SEARCHED_TOPICS_MAX).map(|it| it.topic) {
+        let request = words(&[b"PEEK", topic, b"CURSOR", b"0", b"COUNT", b"20", b"MAXBODY", b"0"]);
+        let (jobs, _) = page(reader.read(request).await).unwrap_or_default();
+        let unanswered = jobs.iter().filter(|job| bytes_in(job, "reason").starts_with(LEASE_ENDED));
+        found.extend(
+            unanswered.filter_map(|job| Some((number_in(job, "failures")?, topic, number_in(job, "id")?))),
+        );
+    }
+    found.into_iter().max().map(|(_, topic, id)| (topic, id))
+}

@@ -1,0 +1,130 @@
+//! The problems of jobs that crash their workers.
+//!
+//! A crash counts against each job that the worker had. From feature level 8, a shard repeats a
+//! suspect alone before it makes a dead letter of it, so a dead one is known to be guilty. But a
+//! shard does not see the jobs of other shards.
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+
+use super::backlogs::LateTopic;
+use super::facts::Facts;
+use super::problem::{Kind, Problem, SEPARATE_MAX};
+use super::recent::Recent;
+use super::text::{Place, Text, plural, topic_of};
+use crate::op::shard_of_topic;
+
+/// A job that a worker has survived can have been in two crashes of other jobs.
+const CRASHES_MIN: u64 = 3;
+/// Nearly all jobs of a task must fail for so many to die of crashes within minutes.
+const DEAD_OF_TASK_MIN: usize = 3;
+
+fn dead(recent: &Recent<'_>) -> usize {
+    recent.suspects.iter().filter(|suspect| suspect.is_dead).count()
+}
+
+fn is_crashing(recent: &Recent<'_>) -> bool {
+    recent.suspects.iter().any(|suspect| suspect.is_dead || suspect.crashes >= CRASHES_MIN)
+}
+
+/// Returns true if the task is to blame, not one of its jobs.
+fn crashes_with_each_job(recent: &Recent<'_>) -> bool {
+    dead(recent) >= DEAD_OF_TASK_MIN || (recent.suspects.len() > 1 && recent.acknowledged == 0)
+}
+
+/// Returns true if the next worker will crash too.
+fn lasts(recent: &Recent<'_>) -> bool {
+    !recent.is_paused && (crashes_with_each_job(recent) || recent.suspects.iter().any(|it| !it.is_dead))
+}
+
+pub(super) fn check(facts: &Facts<'_>, all: &[Recent<'_>], late: &mut Vec<LateTopic<'_>>) -> Vec<Problem> {
+    let mut guilty = Vec::from_iter(all.iter().filter(|it| is_crashing(it)));
+    let interrupted = Vec::from_iter(all.iter().filter(|it| it.crashes > 0));
+    let mut problems = if guilty.len() > 1 && !were_isolated(facts, &interrupted) {
+        vec![undecided(interrupted)]
+    } else {
+        guilty.sort_by_key(|it| {
+            Reverse((dead(it), it.acknowledged == 0, it.suspects.first().map(|it| it.crashes)))
+        });
+        // Without a dead job, the others may only have run beside the first one.
+        guilty.truncate(guilty.iter().filter(|it| dead(it) > 0).count().clamp(1, SEPARATE_MAX));
+        decided(&guilty, &interrupted)
+    };
+    if let Some(first) = problems.first_mut().filter(|_| guilty.iter().any(|it| lasts(it))) {
+        let victims = late.extract_if(.., |topic| first.topics.contains(&topic_of(&topic.place)));
+        let victims = Vec::from_iter(victims.map(|victim| victim.place));
+        if !victims.is_empty() {
+            first.text =
+                std::mem::take(&mut first.text).words(" Jobs are late in ").topics(&victims).words(".");
+        }
+    }
+    problems
+}
+
+/// Returns true if the cluster could run each suspect of these topics alone.
+fn were_isolated(facts: &Facts<'_>, topics: &[&Recent<'_>]) -> bool {
+    let shards = u16::try_from(facts.cluster.leaders().len()).unwrap_or(1).max(1);
+    let shard = |recent: &Recent<'_>| shard_of_topic(recent.topic, shards);
+    !facts.workers.needs_level() && topics.windows(2).all(|pair| shard(pair[0]) == shard(pair[1]))
+}
+
+/// The guilty task has a job in each crash, and finishes few.
+fn undecided(mut topics: Vec<&Recent<'_>>) -> Problem {
+    let crashed_percent =
+        |it: &Recent<'_>| it.crashes.saturating_mul(100) / it.crashes.saturating_add(it.acknowledged).max(1);
+    topics.sort_by_key(|it| Reverse((it.crashes.saturating_mul(crashed_percent(it)), it.crashes)));
+    let places = Vec::from_iter(topics.iter().map(|it| Place::jobs(it.topic, "ready")));
+    let text = Text::of("Workers keep crashing with jobs of ").topics(&places).words(
+        ". The cluster cannot tell which is guilty: that needs feature level 8, and one {tag} for all these topics.",
+    );
+    let advice = "Remove no job yet. Pause the first of these topics; if the crashes go on, pause the next one. \
+                  The workers' last output may also tell.";
+    Problem {
+        topics: places.iter().map(topic_of).collect(),
+        advises_pause: topics.first().is_some_and(|it| !it.is_paused),
+        ..Problem::new(Kind::Crashes, text, advice)
+    }
+}
+
+fn decided(guilty: &[&Recent<'_>], interrupted: &[&Recent<'_>]) -> Vec<Problem> {
+    let bystanders = interrupted.iter().filter(|it| !guilty.iter().any(|own| own.topic == it.topic));
+    let bystanders = Vec::from_iter(bystanders.map(|it| Place::jobs(it.topic, "ready")));
+    let mut problems = Vec::from_iter(guilty.iter().filter_map(|recent| crash(recent)));
+    if let Some(first) = problems.first_mut().filter(|_| !bystanders.is_empty()) {
+        let text = std::mem::take(&mut first.text);
+        first.text = text.words(" Crashes have also interrupted jobs of ").topics(&bystanders).words(".");
+        first.topics.extend(bystanders.iter().map(topic_of));
+    }
+    problems
+}
+
+fn crash(recent: &Recent<'_>) -> Option<Problem> {
+    let (topic, worst) = (recent.topic, recent.suspects.first()?);
+    let workers = plural(worst.crashes, "worker");
+    let (text, advice) = if crashes_with_each_job(recent) {
+        let certainty = if worst.is_dead { "" } else { "probably " };
+        let text = Text::of("The jobs of ").topic(topic, if worst.is_dead { "dead" } else { "ready" });
+        let text = text.words(format!(" {certainty}crash their workers, one after the other. For example, "));
+        let advice = if recent.is_paused {
+            "Repair its handler, or give it more memory. Then resume the topic, which is paused."
+        } else {
+            "Pause this topic, so that the other tasks can run. Then repair its handler, or give it more memory."
+        };
+        (text.job(topic, worst.id).words(format!(" has ended {workers}.")), advice)
+    } else if worst.is_dead {
+        let text = Text::of("The ").job(topic, worst.id).words(" of ").topic(topic, "dead");
+        let advice = "Find out why, before you retry it. The workers' last output or exit code may tell.";
+        (text.words(format!(" has crashed {workers}, and is now a dead letter.")), advice)
+    } else {
+        let text = Text::of("The ").job(topic, worst.id).words(" of ").topic(topic, "ready");
+        let advice =
+            "Remove the job. With MAXCRASHES 3 on the topic, the cluster makes a dead letter of such a job.";
+        (text.words(format!(" probably crashes its worker: {workers} have vanished with it.")), advice)
+    };
+    Some(Problem {
+        topics: vec![Bytes::copy_from_slice(topic)],
+        advises_pause: crashes_with_each_job(recent) && !recent.is_paused,
+        ..Problem::new(Kind::Crashes, recent.add_age(text, "crash"), advice)
+    })
+}
