@@ -193,3 +193,6 @@ impl History {
         discard(self.by_length, deferred);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -265,3 +265,6 @@ impl PublisherIds {
         self.hashes.discard_index(deferred);
     }
 }
+
+#[cfg(test)]
+mod tests;
