@@ -217,7 +217,7 @@ fn a_mix_shows_its_largest_topics_also_after_a_restart() {
     node.add_backlog(4000);
     node.add_steps(4000);
     node.add_names(10_000);
-    node.add_events(4000);
+    node.add_events(6500);
     for n in 0..30 {
         node.send(n + 10, |rng| format!("PUB small{n} {}", text(rng, 4096)));
     }

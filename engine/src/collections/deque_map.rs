@@ -16,7 +16,6 @@
 //!   quarter of that, which limits the unused memory and the number of blocks.
 //! - A block is empty only if it is the only one.
 
-use alloc::boxed::Box;
 use alloc::collections::VecDeque;
 use core::cell::Cell;
 use core::ops::{Bound, Index, RangeBounds};
@@ -255,15 +254,6 @@ impl<K: Ord, V> DequeMap<K, V> {
         Range { blocks: &self.blocks, start, end }
     }
 
-    /// The first key whose value is not `is_before`. As in `slice::partition_point`, all values
-    /// that are must precede the others.
-    pub(crate) fn partition_key(&self, is_before: impl Fn(&V) -> bool) -> Option<&K> {
-        let block =
-            self.blocks.partition_point(|block| block.back().is_some_and(|(_, last)| is_before(last)));
-        let elements = self.blocks.get(block)?;
-        elements.get(elements.partition_point(|(_, value)| is_before(value))).map(|(key, _)| key)
-    }
-
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = (&K, &mut V)> {
         self.blocks.iter_mut().flatten().map(|(key, value)| (&*key, value))
     }
@@ -308,15 +298,6 @@ impl<K, V> DoubleEndedIterator for Range<'_, K, V> {
             self.end = (block - 1, self.blocks[block - 1].len());
         }
         None
-    }
-}
-
-impl<K: Ord + Send + 'static, V: Send + 'static> IntoIterator for DequeMap<K, V> {
-    type Item = (K, V);
-    type IntoIter = Box<dyn Iterator<Item = (K, V)> + Send>;
-
-    fn into_iter(self) -> Self::IntoIter {
-        Box::new(self.into_elements())
     }
 }
 

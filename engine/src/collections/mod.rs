@@ -5,5 +5,8 @@ pub(crate) mod deferred_drop;
 pub mod deque_map;
 pub(crate) mod hash_trie;
 pub(crate) mod multiset;
+mod packed_block;
+pub(crate) mod packed_rows;
 pub(crate) mod paged_list;
 pub(crate) mod shard_set;
+pub(crate) mod sorter;

@@ -30,6 +30,11 @@ impl<T> Default for PagedList<T> {
 }
 
 impl<T> PagedList<T> {
+    /// A list with one element, and without room for more.
+    pub(crate) fn of(element: T) -> Self {
+        Self { first: VecDeque::from([element]), later: None }
+    }
+
     #[inline]
     pub(crate) fn len(&self) -> usize {
         let Some(later) = &self.later else { return self.first.len() };

@@ -18,6 +18,8 @@ const KEY_MEMORY_BYTES: u64 = 16;
 const KEY_SNAPSHOT_BYTES: u64 = 32;
 /// The memory of a message whose body is in a file.
 const MESSAGE_MEMORY_BYTES: u64 = 48;
+/// A bound for the memory of a hashed ID. Most need far less, because their rows are packed.
+const HASHED_ID_MEMORY_BYTES: u64 = 73;
 /// The memory of the indexes of a topic, beyond that of its two rows.
 const TOPIC_MEMORY_BYTES: u64 = 1536;
 
@@ -71,7 +73,7 @@ impl Footprint {
                 + state.queues.view().deliveries.tenant_bytes() as u64
                 + state.history_size().memory_bytes
                 + state.queues.len() as u64 * TOPIC_MEMORY_BYTES
-                + hashed_ids * HASHED_ID.memory_bytes
+                + hashed_ids * HASHED_ID_MEMORY_BYTES
                 + (state.queues.view().items() - hashed_ids) * MESSAGE_MEMORY_BYTES;
             let snapshot_bytes = key_bytes - keys * (STORE_ROW - KEY_SNAPSHOT_BYTES)
                 + hashed_ids * HASHED_ID.disk_bytes

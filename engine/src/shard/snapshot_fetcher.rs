@@ -56,6 +56,8 @@ enum Part {
     State,
     /// The messages that the snapshot file names.
     Messages(FetchedMessages),
+    /// The indexes of names, which are built when all rows and messages are loaded.
+    Indexes,
     /// Everything is loaded. The snapshot file is being synced.
     Complete,
 }
@@ -85,7 +87,7 @@ impl Fetch {
         match &self.part {
             Part::State => true,
             Part::Messages(messages) => self.received < messages.length(),
-            Part::Complete => false,
+            Part::Indexes | Part::Complete => false,
         }
     }
 
@@ -97,6 +99,7 @@ impl Fetch {
         match &self.part {
             Part::State => self.loader.has_work(),
             Part::Messages(messages) => messages.has_data_to_load(),
+            Part::Indexes => true,
             Part::Complete => false,
         }
     }
@@ -107,6 +110,15 @@ impl Fetch {
 
     /// Loads data until `budget` is used up. Returns true when the whole snapshot is loaded.
     fn load(&mut self, message_files: &mut MessageFiles, budget: &mut usize) -> Result<bool, Malformed> {
+        if !matches!(self.part, Part::Indexes) && !self.load_data(message_files, budget)? {
+            return Ok(false);
+        }
+        self.part = Part::Indexes;
+        Ok(self.loader.state().queues.finish_load(budget))
+    }
+
+    /// Returns true when all rows and messages are loaded.
+    fn load_data(&mut self, message_files: &mut MessageFiles, budget: &mut usize) -> Result<bool, Malformed> {
         if let Part::Messages(messages) = &mut self.part {
             return messages.load(self.loader.state(), budget);
         }
@@ -165,7 +177,7 @@ impl SnapshotFetcher {
         match part {
             Part::State => Some((*received, None)),
             Part::Messages(messages) => Some((file_bytes + received, Some(file_bytes + messages.length()))),
-            Part::Complete => None,
+            Part::Indexes | Part::Complete => None,
         }
     }
 

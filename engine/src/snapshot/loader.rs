@@ -168,13 +168,15 @@ impl Loader {
         Ok(())
     }
 
-    /// Returns the header and the loaded state.
+    /// Returns the header and the loaded state. It first builds the indexes that are not complete,
+    /// so a caller that must not block calls `Queues::finish_load` before.
     ///
     /// # Panics
     /// If the snapshot is not complete.
     #[must_use]
-    pub fn into_state(self) -> (Header, State) {
+    pub fn into_state(mut self) -> (Header, State) {
         assert!(self.complete, "the snapshot is complete");
+        self.state.queues.finish_load(&mut usize::MAX.clone());
         (self.header.expect("a complete snapshot has a header"), self.state)
     }
 }
@@ -187,7 +189,8 @@ pub(super) fn check_footer(mut payload: Bytes, read: (u64, u64), state: &mut Sta
     if state.has_counters() { Ok(()) } else { Err(Malformed("the snapshot lacks a counter")) }
 }
 
-/// Loads the sound chunks of message files that the snapshot in `state` names.
+/// Loads the sound chunks of message files that the snapshot in `state` names, and completes the
+/// indexes.
 pub(crate) fn load_chunks(
     state: &mut State,
     shard: ShardId,
@@ -200,5 +203,6 @@ pub(crate) fn load_chunks(
             state.queues.load_chunk(MappedChunk::new(file, chunk))?;
         }
     }
+    state.queues.finish_load(&mut usize::MAX.clone());
     Ok(())
 }

@@ -56,6 +56,7 @@ use quorate_protocol::peer::{HistorySize, OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::{key_read, key_write, leader_read, other_read, other_write};
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -106,7 +107,7 @@ impl State {
         Self {
             level: FeatureLevel::FIRST,
             keys: Keys::new(),
-            queues: Queues::new(meta.shards),
+            queues: Queues::with_seed(meta.shards, xxh3_64(&meta.identity.0.to_le_bytes())),
             locks: Locks::default(),
             dedup: Dedup::default(),
             sessions: Sessions::new(shard),

@@ -11,10 +11,10 @@
 //!   When a row changes, only this row is hashed again.
 //! - A snapshot scan returns every row as it was when the scan began.
 
-use alloc::borrow::Cow;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use core::borrow::Borrow;
 use core::marker::PhantomData;
 use quorate_protocol::wire::{Malformed, Wire};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -36,6 +36,12 @@ const SKIPPED_ROWS_MAX: usize = 32_768;
 pub struct Row<V, H = u64> {
     hash: H,
     pub(crate) value: V,
+}
+
+impl<V> Row<V, ()> {
+    pub(crate) fn without_hash(value: V) -> Self {
+        Self { hash: (), value }
+    }
 }
 
 /// What a row keeps of its hash: `u64`, or `()` if rows are so short that to hash one again is
@@ -280,21 +286,23 @@ impl<K: Ord + Clone + Wire, V: Clone + Wire, M: SortedMap<K, Row<V, H>>, H: Stor
         let last = loop {
             let is_saved = match (live.peek(), saved.first_key_value()) {
                 (None, None) => break None,
-                (Some((key, _)), Some((saved, _))) => saved <= *key,
+                (Some((key, _)), Some((saved, _))) => saved <= Borrow::<K>::borrow(key),
                 (live, _) => live.is_none(),
             };
-            let (key, wants_more) = if is_saved {
+            if is_saved {
                 let (key, old) = saved.pop_first().expect("the row was just seen");
-                live.next_if(|(live, _)| **live == key);
+                live.next_if(|(live, _)| *Borrow::<K>::borrow(live) == key);
                 skipped += usize::from(old.is_none());
                 let wants_more = old.map_or(skipped < SKIPPED_ROWS_MAX, |old| visit(&key, &old));
-                (Cow::Owned(key), wants_more)
+                if !wants_more {
+                    break Some(key);
+                }
             } else {
                 let (key, row) = live.next().expect("the row was just seen");
-                (Cow::Borrowed(key), visit(key, &row.value))
-            };
-            if !wants_more {
-                break Some(key.into_owned());
+                let (key, row): (&K, &Row<V, H>) = (key.borrow(), row.borrow());
+                if !visit(key, &row.value) {
+                    break Some(key.clone());
+                }
             }
         };
         drop(live);

@@ -55,6 +55,11 @@ impl<V> RowMap<V> {
 }
 
 impl<V> SortedMap<Row, V> for RowMap<V> {
+    type Read<'a, T: 'a>
+        = &'a T
+    where
+        V: 'a;
+
     fn len(&self) -> usize {
         self.first.len() + self.collided.len()
     }

@@ -14,7 +14,7 @@ use quorate_engine::state::table_id::TableId;
 use crate::memory::{freed_bytes, peak_bytes};
 use crate::work::{self, BLOCKS_PER_US};
 use filled_shard::{FilledShard, single_node};
-use fills::{Fill, Growth, growth};
+use fills::{EVENTS, Fill, Growth, growth};
 
 const PIECE_BYTES: usize = 1 << 20;
 /// Ten times the rows may cost this many times the work, because their trees are deeper.
@@ -23,8 +23,10 @@ const GROWTH_MAX: u64 = 13;
 const BLOCKS_PER_KIB_MAX: u64 = (10_000_000 * BLOCKS_PER_US) >> 20;
 /// A message in a file takes hardly any memory, but a start decodes it.
 const BLOCKS_PER_FILED_MESSAGE_MAX: u64 = BLOCKS_PER_US / 2;
-/// The same holds for the hash of a name, which a start must index.
-const BLOCKS_PER_HASHED_ID_MAX: u64 = BLOCKS_PER_US;
+/// An event takes little memory, and a start also sorts the hash of its name.
+const BLOCKS_PER_EVENT_MAX: u64 = BLOCKS_PER_US / 2;
+/// A hashed ID has two entries to sort. The blocks of a sort are shorter than the average one.
+const BLOCKS_PER_HASHED_ID_MAX: u64 = 2 * BLOCKS_PER_US;
 
 /// What a snapshot consists of.
 struct Files {
@@ -133,7 +135,8 @@ fn measure(fill: Fill, items: usize, findings: &mut Vec<String>) -> [u64; 3] {
         if way == Way::Start {
             require(loaded_bytes <= held_bytes + held_bytes / 50 + (128 << 10), figures.clone());
             let filed = if files.messages.is_empty() { 0 } else { items as u64 };
-            let of_small_rows = BLOCKS_PER_FILED_MESSAGE_MAX * filed + BLOCKS_PER_HASHED_ID_MAX * hashed_ids;
+            let events = if fill == EVENTS { items as u64 } else { 0 };
+            let of_small_rows = BLOCKS_PER_FILED_MESSAGE_MAX * filed + BLOCKS_PER_EVENT_MAX * events + BLOCKS_PER_HASHED_ID_MAX * hashed_ids;
             require(blocks <= BLOCKS_PER_KIB_MAX * (held_bytes >> 10) + of_small_rows, figures);
         }
         blocks

@@ -140,6 +140,11 @@ impl Queues {
         Self { limits: Limits::new(shards), ..Self::default() }
     }
 
+    /// Like `new`, with a random number of this node for the index of names.
+    pub(crate) fn with_seed(shards: u16, seed: u64) -> Self {
+        Self { publisher_ids: PublisherIds::with_seed(seed), ..Self::new(shards) }
+    }
+
     pub fn set_bug(&mut self, bug: ActiveBug) {
         self.bug = bug;
         self.messages.set_bug(bug);

@@ -1,6 +1,7 @@
 //! Loads the rows of a snapshot and the messages of its files, and checks their references.
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::wire::{Malformed, Wire};
@@ -11,16 +12,19 @@ use crate::state::inventory::Listed;
 use crate::state::ordered_table::take_row;
 use crate::state::queues::parts::consumers::{FetchWaiter, SubscriptionKey, WorkerKey};
 use crate::state::queues::parts::deliveries::{Delivery, SubqueueKey};
-use crate::state::queues::parts::history::{Event, HistoryRow};
+use crate::state::queues::parts::history::{Event, HistoryRow, LoadedEvent};
 use crate::state::queues::parts::messages::{LoadedMessage, MappedChunk, Message};
 use crate::state::queues::parts::steps::JobKey;
 use crate::state::queues::parts::tenants::TenantRow;
 use crate::state::queues::parts::topics::Group;
 use crate::state::queues::types::{
-    DeliveryKey, GroupNumber, HashedKey, NO_GROUP, NO_TOPIC, Topic, TopicNumber,
+    DeliveryKey, GroupNumber, HashedKey, HistoryNumber, NO_GROUP, NO_TOPIC, Topic, TopicNumber,
 };
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables};
+
+/// What an entry of an index counts toward the budget of a load, which is in bytes.
+const INDEX_ENTRY_COST: usize = 128;
 
 impl Part for Queues {
     fn list_items(&self, items: &mut Vec<Listed>) {
@@ -64,7 +68,9 @@ impl Part for Queues {
             TableId::Messages => {
                 let (id, mut message) = take_row::<u64, Message>(input)?;
                 message.copy_out_of_snapshot();
-                if self.index_if_event(id, &message)? {
+                if self.history.contains(message.topic) {
+                    let event = LoadedEvent::of(id, &Event::from_wire(message.body.clone())?);
+                    self.history.load(message.topic, &[event]);
                     self.messages.load_event(id, message)?;
                 } else {
                     let loaded = self.messages.load(id, message)?;
@@ -155,24 +161,33 @@ impl Queues {
     /// # Errors
     /// If the chunk is damaged.
     pub fn load_chunk(&mut self, chunk: MappedChunk) -> Result<(), Malformed> {
+        let mut events: BTreeMap<HistoryNumber, Vec<_>> = BTreeMap::new();
         for (id, message) in self.messages.load_chunk(chunk)? {
-            if self.index_if_event(id, &message)? {
+            if self.history.contains(message.topic) {
                 self.messages.count_event(message.topic, message.body.len());
+                let event = LoadedEvent::of(id, &Event::from_wire(message.body)?);
+                events.entry(message.topic).or_default().push(event);
             } else {
                 let loaded = self.messages.index_loaded(id, &message)?;
                 self.count_loaded_message(loaded);
             }
         }
+        for (history, events) in events {
+            self.history.load(history, &events);
+        }
         Ok(())
     }
 
-    /// Returns true if a loaded row of the message store is an event.
-    fn index_if_event(&mut self, id: u64, row: &Message) -> Result<bool, Malformed> {
-        let is_event = self.history.contains(row.topic);
-        if is_event {
-            self.history.add(row.topic, id, &Event::from_wire(row.body.clone())?);
+    /// Builds the indexes of the loaded names and events, until `budget` is used up. Returns true
+    /// when they are complete. Only then may the queues be used.
+    pub(crate) fn finish_load(&mut self, budget: &mut usize) -> bool {
+        loop {
+            let entries = self.publisher_ids.index_loaded() + self.history.index_loaded();
+            *budget = budget.saturating_sub(entries * INDEX_ENTRY_COST);
+            if entries == 0 || *budget == 0 {
+                return entries == 0;
+            }
         }
-        Ok(is_event)
     }
 
     fn count_loaded_message(&mut self, LoadedMessage { id, topic, is_main }: LoadedMessage) {

@@ -178,6 +178,12 @@ impl Queues {
 
     /// Loads the state from the rows that a snapshot would contain.
     fn reloaded(&mut self) -> Self {
+        let mut copy = self.reloaded_without_indexes();
+        while !copy.finish_load(&mut 1) {}
+        copy
+    }
+
+    fn reloaded_without_indexes(&mut self) -> Self {
         let mut copy = Self::new(1);
         copy.set_bug(self.bug);
         copy_rows(self, &mut copy);

@@ -1,4 +1,4 @@
-//! The row of a hashed publisher ID. Its fields are packed, so that it has 40 bytes in memory.
+//! The row of a hashed publisher ID.
 
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -8,25 +8,20 @@ use quorate_protocol::wire_struct;
 use super::keys::TopicNumber;
 use crate::state::id_hash::IdHash;
 
-/// A number in six bytes. That is enough for 8,900 years of shard time, and for 89 years in which
+/// A number below 2^48. That is enough for 8,900 years of shard time, and for 89 years in which
 /// a shard issues 100,000 numbers a second. It is encoded as a `u64`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(C, packed(2))]
 #[allow(unreachable_pub, reason = "the fields of a `wire_struct` are public")]
-pub struct U48 {
-    high: u16,
-    low: u32,
-}
+pub struct U48(u64);
 
 impl U48 {
     /// A number that is too high becomes the highest one.
     pub(crate) fn new(number: u64) -> Self {
-        let [a, b, c, d, e, f, ..] = number.min((1 << 48) - 1).to_le_bytes();
-        Self { high: u16::from_le_bytes([e, f]), low: u32::from_le_bytes([a, b, c, d]) }
+        Self(number.min((1 << 48) - 1))
     }
 
     pub(crate) fn get(self) -> u64 {
-        u64::from(self.high) << 32 | u64::from(self.low)
+        self.0
     }
 }
 
@@ -66,13 +61,12 @@ impl HashedKey {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(C, packed(4))]
 pub(crate) struct HashedId {
     /// The message that was first published with this ID.
     pub message: u64,
     /// The DEDUP with which the deadline was computed, rounded down. So QFORGET knows the age of a
     /// name also after DEDUP has changed.
-    window_s: u32,
+    pub window_s: u32,
 }
 
 impl HashedId {

@@ -10,7 +10,7 @@ mod rate_window;
 mod seniority;
 mod topic;
 
-pub(crate) use hashed_id::{HashedId, HashedKey, U48};
+pub(crate) use hashed_id::{HashedId, HashedKey};
 pub(crate) use keys::{
     DeliveryKey, GroupNumber, HistoryNumber, MessageKey, NO_GROUP, NO_TOPIC, Tenant, TenantKey, TenantScope,
     TopicNumber,

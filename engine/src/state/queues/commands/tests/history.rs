@@ -245,3 +245,24 @@ fn a_range_of_time_examines_only_its_events_although_the_wall_clock_jumps() {
         assert_eq!(history.remove_oldest(2), Some(events.remove(0).0));
     }
 }
+
+#[test]
+fn a_load_indexes_the_names_of_several_histories_in_slices() {
+    let mut q = queues();
+    for topic in ["a", "b"] {
+        q.send(1, &format!("QSET {topic} HISTORY 1000 60000"));
+    }
+    for n in 0..300 {
+        let topic = ["a", "b", "b"][n % 3];
+        let id = q.send_unchecked(1, &format!("PUB {topic} m NAME n{n}"));
+        q.send_unchecked(1, &format!("FETCH {topic}"));
+        q.send_unchecked(1, &format!("ACK {topic} {id}"));
+        if n == 250 {
+            move_to_files(&mut q.state, 1);
+        }
+    }
+    let mut copy = q.state.reloaded_without_indexes();
+    let slices = (1..).find(|_| copy.finish_load(&mut 1)).unwrap();
+    assert!(slices >= 10, "{slices}");
+    assert!(copy.publisher_ids == q.state.publisher_ids && copy.history == q.state.history);
+}

@@ -60,7 +60,8 @@ fn random_commands_get_the_same_replies_with_texts_and_with_hashes() {
 #[test]
 fn ids_that_share_the_entries_of_both_indexes_stay_apart() {
     let [one, other] = ["69235", "95303"];
-    assert_eq!(IdHash::of(one.as_bytes()).fingerprint(), IdHash::of(other.as_bytes()).fingerprint());
+    assert_eq!(IdHash::of(one.as_bytes()).fingerprint(0), IdHash::of(other.as_bytes()).fingerprint(0));
+    assert_ne!(IdHash::of(one.as_bytes()).fingerprint(7), IdHash::of(other.as_bytes()).fingerprint(7));
     let mut q = queues();
     let id = q.send(1, &format!("PUB t m UNIQUE u ID {one}"));
     assert_eq!(q.send(1, &format!("QFIND t {other}")), "(nil)");

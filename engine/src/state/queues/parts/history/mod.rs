@@ -24,12 +24,13 @@ use quorate_protocol::op::HistoryLimits;
 use quorate_protocol::wire_struct;
 
 use crate::collections::deferred_drop::DeferredDrop;
+use crate::collections::sorter::Sorter;
 use crate::state::ordered_table::{Table, discard};
 use crate::state::queues::types::{HistoryNumber, TopicNumber};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 pub(crate) use event::{EndedJob, Event, KeptResult, ParentName};
-pub(crate) use index::EventIndex;
+pub(crate) use index::{EventIndex, LoadedEvent};
 
 /// Old events are removed at multiples of this time, so that each does not need its own log entry.
 const REMOVAL_INTERVAL_MS: u64 = 1000;
@@ -74,6 +75,8 @@ tables! {
             by_topic: BTreeMap<TopicNumber, HistoryNumber>,
             deadlines: BTreeSet<(u64, HistoryNumber)>,
             by_length: BTreeSet<(usize, HistoryNumber)>,
+            /// What the indexes of names lack during a load. Each entry begins with its history.
+            loaded_names: Sorter<3>,
         }
     }
 }
@@ -99,6 +102,7 @@ impl History {
     }
 
     pub(crate) fn events(&self, number: HistoryNumber) -> &EventIndex {
+        debug_assert!(self.loaded_names.is_empty(), "the load has ended");
         &self.indexes[&number]
     }
 
@@ -150,6 +154,25 @@ impl History {
         self.change_events(number, |events| events.insert(id, event));
     }
 
+    /// Like `add`, for rising events between which the history has no other one. A search by name
+    /// finds them only after `index_loaded`.
+    pub(crate) fn load(&mut self, number: HistoryNumber, events: &[LoadedEvent]) {
+        let mut names = core::mem::take(&mut self.loaded_names);
+        self.change_events(number, |index| index.load(events, |[name, id]| names.push([number, name, id])));
+        self.loaded_names = names;
+    }
+
+    /// Adds some names of loaded events to their indexes. Returns their number; 0 if none is left.
+    pub(crate) fn index_loaded(&mut self) -> usize {
+        let names = self.loaded_names.take_lowest();
+        for of_history in names.chunk_by(|[one, ..], [next, ..]| one == next) {
+            let [number, ..] = of_history[0];
+            let entries = Vec::from_iter(of_history.iter().map(|[_, entry @ ..]| *entry));
+            self.indexes.get_mut(&number).expect("every row has an index").index_names(&entries);
+        }
+        names.len()
+    }
+
     /// Returns the ID of the oldest event, which the caller must delete. If there is none and the
     /// history is deleted, removes the history.
     pub(crate) fn remove_oldest(&mut self, number: HistoryNumber) -> Option<u64> {
@@ -191,6 +214,7 @@ impl History {
         discard(self.by_topic, deferred);
         discard(self.deadlines, deferred);
         discard(self.by_length, deferred);
+        self.loaded_names.discard(deferred);
     }
 }
 

@@ -7,7 +7,7 @@ use quorate_protocol::command::{Command, parse};
 use quorate_protocol::op::{EventOutcome, ListEvents, Op, TimeRange};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::{Event, EventIndex};
+use super::{Event, EventIndex, LoadedEvent};
 use crate::state::queues::types::Label;
 use crate::state::test_commands::Random;
 
@@ -100,12 +100,15 @@ fn scan(events: &[(u64, Event)], op: &ListEvents, since: u64) -> Vec<(u64, bool)
 }
 
 fn loaded_in_any_order(random: &mut Random, events: &[(u64, Event)]) -> EventIndex {
-    let mut shuffled = Vec::from_iter(events);
-    shuffled.sort_by_cached_key(|_| random.below(1000));
-    let mut index = EventIndex::default();
-    for (id, event) in shuffled {
-        index.insert(*id, event);
+    let mut chunks = Vec::from_iter(events.chunks(1 + usize::try_from(random.below(40)).unwrap()));
+    chunks.sort_by_cached_key(|_| random.below(1000));
+    let (mut index, mut names) = (EventIndex::default(), Vec::new());
+    for chunk in chunks {
+        let chunk = Vec::from_iter(chunk.iter().map(|(id, event)| LoadedEvent::of(*id, event)));
+        index.load(&chunk, |entry| names.push(entry));
     }
+    names.sort_unstable();
+    index.index_names(&names);
     index
 }
 

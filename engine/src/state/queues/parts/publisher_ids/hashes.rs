@@ -1,59 +1,34 @@
 //! The publisher IDs of which only a hash is stored. A week of finished jobs leaves millions.
 //!
 //! The rows of a topic are in the order of their deadlines, so they come at one end and go at the
-//! other. An index has only what a search lacks to find the row. Thus an ID needs 68 bytes.
+//! other. An index has only what a search lacks to find the row.
 //!
 //! Invariants:
-//! - `by_hash` counts the rows with each `HashEntry`, and `by_message` has their `MessageEntry`s.
+//! - `by_hash` and `by_message` have one entry for each row. Two rows may have equal entries.
+//!   During a load, the entries wait in `loaded_hashes` and `loaded_messages` instead.
 //! - A topic is in `topics` and `deadlines` exactly while it has rows, and only then in `sweeps`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use bytes::Bytes;
 
+use super::hashed_rows::HashedRows;
 use crate::collections::deferred_drop::DeferredDrop;
-use crate::collections::deque_map::{DequeMap, DequeSet};
+use crate::collections::packed_rows::{HashIndex, PackedRows};
+use crate::collections::sorter::Sorter;
 use crate::state::id_hash::IdHash;
-use crate::state::ordered_table::{Row, Table, discard};
-use crate::state::queues::types::{HashedId, HashedKey, Topic, TopicNumber, U48};
+use crate::state::ordered_table::{Table, discard};
+use crate::state::queues::types::{HashedId, HashedKey, Topic, TopicNumber};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 
-/// Gives the deadline of a row to a caller that knows its topic and its hash.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(C, packed(2))]
-struct HashEntry {
-    fingerprint: u32,
-    until: U48,
-}
-
-impl HashEntry {
-    fn of(key: &HashedKey) -> Self {
-        // Many topics may use the same ID. Their entries must differ, or each search passes all.
-        let [a, b, c, d, ..] = key.topic().to_le_bytes();
-        Self { fingerprint: key.hash.fingerprint() ^ u32::from_le_bytes([a, b, c, d]), until: key.until }
-    }
-}
+/// Spreads the numbers of topics evenly over all fingerprints: 2^32 divided by the golden ratio.
+const TOPIC_FACTOR: u64 = 0x9e37_79b9;
 
 /// Gives the beginning of a key to a caller that knows the topic and the message.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct MessageEntry {
-    message: u64,
-    until: U48,
-    hash_prefix: u16,
+fn message_entry(key: &HashedKey, row: HashedId) -> [u64; 4] {
+    [key.topic(), row.message, key.until.get(), key.hash.prefix()]
 }
-
-impl MessageEntry {
-    fn of(key: &HashedKey, row: HashedId) -> Self {
-        Self { message: row.message, until: key.until, hash_prefix: key.hash.prefix() }
-    }
-}
-
-const _: () = assert!(
-    size_of::<(HashedKey, Row<HashedId, ()>)>() + size_of::<(HashEntry, u16)>() + size_of::<MessageEntry>()
-        == 68,
-    "the manual sizes clusters by this"
-);
 
 #[derive(Clone, Copy, PartialEq)]
 struct OfTopic {
@@ -63,13 +38,11 @@ struct OfTopic {
     first_deadline: u64,
 }
 
-type HashedRows = Table<HashedKey, HashedId, DequeMap<HashedKey, Row<HashedId, ()>>, ()>;
-
 tables! {
     #[cfg_attr(test, derive(PartialEq))]
     pub(crate) struct HashedIds {
         replicated {
-            rows: HashedRows = Table::new(TableId::HashedIds),
+            rows: Table<HashedKey, HashedId, HashedRows, ()> = Table::new(TableId::HashedIds),
             /// For each topic with a sweep, the first key that is not examined yet.
             sweeps: Table<TopicNumber, HashedKey> = Table::new(TableId::HashedIdSweeps),
         }
@@ -77,13 +50,28 @@ tables! {
             topics: BTreeMap<TopicNumber, OfTopic>,
             /// The first deadline of each topic.
             deadlines: BTreeSet<(u64, TopicNumber)>,
-            by_hash: DequeMap<HashEntry, u16>,
-            by_message: DequeSet<MessageEntry>,
+            by_hash: HashIndex,
+            by_message: PackedRows<4>,
+            loaded_hashes: Sorter<2>,
+            loaded_messages: Sorter<4>,
+            /// See `IdHash::fingerprint`.
+            seed: u64,
         }
     }
 }
 
 impl HashedIds {
+    pub(super) fn with_seed(seed: u64) -> Self {
+        Self { seed, ..Self::default() }
+    }
+
+    /// Gives the deadline of a row to a caller that knows its topic and its hash.
+    fn hash_entry(&self, key: &HashedKey) -> [u64; 2] {
+        // Many topics may use the same ID. Their entries must differ, or each search passes all.
+        let of_topic = key.topic().wrapping_mul(TOPIC_FACTOR) & u64::from(u32::MAX);
+        [key.hash.fingerprint(self.seed) ^ of_topic, key.until.get()]
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.rows.len()
     }
@@ -97,36 +85,34 @@ impl HashedIds {
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (HashedKey, HashedId)> {
-        self.rows.map().range(..).map(|(key, row)| (*key, row.value))
+        self.rows.map().rows_from(HashedKey::first_of(0))
     }
 
     /// The rows of one topic, from `first` on.
     pub(super) fn rows_from(&self, first: HashedKey) -> impl Iterator<Item = (HashedKey, HashedId)> {
-        let rows = self.rows.map().range(first..).map(|(key, row)| (*key, row.value));
-        rows.take_while(move |(key, _)| key.topic == first.topic)
+        self.rows.map().rows_from(first).take_while(move |(key, _)| key.topic == first.topic)
     }
 
     pub(super) fn find(&self, topic: TopicNumber, text: &Bytes) -> Option<(HashedKey, HashedId)> {
+        debug_assert!(self.loaded_hashes.is_empty(), "the load has ended");
         self.topics.get(&topic)?;
-        let wanted = HashedKey::new(topic, 0, IdHash::of(text));
-        let first = HashEntry::of(&wanted);
-        let entries = self.by_hash.range(first..).map(|(entry, _)| *entry);
-        entries.take_while(|entry| entry.fingerprint == first.fingerprint).find_map(|entry| {
-            let key = HashedKey { until: entry.until, ..wanted };
-            Some((key, self.rows.map().get(&key)?.value))
+        let hash = IdHash::of(text);
+        let [fingerprint, _] = self.hash_entry(&HashedKey::new(topic, 0, hash));
+        self.by_hash.rows_with([fingerprint]).find_map(|[_, until]| {
+            let key = HashedKey::new(topic, until, hash);
+            Some((key, self.rows.map().get(&key)?))
         })
     }
 
     pub(super) fn of_message(&self, topic: TopicNumber, message: u64) -> impl Iterator<Item = HashedKey> {
-        let entries = self.by_message.range(MessageEntry { message, until: U48::new(0), hash_prefix: 0 }..);
-        let entries = entries.take_while(move |entry| entry.message == message);
-        entries.flat_map(move |entry| self.keys_with(topic, *entry))
-    }
-
-    fn keys_with(&self, topic: TopicNumber, entry: MessageEntry) -> impl Iterator<Item = HashedKey> {
-        self.rows_from(HashedKey::new(topic, entry.until.get(), IdHash::first_with(entry.hash_prefix)))
-            .take_while(move |(key, _)| key.until == entry.until && key.hash.prefix() == entry.hash_prefix)
-            .filter_map(move |(key, row)| (row.message == entry.message).then_some(key))
+        let mut previous = None;
+        let entries = self.by_message.rows_with([topic, message]);
+        let entries = entries.filter(move |entry| previous.replace(*entry) != Some(*entry));
+        entries.flat_map(move |[_, _, until, prefix]| {
+            self.rows_from(HashedKey::new(topic, until, IdHash::first_with(prefix)))
+                .take_while(move |(key, _)| key.until.get() == until && key.hash.prefix() == prefix)
+                .filter_map(move |(key, row)| (row.message == message).then_some(key))
+        })
     }
 
     #[inline]
@@ -144,14 +130,34 @@ impl HashedIds {
 
     /// Adds a row. Does nothing if its key has one.
     pub(super) fn insert(&mut self, topic: &Topic, key: HashedKey, row: HashedId) {
-        if self.rows.map().contains_key(&key) {
-            return;
+        if self.add_row(topic, key, row) {
+            self.by_message.insert(message_entry(&key, row));
+            self.by_hash.insert(self.hash_entry(&key));
+        }
+    }
+
+    /// Like `insert`, but searches find the row only after `index_loaded`.
+    pub(super) fn load(&mut self, topic: &Topic, key: HashedKey, row: HashedId) {
+        if self.add_row(topic, key, row) {
+            self.loaded_messages.push(message_entry(&key, row));
+            self.loaded_hashes.push(self.hash_entry(&key));
+        }
+    }
+
+    /// Adds some entries of loaded rows to the indexes. Returns their number; 0 if none is left.
+    pub(super) fn index_loaded(&mut self) -> usize {
+        let (hashes, messages) = (self.loaded_hashes.take_lowest(), self.loaded_messages.take_lowest());
+        self.by_hash.insert_sorted(&hashes);
+        self.by_message.insert_sorted(&messages);
+        hashes.len() + messages.len()
+    }
+
+    /// Returns false if the key has a row already.
+    fn add_row(&mut self, topic: &Topic, key: HashedKey, row: HashedId) -> bool {
+        if self.rows.map().get(&key).is_some() {
+            return false;
         }
         self.rows.replace(key, row, HashedKey::clone);
-        self.by_message.insert(MessageEntry::of(&key, row));
-        if let Some(count) = self.by_hash.insert(HashEntry::of(&key), 1) {
-            self.by_hash.insert(HashEntry::of(&key), count.saturating_add(1));
-        }
         let empty = OfTopic { stored: 0, known: 0, first_deadline: u64::MAX };
         let of_topic = self.topics.entry(topic.number).or_insert(empty);
         of_topic.stored += 1;
@@ -159,17 +165,13 @@ impl HashedIds {
         if key.until.get() < of_topic.first_deadline {
             self.update_deadline(topic.number);
         }
+        true
     }
 
     pub(super) fn remove(&mut self, topic: &Topic, key: &HashedKey) {
         let Some(row) = self.rows.remove(key) else { return };
-        let entry = MessageEntry::of(key, row);
-        if self.keys_with(topic.number, entry).next().is_none() {
-            self.by_message.remove(&entry);
-        }
-        if let Some(count @ 2..) = self.by_hash.remove(&HashEntry::of(key)) {
-            self.by_hash.insert(HashEntry::of(key), count - 1);
-        }
+        self.by_message.remove(message_entry(key, row));
+        self.by_hash.remove(self.hash_entry(key));
         let of_topic = self.topics.get_mut(&topic.number).expect("every row is counted");
         of_topic.stored -= 1;
         of_topic.known -= usize::from(row.message > topic.forgotten);
@@ -235,7 +237,9 @@ impl HashedIds {
     pub(super) fn discard_index(self, deferred: &mut DeferredDrop) {
         discard(self.topics, deferred);
         discard(self.deadlines, deferred);
-        discard(self.by_hash, deferred);
-        discard(self.by_message.into_keys(), deferred);
+        discard(self.by_hash.into_blocks(), deferred);
+        discard(self.by_message.into_blocks(), deferred);
+        self.loaded_hashes.discard(deferred);
+        self.loaded_messages.discard(deferred);
     }
 }

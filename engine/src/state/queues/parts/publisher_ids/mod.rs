@@ -8,12 +8,14 @@
 //! |---|---|
 //! | `texts.rs` | names, which replies show; before `LevelChange::NamesHashed`, all IDs |
 //! | `hashes.rs` | all other IDs. `hash_old_text` moves those of earlier levels here |
+//! | `hashed_rows.rs` | the rows of `hashes.rs`, packed |
 //!
 //! QDEL *forgets* the IDs of a topic (`Topic::forgotten`). A sweep then removes their rows in
 //! slices. Before `LevelChange::QueueLimitsRaised`, they stay until their deadlines.
 //!
 //! Invariant: an ID of a topic has at most one row, in either of the two.
 
+mod hashed_rows;
 mod hashes;
 mod texts;
 
@@ -61,6 +63,11 @@ tables! {
 }
 
 impl PublisherIds {
+    /// Each node should have another `seed`, which clients do not know. No result depends on it.
+    pub(crate) fn with_seed(seed: u64) -> Self {
+        Self { texts: TextIds::default(), hashes: HashedIds::with_seed(seed) }
+    }
+
     #[inline]
     pub(crate) fn texts(&self) -> &TextIds {
         &self.texts
@@ -202,7 +209,12 @@ impl PublisherIds {
     }
 
     pub(crate) fn load_hash(&mut self, topic: &Topic, key: HashedKey, row: HashedId) {
-        self.hashes.insert(topic, key, row);
+        self.hashes.load(topic, key, row);
+    }
+
+    /// See `HashedIds::index_loaded`.
+    pub(crate) fn index_loaded(&mut self) -> usize {
+        self.hashes.index_loaded()
     }
 
     pub(crate) fn remove(&mut self, topic: &Topic, key: IdKey) {

@@ -25,6 +25,15 @@ fn any_text(random: &mut Random) -> Bytes {
     }
 }
 
+fn loaded(model: &Model, seed: u64) -> HashedIds {
+    let mut ids = HashedIds::with_seed(seed);
+    for (key, row) in model {
+        ids.load(&Topic { number: key.topic(), ..Topic::default() }, *key, *row);
+    }
+    while ids.index_loaded() > 0 {}
+    ids
+}
+
 fn check_searches(ids: &HashedIds, model: &Model, topic: u64, message: u64, time: u64) {
     let of_topic = || model.iter().filter(|(key, _)| key.topic() == topic);
     assert_eq!((ids.len(), ids.stored(topic)), (model.len(), of_topic().count()));
@@ -91,6 +100,9 @@ fn searches_sweeps_and_snapshots_see_the_rows_of_a_sorted_map() {
                 for (key, _) in rows.iter().take(5).filter(|(_, row)| row.message <= message) {
                     model.remove(key);
                 }
+            }
+            if step % 700 == 0 {
+                (ids, snapshot) = (loaded(&model, seed), Snapshot::default());
             }
             check_searches(&ids, &model, topic.number, message, time);
             snapshot.advance(&mut ids, &model);
