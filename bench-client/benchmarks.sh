@@ -16,7 +16,7 @@ set -euo pipefail
 default_parts=(sustained three-nodes many-clients redis redis-loads tls slow-links sentinel restate python
     typescript results go apps threads memory finished-jobs backlog)
 parts=("${default_parts[@]}" rust bursts celery prefer-leader steps full-node tenants callers history crowds
-    heavy-writer worker-memory large-backlog)
+    heavy-writer worker-memory large-backlog old-cluster)
 
 fail() {
     echo "benchmarks.sh: $*" >&2
@@ -112,6 +112,10 @@ part_prefer-leader() { python prefer_leader; }
 part_typescript() { node client/typescript/benchmarks/calls-and-jobs.mjs "$server"; }
 
 part_results() { node client/typescript/benchmarks/results.mjs "$server" --rounds 3 --seconds 3; }
+
+part_old-cluster() {
+    node client/typescript/benchmarks/results.mjs "$server" --rounds 3 --seconds 3 --finished 10000000
+}
 
 part_go() { go -C client/go/benchmarks run . -server "$server" -parts locks,jobs -jobs 10000 -time 2s; }
 

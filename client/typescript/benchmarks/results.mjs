@@ -1,7 +1,7 @@
 // Measures an app whose jobs have names, results and a history, in turn with BullMQ that keeps its jobs.
 //
 //   npm run build && npm install --no-save ioredis@6 bullmq@6
-//   node benchmarks/results.mjs ../../target/release/quorate-server [--rounds 3] [--seconds 1.5]
+//   node benchmarks/results.mjs ../../target/release/quorate-server [--rounds 3] [--seconds 1.5] [--finished 0]
 //
 // Submit: 64 callers each store one job at a time, while no worker runs.
 // Drain: one worker process runs that backlog, for at most --seconds. A job counts when its result is stored.
@@ -11,6 +11,9 @@
 // BullMQ uses a redis-server with `appendfsync always`; Quorate one node, and the leader of three.
 // The data is in TMPDIR. Figures are medians, after one round that warms up. CPU is that of the worker's
 // process for a drain, and otherwise that of the callers' process.
+//
+// With --finished, the two sides are a new cluster of three nodes, and one whose task already keeps that many
+// finished jobs. This needs no BullMQ. Each node needs about 1 GiB of memory for ten million jobs.
 
 import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
@@ -19,13 +22,15 @@ import { createInterface } from "node:readline";
 import { fileURLToPath } from "node:url";
 import { parseArgs } from "node:util";
 import { App, connect, defineTask } from "quorate";
-import { start, startCluster } from "../tests/nodes.mjs";
+import { ask, start, startCluster } from "../tests/nodes.mjs";
 import { leaderOf, median, printRow, startRedis } from "./support.mjs";
 
 const CALLERS = 64;
 const HANDLERS = [1, 8, 64];
 const WARM_UP_MS = 500;
 const KEEP_MS = 7 * 86_400_000;
+const EVENTS_MAX = 2 ** 26;
+const FILL_BATCH = 1000;
 
 const require = createRequire(import.meta.url);
 const double = async ({ data }) => ({ twice: 2 * data.number });
@@ -140,7 +145,7 @@ function note(side, title, figures) {
 }
 
 async function measureDrain(side, concurrency, duration) {
-  const queue = randomUUID();
+  const queue = side.queue ?? randomUUID();
   const { submit, close } = await LIBRARIES[side.library].open(side.port, queue, false);
   const submitted = await load((number) => submit({ number }), CALLERS, duration);
   await close();
@@ -148,10 +153,12 @@ async function measureDrain(side, concurrency, duration) {
   const order = { port: side.port, queue, concurrency, jobs: submitted.jobs, duration };
   note(side, `Drain, handlers: ${concurrency}`, await tell(side, order));
   await tell(side, null);
+  // The next load would otherwise begin with the rest of this backlog.
+  if (side.queue) assert.match(await ask(side.port, `PURGE ${queue}`), /^:?\d+$/);
 }
 
 async function measureResults(side, callers, duration) {
-  const queue = randomUUID();
+  const queue = side.queue ?? randomUUID();
   await tell(side, { port: side.port, queue, concurrency: CALLERS });
   const { submit, resultOf, close } = await LIBRARIES[side.library].open(side.port, queue, true);
   const call = async (number) => assert.equal((await resultOf(await submit({ number }))).twice, 2 * number);
@@ -181,10 +188,46 @@ function newSide(title, library, port) {
   return { title, library, port, worker, loads: {} };
 }
 
-async function compare(server, { rounds, seconds }) {
-  const sides = [newSide(`BullMQ ${require("bullmq/package.json").version}`, "bullmq", await startRedis())];
-  for (const [title, size] of Object.entries({ "one node": 1, "three nodes": 3 }))
-    sides.push(newSide(title, "quorate", await leaderOf(await startCluster(server, { size }))));
+/** Uses plain commands in pipelines, because an app would need many times as long. */
+async function finishJobs({ port, queue }, jobs) {
+  const q = await connect(`quorate://127.0.0.1:${port}`);
+  await q.call("QSET", [queue, "DEDUP", KEEP_MS, "HISTORY", EVENTS_MAX, KEEP_MS]);
+  const publish = () => q.call("PUB", [queue, '{"number":1}', "NAME", randomUUID()]);
+  const finish = (id) => q.call("ACK", [queue, `${id}@1`, "RESULT", 'json:{"twice":2}', "HISTORY"]);
+  for (let finished = 0; finished < jobs; finished += FILL_BATCH) {
+    const length = Math.min(FILL_BATCH, jobs - finished);
+    const ids = await Promise.all(Array.from({ length }, publish));
+    await q.call("FETCH", [queue, "COUNT", length]);
+    await Promise.all(ids.map(finish));
+  }
+  const { events, ids } = await q.call("QINFO", [queue]);
+  assert.deepEqual([events, ids], [jobs, jobs], "the nodes must have room for all finished jobs");
+  await q.close();
+}
+
+async function newCluster(title, server, size) {
+  return newSide(title, "quorate", await leaderOf(await startCluster(server, { size })));
+}
+
+async function sidesWithBullmq(server) {
+  const bullmq = newSide(`BullMQ ${require("bullmq/package.json").version}`, "bullmq", await startRedis());
+  return [bullmq, await newCluster("one node", server, 1), await newCluster("three nodes", server, 3)];
+}
+
+/** Each topic has an index of its own events. So all loads use the topic of the finished jobs. */
+async function sidesWithFinishedJobs(server, jobs) {
+  const sides = [];
+  for (const finished of [0, jobs]) {
+    const side = { ...(await newCluster(`${finished} finished`, server, 3)), queue: "jobs" };
+    await finishJobs(side, finished);
+    sides.push(side);
+  }
+  return sides;
+}
+
+async function compare(server, { rounds, seconds, finished }) {
+  const jobs = Number(finished);
+  const sides = jobs > 0 ? await sidesWithFinishedJobs(server, jobs) : await sidesWithBullmq(server);
   await measureRound(sides, Math.min(WARM_UP_MS, 1000 * seconds));
   for (const side of sides) side.loads = {};
   for (let round = 0; round < rounds; round++) await measureRound(sides, 1000 * seconds);
@@ -195,6 +238,7 @@ async function compare(server, { rounds, seconds }) {
 const options = {
   rounds: { type: "string", default: "3" },
   seconds: { type: "string", default: "1.5" },
+  finished: { type: "string", default: "0" },
   worker: { type: "string" },
 };
 const { values, positionals } = parseArgs({ options, allowPositionals: true });
