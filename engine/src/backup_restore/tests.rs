@@ -174,6 +174,7 @@ fn full() -> (Old, Vec<u64>) {
     }
     assert_eq!(old.run("REDRIVE failing.dlq"), Reply::Nil, "it has no reply yet");
     old.run("SUB listened");
+    old.run("QSERVE served host:1 8");
     old.run("FETCH awaited BLOCK 60000");
     old.state.begin_entry(FeatureLevel::NEWEST);
     old.run("QSET slow HISTORY 9 60000");
