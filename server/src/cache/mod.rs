@@ -3,4 +3,5 @@
 
 pub mod client_tracking;
 pub mod read_cache;
+pub mod script_reads;
 mod sync_primitives;

@@ -45,7 +45,7 @@ use crate::handoff::script_action::{ScriptAction, ScriptEnd, ScriptResult};
 use crate::scripts::{EvalRequest, ScriptClient, ScriptRequest, Ticket, warn_of_several_shards};
 use long_delete::DeleteSlice;
 use queued_select::QueuedSelect;
-use script::PendingScript;
+use script::{PendingScript, TrackedResult};
 use subscriptions::{SubscriptionChange, Subscriptions};
 use successors::Lookahead;
 use tracking::ClientTracking;
@@ -80,6 +80,8 @@ enum ReplyHandler {
     Script,
     /// Begin the script, unless its shard refuses this read.
     ScriptProbe,
+    /// End the script with these results. The read has filled the cache for CLIENT TRACKING.
+    ScriptFill(Vec<TrackedResult>),
     Subscription(SubscriptionChange),
     DeleteSlice(DeleteSlice),
     /// Continue RESET.
@@ -519,6 +521,7 @@ impl TextSession {
                     dialect: self.request_dialect,
                     level: node.shared.peers.address_book.cluster_level(),
                     needs_own_connection: self.tracking.has_no_loop(),
+                    is_tracking: self.tracking.is_on(),
                 };
                 ScriptRequest::Eval(EvalRequest { eval, successors: Vec::new(), client })
             }
@@ -604,7 +607,10 @@ impl TextSession {
         let change = self.subscriptions.request_sent(&kind);
         let handler = handler.or_else(|| Some(ReplyHandler::Subscription(change?).into()));
         let tracked_reply = self.tracking.tracked_request(&kind);
-        let is_internal = matches!(handler.as_deref(), Some(ReplyHandler::Script | ReplyHandler::Release));
+        let is_internal = matches!(
+            handler.as_deref(),
+            Some(ReplyHandler::Script | ReplyHandler::ScriptFill(_) | ReplyHandler::Release)
+        );
         pipeline.push(kind, None, None, bytes, ReplyContext { handler, ..self.context(tracked_reply) });
         if is_internal {
             pipeline.set_last_internal();
@@ -672,6 +678,7 @@ impl TextSession {
                 self.script.as_mut()?.begin(node);
                 return None;
             }
+            ReplyHandler::ScriptFill(results) => return self.end_script(results, pipeline, node),
             ReplyHandler::Subscription(change) => {
                 self.subscriptions.reply_received(change, &reply);
                 let Reply::Array(notices) = reply else {
@@ -727,14 +734,34 @@ impl TextSession {
     ) -> Option<Response> {
         // The connection may have closed while the script ran.
         let script = self.script.as_mut()?;
-        let end = match next {
+        let ends = match next {
             ScriptAction::Request(kind, held_bytes) => {
                 let op_bytes = kind.work().map_or(0, SharedWork::weight);
                 self.send(kind, held_bytes + op_bytes, Some(ReplyHandler::Script.into()), pipeline);
                 return None;
             }
-            ScriptAction::End(ends) => script.end(ends, &mut self.lookahead)?,
+            ScriptAction::End(ends) => ends,
         };
+        let held_bytes: usize = ends.iter().map(ScriptEnd::weight).sum();
+        let (results, mut fills) = script.track(ends, &mut self.tracking, node);
+        let Some(last) = fills.pop() else { return self.end_script(results, pipeline, node) };
+        for fill in fills {
+            let bytes = fill.weight();
+            pipeline.push_unawaited(fill.into(), bytes);
+        }
+        let bytes = held_bytes + last.weight();
+        self.send(last.into(), bytes, Some(ReplyHandler::ScriptFill(results).into()), pipeline);
+        None
+    }
+
+    fn end_script(
+        &mut self,
+        results: Vec<TrackedResult>,
+        pipeline: &mut Pipeline,
+        node: &NodeHandle,
+    ) -> Option<Response> {
+        let script = self.script.as_mut()?;
+        let end = script.end(results, &mut self.lookahead)?;
         if matches!(&end.result, ScriptResult::Reply(reply) if reply.never_proposed())
             && let Some(key) = &script.ticket.first_key
         {
@@ -743,7 +770,10 @@ impl TextSession {
         self.script_response(end)
     }
 
-    fn script_response(&mut self, ScriptEnd { result, read_keys }: ScriptEnd) -> Option<Response> {
+    fn script_response(
+        &mut self,
+        TrackedResult { result, tracked_reply }: TrackedResult,
+    ) -> Option<Response> {
         let (reply, format) = match result {
             ScriptResult::Reply(reply) => {
                 warn_of_several_shards(&reply, &self.script.as_ref()?.ticket);
@@ -751,16 +781,7 @@ impl TextSession {
             }
             ScriptResult::Encoded(bytes) => (Reply::Bulk(bytes), ReplyFormat::Encoded),
         };
-        // This reply proves nothing about the keys that the script has read, or about those of its
-        // transaction. A client with its own cache must drop them.
-        let mut tracked_reply = self.script.as_mut()?.tracked_reply.take();
         self.script.take_if(|script| script.answered.is_empty());
-        if self.tracking.is_on()
-            && let Some(reads) = self.tracking.tracked_reply(&Op::Exists(read_keys.into_iter().collect()))
-        {
-            tracked_reply.get_or_insert_default().add_reads_of(*reads);
-        }
-        self.tracking.reset_caching();
         Some(Response {
             reply,
             class: RequestClass::Write,

@@ -1,10 +1,10 @@
 //! What a script asks of the connection of its client.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::reply::Reply;
+
+use crate::cache::script_reads::ScriptReads;
 
 /// The next action of a script.
 #[derive(Debug)]
@@ -22,13 +22,30 @@ pub enum ScriptAction {
 pub struct ScriptEnd {
     /// What the client gets.
     pub result: ScriptResult,
-    /// The keys that a client with its own cache must drop.
-    pub read_keys: BTreeSet<Bytes>,
+    /// `None` without CLIENT TRACKING, or if the script has not run.
+    pub reads: Option<Box<ScriptReads>>,
+}
+
+impl ScriptEnd {
+    /// The approximate memory, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        self.result.weight() + self.reads.as_deref().map_or(0, ScriptReads::weight)
+    }
+
+    /// Replaces the result, because the changes of the script may not have taken effect.
+    pub fn fail(&mut self, error: Reply) {
+        self.result = ScriptResult::Reply(error);
+        // The error would be late if it had to wait until the node's cache has the keys.
+        if let Some(reads) = &mut self.reads {
+            reads.forget_values();
+        }
+    }
 }
 
 impl From<Reply> for ScriptEnd {
     fn from(reply: Reply) -> Self {
-        Self { result: ScriptResult::Reply(reply), read_keys: BTreeSet::new() }
+        Self { result: ScriptResult::Reply(reply), reads: None }
     }
 }
 

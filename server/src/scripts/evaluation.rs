@@ -23,6 +23,7 @@ use super::source::Source;
 use super::ticket::Ticket;
 use super::work_limit::Work;
 use crate::access::Caller;
+use crate::cache::script_reads::ScriptReads;
 use crate::handoff::script_action::ScriptResult;
 use crate::os::clock;
 
@@ -45,6 +46,8 @@ pub(crate) struct ScriptClient {
     pub(crate) level: FeatureLevel,
     /// True if the engine must see the changes as those of the client's connection (NOLOOP).
     pub(crate) needs_own_connection: bool,
+    /// True with CLIENT TRACKING.
+    pub(crate) is_tracking: bool,
 }
 
 /// What one run of a script has done.
@@ -55,9 +58,11 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// The size of the reply and the changes.
+    /// The size of the reply, the changes and the tracked reads.
     pub(super) fn bytes(&self) -> usize {
-        self.result.weight() + self.copy.changed_bytes()
+        self.result.weight()
+            + self.copy.changed_bytes()
+            + self.copy.reads.as_deref().map_or(0, ScriptReads::weight)
     }
 }
 
@@ -172,8 +177,9 @@ impl Evaluation {
         library: &ScriptLibrary,
     ) -> Result<Run, Reply> {
         let time = self.time(earlier);
-        let ScriptClient { caller, level, dialect, .. } = &self.client;
-        let copy = KeyCopy::new(self.copied_keys(), values, time, *level, caller.clone());
+        let ScriptClient { caller, level, dialect, is_tracking, .. } = &self.client;
+        let mut copy = KeyCopy::new(self.copied_keys(), values, time, *level, caller.clone());
+        copy.reads = is_tracking.then(Box::default);
         let (reply, mut copy, work) = interpreter::run(&self.text, &self.eval, copy, self.random)?;
         if let ScriptSource::Text(text) = &self.eval.script {
             library.add(text);

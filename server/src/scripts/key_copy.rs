@@ -14,13 +14,14 @@ use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, REQUEST_MAX, STORE_ROW};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::long_keys::WATCHED_BYTES_MAX;
 use quorate_protocol::op::{
-    Expire, ExpireAt, ExpireTime, Expiry, GetEx, HashChange, HashWrite, Moment, Only, Op, Set,
+    Expire, ExpireAt, ExpireTime, Expiry, GetEx, HashChange, HashWrite, MSet, Moment, Only, Op, Set, When,
 };
 use quorate_protocol::reply::{Code, Reply};
 
 use super::key_values::{KeyValue, KeyValues, VALUES_BYTES_MAX, too_large};
 use super::spare_keys::SpareKeys;
 use crate::access::{Caller, CommandName};
+use crate::cache::script_reads::ScriptReads;
 use crate::os::log_limit;
 
 /// A script can change no further key when all keys of its copy have more than this size, which
@@ -43,8 +44,8 @@ pub(super) struct KeyCopy {
     read_only: bool,
     /// The keys that the script has used, up to the first command with a key that was not read.
     pub(super) used: BTreeSet<Bytes>,
-    /// Those of `used` that a command has only read.
-    pub(super) read_keys: BTreeSet<Bytes>,
+    /// Only for a client with CLIENT TRACKING.
+    pub(super) reads: Option<Box<ScriptReads>>,
     /// `None` while all used keys were read. After that, the results of the script are useless. It
     /// continues as if such keys did not exist, to show which further keys it probably needs.
     pub(super) guessed: Option<BTreeSet<Bytes>>,
@@ -77,7 +78,7 @@ impl KeyCopy {
             caller,
             read_only: false,
             used: BTreeSet::new(),
-            read_keys: BTreeSet::new(),
+            reads: None,
             guessed: None,
             commands: Vec::new(),
             messages: Vec::new(),
@@ -171,23 +172,36 @@ impl KeyCopy {
             Some(guessed) => guessed.extend(keys.take(MANY_MAX.saturating_sub(guessed.len()))),
             None => {
                 self.guessed = keys.clone().any(|key| !self.versions.contains_key(&key)).then(BTreeSet::new);
-                if op.is_read() {
-                    self.read_keys.extend(keys.clone());
-                }
                 self.used.extend(keys);
             }
         }
         if op.is_read() {
-            return self.apply(op);
+            return self.read(op);
         }
         if let Some(refusal) = self.count(op.weight()) {
             return refusal;
         }
-        self.depends_on_commit_time |= self.has_racing_deadline(&op);
+        let has_racing_deadline = self.has_racing_deadline(&op);
         let reply = apply_and_log(op.clone(), |op| self.apply(op), |line| log_limit::warn(FULL_KEY, line));
-        if reply.failure().is_none() {
-            self.commands.push(without_value_in_reply(op));
+        if reply.failure().is_some() || has_found_existing(&op, &reply) {
+            return reply;
         }
+        self.depends_on_commit_time |= has_racing_deadline;
+        let op = without_value_in_reply(op);
+        if let Some(reads) = &mut self.reads {
+            reads.add_write(&op);
+        }
+        self.commands.push(op);
+        reply
+    }
+
+    fn read(&mut self, op: Op) -> Reply {
+        let context = self.context();
+        let Some(reads) = self.reads.as_mut().filter(|_| self.guessed.is_none()) else {
+            return self.apply(op);
+        };
+        let reply = self.keys.apply(&context, op.clone());
+        reads.add_read(op, &reply);
         reply
     }
 
@@ -232,6 +246,18 @@ impl KeyCopy {
     fn context(&self) -> Ctx {
         Ctx { at: LogPos { index: 1, offset: 1 }, time: self.command_time_ms, level: self.level }
     }
+}
+
+/// Returns true if a command such as SET NX has written nothing. It must not be committed, because
+/// each write invalidates its key. Clients that wait for a lock would wake each other without end.
+fn has_found_existing(op: &Op, reply: &Reply) -> bool {
+    let is_only_for_new = matches!(
+        op,
+        Op::Set(Set { when: When::Absent, .. })
+            | Op::MSet(MSet { absent: true, .. })
+            | Op::HashWrite(HashWrite { change: HashChange::SetIfAbsent(_), .. })
+    );
+    is_only_for_new && !op.done().matches(reply)
 }
 
 /// Returns a command with the same effect. The script has got the value from its copy, and values

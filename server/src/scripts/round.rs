@@ -26,7 +26,7 @@ use quorate_protocol::reply::Reply;
 use super::evaluation::{BATCH_US, Evaluation, Run, ScriptTime};
 use super::key_values::KeyValues;
 use super::library::ScriptLibrary;
-use crate::handoff::script_action::{ScriptEnd, ScriptResult};
+use crate::handoff::script_action::ScriptEnd;
 use crate::os::clock;
 
 /// A script runs alone if its changes and its reply are larger. They then count towards the memory
@@ -55,8 +55,7 @@ pub(super) struct Participant {
 
 impl Participant {
     fn failed(script: Evaluation, error: Reply) -> Self {
-        let ends = vec![ScriptEnd { result: ScriptResult::Reply(error), read_keys: script.keys.clone() }];
-        Self { script, ends, has_changes: false }
+        Self { script, ends: vec![error.into()], has_changes: false }
     }
 
     pub(super) fn end(self) {
@@ -178,7 +177,7 @@ impl Round {
             return self.postponed.push(script);
         }
         let (earlier_changes, mut bytes) = (self.transaction.changes(), run.bytes());
-        let mut ends = vec![self.accept(&script, run)];
+        let mut ends = vec![self.accept(run)];
         for next in &mut script.successors {
             if bytes > SHARED_BYTES_MAX || self.is_over() {
                 break;
@@ -189,7 +188,7 @@ impl Round {
                 break;
             }
             run.copy.store(values);
-            ends.push(self.accept(next, run));
+            ends.push(self.accept(run));
         }
         script.successors.truncate(ends.len() - 1);
         let changes = self.transaction.changes();
@@ -198,7 +197,7 @@ impl Round {
     }
 
     /// Adds the changes of a complete run to the transaction.
-    fn accept(&mut self, script: &Evaluation, run: Run) -> ScriptEnd {
+    fn accept(&mut self, run: Run) -> ScriptEnd {
         let Run { result, mut copy, time } = run;
         self.latest_time = time;
         let (has_changes, earlier) = (copy.changes() > 0, self.transaction.changes());
@@ -210,7 +209,7 @@ impl Round {
         self.transaction
             .messages
             .extend(copy.messages.into_iter().map(|(at, message)| (earlier + at, message)));
-        ScriptEnd { result, read_keys: if has_changes { copy.read_keys } else { script.keys.clone() } }
+        ScriptEnd { result, reads: copy.reads }
     }
 }
 
@@ -236,6 +235,7 @@ mod tests {
             dialect: Dialect::Resp2,
             level: FeatureLevel::NEWEST,
             needs_own_connection: false,
+            is_tracking: false,
         };
         Evaluation::new(eval, words[1].clone(), client, Arc::new(Ticket::new(1, None, Arc::default())))
     }

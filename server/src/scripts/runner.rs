@@ -24,7 +24,7 @@ use super::round::{Batch, Participant, Round};
 use super::ticket::Ticket;
 use crate::access::Identity;
 use crate::access::logins::Logins;
-use crate::handoff::script_action::ScriptResult;
+use crate::handoff::script_action::ScriptEnd;
 
 /// A `Contention` lasts for this time.
 const CONTENTION_US: u64 = 1_000_000;
@@ -156,7 +156,7 @@ impl Runner {
             return self.end_batch(Outcome::Decided(participants, Reply::Nil), now);
         }
         let ends = participants.iter().flat_map(|participant| &participant.ends);
-        let held_bytes = ends.map(|end| end.result.weight()).sum();
+        let held_bytes = ends.map(ScriptEnd::weight).sum();
         self.purpose = Some(Purpose::Commit(participants, transaction.changed_key()));
         Need::Reply(transaction.into_request(), held_bytes)
     }
@@ -337,7 +337,7 @@ impl Runner {
             // No successor may run again, not even one that has only read: it could see the changes
             // of a later one.
             for end in ends.iter_mut() {
-                end.result = ScriptResult::Reply(error.clone());
+                end.fail(error.clone());
             }
         }
         participant.end();

@@ -27,6 +27,7 @@ def programs(built):
         "redisson3": java("jars-redisson3", "-DlockWatchdogBatchSize=1", "RedissonLocks"),
         "spring": java("jars", "SpringShop"),
         "redsync": [built / "redsync"],
+        "rueidislock": [built / "rueidislock"],
         "rails": ["ruby", HERE / "rails_cache.rb"],
         "flask": [sys.executable, "-B", HERE / "flask_cache.py"],
         "django": [sys.executable, "-B", HERE / "django_cache.py"],

@@ -26,6 +26,7 @@ mod refusals;
 mod resent_commands;
 mod restarts;
 mod round_trips;
+mod script_tracking;
 mod scripts;
 mod seeded;
 mod sentinel;

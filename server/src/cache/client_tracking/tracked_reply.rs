@@ -31,6 +31,8 @@ pub struct TrackedReply {
     /// invalidation for them after the reply.
     other_reads: Vec<Bytes>,
     is_transaction: bool,
+    /// The replies to the reads of a script. They are compared instead of the script's own reply.
+    script_replies: Option<Vec<Reply>>,
 }
 
 #[derive(Debug)]
@@ -109,17 +111,29 @@ impl TrackedReply {
     /// command.
     #[must_use]
     pub fn of(op: &Op, tracks: &Tracks, caching: bool) -> Option<Box<Self>> {
-        let tracks_reads = (!tracks.opt_in && !tracks.opt_out) || tracks.opt_in == caching;
-        let tracks_writes = tracks.no_loop && !tracks.broadcast;
+        let (tracks_reads, tracks_writes) =
+            (Self::tracks_reads(tracks, caching), Self::tracks_writes(tracks));
         let commands = op.commands().iter().map(|op| TrackedCommand::of(op, tracks_reads, tracks_writes));
         let is_transaction = matches!(op, Op::Multi(_));
-        let mut tracked = Self { commands: commands.collect(), other_reads: Vec::new(), is_transaction };
+        let mut tracked = Self { commands: commands.collect(), is_transaction, ..Self::default() };
         if tracks_reads {
             tracked.add_other_reads(op.commands());
         }
         let is_empty = tracked.other_reads.is_empty()
             && tracked.commands.iter().all(|command| matches!(command, TrackedCommand::Other));
         (!is_empty).then(|| Box::new(tracked))
+    }
+
+    /// Returns true if the client may cache what its next command reads.
+    #[must_use]
+    pub fn tracks_reads(tracks: &Tracks, caching: bool) -> bool {
+        (!tracks.opt_in && !tracks.opt_out) || tracks.opt_in == caching
+    }
+
+    /// Returns true if the client stops being a reader of a key before it writes the key.
+    #[must_use]
+    pub fn tracks_writes(tracks: &Tracks) -> bool {
+        tracks.no_loop && !tracks.broadcast
     }
 
     fn add_other_reads(&mut self, ops: &[Op]) {
@@ -169,9 +183,14 @@ impl TrackedReply {
         }
     }
 
-    /// Adds the keys that `other` has read without their values.
-    pub fn add_reads_of(&mut self, other: Self) {
-        self.other_reads.extend(other.other_reads);
+    /// Notes that the transaction stands for the reads of a script, which have had these replies.
+    pub fn set_script_replies(&mut self, replies: Vec<Reply>) {
+        self.script_replies = Some(replies);
+    }
+
+    /// Adds keys that the client must drop, whatever the reply is.
+    pub fn add_stale_keys(&mut self, keys: impl IntoIterator<Item = Bytes>) {
+        self.other_reads.extend(keys);
     }
 
     /// Returns the keys that the client must not cache after `reply`. `may_cache` decides for each
@@ -181,10 +200,11 @@ impl TrackedReply {
         reply: &Reply,
         mut may_cache: impl FnMut(&Bytes, Seen<'_>) -> bool,
     ) -> Vec<Bytes> {
-        let replies = match reply {
-            Reply::Array(replies) if self.is_transaction => &replies[..],
-            _ if self.is_transaction => &[],
-            reply => std::slice::from_ref(reply),
+        let replies = match (&self.script_replies, reply) {
+            (Some(replies), _) => &replies[..],
+            (None, Reply::Array(replies)) if self.is_transaction => &replies[..],
+            (None, _) if self.is_transaction => &[],
+            (None, reply) => std::slice::from_ref(reply),
         };
         let mut stale = self.other_reads;
         for (at, command) in self.commands.into_iter().enumerate() {

@@ -2,31 +2,43 @@
 //!
 //! A script queues behind others with the same key only when all earlier requests of its connection
 //! are answered. So no other script has to wait for a slow request such as LOCK WAIT.
+//!
+//! With CLIENT TRACKING, the reply waits until the node's cache has the keys that the script has
+//! read. They are requested after the script, because its own writes would remove them again.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
 use super::successors::{Lookahead, Successor};
+use super::tracking::{ClientTracking, cache_fills};
 use crate::cache::client_tracking::TrackedReply;
 use crate::client::node_handle::NodeHandle;
-use crate::handoff::script_action::ScriptEnd;
+use crate::handoff::script_action::{ScriptEnd, ScriptResult};
 use crate::scripts::{ScriptRequest, Ticket};
 
 /// The approximate memory of a successor, without its arguments.
 const SUCCESSOR_BYTES: usize = 768;
+
+/// The result of a script, and the keys that its client may cache.
+pub(super) struct TrackedResult {
+    pub(super) result: ScriptResult,
+    pub(super) tracked_reply: Option<Box<TrackedReply>>,
+}
 
 pub(super) struct PendingScript {
     /// The command, until it begins.
     request: Option<ScriptRequest>,
     pub(super) ticket: Arc<Ticket>,
     pub(super) held_bytes: usize,
-    /// The keys of the last request that the connection has sent for the script.
-    pub(super) tracked_reply: Option<Box<TrackedReply>>,
+    /// The keys of its failed requests. A client with its own cache must drop them.
+    stale_keys: BTreeSet<Bytes>,
     successors: Vec<Successor>,
     /// The successors whose replies are due, the last one first.
-    pub(super) answered: Vec<(Successor, ScriptEnd)>,
+    pub(super) answered: Vec<(Successor, TrackedResult)>,
 }
 
 impl PendingScript {
@@ -37,7 +49,7 @@ impl PendingScript {
             request: Some(request),
             ticket,
             held_bytes,
-            tracked_reply: None,
+            stale_keys: BTreeSet::new(),
             successors: Vec::new(),
             answered: Vec::new(),
         }
@@ -53,8 +65,34 @@ impl PendingScript {
         }
     }
 
+    /// Returns the results of the script and its successors, and the reads that must fill the
+    /// node's cache before the client gets them.
+    pub(super) fn track(
+        &mut self,
+        ends: Vec<ScriptEnd>,
+        tracking: &mut ClientTracking,
+        node: &NodeHandle,
+    ) -> (Vec<TrackedResult>, Vec<Op>) {
+        let (mut results, mut fills) = (Vec::with_capacity(ends.len()), Vec::new());
+        for ScriptEnd { result, reads } in ends {
+            let mut tracked_reply = tracking.tracked_script(reads);
+            if !self.stale_keys.is_empty() {
+                tracked_reply.get_or_insert_default().add_stale_keys(std::mem::take(&mut self.stale_keys));
+            }
+            if let Some(tracked_reply) = &tracked_reply {
+                fills.extend(cache_fills(tracked_reply, node));
+            }
+            results.push(TrackedResult { result, tracked_reply });
+        }
+        (results, fills)
+    }
+
     /// Returns the first of `ends`, and keeps those of the successors in `answered`.
-    pub(super) fn end(&mut self, ends: Vec<ScriptEnd>, lookahead: &mut Lookahead) -> Option<ScriptEnd> {
+    pub(super) fn end(
+        &mut self,
+        ends: Vec<TrackedResult>,
+        lookahead: &mut Lookahead,
+    ) -> Option<TrackedResult> {
         let mut ends = ends.into_iter();
         let first = ends.next();
         lookahead.adapt(self.successors.len(), ends.len());
@@ -80,7 +118,11 @@ impl PendingScript {
         tracked_reply: Option<Box<TrackedReply>>,
         node: &NodeHandle,
     ) {
-        self.tracked_reply = tracked_reply;
+        // With NOLOOP, the client has stopped being a reader of the keys of a failed commit. The
+        // next run may not write them, and so would not invalidate them.
+        if let Some(tracked_reply) = tracked_reply.filter(|_| !matches!(reply, Reply::Array(_))) {
+            self.stale_keys.extend(tracked_reply.stale_keys(&reply, |_, _| false));
+        }
         node.shared.scripts.replied(&self.ticket, reply);
     }
 

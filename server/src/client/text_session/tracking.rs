@@ -12,6 +12,7 @@ use quorate_protocol::reply::{Code, Failure, Reply};
 use quorate_protocol::resp::{self, Dialect};
 
 use crate::cache::client_tracking::{Invalidation, Invalidations, TrackedReply};
+use crate::cache::script_reads::ScriptReads;
 use crate::client::node_handle::NodeHandle;
 use crate::handoff::output_queue::Output;
 use crate::os::clock;
@@ -90,9 +91,13 @@ impl ClientTracking {
     /// See `TrackedReply::cache_fills`.
     pub(super) fn cache_fills(&self, transaction: &RequestKind, node: &NodeHandle) -> Vec<Op> {
         let tracked_reply = transaction.op().and_then(|op| self.tracked_reply(op));
-        let Some(tracked_reply) = tracked_reply else { return Vec::new() };
-        let now = clock::mono();
-        tracked_reply.cache_fills(|key| node.shared.read_cache.lacks(key, now))
+        tracked_reply.map_or_else(Vec::new, |tracked_reply| cache_fills(&tracked_reply, node))
+    }
+
+    /// Like `tracked_reply`, for a script that has ended. It uses up CLIENT CACHING.
+    pub(super) fn tracked_script(&mut self, reads: Option<Box<ScriptReads>>) -> Option<Box<TrackedReply>> {
+        let has_caching = std::mem::take(&mut self.has_caching);
+        Some(reads?.into_tracked_reply(self.tracks.as_ref()?, has_caching))
     }
 
     /// Notes which keys of a reply the client now caches, and invalidates the others. The reply
@@ -176,6 +181,12 @@ impl ClientTracking {
         self.has_caching = true;
         Ok(())
     }
+}
+
+/// Returns the reads with which the node gets the keys that its cache lacks for a reply.
+pub(super) fn cache_fills(tracked_reply: &TrackedReply, node: &NodeHandle) -> Vec<Op> {
+    let now = clock::mono();
+    tracked_reply.cache_fills(|key| node.shared.read_cache.lacks(key, now))
 }
 
 fn report(tracked: Tracked, node: &NodeHandle) {
