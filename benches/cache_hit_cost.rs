@@ -85,10 +85,11 @@ fn look(read_cache: &ReadCache, now: u64, read: &[u8], out: &mut Vec<u8>) {
     let mut taken = 0;
     while let Some((key, end)) = peek_get(&read[taken..]) {
         let key = &read[taken..][key];
-        assert!(
-            read_cache.with_value(key, now, |value| encode_value(Dialect::Resp2, value, out)),
-            "every key is cached"
-        );
+        let write_value = |value: Option<&[u8]>| {
+            encode_value(Dialect::Resp2, value, out);
+            true
+        };
+        assert!(read_cache.with_value(key, now, || None, write_value).is_some(), "every key is cached");
         taken += end;
     }
 }

@@ -19,8 +19,9 @@
 //!   adds evicted and too large keys to a list for the engine.
 //!
 //! To cache a key costs several times as much as to read it from the leader. So a full cache asks
-//! mainly for keys that miss twice within a short time (`note_miss`). A leader does so early,
-//! because its misses are cheap.
+//! mainly for keys that miss twice within a short time (`note_miss`). A leader does so as soon as
+//! it has many misses, because they are cheap. Its GETs usually need no request (`with_value`), so
+//! it asks only for those strings that miss twice within a very short time.
 //!
 //! Subtlety: a lookup reads the end of the lease before the generation. A new lease is written in
 //! the opposite order: first an end of 0, then the new generation, then the new end. So a lookup
@@ -59,8 +60,13 @@ const RECENT_MISSES: (usize, usize) = (16, 1 << 14);
 /// A full cache also takes one of this many other keys. So it adopts even keys whose misses are far
 /// apart, if its present keys are not read any more.
 const MISSES_PER_SAMPLE: u64 = 64;
-/// A stripe with this many keys takes further ones of the node's own shards as if it were full.
-const LEADER_KEYS_PER_STRIPE: usize = 256;
+/// A stripe remembers this many misses of GETs in the node's own shards. Among a million keys that
+/// are equally popular, one miss in 500 then asks for a copy.
+const RECENT_LEADER_MISSES: usize = 32;
+/// A stripe takes keys of the node's own shards at their first miss: this many at once, and then
+/// one in each `LEADER_FILL_US`. For other misses, it behaves as if it were full.
+const LEADER_FILLS_AT_ONCE: u64 = 256;
+const LEADER_FILL_US: u64 = 16_000_000;
 /// A hash with more fields gets an index.
 const UNINDEXED_FIELDS_MAX: usize = 128;
 
@@ -246,6 +252,10 @@ struct Stripe {
     last_cost: usize,
     /// Parts of the hashes of keys that have missed while the stripe was selective.
     recent_misses: Vec<u16>,
+    /// The same for GETs in the node's own shards.
+    recent_leader_misses: [u16; RECENT_LEADER_MISSES],
+    /// Each key that a leader takes at its first miss adds `LEADER_FILL_US` to this time.
+    fills_paid_until_us: u64,
 }
 
 impl Stripe {
@@ -259,6 +269,8 @@ impl Stripe {
             was_read: vec![false; shards],
             last_cost: 0,
             recent_misses: vec![0; (max / BYTES_PER_RECENT_MISS).clamp(RECENT_MISSES.0, RECENT_MISSES.1)],
+            recent_leader_misses: [0; RECENT_LEADER_MISSES],
+            fills_paid_until_us: 0,
         }
     }
 
@@ -269,18 +281,38 @@ impl Stripe {
     fn has_room(&self, max: usize) -> bool {
         self.bytes + self.last_cost <= max
     }
-
-    /// Returns the place of a key in `recent_misses`, and what the place holds after its miss.
-    fn recent_miss(&mut self, key: &[u8]) -> (&mut u16, u16) {
-        let [a, b, c, d, ..] = xxh3_64(key).to_le_bytes();
-        let at = usize::from(u16::from_le_bytes([c, d])) % self.recent_misses.len();
-        (&mut self.recent_misses[at], u16::from_le_bytes([a, b]))
-    }
 }
 
-/// The highest bits of the hash select the stripe, because its table uses the lower bits.
+/// Returns the place of a key in a list of recent misses, and what the place holds after its miss.
+fn recent_miss(misses: &mut [u16], hash: u64) -> (&mut u16, u16) {
+    let [a, b, c, d, ..] = hash.to_le_bytes();
+    let at = usize::from(u16::from_le_bytes([c, d])) % misses.len();
+    (&mut misses[at], u16::from_le_bytes([a, b]))
+}
+
+/// Notes a miss. Returns true if the list still had the last miss of the same key.
+fn is_repeated_miss(misses: &mut [u16], hash: u64) -> bool {
+    let (last, tag) = recent_miss(misses, hash);
+    std::mem::replace(last, tag) == tag
+}
+
 fn stripe_of(key: &[u8]) -> usize {
-    usize::try_from(xxh3_64(key) >> 58).expect("the number has six bits")
+    stripe_of_hash(xxh3_64(key))
+}
+
+/// The highest bits of the hash select the stripe, because `recent_miss` uses the lower bits.
+fn stripe_of_hash(hash: u64) -> usize {
+    usize::try_from(hash >> 58).expect("the number has six bits")
+}
+
+/// Where `with_value` has found a value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Found {
+    InCache,
+    /// If the key `is_wanted`, the caller must request it, so that the cache gets it.
+    InState {
+        is_wanted: bool,
+    },
 }
 
 /// The counters of the read cache.
@@ -387,13 +419,35 @@ impl ReadCache {
         self.read(key, now, |cached| (!cached.is_hash).then(|| cached.to_value()))
     }
 
-    /// If the cache has a valid value for the key, calls `visit` with it and returns true.
-    /// Otherwise returns false. `visit` borrows the value, so the value is not copied.
-    pub fn with_value(&self, key: &[u8], now: u64, visit: impl FnOnce(Option<&[u8]>)) -> bool {
-        self.read(key, now, |cached| (!cached.is_hash).then(|| visit(cached.value()))).is_some()
+    /// Lends the value of a key to `visit`. If the cache lacks the key, and would not take it at
+    /// its first miss, the value comes from `read_state`. That function runs while the stripe is
+    /// locked, so it must not wait for the engine.
+    ///
+    /// Returns `None` and counts nothing if there is no value, or if `visit` returns false. The GET
+    /// then takes the usual way, on which its reply may fill the cache.
+    pub fn with_value(
+        &self,
+        key: &[u8],
+        now: u64,
+        read_state: impl FnOnce() -> Option<Option<Bytes>>,
+        visit: impl FnOnce(Option<&[u8]>) -> bool,
+    ) -> Option<Found> {
+        let hash = xxh3_64(key);
+        let mut stripe = self.stripes[stripe_of_hash(hash)].lock();
+        if let Some(cached) = self.lookup(&mut stripe, key, now) {
+            (!cached.is_hash && visit(cached.value())).then_some(())?;
+            stripe.hits += 1;
+            return Some(Found::InCache);
+        }
+        if self.takes_at_first_miss(&stripe, key, now) || !visit(read_state()?.as_deref()) {
+            return None;
+        }
+        stripe.misses += 1;
+        let is_wanted = self.stripe_max > 0 && is_repeated_miss(&mut stripe.recent_leader_misses, hash);
+        Some(Found::InState { is_wanted })
     }
 
-    /// Like `with_value`, for a field of a small or indexed hash. Returns the result of `visit`.
+    /// Lends a field of a small or indexed hash in the cache to `visit`, and returns its result.
     pub fn with_field<R>(
         &self,
         key: &[u8],
@@ -417,32 +471,48 @@ impl ReadCache {
         Some(result)
     }
 
-    /// Counts a read that goes to the leader, and returns true if its value should be cached. The
+    /// Counts a GET that goes to the leader, and returns true if its value should be cached. The
     /// cache may have the key already, if the read must wait for earlier requests.
     #[must_use]
     pub fn note_miss(&self, key: &[u8], now: u64) -> bool {
-        let mut stripe = self.stripe(key).lock();
+        self.note_any_miss(key, false, now)
+    }
+
+    /// Like `note_miss`, for a read of a hash. That needs a request even on a leader.
+    #[must_use]
+    pub fn note_hash_miss(&self, key: &[u8], now: u64) -> bool {
+        self.note_any_miss(key, true, now)
+    }
+
+    fn note_any_miss(&self, key: &[u8], is_hash: bool, now: u64) -> bool {
+        let hash = xxh3_64(key);
+        let mut stripe = self.stripes[stripe_of_hash(hash)].lock();
         stripe.misses += 1;
         if self.needs_no_copy(&mut stripe, key, now) {
             return false;
         }
-        if self.takes_at_first_miss(&stripe, key) {
+        if self.takes_at_first_miss(&stripe, key, now) {
+            if self.leads_shard_of(key) {
+                stripe.fills_paid_until_us = stripe.fills_paid_until_us.max(now) + LEADER_FILL_US;
+            }
             return true;
         }
-        let (last, tag) = stripe.recent_miss(key);
-        std::mem::replace(last, tag) == tag || stripe.misses.is_multiple_of(MISSES_PER_SAMPLE)
+        if !is_hash && self.leads_shard_of(key) {
+            return is_repeated_miss(&mut stripe.recent_leader_misses, hash);
+        }
+        is_repeated_miss(&mut stripe.recent_misses, hash) || stripe.misses.is_multiple_of(MISSES_PER_SAMPLE)
     }
 
-    /// Returns true if the cache is off, or would take this key only after several misses.
-    #[must_use]
-    pub fn is_selective_for(&self, key: &[u8]) -> bool {
-        self.stripe_max == 0 || !self.takes_at_first_miss(&self.stripe(key).lock(), key)
+    fn takes_at_first_miss(&self, stripe: &Stripe, key: &[u8], now: u64) -> bool {
+        let unpaid_us = stripe.fills_paid_until_us.saturating_sub(now);
+        let has_leader_fills = unpaid_us + LEADER_FILL_US <= LEADER_FILLS_AT_ONCE * LEADER_FILL_US;
+        self.stripe_max > 0
+            && stripe.has_room(self.stripe_max)
+            && (has_leader_fills || !self.leads_shard_of(key))
     }
 
-    fn takes_at_first_miss(&self, stripe: &Stripe, key: &[u8]) -> bool {
-        let is_leader =
-            || self.leases[shard_of_key(key, self.shards()).slot()].is_leader.load(Ordering::Relaxed);
-        stripe.has_room(self.stripe_max) && (stripe.keys.len() < LEADER_KEYS_PER_STRIPE || !is_leader())
+    fn leads_shard_of(&self, key: &[u8]) -> bool {
+        self.leases[shard_of_key(key, self.shards()).slot()].is_leader.load(Ordering::Relaxed)
     }
 
     /// Notes which shards this node leads.
@@ -462,8 +532,14 @@ impl ReadCache {
     #[must_use]
     pub fn wants(&self, key: &[u8], now: u64) -> bool {
         let mut stripe = self.stripe(key).lock();
-        let (last, tag) = stripe.recent_miss(key);
-        (*last == tag || self.takes_at_first_miss(&stripe, key)) && !self.needs_no_copy(&mut stripe, key, now)
+        let misses: &mut [u16] = if self.leads_shard_of(key) {
+            &mut stripe.recent_leader_misses
+        } else {
+            &mut stripe.recent_misses
+        };
+        let (last, tag) = recent_miss(misses, xxh3_64(key));
+        (*last == tag || self.takes_at_first_miss(&stripe, key, now))
+            && !self.needs_no_copy(&mut stripe, key, now)
     }
 
     /// Returns true if the cache is off, or has a valid copy. That copy then counts as used.
@@ -757,6 +833,31 @@ mod tests {
         assert!(!read_cache.wants(b"k:0", 1) && !read_cache.wants(b"k:0", 1), "to ask is no miss");
         miss("k", 0);
         assert!(read_cache.wants(b"k:0", 1));
+    }
+
+    #[test]
+    fn a_leader_with_many_misses_reads_its_state_and_requests_only_hot_keys() {
+        let read_cache = ReadCache::new(1, 1 << 30);
+        read_cache.set_led_shards(&[SHARD]);
+        let get = |key: &str, now| read_cache.with_value(key.as_bytes(), now, || Some(None), |_| true);
+        assert_eq!(get("first", 1), None, "an idle leader takes each key");
+        // The keys do not stay in the cache, as if each of them were written after its read.
+        for n in 0..30_000 {
+            _ = read_cache.note_miss(format!("session:{n}").as_bytes(), 1);
+        }
+        let is_wanted = |key: &str| get(key, 1).unwrap() == Found::InState { is_wanted: true };
+        let key = |n: u32| (xxh3_64(&n.to_le_bytes()) % 1_000_000).to_string();
+        let wanted = (0..50_000).filter(|n| is_wanted(&key(*n))).count();
+        assert!(wanted < 200, "{wanted} keys were requested");
+        let wanted = (50_000..100_000).filter(|n| read_cache.note_miss(key(*n).as_bytes(), 1)).count();
+        assert!(wanted < 200, "{wanted} keys were requested while the engine was busy");
+        assert!(!is_wanted("hot") && is_wanted("hot"));
+        assert_eq!(read_cache.with_value(b"busy", 1, || None, |_| true), None);
+        assert_eq!(read_cache.counts().misses, 130_002, "only answered reads count");
+        assert_eq!(get("later", 1 + LEADER_FILL_US), None, "the leader takes new keys again");
+        let hashes = |_| (0..5000).filter(|n| read_cache.note_hash_miss(key(*n).as_bytes(), 1)).count();
+        let [_, second_pass] = [(); 2].map(hashes);
+        assert!(second_pass > 4500, "only {second_pass} hashes were requested");
     }
 
     #[test]

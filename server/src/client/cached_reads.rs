@@ -1,5 +1,5 @@
 //! Answers GET, MGET, EXISTS and the reads of hashes from the node's cache, without a request to
-//! the engine. If the cache has many keys, a leader also answers a GET from its state.
+//! the engine. If it has many misses, a leader also answers a GET from its state.
 
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
@@ -12,7 +12,7 @@ use quorate_protocol::resp::{self, Dialect};
 use super::request_reader::RequestReader;
 use super::stream::Stream;
 use crate::access::Caller;
-use crate::cache::read_cache::ReadCache;
+use crate::cache::read_cache::{Found, ReadCache};
 use crate::os::clock;
 use crate::shared_state::Shared;
 
@@ -93,7 +93,7 @@ pub(super) fn answer_gets(
         if socket.is_congested() {
             break;
         }
-        let mut write_value = |value: Option<&[u8]>| {
+        let write_value = |value: Option<&[u8]>| {
             let has_room = may_hold(socket.held_bytes() + value.map_or(0, <[u8]>::len));
             if has_room {
                 format.encode(&get, value, socket.output());
@@ -105,12 +105,11 @@ pub(super) fn answer_gets(
             Values::Local(shared, wanted) => {
                 // All these requests have arrived. So a lease that is valid now is valid for all.
                 let (key, now) = (database.key_in(get.name, buffer), *now.get_or_insert_with(clock::mono));
-                let mut is_written = false;
-                if shared.read_cache.with_value(key, now, |value| is_written = write_value(value)) {
-                    is_written
-                } else {
-                    answer_from_state(shared, key, now, wanted, write_value)
+                let found = shared.read_cache.with_value(key, now, || read_state(shared, key), write_value);
+                if found == Some(Found::InState { is_wanted: true }) {
+                    wanted.push(Bytes::copy_from_slice(key));
                 }
+                found.is_some()
             }
             Values::Read(values) => values.next().and_then(value_in).is_some_and(write_value),
         };
@@ -123,24 +122,13 @@ pub(super) fn answer_gets(
     answered
 }
 
-/// Returns true if `write_value` has taken the value of a key that the cache lacks. While the cache
-/// takes every key, a miss takes the usual way, on which its reply fills the cache.
-fn answer_from_state(
-    shared: &Shared,
-    key: &[u8],
-    now: u64,
-    wanted: &mut Vec<Bytes>,
-    write_value: impl FnOnce(Option<&[u8]>) -> bool,
-) -> bool {
-    if !shared.read_cache.is_selective_for(key) {
-        return false;
+/// Returns the value of a key if this node leads its shard, and its engine is between two turns.
+fn read_state(shared: &Shared, key: &[u8]) -> Option<Option<Bytes>> {
+    match shared.engine.read(&Op::Get(Bytes::copy_from_slice(key)))? {
+        Reply::Bulk(value) => Some(Some(value)),
+        Reply::Nil => Some(None),
+        _ => None,
     }
-    let reply = shared.engine.read(&Op::Get(Bytes::copy_from_slice(key)));
-    let is_answered = reply.as_ref().and_then(value_in).is_some_and(write_value);
-    if is_answered && shared.read_cache.note_miss(key, now) {
-        wanted.push(Bytes::copy_from_slice(key));
-    }
-    is_answered
 }
 
 /// The value in the reply to a GET. `None` for an error.
@@ -194,6 +182,10 @@ pub(super) fn cached_reply(
 /// Returns the request for a command that the cache has not answered. A client that `is_tracking`
 /// may keep only values that its node caches.
 pub(super) fn request_after_miss(read_cache: &ReadCache, op: Op, is_tracking: bool) -> RequestKind {
-    let is_unwanted = op.cacheable_key().is_some_and(|key| !read_cache.note_miss(key, clock::mono()));
+    let is_unwanted = match (&op, op.cacheable_key()) {
+        (Op::HashRead(_), Some(key)) => !read_cache.note_hash_miss(key, clock::mono()),
+        (_, Some(key)) => !read_cache.note_miss(key, clock::mono()),
+        (_, None) => false,
+    };
     if is_unwanted && !is_tracking { RequestKind::Uncached(op.into()) } else { RequestKind::from(op) }
 }

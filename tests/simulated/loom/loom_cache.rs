@@ -77,8 +77,8 @@ macro_rules! read_cache_model {
 
             fn show(&self, key: &[u8], now: u64) -> Option<Option<Bytes>> {
                 let mut shown = None;
-                let found =
-                    self.with_value(key, now, |value| shown = Some(value.map(Bytes::copy_from_slice)));
+                let visit = |value: Option<&[u8]>| shown.replace(value.map(Bytes::copy_from_slice)).is_none();
+                let found = self.with_value(key, now, || None, visit).is_some();
                 assert!(found == shown.is_some(), "`show` returns true if and only if it shows a value");
                 shown
             }
