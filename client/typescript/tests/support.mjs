@@ -76,12 +76,16 @@ export function nodeTest(title, body) {
   });
 }
 
-/** `mode` is "pass", "slow" (1 MB/s), "drop-reply" (once, and the connection ends) or "silent". */
+/**
+ * `mode` is "pass", "slow" (1 MB/s), "drop-reply" (once, and the connection ends), "deaf" (what the node
+ * sends goes to `dropped`) or "silent".
+ */
 async function startProxy(t, port) {
   const sockets = new Set();
   const proxy = {
     mode: "pass",
     sent: "",
+    dropped: "",
     packets: [],
     cut: () => sockets.forEach((socket) => socket.destroy()),
   };
@@ -105,6 +109,7 @@ async function startProxy(t, port) {
     });
     node.on("data", (data) => {
       if (proxy.mode === "pass" || proxy.mode === "slow") client.write(data);
+      if (proxy.mode === "deaf") proxy.dropped += data.toString("latin1");
       if (proxy.mode === "slow") {
         node.pause();
         setTimeout(() => node.resume(), data.length / 1000);

@@ -20,7 +20,7 @@ export class Request {
   readonly words: Word[];
   readonly resend: Resend;
   /** About the number of bytes. */
-  readonly size: number;
+  size: number;
   /** Selects the shard of the session. */
   readonly name: Word;
   /** How long the command may wait in the cluster. */
@@ -94,6 +94,17 @@ export class Request {
   inDatabase0(): this {
     this.usesDatabase0 = true;
     return this;
+  }
+
+  /** Whether no attempt has begun, and none has failed. */
+  get isUntried(): boolean {
+    return this.correlation === 0 && !this.isDone;
+  }
+
+  /** Adds words before the last `kept` ones. The request must be untried, and far below its limits. */
+  insert(words: Word[], kept: number): void {
+    this.words.splice(this.words.length - kept, 0, ...words);
+    this.size += checkedSize(words);
   }
 
   beginAttempt(now: number): void {

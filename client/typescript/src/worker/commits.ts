@@ -18,6 +18,7 @@ import { backoff } from "../protocol/connection.js";
 import type { RawReply, Word } from "../protocol/frames.js";
 import type { Request } from "../protocol/request.js";
 import { execReplies, type Transaction } from "../transaction.js";
+import { BATCHED_RESULT_BYTES_MAX, CommitBatches } from "./commit-batches.js";
 import { rejectionForShards, deferred, lost, outcomeFor, libraryReject } from "./errors.js";
 import type { JobLease } from "./lease.js";
 import type { JobLocks } from "./locks.js";
@@ -42,6 +43,7 @@ export class Committer {
   readonly #room: RoomWait;
   readonly #stop: AbortSignal;
   readonly #pending: PendingResults | undefined;
+  readonly #batches: CommitBatches;
 
   /** After `stop`, nothing waits for room. */
   constructor(
@@ -56,6 +58,7 @@ export class Committer {
     this.#room = room;
     this.#stop = stop;
     this.#pending = pending;
+    this.#batches = new CommitBatches((request) => this.#send(request), core.isStrict);
   }
 
   /** Throws the errors that are failures of the job. A NACK after a commit changes nothing. */
@@ -77,13 +80,17 @@ export class Committer {
       if (result.isCopy) copy = lease.boundToJob(result.set);
       else last.push(result.set);
     }
+    const isSmallResult = result !== undefined && result.bytes <= BATCHED_RESULT_BYTES_MAX;
+    const mayShare = isSmallResult && transaction.isEmpty && !locks;
     const attempts: Request[] = [];
     try {
       const replies = await hooks.around(transaction.publications, async (rewrite) => {
         const attempt = (commands: Word[][]): Promise<RawReply> => {
           // The ACK aborts a repetition, so this needs no session.
-          attempts.push(transaction.request("repeat", commands, rewrite, isStrict));
-          return this.#send(attempts.at(-1)!);
+          const request = transaction.request("repeat", commands, rewrite, isStrict);
+          attempts.push(request);
+          if (mayShare && attempts.length === 1) return this.#batches.send(request, commands);
+          return this.#send(request);
         };
         const sendWith = (commands: Word[][]): Promise<RawReply> =>
           this.#untilRoom(lease, () => (copy ? this.#withCopy(attempt, commands, copy) : attempt(commands)));

@@ -1,0 +1,81 @@
+// Jobs that end together commit their results in one transaction.
+
+import assert from "node:assert/strict";
+import { App, defineTask } from "quorate";
+import { poll } from "./nodes.mjs";
+import { nodeTest } from "./support.mjs";
+
+const JOBS = 6;
+
+/** Runs jobs that end in one turn, after `beforeEnd`. Returns their handles, and their errors. */
+async function runTogether(t, q, worker, name, beforeEnd, handle = (job) => 2 * job.data) {
+  const task = defineTask(name, { keep: 60_000 });
+  const handles = [];
+  for (let number = 0; number < JOBS; number++) handles.push(await q.task(task).submit(number));
+  let end;
+  const ended = new Promise((resolve) => (end = resolve));
+  const [begun, errors] = [[], new Map()];
+  const app = new App().handler(task, async (job) => {
+    begun.push(job.data);
+    job.onOutcome((error) => errors.set(job.data, error?.name));
+    await ended;
+    return handle(job);
+  });
+  t.after(() => app.stop());
+  void app.run(worker, { concurrency: JOBS });
+  await poll("all jobs run", () => begun.length === JOBS);
+  await beforeEnd(handles);
+  end();
+  await poll("all outcomes", () => errors.size === JOBS);
+  await app.stop();
+  return { handles, begun, errors: handles.map((_, number) => errors.get(number)) };
+}
+
+function resultsOf(handles) {
+  return Promise.all(handles.map((handle) => handle.result()));
+}
+
+for (const database of [0, 3]) {
+  nodeTest(`results share a commit in database ${database}`, async ({ t, q, name, open, proxy }) => {
+    const via = await proxy();
+    const worker = await open(`${via.url}/${database}`);
+    const { handles, errors } = await runTogether(t, q, worker, name, () => (via.sent = ""));
+    assert.deepEqual([via.sent.match(/EXEC/g).length, errors.filter(Boolean)], [1, []]);
+    assert.deepEqual(await resultsOf(handles), [0, 2, 4, 6, 8, 10]);
+    for (const { id } of handles) assert((await q.ttl(`${name}{${name}}:result:${id}`)) > 30_000);
+  });
+}
+
+nodeTest("a refused commit costs no other job of its batch", async ({ t, q, name, open, proxy }) => {
+  const via = await proxy();
+  const removeThird = async (handles) => {
+    // The worker must not hear of the removal before it commits.
+    via.mode = "deaf";
+    await handles[2].cancel();
+    await poll("the dropped notice", () => via.dropped.includes("removed"));
+    via.mode = "pass";
+    via.sent = "";
+  };
+  const { handles, begun, errors } = await runTogether(t, q, await open(via.url), name, removeThird);
+  assert.deepEqual([via.sent.match(/EXEC/g).length, begun.length], [1 + JOBS, JOBS]);
+  assert.deepEqual(errors, [undefined, undefined, "JobLostError", undefined, undefined, undefined]);
+  assert.deepEqual(await resultsOf(handles.filter((_, number) => number !== 2)), [0, 2, 6, 8, 10]);
+});
+
+nodeTest("a batch whose reply is lost commits each job once", async ({ t, q, name, open, proxy }) => {
+  const via = await proxy();
+  const dropReply = () => (via.mode = "drop-reply");
+  const { handles, begun, errors } = await runTogether(t, q, await open(via.url), name, dropReply);
+  assert.deepEqual([begun.length, errors.filter(Boolean)], [JOBS, []]);
+  assert.deepEqual(await resultsOf(handles), [0, 2, 4, 6, 8, 10]);
+});
+
+nodeTest("a job with a transaction or a large result commits alone", async ({ t, q, name, open, proxy }) => {
+  const via = await proxy();
+  const handle = (job) => {
+    if (job.data === 1) job.transaction.increment(`{${name}}:count`);
+    return job.data === 2 ? "x".repeat(2000) : job.data;
+  };
+  await runTogether(t, q, await open(via.url), name, () => (via.sent = ""), handle);
+  assert.equal(via.sent.match(/EXEC/g).length, 3);
+});
