@@ -1,6 +1,7 @@
 package quorate
 
 import (
+	"runtime"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -18,6 +19,24 @@ func (d *Delivery) LimitCache(bytes int) {
 	d.worker.entryCache.mu.Lock()
 	defer d.worker.entryCache.mu.Unlock()
 	d.worker.entryCache.bytesMax = bytes
+}
+
+// GatherCommits makes each batch of the job's worker wait for so many jobs, and then call beforeSending.
+func (d *Delivery) GatherCommits(jobs int, beforeSending func()) {
+	batches := &d.worker.committer.batches
+	isComplete := func() bool {
+		batches.mu.Lock()
+		defer batches.mu.Unlock()
+		return batches.open.jobs == jobs
+	}
+	batches.mu.Lock()
+	defer batches.mu.Unlock()
+	batches.yield = func() {
+		for !isComplete() {
+			runtime.Gosched()
+		}
+		beforeSending()
+	}
 }
 
 // IdempotencyKeyOf takes the salt, the topic, the group, the first id and the label.

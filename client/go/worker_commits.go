@@ -22,6 +22,8 @@ type committer struct {
 	client           *Client
 	stopping         <-chan struct{}
 	resultsInHistory bool
+	hasBatches       bool
+	batches          commitBatches
 	mu               sync.Mutex
 	room             rules.RoomWait
 	hasLevel4        atomic.Bool // The cluster has accepted a command of steps.
@@ -56,8 +58,15 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 	if pending != nil {
 		r.onQueued = pending.freeSlot
 	}
-	exec := func(ctx context.Context, r *request) (any, error) {
-		replies, err := c.withCopy(ctx, r, setCopy, isStrict)
+	mayShare := c.hasBatches && tx.length() == 0 && setCopy == nil && len(result) <= batchedResultBytesMax
+	exec := func(ctx context.Context, r *request) (_ any, err error) {
+		var replies []any
+		if mayShare {
+			mayShare = false // A repetition goes alone.
+			replies, err = c.batches.exec(ctx, c.client, r, len(further), isStrict)
+		} else {
+			replies, err = c.withCopy(ctx, r, setCopy, isStrict)
+		}
 		if pending != nil && mayCommitLater(err, needsLevel) {
 			pending.noteRefusal()
 		}

@@ -38,6 +38,7 @@ func (w *workerContext) joinRun(ctx context.Context, requests *group, cache *ent
 	w.requests = requests
 	w.entryCache = cache
 	w.committer = committer{client: w.client, stopping: w.stopping, resultsInHistory: w.ResultsInHistory}
+	w.committer.hasBatches = w.Concurrency >= batchingSlotsMin
 }
 
 // warnOnce reports a mistake in the handler's code, which each job would repeat.
