@@ -122,7 +122,24 @@ fn fill(client: &mut Client, p: &str) -> Vec<String> {
     questions.extend(fill_history(&mut ask, &format!("{{{p}}}:orders")));
     questions.extend(fill_task(&mut ask, &format!("{{{p}}}:carts")));
     questions.extend(fill_inboxes(&mut ask, &format!("{{{p}}}:plans")));
+    questions.extend(fill_crashes(&mut ask, &format!("{{{p}}}:imports")));
     questions
+}
+
+/// Stores a limit of crashes, a suspect, and a dead letter with a lifetime. Returns the commands
+/// that show them.
+fn fill_crashes(ask: &mut impl FnMut(String) -> String, t: &str) -> Vec<String> {
+    ask(format!("QSET {t} MAXCRASHES 3 LEASE {LONG}"));
+    ask(format!("QSET {t}.dlq DEADTTL {LONG}"));
+    let dead = ask(format!("PUB {t} dead"));
+    ask(format!("FETCH {t}"));
+    ask(format!("NACK {t} {dead}@1 DEAD"));
+    ask(format!("PUB {t} suspect"));
+    for _ in 0..2 {
+        ask(format!("FETCH {t} LEASE 1 DETACHED"));
+        poll("the end of the lease", || ask(format!("QINFO {t}")).contains("ready: 1\n").then_some(()));
+    }
+    vec![format!("QINFO {t}"), format!("QINFO {t}.dlq"), format!("PEEK {t}"), format!("PEEK {t}.dlq")]
 }
 
 /// Stores a closed inbox and a reopened receive. Returns the commands that show them.

@@ -154,6 +154,7 @@ pub(crate) fn record(out: &Path) {
     children(&mut recorder);
     inbox_and_result(&mut recorder);
     reopen_and_close(&mut recorder);
+    crashes_and_dead_letters(&mut recorder, &cluster);
     random_commands(&mut recorder, &cluster);
     text_commands(&mut recorder, &cluster);
     membership(&mut recorder, &mut cluster);
@@ -270,6 +271,25 @@ fn reopen_and_close(recorder: &mut Recorder) {
     ] {
         recorder.ask_number(line);
     }
+}
+
+/// Workers vanish with their jobs until both are dead letters, which then expire.
+fn crashes_and_dead_letters(recorder: &mut Recorder, cluster: &Cluster) {
+    let has = |recorder: &mut Recorder, topic: &str, text: &str| {
+        recorder.status.ask_all(&format!("QINFO {topic}")).contains(text)
+    };
+    for line in ["QSET poison MAXCRASHES 3", "PUB poison first", "PUB poison second"] {
+        recorder.ask_number(line);
+    }
+    poll("the dead letters", || {
+        recorder.send(1, "QSERVE poison recorder 2", None);
+        recorder.send(1, "FETCH poison COUNT 2 WORKER recorder", None);
+        recorder.connections[1] = Connection::open(cluster, 1);
+        poll("the return of the jobs", || has(recorder, "poison", "unacknowledged: 0\n").then_some(()));
+        has(recorder, "poison.dlq", "messages: 2\n").then_some(())
+    });
+    recorder.ask_number("QSET poison.dlq DEADTTL 1");
+    poll("the expiry of the dead letters", || has(recorder, "poison.dlq", "messages: 0\n").then_some(()));
 }
 
 /// A named job reads its inbox, and leaves its result in the history. After QFORGET, a second job

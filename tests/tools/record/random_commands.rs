@@ -140,6 +140,7 @@ const NOT_QUEUEABLE: &[&str] = &[
     "SUB $topic[ GROUP g] PREFETCH $count LEASE $ms[ FULL][ WORKER $owner]",
     "UNSUB $topic[ GROUP g]",
     "UNSUB $topic",
+    "QSERVE $topic $owner $small[ GROUP g]",
     "QSET $topic LEASE $ms[ MAXDELIVER $count][ BACKOFF $ms $ms][ DEDUP $ms][ KEYLIMIT $count]",
     "QSET $topic HISTORY $count0 $ms",
     "QSET $topic DEDUP $ms[ HISTORY $count0 $ms] ATLEAST",
@@ -169,6 +170,10 @@ const RARE: &[&str] = &[
     "QSET u MAXLEN $count",
     "QSET $topic HISTORY OFF",
     "QSET $topic ONEXPIRY DEAD",
+    "QSET $topic MAXCRASHES 3",
+    "QSET $topic MAXCRASHES OFF",
+    "QSET t.dlq DEADTTL $ms",
+    "QSET t.dlq DEADTTL OFF",
     "QPAUSE $topic TENANT $tenant",
     "QSET $topic TENANT $tenant MAXLEASED $count[ MAXLEN $count][ RATE $count $ms]",
 ];
