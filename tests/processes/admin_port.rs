@@ -218,8 +218,10 @@ fn the_topics_of_one_shard_may_take_all_rows_of_the_metrics() {
         let create = |n| ["QSET".to_owned(), format!("{{app}}{n}"), "MAXDELIVER".to_owned(), "3".to_owned()];
         client.pipeline((0..topics).map(create));
         client.ask(["PUB", &format!("{{app}}{}", topics - 1), "x"]);
-        let page = request(&cluster, 1, false, "/metrics/topics", LOCALHOST);
-        assert_eq!(page.matches("topic_messages{").count(), listed);
+        let page = poll("the rows", || {
+            let page = request(&cluster, 1, false, "/metrics/topics", LOCALHOST);
+            (page.matches("topic_messages{").count() == listed).then_some(page)
+        });
         assert!(page.contains(&format!("quorate_topic_messages{{topic=\"{{app}}{}\"}} 1\n", topics - 1)));
     }
 }

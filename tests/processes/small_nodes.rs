@@ -1,13 +1,11 @@
 //! Tests that a new node which is too small for a shard waits, and costs the shard no write.
 
-use std::time::{Duration, Instant};
-
 use quorate_harness::resp::{RespClient, Value};
-use quorate_harness::{Cluster, poll, quorate};
+use quorate_harness::{Cluster, millis, poll, quorate};
 
 const WAITING: &str = "the data of shard 0 does not fit on this node";
 /// A shard needs its learners when a voter has been silent for 30 s.
-const LONG_OUTAGE: Duration = Duration::from_secs(36);
+const LONG_OUTAGE_MS: u64 = 36_000;
 
 /// Starts one shard with keys of about this size.
 fn start(nodes: usize, flags: &[&'static str], mebibytes: usize) -> (Cluster, RespClient) {
@@ -43,9 +41,9 @@ fn publish(client: &mut RespClient) {
     assert!(!reply.starts_with("-OOM"), "{reply}");
 }
 
-fn publish_for(client: &mut RespClient, time: Duration) {
-    let end = Instant::now() + time;
-    while Instant::now() < end {
+fn publish_for(client: &mut RespClient, duration_ms: u64) {
+    let end = millis() + duration_ms;
+    while millis() < end {
         publish(client);
         client.ask(["FETCH", "empty", "BLOCK", "100"]);
     }
@@ -66,7 +64,7 @@ fn writes_go_on_while_a_voter_restarts_beside_a_node_that_is_far_too_small() {
     poll("can-stop", || (quorate(&cluster, 3, &["can-stop"]).code == Some(0)).then_some(()));
     assert_eq!(cluster.stop(3), Some(0));
 
-    publish_for(&mut client, LONG_OUTAGE);
+    publish_for(&mut client, LONG_OUTAGE_MS);
     assert!(matches!(client.ask(["PUB", "jobs", "work"]), Value::Int(_)));
     assert!(names_waiting_replica(&cluster, small));
     let problems = quorate(&cluster, 1, &["show", "problems"]).out;
@@ -85,7 +83,7 @@ fn assert_needed_node_waits(flags: &[&'static str], mebibytes: usize) {
         publish(&mut client);
         names_waiting_replica(&cluster, small).then_some(())
     });
-    publish_for(&mut client, Duration::from_secs(3));
+    publish_for(&mut client, 3000);
     assert_eq!(client.ask(["DBSIZE"]).text(), (mebibytes * 16).to_string());
     enlarge_and_wait_for_replica(&mut cluster, small);
 }

@@ -125,6 +125,7 @@ fn crash_jobs(old: &mut Old) {
         old.run(&format!("FETCH crashing COUNT {count}"));
         old.apply(None, Work::CloseConn(old.conn()));
     }
+    old.run("QSERVE served host:1 8");
 }
 
 /// Returns a shard with rows in all tables, and the ids of its messages.
@@ -174,7 +175,6 @@ fn full() -> (Old, Vec<u64>) {
     }
     assert_eq!(old.run("REDRIVE failing.dlq"), Reply::Nil, "it has no reply yet");
     old.run("SUB listened");
-    old.run("QSERVE served host:1 8");
     old.run("FETCH awaited BLOCK 60000");
     old.state.begin_entry(FeatureLevel::NEWEST);
     old.run("QSET slow HISTORY 9 60000");

@@ -35,7 +35,7 @@ impl IdHash {
         Self([prefix << 48, 0])
     }
 
-    /// 32 bits of the hash. Whoever does not know `seed` cannot search for texts with equal ones.
+    /// 32 bits of the hash. Without `seed`, a client cannot search for texts with equal ones.
     pub(crate) fn fingerprint(self, seed: u64) -> u64 {
         let [high, low] = self.0;
         high.wrapping_add(low.wrapping_mul(seed)) >> 32

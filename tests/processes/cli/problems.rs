@@ -129,8 +129,10 @@ fn below_level_8_the_list_says_what_it_cannot_tell() {
         let mut cluster = Cluster::plan(1);
         cluster.flags = vec!["--max-feature-level", level];
         cluster.spawn_all();
-        let list = json(&mut quorate_command(&cluster, 1, &["show", "problems"]));
-        assert_eq!(list["problems"], json!([]));
+        let list = poll("a healthy node", || {
+            let list = json(&mut quorate_command(&cluster, 1, &["show", "problems"]));
+            (list["problems"] == json!([])).then_some(list)
+        });
         assert!(list["limits"].to_string().contains("Below feature level 8"), "{list}");
         let workers = quorate(&cluster, 1, &["show", "workers"]);
         assert!(workers.code == Some(1) && workers.err.contains("feature level 8"), "{workers:?}");

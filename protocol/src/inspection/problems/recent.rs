@@ -36,7 +36,7 @@ impl<'a> Recent<'a> {
         let suspect = |it: &Reply| {
             let is_dead = number_in(it, "is_dead") == Some(1);
             let suspect = Suspect { is_dead, crashes: number_in(it, "crashes")?, id: number_in(it, "id")? };
-            // Somebody has dealt with it.
+            // A dead suspect that was redriven or removed is no problem any more.
             (!is_dead || number_in(row, "dead") > Some(0)).then_some(suspect)
         };
         let mut suspects = Vec::from_iter(rows_of(field(recent, "suspects")).iter().filter_map(suspect));
