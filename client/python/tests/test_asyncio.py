@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import inspect
+import time
 import unittest
 from typing import Any
 
@@ -113,6 +114,29 @@ class AsyncioTest(NodeTest, unittest.IsolatedAsyncioTestCase):
         with self.assertRaisesRegex(quorate.UsageError, "async function"):
             await self.aq.worker(self.name)(lambda job: None).run()  # type: ignore[arg-type, return-value]
         self.assertEqual(self.stored_messages(self.name), 1)
+
+    async def test_jobs_that_end_just_after_a_blocked_loop_run_once(self) -> None:
+        runs, unblocked, all_begun = [], asyncio.Event(), asyncio.Event()
+
+        # The free handler asks for a job while the leases end.
+        @self.aq.worker(self.name, concurrency=5, lease=1)
+        async def worker(job: quorate.Job) -> None:
+            runs.append(job.body)
+            job.transaction.increment(self.name)
+            if len(runs) == 4:
+                all_begun.set()
+            if job.body == b"blocking":
+                await all_begun.wait()
+                await self.aq.get(self.name)
+                unblocked.set()
+                time.sleep(2.4)
+            await unblocked.wait()
+
+        await self.aq.publish_many(self.name, ["a", "b", "c", "blocking"])
+        running = asyncio.create_task(worker.run())
+        await asyncio.to_thread(poll, "all jobs commit", lambda: self.q.get(self.name) == b"4")
+        await cancel(running)
+        self.assertEqual(sorted(runs), [b"a", b"b", b"blocking", b"c"])
 
     async def test_a_job_with_a_missing_await_fails(self) -> None:
         jobs = []

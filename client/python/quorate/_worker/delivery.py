@@ -402,6 +402,7 @@ class Delivery:
         if lease.is_overdue():
             # A blocked event loop may have let the lease end. If the job comes to this worker
             # again, it arrives before the reply to this read, and the commit names that delivery.
+            lease.commits_late = True
             with contextlib.suppress(Error):
                 info = Request([b"QINFO", lease.message.topic], Resend.READ)
                 await worker.transport.send(info, worker.timeout)

@@ -21,6 +21,8 @@ class JobLease(Lease):
     begun_at: float
     is_decided = may_be_waiting = False
     """After a call's outcome or a QWAIT, the handler must not take over a later delivery."""
+    commits_late = False
+    """The handler has returned when the renewal was overdue."""
     told_loss: str | None = None
     """The loss that the handler has seen. It may have left work undone, so nothing may commit."""
     announced_nack: Nack | None = None
@@ -88,6 +90,12 @@ class JobLease(Lease):
 
     def renewal_words(self) -> list[bytes]:
         return extend_words(self.message, self.ttl)
+
+    def may_take_next_delivery(self) -> bool:
+        if self.is_decided or self.may_be_waiting:
+            return False
+        # The reply to the overdue renewal may arrive before the delivery that it is too late for.
+        return not self.told_loss if self.commits_late else not self.loss and self.is_overdue()
 
     def is_overdue(self) -> bool:
         return clock() > self.renew_at + self.ttl / 2

@@ -329,8 +329,7 @@ class Supply:
         """Gives a job to the handler that still runs it, and has blocked its lease's renewal."""
         for lease in self.leases():
             is_next = (lease.message.id, lease.message.attempt + 1) == (message.id, message.attempt)
-            may_have_ended = lease.is_decided or lease.may_be_waiting or lease.loss
-            if is_next and not may_have_ended and lease.is_overdue():
+            if is_next and lease.may_take_next_delivery():
                 lease.message = message
                 return True
         return False
