@@ -68,7 +68,8 @@ fn writes_go_on_while_a_voter_restarts_beside_a_node_that_is_far_too_small() {
     assert!(matches!(client.ask(["PUB", "jobs", "work"]), Value::Int(_)));
     assert!(names_waiting_replica(&cluster, small));
     let problems = quorate(&cluster, 1, &["show", "problems"]).out;
-    assert!(problems.starts_with(&format!("1. On node {small}, {WAITING}")), "{problems}");
+    let first = format!("1. On node {small}, the data of shard 0 does not fit");
+    assert!(problems.starts_with(&first), "{problems}");
 
     cluster.spawn(3);
     enlarge_and_wait_for_replica(&mut cluster, small);

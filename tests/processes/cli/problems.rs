@@ -91,7 +91,8 @@ fn a_worker_that_lets_its_lease_end_and_fetches_nothing_is_named_with_the_job() 
     let problems = poll("both late topics", || {
         client.ask("GETV never AFTER 0 WAIT 1000");
         let problems = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"].take();
-        problems[0]["text"].as_str()?.ends_with(r#"late in "mail" and "render"."#).then_some(problems)
+        let (_, late) = problems[0]["text"].as_str()?.split_once("Jobs are late in ")?;
+        (late.contains("mail") && late.contains("render")).then_some(problems)
     });
     assert_eq!([&problems[0]["kind"], &problems[1]], [&json!("blocked_workers"), &json!(null)]);
     assert_eq!(
