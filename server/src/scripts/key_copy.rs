@@ -14,7 +14,7 @@ use quorate_protocol::limits::{MANY_MAX, MULTI_MAX, REQUEST_MAX, STORE_ROW};
 use quorate_protocol::live_messages::{LiveCommand, LiveMessage};
 use quorate_protocol::long_keys::WATCHED_BYTES_MAX;
 use quorate_protocol::op::{
-    Expire, ExpireAt, ExpireTime, Expiry, GetEx, HashChange, HashWrite, MSet, Moment, Only, Op, Set, When,
+    Expire, ExpireAt, ExpireTime, Expiry, GetEx, HashChange, HashWrite, Moment, Only, Op, Set,
 };
 use quorate_protocol::reply::{Code, Reply};
 
@@ -92,7 +92,7 @@ impl KeyCopy {
             if let Some(value) = &read.value {
                 // A key that was read exists for the whole script.
                 let deadline = read.deadline_ms.map(|ms| Moment::Unix(ms.max(copy.command_time_ms + 1)));
-                let context = copy.context();
+                let context = Ctx { at: LogPos { index: 1, offset: 1 }, ..copy.context() };
                 copy.keys.put_stored(&context, key, (value.clone(), read.is_hash), deadline);
             }
         }
@@ -182,8 +182,11 @@ impl KeyCopy {
             return refusal;
         }
         let has_racing_deadline = self.has_racing_deadline(&op);
+        let earlier_versions = self.versions_written_by(&op);
         let reply = apply_and_log(op.clone(), |op| self.apply(op), |line| log_limit::warn(FULL_KEY, line));
-        if reply.failure().is_some() || has_found_existing(&op, &reply) {
+        // A command without an effect must not be committed, because each write invalidates its
+        // keys. Clients that wait for a lock would wake each other without end.
+        if reply.failure().is_some() || self.versions_written_by(&op) == earlier_versions {
             return reply;
         }
         self.depends_on_commit_time |= has_racing_deadline;
@@ -193,6 +196,10 @@ impl KeyCopy {
         }
         self.commands.push(op);
         reply
+    }
+
+    fn versions_written_by(&self, op: &Op) -> Vec<u64> {
+        op.writes().iter().map(|key| self.keys.version_and_deadline(key, self.command_time_ms).0).collect()
     }
 
     fn read(&mut self, op: Op) -> Reply {
@@ -243,21 +250,11 @@ impl KeyCopy {
         self.keys.apply(&context, op)
     }
 
+    /// Each change gets a position of its own, and so gives its keys a new version in the copy.
     fn context(&self) -> Ctx {
-        Ctx { at: LogPos { index: 1, offset: 1 }, time: self.command_time_ms, level: self.level }
+        let index = 2 + self.commands.len() as u64;
+        Ctx { at: LogPos { index, offset: 1 }, time: self.command_time_ms, level: self.level }
     }
-}
-
-/// Returns true if a command such as SET NX has written nothing. It must not be committed, because
-/// each write invalidates its key. Clients that wait for a lock would wake each other without end.
-fn has_found_existing(op: &Op, reply: &Reply) -> bool {
-    let is_only_for_new = matches!(
-        op,
-        Op::Set(Set { when: When::Absent, .. })
-            | Op::MSet(MSet { absent: true, .. })
-            | Op::HashWrite(HashWrite { change: HashChange::SetIfAbsent(_), .. })
-    );
-    is_only_for_new && !op.done().matches(reply)
 }
 
 /// Returns a command with the same effect. The script has got the value from its copy, and values

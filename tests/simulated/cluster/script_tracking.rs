@@ -33,7 +33,7 @@ const STEPS: [&str; 13] = [
     "redis.call('pexpire', k, ARGV[2])",
     "redis.call('persist', k)",
     "redis.call('del', k)",
-    "if redis.call('get', k) then redis.call('persist', k) end",
+    "if redis.call('get', k) then redis.call('pexpire', k, 90000) end",
     "if math.random(3) == 1 then error('failed') end",
 ];
 const READ: &str = "seen = {redis.call('get', k)}";
@@ -156,7 +156,7 @@ fn with_noloop_a_failed_commit_invalidates_its_keys() {
     let cluster = &mut ThreadCluster::start(Setup { round_trip_us: 2000, ..Setup::new(3, 1) });
     let leader = cluster.leader(0).expect("no node has failed");
     let (writer, mut user) = (cluster.connect(leader), User::new(cluster, leader % 3 + 1, "ON NOLOOP"));
-    let renew = "if redis.call('get', 'a') == 'old' then redis.call('persist', 'a') end return {}";
+    let renew = "if redis.call('get', 'a') == 'old' then redis.call('pexpire', 'a', 90000) end return {}";
     for delay_us in (0..5000).step_by(250) {
         assert_eq!(cluster.ask_last(writer, "SET a old"), "OK");
         cluster.run_for(QUIET_US);

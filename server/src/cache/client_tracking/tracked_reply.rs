@@ -162,8 +162,10 @@ impl TrackedReply {
                 if keys.len() == MANY_MAX || !is_missing(key) || !keys.insert(key) {
                     continue;
                 }
-                if matches!(command, TrackedCommand::Hash(_)) {
-                    fills.push(Op::HashRead(HashRead { key: key.clone(), query: HashQuery::Count }));
+                if let TrackedCommand::Hash(read) = command {
+                    // A shard sends a very large hash to a cache only for HGETALL.
+                    let query = if read.query == HashQuery::All { HashQuery::All } else { HashQuery::Count };
+                    fills.push(Op::HashRead(HashRead { key: key.clone(), query }));
                 } else {
                     strings.push(key.clone());
                 }
