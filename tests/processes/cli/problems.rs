@@ -125,6 +125,25 @@ fn no_job_is_blamed_for_crashes_that_several_shards_have_seen() {
 }
 
 #[test]
+fn a_task_is_not_blamed_for_jobs_that_only_wait_behind_a_crashing_one() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    poll("level 8", || (client.ask("QSERVE other first 1") == "+OK").then_some(()));
+    let ids = ["bad", "good", "good"].map(|body| client.ask(&format!("PUB render {body}")));
+    for _ in 0..5 {
+        assert!(cluster.client(1).ask_all("FETCH render COUNT 3 BLOCK 60000").contains(" bad"));
+        poll("the crash", || client.ask_all("QINFO render").contains("ready: 3\n").then_some(()));
+    }
+    let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].take();
+    let [text, advice] = ["text", "advice"].map(|field| problem[field].as_str().unwrap_or_default());
+    assert!(
+        text.starts_with(&format!("The job {} of", ids[0])) && text.contains("may do the same"),
+        "{text}"
+    );
+    assert!(advice.starts_with("Pause this topic") && advice.contains("remove it"), "{advice}");
+}
+
+#[test]
 fn below_level_8_the_list_says_what_it_cannot_tell() {
     for level in ["1", "7"] {
         let mut cluster = Cluster::plan(1);

@@ -30,7 +30,13 @@ fn is_crashing(recent: &Recent<'_>) -> bool {
 
 /// Returns true if the task is to blame, not one of its jobs.
 fn crashes_with_each_job(recent: &Recent<'_>) -> bool {
-    dead(recent) >= DEAD_OF_TASK_MIN || (recent.suspects.len() > 1 && recent.acknowledged == 0)
+    let repeated = recent.suspects.iter().filter(|it| it.is_dead || it.crashes >= CRASHES_MIN).count();
+    dead(recent) >= DEAD_OF_TASK_MIN || (repeated > 1 && recent.acknowledged == 0)
+}
+
+/// Returns true if other suspects wait behind the worst one, and nothing shows that they are sound.
+fn may_crash_with_each_job(recent: &Recent<'_>) -> bool {
+    recent.suspects.len() > 1 && recent.acknowledged == 0
 }
 
 /// Returns true if the next worker will crash too.
@@ -93,7 +99,10 @@ fn decided(guilty: &[&Recent<'_>], interrupted: &[&Recent<'_>]) -> Vec<Problem> 
     let mut problems = Vec::from_iter(guilty.iter().filter_map(|recent| crash(recent)));
     if let Some(first) = problems.first_mut().filter(|_| !bystanders.is_empty()) {
         let text = std::mem::take(&mut first.text);
-        first.text = text.words(" Crashes have also interrupted jobs of ").topics(&bystanders).words(".");
+        first.text = text
+            .words(" In the last ten minutes, crashes have also interrupted jobs of ")
+            .topics(&bystanders)
+            .words(".");
         first.topics.extend(bystanders.iter().map(topic_of));
     }
     problems
@@ -118,13 +127,20 @@ fn crash(recent: &Recent<'_>) -> Option<Problem> {
         (text.words(format!(" has crashed {workers}, and is now a dead letter.")), advice)
     } else {
         let text = Text::of("The ").job(topic, worst.id).words(" of ").topic(topic, "ready");
-        let advice =
-            "Remove the job. With MAXCRASHES 3 on the topic, the cluster makes a dead letter of such a job.";
-        (text.words(format!(" probably crashes its worker: {workers} have vanished with it.")), advice)
+        let text = text.words(format!(" probably crashes its worker: {workers} have vanished with it."));
+        if may_crash_with_each_job(recent) && !recent.is_paused {
+            let advice = "Pause this topic, so that the other tasks can run. If only this job is bad, remove it, and resume \
+                          the topic. Otherwise repair the handler, or give it more memory.";
+            (text.words(" No job of this topic has finished since, so the others may do the same."), advice)
+        } else {
+            let advice = "Remove the job. With MAXCRASHES 3 on the topic, the cluster makes a dead letter of such a job.";
+            (text, advice)
+        }
     };
     Some(Problem {
         topics: vec![Bytes::copy_from_slice(topic)],
-        advises_pause: crashes_with_each_job(recent) && !recent.is_paused,
+        advises_pause: !recent.is_paused
+            && (crashes_with_each_job(recent) || (!worst.is_dead && may_crash_with_each_job(recent))),
         ..Problem::new(Kind::Crashes, recent.add_age(text, "crash"), advice)
     })
 }

@@ -156,7 +156,7 @@ fn describe(
             }
             match (user.job_id, user.worker) {
                 (Some(_), Some(_)) => {
-                    "If that job hangs, restart its worker; remove the job first if it would hang again. A time limit for the task prevents this."
+                    "If that job hangs, restart its worker. Removing the job keeps it from hanging again, but does not free the lock. A time limit for the task prevents this."
                 }
                 (Some(_), None) if facts.workers.failure.is_none() => {
                     "If its worker is gone, the lock is free after its TTL. LOCKFORCE frees it now."
