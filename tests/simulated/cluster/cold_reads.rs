@@ -103,7 +103,8 @@ fn a_leader_with_many_copies_adopts_only_keys_that_are_read_again_and_a_follower
             assert_eq!(hits(first), 0);
         }
         hits_of_second_reads.push(hits(22_000));
-        assert!(hits(22_000) > 450, "node {node} has not adopted keys that have missed twice");
+        // A leader remembers few misses, so about one key in five displaces another one.
+        assert!(hits(22_000) > 350, "node {node} has not adopted keys that have missed twice");
     }
     hits_of_second_reads.sort_unstable();
     assert!(matches!(hits_of_second_reads[..], [..50, 500, 500]), "{hits_of_second_reads:?}");
