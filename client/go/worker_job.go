@@ -86,6 +86,10 @@ func (d *Delivery) Tx() *Tx { return &d.tx }
 // OnOutcome calls a function when this delivery has ended, for example to end the span of a trace.
 // It gets nil if the job is done. Otherwise it gets the error: that of the handler, of the commit, or
 // [ErrJobLost]. A worker that dies calls nothing, so work that must follow belongs into [Delivery.Tx].
+//
+// If the connection breaks during the commit, the function can get nil although this delivery has not
+// committed: for a removed job, or twice for one job. The transaction still commits at most once, so
+// publish a message in it for an effect that must follow the commit.
 func (d *Delivery) OnOutcome(listener func(err error)) {
 	d.mu.Lock()
 	d.listeners = append(d.listeners, listener)

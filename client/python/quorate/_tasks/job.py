@@ -144,7 +144,12 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         return self._job.idempotency_key(label)
 
     def on_outcome(self, listener: Callable[[BaseException | None], object]) -> None:
-        """Calls a function when this delivery has ended. See `Job.on_outcome`."""
+        """Calls a function when this delivery has ended. See `Job.on_outcome`.
+
+        If the connection breaks during the commit, the function can get None although this delivery
+        has not committed: for a removed job, or twice for one job. The transaction still commits at
+        most once, so publish a message in it for an effect that must follow the commit.
+        """
         self._job.on_outcome(listener)
 
     def set_progress(self, value: object) -> Any:

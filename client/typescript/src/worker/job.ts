@@ -217,6 +217,10 @@ export class Job<Body = unknown> extends Message {
    * `undefined` if the job is done. Otherwise it gets the error: that of the handler, of the commit,
    * or `JobLostError`. A worker that dies calls nothing, so work that must follow belongs into
    * `transaction`.
+   *
+   * If the connection breaks during the commit, the function can get `undefined` although this
+   * delivery has not committed: for a removed job, or twice for one job. The transaction still commits
+   * at most once, so publish a message in it for an effect that must follow the commit.
    */
   onOutcome(listener: (error: unknown) => unknown): void {
     checkFunction("the listener", listener);
