@@ -45,10 +45,11 @@ func TestAnUnreachableClusterNamesTheCause(t *testing.T) {
 	is(t, err, quorate.ErrUnavailable, silent.Addr().String(), "is not responding", "does not answer")
 	is(t, err, context.DeadlineExceeded)
 	silent.Close()
-	is(t, errOf(quorate.Connect(ctx, url, nil)), quorate.ErrUnavailable, "refused")
+	const advice = "; check that the nodes are running, and that the URL has their client addresses"
+	is(t, errOf(quorate.Connect(ctx, url, nil)), quorate.ErrUnavailable, "refused", advice)
 	lazy := must(quorate.New(url, &quorate.Options{RetryFor: time.Second}))
 	defer lazy.Close()
-	is(t, lazy.Set(ctx, "k", nil, nil), quorate.ErrUnavailable, "refused")
+	is(t, lazy.Set(ctx, "k", nil, nil), quorate.ErrUnavailable, "refused", advice)
 	connect(t, url+","+node, nil)
 	is(t, errOf(quorate.Connect(ctx, "quorate://u:p@"+node, nil)), quorate.ErrAuth)
 	is(t, errOf(quorate.Connect(ctx, "quorates://"+node, nil)), quorate.ErrUnavailable, "quorate://")
@@ -64,7 +65,7 @@ func TestThePortOfAnotherProtocolIsNamedAsSuch(t *testing.T) {
 		}
 	}()
 	_, err := quorate.Connect(ctx, "quorate://"+listener.Addr().String(), nil)
-	is(t, err, quorate.ErrUnavailable, "not the client port", "HTTP/1.1")
+	is(t, err, quorate.ErrUnavailable, "not the client port", "HTTP/1.1", "this port speaks HTTP; give the client port")
 }
 
 // startSecureNode returns the address of a node with TLS, and the URL and options of its admin ops.

@@ -202,6 +202,11 @@ func (l *link) note(address string, err error) {
 	}
 }
 
+// unreachableNodes lists the nodes that a link has tried, each with its fault.
+type unreachableNodes string
+
+func (u unreachableNodes) Error() string { return string(u) }
+
 // trouble says why there is no connection.
 func (l *link) trouble() error {
 	l.mu.Lock()
@@ -215,5 +220,5 @@ func (l *link) trouble() error {
 	if parts == nil {
 		return errors.New("there is no connection yet")
 	}
-	return errors.New(strings.Join(parts, "; "))
+	return unreachableNodes(strings.Join(parts, "; "))
 }

@@ -314,6 +314,9 @@ func (r *request) failure(stop, trouble error) error {
 	if stop != nil {
 		kind = fmt.Errorf("%w: %w", kind, stop)
 	}
+	if errors.As(trouble, new(unreachableNodes)) {
+		kind = fmt.Errorf("%w; check that the nodes are running, and that the URL has their client addresses", kind)
+	}
 	return kind
 }
 

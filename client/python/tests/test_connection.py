@@ -23,6 +23,20 @@ class UnreachableTest(unittest.TestCase):
         with self.assertRaisesRegex(quorate.UnavailableError, f"time limit was reached.*{a}.*limit is over"):
             quorate.Client(f"quorate://{a}", timeout=0.1).set("key", "was never sent")
 
+    def test_a_refused_connection_gets_advice(self) -> None:
+        url = f"quorate://127.0.0.1:{free_port()}"
+        advice = "Connection refused.*; check that the nodes are running, and that the URL has"
+        with self.assertRaisesRegex(quorate.UnavailableError, advice):
+            quorate.connect(url)
+        with self.assertRaisesRegex(quorate.UnavailableError, "limit is over.; check that the nodes"):
+            quorate.Client(url, timeout=0.1).get("key")
+
+    def test_the_admin_port_is_named_as_such(self) -> None:
+        port = shared_node().nodes[0].admin_port
+        advice = r"not a Quorate frame: b'HTTP/[\w. ]+'; this port speaks HTTP; give the client port"
+        with self.assertRaisesRegex(quorate.UnavailableError, advice):
+            quorate.connect(f"quorate://127.0.0.1:{port}")
+
     def test_a_silent_server_costs_only_the_time_limit(self) -> None:
         silent = socket.create_server(("127.0.0.1", 0))
         with silent, self.assertRaisesRegex(quorate.UnavailableError, "time limit.*no answer"):

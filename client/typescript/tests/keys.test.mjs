@@ -199,6 +199,26 @@ nodeTest("the next node is used, and unreachable ones are named", async ({ url, 
   await assert.rejects(connect(url.replace("//", "//a:b@")), { name: "AuthError" });
 });
 
+nodeTest("a refused connection gets advice", async () => {
+  const url = `quorate://127.0.0.1:${await freePort()}`;
+  await assert.rejects(connect(url), {
+    name: "UnavailableError",
+    message: /ECONNREFUSED.*; check that the nodes are running, and that the URL has/,
+  });
+  await assert.rejects(new Client(url, { timeout: 100 }).get("key"), {
+    name: "UnavailableError",
+    message: /limit is over\); check that the nodes/,
+  });
+});
+
+nodeTest("the admin port is named as such", async ({ url }) => {
+  const adminPort = Number(new URL(url).port) + 2;
+  await assert.rejects(connect(`quorate://127.0.0.1:${adminPort}`), {
+    name: "UnavailableError",
+    message: /not a Quorate frame: "HTTP\/[\w. ]+"; this port speaks HTTP; give the client port/,
+  });
+});
+
 nodeTest("TLS, a login and several shards", async ({ open }) => {
   const { url, caFile } = await startCluster(server(), { shards: 4, isSecure: true });
   const q = await open(url, { ca: readFileSync(caFile) });

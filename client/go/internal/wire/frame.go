@@ -4,6 +4,7 @@ package wire
 
 import (
 	"bufio"
+	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -87,7 +88,11 @@ func Read(in *bufio.Reader) (Frame, error) {
 		if text[0] == '-' {
 			return Frame{}, fmt.Errorf("the reply is not a Quorate frame: %q", text)
 		}
-		return Frame{}, fmt.Errorf("this is not the client port of a node: it answers %.24q", text)
+		wrongPort := fmt.Errorf("this is not the client port of a node: it answers %.24q", text)
+		if bytes.HasPrefix(text, []byte("HTTP/")) {
+			return Frame{}, fmt.Errorf("%w; this port speaks HTTP; give the client port of a node", wrongPort)
+		}
+		return Frame{}, wrongPort
 	}
 	header, err := in.Peek(headerBytes)
 	if err != nil {

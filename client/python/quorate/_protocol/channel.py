@@ -41,6 +41,7 @@ _CHECK_EARLY_BY = 1.5
 _REPEAT_AFTER_PART = 0.5
 _SLOW_LINK_BYTES_PER_SECOND = 64 << 10
 _SWEEP_INTERVAL = 0.5
+_UNREACHABLE_ADVICE = "check that the nodes are running, and that the URL has their client addresses"
 # These say only that the last attempt had no effect. Rights and memory may have changed.
 _DEPENDS_ON_TIME = frozenset({"OOM", "NOAUTH", "NOPERM"})
 
@@ -126,6 +127,8 @@ class Channel:
         if request.wait and request.is_sent:
             self.end_wait(request)
         text = f"the time limit was reached; {why} (the time limit is over)"
+        if not self._connection.is_ready:
+            text = f"{text}; {_UNREACHABLE_ADVICE}"
         self._fail(request, error or UnavailableError(text))
         self._drop_done()
         self.flush()
@@ -264,7 +267,8 @@ class Channel:
         if refusal:
             self._fail_all(refusal)
         for request in [request for request in self._open if request.is_probe]:
-            self._fail(request, UnavailableError(f"no node can be reached ({self._connection.trouble()})"))
+            text = f"no node can be reached ({self._connection.trouble()}); {_UNREACHABLE_ADVICE}"
+            self._fail(request, UnavailableError(text))
 
     def _queue_of(self, request: Request) -> deque[Request]:
         return self._urgent if request.is_urgent else self._queue

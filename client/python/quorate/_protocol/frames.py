@@ -77,8 +77,7 @@ def encode(
 def take_frame(buffer: bytearray) -> Frame | None:
     """Removes the first frame from the buffer. Returns None if it is not complete yet."""
     if buffer and buffer[0] != _MAGIC:
-        # A node with too many clients answers with a line of text.
-        raise FrameError(f"the reply is not a Quorate frame: {bytes(buffer[:100])!r}")
+        raise _not_a_frame(bytes(buffer[:100]))
     if len(buffer) < _HEADER.size:
         return None
     _, version, kind, flags, length, correlation, _, reserved, crc = _HEADER.unpack_from(buffer)
@@ -100,6 +99,15 @@ def take_frame(buffer: bytearray) -> Frame | None:
     if at != length:
         raise FrameError("a reply does not have the length of its frame")
     return Frame(kind, correlation, reply)
+
+
+def _not_a_frame(text: bytes) -> FrameError:
+    """A node with too many clients answers with a line of text, and its admin port with HTTP."""
+    if text.startswith(b"HTTP/"):
+        status_line = text.splitlines()[0]
+        advice = "this port speaks HTTP; give the client port of a node"
+        return FrameError(f"the reply is not a Quorate frame: {status_line!r}; {advice}")
+    return FrameError(f"the reply is not a Quorate frame: {text!r}")
 
 
 def _decode(body: bytes, at: int, depth: int) -> tuple[Any, int]:

@@ -37,6 +37,7 @@ const UPLOAD_MAX_MS = 15_000;
 // A sweep looks at all requests, so it must not run for each of them.
 const SWEEP_PAUSE_MS = 10;
 const CHECK_AGAIN_AFTER_MS = 500;
+const UNREACHABLE_ADVICE = "check that the nodes are running, and that the URL has their client addresses";
 // These say only that the last attempt had no effect. Rights and memory may have changed.
 const DEPENDS_ON_TIME = new Set(["OOM", "NOAUTH", "NOPERM"]);
 
@@ -278,7 +279,7 @@ export class Channel implements User, OwnNode {
   onNoNode(refusal: RefusedError | undefined): void {
     if (refusal) this.#failAll(refusal);
     for (const request of this.#open) {
-      if (request.isProbe) this.#fail(request, new UnavailableError(this.#trouble(request)));
+      if (request.isProbe) this.#fail(request, this.#unavailable(this.#trouble(request)));
     }
   }
 
@@ -452,6 +453,10 @@ export class Channel implements User, OwnNode {
     return `${this.#connection.address.label}: ${request.lastRefusal || this.#lastRefusal || "no reply"}`;
   }
 
+  #unavailable(why: string): UnavailableError {
+    return new UnavailableError(this.#connection.isReady ? why : `${why}; ${UNREACHABLE_ADVICE}`);
+  }
+
   #fail(request: Request, error: QuorateError): void {
     if (request.isDone) return;
     // Each caller gets an error of its own, with its own stack.
@@ -498,7 +503,7 @@ export class Channel implements User, OwnNode {
       let checkAt = request.isUrgent && request.isSent ? quietSince + patience - CHECK_EARLY_BY_MS : Infinity;
       if (now >= request.deadline) {
         const why = `the time limit was reached; ${this.#trouble(request)} (the time limit is over)`;
-        this.#fail(request, new UnavailableError(why));
+        this.#fail(request, this.#unavailable(why));
         continue;
       }
       if (now >= checkAt) {

@@ -130,6 +130,16 @@ function putText(bytes: Buffer, at: number, text: string): number {
   return text.length;
 }
 
+/** A node with too many clients answers with a line of text, and its admin port with HTTP. */
+function notAFrame(text: string): FrameError {
+  if (text.startsWith("HTTP/")) {
+    const statusLine = text.split("\r\n")[0];
+    const advice = "this port speaks HTTP; give the client port of a node";
+    return new FrameError(`the reply is not a Quorate frame: ${JSON.stringify(statusLine)}; ${advice}`);
+  }
+  return new FrameError(`the reply is not a Quorate frame: ${JSON.stringify(text)}`);
+}
+
 /** Splits the bytes of one connection into frames. It changes and keeps the buffers. */
 export class FrameReader {
   #bytes: Buffer = EMPTY;
@@ -164,11 +174,7 @@ export class FrameReader {
       this.#at = this.#missing = 0;
       return undefined;
     }
-    if (bytes[start] !== MAGIC) {
-      // A node with too many clients answers with a line of text.
-      const text = JSON.stringify(bytes.toString("utf8", start, start + 100));
-      throw new FrameError(`the reply is not a Quorate frame: ${text}`);
-    }
+    if (bytes[start] !== MAGIC) throw notAFrame(bytes.toString("utf8", start, start + 100));
     if (bytes.length - start < HEADER_BYTES) return undefined;
     const end = start + HEADER_BYTES + bodyLength(bytes, start);
     if (end > bytes.length) {
