@@ -74,7 +74,8 @@ func (h *Handle[R]) ID() int64 { return h.id }
 func (h *Handle[R]) Duplicate() (isDuplicate, isKnown bool) { return h.isDuplicate, h.isDuplicateKnown }
 
 // Result waits for the value that the handler has returned, also through retries and outages. If
-// the context ends, the job goes on.
+// the context ends, the job goes on. If no result comes in time, check that a worker runs, with
+// "quorate show problems".
 //
 // It returns [ErrJobFailed] for a dead letter, and [ErrNotFound] if the job was removed or its
 // result has expired. With a history, its text says which it was, and when. Below feature level 4,

@@ -24,6 +24,10 @@ class PhraseTest(NodeTest):
         with self.assert_phrases("no result of", "has arrived in time", "timed out waiting for the result"):
             self.q.submit(self.name, "").result(0.01)
 
+    def test_a_late_result_gets_advice(self) -> None:
+        with self.assert_phrases("in time; check that a worker runs", "quorate show problems"):
+            self.q.submit(self.name, "").result(0.01)
+
     def test_schedules(self) -> None:
         with self.assert_phrases("proper {tag}", "valid {tag}"):
             self.q.worker("a}b")(print).schedule("s", every=1)

@@ -199,7 +199,7 @@ nodeTest("a wait that ends leaves a paused job alone", async ({ q, name, open })
   const handle = await q.submit(name, "");
   await assert.rejects(handle.result({ timeout: 150 }), {
     name: "UnavailableError",
-    message: /no result after/,
+    message: /no result after 150 ms; it may still run; check that a worker runs \(`quorate show problems`\)/,
   });
   await assert.rejects(handle.result({ signal: AbortSignal.timeout(20) }), { name: "TimeoutError" });
   const other = await open();

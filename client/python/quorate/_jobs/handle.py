@@ -238,7 +238,8 @@ class AsyncJobHandle:
             if clock() >= until:
                 raise TimeoutError(
                     f"timed out waiting for the result of {self._label()}: "
-                    "no result of this job has arrived in time"
+                    "no result of this job has arrived in time; "
+                    "check that a worker runs (`quorate show problems`)"
                 ) from outage
 
     async def _result_in_history(self, until: float) -> bytes | None:

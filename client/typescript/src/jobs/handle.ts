@@ -136,9 +136,9 @@ export class JobHandle<Result = unknown, Progress = unknown> {
         cause = error;
       }
     }
-    throw new UnavailableError(`${labelOf(this)} has no result after ${timeout} ms; it may still run`, {
-      cause,
-    });
+    const fault = `${labelOf(this)} has no result after ${timeout} ms; it may still run`;
+    const advice = "check that a worker runs (`quorate show problems`)";
+    throw new UnavailableError(`${fault}; ${advice}`, { cause });
   }
 
   /** Returns the last value of `Job.setProgress`, or null. */
