@@ -91,6 +91,12 @@ class AsyncLock:
         After an error or a cancellation, the client withdraws the request in the background.
         """
         with self._core.transport.runtime.mutex:
+            if self._is_in_use and self._terms.job is not None:
+                raise UsageError(
+                    "Call job.lock without `with` or `acquire`: it holds the lock until the job commits. "
+                    "Until then, this lock object is in use; create one for each thread or task "
+                    "only if you use the client's `lock`"
+                )
             if self._is_in_use:
                 raise UsageError(
                     "this lock object is in use; create one for each thread or task. "

@@ -215,7 +215,8 @@ class SafetyTest(TaskTest):
                 pass
 
         jobs.submit(1)
-        self.assertRaisesRegex(quorate.UsageError, "job.lock without `with`", worker.run_until_empty)
+        advice_first = "^Call job.lock without `with`.*this lock object is in use; create one for each"
+        self.assertRaisesRegex(quorate.UsageError, advice_first, worker.run_until_empty)
 
     def test_an_unreadable_value_fails_the_delivery_and_runs_nothing_again(self) -> None:
         def deploy(kind):
