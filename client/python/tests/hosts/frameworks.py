@@ -125,12 +125,10 @@ class DatabaseChecks:
         self.assertIn(self.process.wait(PATIENCE), (0, -signal.SIGTERM), self.log())
         self.check_confirmed(1)
 
-    def test_the_test_of_the_guide_passes(self) -> None:
-        self.assertIn("1 passed", self.run_to_end(sys.executable, "-m", "pytest"))
-
 
 class DjangoTest(DatabaseChecks, GuideTest):
     connection_age: int | None = 0
+    command = "worker"
 
     def setUp(self) -> None:
         super().setUp()
@@ -139,15 +137,26 @@ class DjangoTest(DatabaseChecks, GuideTest):
         self.environment["DJANGO_SETTINGS_MODULE"] = "settings"
 
     def start_worker(self) -> None:
-        self.start_in_project(sys.executable, "manage.py", "worker")
+        self.start_in_project(sys.executable, "manage.py", self.command)
 
     def place_orders(self, count: int) -> None:
         source = f"from orders.jobs import place_order\nfor _ in range({count}): place_order()"
         self.run_to_end(sys.executable, "manage.py", "shell", "--command", source)
 
+    def test_the_test_of_the_guide_passes(self) -> None:
+        # The garbage collector could close the connection that a handler's thread has left.
+        self.write({"conftest.py": "import gc\ngc.disable()\n"})
+        output = self.run_to_end(sys.executable, "-m", "pytest")
+        self.assertIn("1 passed", output)
+        self.assertNotIn("is being accessed by other users", output)
+
 
 class DjangoWithPersistentConnectionsTest(DjangoTest):
     connection_age = None
+
+
+class DjangoWithAsyncHandlersTest(DjangoWithPersistentConnectionsTest):
+    command = "async_worker"
 
 
 class FastApiTest(DatabaseChecks, GuideTest):
@@ -164,6 +173,9 @@ class FastApiTest(DatabaseChecks, GuideTest):
 
     def place_orders(self, count: int) -> None:
         self.assertEqual([request(self.port, "POST", "/orders")[0] for _ in range(count)], [200] * count)
+
+    def test_the_test_of_the_guide_passes(self) -> None:
+        self.assertIn("1 passed", self.run_to_end(sys.executable, "-m", "pytest"))
 
 
 class NestTest(GuideTest):
