@@ -47,7 +47,7 @@ import { once } from "node:events";
 import { Injectable } from "@nestjs/common";
 @Injectable()
 export class Mailer {
-  private isDestroyed = false;
+  isDestroyed = false;
   async send(to: string) {
     if (to === "nobody") throw new Error("no such mailbox");
     console.log("sending");
@@ -55,8 +55,14 @@ export class Mailer {
     process.stdin.destroy();
     if (this.isDestroyed) throw new Error("the mailer is closed");
   }
-  onApplicationShutdown() {
-    this.isDestroyed = true;
+}
+// Nest 12 destroys what Jobs injects after Jobs, but this provider at the same time.
+@Injectable()
+export class Closer {
+  constructor(private readonly mailer: Mailer) {}
+  onModuleDestroy() {
+    console.log("closing the mailer");
+    this.mailer.isDestroyed = true;
   }
 }
 """
@@ -185,20 +191,24 @@ class NestTest(GuideTest):
         options |= {"experimentalDecorators": True, "emitDecoratorMetadata": True, "outDir": "dist"}
         config = json.dumps({"compilerOptions": options})
         self.write_section("NestJS", {"mailer.ts": NEST_MAILER, "tsconfig.json": config})
+        module = Path(self.project, "app.module.ts")
+        source = module.read_text().replace("{ Mailer }", "{ Closer, Mailer }")
+        module.write_text(source.replace("providers: [", "providers: [Closer, "))
         packages = Path(self.project, "node_modules")
         packages.mkdir()
         for package in (REPOSITORY / "tests/libraries/nest/node_modules").iterdir():
             (packages / package.name).symlink_to(package)
         (packages / "quorate").symlink_to(REPOSITORY / "client/typescript")
         self.run_to_end("node", "node_modules/typescript/bin/tsc")
+        self.port = free_port()
+        self.environment |= {"PORT": str(self.port), "NO_COLOR": "1"}
 
     def test_the_test_of_the_guide_passes(self) -> None:
         self.assertIn("# pass 1", self.run_to_end("node", "--test-reporter=tap", "dist/jobs.test.js"))
 
     def test_it_logs_each_level_and_lets_a_job_finish_at_a_stop(self) -> None:
-        port = free_port()
+        port = self.port
         self.q.configure_topic("mails", max_failures=2, backoff=[0])
-        self.environment |= {"PORT": str(port), "NO_COLOR": "1"}
         self.start_in_project("node", "dist/main.js")
         self.wait_for("the web server", lambda: request(port, "GET", "/"))
         self.assertEqual(request(port, "POST", "/mails", {"to": "nobody"})[0], 201)
@@ -210,3 +220,22 @@ class NestTest(GuideTest):
         self.process.communicate(b"\n", PATIENCE)
         self.assertEqual((self.stored_messages("mails"), self.stored_messages("mails.dlq")), (0, 1))
         self.assertEqual(re.findall(r"(\w+) \[Quorate\] .*no such mailbox", self.log()), ["WARN", "ERROR"])
+        self.assertIn("closing the mailer", self.log())
+
+    def test_an_error_of_the_app_ends_a_process_that_ignores_unhandled_rejections(self) -> None:
+        self.write({"reporter.js": 'process.on("unhandledRejection", () => {});'})
+        self.environment["QUORATE_URL"] = self.url.replace("//", "//nobody:wrong@")
+        self.start_in_project("node", "--require=./reporter.js", "dist/main.js")
+        self.assertEqual(self.process.wait(PATIENCE), 1)
+        self.assertIn("AuthError", self.log())
+
+    def test_process_1_exits_although_a_handler_ignores_its_signal(self) -> None:
+        main = Path(self.project, "dist/main.js")
+        main.write_text(main.read_text().replace("concurrency: 4", "concurrency: 4, grace: 0"))
+        user = [] if os.geteuid() == 0 else ["--user", "--map-root-user"]
+        self.start_in_project("unshare", *user, "--pid", "--fork", "--kill-child", "node", str(main))
+        self.wait_for("the web server", lambda: request(self.port, "POST", "/mails", {"to": "ann"}))
+        self.wait_for("the job", lambda: "sending" in self.log())
+        launcher = self.process.pid
+        os.kill(int(Path(f"/proc/{launcher}/task/{launcher}/children").read_text()), signal.SIGTERM)
+        self.assertEqual(self.process.wait(PATIENCE), 0, self.log())
