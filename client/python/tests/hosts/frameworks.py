@@ -42,6 +42,11 @@ class Order(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     is_confirmed: Mapped[bool] = mapped_column(default=False)
 """
+FASTAPI_EXIT = """
+@app.handler(quorate.Task("exits", int, None, keep=60))
+async def leave(job):
+    raise SystemExit(job.data)
+"""
 NEST_MAILER = """
 import { once } from "node:events";
 import { Injectable } from "@nestjs/common";
@@ -180,8 +185,24 @@ class FastApiTest(DatabaseChecks, GuideTest):
     def place_orders(self, count: int) -> None:
         self.assertEqual([request(self.port, "POST", "/orders")[0] for _ in range(count)], [200] * count)
 
-    def test_the_test_of_the_guide_passes(self) -> None:
-        self.assertIn("1 passed", self.run_to_end(sys.executable, "-m", "pytest"))
+    def test_the_test_of_the_guide_passes_twice_in_one_process(self) -> None:
+        # Unlike those of psycopg, the connections of asyncpg belong to one event loop.
+        self.environment["DATABASE_URL"] = "postgresql+asyncpg://"
+        self.write({"test_copy.py": Path(self.project, "test_main.py").read_text()})
+        self.assertIn("2 passed", self.run_to_end(sys.executable, "-m", "pytest"))
+
+    def test_it_starts_and_is_alive_while_the_cluster_is_down(self) -> None:
+        self.environment["QUORATE_URL"] = f"quorate://127.0.0.1:{free_port()}"
+        self.start_worker()
+        self.assertEqual(request(self.port, "GET", "/livez"), (200, "null"))
+
+    def test_the_probe_fails_after_the_app_has_ended(self) -> None:
+        self.write({"main.py": Path(self.project, "main.py").read_text() + FASTAPI_EXIT})
+        self.start_worker()
+        self.q.publish("exits", 3)
+        self.wait_for("the end of the app", lambda: "the app has ended" in self.log())
+        failure = '{"detail":"the app has failed with SystemExit"}'
+        self.assertEqual(request(self.port, "GET", "/livez"), (503, failure))
 
 
 class NestTest(GuideTest):
