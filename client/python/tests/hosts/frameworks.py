@@ -1,11 +1,13 @@
 """The sections on frameworks in docs/coding/hosts.md. The first line of a block names its file."""
 
+import contextlib
 import json
 import os
 import re
 import signal
 import sys
 from pathlib import Path
+from typing import BinaryIO
 
 import psycopg
 
@@ -71,6 +73,11 @@ export class Closer {
   }
 }
 """
+# The work of both children lasts until the test closes a named pipe.
+POOL_PROJECT = {
+    "images.py": "def resize(pipe):\n    with open(pipe) as file:\n        file.read()\n",
+    "convert": '#!/bin/sh\nexec cat "$1"\n',
+}
 
 
 class GuideTest(ProjectTest):
@@ -83,10 +90,10 @@ class GuideTest(ProjectTest):
         self.write(files)
         self.write({name: files.get(name, "") + source for name, source in blocks})
 
-    def stop_all_processes(self, topic: str) -> None:
+    def stop_all_processes(self, topic: str, number: int = signal.SIGTERM) -> None:
         """Returns when the app takes no more jobs."""
         self.wait_for("a waiting FETCH", lambda: self.q.call("QINFO", topic)["waiting"])
-        os.killpg(self.process.pid, signal.SIGTERM)
+        os.killpg(self.process.pid, number)
         self.wait_for("the stop", lambda: not self.q.call("QINFO", topic)["waiting"])
 
 
@@ -260,3 +267,47 @@ class NestTest(GuideTest):
         launcher = self.process.pid
         os.kill(int(Path(f"/proc/{launcher}/task/{launcher}/children").read_text()), signal.SIGTERM)
         self.assertEqual(self.process.wait(PATIENCE), 0, self.log())
+
+
+class ProcessPoolTest(GuideTest):
+    def setUp(self) -> None:
+        super().setUp()
+        self.write_section("Process pools", POOL_PROJECT)
+        Path(self.project, "convert").chmod(0o755)
+
+    def start_job(self, topic: str) -> BinaryIO:
+        """Returns the pipe when a child of the worker has opened it."""
+        path = Path(self.project, topic)
+        os.mkfifo(path)
+        self.q.publish(topic, str(path), json=True)
+        pipes: list[BinaryIO] = []
+
+        def try_open() -> bool:
+            with contextlib.suppress(OSError):  # The pipe has no reader yet.
+                pipes.append(os.fdopen(os.open(path, os.O_WRONLY | os.O_NONBLOCK), "wb"))
+            return bool(pipes)
+
+        self.wait_for("the child", try_open)
+        self.addCleanup(pipes[0].close)
+        return pipes[0]
+
+    def check_jobs_finish_after(self, number: int) -> None:
+        self.start_in_project(sys.executable, "worker.py")
+        with self.start_job("images"), self.start_job("videos"):
+            self.stop_all_processes("images", number)
+        self.assertEqual(self.process.wait(PATIENCE), 0, self.log())
+        self.assertEqual((self.stored_messages("images"), self.stored_messages("videos")), (0, 0), self.log())
+
+    def test_jobs_finish_after_ctrl_c(self) -> None:
+        self.check_jobs_finish_after(signal.SIGINT)
+
+    def test_jobs_finish_after_a_sigterm_to_the_group(self) -> None:
+        self.check_jobs_finish_after(signal.SIGTERM)
+
+    def test_the_worker_does_not_wait_for_the_pool_after_its_grace(self) -> None:
+        source = Path(self.project, "worker.py").read_text()
+        self.write({"worker.py": source.replace("concurrency=4", "concurrency=4, grace=0")})
+        self.start_in_project(sys.executable, "worker.py")
+        with self.start_job("images"):
+            self.stop_all_processes("images")
+            self.assertEqual(self.process.wait(PATIENCE), 0, self.log())
