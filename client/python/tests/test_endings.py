@@ -10,7 +10,7 @@ import unittest
 from concurrent.futures import ThreadPoolExecutor
 
 import quorate
-from nodes import PATIENCE
+from nodes import PATIENCE, poll
 
 from .support import NodeTest, in_thread, next_line
 
@@ -391,6 +391,53 @@ threading.Thread(target=report, daemon=True).start()
         with self.assertLogs("quorate"):
             self.run_async(handler, time_limit=0.2)
         self.assert_dead(handles, "1 to 256 bytes")
+
+
+class TimeLimitLogTest(EndingTest):
+    def setUp(self) -> None:
+        super().setUp()
+        self.q.configure_topic(self.name, backoff=[3600])
+        self.submit()
+
+    def test_it_shows_where_a_thread_hangs_and_what_it_raises_later(self) -> None:
+        released = threading.Event()
+        self.addCleanup(released.set)
+
+        def query() -> None:
+            released.wait(PATIENCE)
+            raise KeyError("the cause")
+
+        with self.assertLogs("quorate") as logs:
+            self.q.worker(self.name, time_limit=0.5)(lambda _: query()).run_until_empty()
+            released.set()
+            poll("the late error", lambda: len(logs.output) == 2)
+        self.assertRegex(
+            logs.output[0], r"(?s)^ERROR.*has reached its time limit; .*in query\n +released.wait"
+        )
+        self.assertRegex(logs.output[1], r"(?s)^WARNING.*after its time limit\n.*KeyError: 'the cause'")
+
+    def test_it_shows_where_a_task_hangs_and_not_its_cancellation(self) -> None:
+        async def query() -> None:
+            await asyncio.Event().wait()
+
+        async def handler(_: quorate.Job) -> None:
+            await query()
+
+        with self.assertLogs("quorate") as logs:
+            self.run_async(handler, time_limit=0.2)
+        (record,) = logs.output
+        self.assertRegex(record, r"(?s)^ERROR.*has reached its time limit; .*in handler\n.*in query\n +await")
+
+    def test_it_shows_what_a_cancelled_task_raises(self) -> None:
+        async def handler(_: quorate.Job) -> None:
+            try:
+                await asyncio.Event().wait()
+            finally:
+                raise KeyError("the cause")
+
+        with self.assertLogs("quorate") as logs:
+            self.run_async(handler, time_limit=0.2)
+        self.assertRegex(logs.output[-1], r"(?s)^WARNING.*after its time limit\n.*KeyError: 'the cause'")
 
 
 class StopTest(EndingTest):

@@ -9,11 +9,13 @@ import contextlib
 import functools
 import logging
 import math
+from collections.abc import Awaitable
 from contextvars import Context, copy_context
+from types import TracebackType
 from typing import Any
 
 from .._arguments import Name, shown, word
-from .._errors import Error, UsageError, lacking_level
+from .._errors import Error, JobGoneError, UsageError, lacking_level
 from .._hooks import around_handle
 from .._io.runtime import is_cancellation
 from .._jobs.format import IDENTITY_HEADER, from_json, idempotency_key, to_json, uuid_of
@@ -26,6 +28,7 @@ from .context import WorkerContext
 from .countdown import Countdown
 from .errors import (
     STOPPED,
+    TIME_LIMIT_IS_OVER,
     OtherShardError,
     WrongHandlerError,
     dies_of_error,
@@ -35,7 +38,7 @@ from .errors import (
     outcome_for,
     taken_away,
 )
-from .frames import drop_frames
+from .frames import drop_frames, traceback_of_suspended, traceback_of_thread
 from .isolation import current_job
 from .job import NOT_PARSED, Job, Listener, LockOptions, Suspended, library_rejection, new_job
 from .lease import JobLease
@@ -77,6 +80,9 @@ class Delivery:
     _is_finished = False
     """The log and the listeners have seen the outcome."""
     _is_dropped = False
+    _call: Awaitable[None] | None = None
+    """The coroutine that runs the handler."""
+    _is_given_up_at_limit = False
 
     def __init__(self, lease: JobLease, worker: WorkerContext, task_id: int) -> None:
         """`task_id` names the task or thread that will run the handler."""
@@ -109,6 +115,17 @@ class Delivery:
         """True if the handler must never be resumed, because no exception ends it."""
         return self._is_dropped
 
+    def new_call(self) -> Awaitable[None]:
+        """Returns the coroutine that runs the handler."""
+        self._call = self.run_handler()
+        return self._call
+
+    def traceback_of_handler(self) -> TracebackType | None:
+        """Shows where the handler is now. It keeps none of the handler's variables alive."""
+        if self._worker.handler.is_blocking:
+            return traceback_of_thread(self._task_id, self._call)
+        return traceback_of_suspended(self._call)
+
     async def run_handler(self) -> None:
         """Notes how the handler ends, for `answer`."""
         current_job.set(self)
@@ -137,7 +154,7 @@ class Delivery:
         self._decision.close()
         self.transaction._is_sealed = True
         if self._is_finished:
-            self._free_memory()
+            self._clean_up()
 
     async def answer(self) -> None:
         """Ends the delivery after its handler. Raises an error of it that must end the worker."""
@@ -170,6 +187,7 @@ class Delivery:
     def give_up(self, why: str, outcome: Outcome | None = None) -> None:
         """Ends the delivery although its handler may still run. An earlier decision stands."""
         with self._runtime.mutex:
+            self._is_given_up_at_limit = why == TIME_LIMIT_IS_OVER
             self._decision.close()
             self.lease.keeper.end(self.lease, why)
             decided = self._decision.standing(has_cause=outcome is not None)
@@ -442,11 +460,25 @@ class Delivery:
                     self._locks.release()
             self._is_finished = True
             if self.has_handler_ended:
-                self._free_memory()
+                self._clean_up()
 
-    def _free_memory(self) -> None:
+    def _clean_up(self) -> None:
+        """Runs when both the handler and the delivery have ended."""
+        error, self._error = self._error, None
+        if self._is_given_up_at_limit and error is not None and self._is_from_handler(error):
+            self._log_in_context(logging.WARNING, "has raised an error after its time limit", error)
+        self._free_memory(error)
+
+    def _is_from_handler(self, error: BaseException) -> bool:
+        """False for the errors with which the library ends a handler."""
+        decided = self._decision.outcome
+        if isinstance(error, JobGoneError) or (decided and error is decided.error):
+            return False
+        return isinstance(error, Exception)
+
+    def _free_memory(self, error: BaseException | None) -> None:
         """Ends the cycles in which the data of this job would wait for the garbage collector."""
-        error, self._error, self._hook_context = self._error, None, None
+        self._hook_context = None
         if self._steps or self._locks:
             with self._runtime.mutex:
                 self._steps = self._locks = None
@@ -466,9 +498,13 @@ class Delivery:
                 text += "; the job is now a dead letter"
             level, traceback = logging.ERROR, outcome.error
         if text:
-            # An error reporter reads the job's tags from the variables that the hooks have set.
-            context = copy_context() if self._hook_context is None else self._hook_context.copy()
-            context.run(log.log, level, "%s %s", self.lease.label, text, exc_info=traceback)
+            self._log_in_context(level, text, traceback)
+
+    def _log_in_context(self, level: int, text: str, error: BaseException | None) -> None:
+        # An error reporter reads the job's tags from the variables that the hooks have set.
+        of_hooks = self._hook_context
+        context = copy_context() if of_hooks is None else of_hooks.copy()
+        context.run(log.log, level, "%s %s", self.lease.label, text, exc_info=error)
 
 
 def _call_listeners(listeners: list[Listener], outcome: Outcome) -> None:

@@ -12,6 +12,7 @@ from .lease import JobLease
 from .rules.outcome import Kind, Outcome, nack_for
 
 STOPPED = "the worker has stopped"
+TIME_LIMIT_IS_OVER = "its time limit is over"
 # Python 3.10 has no groups of exceptions.
 _GROUP: Any = getattr(builtins, "BaseExceptionGroup", ())
 _REJECTIONS = Reject, StepFailedError, WaitTimeoutError

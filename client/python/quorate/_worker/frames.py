@@ -1,11 +1,13 @@
-"""Frees the local variables of a handler that has raised an error.
+"""Makes tracebacks that have the lines of a handler, but not its local variables.
 
-A traceback keeps them alive, and is nearly always part of a cycle. The garbage collector counts
+A usual one keeps them alive, and is nearly always part of a cycle. The garbage collector counts
 objects instead of bytes, so it lets many large variables pile up.
 """
 
 import functools
+import sys
 from collections.abc import Iterable, Iterator
+from traceback import walk_stack, walk_tb
 from types import CodeType, FrameType, FunctionType, TracebackType
 
 from .errors import members
@@ -24,18 +26,36 @@ def drop_frames(errors: Iterable[BaseException | None]) -> None:
         if error is not None and id(error) not in seen:
             seen.add(id(error))
             # A frozen dataclass refuses an assignment.
-            BaseException.with_traceback(error, _without_variables(error.__traceback__))
+            BaseException.with_traceback(error, _without_variables(walk_tb(error.__traceback__)))
             open_errors += [error.__cause__, error.__context__, *members(error)]
 
 
-def _without_variables(traceback: TracebackType | None) -> TracebackType | None:
+def traceback_of_thread(thread_id: int, coroutine: object) -> TracebackType | None:
+    """Shows where a thread is within a coroutine that it runs. It is None for a greenlet."""
+    innermost = sys._current_frames().get(thread_id)
+    outermost = getattr(coroutine, "cr_frame", None)
     entries = []
-    while traceback:
-        entries.append(traceback)
-        traceback = traceback.tb_next
+    for frame, line in walk_stack(innermost) if innermost else ():
+        entries.append((frame, line))
+        if frame is outermost:
+            return _without_variables(reversed(entries))
+    return None
+
+
+def traceback_of_suspended(coroutine: object) -> TracebackType | None:
+    """Shows where a coroutine waits. `Task.get_stack` has only the outermost frame."""
+    entries = []
+    while frame := getattr(coroutine, "cr_frame", None):
+        entries.append((frame, frame.f_lineno))
+        coroutine = getattr(coroutine, "cr_await", None)
+    return _without_variables(entries)
+
+
+def _without_variables(entries: Iterable[tuple[FrameType, int | None]]) -> TracebackType | None:
+    """`entries` has each frame with its line, the outermost first."""
     copy = None
-    for entry in reversed(entries):
-        copy = TracebackType(copy, _empty_frame(entry.tb_frame), -1, entry.tb_lineno or 0)
+    for frame, line in reversed(list(entries)):
+        copy = TracebackType(copy, _empty_frame(frame), -1, line or 0)
     return copy
 
 

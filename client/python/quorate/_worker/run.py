@@ -25,6 +25,7 @@ from .context import PendingCommits, WorkerContext
 from .delivery import Delivery
 from .errors import (
     STOPPED,
+    TIME_LIMIT_IS_OVER,
     outcome_for,
     taken_away,
 )
@@ -320,9 +321,7 @@ class Run(ABC):
                 await event.wait(math.inf)
                 continue
             traces = task and traces_on(task)
-            has_suspended = await in_context(
-                self._variables.copy(), delivery.run_handler(), delivery.is_dropped
-            )
+            has_suspended = await in_context(self._variables.copy(), delivery.new_call(), delivery.is_dropped)
             if task and (has_suspended or traces != traces_on(task)) and slot in deliveries:
                 self._spawn(functools.partial(self._serve, slot), "quorate-worker", slot)
                 return
@@ -342,9 +341,10 @@ class Run(ABC):
                 continue
             limit = self._contexts[delivery.lease.message.topic].handler.time_limit
             error = TimeoutError(f"the job has reached its time limit of {limit:g} s")
+            error.__traceback__ = delivery.traceback_of_handler()
             overruns = f"{len(self._overruns)} earlier handlers are still running past theirs"
             outcome = outcome_for("failed", delivery.lease, error, f"has reached its time limit; {overruns}")
-            self._give_up(slot, delivery, "its time limit is over", outcome)
+            self._give_up(slot, delivery, TIME_LIMIT_IS_OVER, outcome._replace(logs_traceback=True))
         return earliest
 
     def _give_up_looping_handler(self, lease: JobLease) -> None:
