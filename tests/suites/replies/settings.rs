@@ -13,6 +13,7 @@ pub(super) fn set_in_cluster(setup: &mut Setup, setting: &str) -> bool {
     match setting.split_once('=') {
         Some(("nodes", value)) => setup.nodes = number(value),
         Some(("shards", value)) => setup.shards = number(value),
+        Some(("cache-max-memory", bytes)) => setup.cache_bytes = number(bytes),
         Some(("seed", value)) => setup.seed = number(value),
         _ => return false,
     }
