@@ -60,6 +60,10 @@ class Job(Message):
         """True if the worker has learned that it no longer has the job. The handler may give up.
 
         Once it was seen to be true, nothing of this attempt commits, however the handler ends.
+
+        If the connection breaks during the commit, the function can get None although this delivery
+        has not committed: for a removed job, or twice for one job. The transaction still commits at
+        most once.
         """
         return self._lease.tell_loss()
 
