@@ -178,6 +178,6 @@ export async function findProblems(node) {
   await addLongerTopics(client, 5);
   await sees(page, "#verdict", "the shortest may be unchecked");
   await page.fill("#filter", problems.stuck);
-  await sees(page, "#verdict", /match the filter.*no worker in “\{app\}/);
+  await sees(page, "#verdict", /no worker in “\{app\}.*match the filter/);
   assert.deepEqual(faults, []);
 }
