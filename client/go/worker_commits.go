@@ -83,7 +83,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		return c.commit(l, tx, result, false, pending)
 	// The handler's own commands may answer another message, so only a refusal of the ACK counts.
 	case cause == CauseDeliveryEnded && command > tx.commandCount():
-		if r.mayHaveRun {
+		if r.mayHaveRun && c.mayHaveCommitted(l) {
 			return nil
 		}
 		return notCommitted(errDeliveryEnded)
@@ -104,6 +104,30 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		}
 	}
 	return err
+}
+
+// mayHaveCommitted returns false if the cluster still has the job, or if its history shows another end.
+// Errors decide nothing, because a cluster may have no history, and a user may lack the right to read.
+func (c *committer) mayHaveCommitted(l *jobLease) bool {
+	if l.row.Get("first_id") == nil || l.isDeadLetter() {
+		return true
+	}
+	ctx, id := context.Background(), decimal(l.row.Int("first_id"))
+	job, err := c.client.send(ctx, read("QGET", l.topic, id, "MAXBODY", "0"))
+	if err != nil {
+		return true
+	}
+	for _, row := range wire.As[[]any](wire.As[wire.Map](job).Get("groups")) {
+		if wire.As[wire.Map](row).Text("group") == l.groupName() {
+			return false
+		}
+	}
+	for event, err := range c.client.events(ctx, l.topic, "JOB", id, "MAXBODY", "0") {
+		if err == nil && event.Group == l.groupName() {
+			return event.Outcome == OutcomeDone && event.Attempt == int(l.row.Int("attempt"))
+		}
+	}
+	return true
 }
 
 func (c *committer) ackWith(l *jobLease, result string) []string {

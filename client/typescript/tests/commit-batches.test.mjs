@@ -79,3 +79,30 @@ nodeTest("a job with a transaction or a large result commits alone", async ({ t,
   await runTogether(t, q, await open(via.url), name, () => (via.sent = ""), handle);
   assert.equal(via.sent.match(/EXEC/g).length, 3);
 });
+
+nodeTest(
+  "after a lost reply, only the jobs that were committed succeed",
+  async ({ t, q, name, open, proxy }) => {
+    const via = await proxy();
+    const endThreeDeliveries = async ([removed, waiting, finished]) => {
+      via.mode = "deaf";
+      await removed.cancel();
+      for (const { id } of [waiting, finished]) await q.call("NACK", [name, `${id}@1`, "KEEP", "DELAY", 0]);
+      await q.call("FETCH", [name, "COUNT", 2]);
+      await q.call("NACK", [name, `${waiting.id}@2`, "KEEP", "DELAY", 600_000]);
+      await q.call("ACK", [name, `${finished.id}@2`]);
+      void poll("the commit", () => via.sent.includes("RESULT")).then(() => {
+        via.cut();
+        via.mode = "pass";
+      });
+    };
+    const { handles, errors } = await runTogether(t, q, await open(via.url), name, endThreeDeliveries);
+    assert.deepEqual(errors.slice(0, 3), Array(3).fill("JobLostError"));
+    // The cut ends the other leases too, so their commits race with new deliveries.
+    for (const number of [3, 4, 5]) {
+      const events = await handles[number].history();
+      const isDone = events.some(({ outcome }) => outcome === "done");
+      assert(isDone || errors[number], `job ${number} has succeeded without a commit`);
+    }
+  },
+);

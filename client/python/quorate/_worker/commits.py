@@ -3,6 +3,7 @@
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from contextvars import Context
 from functools import partial
 from typing import Any
@@ -13,6 +14,7 @@ from .._errors import AuthError, ConflictError, Error, RefusedError, TooLargeErr
 from .._hooks import publish_with_hooks
 from .._io.multiplexer import Waits
 from .._jobs.format import EVENT_RESULT_BYTES_MAX, result_key
+from .._jobs.history import rows
 from .._messages import ack_words
 from .._protocol.connection import backoff
 from .._protocol.ports import clock
@@ -129,7 +131,9 @@ class Committer:
                 raise
             if lease.message is not message:
                 return await self.commit(lease, transaction, result, variables)
-            return _after_ended_delivery(lease, attempts)
+            if any(request.maybe_applied for request in attempts) and await self._may_have_committed(lease):
+                return Outcome("committed", log_text="is already done, or another worker has it")
+            return lost(lease, "it was removed, or its lease has ended")
         except Error as error:
             if not attempts:
                 raise  # A hook has failed. Without a failure, the job would run for ever.
@@ -178,6 +182,26 @@ class Committer:
         request.reports_full_disk = True
         return self._waits.send(request, self._timeout)
 
+    async def _may_have_committed(self, lease: JobLease) -> bool:
+        """Returns False if the cluster still has the job, or if its history shows another end."""
+        if lease.row is None or lease.is_dead_letter():
+            return True
+        message, first_id = lease.message, word(lease.row["first_id"])
+        group = message.group or b"default"
+
+        def read(words: list[bytes]) -> Awaitable[Any]:
+            return self._send(Request(words, Resend.READ))
+
+        # A cluster may have no history, and a user may lack the right to read.
+        with suppress(Error):
+            job = await read([b"QGET", message.topic, first_id, b"MAXBODY", b"0"])
+            if job and any(row["group"] == group for row in job["groups"]):
+                return False
+            async for event in rows(read, b"QHISTORY", message.topic, [b"JOB", first_id, b"MAXBODY", b"0"]):
+                if event["group"] == group:
+                    return bool(event["outcome"] == b"done" and event["attempt"] == message.attempt)
+        return True
+
     async def _with_copy(self, attempt: Callable[..., Awaitable[Any]], copy: list[bytes]) -> Any:
         """Commits without the copy of a result if that may be what the cluster refuses."""
         if self._transport.level.may_reach(6):
@@ -220,9 +244,3 @@ def repeatable(words: list[bytes]) -> Request:
 def _may_commit_later(error: RefusedError, needs_new_level: bool) -> bool:
     # After a failover, the next node may not know the new level yet.
     return lacks_room(error) or (needs_new_level and has_cause(error, "needs_level"))
-
-
-def _after_ended_delivery(lease: JobLease, attempts: list[Request]) -> Outcome:
-    if any(request.maybe_applied for request in attempts):
-        return Outcome("committed", log_text="is already done, or another worker has it")
-    return lost(lease, "it was removed, or its lease has ended")

@@ -1,6 +1,7 @@
 // Sends the commits and the steps of a worker's jobs, and repeats those that find no room.
 
 import type { Core } from "../core.js";
+import { itemsOf } from "../cursor.js";
 import {
   AuthError,
   ConflictError,
@@ -12,11 +13,13 @@ import {
   TooLargeError,
 } from "../errors.js";
 import { now, pause } from "../io/time.js";
+import { jobEvent } from "../jobs/history.js";
+import { jobInfo } from "../jobs/info.js";
 import { ENDED } from "../leases.js";
 import { ackWords } from "../messages.js";
 import { backoff } from "../protocol/connection.js";
 import type { RawReply, Word } from "../protocol/frames.js";
-import type { Request } from "../protocol/request.js";
+import { Request } from "../protocol/request.js";
 import { execReplies, type Transaction } from "../transaction.js";
 import { BATCHED_RESULT_BYTES_MAX, CommitBatches } from "./commit-batches.js";
 import { rejectionForShards, deferred, lost, outcomeFor, libraryReject } from "./errors.js";
@@ -70,7 +73,7 @@ export class Committer {
       if (checks.before) await checks.before;
     } catch (error) {
       if (hasCause(error, "needs_level")) return deferred("no_room", lease, error);
-      return this.#afterRefusal(lease, error, 0, false);
+      return await this.#afterRefusal(lease, error, 0, false);
     }
     const ofLocks = locks?.commands() ?? [];
     const last = [[...ackWords(lease), ...(result?.ackOptions ?? [])], ...ofLocks];
@@ -121,7 +124,7 @@ export class Committer {
       }
       if (attempts.length === 0) throw error;
       const maybeApplied = attempts.some((request) => request.maybeApplied);
-      return this.#afterRefusal(lease, error, transaction.length, maybeApplied);
+      return await this.#afterRefusal(lease, error, transaction.length, maybeApplied);
     }
   }
 
@@ -172,7 +175,12 @@ export class Committer {
   }
 
   /** `length` is the number of the handler's own commands. */
-  #afterRefusal(lease: JobLease, error: unknown, length: number, maybeApplied: boolean): Outcome {
+  async #afterRefusal(
+    lease: JobLease,
+    error: unknown,
+    length: number,
+    maybeApplied: boolean,
+  ): Promise<Outcome> {
     if (error instanceof ConflictError) return outcomeFor("returned", lease, error);
     if (this.#mayCommitLater(error)) {
       if (lease.loss !== undefined) throw lease.error(lease.loss);
@@ -186,8 +194,32 @@ export class Committer {
     if (error instanceof FencedError) return deferred("lock_lost", lease, error);
     if (!hasCause(error, "delivery_ended")) throw error;
     // An earlier attempt may have committed the job. Otherwise the worker has lost it.
-    if (maybeApplied) return { kind: "committed" };
+    if (maybeApplied && (await this.#mayHaveCommitted(lease))) return { kind: "committed" };
     return lost(lease, lease.error(ENDED), ENDED);
+  }
+
+  /** Returns false if the cluster still has the job, or if its history shows another end. */
+  async #mayHaveCommitted({
+    topic,
+    group = "default",
+    attempt,
+    row,
+    isDeadLetter,
+  }: JobLease): Promise<boolean> {
+    if (row.first_id === undefined || isDeadLetter) return true;
+    const id = String(row.first_id);
+    const read = (words: Word[]): Promise<RawReply> => this.#send(new Request(words, "read"));
+    try {
+      const job = await read(["QGET", topic, id, "MAXBODY", "0"]);
+      if (job && jobInfo(job).groups.some((it) => it.group === group)) return false;
+      for await (const item of itemsOf(read, ["QHISTORY", topic, "CURSOR"], ["JOB", id, "MAXBODY", "0"])) {
+        const event = jobEvent(item);
+        if (event.group === group) return event.outcome === "done" && event.attempt === attempt;
+      }
+    } catch {
+      // A cluster may have no history, and a user may lack the right to read.
+    }
+    return true;
   }
 
   #mayCommitLater(error: unknown, isStep = false): boolean {
