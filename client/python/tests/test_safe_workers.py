@@ -113,8 +113,10 @@ class SafeWorkersTest(NodeTest):
 
         self.q.configure_topic(self.name, max_failures=1)
         self.q.publish_many(self.name, [""] * 50)
-        self.start_worker(worker)
-        poll("all places are stuck", lambda: self.stored_messages(self.name + ".dlq") >= 36)
+        with self.assertLogs("quorate", "ERROR") as logs:
+            self.start_worker(worker)
+            poll("all places are stuck", lambda: self.stored_messages(self.name + ".dlq") >= 36)
+            poll("the log says so", lambda: "have taken all slots" in str(logs.output))
         rest = []
         poll("the others are left", lambda: rest.extend(self.q.fetch(self.name, count=50)) or len(rest) == 14)
         self.assertEqual(len(started), 36)

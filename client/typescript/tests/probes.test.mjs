@@ -67,7 +67,7 @@ nodeTest("the probes of a bundle answer beside a blocked event loop", async ({ t
   assert.equal(await probe(address, "/livez", "POST"), "405 use GET or HEAD");
 });
 
-nodeTest("abandoned handlers fail the probe, and take the slots", async ({ q, name, stored }) => {
+nodeTest("abandoned handlers fail the probe, and take the slots", async ({ q, name, stored, warnings }) => {
   const healthAddress = `127.0.0.1:${await freePort()}`;
   const ends = [];
   const hang = () => new Promise((resolve) => ends.push(resolve));
@@ -77,6 +77,7 @@ nodeTest("abandoned handlers fail the probe, and take the slots", async ({ q, na
   void app.run(q, { concurrency: 2, healthAddress });
   await until(healthAddress, "/livez", "503 34 handlers are still running past their time limits");
   await poll("the other jobs return", async () => (await q.call("QINFO", [name])).ready === 6);
+  assert.equal(warnings.filter((warning) => String(warning).includes("have taken all slots")).length, 1);
   for (const end of ends) end();
   await poll("all jobs have run", async () => (await stored()) === 0);
   await until(healthAddress, "/livez", "200 ok");

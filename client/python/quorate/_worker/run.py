@@ -292,7 +292,10 @@ class Run(ABC):
     def _fill_slots(self) -> None:
         with self.runtime.mutex:
             count = self._concurrency - max(len(self._overruns) - OVERRUNS_MAX, 0)
+            has_lost_last_slot = count <= 0 < self._feed.concurrency
             self._feed.concurrency = count
+        if has_lost_last_slot:
+            log.error("handlers that hang past their time limits have taken all slots; restart this process")
         while len(self._slots) < count:
             self._slots.add(slot := object())
             self._spawn(functools.partial(self._serve, slot), "quorate-worker", slot)

@@ -143,6 +143,10 @@ export class AppRun implements AppContext {
     this.#overruns += change;
     const taken = Math.max(this.#overruns - OVERRUNS_MAX, 0);
     this.#slots.resize(Math.max(this.#concurrency - taken, 0));
+    if (change === 1 && taken === this.#concurrency) {
+      const fault = "handlers that hang past their time limits have taken all slots; restart this process";
+      this.#core.transport.warn(fault, undefined, true);
+    }
     this.#probes?.noteFault(this.#whyNotAlive());
   }
 
