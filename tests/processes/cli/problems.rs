@@ -102,6 +102,55 @@ fn a_worker_that_lets_its_lease_end_and_fetches_nothing_is_named_with_the_job() 
 }
 
 #[test]
+fn a_worker_that_fetches_nothing_after_a_time_limit_is_named_with_the_job() {
+    let cluster = Cluster::start(1);
+    let [mut client, mut worker] = [(); 2].map(|()| cluster.client(1));
+    poll("level 8", || (worker.ask("QSERVE render hung 4") == "+OK").then_some(()));
+    let (id, _) = take_job(&mut worker, "render");
+    worker
+        .ask(&format!("NACK render {id} REASON \"TimeoutError: the job has reached its time limit of 2 s\""));
+    let problem = poll("the late topic", || {
+        client.ask("GETV never AFTER 0 WAIT 1000");
+        let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].take();
+        (!problem.is_null()).then_some(problem)
+    });
+    assert_eq!([problem["kind"].to_string(), problem["job"]["id"].to_string()], ["\"blocked_workers\"", &id]);
+    assert!(problem["advice"].to_string().contains("hang past their time limit"), "{problem}");
+}
+
+#[test]
+fn an_app_with_one_tag_keeps_its_verdict_beside_the_crashes_of_another() {
+    let mut cluster = Cluster::plan(1);
+    cluster.shards = 4;
+    cluster.spawn_all();
+    cluster.wait_for_all_shards(1);
+    let [mut client, mut tagged] = [(); 2].map(|()| cluster.client(1));
+    poll("level 8", || (tagged.ask("QSERVE {t}render first 1") == "+OK").then_some(()));
+    for topics in [&["{t}render"][..], &["{a}mail", "{b}render", "{c}bills"]] {
+        for topic in topics {
+            poll("level 8", || (client.ask(&format!("QSET {topic} MAXCRASHES 3")) == "+OK").then_some(()));
+            client.ask(&format!("PUB {topic} x"));
+        }
+        for _ in 0..3 {
+            let mut worker = cluster.client(1);
+            for topic in topics {
+                assert!(worker.ask_all(&format!("FETCH {topic} BLOCK 60000")).contains(" x"));
+            }
+        }
+    }
+    let problems = poll("all deaths", || {
+        let problems = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"].take();
+        problems[2]["text"].as_str()?.starts_with("4 dead letters").then_some(problems)
+    });
+    assert_eq!(
+        [&problems[0]["job"]["topic"], &problems[0]["topics"]],
+        [&json!("{t}render"), &json!(["{t}render"])]
+    );
+    let text = problems[1]["text"].to_string();
+    assert!(text.contains("have crashed") && text.contains("that needs one {tag}"), "{text}");
+}
+
+#[test]
 fn no_job_is_blamed_for_crashes_that_several_shards_have_seen() {
     let mut cluster = Cluster::plan(1);
     cluster.shards = 4;

@@ -1,6 +1,7 @@
 //! The problem of workers that are connected, but neither have jobs nor ask for them.
 //!
-//! A handler that blocks its process causes this: the leases end, and the connection stays.
+//! A handler that blocks its process causes this: the leases end, and the connection stays. So do
+//! many handlers that hang past their time limit, because the libraries then give up their slots.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +15,27 @@ use crate::inspection::reader::{Reader, bytes_in, number_in, page, words};
 
 /// The reason of a job whose worker has not renewed its lease.
 const LEASE_ENDED: &[u8] = b"the lease has ended without an answer";
+/// Each library's reason for a handler that has run too long has these words.
+const TIME_LIMIT: &[u8] = b"time limit of ";
 /// The search for such jobs reads this many topics.
 const SEARCHED_TOPICS_MAX: usize = 3 * SEPARATE_MAX;
+
+/// How the last delivery of a job has ended. A later variant explains more.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    TimeLimit,
+    Unanswered,
+}
+
+impl End {
+    fn of(reason: &[u8]) -> Option<Self> {
+        if reason.starts_with(LEASE_ENDED) {
+            return Some(Self::Unanswered);
+        }
+        let summary = reason.split(|byte| *byte == b'\n').next()?;
+        summary.windows(TIME_LIMIT.len()).any(|part| part == TIME_LIMIT).then_some(Self::TimeLimit)
+    }
+}
 
 pub(super) async fn check(
     reader: &impl Reader,
@@ -28,7 +48,7 @@ pub(super) async fn check(
     let workers = Vec::from_iter(workers.into_values());
     let served = recent.iter().filter(|it| workers.iter().any(|worker| worker.serves(it.topic)));
     // Without such a job, the workers may only be between two deliveries.
-    let (topic, id) = unanswered_job(reader, served.collect()).await?;
+    let (end, topic, id) = hung_job(reader, served.collect()).await?;
     let (subject, predicate) = match workers.len() {
         1 => ("The worker ", " is connected, but takes no jobs."),
         _ => ("The workers ", " are connected, but take no jobs."),
@@ -36,29 +56,44 @@ pub(super) async fn check(
     let mut text = Text::of(subject)
         .list(&workers, "worker", |text, worker| text.worker(worker), |_| Place::Table("workers", None))
         .words(predicate);
-    text = text.words(" The lease of ").job(topic, id).words(" of ").topic(topic, "ready");
-    text = text.words(" has ended without an answer.");
+    let (subject, predicate, advice) = match end {
+        End::Unanswered => (
+            " The lease of ",
+            " has ended without an answer.",
+            "A handler may block its whole process, for example the event loop. Remove its job or pause its \
+             topic, and restart the workers.",
+        ),
+        End::TimeLimit => (
+            " The ",
+            " has reached its time limit.",
+            "Handlers that hang past their time limit may have taken all slots. Pause their topic, and restart \
+             the workers.",
+        ),
+    };
+    text = text.words(subject).job(topic, id).words(" of ").topic(topic, "ready").words(predicate);
     let victims = late.extract_if(.., |topic| !topic.idle_workers.is_empty());
     let places = Vec::from_iter(victims.map(|victim| victim.place));
     let others = places.iter().map(topic_of).filter(|other| other != topic);
     let topics = [Bytes::copy_from_slice(topic)].into_iter().chain(others).collect();
     let text = text.words(" Jobs are late in ").topics(&places).words(".");
-    let advice = "A handler may block its whole process, for example the event loop. Remove its job or pause its \
-                  topic, and restart the workers.";
     Some(Problem { topics, ..Problem::new(Kind::BlockedWorkers, text, advice) })
 }
 
-/// Finds the job with the most failures among those whose last lease has ended without an answer.
-async fn unanswered_job<'a>(reader: &impl Reader, mut topics: Vec<&Recent<'a>>) -> Option<(&'a [u8], u64)> {
+/// Finds the job with the most failures among those whose last delivery had such an end.
+async fn hung_job<'a>(reader: &impl Reader, mut topics: Vec<&Recent<'a>>) -> Option<(End, &'a [u8], u64)> {
     topics.sort_by_key(|it| std::cmp::Reverse(it.failures));
     let mut found = Vec::new();
     for topic in topics.iter().take(SEARCHED_TOPICS_MAX).map(|it| it.topic) {
         let request = words(&[b"PEEK", topic, b"CURSOR", b"0", b"COUNT", b"20", b"MAXBODY", b"0"]);
         let (jobs, _) = page(reader.read(request).await).unwrap_or_default();
-        let unanswered = jobs.iter().filter(|job| bytes_in(job, "reason").starts_with(LEASE_ENDED));
-        found.extend(
-            unanswered.filter_map(|job| Some((number_in(job, "failures")?, topic, number_in(job, "id")?))),
-        );
+        found.extend(jobs.iter().filter_map(|job| {
+            Some((
+                End::of(bytes_in(job, "reason"))?,
+                number_in(job, "failures")?,
+                topic,
+                number_in(job, "id")?,
+            ))
+        }));
     }
-    found.into_iter().max().map(|(_, topic, id)| (topic, id))
+    found.into_iter().max().map(|(end, _, topic, id)| (end, topic, id))
 }

@@ -45,10 +45,44 @@ fn lasts(recent: &Recent<'_>) -> bool {
 }
 
 pub(super) fn check(facts: &Facts<'_>, all: &[Recent<'_>], late: &mut Vec<LateTopic<'_>>) -> Vec<Problem> {
-    let mut guilty = Vec::from_iter(all.iter().filter(|it| is_crashing(it)));
-    let interrupted = Vec::from_iter(all.iter().filter(|it| it.crashes > 0));
-    let mut problems = if guilty.len() > 1 && !were_isolated(facts, &interrupted) {
-        vec![undecided(interrupted)]
+    let all = Vec::from_iter(all.iter().filter(|it| it.crashes > 0 || is_crashing(it)));
+    if in_one_shard(facts, all.iter().map(|it| it.topic)) {
+        return check_topics(facts, all, true, late);
+    }
+    // An app with one tag has its own verdict, whatever other apps do.
+    let (isolated, others): (_, Vec<_>) =
+        all.into_iter().partition(|it| has_workers_of_one_shard(facts, it.topic));
+    let mut problems = check_topics(facts, isolated, true, late);
+    let share_a_shard = in_one_shard(facts, others.iter().map(|it| it.topic));
+    problems.extend(check_topics(facts, others, share_a_shard, late));
+    problems
+}
+
+fn in_one_shard<'a>(facts: &Facts<'_>, topics: impl Iterator<Item = &'a [u8]>) -> bool {
+    let shards = u16::try_from(facts.cluster.leaders().len()).unwrap_or(1).max(1);
+    let mut shards = topics.map(|topic| shard_of_topic(topic, shards));
+    let first = shards.next();
+    shards.all(|shard| Some(shard) == first)
+}
+
+fn has_workers_of_one_shard(facts: &Facts<'_>, topic: &[u8]) -> bool {
+    let workers = Vec::from_iter(facts.workers.all.iter().filter(|worker| worker.serves(topic)));
+    let topics = workers.iter().flat_map(|worker| &worker.topics).map(|topic| &topic[..]);
+    !workers.is_empty() && in_one_shard(facts, topics)
+}
+
+/// `is_isolated` says that no worker of these topics has had jobs of two shards.
+fn check_topics(
+    facts: &Facts<'_>,
+    mut interrupted: Vec<&Recent<'_>>,
+    is_isolated: bool,
+    late: &mut Vec<LateTopic<'_>>,
+) -> Vec<Problem> {
+    let mut guilty = Vec::from_iter(interrupted.iter().copied().filter(|it| is_crashing(it)));
+    interrupted.retain(|it| it.crashes > 0);
+    let needs_level = facts.workers.needs_level();
+    let mut problems = if guilty.len() > 1 && (needs_level || !is_isolated) {
+        vec![undecided(interrupted, needs_level, guilty.iter().any(|it| lasts(it)))]
     } else {
         guilty.sort_by_key(|it| {
             Reverse((dead(it), it.acknowledged == 0, it.suspects.first().map(|it| it.crashes)))
@@ -68,27 +102,27 @@ pub(super) fn check(facts: &Facts<'_>, all: &[Recent<'_>], late: &mut Vec<LateTo
     problems
 }
 
-/// Returns true if the cluster could run each suspect of these topics alone.
-fn were_isolated(facts: &Facts<'_>, topics: &[&Recent<'_>]) -> bool {
-    let shards = u16::try_from(facts.cluster.leaders().len()).unwrap_or(1).max(1);
-    let shard = |recent: &Recent<'_>| shard_of_topic(recent.topic, shards);
-    !facts.workers.needs_level() && topics.windows(2).all(|pair| shard(pair[0]) == shard(pair[1]))
-}
-
 /// The guilty task has a job in each crash, and finishes few.
-fn undecided(mut topics: Vec<&Recent<'_>>) -> Problem {
+fn undecided(mut topics: Vec<&Recent<'_>>, needs_level: bool, lasts: bool) -> Problem {
     let crashed_percent =
         |it: &Recent<'_>| it.crashes.saturating_mul(100) / it.crashes.saturating_add(it.acknowledged).max(1);
     topics.sort_by_key(|it| Reverse((it.crashes.saturating_mul(crashed_percent(it)), it.crashes)));
     let places = Vec::from_iter(topics.iter().map(|it| Place::jobs(it.topic, "ready")));
-    let text = Text::of("Workers keep crashing with jobs of ").topics(&places).words(
-        ". The cluster cannot tell which is guilty: that needs feature level 8, and one {tag} for all these topics.",
-    );
-    let advice = "Remove no job yet. Pause the first of these topics; if the crashes go on, pause the next one. \
-                  The workers' last output may also tell.";
+    let level = if needs_level { "feature level 8, and " } else { "" };
+    let text = Text::of(if lasts { "Workers keep crashing" } else { "Workers have crashed" });
+    let text = text.words(" with jobs of ").topics(&places).words(format!(
+        ". The cluster cannot tell which is guilty: that needs {level}one {{tag}} for all these topics."
+    ));
+    let advice = if lasts {
+        "Remove no job yet. Pause the first of these topics; if the crashes go on, pause the next one. \
+         The workers' last output may also tell."
+    } else {
+        "Healthy jobs may have become dead letters too. Retry the dead letters one at a time. \
+         The workers' last output may tell which is guilty."
+    };
     Problem {
         topics: places.iter().map(topic_of).collect(),
-        advises_pause: topics.first().is_some_and(|it| !it.is_paused),
+        advises_pause: lasts && topics.first().is_some_and(|it| !it.is_paused),
         ..Problem::new(Kind::Crashes, text, advice)
     }
 }

@@ -63,6 +63,9 @@ pub(super) async fn show(
     }
     if let Some(first) = findings.problems.first() {
         suggest(hints, first);
+        if pattern != b"*" && first.kind == Kind::LateJobs {
+            hints.suggest("to look for a cause in other topics", "show problems", &[], &[]);
+        }
     }
     Ok(ExitCode::SUCCESS)
 }
