@@ -90,6 +90,7 @@ fn a_word_that_is_no_command_gets_advice_with_and_without_a_cluster() {
         for (word, meant) in [
             ("dev", Some("quorate-server dev")),
             ("backup", Some("quorate snapshot save")),
+            ("problems", Some("quorate show problems")),
             ("statux", Some("quorate status")),
             ("UNLOCKK", Some("quorate unlock")),
             ("nothing", None),
@@ -100,6 +101,15 @@ fn a_word_that_is_no_command_gets_advice_with_and_without_a_cluster() {
             let advice = output.err.split_once("; did you mean `").map(|it| it.1.trim_end_matches("`?\n"));
             assert_eq!((output.code, advice), (Some(code), meant), "{output:?}");
         }
+    }
+}
+
+#[test]
+fn a_misspelt_subcommand_or_flag_gets_a_suggestion() {
+    let cluster = Cluster::plan(1);
+    for (words, meant) in [(["show", "queue"], "'queues'"), (["status", "--sever"], "'--server'")] {
+        let output = quorate(&cluster, 1, &words);
+        assert!(output.code == Some(2) && output.err.contains(meant), "{output:?}");
     }
 }
 

@@ -16,6 +16,7 @@ pub(crate) fn advice(words: &[OsString]) -> Option<String> {
     let meant = match word.as_str() {
         "dev" | "init" | "check" | "restore" | "salvage" => format!("quorate-server {word}"),
         "backup" | "save" | "bgsave" => "quorate snapshot save".to_owned(),
+        "problems" | "queues" | "workers" | "usage" => format!("quorate show {word}"),
         _ => {
             let program = Args::command();
             let verbs = program.get_subcommands().map(clap::Command::get_name);
