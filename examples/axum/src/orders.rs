@@ -3,7 +3,7 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use quorate_client::tasks::{App, Task, TaskError, TaskJob};
+use quorate_client::tasks::{App, HandlerOptions, Task, TaskError, TaskJob};
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
@@ -35,7 +35,13 @@ pub enum Outcome {
 }
 
 pub fn app(bank: Bank) -> App {
-    App::new().handler(&ORDERS, move |job, order| fulfil(job, order, bank.clone())).concurrency(8)
+    // With these limits, a handler that hangs or waits for a lock gives its slot back.
+    let limits =
+        HandlerOptions::default().time_limit(Duration::from_secs(60)).lock_wait(Duration::from_secs(5));
+    App::new()
+        .handler_defaults(limits)
+        .handler(&ORDERS, move |job, order| fulfil(job, order, bank.clone()))
+        .concurrency(8)
 }
 
 async fn fulfil(mut job: TaskJob<Approval>, order: Order, bank: Bank) -> Result<Outcome, TaskError> {

@@ -241,8 +241,8 @@ class RunJobs(Helpers):
     @runs("production#configure-topics")
     def test_the_script_of_a_deploy_limits_crashes_and_dead_letters(self, script):
         self.finish(script)
-        self.assertEqual(self.q.call("QINFO", "images")["maxcrashes"], 3)
-        self.assertEqual(self.q.call("QINFO", "images.dlq")["deadttl"], 30 * DAY_MS)
+        self.assertEqual(self.q.call("QINFO", "{shop}images")["maxcrashes"], 3)
+        self.assertEqual(self.q.call("QINFO", "{shop}images.dlq")["deadttl"], 30 * DAY_MS)
 
     @runs("production#liveness-and-readiness-probes")
     def test_a_deploy(self, example):
