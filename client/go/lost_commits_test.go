@@ -8,7 +8,7 @@ import (
 	quorate "github.com/quorate/quorate/client/go"
 )
 
-func TestAfterALostReplyOnlyACommittedJobSucceeds(t *testing.T) {
+func TestAfterALostReplyOnlyACommittedJobSucceedsAtLevel6(t *testing.T) {
 	const topic = "doubles"
 	redeliver := func(q *quorate.Client, id string) {
 		must(q.Do(ctx, "NACK", topic, id+"@1", "KEEP", "DELAY", 0))
