@@ -332,6 +332,25 @@ class LoopTest(EndingTest):
             self.assertRegex(looping.info().reason, "^ZeroDivisionError")
             self.assertEqual(sum("a loop probably catches" in line for line in logs.output), 1)
 
+    def test_the_refusals_of_a_loop_count_on_after_its_handler_has_ended(self) -> None:
+        async def loop(job):
+            for _ in range(50):
+                with contextlib.suppress(BaseException):
+                    await job.sleep("rest", 3600)
+
+        async def handler(job):
+            if job.body:
+                await loops[0]
+            else:
+                loops.append(asyncio.create_task(loop(job)))
+                await asyncio.shield(loops[0])
+
+        loops = []
+        self.q.publish_many(self.name, ["", "waits for the loop"])
+        with self.assertLogs("quorate", "ERROR") as logs:
+            self.run_async(handler)
+        self.assertEqual(sum("a loop probably catches" in line for line in logs.output), 1)
+
     def test_a_loop_that_catches_everything_ends_and_sigterm_still_works(self) -> None:
         loop = """
     while not job.body:

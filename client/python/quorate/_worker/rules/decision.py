@@ -9,6 +9,8 @@ class Decision:
     """The handler has ended or was given up, so its calls decide nothing more."""
     is_open = True
     """There is no outcome, and the decision is not closed."""
+    refused_calls = 0
+    """A task that outlives its handler adds to the same count."""
     _is_overruled = False
 
     def decide(self, outcome: Outcome) -> Outcome:

@@ -96,7 +96,6 @@ class StepCalls:
         self._failures: dict[bytes, str] = {}
         """The reasons of the errors that calls have raised. A later call shows they were caught."""
         self._waiting_for_turn: list[Event] | None = None
-        self._refusals = 0
         self._joined: set[bytes] = set()
         self._to_replay: list[bytes] | None = None
         """The names of stored entries that the handler may still pass. New work empties it."""
@@ -307,9 +306,11 @@ class StepCalls:
     async def _refuse(self, error: BaseException) -> NoReturn:
         """Keeps a handler that catches every error in a loop from stopping the whole worker."""
         # Calls that are refused together all read the same number, and so count once.
-        refusals = self._refusals + 1
+        decision = self._decision
+        refusals = decision.refused_calls + 1
         await self._runtime.pause()
-        is_new, self._refusals = refusals > self._refusals, max(refusals, self._refusals)
+        is_new = refusals > decision.refused_calls
+        decision.refused_calls = max(refusals, decision.refused_calls)
         if is_new and refusals == _REFUSALS_UNTIL_GIVEN_UP:
             log.error(
                 "the handler of %s is still running after its delivery has ended; a loop probably catches "
