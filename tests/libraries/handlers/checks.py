@@ -81,9 +81,11 @@ def _check_log(case: Case) -> Iterator[Fault]:
     # The failures before each delivery, and after the last one.
     counts = sorted((event.attempt, event.failures) for event in case.named("began"))
     retried = {event.attempt for event in case.named("outcome") if event.text.startswith("Retry")}
+    # A step that the handler has left running may be stored last, and then resets the count.
+    outrun = {event.attempt for event in case.named("outcome") if "without waiting for" in event.text}
     for (attempt, failures), (later, after) in itertools.pairwise([*counts, (0, case.final.failures)]):
         is_fatal = not later and case.final.state == "dead"
-        if logged[attempt] > (1 if after or is_fatal else 0):
+        if logged[attempt] > (1 if after or is_fatal or attempt in outrun else 0):
             yield Fault(kind, f"it has {logged[attempt]} failures of attempt {attempt}, which left {after}")
         if (after > failures or is_fatal) and not (logged[attempt] or logged[None] or attempt in retried):
             yield Fault("a failure is not logged", f"attempt {attempt}")
