@@ -111,7 +111,7 @@ fn a_worker_that_fetches_nothing_after_a_time_limit_is_named_with_the_job() {
         .ask(&format!("NACK render {id} REASON \"TimeoutError: the job has reached its time limit of 2 s\""));
     let problem = poll("the late topic", || {
         client.ask("GETV never AFTER 0 WAIT 1000");
-        let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].take();
+        let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].clone();
         (!problem.is_null()).then_some(problem)
     });
     assert_eq!([problem["kind"].to_string(), problem["job"]["id"].to_string()], ["\"blocked_workers\"", &id]);
@@ -167,7 +167,7 @@ fn no_job_is_blamed_for_crashes_that_several_shards_have_seen() {
         }
     }
     let problem = poll("the last crash", || {
-        let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].take();
+        let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].clone();
         (problem["topics"][0] == "{b}render").then_some(problem)
     });
     assert!(problem["job"].is_null() && problem["text"].to_string().contains("cannot tell"), "{problem}");
@@ -183,7 +183,7 @@ fn a_task_is_not_blamed_for_jobs_that_only_wait_behind_a_crashing_one() {
         assert!(cluster.client(1).ask_all("FETCH render COUNT 3 BLOCK 60000").contains(" bad"));
         poll("the crash", || client.ask_all("QINFO render").contains("ready: 3\n").then_some(()));
     }
-    let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].take();
+    let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].clone();
     let [text, advice] = ["text", "advice"].map(|field| problem[field].as_str().unwrap_or_default());
     assert!(
         text.starts_with(&format!("The job {} of", ids[0])) && text.contains("may do the same"),
