@@ -2,7 +2,7 @@
 # Runs the benchmarks of docs/benchmarks.md, which also says what to install first. Each part
 # writes DIRECTORY/PART.txt. Run it as root on an idle machine, with DIRECTORY on a disk.
 #
-#   bench-client/benchmarks.sh DIRECTORY [PART…]     by default the parts of that page, in an hour
+#   bench-client/benchmarks.sh DIRECTORY [PART…]     by default the parts of that page, in 70 minutes
 #
 # Environment:
 #   QUORATE_SERVER_BINARY  the server, with `quorate` beside it (default: the one in PATH)
@@ -14,9 +14,9 @@
 set -euo pipefail
 
 default_parts=(sustained three-nodes many-clients redis redis-loads tls slow-links sentinel restate python
-    typescript results go apps threads memory finished-jobs backlog)
+    typescript results go apps old-cluster incidents threads memory finished-jobs backlog)
 parts=("${default_parts[@]}" rust bursts celery prefer-leader steps full-node tenants callers history crowds
-    heavy-writer worker-memory large-backlog old-cluster)
+    heavy-writer worker-memory large-backlog)
 
 fail() {
     echo "benchmarks.sh: $*" >&2
@@ -106,6 +106,8 @@ part_restate() {
 part_python() { python calls_and_jobs; }
 
 part_apps() { python many_tasks; }
+
+part_incidents() { python incidents; }
 
 part_prefer-leader() { python prefer_leader; }
 
