@@ -51,10 +51,10 @@ impl Servers {
     pub(super) fn quorate(program: &Path, nodes: usize) -> Self {
         let program = program.canonicalize().unwrap_or_else(|why| panic!("{}: {why}", program.display()));
         let (scratch, mut cluster) = (Scratch::new(), Cluster::plan(nodes));
-        // In callgrind, a turn takes fifty times as long.
+        (1..=nodes).for_each(|node| cluster.set_program(node, &program));
+        // In callgrind, a turn takes fifty times as long. `set_program` would reset this.
         cluster.election_timeout = Some("3s");
         for node in 1..=nodes {
-            cluster.set_program(node, &program);
             let mut command = callgrind(&program, &scratch);
             command.args(cluster.command(node).get_args());
             cluster.spawn_with(node, command);
