@@ -10,8 +10,9 @@ const connect = (node) => Client.connect(Number(firstPort) + 10 * (node - 1));
 const wave = (periodMs) => 1 + 0.5 * Math.sin(Date.now() / periodMs);
 
 /** Subscribes to a topic, and answers each message after `workMs`. */
-async function work(node, topic, group, workMs) {
+async function work(node, name, topic, group, workMs) {
   const client = await connect(node);
+  await client.ask(`QSERVE ${topic} ${name} 4 GROUP ${group}`);
   client.send(`SUB ${topic} GROUP ${group} PREFETCH 4`);
   repeat(0, async () => {
     const [kind, , id] = (await client.line()).split(" ");
@@ -62,11 +63,11 @@ await shop.ask(`ACK labels:{eu} ${label} RESULT 'json:"LX-2291"'`, `SET orders:{
 await deliver(`ACK ${job} RESULT 'json:{"payment":"pay_8143","parcel":"LX-2291"}' HISTORY`);
 const schedule = { rule: { cron: "0 3 * * *", timezone: "UTC" }, next: new Date().setUTCHours(27, 0, 0, 0) };
 await shop.ask(`SET emails{emails}:schedule:digest '${JSON.stringify(schedule)}'`, "QSET emails RATE 100 1000");
-await work(3, "emails{emails}:ticks:digest", "default", 0);
-await work(2, "orders", "billing", 5);
-await work(3, "orders", "shipping", 20);
-await work(1, "thumbnails", "default", 300);
-await work(2, "emails", "default", 30);
+await work(3, "cron-1:88", "emails{emails}:ticks:digest", "default", 0);
+await work(2, "billing-1:412", "orders", "billing", 5);
+await work(3, "shipping-1:507", "orders", "shipping", 20);
+await work(1, "media-1:96", "thumbnails", "default", 300);
+await work(2, "mail-1:233", "emails", "default", 30);
 repeat(50, () =>
   shop.ask(
     ...times(Math.round(200 * wave(7000)), (n) => `GET product:${n % 50}`),
