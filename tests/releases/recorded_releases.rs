@@ -15,8 +15,8 @@ use quorate_engine::journal::{COMMANDS, Options, Recovered, SEGMENT_SIZE, recove
 use quorate_engine::replay::Replay;
 use quorate_engine::snapshot::{Loader, Writer};
 use quorate_harness::releases::{
-    LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, levels, restore_recorded, start_recorded,
-    start_recorded_with_secret, transcript_text, unpack, wait_for_level,
+    LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, levels, restore_recorded,
+    start_recorded, start_recorded_with_secret, transcript_text, unpack, wait_for_level,
 };
 use quorate_harness::users::{PASSWORD, log_in};
 use quorate_harness::{Cluster, binary, quorate};
@@ -29,7 +29,7 @@ use quorate_server::storage::ReadOnlyDir;
 use quorate_sim::history::commands_of;
 
 /// Each released feature level, with the release that has recorded it.
-const RELEASES: [(&str, FeatureLevel); 7] = [
+const RELEASES: [(&str, FeatureLevel); 8] = [
     (LEVEL_1, FeatureLevel(1)),
     (LEVEL_2, FeatureLevel(2)),
     (LEVEL_3, FeatureLevel(3)),
@@ -37,6 +37,7 @@ const RELEASES: [(&str, FeatureLevel); 7] = [
     (LEVEL_5, FeatureLevel(5)),
     (LEVEL_6, FeatureLevel(6)),
     (LEVEL_7, FeatureLevel(7)),
+    (LEVEL_8, FeatureLevel(8)),
 ];
 
 fn read(directory: &Path) -> Recovered {
@@ -224,7 +225,8 @@ fn a_recorded_backup_is_restored_whole() {
 
 #[test]
 fn recorded_users_keep_their_passwords_and_rights() {
-    [LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7].into_iter().for_each(assert_users_are_kept);
+    // Level 1 has no users.
+    RELEASES[1..].iter().for_each(|(release, _)| assert_users_are_kept(release));
 }
 
 fn assert_users_are_kept(release: &str) {
