@@ -50,6 +50,8 @@ pub const LEVEL_7: &str = "0.7.0";
 pub const LEVEL_7_COMMIT: &str = "ea2bd6cf";
 /// The release with feature level 8.
 pub const LEVEL_8: &str = "0.8.0";
+/// The commit of that release.
+pub const LEVEL_8_COMMIT: &str = "7559e6e9";
 /// The feature level of the present programs.
 pub const NEWEST: u64 = FeatureLevel::NEWEST.0 as u64;
 

@@ -7,7 +7,7 @@ use std::sync::OnceLock;
 
 use quorate_checked_load::Load;
 use quorate_harness::releases::{
-    LEVEL_7_COMMIT, NEWEST, file_hashes, levels, programs, restore_recorded, status_field, wait_for_level,
+    LEVEL_8_COMMIT, NEWEST, file_hashes, levels, programs, restore_recorded, status_field, wait_for_level,
 };
 use quorate_harness::secret::SecretFile;
 use quorate_harness::{Cluster, Scratch, binary, is_unavailable, poll, quorate, run};
@@ -21,7 +21,7 @@ struct Release {
     server: OnceLock<PathBuf>,
 }
 
-static RELEASE_7: Release = Release { commit: LEVEL_7_COMMIT, level: 7, server: OnceLock::new() };
+static RELEASE_8: Release = Release { commit: LEVEL_8_COMMIT, level: 8, server: OnceLock::new() };
 
 impl Release {
     fn server(&self) -> &Path {
@@ -51,8 +51,8 @@ macro_rules! test_release {
 }
 
 test_release!(
-    from_level_7,
-    super::RELEASE_7,
+    from_level_8,
+    super::RELEASE_8,
     a_secured_cluster_is_upgraded_under_load,
     a_whole_cluster_tries_this_release_and_returns_under_load,
 );

@@ -1,6 +1,7 @@
 //! A load on three nodes that notices every lost or repeated write.
 
 mod inbox_jobs;
+mod limited_jobs;
 mod named_jobs;
 mod waiting_jobs;
 
@@ -14,6 +15,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
 
 use crate::inbox_jobs::InboxJobs;
+use crate::limited_jobs::LimitedJobs;
 use crate::named_jobs::NamedJobs;
 use crate::waiting_jobs::WaitingJobs;
 
@@ -42,7 +44,8 @@ impl Load {
     /// Like `start`. From level 3 on, the clients also use databases, hashes and dead letters.
     /// From level 4 on, they have tenants, and jobs that wait in steps. From level 5 on, they have
     /// names and a history. From level 6 on, they have inboxes, and results in the history. From
-    /// level 7 on, they close inboxes.
+    /// level 7 on, they close inboxes. From level 8 on, they announce workers, and their dead
+    /// letters expire.
     pub fn start_at_level(
         cluster: &Cluster,
         level: u64,
@@ -106,6 +109,8 @@ async fn work(
     let mut named = if level >= 5 { Some(NamedJobs::start(client.clone(), &prefix).await?) } else { None };
     let mut inboxes =
         if level >= 6 { Some(InboxJobs::start(client.clone(), level, &prefix).await?) } else { None };
+    let mut limited =
+        if level >= 8 { Some(LimitedJobs::start(client.clone(), &prefix).await?) } else { None };
     while !stopping.load(Ordering::Relaxed) {
         round += 1;
         let lock = client
@@ -136,6 +141,9 @@ async fn work(
         if let Some(inboxes) = &mut inboxes {
             inboxes.play_round().await?;
         }
+        if let Some(limited) = &mut limited {
+            limited.play_round().await?;
+        }
         assert!(lock.unlock().await?, "the lock was held all the time");
         rounds.store(round, Ordering::Relaxed);
         if let Some(pace) = pace {
@@ -154,6 +162,9 @@ async fn work(
     }
     if let Some(inboxes) = inboxes {
         inboxes.finish().await?;
+    }
+    if let Some(limited) = limited {
+        limited.finish().await?;
     }
     Ok(())
 }

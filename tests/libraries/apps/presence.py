@@ -102,7 +102,7 @@ class Presence(Stage):
         self.assertEqual(app.events("log"), [])
 
     def test_many_tasks_are_announced_once_or_not_at_all(self) -> None:
-        """It also runs with a released node, which does not know QSERVE."""
+        """It also runs with released nodes, which do not know QSERVE below level 8."""
         try:
             is_known = self.rows() == []
         except ReplyError:

@@ -6,8 +6,8 @@ use std::sync::OnceLock;
 
 use quorate_checked_load::Load;
 use quorate_harness::releases::{
-    LEVEL_1, LEVEL_2_COMMIT, LEVEL_3_COMMIT, LEVEL_4_COMMIT, LEVEL_5_COMMIT, LEVEL_6_COMMIT, NEWEST,
-    wait_for_level,
+    LEVEL_1, LEVEL_2_COMMIT, LEVEL_3_COMMIT, LEVEL_4_COMMIT, LEVEL_5_COMMIT, LEVEL_6_COMMIT, LEVEL_7_COMMIT,
+    NEWEST, wait_for_level,
 };
 use quorate_harness::secret::SecretFile;
 use quorate_harness::{Cluster, poll};
@@ -20,6 +20,7 @@ static RELEASE_3: Release = Release { commit: LEVEL_3_COMMIT, level: 3, server: 
 static RELEASE_4: Release = Release { commit: LEVEL_4_COMMIT, level: 4, server: OnceLock::new() };
 static RELEASE_5: Release = Release { commit: LEVEL_5_COMMIT, level: 5, server: OnceLock::new() };
 static RELEASE_6: Release = Release { commit: LEVEL_6_COMMIT, level: 6, server: OnceLock::new() };
+static RELEASE_7: Release = Release { commit: LEVEL_7_COMMIT, level: 7, server: OnceLock::new() };
 
 test_release!(from_level_1, super::RELEASE_1);
 test_release!(from_level_2, super::RELEASE_2, a_secured_cluster_is_upgraded_under_load);
@@ -44,6 +45,12 @@ test_release!(
 test_release!(
     from_level_6,
     super::RELEASE_6,
+    a_secured_cluster_is_upgraded_under_load,
+    a_whole_cluster_tries_this_release_and_returns_under_load,
+);
+test_release!(
+    from_level_7,
+    super::RELEASE_7,
     a_secured_cluster_is_upgraded_under_load,
     a_whole_cluster_tries_this_release_and_returns_under_load,
 );
