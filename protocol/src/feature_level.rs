@@ -368,7 +368,7 @@ impl FeatureLevel {
     /// The level with which the log of a shard begins.
     pub const FIRST: Self = Self(1);
     /// The highest level that this release supports.
-    pub const NEWEST: Self = Self(8);
+    pub const NEWEST: Self = Self(9);
 
     /// Returns true if the change is in effect at this level.
     #[must_use]

@@ -36,7 +36,7 @@ fn level_line(cluster: &Cluster, node: usize) -> String {
 #[test]
 fn the_version_names_the_feature_level() {
     let output = run(Command::new(binary()).arg("--version"), "");
-    assert_eq!(output.out, format!("quorate-server {} (feature level 8)\n", env!("CARGO_PKG_VERSION")));
+    assert_eq!(output.out, format!("quorate-server {} (feature level 9)\n", env!("CARGO_PKG_VERSION")));
     let output = run(Command::new(binary()).args(["--max-feature-level", "0"]), "");
     assert!(output.code == Some(2) && output.err.contains("the first level is 1"), "{output:?}");
 }

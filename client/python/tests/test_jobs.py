@@ -175,7 +175,7 @@ class ResultsTest(JobTest):
         node.signal(signal.SIGKILL)
         node.command = [word for word in node.command if word != "--max-feature-level=2"]
         node.start()
-        poll("the upgrade", lambda: "the cluster has feature level 8" in node.log.read_text())
+        poll("the upgrade", lambda: "the cluster has feature level 9" in node.log.read_text())
         self.assertEqual(self.q.submit(self.name, "new").result(PATIENCE), b"new")
 
     def test_more_callers_wait_than_a_connection_allows(self):

@@ -135,7 +135,7 @@ class KnownEntriesTest(NodeTest):
         node.signal(signal.SIGKILL)
         node.command = [word for word in node.command if word != "--max-feature-level=4"]
         node.start()
-        poll("the upgrade", lambda: "the cluster has feature level 8" in node.log.read_text())
+        poll("the upgrade", lambda: "the cluster has feature level 9" in node.log.read_text())
         handle.signal("b")
         self.until_waiting(handle, "c")
         handle.signal("c")
