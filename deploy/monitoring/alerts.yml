@@ -156,7 +156,7 @@ groups:
         expr: increase(quorate_dropped_total{cause="history_room"}[5m]) > 0
         labels: { severity: warning }
         annotations:
-          summary: 'History events were dropped early, because a node is low on memory or disk space.'
+          summary: 'Jobs have ended without a history event, because a node has no memory or disk space left.'
           runbook_url: https://github.com/quorate/quorate/blob/main/docs/operating/alerts.md#quorateeventsdropped
 
       - alert: QuorateLockStuck

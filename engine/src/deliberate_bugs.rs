@@ -157,10 +157,8 @@ bugs! {
     MessageGapsNotRelayed,
     /// A Sentinel names a master and keeps its clients while it is cut off.
     CutOffSentinelServes,
-    /// Events give way only for the disks of a majority.
-    HistoryFillsMinority,
-    /// Events go for a full disk that they have not filled.
-    FutileEventDrops,
+    /// A topic with a history refuses new jobs for the disk of a single replica.
+    MinorityRefusesJobs,
     /// SNAPSHOT returns OK before the manifest (the file that names the valid snapshots) is
     /// durable.
     SnapshotAnsweredEarly,
@@ -497,8 +495,16 @@ bugs! {
     ReserveSharedByAllJobs,
     /// No new job begins near the limit, although it would send a signal for which others wait.
     NewJobsAlwaysHeld,
-    /// A full node drops no event of a history.
-    HistoryKeptOnFullNode,
+    /// A node that is short of room drops old events.
+    EventsGiveWay,
+    /// A topic with a history takes new jobs until a node is full.
+    HistoryFillsNode,
+    /// A history refuses the results, children and follow-up jobs of queued jobs like new jobs.
+    HistoryRefusesQueuedJobs,
+    /// The jobs of other topics wait for a job that needs more than the whole reserve.
+    StuckJobStopsOthers,
+    /// FLUSHDB and FLUSHALL delete the results, progress and schedules of existing topics.
+    FlushTakesResults,
     /// SET with PXAT gets an error.
     UnixDeadlineRefused,
 

@@ -3,12 +3,12 @@
 //! The server measures the process and the files. The state estimates its own parts from counters.
 //! This module joins the two.
 //!
-//! Invariant: these figures are only reported. No decision depends on them.
+//! Invariant: no replicated result depends on these figures.
 
 use alloc::format;
 use alloc::string::String;
 use core::fmt;
-use core::ops::{AddAssign, Index, IndexMut};
+use core::ops::{Add, AddAssign, Index, IndexMut};
 
 use bytes::Bytes;
 
@@ -138,7 +138,22 @@ impl Space {
 
     /// Adds data that is both in memory and on the disk.
     pub(crate) fn with_data(self, bytes: u64) -> Self {
-        Self::new(self.memory_bytes + bytes, self.disk_bytes + bytes)
+        self + Self::new(bytes, bytes)
+    }
+
+    pub(crate) fn saturating_sub(self, other: Self) -> Self {
+        Self::new(
+            self.memory_bytes.saturating_sub(other.memory_bytes),
+            self.disk_bytes.saturating_sub(other.disk_bytes),
+        )
+    }
+}
+
+impl Add for Space {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self::new(self.memory_bytes + other.memory_bytes, self.disk_bytes + other.disk_bytes)
     }
 }
 

@@ -8,11 +8,11 @@ mod cluster;
 #[cfg(feature = "bugs")]
 mod crowds;
 mod delayed_appends;
-mod dropped_events;
 mod elections;
 mod eviction;
 mod failing_jobs;
 #[cfg(feature = "bugs")]
+mod full_histories;
 mod generated_requests;
 mod getv_fill;
 mod health;

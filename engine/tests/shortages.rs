@@ -3,7 +3,7 @@
 use crate::simulated_cluster::{SimulatedCluster, get, op, set};
 use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::effect::{Input, NodeCommand, NodeMemory};
-use quorate_engine::engine::{Shortage, WriteWait};
+use quorate_engine::engine::Shortage;
 use quorate_engine::journal::File;
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::op::{Commands, Fetch, Multi, Op, Pub, shard_of};
@@ -280,10 +280,12 @@ fn a_full_node_configures_only_what_exists() {
 }
 
 #[test]
-fn an_exhausted_node_takes_no_setting_but_the_end_of_a_history() {
+fn an_exhausted_node_takes_no_setting_but_the_limits_of_a_history() {
     let exhausted = || Input::Memory(NodeMemory { is_exhausted: true, ..full_by(CAPACITY_BYTES / 5) });
     let mut cluster = topic_in_shortage(ActiveBug::default(), exhausted);
     assert_eq!(CONFIGURE_EXISTING.map(|line| code(&mut cluster, 1, op(line))), [Some(Code::Oom); 8]);
+    assert_eq!(code(&mut cluster, 1, op("QSET new HISTORY 5 60000")), Some(Code::Oom));
+    assert_eq!(code(&mut cluster, 1, op("QSET t HISTORY 5 60000")), None);
     assert_eq!(code(&mut cluster, 1, op("QSET t HISTORY OFF")), None);
 }
 
@@ -316,7 +318,7 @@ fn locks_and_results_use_a_part_of_the_memory_reserve() {
         (20, 10, [oom; 3]),
         (0, 20, [oom, None, None]),
         (0, 10, [oom, None, oom]),
-        (0, 6, [oom; 3]),
+        (0, 6, [oom, None, oom]),
     ] {
         let (mut cluster, leader, [small, _]) = cluster(false);
         set_memory(&mut cluster, small, 0, false);
@@ -395,48 +397,4 @@ fn a_follower_frees_the_space_of_a_fetched_snapshot_whose_data_is_already_delete
     cluster.run_until("the large snapshot", |cluster| snapshot_bytes(cluster, late) > 1 << 20);
     cluster.run(500);
     assert!(snapshot_bytes(&cluster, late) < 10_000);
-}
-
-/// Returns a cluster with a history of 24 MB, whose disks have just become full.
-fn full_disks_with_history() -> (SimulatedCluster, u64) {
-    let (mut cluster, leader, _) = cluster(false);
-    assert_eq!(code(&mut cluster, leader, op("QSET {a}done HISTORY 10000 3600000")), None);
-    let publish = op(&format!("PUB {{a}}done {}", "m".repeat(10_000)));
-    for _ in 0..24 {
-        let first = cluster.submit_next(leader, vec![publish.clone(); 100]);
-        let ids = (first..first + 100).map(|id| match reply(&mut cluster, leader, id) {
-            Reply::Int(id) => id.to_string(),
-            other => panic!("{other:?}"),
-        });
-        let remove = op(&format!("QREMOVE {{a}}done {}", Vec::from_iter(ids).join(" ")));
-        assert_eq!(code(&mut cluster, leader, remove), None);
-    }
-    (1..=3).for_each(|node| cluster.post(node, Input::DiskSpace(78 << 20)));
-    cluster.run(3);
-    (cluster, leader)
-}
-
-#[test]
-fn writes_wait_in_order_while_events_make_room_on_full_disks() {
-    let ops = || vec![set("{a}new", "1"), op("DEL {a}old"), set("{a}new", "2"), get("{a}new")];
-    for has_room_in_time in [true, false] {
-        let (mut cluster, leader) = full_disks_with_history();
-        let (writer, reader) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-        let first = cluster.submit_next(writer, ops());
-        cluster.run(20);
-        let read = cluster.submit_next(reader, vec![get("{a}old")]);
-        assert_eq!(reply(&mut cluster, reader, read), Reply::Bulk("value".into()), "DEL has overtaken SET");
-        assert_eq!(cluster.answer(writer, first), None);
-        assert!(cluster.engine(leader).metrics().write_waits[WriteWait::Disk as usize] > 0);
-        if has_room_in_time {
-            (1..=3).for_each(|node| cluster.post(node, Input::DiskSpace(1 << 30)));
-        }
-        let replies = [0, 1, 2, 3].map(|n| reply(&mut cluster, writer, first + n));
-        if has_room_in_time {
-            assert_eq!(replies, [Reply::OK, Reply::Int(1), Reply::OK, Reply::Bulk("2".into())]);
-        } else {
-            let codes = replies.map(|reply| reply.failure().map(|failure| failure.code));
-            assert_eq!(codes, [Code::Busy, Code::TryAgain, Code::TryAgain, Code::TryAgain].map(Some));
-        }
-    }
 }

@@ -253,6 +253,16 @@ pub enum LevelChange {
     WorkersListed,
     /// Nodes send `LinkFrame::Warnings`.
     WarningsShared,
+
+    /// No leader sends `Work::DropEvents`. Histories refuse jobs instead, an exhausted node pauses
+    /// their events (`Work::PauseEvents`), and offers have `SnapshotNeeds::histories`.
+    EventsKept,
+    /// A hold on jobs has `JobHold::is_oldest_refused`.
+    BystandersGoOn,
+    /// FLUSHDB and FLUSHALL leave the results, progress and schedules of existing topics.
+    LibraryKeysKept,
+    /// Without eviction, the default of `--store-max-memory` is `STORE_MEMORY_UNLIMITED`.
+    KeysUnlimited,
 }
 
 impl LevelChange {
@@ -360,6 +370,9 @@ impl LevelChange {
             | Self::SmallLearnersWait
             | Self::WorkersListed
             | Self::WarningsShared => FeatureLevel(8),
+            Self::EventsKept | Self::BystandersGoOn | Self::LibraryKeysKept | Self::KeysUnlimited => {
+                FeatureLevel(9)
+            }
         }
     }
 }

@@ -25,6 +25,7 @@ pub mod frame;
 pub mod health;
 pub mod id;
 pub mod inspection;
+pub mod library_keys;
 pub mod limits;
 pub mod live_messages;
 pub mod long_keys;

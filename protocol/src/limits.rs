@@ -348,8 +348,10 @@ pub const STORE_MAX: u64 = 1 << 40;
 /// `STORE_MAX` before `LevelChange::KeyLimitRaised`.
 pub const STORE_MAX_AT_LEVEL_6: u64 = 16 << 30;
 /// The default of the option `store-max-memory`, which limits the memory for the keys of all shards
-/// together.
+/// together, if keys are evicted.
 pub const STORE_MEMORY: u64 = 16 << 30;
+/// The default without eviction, at which only `STORE_MAX` and the memory of the nodes apply.
+pub const STORE_MEMORY_UNLIMITED: u64 = STORE_MAX * SHARDS_MAX as u64;
 /// The memory that a key takes in addition to the bytes of its name and value.
 pub const STORE_ROW: u64 = 104;
 /// The maximum number of keys that a shard evicts in one turn, which is one round of the node's

@@ -6,6 +6,7 @@
 use bytes::Bytes;
 
 use crate::id::{DeliveryKey, ShardId};
+use crate::peer::HistorySize;
 use crate::wire::Added;
 use crate::wire_struct;
 
@@ -90,7 +91,8 @@ pub enum ReserveShare {
     NewJob,
     /// A LOCK, which a handler may need.
     Lock,
-    /// A later step, wait or child. Under a `JobHold`, deliveries stop here.
+    /// A later step, wait or child. Under a `JobHold`, deliveries stop here. Also a transaction
+    /// that adds more jobs than it ends.
     BegunJob,
     /// The same under a `JobHold`, so that a job that was delivered does not wait in its handler.
     DeliveredJob,
@@ -98,14 +100,17 @@ pub enum ReserveShare {
     Result,
     /// Any command of a job in `JobHold::favored`.
     FavoredJob,
-    /// A LOCK in a shard whose locks have hardly grown since the memory became full.
-    SteadyLock,
     /// Any command of the first job in `JobHold::favored`.
     OldestJob,
+    /// While `JobHold::is_oldest_refused`: a command of a job in another group, in which few jobs
+    /// have begun.
+    Bystander,
+    /// A LOCK in a shard whose locks have hardly grown since the memory became full.
+    SteadyLock,
 }
 
 wire_struct! {
-    /// What a leader needs to drop events and to hold jobs back in time.
+    /// What a leader needs to refuse writes and to hold jobs back in time.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
     pub struct RoomReport {
         /// The disk space before the reserve. It is negative while the reserve is in use.
@@ -116,7 +121,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// What a leader needs to drop events in time for the disk of one node.
+    /// What a leader needs to know how much of one disk the histories may still take.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
     pub struct HistoryDiskReport {
         /// By how much the free space will grow when the node has removed the files that it can
@@ -141,6 +146,8 @@ wire_struct! {
         pub estimated_bytes: u64,
         /// The memory that the state takes on the leader.
         pub memory_bytes: u64,
+        /// The part of both sizes that events take. Present from `LevelChange::EventsKept` on.
+        pub histories: Added<HistorySize>,
         /// Present for a learner. Below `LevelChange::SmallLearnersWait`, only if the shard can do
         /// without it.
         pub voters: Option<VoterRoom>,
@@ -182,6 +189,8 @@ wire_struct! {
         pub under_way_max: u32,
         /// The jobs that are delivered before all others, and beyond `begun_max`.
         pub favored: Vec<DeliveryKey>,
+        /// Present from a refusal of the first favored job until such a job ends.
+        pub is_oldest_refused: Added<()>,
         /// A topic none of whose jobs can end. It is only reported.
         pub stuck_topic: Option<Bytes>,
     }

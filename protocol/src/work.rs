@@ -159,6 +159,7 @@ wire_enum! {
         HoldJobs(hold: Option<Box<JobHold>>) = 26,
         /// Drops the oldest events of the longest histories, until all together have at most this
         /// size. Returns their number. The work of one request is limited, so it may drop fewer.
+        /// Only logs below `LevelChange::EventsKept` have it.
         DropEvents(kept: HistorySize) = 27,
         /// Takes back a LOCK or FETCH whose client has got an error: ends its wait, or releases
         /// what it has got. Returns OK.
@@ -169,6 +170,8 @@ wire_enum! {
         EndFormerSession(process: (NodeId, Boot)) = 30,
         /// Only in shard 0: stores a plan for MEMBER SPREAD, unless it is outdated. Returns OK.
         SetSpread(plan: Box<Spread>) = 31,
+        /// Begins or ends a time in which histories get only the events with a result. Returns OK.
+        PauseEvents(is_paused: bool) = 32,
     }
 }
 
@@ -236,6 +239,7 @@ impl Work {
             Self::SetSettings(_) => LevelChange::SettingsCompared.level(),
             Self::ReportClients(_) => LevelChange::FewerIdleWrites.level(),
             Self::DropEvents(_) => LevelChange::History.level(),
+            Self::PauseEvents(_) => LevelChange::EventsKept.level(),
             Self::HoldJobs(_) => LevelChange::JobsWaitForRoom.level(),
             Self::Move(_) => LevelChange::SoleMemberMoves.level(),
             Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),

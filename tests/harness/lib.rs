@@ -10,6 +10,7 @@ pub mod documented_examples;
 pub mod external_programs;
 pub mod file_corruption;
 mod inline_client;
+pub mod jobs_with_history;
 pub mod loop_disk;
 pub mod metrics;
 pub mod network_namespaces;

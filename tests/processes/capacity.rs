@@ -40,6 +40,29 @@ fn the_status_names_a_full_shard_and_a_setting_that_helps() {
 }
 
 #[test]
+fn only_a_cache_has_a_default_limit_for_its_keys() {
+    for (flags, limit) in [(&[][..], 4 << 40), (&["--store-eviction", "lru"], 16 << 30)] {
+        let (cluster, _) = start(4, flags);
+        poll("the limit", || (metric(&cluster, 1, "quorate_store_max_bytes") == limit).then_some(()));
+    }
+}
+
+#[test]
+fn eviction_leaves_the_results_of_a_topic() {
+    let (_cluster, mut client) = start(1, &["--store-max-memory", "1m", "--store-eviction", "lru"]);
+    assert_eq!(ask(&mut client, "QSET mail MAXDELIVER 3"), "OK");
+    let kept = Vec::from_iter((0..100).map(|id| format!("mail{{mail}}:result:{id}"))).join(" ");
+    for key in kept.split(' ').chain(["gone{gone}:result:1"]) {
+        assert_eq!(ask(&mut client, &format!("SETRANGE {key} 4999 v")), "5000");
+    }
+    for n in 0..1000 {
+        assert_eq!(ask(&mut client, &format!("SETRANGE page{n} 19999 v")), "20000");
+    }
+    assert_eq!(ask(&mut client, &format!("EXISTS {kept}")), "100");
+    assert_eq!(ask(&mut client, "EXISTS gone{gone}:result:1"), "0");
+}
+
+#[test]
 fn the_status_warns_when_other_data_takes_the_room_of_a_history() {
     let (cluster, mut client) = start(1, &["--max-memory", "96m"]);
     assert_eq!(ask(&mut client, "QSET jobs HISTORY 1000 3600000"), "OK");
@@ -52,7 +75,7 @@ fn the_status_warns_when_other_data_takes_the_room_of_a_history() {
         names.find(|n| ask(&mut client, &format!("SET k{n} {value}")) != "OK");
         warns(&cluster, "history").then_some(())
     });
-    wait_for_warning(&cluster, "history", "free or add memory");
+    wait_for_warning(&cluster, "history", "the topic 'jobs' takes no new jobs");
 }
 
 #[test]
@@ -92,7 +115,6 @@ fn a_write_that_waits_for_eviction_is_counted_once_and_causes_no_warning() {
         assert_eq!(ask(&mut client, &format!("SETRANGE page{n} 999999 v")), "1000000");
     }
     poll("six waits", || (write_waits(&cluster, "eviction") == 6).then_some(()));
-    assert_eq!(write_waits(&cluster, "history"), 0);
     assert!(!quorate(&cluster, 1, &["status"]).out.contains("writes wait"));
 }
 

@@ -22,6 +22,7 @@ mod dev_subcommand;
 mod differing_settings;
 mod directory_lock;
 mod failover;
+mod full_histories;
 mod full_keys;
 mod getv_fill;
 mod health;

@@ -10,7 +10,7 @@ use quorate_protocol::resources::ReserveShare;
 
 use super::thresholds::{
     AFTER_STALL_MAX, FAILED_JOB_BYTES, FAILED_JOB_PARTS, FAILED_JOBS_MIN, RESERVE_PARTS, STALL_US,
-    key_margin_bytes, memory_reserve_bytes,
+    memory_reserve_bytes,
 };
 use super::usage::{Room, ShardResources, ShardUsage, signed};
 
@@ -48,11 +48,10 @@ pub(crate) struct JobRoom {
 impl JobRoom {
     pub(crate) fn of(usage: &ShardUsage<'_>) -> Self {
         let nodes = usage.nodes;
-        // Events make way for steps, and a refused step makes the leaders evict keys.
-        let history_bytes = nodes.history_memory_bytes.saturating_sub(key_margin_bytes(nodes.memory));
+        // A refused step makes the leaders evict keys.
         let evictable_bytes = if nodes.can_evict() { nodes.evictable_bytes } else { 0 };
         Self {
-            memory: usage.memory_room().after(-signed(evictable_bytes) - signed(history_bytes)),
+            memory: usage.memory_room().after(-signed(evictable_bytes)),
             disk: usage.disk_room(),
             margin_bytes: nodes.job_margin_bytes(),
         }

@@ -8,7 +8,6 @@
 //! | `reclaim` | What gives way, in which order, and how much? |
 //! | `admission` | May this command, entry or snapshot take room? |
 //! | `delivery` | How many jobs may run on a full node? |
-//! | `risks` | What must an operator know before data goes? |
 //!
 //! The rules take plain values and return decisions. `engine/` and `shard/` measure, ask and act.
 //!
@@ -19,7 +18,6 @@ pub(crate) mod admission;
 pub(crate) mod delivery;
 pub(crate) mod reclaim;
 pub(crate) mod replicas;
-pub(crate) mod risks;
 pub(crate) mod thresholds;
 pub(crate) mod usage;
 

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | memory | the fullest node | a follower cannot refuse a committed command |
 //! | disk, for writes | the leader, and a majority | a full follower can ignore entries |
-//! | disk, for histories | the fullest node that they can help | it must stay able to take over |
+//! | disk, for histories | a majority | a full leader hands over |
 //!
 //! A learner counts only once its node reports it (`admission/offers.rs`).
 
@@ -18,8 +18,7 @@ use quorate_protocol::resources::VoterRoom;
 
 use super::reclaim::eviction_helps;
 use super::thresholds::VOTER_LOST_US;
-use super::usage::{Disk, DiskRoom, HistoryRoom, NodeState, Room, signed};
-use crate::deliberate_bugs::{ActiveBug, Bug};
+use super::usage::{Disk, DiskRoom, NodeState, Room, signed};
 use crate::persistent_types::Configuration;
 
 /// The replicas of one shard.
@@ -85,8 +84,8 @@ impl Replicas<'_> {
         self.known().all(|(_, node)| eviction_helps(node.memory, node.eviction.evictable_bytes))
     }
 
-    pub(crate) fn any_ignores_entries(self) -> bool {
-        self.known().any(|(_, node)| node.ignores_entries)
+    pub(crate) fn has_full_disk(self) -> bool {
+        self.known().any(|(_, node)| node.disk.is_some_and(|disk| disk.is_full))
     }
 
     /// Returns true if the shard can commit without the nodes that are full or silent.
@@ -102,49 +101,28 @@ impl Replicas<'_> {
         self.leader.filter(is_full).or(full_replica)
     }
 
+    /// The highest `bytes` that a majority of the voters have. Silent ones do not count.
+    fn of_majority(self, bytes: impl Fn(&NodeState) -> Option<i64>) -> Option<i64> {
+        let of_voters = |voters: &Vec<Replica>| {
+            let mut all = Vec::from_iter(voters.iter().filter_map(|it| bytes(self.states.get(&it.node)?)));
+            all.sort_unstable();
+            all.get(all.len().saturating_sub(voters.len() / 2 + 1)).copied()
+        };
+        self.voter_sets().filter_map(of_voters).min()
+    }
+
     /// The space that the `own` disk and a majority have. `is_full` is true with a `full_disk`.
     pub(crate) fn disk_for_writes(self, own: Disk, is_full: bool) -> Room {
-        let of_majority = |voters: &Vec<Replica>| {
-            let disks = voters.iter().filter_map(|voter| self.disk_of(voter.node));
-            let mut spare: Vec<i64> = disks.map(|disk| disk.spare_bytes).collect();
-            spare.sort_unstable();
-            spare.get(spare.len().saturating_sub(voters.len() / 2 + 1)).copied()
-        };
-        let spare_bytes = self.voter_sets().filter_map(of_majority).fold(own.room.spare_bytes, i64::min);
+        let of_majority = self.of_majority(|node| Some(node.disk?.spare_bytes));
+        let spare_bytes = own.room.spare_bytes.min(of_majority.unwrap_or(i64::MAX));
         // A disk stays full until it has a margin.
         let spare_bytes = if is_full { spare_bytes.min(0) } else { spare_bytes.max(1) };
         Room::of_disk(spare_bytes, own.reserve_bytes, !own.has_space_for(0))
     }
 
-    /// The disk for which the histories give way. Those of this shard have `history_bytes`.
-    pub(crate) fn disk_for_histories(
-        self,
-        for_writes: Room,
-        own: &NodeState,
-        history_bytes: u64,
-        bug: ActiveBug,
-    ) -> HistoryRoom {
-        let reserve_bytes = for_writes.reserve_bytes.unsigned_abs();
-        let spare_bytes = for_writes.spare_bytes.saturating_add(own.history_disk.expected_bytes.max(0));
-        let needed = HistoryRoom::of_disk(spare_bytes, reserve_bytes, own.history_disk.history_bytes);
-        if bug.is(Bug::HistoryFillsMinority) {
-            return needed;
-        }
-        let least_bytes = if bug.is(Bug::FutileEventDrops) { 0 } else { i64::MIN };
-        let rooms = self.known().filter_map(|(_, node)| node.history_room(reserve_bytes));
-        needed.or_fuller(rooms.map(|room| {
-            // A snapshot brings the events of this node, and replaces those of its receiver.
-            let history_bytes = if room.is_for_snapshot {
-                own.history_disk.history_bytes
-            } else {
-                room.history_bytes.max(history_bytes)
-            };
-            HistoryRoom {
-                history_bytes,
-                unreceived_bytes: history_bytes.saturating_sub(room.history_bytes),
-                spare_bytes: room.spare_bytes.max(least_bytes),
-                ..room
-            }
-        }))
+    /// Returns `Histories::disk_spare_bytes`.
+    pub(crate) fn disk_for_histories(self) -> i64 {
+        self.of_majority(|node| Some(node.disk?.spare_bytes.saturating_add(node.history_disk.expected_bytes)))
+            .unwrap_or(i64::MAX)
     }
 }

@@ -40,9 +40,10 @@ pub(super) fn usable_parts(share: ReserveShare) -> UsableParts {
         ReserveShare::DeliveredJob => UsableParts { memory: 7, disk: 14 },
         ReserveShare::Result => UsableParts { memory: 8, disk: 16 },
         ReserveShare::FavoredJob => UsableParts { memory: 10, disk: 20 },
+        ReserveShare::OldestJob => UsableParts { memory: 13, disk: 24 },
+        ReserveShare::Bystander => UsableParts { memory: 15, disk: 28 },
         // A released lock returns its memory, but not the disk space of its entries.
-        ReserveShare::SteadyLock => UsableParts { memory: 14, disk: 16 },
-        ReserveShare::OldestJob => UsableParts { memory: 14, disk: 24 },
+        ReserveShare::SteadyLock => UsableParts { memory: RESERVE_PARTS, disk: 16 },
     }
 }
 
@@ -51,8 +52,6 @@ pub(super) const FEW_LOCKS_PARTS: u64 = 32;
 
 /// The end of the disk reserve is for votes, deletions, and the snapshot that follows them.
 pub(super) const DISK_FLOOR_PARTS: u64 = 16;
-/// A full follower may use this part of its reserve for the entries that drop events.
-pub(super) const FULL_FOLLOWER_PARTS: u64 = 2;
 
 /// What a full disk must free to recover, so that its state does not change with every write. A
 /// small disk may never have more than the node can free by deleting its `stored_bytes`.
@@ -66,11 +65,7 @@ pub(super) fn job_key_margin_bytes(memory: NodeMemory) -> u64 {
     key_margin_bytes(memory) / 2 * 3
 }
 
-pub(super) fn event_margin_bytes(memory: NodeMemory) -> u64 {
-    key_margin_bytes(memory) / 4 * 5
-}
-
-/// Eviction keeps this much free for locks and messages.
+/// Eviction and histories keep this much free for other data.
 pub(super) fn key_margin_bytes(memory: NodeMemory) -> u64 {
     memory.capacity_bytes / 16
 }
@@ -80,7 +75,7 @@ pub(super) fn file_margin_bytes(disk_reserve_bytes: u64) -> u64 {
     disk_reserve_bytes
 }
 
-/// For the keys of finished jobs, and for events.
+/// For the keys of finished jobs, and for histories.
 pub(super) fn disk_margin_bytes(disk_reserve_bytes: u64) -> u64 {
     disk_reserve_bytes / 2
 }
@@ -88,8 +83,7 @@ pub(super) fn disk_margin_bytes(disk_reserve_bytes: u64) -> u64 {
 /// A cache gives up this part of its room: for the keys of finished jobs, and for a needed learner.
 pub(super) const YIELDED_CACHE_PARTS: u64 = 4;
 
-/// A shortage lasts until more than this part of a margin is free. Events of that size stay,
-/// because the shortage would be back at once.
+/// A shortage lasts until more than this part of a margin is free.
 pub(super) const SHORTAGE_PARTS: u64 = 4;
 
 // --- Message files ---
@@ -104,6 +98,10 @@ pub(super) const DELETED_MESSAGE_PARTS: u64 = 16;
 pub(super) const COMPACTION_PARTS: u64 = 4;
 
 // --- Admission ---
+
+/// Beside their margin, histories leave this part of their size free, and of the size of the topic
+/// that asks. The count that a refusal advises is lower by as much.
+pub(super) const HISTORY_PARTS: u64 = 16;
 
 /// Below this, the keys are far from their limit, and a write needs no exact size.
 pub(super) fn ample_key_bytes(limit_bytes: i64) -> i64 {
@@ -147,13 +145,11 @@ pub(super) const VOTER_LOST_US: u64 = 30_000_000;
 pub(super) const SLICE_PARTS: u64 = 32;
 /// Nodes measure freed memory within this time.
 pub(super) const SLICE_US: u64 = 100_000;
-/// A node with a slow disk may need this long to drop its events.
-pub(super) const DISK_DROP_US: u64 = 10_000_000;
 /// The regular report of each node arrives within this time.
 pub(super) const REPORTED_WITHIN_US: u64 = 500_000;
 /// After this time, the report of a silent node no longer counts.
 pub(crate) const REPORT_VALID_US: u64 = 2_000_000;
-/// Writes wait this long for evicted memory or freed files, well below the timeouts of clients.
+/// Writes wait this long for evicted memory, well below the timeouts of clients.
 pub(super) const PAUSE_MAX_US: u64 = 2_000_000;
 /// A refusal lets leaders evict for this time, which is enough for all slices.
 pub(crate) const BACKGROUND_EVICTION_US: u64 = 5_000_000;
@@ -164,10 +160,8 @@ pub(super) const UNPACED_MEMORY_PARTS: u64 = 8;
 
 // --- Warnings ---
 
-/// A node warns when its histories have room only for their margin and this part of their size.
-pub(super) const HISTORY_WARNING_PARTS: u64 = 8;
-/// It warns when less than this part of the limit of the keys is left.
-pub(super) const KEY_WARNING_PARTS: u64 = 10;
+/// A node warns when less than this part of the limit of the keys is left.
+pub(crate) const KEY_WARNING_PARTS: u64 = 10;
 /// The advice for waiting replicas adds this part of their size, because snapshots lag the data.
 pub(super) const ADVISED_GROWTH_PARTS: u64 = 2;
 /// A loss is shown for this time, because data goes in short bursts.

@@ -9,14 +9,16 @@ use alloc::vec::Vec;
 use quorate_protocol::health::WarningCause;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::limits::STORE_MAX;
+use quorate_protocol::resources::SnapshotNeeds;
 
 use super::local_shards::LocalShards;
 use super::resources::Resources;
+use crate::capacity::admission::histories::fitting_events;
 use crate::capacity::admission::offers::{Lack, advice};
-use crate::capacity::risks::{HistoryRisk, is_near_key_limit};
-use crate::capacity::thresholds::LOSS_SHOWN_US;
+use crate::capacity::thresholds::{KEY_WARNING_PARTS, LOSS_SHOWN_US};
 use crate::effect::{Effect, Effects, Level};
 use crate::shard::{Shard, WriteWait};
+use crate::state::queues::EVENT_MEMORY_BYTES;
 use crate::usage::Size;
 
 /// The log repeats a cause that has been absent for this time.
@@ -24,24 +26,16 @@ const LOGGED_AGAIN_US: u64 = 600_000_000;
 
 /// The waits that get a warning, each with its text. The others last only for a commit, and are
 /// usual in a full cache.
-const LONG_WAITS: [(WriteWait, &str); 4] = [
+const LONG_WAITS: [(WriteWait, &str); 2] = [
     (
         WriteWait::JobKeys,
         "writes wait for memory until results of finished jobs are deleted; add memory, raise --store-max-memory, or \
          shorten their TTL",
     ),
     (
-        WriteWait::History,
-        "writes wait for memory until history events are dropped; add memory, or lower QSET HISTORY",
-    ),
-    (
         WriteWait::EvictedMemory,
         "writes wait for memory until evicted keys are freed, which a snapshot delays; add memory, or lower \
          --store-max-memory",
-    ),
-    (
-        WriteWait::Disk,
-        "writes wait for disk space until history events are dropped; add disk space, or lower QSET HISTORY",
     ),
 ];
 
@@ -84,8 +78,6 @@ impl CapacityCause {
 
 #[derive(Debug, Default)]
 pub(super) struct CapacityWarnings {
-    /// The risk for the histories in memory and on the disk, and until when it is shown.
-    history: [Option<(HistoryRisk, u64)>; 2],
     /// `ShardCounters::job_keys_dropped` of all replicas.
     job_keys_dropped: Rise,
     long_waits: [Rise; LONG_WAITS.len()],
@@ -110,18 +102,6 @@ impl CapacityWarnings {
         })
     }
 
-    /// Called in each tick, because a node may lack room only until the next one.
-    pub(super) fn watch_histories(&mut self, now: u64, risks: [Option<HistoryRisk>; 2]) {
-        for (shown, risk) in self.history.iter_mut().zip(risks) {
-            let was_lost = shown.is_some_and(|(_, until_us)| now < until_us);
-            match risk {
-                Some(HistoryRisk::Now) => *shown = Some((HistoryRisk::Now, now + LOSS_SHOWN_US)),
-                _ if was_lost => {}
-                _ => *shown = risk.map(|risk| (risk, now)),
-            }
-        }
-    }
-
     pub(super) fn update(
         &mut self,
         now: u64,
@@ -131,11 +111,8 @@ impl CapacityWarnings {
         fx: &mut Effects,
     ) {
         self.present.clear();
-        for (shown, resource) in self.history.into_iter().zip(["memory", "disk space"]) {
-            if let Some((risk, _)) = shown {
-                self.present.push((CapacityCause::History, describe_history(risk, resource)));
-            }
-        }
+        let histories = shards.values().filter_map(Shard::history_warning);
+        self.present.extend(histories.min().map(|(_, text)| (CapacityCause::History, text)));
         let dropped = shards.values().map(|shard| shard.counters().job_keys_dropped).sum();
         if self.job_keys_dropped.update(now, dropped) {
             let text = "results and progress of finished jobs are deleted before their TTL, for lack of room; add \
@@ -143,13 +120,14 @@ impl CapacityWarnings {
             self.present.push((CapacityCause::JobKeys, text.into()));
         }
         if let Some((id, shard)) = shards.iter().max_by_key(|(_, shard)| kept_key_bytes(shard))
-            && is_near_key_limit(kept_key_bytes(shard), shard.resources().key_limit.max)
+            && let limit_bytes = shard.resources().key_limit.max
+            && kept_key_bytes(shard) > limit_bytes - limit_bytes / KEY_WARNING_PARTS
         {
             self.present.push((CapacityCause::KeyLimit, describe_key_limit(id, shard, shard_count)));
         }
         let (ids, waiting): (Vec<_>, Vec<_>) = resources.waiting_replicas().unzip();
         for lack in advice(&waiting) {
-            self.present.push((CapacityCause::WaitingReplica, describe_lack(&ids, lack)));
+            self.present.push((CapacityCause::WaitingReplica, describe_lack(&ids, &waiting, lack)));
         }
         for (rise, (reason, text)) in self.long_waits.iter_mut().zip(LONG_WAITS) {
             let waits = shards.values().map(|shard| shard.counters().write_waits[reason as usize]).sum();
@@ -166,25 +144,7 @@ impl CapacityWarnings {
 }
 
 fn kept_key_bytes(shard: &Shard) -> u64 {
-    let keys = shard.store();
-    keys.bytes_outside(shard.resources().key_limit.evictable).saturating_sub(keys.spare_bytes())
-}
-
-fn describe_history(risk: HistoryRisk, resource: &str) -> String {
-    let outcome = match risk {
-        HistoryRisk::Soon(bytes) => {
-            format!(
-                "history events and their results will be dropped early when this node uses {} more {resource}",
-                Size(bytes)
-            )
-        }
-        HistoryRisk::Now => {
-            format!(
-                "history events and their results are dropped early, because this node is low on {resource}"
-            )
-        }
-    };
-    format!("{outcome}; free or add {resource}, or lower QSET HISTORY")
+    shard.durable_key_bytes(shard.resources().key_limit.evictable).saturating_sub(shard.store().spare_bytes())
 }
 
 fn describe_key_limit(id: ShardId, shard: &Shard, shard_count: u16) -> String {
@@ -213,15 +173,25 @@ fn describe_key_limit(id: ShardId, shard: &Shard, shard_count: u16) -> String {
     )
 }
 
-fn describe_lack(ids: &[ShardId], lack: Lack) -> String {
+fn describe_lack(ids: &[ShardId], waiting: &[(SnapshotNeeds, Lack)], lack: Lack) -> String {
     let (bytes, resource) = match lack {
         // A node keeps up to a quarter of its limit as a reserve.
         Lack::Memory(bytes) => (bytes.saturating_add(bytes / 3), "memory"),
         Lack::Disk(bytes) => (bytes, "disk space"),
     };
+    let histories = || waiting.iter().filter_map(|(needs, _)| *needs.histories);
+    let events = histories().map(|size| size.memory_bytes / EVENT_MEMORY_BYTES).sum();
+    let count = match lack {
+        Lack::Memory(bytes) => fitting_events(events, histories().map(|size| size.memory_bytes).sum(), bytes),
+        Lack::Disk(bytes) => fitting_events(events, histories().map(|size| size.disk_bytes).sum(), bytes),
+    };
+    let cure = count.map_or_else(
+        || "delete data".into(),
+        |count| format!("keep at most {count} of the {events} history events there, with QSET HISTORY"),
+    );
     let shards = if ids.len() == 1 { "shard" } else { "shards" };
     format!(
-        "the data of {shards} {} does not fit on this node, so the transfer waits; give the node about {} more {resource}, or delete data",
+        "the data of {shards} {} does not fit on this node, so the transfer waits; give the node about {} more {resource}, or {cure}",
         Vec::from_iter(ids.iter().map(|id| id.0.to_string())).join(", "),
         Size(bytes)
     )

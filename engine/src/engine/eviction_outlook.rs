@@ -47,7 +47,7 @@ impl EvictionOutlook {
         } else if has_refused {
             self.background_until_us = now + BACKGROUND_EVICTION_US;
         }
-        let bytes = |shard: &Shard| shard.store().bytes() - shard.store().bytes_outside(evictable);
+        let bytes = |shard: &Shard| shard.store().bytes() - shard.durable_key_bytes(evictable);
         self.evictable_bytes = shards.values().map(bytes).sum();
         self.measured_bytes.take_if(|_| now > self.measured_at_us + MEASUREMENT_US);
         self.report = EvictionReport {

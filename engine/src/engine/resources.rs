@@ -28,18 +28,17 @@ use super::snapshot_offers::SnapshotOffers;
 use super::upkeep_rules::log_max_bytes;
 use crate::capacity::admission::locks::steady_lock_bytes;
 use crate::capacity::admission::offers::Lack;
-use crate::capacity::admission::storage::ignores_entries;
 use crate::capacity::reclaim::compaction::{compactable_bytes, compaction_room};
-use crate::capacity::reclaim::files::{gain_of_fetch, growth_until_snapshot, reported_gain_bytes};
+use crate::capacity::reclaim::files::growth_until_snapshot;
 use crate::capacity::replicas::Replicas;
-use crate::capacity::risks::{HistoryRisk, history_risk};
 use crate::capacity::thresholds::REPORT_VALID_US;
 use crate::capacity::usage::peer_memory::{MemoryWithData, expected_memory, is_capacity_alone};
-use crate::capacity::usage::{DiskRoom, HistoryRoom, NodeState, Room, ShardResources, Shortage, signed};
+use crate::capacity::usage::{DiskRoom, Histories, NodeState, ShardResources, Shortage, signed};
 use crate::collections::shard_set::ShardSet;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, Level, Side};
 use crate::shard::Shard;
+use crate::usage::Space;
 
 /// A node repeats its report after this number of ticks.
 pub(super) const RESOURCE_REPORT_TICKS: u64 = 24;
@@ -57,6 +56,9 @@ struct Totals {
     memory_bytes: u64,
     step_bytes: u64,
     histories: HistorySize,
+    /// See `Histories`.
+    events: Space,
+    owed: Space,
     stored_bytes: u64,
     snapshot_bytes: u64,
     /// See `HistoryDiskReport::expected_bytes`.
@@ -145,20 +147,14 @@ impl Resources {
             silent_us: 0,
             eviction: self.outlook.report(),
             disk: Some(self.disk.get().room),
-            history_bytes: self.totals.histories.memory_bytes,
             history_disk: self.history_disk(),
-            ignores_entries: self.ignores_entries(),
         }
-    }
-
-    fn ignores_entries(&self) -> bool {
-        ignores_entries(self.disk.get().room, self.disk.get().reserve_bytes, self.totals.histories.disk_bytes)
     }
 
     fn history_disk(&self) -> HistoryDiskReport {
         let log_max_bytes = log_max_bytes(self.log_floor_bytes, self.totals.snapshot_bytes);
         HistoryDiskReport {
-            expected_bytes: reported_gain_bytes(self.disk.get(), self.totals.expected_disk_bytes),
+            expected_bytes: self.totals.expected_disk_bytes,
             growth_bytes: growth_until_snapshot(
                 self.disk.own_log_bytes(),
                 log_max_bytes,
@@ -192,14 +188,7 @@ impl Resources {
             silent_us: age_us,
             eviction: measured.and_then(|report| *report.eviction).unwrap_or(self.outlook.report()),
             disk,
-            history_bytes: measured
-                .and_then(|report| *report.room)
-                .map_or(self.totals.histories.memory_bytes, |room| room.history_bytes),
             history_disk: report.history_disk.unwrap_or(self.history_disk()),
-            ignores_entries: disk.is_some_and(|room| {
-                let history_bytes = report.history_disk.map_or(0, |disk| disk.history_bytes);
-                ignores_entries(room, self.disk.get().reserve_bytes, history_bytes)
-            }),
         }
     }
 
@@ -278,17 +267,14 @@ impl Resources {
             totals.step_bytes += shard.step_bytes();
             totals.histories.memory_bytes += size.memory_bytes;
             totals.histories.disk_bytes += size.disk_bytes;
+            let (events, owed) = shard.history_space();
+            (totals.events, totals.owed) = (totals.events + events, totals.owed + owed);
             let footprint = shard.footprint();
             totals.memory_bytes += footprint.memory_bytes;
             totals.snapshot_bytes += shard.snapshot_size();
             totals.stored_bytes += footprint.stored_bytes;
             let compactable_bytes = compactable_bytes(footprint.files, shard.resources().compaction);
             totals.expected_disk_bytes += signed(footprint.deleted_bytes() + compactable_bytes);
-            let unfetched_bytes = shard.awaits_snapshot().then(|| shard.unfetched_message_bytes());
-            if let Some(bytes) = unfetched_bytes.or(self.offers.awaited_bytes(id)) {
-                let gain_bytes = gain_of_fetch(bytes, footprint.stored_bytes, self.disk.get().reserve_bytes);
-                totals.expected_disk_bytes = totals.expected_disk_bytes.saturating_add(gain_bytes);
-            }
         }
         totals
     }
@@ -316,7 +302,7 @@ impl Resources {
         let is_behind = replicas.leader != Some(self.me) && self.reported_memory.catches_up(now);
         ShardResources {
             full_disk,
-            needs_snapshot_for_room: replicas.any_ignores_entries(),
+            needs_snapshot_for_room: replicas.has_full_disk(),
             has_room_for_log: self.disk.has_room_for_log(self.totals.stored_bytes)
                 || self.bug.is(Bug::MissedLogUnlimited),
             needs_full_replicas,
@@ -336,22 +322,18 @@ impl Resources {
             key_bytes: [shard.resources().key_bytes[1], shard.store().bytes()],
             steady_lock_bytes: steady_lock_bytes(shard.resources(), shard.footprint().lock_bytes, is_behind),
             node_replicas: self.totals.replicas,
-            history_memory_bytes: fullest.history_bytes,
-            history_disk: replicas.disk_for_histories(disk, &own, shard.history_size().disk_bytes, self.bug),
+            histories: Histories {
+                events: self.totals.events,
+                owed: self.totals.owed,
+                stored: Space::new(self.totals.memory_bytes, self.totals.stored_bytes),
+                disk_spare_bytes: if self.bug.is(Bug::MinorityRefusesJobs) {
+                    states.values().filter_map(|node| Some(node.disk?.spare_bytes)).min().unwrap_or(i64::MAX)
+                } else {
+                    replicas.disk_for_histories()
+                },
+                disk_growth_bytes: own.history_disk.growth_bytes,
+            },
         }
-    }
-
-    /// For the memory and for the disk of this node.
-    pub(super) fn history_risks(&self, shards: &LocalShards) -> [Option<HistoryRisk>; 2] {
-        let memory = self.reported_memory.without_loads(shards).memory;
-        let in_memory = HistoryRoom::of_memory(
-            Room::of_memory(memory).spare_bytes,
-            memory,
-            self.totals.histories.memory_bytes,
-        );
-        let on_disk = self.own_state().history_room(self.disk.get().reserve_bytes);
-        let limits_writes = shards.values().any(|shard| shard.resources().full_disk.is_some());
-        [history_risk(in_memory, true), on_disk.and_then(|room| history_risk(room, limits_writes))]
     }
 
     pub(super) fn waiting_replicas(&self) -> impl Iterator<Item = (ShardId, (SnapshotNeeds, Lack))> {

@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{NodeId, Replica};
+use quorate_protocol::limits::{STORE_MEMORY, STORE_MEMORY_UNLIMITED};
 use quorate_protocol::members::{MemberList, SharedSettings};
 use quorate_protocol::peer::Work;
 
@@ -30,6 +31,9 @@ const SETTINGS: [(&str, Show); 5] = [
 ];
 
 fn size_text(bytes: u64) -> String {
+    if bytes == STORE_MEMORY_UNLIMITED {
+        return "not set".into();
+    }
     let unit =
         [(30, "g"), (20, "m"), (10, "k")].into_iter().find(|(bits, _)| bytes.trailing_zeros() >= *bits);
     unit.map_or_else(|| bytes.to_string(), |(bits, unit)| format!("{}{unit}", bytes >> bits))
@@ -40,6 +44,7 @@ fn size_text(bytes: u64) -> String {
 pub(super) struct MemberSettings {
     me: NodeId,
     shard_count: u16,
+    configured: SharedSettings,
     by_node: BTreeMap<NodeId, SharedSettings>,
     /// The differences that the log has named.
     logged: Vec<String>,
@@ -50,13 +55,18 @@ impl MemberSettings {
     pub(super) fn new(
         me: NodeId,
         shard_count: u16,
-        own: SharedSettings,
+        configured: SharedSettings,
         list: &MemberList,
         bug: ActiveBug,
     ) -> Self {
         let mut by_node = list.settings.clone();
+        let mut own = configured;
+        // Otherwise the defaults of two releases would differ during a rolling upgrade.
+        if own.store_max_bytes == STORE_MEMORY_UNLIMITED && !list.level.has(LevelChange::KeysUnlimited) {
+            own.store_max_bytes = STORE_MEMORY;
+        }
         by_node.insert(me, own);
-        Self { me, shard_count, by_node, logged: Vec::new(), bug }
+        Self { me, shard_count, configured, by_node, logged: Vec::new(), bug }
     }
 
     fn own(&self) -> SharedSettings {
@@ -65,7 +75,8 @@ impl MemberSettings {
 
     /// Takes the settings of a new member list, and logs each new difference.
     pub(super) fn update(&mut self, list: &MemberList, fx: &mut Effects) {
-        let old = core::mem::replace(self, Self::new(self.me, self.shard_count, self.own(), list, self.bug));
+        let old =
+            core::mem::replace(self, Self::new(self.me, self.shard_count, self.configured, list, self.bug));
         self.logged = self.differences();
         for difference in self.logged.iter().filter(|difference| !old.logged.contains(difference)) {
             let line =

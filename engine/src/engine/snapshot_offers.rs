@@ -71,12 +71,6 @@ impl SnapshotOffers {
         })
     }
 
-    /// The size of the snapshot, if a replica waits although its shard needs it.
-    pub(super) fn awaited_bytes(&self, id: ShardId) -> Option<u64> {
-        let offer = self.0.get(&id)?;
-        (offer.lack.is_some() && self.is_binding(id)).then_some(offer.needs.disk_bytes)
-    }
-
     pub(super) fn waiting(&self) -> impl Iterator<Item = (ShardId, (SnapshotNeeds, Lack))> {
         self.0.iter().filter_map(|(id, offer)| Some((*id, (offer.needs, offer.lack?))))
     }

@@ -109,7 +109,6 @@ impl Engine {
         self.resources.log_memory_shortage(now, fx);
         self.resources.make_room(now, &self.meta, &mut self.shards, fx);
         let is_report_due = self.ticks.is_multiple_of(RESOURCE_REPORT_TICKS);
-        self.capacity_warnings.watch_histories(now, self.resources.history_risks(&self.shards));
         if is_report_due {
             self.capacity_warnings.update(now, &self.resources, &self.shards, self.meta.shards, fx);
             self.share_warnings(now, fx);

@@ -9,20 +9,15 @@ pub enum WriteWait {
     OtherWrites,
     /// The deletion of keys of finished jobs.
     JobKeys,
-    /// The memory of dropped events.
-    History,
     /// The eviction of keys.
     Eviction,
     /// The memory of evicted keys, which a running snapshot still holds.
     EvictedMemory,
-    /// The disk space of dropped events.
-    Disk,
 }
 
 impl WriteWait {
     /// The labels in the metrics, in the order of the variants.
-    pub const LABELS: [&str; 6] =
-        ["other_writes", "job_keys", "history", "eviction", "evicted_memory", "disk"];
+    pub const LABELS: [&str; 4] = ["other_writes", "job_keys", "eviction", "evicted_memory"];
 }
 
 /// Counters since the node started.

@@ -185,15 +185,6 @@ impl SnapshotFetcher {
         self.fetch.as_ref().is_some_and(Fetch::has_data_to_load)
     }
 
-    pub(super) fn unfetched_message_bytes(&self) -> u64 {
-        match &self.fetch {
-            Some(Fetch { part: Part::Messages(messages), received, .. }) => {
-                messages.length().saturating_sub(*received)
-            }
-            _ => 0,
-        }
-    }
-
     /// The offer of the snapshot that is being fetched.
     pub(super) fn offer(&self) -> Option<&RaftMessage> {
         self.fetch.as_ref().map(|fetch| &fetch.offer)

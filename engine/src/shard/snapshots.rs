@@ -268,12 +268,6 @@ impl Shard {
         self.fetcher.is_fetching()
     }
 
-    /// The disk space that the messages of the fetched snapshot still need, once that is known.
-    #[must_use]
-    pub(crate) fn unfetched_message_bytes(&self) -> u64 {
-        self.fetcher.unfetched_message_bytes()
-    }
-
     /// Like `fetches`, until the snapshot is installed.
     #[must_use]
     pub(crate) fn has_fetch(&self) -> bool {

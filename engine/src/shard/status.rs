@@ -2,6 +2,7 @@
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
+use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Index, NodeId, Term};
 use quorate_protocol::peer::HistorySize;
@@ -9,14 +10,14 @@ use quorate_protocol::peer::{RaftMessage, ReplicaDigest};
 
 use super::Shard;
 use super::footprint::Footprint;
-use super::leader::{Leader, describe_stuck_topic};
+use super::leader::{Leader, describe_stuck_topic, history_warning};
 use super::metrics::ShardCounters;
 use crate::capacity::admission::offers::yielded_bytes;
 use crate::capacity::usage::ShardResources;
 use crate::consensus::{Consensus, Role, SNAPSHOT};
 use crate::journal::COMMANDS;
 use crate::state::keys::Keys;
-use crate::usage::{Kind, TopicUsage, Usage};
+use crate::usage::{Kind, Space, TopicUsage, Usage};
 
 /// The memory of a key in the leader's directory of cached keys, with a name of usual length.
 const CACHED_KEY_BYTES: u64 = 120;
@@ -138,6 +139,20 @@ impl Shard {
         self.applied.state.history_size()
     }
 
+    /// Returns `Histories::events` and `Histories::owed` of this shard.
+    pub(crate) fn history_space(&self) -> (Space, Space) {
+        self.applied.state.queues.view().history_space()
+    }
+
+    /// See `history_warning`.
+    pub(crate) fn history_warning(&self) -> Option<(i64, String)> {
+        history_warning(&self.applied.state, &self.resources)
+    }
+
+    pub(crate) fn durable_key_bytes(&self, evictable: DatabaseSet) -> u64 {
+        self.applied.state.durable_key_bytes(evictable)
+    }
+
     pub(crate) fn step_bytes(&self) -> u64 {
         self.applied.state.queues.step_bytes()
     }
@@ -156,10 +171,8 @@ impl Shard {
     /// The estimated memory of the state without all that gives way for a needed learner.
     pub(crate) fn least_memory_bytes(&self) -> u64 {
         let keys = self.store();
-        let evictable_bytes =
-            keys.bytes().saturating_sub(keys.bytes_outside(self.resources().key_limit.evictable));
-        let yielded_bytes =
-            yielded_bytes(self.history_size().memory_bytes, keys.spare_bytes(), evictable_bytes);
+        let evictable_bytes = keys.bytes() - self.durable_key_bytes(self.resources().key_limit.evictable);
+        let yielded_bytes = yielded_bytes(keys.spare_bytes(), evictable_bytes);
         self.footprint().memory_bytes.saturating_sub(yielded_bytes)
     }
 

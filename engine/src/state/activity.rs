@@ -19,6 +19,7 @@ pub enum DropCause {
     SessionLimit,
     ReplyLimit,
     HistoryLimit,
+    /// An event was not written. Below `LevelChange::EventsKept`, an old one has given way.
     HistoryRoom,
     DeadTtl,
 }

@@ -18,6 +18,7 @@ pub mod id_hash;
 pub mod inventory;
 pub(crate) mod job_keys;
 pub mod keys;
+mod library_keys;
 pub(crate) mod list_page;
 pub mod locks;
 pub mod member_list;
@@ -169,10 +170,16 @@ impl State {
         self.sessions.client_count()
     }
 
-    /// The room that all histories need, and that `Work::DropEvents` can free.
+    /// The room that all histories need.
     #[must_use]
     pub fn history_size(&self) -> HistorySize {
         self.queues.view().history_size()
+    }
+
+    /// Returns true while histories get only the events with a result.
+    #[must_use]
+    pub fn are_events_paused(&self) -> bool {
+        self.queues.view().history.is_paused()
     }
 
     /// Returns true if a user exists. Only shard 0 has users.
@@ -448,6 +455,10 @@ impl State {
                 Reply::OK
             }
             Work::DropEvents(kept) => Reply::int(self.queues.drop_events(ctx, kept, out)),
+            Work::PauseEvents(is_paused) => {
+                self.queues.pause_events(is_paused);
+                Reply::OK
+            }
             Work::Forget(node) => Reply::Int(i64::from(self.forget(ctx, node, out))),
             Work::Move(member) => self.change_member(|it| it.set_address(&member)),
             Work::SetZone((node, zone)) => self.change_member(|it| it.set_zone(node, zone)),
@@ -620,6 +631,7 @@ impl State {
                 push_reply(out, *requester, self.keys.apply(ctx, Op::FlushAll));
             }
             Op::DeleteScripts => push_reply(out, *requester, self.scripts.delete_all()),
+            Op::FlushDb | Op::FlushAll => push_reply(out, *requester, self.flush_keys(ctx, op)),
             key_write!() | key_read!() => {
                 let of_job =
                     if let Op::JobSet(op) = &op { Some((op.set.key.clone(), op.job.clone())) } else { None };

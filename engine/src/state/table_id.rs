@@ -137,6 +137,7 @@ table_ids! {
     WorkerReservations = 648 since CrashesLimited,
     DeadLetterPasses = 649 since DeadLettersExpire,
     Workers = 650 since WorkersListed,
+    EventPause = 651 since EventsKept,
 
     Scripts = 701,
 }

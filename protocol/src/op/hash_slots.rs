@@ -50,7 +50,7 @@ pub fn slot_of(name: &[u8]) -> u16 {
 }
 
 /// Returns the part of a name that is hashed: the text in the first braces, or the whole name.
-fn tag_of(name: &[u8]) -> &[u8] {
+pub(crate) fn tag_of(name: &[u8]) -> &[u8] {
     let Some(open) = name.iter().position(|&b| b == b'{') else { return name };
     let rest = &name[open + 1..];
     match rest.iter().position(|&b| b == b'}') {

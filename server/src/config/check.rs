@@ -9,7 +9,9 @@ use quorate_engine::timing::{ELECTION_TIMEOUT, ELECTION_TIMEOUT_MAX};
 use quorate_protocol::database::DatabaseSet;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::NodeId;
-use quorate_protocol::limits::{CLIENT_MEMORY_MIN, CONNECTIONS_MAX, NODE_ID_MAX, SHARDS_MAX, STORE_MEMORY};
+use quorate_protocol::limits::{
+    CLIENT_MEMORY_MIN, CONNECTIONS_MAX, NODE_ID_MAX, SHARDS_MAX, STORE_MEMORY, STORE_MEMORY_UNLIMITED,
+};
 use quorate_protocol::placement::Zone;
 use quorate_security::input;
 
@@ -123,7 +125,10 @@ fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
             CLIENT_LIMIT_MAX,
         )?,
         client_threads,
-        store_memory: flags.store_max_memory.unwrap_or(STORE_MEMORY),
+        store_memory: flags.store_max_memory.unwrap_or(match flags.store_eviction {
+            Some(Eviction::Lru) => STORE_MEMORY,
+            _ => STORE_MEMORY_UNLIMITED,
+        }),
         store_eviction: flags.store_eviction.unwrap_or_default(),
         store_evict_databases: evictable_databases(flags, &mut warnings),
         initial_quorum: match flags.initial_quorum {

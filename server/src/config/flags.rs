@@ -107,7 +107,8 @@ pub struct NodeFlags {
     /// [default: 1].
     #[arg(long, env = "QUORATE_CLIENT_THREADS", value_name = "N", value_parser = input::number::<usize>)]
     pub(super) client_threads: Option<usize>,
-    /// Memory for the keys of all shards, in equal shares; the same on all nodes [default: 16g].
+    /// Memory for the keys of all shards, in equal shares; the same on all nodes [default: no
+    /// limit; with lru, 16g].
     #[arg(long, env = "QUORATE_STORE_MAX_MEMORY", value_name = "SIZE", value_parser = input::size)]
     pub(super) store_max_memory: Option<u64>,
     /// What a shard does when its keys have filled their share: none (refuse writes) or lru (evict

@@ -18,6 +18,7 @@ use quorate_engine::engine::{Config as EngineConfig, Engine};
 use quorate_engine::journal::{Journal, Meta, Recovered};
 use quorate_engine::state::membership::identities;
 use quorate_protocol::id::{ClusterId, Identity, NodeId, ShardId};
+use quorate_protocol::limits::STORE_MEMORY_UNLIMITED;
 use quorate_protocol::limits::{ENGINE_QUEUE_BYTES_MAX, TRACKED_MAX};
 use quorate_protocol::peer::Join;
 use tokio_util::task::TaskTracker;
@@ -284,7 +285,9 @@ fn shared_state(
 
 fn warn_of_unusable_key_memory(config: &Config, shards: u16) {
     let level = config.levels().allowed;
-    if config.store_memory / u64::from(shards.max(1)) > level.store_max_bytes() {
+    if config.store_memory != STORE_MEMORY_UNLIMITED
+        && config.store_memory / u64::from(shards.max(1)) > level.store_max_bytes()
+    {
         tracing::warn!(
             "--store-max-memory does not take full effect: at feature level {level}, a shard holds at most {} GiB of keys",
             level.store_max_bytes() >> 30

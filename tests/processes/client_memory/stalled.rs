@@ -19,7 +19,7 @@ struct FilledNode {
 }
 
 impl FilledNode {
-    /// The node has 128 MiB, of which about `free_bytes` stay free. Events go below 7.5 MiB.
+    /// The node has 128 MiB, of which about `free_bytes` stay free. New jobs need about 7 MiB.
     fn start(free_bytes: usize) -> Self {
         let mut cluster = Cluster::plan(1);
         cluster.shards = 1;

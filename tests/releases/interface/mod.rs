@@ -57,6 +57,13 @@ const CORRECTIONS: &[(&str, &str)] = &[
     ("EXEC", "resp2: nil($-1)"),
 ];
 
+/// The ends of facts that describe a mechanism which is gone.
+const REMOVALS: &[&str] = &[
+    // No write waits for dropped events.
+    "quorate_write_waits_total{reason=\"disk\"}",
+    "quorate_write_waits_total{reason=\"history\"}",
+];
+
 /// The probes that failed in earlier releases only because these lacked a feature.
 const NEW_FEATURES: &[&str] = &["(fails ERR) SELECT 1"];
 
@@ -89,6 +96,7 @@ fn missing_facts(release: &str) -> Vec<(String, String)> {
     }
     missing
         .retain(|(probe, fact)| !CORRECTIONS.contains(&(probe, fact)) && !NEW_FEATURES.contains(&&**probe));
+    missing.retain(|(_, fact)| !REMOVALS.iter().any(|removed| fact.ends_with(removed)));
     missing
 }
 

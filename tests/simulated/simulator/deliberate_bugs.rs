@@ -227,7 +227,11 @@ impl Plan {
             | Bug::EvictionWithheld
             | Bug::DroppedStateTakesEntries
             | Bug::CatchUpReportsMemory
-            | Bug::HistoryKeptOnFullNode
+            | Bug::EventsGiveWay
+            | Bug::HistoryFillsNode
+            | Bug::HistoryRefusesQueuedJobs
+            | Bug::StuckJobStopsOthers
+            | Bug::FlushTakesResults
             | Bug::JobKeyEndsWithDeath
             | Bug::JobKeyNeverEnds
             | Bug::BoundKeyCachedForever
@@ -252,8 +256,7 @@ impl Plan {
             | Bug::OwnMasterNamed
             | Bug::MessageGapsNotRelayed
             | Bug::CutOffSentinelServes
-            | Bug::HistoryFillsMinority
-            | Bug::FutileEventDrops
+            | Bug::MinorityRefusesJobs
             | Bug::UnreachedNodeServed
             | Bug::UnreachedForever
             | Bug::FormerSessionsKept

@@ -6,10 +6,11 @@ use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
-    cold_messages, crashing_jobs, dated_events, ended_names, endless_workflow, failed_waits, frozen_leader,
-    full_catch_up, full_follower, full_job, handovers, inbox, job_keys, listed_workers, mixed_files,
-    old_dead_letters, paced_snapshots, reopened_receive, returning_node, sentinels, slewed_clocks,
-    slow_disks, small_learner, small_replica, spread, steady_locks, unreached_nodes,
+    cold_messages, crashing_jobs, dated_events, ended_names, endless_tree, endless_workflow, failed_waits,
+    frozen_leader, full_catch_up, full_follower, full_history, full_job, handovers, inbox, job_keys,
+    library_keys, listed_workers, mixed_files, old_dead_letters, paced_snapshots, reopened_receive,
+    returning_node, sentinels, slewed_clocks, slow_disks, small_learner, small_replica, spread, steady_locks,
+    unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -199,7 +200,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::JobsNeverHeld | Bug::ReserveSharedByAllJobs | Bug::NewJobsAlwaysHeld => {
             Property(progress::FLOWS)
         }
-        Bug::HistoryKeptOnFullNode => Property("history gives way to live work"),
+        Bug::EventsGiveWay => Property(full_history::KEPT),
+        Bug::HistoryFillsNode | Bug::HistoryRefusesQueuedJobs => Property(full_history::OTHERS_GO_ON),
+        Bug::StuckJobStopsOthers => Property(endless_tree::PROPERTY),
+        Bug::FlushTakesResults => Property(library_keys::PROPERTY),
         Bug::CacheLeaseIgnoresSlew => Property(slewed_clocks::FOLLOWER),
         Bug::ExpiryIgnoresSlew => Property(slewed_clocks::EXPIRY),
         Bug::SlowLinksShortenLease => Property(slewed_clocks::LOCAL_READS),
@@ -237,7 +241,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         }
         Bug::MessageGapsNotRelayed => Property(sentinels::SUBSCRIBERS),
         Bug::MissedLogDropped | Bug::MissedLogUnlimited => Property(returning_node::PROPERTY),
-        Bug::HistoryFillsMinority | Bug::FutileEventDrops => Property(small_replica::PROPERTY),
+        Bug::MinorityRefusesJobs => Property(small_replica::PROPERTY),
         Bug::DeletedMessagesKept | Bug::FollowerFillsLeader => Property(mixed_files::PROPERTY),
         Bug::PeakRefusesLocks | Bug::LocksExhaustReserve => Property(steady_locks::PROPERTY),
         Bug::SmallLearnerLimits | Bug::LearnerForgetsBuffers => Property(small_learner::PROPERTY),

@@ -33,6 +33,7 @@ struct Shard<'a> {
     taken: &'a mut BTreeSet<Path>,
     conn: ConnId,
     index: Index,
+    level: FeatureLevel,
     time_ms: u64,
     /// The property that a failed check has named.
     property: &'static str,
@@ -43,8 +44,16 @@ pub(crate) fn run(plan: &Plan, taken: &mut BTreeSet<Path>) -> (&'static str, Che
     let meta @ Meta { node, identity, boot, .. } = Meta { shards: SHARDS_MAX, ..plan.meta(NodeId(1), 0) };
     let (replay, check) =
         (LogReplay::new(ShardId(1), &meta, plan.active_bug), Some(Deletions::new(SHARDS_MAX)));
-    let mut shard =
-        Shard { replay, check, taken, conn: ConnId::default(), index: 0, time_ms: 0, property: PROPERTY };
+    let mut shard = Shard {
+        replay,
+        check,
+        taken,
+        conn: ConnId::default(),
+        index: 0,
+        level: FeatureLevel(8),
+        time_ms: 0,
+        property: PROPERTY,
+    };
     let open =
         OpenSession { node, identity, boot, level: FeatureLevel::NEWEST, client_address: String::new() };
     let result = flood(&mut shard, open);
@@ -55,13 +64,14 @@ fn flood(shard: &mut Shard<'_>, open: OpenSession) -> CheckResult {
     let OpenSession { node, boot, .. } = open;
     shard.conn = ConnId::new(node, SessionId(shard.apply(Work::OpenSession(open), None)?), boot, 1);
     shard.ask("SET kept v;PUB kept m;LOCK kept OWNER kept TTL 3600000")?;
+    shard.drop_events()?;
+    shard.level = FeatureLevel::NEWEST;
     shard.flood_scripts()?;
     shard.flood_reasons()?;
     shard.remove_family()?;
     shard.remove_dead_child()?;
     shard.forget_names()?;
     shard.fail_named_job()?;
-    shard.drop_events()?;
     shard.flood_replies()?;
     shard.ask("FLUSHALL")?;
     shard.ask("SET kept v")?;
@@ -74,7 +84,7 @@ impl Shard<'_> {
     fn apply(&mut self, work: Work, client: Option<ClientSeq>) -> Result<u64, String> {
         self.index += 1;
         let requester = Requester { conn: self.conn, request: self.index, client };
-        let mut entry = Batch::begin(FeatureLevel::NEWEST, self.time_ms, 0);
+        let mut entry = Batch::begin(self.level, self.time_ms, 0);
         Logged { requester, principal: Principal::Anonymous, work }.put(&mut entry);
         Batch::finish(&mut entry, 1);
         let (mut result, mut reply) = (Ok(()), Reply::Nil);
@@ -145,8 +155,8 @@ impl Shard<'_> {
         self.ask(&format!("NACK named {id} DEAD")).map(drop)
     }
 
-    /// Exceeds the limit of a history, does what the leader of a full node proposes, and lets the
-    /// rest age.
+    /// Exceeds the limit of a history, does what the leader of a full node proposes at level 8, and
+    /// lets the rest age.
     fn drop_events(&mut self) -> CheckResult {
         self.ask("QSET recorded HISTORY 3 1000")?;
         for _ in 0..5 {

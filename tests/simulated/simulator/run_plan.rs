@@ -399,6 +399,12 @@ impl Plan {
         }
     }
 
+    /// Changes the plan of a scenario that checks by itself what is deleted.
+    #[must_use]
+    pub fn without_deletions(&self) -> Self {
+        Self { deletions: false, ..self.clone() }
+    }
+
     /// Changes the plan of a scenario: two of five nodes have no replica of each further shard.
     #[must_use]
     pub fn for_handovers(&self) -> Self {

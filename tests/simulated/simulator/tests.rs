@@ -51,7 +51,6 @@ const KNOWN_SEEDS: &[(Bug, u64)] = &[
     (Bug::GrantTimesForgotten, 2),
     (Bug::GroupDelPurgesTopic, 3),
     (Bug::GroupDelRepliesFirst, 2),
-    (Bug::HistoryFillsMinority, 2),
     (Bug::IdleTopicLosesSettings, 2),
     (Bug::InvalidatedLineKept, 2),
     (Bug::InvalidationPushMissed, 3),

@@ -401,7 +401,7 @@ fn membership(recorder: &mut Recorder, cluster: &mut Cluster) {
     wait_for(recorder, "MEMBERS", "standing:", 2);
 }
 
-/// On a full node, the leader holds jobs back and drops events. This comes last, because a snapshot
+/// On a full node, the leader holds jobs back. This comes last, because a snapshot
 /// would follow the deletion of so much data.
 fn full_memory(recorder: &mut Recorder, cluster: &mut Cluster) {
     cluster.flags = vec!["--max-memory", "64m", "--zone", "a"];
@@ -419,16 +419,9 @@ fn full_memory(recorder: &mut Recorder, cluster: &mut Cluster) {
     let jobs: Vec<String> = (0..60).map(|_| client.ask("PUB full job")).collect();
     client.ask_all("FETCH full COUNT 58 LEASE 600000");
     client.ask_all(&format!("QSTEP full {}@1 begun json:1", jobs[0]));
-    let (mut keys, mut ended) = (0, 0);
-    poll("dropped events", || {
-        // These commands are short, so no snapshot replaces the log.
-        while !client.ask(&format!("SETRANGE filler{keys} 300000 x")).starts_with("-OOM") {
-            keys += 1;
-        }
-        ended += 1;
-        assert_eq!(client.ask(&format!("ACK full {}@1", jobs[ended])), "1");
-        (!client.ask_all("QINFO full").contains(&format!("events: {ended}\n"))).then_some(())
-    });
+    // These commands are short, so no snapshot replaces the log.
+    (0..).find(|key| client.ask(&format!("SETRANGE filler{key} 300000 x")).starts_with("-OOM"));
+    assert_eq!(client.ask(&format!("ACK full {}@1", jobs[1])), "1");
     client.ask_all("FETCH full COUNT 2");
     recorder.record_digest();
 }

@@ -9,10 +9,10 @@
 use quorate_protocol::limits::CLIENTS_MAX_AT_LEVEL_3;
 use quorate_protocol::resources::{Demand, NodeMemory, ReserveShare};
 
-use crate::capacity::reclaim::{Kind, ORDER, Reclaiming};
+use crate::capacity::reclaim::{Kind, Reclaiming};
 use crate::capacity::thresholds::{
-    AMPLE_MEMORY_PARTS, CACHING_FREE_PARTS, KEY_TOLERANCE_PARTS, NODE_TOLERANCE_BYTES, PAUSE_MAX_US,
-    SHORT_WRITE_BYTES, ample_key_bytes,
+    AMPLE_MEMORY_PARTS, CACHING_FREE_PARTS, KEY_TOLERANCE_PARTS, NODE_TOLERANCE_BYTES, SHORT_WRITE_BYTES,
+    ample_key_bytes,
 };
 use crate::capacity::usage::{Fill, Growth, Room, ShardResources, ShardUsage, signed};
 use crate::deliberate_bugs::{ActiveBug, Bug};
@@ -21,8 +21,7 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Need {
     pub demand: Demand,
-    /// `None` if the command only changes rows that exist.
-    pub share: Option<ReserveShare>,
+    pub share: ReserveShare,
     pub advances_job: bool,
     pub command_bytes: i64,
     /// The most that the write can add to the keys, whatever they contain.
@@ -110,7 +109,6 @@ pub(crate) fn decide(
         Decision::Accept => reclaiming.keys.note_accepted(need.written_bytes()),
         Decision::Wait(WaitsFor::EvictedMemory) => reclaiming.keys.note_paused(usage.now),
         Decision::Reclaim(Kind::JobKeys, bytes) => reclaiming.job_keys.want(bytes.unsigned_abs()),
-        Decision::Reclaim(Kind::Events, bytes) => reclaiming.events.want(bytes),
         Decision::Reclaim(Kind::Keys, _) | Decision::Wait(_) | Decision::Refuse(_) => {}
     }
     decision
@@ -126,7 +124,8 @@ fn by_nodes(usage: &ShardUsage<'_>, need: &Need, reclaiming: &Reclaiming, bug: A
         return Decision::Wait(WaitsFor::EvictedMemory);
     }
     let is_evicting = need.place == Place::First && reclaiming.keys.has_lowered_limit();
-    if spare_bytes > need.bound_bytes || is_evicting {
+    // The buffers of a small node can exhaust it for a moment, and steady locks add nothing to that.
+    if spare_bytes > need.bound_bytes || is_evicting || need.share == ReserveShare::SteadyLock {
         return Decision::Accept;
     }
     let verdict = memory_verdict(usage, need, reclaiming, bug);
@@ -134,21 +133,13 @@ fn by_nodes(usage: &ShardUsage<'_>, need: &Need, reclaiming: &Reclaiming, bug: A
         return Decision::Accept;
     }
     let missing_bytes = room.after(need.written_bytes() + usage.nodes.kept_free_bytes()).missing_bytes();
-    let events_help = usage.history_memory().dropped_bytes(need.written_bytes()) > 0;
-    let evicts = verdict == Verdict::Evict && !events_help;
-    for kind in ORDER {
-        match kind {
-            Kind::JobKeys if reclaiming.job_keys.can_free(usage, missing_bytes, evicts) => {
-                return Decision::Reclaim(kind, signed(missing_bytes));
-            }
-            Kind::Events if events_help => {
-                return Decision::Reclaim(kind, need.written_bytes());
-            }
-            Kind::Keys if evicts => return Decision::Reclaim(kind, need.bytes),
-            Kind::JobKeys | Kind::Events | Kind::Keys => {}
-        }
+    if reclaiming.job_keys.can_free(usage, missing_bytes, verdict == Verdict::Evict) {
+        Decision::Reclaim(Kind::JobKeys, signed(missing_bytes))
+    } else if verdict == Verdict::Evict {
+        Decision::Reclaim(Kind::Keys, need.bytes)
+    } else {
+        Decision::Refuse(Refusal::FullNode)
     }
-    Decision::Refuse(Refusal::FullNode)
 }
 
 fn by_key_limit(usage: &ShardUsage<'_>, need: &Need, reclaiming: &Reclaiming) -> Decision {
@@ -164,7 +155,6 @@ fn by_key_limit(usage: &ShardUsage<'_>, need: &Need, reclaiming: &Reclaiming) ->
     if need.is_settled && excess_bytes > 0 {
         let durable_excess_bytes = usage.least_durable_bytes() + need.bytes - limit_bytes;
         let can_evict = evicts && durable_excess_bytes <= 0;
-        // Events do not count toward this limit.
         return if reclaiming.job_keys.can_free(usage, excess_bytes, can_evict) {
             Decision::Reclaim(Kind::JobKeys, signed(excess_bytes))
         } else if can_evict {
@@ -202,7 +192,7 @@ fn may_pause(usage: &ShardUsage<'_>, need: &Need) -> bool {
 
 fn memory_verdict(usage: &ShardUsage<'_>, need: &Need, reclaiming: &Reclaiming, bug: ActiveBug) -> Verdict {
     let nodes = usage.nodes;
-    let stated = if need.share.is_some() { need.demand } else { Demand::Little };
+    let (stated, share) = (need.demand, need.share);
     // A running snapshot keeps the old values. It keeps evicted ones too, so with eviction a change
     // needs no more memory than a new key.
     let is_paced = nodes.eviction_helps && may_pause(usage, need) && !reclaiming.keys.has_paused();
@@ -215,7 +205,6 @@ fn memory_verdict(usage: &ShardUsage<'_>, need: &Need, reclaiming: &Reclaiming, 
         Demand::Little | Demand::Keys => Demand::Little,
         Demand::Frees | Demand::Adds => stated,
     };
-    let share = need.share.unwrap_or(ReserveShare::None);
     let can_evict = reclaiming.keys.limit_for_write(usage, need.bytes).is_some();
     let mut room = usage.memory_room();
     if share != ReserveShare::None {
@@ -254,30 +243,6 @@ fn verdict(fill: Fill, demand: Demand, can_evict: bool) -> Verdict {
 /// Returns true if a shard with a full disk accepts a write.
 pub(crate) fn fits_on_full_disk(disk: Room, demand: Demand, share: ReserveShare) -> bool {
     verdict(disk.fill(share, 0, 0), demand, false) == Verdict::Accept
-}
-
-/// On a full disk, as with full memory, a write waits if dropped events can make room for it.
-///
-/// Invariant: writes wait for at most `PAUSE_MAX_US`, and again only after the disk has had room.
-#[derive(Debug, Default)]
-pub(crate) struct DiskPause {
-    since_us: Option<u64>,
-}
-
-impl DiskPause {
-    /// Returns true if a write that does not fit on the disk waits, instead of being refused.
-    pub(crate) fn delays_write(&mut self, now: u64, nodes: &ShardResources) -> bool {
-        if nodes.history_disk.can_make_room() {
-            self.since_us.get_or_insert(now);
-        }
-        self.since_us.is_some_and(|since_us| now < since_us + PAUSE_MAX_US)
-    }
-
-    pub(crate) fn note_measured(&mut self, nodes: &ShardResources) {
-        if nodes.full_disk.is_none() {
-            self.since_us = None;
-        }
-    }
 }
 
 /// A full node still opens as many client sessions as level 3, because workers may need one.

@@ -3,14 +3,15 @@
 //! Each snapshot must fit on the disk. A learner must also have as much room as the fullest voter,
 //! or else cost its shard little:
 //! - If the shard can do without it, the node must keep its margins with all the data.
-//! - If the shard needs it, the data that does not give way must fit. Otherwise the shard would
+//! - If the shard needs it, the data that does not give way must fit before the reserves. Otherwise the shard would
 //!   refuse writes for it, which frees nothing.
 
+use quorate_protocol::peer::HistorySize;
 use quorate_protocol::resources::{SnapshotNeeds, VoterRoom};
 
 use crate::capacity::thresholds::{
-    ADVISED_GROWTH_PARTS, EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, YIELDED_CACHE_PARTS, buffer_bytes,
-    disk_margin_bytes, event_margin_bytes,
+    ADVISED_GROWTH_PARTS, EQUAL_DISK_PARTS, EQUAL_MEMORY_PARTS, HISTORY_PARTS, YIELDED_CACHE_PARTS,
+    buffer_bytes, disk_margin_bytes, key_margin_bytes,
 };
 use crate::capacity::usage::peer_memory::MemoryWithData;
 use crate::capacity::usage::{Disk, Room, signed};
@@ -58,8 +59,14 @@ impl Lack {
 }
 
 /// What a shard gives up for a learner that it needs.
-pub(crate) fn yielded_bytes(history_bytes: u64, job_key_bytes: u64, evictable_bytes: u64) -> u64 {
-    history_bytes + job_key_bytes + evictable_bytes / YIELDED_CACHE_PARTS
+pub(crate) fn yielded_bytes(job_key_bytes: u64, evictable_bytes: u64) -> u64 {
+    job_key_bytes + evictable_bytes / YIELDED_CACHE_PARTS
+}
+
+/// What the largest history needs free to take new jobs (`histories.rs`).
+fn kept_free(needs: SnapshotNeeds) -> HistorySize {
+    let HistorySize { memory_bytes, disk_bytes } = needs.histories.unwrap_or_default();
+    HistorySize { memory_bytes: memory_bytes / HISTORY_PARTS, disk_bytes: disk_bytes / HISTORY_PARTS * 2 }
 }
 
 /// The memory that a learner lacks.
@@ -74,7 +81,7 @@ fn missing_memory_bytes(needs: SnapshotNeeds, voters: VoterRoom, node: &Receiver
     } else {
         let taken_bytes = needs.memory_bytes.saturating_add(fetching.memory_bytes);
         let buffer_bytes = if bug.is(Bug::LearnerForgetsBuffers) { 0 } else { buffer_bytes(own.memory) };
-        let margin_bytes = buffer_bytes + event_margin_bytes(own.memory);
+        let margin_bytes = buffer_bytes + key_margin_bytes(own.memory) + kept_free(needs).memory_bytes;
         Room::of_memory(own.memory).after(signed(taken_bytes)).after(signed(margin_bytes)).missing_bytes()
     };
     let estimated_bytes =
@@ -95,11 +102,12 @@ pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
     let Receiver { disk, growth_bytes, next_snapshot_bytes, fetching, .. } = *node;
     let fetched_bytes = needs.disk_bytes.saturating_add(fetching.unfetched_bytes);
     let mut disk_bytes = fetched_bytes.saturating_add(disk.floor_bytes()).saturating_sub(disk.free_bytes);
-    if let Some(voters) = needs.voters.filter(|_| !needs.is_needed()) {
+    if let Some(voters) = needs.voters {
         let set_aside_bytes = needs.file_bytes.saturating_sub(next_snapshot_bytes);
         let spare_bytes =
             disk.room.spare_bytes.saturating_sub(signed(fetched_bytes.saturating_add(set_aside_bytes)));
-        let margin_bytes = signed(disk_margin_bytes(disk.reserve_bytes).saturating_add(growth_bytes));
+        let margin_bytes = disk_margin_bytes(disk.reserve_bytes) + growth_bytes + kept_free(needs).disk_bytes;
+        let margin_bytes = if needs.is_needed() { 0 } else { signed(margin_bytes) };
         let as_voters_bytes = voters.disk_bytes.saturating_sub(signed(disk.reserve_bytes / EQUAL_DISK_PARTS));
         disk_bytes = disk_bytes.max(shortfall(spare_bytes, margin_bytes.min(as_voters_bytes)));
     }
@@ -108,7 +116,7 @@ pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
 
 /// What the operator should add for the `waiting` replicas, once for each resource that one lacks.
 /// Each lack is that of one replica alone. With just that much, the node would take this replica,
-/// and then be so full that it costs events. So the advice has room for all, and for their growth.
+/// and then be so full that it stops new jobs. So the advice has room for all, and for their growth.
 pub(crate) fn advice(waiting: &[(SnapshotNeeds, Lack)]) -> impl Iterator<Item = Lack> {
     let total = |size: fn(&SnapshotNeeds) -> u64, missing: fn(Lack) -> Option<u64>| {
         let all_bytes = waiting.iter().fold(0, |sum, (needs, _)| size(needs).saturating_add(sum));

@@ -7,10 +7,9 @@
 use quorate_protocol::resources::NodeMemory;
 
 use crate::capacity::thresholds::{
-    BACKLOG_MIN_BYTES, BACKLOG_PARTS, FETCH_WINDOW_PARTS, FULL_FOLLOWER_PARTS, disk_recovery_bytes,
-    key_margin_bytes,
+    BACKLOG_MIN_BYTES, BACKLOG_PARTS, FETCH_WINDOW_PARTS, disk_recovery_bytes, key_margin_bytes,
 };
-use crate::capacity::usage::{Disk, DiskRoom, HistoryRoom, signed};
+use crate::capacity::usage::Disk;
 
 /// A snapshot is transferred in pieces of this size, in bytes.
 pub(crate) const PIECE: u64 = 1 << 20;
@@ -23,14 +22,6 @@ pub(crate) fn needed_free_bytes(disk: Disk, promised_bytes: u64, stored_bytes: u
     let recovery_bytes =
         if disk.room.is_full { disk_recovery_bytes(disk.reserve_bytes, stored_bytes) } else { 0 };
     disk.reserve_bytes + recovery_bytes + promised_bytes
-}
-
-/// Returns true if a follower stores no entries while its shard commits without it. A full one
-/// takes a part of its reserve if its histories can make room, because entries drop the events.
-pub(crate) fn ignores_entries(disk: DiskRoom, reserve_bytes: u64, history_bytes: u64) -> bool {
-    let awaits_drops = HistoryRoom::of_disk(disk.spare_bytes, reserve_bytes, history_bytes).can_make_room();
-    let may_use_reserve = awaits_drops && disk.spare_bytes > -signed(reserve_bytes / FULL_FOLLOWER_PARTS);
-    disk.is_full && !may_use_reserve
 }
 
 /// A follower ignores further entries while more than this waits to be stored or applied.

@@ -1,7 +1,7 @@
 //! Decides when a replica copies the live messages of its emptiest file, so that the file can go.
 //!
 //! Topics and histories share the files. So a single dead letter keeps a whole file, and without
-//! compaction, dropped events would free nothing.
+//! compaction, expired events would free nothing.
 
 use crate::capacity::thresholds::{
     COMPACTION_PARTS, DELETED_MESSAGE_PARTS, disk_margin_bytes, file_margin_bytes,
@@ -47,10 +47,10 @@ pub(crate) fn compaction(files: MessageFileUsage, room: CompactionRoom) -> Optio
     }
 }
 
-/// What compaction frees before the disk is full. No event needs to go for this space.
+/// What compaction frees before the disk is full. Histories count this space as free.
 ///
 /// Files that are not nearly empty may free their space more slowly than new data takes it. So they
-/// count only while the copy fits, and the margin of the events is free after the next snapshot.
+/// count only while the copy fits, and the margin of the histories is free after the next snapshot.
 pub(crate) fn compactable_bytes(files: MessageFileUsage, room: CompactionRoom) -> u64 {
     let copied_bytes = files.emptiest.map_or(0, |file| file.live_bytes);
     if copied_bytes > room.copy_bytes.saturating_add(files.unused_bytes)

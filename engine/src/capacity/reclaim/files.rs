@@ -17,7 +17,7 @@ pub(crate) fn may_keep_log(disk: Disk, journal: JournalSize, data_bytes: u64) ->
 }
 
 /// Returns true if a snapshot that is due may wait for a follower that needs the present one. The
-/// files of dropped events stay until then, so the wait must end before it uses their margin.
+/// files of old events stay until then, so the wait must end before it uses the margin.
 pub(crate) fn may_await_followers(disk: Disk) -> bool {
     !is_within_margin(disk)
 }
@@ -45,7 +45,7 @@ pub(crate) fn log_max_bytes_when_full(disk: Disk, usual_bytes: u64, snapshot_byt
 }
 
 /// The space that a node needs until its next snapshots free some: the rest of the log up to
-/// `log_max_bytes`, and the events of the same jobs. Files of dropped events stay until then too.
+/// `log_max_bytes`, and the events of the same jobs. Files of old events stay until then too.
 /// A node also writes while its snapshot is overdue, so the rest is at least `floor_bytes`.
 pub(crate) fn growth_until_snapshot(
     log_bytes: u64,
@@ -57,18 +57,6 @@ pub(crate) fn growth_until_snapshot(
     log_growth + log_growth.min(reserve_bytes)
 }
 
-/// By how much the free space grows when a replica has fetched the rest of a snapshot, which
-/// replaces `replaced_bytes`. Until then it has both, and may use the reserve for that.
-pub(crate) fn gain_of_fetch(unfetched_bytes: u64, replaced_bytes: u64, reserve_bytes: u64) -> i64 {
-    signed(replaced_bytes.min(reserve_bytes)) - signed(unfetched_bytes)
-}
-
-/// The gain of space that a node reports to the leaders. A node without any space can store neither
-/// the entry that drops events nor a smaller snapshot, so it reports that no drop is enough.
-pub(crate) fn reported_gain_bytes(disk: Disk, expected_bytes: i64) -> i64 {
-    if disk.has_space_for(0) { expected_bytes } else { i64::MIN / 2 }
-}
-
 /// A shard writes a snapshot when that would have freed more than `bytes` for `delay_us`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shrinkage {
@@ -76,8 +64,8 @@ pub(crate) struct Shrinkage {
     pub delay_us: u64,
 }
 
-/// With room, a fifth of the `stored_bytes` must be deleted. Where events are dropped to keep the
-/// disk from filling, the gain must only be worth the `snapshot_bytes`.
+/// With room, a fifth of the `stored_bytes` must be deleted. On a disk that is nearly full,
+/// the gain must only be worth the `snapshot_bytes`.
 pub(crate) fn shrinkage(disk: Disk, least_bytes: u64, snapshot_bytes: u64, stored_bytes: u64) -> Shrinkage {
     if is_within_margin(disk) {
         Shrinkage { bytes: least_bytes / 4 + snapshot_bytes / 16, delay_us: SHRINK_DELAY_US / 8 }

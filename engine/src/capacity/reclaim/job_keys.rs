@@ -1,7 +1,7 @@
 //! Decides how many keys of finished jobs a shard keeps.
 //!
 //! The rule: they take no more room than is still free. So they shrink while other data grows, and
-//! are gone before an event is dropped, a job is held back or a write is refused. Each shard
+//! are gone before a job is held back or a write is refused. Each shard
 //! follows this rule alone, and a late measurement cannot add up.
 //!
 //! A cache fills all room by design. So a part of its keys counts as free.
@@ -27,18 +27,17 @@ pub(crate) fn job_key_bytes_max(usage: &ShardUsage<'_>) -> u64 {
 
 fn memory_bytes(usage: &ShardUsage<'_>) -> i64 {
     let free_bytes = usage.memory_room().after(signed(job_key_margin_bytes(usage.nodes.memory))).spare_bytes;
-    // For the memory of a node, events would go before the cache.
-    let cache_goes_next = usage.nodes.can_evict() && !usage.history_memory().can_make_room();
     let refuses = usage.nodes.wants_background_eviction && usage.nodes.lacks_room();
-    if cache_goes_next && !refuses { free_bytes.max(signed(cache_share_bytes(usage))) } else { free_bytes }
+    if usage.nodes.can_evict() && !refuses {
+        free_bytes.max(signed(cache_share_bytes(usage)))
+    } else {
+        free_bytes
+    }
 }
 
 fn disk_bytes(usage: &ShardUsage<'_>) -> i64 {
     let margin_bytes = disk_margin_bytes(usage.nodes.disk.reserve_bytes.unsigned_abs());
-    let free_bytes = usage.disk_room().after(signed(margin_bytes)).spare_bytes;
-    // Events also go for the disk of a single follower.
-    let history = usage.nodes.history_disk;
-    if history.can_make_room() { free_bytes.min(history.free_bytes()) } else { free_bytes }
+    usage.disk_room().after(signed(margin_bytes)).spare_bytes
 }
 
 /// What the keys of finished jobs may take from evictable keys. The libraries keep them in database

@@ -107,12 +107,8 @@ impl KeyEviction {
         u64::try_from(bytes - self.limit_bytes(usage.nodes)).unwrap_or(0)
     }
 
-    pub(super) fn bytes_to_evict(
-        &mut self,
-        usage: &ShardUsage<'_>,
-        waiting_bytes: Option<i64>,
-        events_go_first: bool,
-    ) -> u64 {
+    /// `waiting_bytes` is the need of the first write that waits.
+    pub(crate) fn bytes_to_evict(&mut self, usage: &ShardUsage<'_>, waiting_bytes: Option<i64>) -> u64 {
         let nodes = usage.nodes;
         if !nodes.key_limit.evicts() || nodes.awaits_settings {
             return 0;
@@ -123,7 +119,7 @@ impl KeyEviction {
             if can_reach_limit { self.excess_bytes(usage, waiting_bytes.unwrap_or(0)) } else { 0 };
         let has_paused_writes = self.has_paused() && waiting_bytes.is_some();
         let is_wanted = nodes.wants_background_eviction || has_paused_writes;
-        let is_useful = !events_go_first && nodes.eviction_helps && nodes.lacks_room();
+        let is_useful = nodes.eviction_helps && nodes.lacks_room();
         if !is_wanted || !is_useful {
             self.slices = None;
         } else if waiting_bytes.is_none() || has_paused_writes {

@@ -7,7 +7,6 @@ use super::*;
 use crate::capacity::admission::commands::Decision::{Accept, Reclaim, Refuse, Wait};
 use crate::capacity::admission::commands::*;
 use crate::capacity::reclaim::{Kind, Reclaiming};
-use crate::capacity::usage::HistoryRoom;
 use crate::deliberate_bugs::ActiveBug;
 
 const FULL: Decision = Refuse(Refusal::FullNode);
@@ -20,14 +19,14 @@ const SHARES: [(ReserveShare, i64, i64); 9] = [
     (ReserveShare::DeliveredJob, 7, 35),
     (ReserveShare::Result, 8, 40),
     (ReserveShare::FavoredJob, 10, 50),
-    (ReserveShare::SteadyLock, 14, 40),
-    (ReserveShare::OldestJob, 14, 60),
+    (ReserveShare::OldestJob, 13, 60),
+    (ReserveShare::Bystander, 15, 70),
 ];
 
 fn set(bytes: i64) -> Need {
     Need {
         demand: Demand::Keys,
-        share: Some(ReserveShare::None),
+        share: ReserveShare::None,
         advances_job: false,
         command_bytes: 100,
         bound_bytes: bytes.max(100),
@@ -39,7 +38,7 @@ fn set(bytes: i64) -> Need {
 }
 
 fn command(demand: Demand, share: ReserveShare) -> Need {
-    Need { demand, share: Some(share), bound_bytes: 0, ..set(0) }
+    Need { demand, share, bound_bytes: 0, ..set(0) }
 }
 
 fn first_decision(usage: ShardUsage<'_>, need: Need) -> Decision {
@@ -56,19 +55,19 @@ fn each_command_stops_at_its_share_of_the_memory_reserve() {
             (set(1000), 999),
             (set(0), -machine.reserve / 2),
             (command(Demand::Little, ReserveShare::None), -machine.reserve / 2),
-            (Need { share: None, ..command(Demand::Adds, ReserveShare::None) }, -machine.reserve / 2),
         ];
         for (need, edge) in edges.into_iter().chain(further) {
             assert_eq!([at(edge + 1, need), at(edge, need)], [Accept, FULL], "{machine:?}, {need:?}");
         }
         assert_eq!(at(-machine.reserve, command(Demand::Frees, ReserveShare::None)), Accept);
+        assert_eq!(at(-machine.reserve, command(Demand::Adds, ReserveShare::SteadyLock)), Accept);
     }
 }
 
 #[test]
 fn each_command_stops_at_its_share_of_the_disk_reserve() {
     let room = |spare, is_exhausted| Room::of_disk(spare, size(DISK_RESERVE), is_exhausted);
-    for (share, _, mib) in SHARES {
+    for (share, _, mib) in SHARES.into_iter().chain([(ReserveShare::SteadyLock, 0, 40)]) {
         let fits = |spare| fits_on_full_disk(room(spare, false), Demand::Adds, share);
         assert_eq!([1 - mib * MIB, -mib * MIB].map(fits), [true, false], "{share:?}");
     }
@@ -85,18 +84,13 @@ fn each_command_stops_at_its_share_of_the_disk_reserve() {
 fn the_cheapest_data_that_suffices_makes_room_on_a_node() {
     for machine in MACHINES {
         let part = machine.capacity / 16;
-        for (of_jobs, events, cache, expected) in [
-            (2 * part, part, 8 * part, Reclaim(Kind::JobKeys, part + 1000)),
-            (part + 999, part, 8 * part, Reclaim(Kind::Events, 1000)),
-            (0, part / 16 * 5 + 1001, 8 * part, Reclaim(Kind::Events, 1000)),
-            (0, part / 16 * 5 + 1000, 8 * part, Reclaim(Kind::Keys, 1000)),
-            (2 * part, 0, 6 * part, Reclaim(Kind::Keys, 1000)),
-            (2 * part + 1, 0, 6 * part, Reclaim(Kind::JobKeys, part + 1000)),
-            (0, 0, 1999, FULL),
+        for (of_jobs, cache, expected) in [
+            (2 * part, 6 * part, Reclaim(Kind::Keys, 1000)),
+            (2 * part + 1, 6 * part, Reclaim(Kind::JobKeys, part + 1000)),
+            (0, 1999, FULL),
         ] {
-            let nodes = ShardResources { history_memory_bytes: size(events), ..machine.with_cache(0) };
-            let decision = first_decision(shard(&nodes, [part, of_jobs, cache]), set(1000));
-            assert_eq!(decision, expected, "{machine:?}: {of_jobs}, {events}, {cache}");
+            let decision = first_decision(shard(&machine.with_cache(0), [part, of_jobs, cache]), set(1000));
+            assert_eq!(decision, expected, "{machine:?}: {of_jobs}, {cache}");
         }
         let futile = ShardResources { eviction_helps: false, ..machine.with_cache(0) };
         assert_eq!(first_decision(shard(&futile, [0, 0, part / 2]), set(1000)), FULL);
@@ -204,22 +198,4 @@ fn shortcuts_caches_and_sessions_have_their_edges() {
             assert_eq!(may_open_session(machine.memory(spare), CLIENTS_MAX_AT_LEVEL_3 - fewer), expected);
         }
     }
-}
-
-#[test]
-fn writes_wait_once_for_two_seconds_if_events_can_make_room_on_a_full_disk() {
-    let free = MACHINES[0].nodes(MIB);
-    let full = |history_mib: i64| ShardResources {
-        full_disk: Some(NodeId(1)),
-        history_disk: HistoryRoom::of_disk(-20 * MIB, size(DISK_RESERVE), size(history_mib * MIB)),
-        ..free
-    };
-    let mut pause = DiskPause::default();
-    assert!(!pause.delays_write(0, &full(30)));
-    assert!(pause.delays_write(0, &full(31)));
-    assert!(pause.delays_write(1_999_999, &full(10)), "the events are gone, but their files are not");
-    pause.note_measured(&full(31));
-    assert!(!pause.delays_write(2_000_000, &full(31)));
-    pause.note_measured(&free);
-    assert!(pause.delays_write(2_000_000, &full(31)));
 }

@@ -22,11 +22,9 @@ fn jobs_are_held_when_their_steps_could_not_double() {
 }
 
 #[test]
-fn events_and_a_cache_count_as_room_and_a_disk_counts_half() {
+fn a_cache_counts_as_room_and_a_disk_counts_half() {
     for machine in MACHINES {
         let room = |nodes| JobRoom::of(&shard(&nodes, [0; 3])).bytes_for(ReserveShare::None);
-        let history_memory_bytes = size(machine.capacity / 16 + MIB);
-        assert_eq!(room(ShardResources { history_memory_bytes, ..machine.nodes(0) }), MIB);
         assert_eq!(room(ShardResources { evictable_bytes: size(MIB), ..machine.with_cache(0) }), MIB);
         let disk = Room::of_disk(2 * MIB, size(DISK_RESERVE), false);
         assert_eq!(room(ShardResources { disk, ..machine.nodes(machine.capacity) }), MIB);

@@ -44,7 +44,7 @@ fn a_file_is_compacted_if_that_is_cheap_or_its_space_is_needed() {
 }
 
 #[test]
-fn only_what_compaction_will_free_spares_events() {
+fn only_what_compaction_will_free_counts_as_room() {
     let compactable = |files, spare| compactable_bytes(files, compaction_room(disk(spare), 0)) >> 20;
     for disk_bytes in DISKS {
         assert_eq!(compactable(files(disk_bytes / 2, 3, MIB), 0), 93);
@@ -74,7 +74,7 @@ fn the_log_for_other_nodes_ends_at_half_of_the_data_and_before_the_disk_is_short
 }
 
 #[test]
-fn a_snapshot_waits_for_followers_until_the_margin_of_the_events() {
+fn a_snapshot_waits_for_followers_until_the_margin_of_the_histories() {
     for (spare, expected) in [(1024 * GIB, true), (40 * MIB, true), (40 * MIB - 1, false), (-MIB, false)] {
         assert_eq!(may_await_followers(disk(spare)), expected, "{spare}");
     }
@@ -104,11 +104,6 @@ fn snapshots_come_sooner_as_the_room_ends() {
 fn the_log_and_the_events_grow_until_the_next_snapshot() {
     assert_eq!([0, 16, 32].map(|log| growth_until_snapshot(log, 16, 16, 80)), [32; 3]);
     assert_eq!([100, 983, 984, 1100].map(|log| growth_until_snapshot(log, 1000, 16, 80)), [980, 34, 32, 32]);
-}
-
-#[test]
-fn a_fetch_may_use_the_reserve_if_it_replaces_as_much() {
-    assert_eq!([0, 50, 300].map(|replaced| gain_of_fetch(300, replaced, 80)), [-300, -250, -220]);
 }
 
 #[test]

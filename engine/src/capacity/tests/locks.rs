@@ -1,5 +1,6 @@
 //! Which share of the reserve a LOCK gets.
 
+use quorate_protocol::resources::JobHold;
 use quorate_protocol::resources::ReserveShare::{Lock, OldestJob, SteadyLock};
 
 use super::*;
@@ -12,7 +13,7 @@ fn the_shards_of_a_node_divide_the_growth_of_steady_locks() {
             let steady_lock_bytes = size(machine.capacity / 100);
             let nodes = ShardResources { steady_lock_bytes, node_replicas, ..machine.nodes(0) };
             let limit = steady_lock_bytes + size(machine.reserve) / 32 / node_replicas;
-            let shares = [0, limit - 1, limit].map(|bytes| share_of_lock(&nodes, bytes, false));
+            let shares = [0, limit - 1, limit].map(|bytes| share_of_lock(&nodes, bytes, None));
             assert_eq!(shares, [SteadyLock, SteadyLock, Lock], "{machine:?}, {node_replicas} replicas");
         }
     }
@@ -23,7 +24,14 @@ fn a_few_locks_count_as_those_of_the_oldest_held_job() {
     for machine in MACHINES {
         let nodes = ShardResources { node_replicas: 4, ..machine.nodes(0) };
         for (are_held, less, expected) in [(true, 1, OldestJob), (true, 0, Lock), (false, 1, Lock)] {
-            assert_eq!(share_of_lock(&nodes, size(machine.reserve / 32 - less), are_held), expected);
+            assert_eq!(
+                share_of_lock(
+                    &nodes,
+                    size(machine.reserve / 32 - less),
+                    are_held.then_some(&JobHold::default())
+                ),
+                expected
+            );
         }
     }
 }

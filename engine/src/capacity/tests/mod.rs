@@ -3,6 +3,7 @@
 mod commands;
 mod delivery;
 mod files;
+mod histories;
 mod locks;
 mod reclaim;
 mod replicas;

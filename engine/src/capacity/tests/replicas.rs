@@ -6,11 +6,9 @@ use quorate_protocol::id::{Replica, ShardId};
 use quorate_protocol::resources::{EvictionReport, HistoryDiskReport, VoterRoom};
 
 use super::*;
-use crate::capacity::reclaim::files::reported_gain_bytes;
 use crate::capacity::replicas::Replicas;
 use crate::capacity::usage::NodeState;
 use crate::collections::shard_set::ShardSet;
-use crate::deliberate_bugs::ActiveBug;
 use crate::persistent_types::Configuration;
 
 /// Node 1 leads, nodes 2 and 3 vote, and node 4 learns.
@@ -39,9 +37,7 @@ fn node(memory: NodeMemory, disk_spare: Option<i64>) -> NodeState {
         silent_us: 0,
         eviction: EvictionReport::default(),
         disk: disk_spare.map(|spare| disk(spare).room),
-        history_bytes: 0,
         history_disk: HistoryDiskReport::default(),
-        ignores_entries: false,
     }
 }
 
@@ -68,16 +64,12 @@ fn writes_need_the_disks_of_the_leader_and_of_a_majority() {
 #[test]
 fn a_learner_limits_its_shard_only_once_it_is_reported() {
     for machine in MACHINES {
-        for (shards, fullest, spare) in [(ShardSet::default(), 2, 2 * MIB), (ShardId::FIRST.into(), 4, MIB)] {
+        for (shards, fullest) in [(ShardSet::default(), 2), (ShardId::FIRST.into(), 4)] {
             let mut nodes = [4, 2, 3, 1].map(|mib| node(machine.memory(mib * MIB), Some(mib * MIB)));
             nodes[3].shards = shards;
             let cluster = Cluster::new(nodes);
             let replicas = cluster.replicas();
             assert_eq!(replicas.with_least_memory().unwrap().0, NodeId(fullest));
-            let for_writes = replicas.disk_for_writes(disk(4 * MIB), false);
-            let for_histories =
-                replicas.disk_for_histories(for_writes, &nodes[0], size(GIB), ActiveBug::default());
-            assert_eq!(for_histories.spare_bytes, spare);
         }
     }
 }
@@ -95,31 +87,13 @@ fn a_shard_needs_its_learner_when_a_voter_has_been_silent_for_30_seconds() {
 }
 
 #[test]
-fn events_go_for_a_snapshot_only_if_it_fits_without_them() {
-    let with_history = |spare, expected_bytes, mib| NodeState {
-        history_disk: HistoryDiskReport { expected_bytes, growth_bytes: 0, history_bytes: size(mib * MIB) },
-        ..node(NodeMemory::UNLIMITED, Some(spare))
-    };
-    for (mib, expected) in [(180, 0), (181, 171), (400, 210)] {
-        let leader = with_history(GIB, 0, mib);
-        let cluster = Cluster::new([leader, leader, with_history(0, -170 * MIB, 400)]);
-        let for_writes = cluster.replicas().disk_for_writes(disk(GIB), false);
-        let room =
-            cluster.replicas().disk_for_histories(for_writes, &leader, size(mib * MIB), ActiveBug::default());
-        assert_eq!(room.dropped_bytes(0), expected * MIB);
-    }
-}
-
-#[test]
-fn events_stay_for_a_follower_that_can_store_nothing() {
-    for (spare, expected) in [(-75 * MIB, 115 * MIB), (-75 * MIB - 1, 0)] {
-        let leader = node(NodeMemory::UNLIMITED, Some(GIB));
-        let mut full = node(NodeMemory::UNLIMITED, Some(spare));
-        full.history_disk.expected_bytes = reported_gain_bytes(disk(spare), 0);
-        let cluster = Cluster::new([leader, leader, full]);
-        let for_writes = cluster.replicas().disk_for_writes(disk(GIB), false);
-        let room =
-            cluster.replicas().disk_for_histories(for_writes, &leader, size(GIB), ActiveBug::default());
-        assert_eq!(room.dropped_bytes(0), expected);
+fn histories_have_the_disks_of_a_majority_even_without_the_leader() {
+    for (spare, expected) in [
+        ([Some(-MIB), Some(GIB), Some(2 * GIB)], GIB),
+        ([Some(GIB), Some(-MIB), Some(2 * GIB)], GIB),
+        ([Some(GIB), Some(MIB), None], MIB),
+    ] {
+        let cluster = Cluster::new(spare.map(|spare| node(NodeMemory::UNLIMITED, spare)));
+        assert_eq!(cluster.replicas().disk_for_histories(), expected, "{spare:?}");
     }
 }

@@ -16,6 +16,7 @@ const EMPTY: SnapshotNeeds = SnapshotNeeds {
     file_bytes: 0,
     estimated_bytes: 0,
     memory_bytes: 0,
+    histories: Added(None),
     voters: None,
     least_bytes: Added(None),
 };
@@ -37,9 +38,9 @@ fn a_learner_needs_its_margin_of_memory_or_as_much_as_the_voters() {
     for machine in MACHINES {
         let (part, buffers) = (machine.capacity / 64, machine.reserve / 2);
         for (bytes, fetching, voters, expected) in [
-            (59 * part - buffers, 0, Some(64 * part), None),
-            (59 * part - buffers + 1, 0, Some(64 * part), Some(1)),
-            (30 * part, 30 * part, Some(64 * part), Some(part + buffers)),
+            (60 * part - buffers, 0, Some(64 * part), None),
+            (60 * part - buffers + 1, 0, Some(64 * part), Some(1)),
+            (30 * part, 30 * part, Some(64 * part), Some(buffers)),
             (66 * part, 0, Some(0), None),
             (66 * part + 1, 0, Some(0), Some(1)),
             (128 * part, 0, None, None),
@@ -113,19 +114,6 @@ fn a_full_disk_recovers_with_a_margin() {
             [edge, edge - 1].map(|spare| may_begin_snapshot(disk(spare), size(snapshot))),
             [true, false]
         );
-    }
-}
-
-#[test]
-fn a_full_follower_stores_entries_while_events_can_make_room() {
-    for (is_full, spare_bytes, history, expected) in [
-        (false, 1, 0, false),
-        (true, 1, 0, true),
-        (true, -20, 31, false),
-        (true, -20, 30, true),
-        (true, -40, 500, true),
-    ] {
-        assert_eq!(ignores_entries(DiskRoom { is_full, spare_bytes }, 80, history), expected);
     }
 }
 

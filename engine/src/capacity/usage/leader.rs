@@ -1,7 +1,6 @@
 //! All that a leader knows when it decides about a write or a job.
 
 use super::growth::Growth;
-use super::history_room::HistoryRoom;
 use super::room::{Room, signed};
 use super::shard::ShardResources;
 
@@ -28,14 +27,6 @@ impl ShardUsage<'_> {
 
     pub(crate) fn disk_room(&self) -> Room {
         self.nodes.disk.after(self.pending.others + self.unmeasured_step_bytes())
-    }
-
-    pub(crate) fn history_memory(&self) -> HistoryRoom {
-        HistoryRoom::of_memory(
-            self.memory_room().spare_bytes,
-            self.nodes.memory,
-            self.nodes.history_memory_bytes,
-        )
     }
 
     /// Workers can store steps faster than nodes measure their resources.

@@ -55,7 +55,7 @@ pub(crate) struct CompactionRoom {
     pub free_bytes: u64,
     /// What the copies of live messages may take, until a snapshot removes their old file.
     pub copy_bytes: u64,
-    /// What is missing of the margin of the events.
+    /// What is missing of the margin of the histories.
     pub missing_bytes: u64,
 }
 

@@ -2,8 +2,6 @@
 
 use quorate_protocol::resources::{EvictionReport, HistoryDiskReport, NodeMemory};
 
-use super::history_room::HistoryRoom;
-use super::room::signed;
 use crate::capacity::thresholds::{DISK_FLOOR_PARTS, key_margin_bytes};
 use crate::collections::shard_set::ShardSet;
 
@@ -50,22 +48,10 @@ pub(crate) struct NodeState {
     pub eviction: EvictionReport,
     /// `None` if the node does not report.
     pub disk: Option<DiskRoom>,
-    /// The memory of its histories.
-    pub history_bytes: u64,
     pub history_disk: HistoryDiskReport,
-    /// True if its disk is so full that it stores only the entries that cannot commit without it.
-    pub ignores_entries: bool,
 }
 
 impl NodeState {
-    /// `None` if the node does not report.
-    pub(crate) fn history_room(&self, reserve_bytes: u64) -> Option<HistoryRoom> {
-        let HistoryDiskReport { expected_bytes, growth_bytes, history_bytes } = self.history_disk;
-        let spare_bytes = self.disk?.spare_bytes.saturating_add(expected_bytes);
-        let room = HistoryRoom::of_disk(spare_bytes, reserve_bytes, history_bytes);
-        Some(HistoryRoom { growth_bytes: signed(growth_bytes), is_for_snapshot: expected_bytes < 0, ..room })
-    }
-
     /// Returns true if the other nodes must not wait for the next regular report.
     pub(crate) fn differs_much(&self, reported: &Self, reserve_bytes: u64) -> bool {
         let Some((disk, reported_disk)) = self.disk.zip(reported.disk) else { return true };

@@ -4,11 +4,24 @@ use quorate_protocol::resources::{NodeMemory, ReserveShare};
 use quorate_protocol::wire::Added;
 
 use crate::capacity::thresholds::{RESERVE_PARTS, memory_reserve_bytes, usable_parts};
+use crate::usage::Space;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Resource {
+pub(crate) enum Resource {
     Memory,
     Disk,
+}
+
+impl Resource {
+    pub(crate) const ALL: [Self; 2] = [Self::Memory, Self::Disk];
+
+    pub(crate) fn of(self, space: Space) -> u64 {
+        if self == Self::Memory { space.memory_bytes } else { space.disk_bytes }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        if self == Self::Memory { "memory" } else { "disk space" }
+    }
 }
 
 /// How full a resource is for one command.

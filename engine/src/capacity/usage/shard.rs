@@ -9,10 +9,10 @@ use quorate_protocol::limits::STORE_MAX;
 use quorate_protocol::members::SharedSettings;
 use quorate_protocol::resources::{NodeMemory, VoterRoom};
 
-use super::history_room::HistoryRoom;
 use super::message_files::CompactionRoom;
 use super::room::{Room, signed};
 use crate::capacity::thresholds::{JOB_MARGIN_PARTS, SHORTAGE_PARTS, ample_key_bytes, key_margin_bytes};
+use crate::usage::Space;
 
 /// The memory limit of the keys of a shard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,6 +62,20 @@ impl fmt::Display for Shortage {
     }
 }
 
+/// What the histories of all replicas on this node take, and the disks that limit them.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Histories {
+    pub events: Space,
+    /// By how much the data grows when the queued jobs have become events.
+    pub owed: Space,
+    /// All data of the replicas.
+    pub stored: Space,
+    /// What a majority has before its reserve, with the space that it is about to free.
+    pub disk_spare_bytes: i64,
+    /// What it will write before its next snapshots free space.
+    pub disk_growth_bytes: u64,
+}
+
 /// The resources of the nodes that hold a shard (`capacity/replicas.rs`).
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ShardResources {
@@ -93,10 +107,7 @@ pub(crate) struct ShardResources {
     pub key_limit: MemoryLimit,
     /// True while too few of these settings are known to evict anything.
     pub awaits_settings: bool,
-    /// The memory of all histories on the fullest node.
-    pub history_memory_bytes: u64,
-    /// The disk for which the histories give way.
-    pub history_disk: HistoryRoom,
+    pub histories: Histories,
     /// `Queues::step_bytes` of this shard at the last two updates. `memory` includes the first.
     pub step_bytes: [u64; 2],
     /// The same for all shards on this node, at the last update.
@@ -128,8 +139,7 @@ impl ShardResources {
             wants_background_eviction: false,
             key_limit,
             awaits_settings: true,
-            history_memory_bytes: 0,
-            history_disk: HistoryRoom::AMPLE,
+            histories: Histories { disk_spare_bytes: i64::MAX, ..Histories::default() },
             step_bytes: [u64::MAX; 2],
             node_step_bytes: 0,
             key_bytes: [u64::MAX; 2],

@@ -42,6 +42,7 @@ impl Resources {
             file_bytes: shard.snapshot_size(),
             estimated_bytes,
             memory_bytes: expected_bytes(estimated_bytes, self.memory, self.totals.memory_bytes),
+            histories: Added(shard.level().has(LevelChange::EventsKept).then(|| shard.history_size())),
             voters: shard.resources().voter_room.filter(|_| may_wait),
             least_bytes: Added(
                 (may_wait && shard.resources().needs_learners).then(|| shard.least_memory_bytes()),
@@ -114,7 +115,7 @@ impl Resources {
         let is_informed = self.reports_due_us.is_none() || self.bug.is(Bug::ReportsNotAwaited);
         let is_needed = is_informed && shard.resources().needs_full_replicas;
         // The leader's snapshot may be much smaller than the files that it replaces.
-        let is_useful = message.kind == SNAPSHOT || is_needed || !self.ignores_entries();
+        let is_useful = message.kind == SNAPSHOT || is_needed;
         is_useful && self.disk.take_credit(message.weight() as u64)
     }
 

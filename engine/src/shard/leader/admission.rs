@@ -28,11 +28,13 @@ use quorate_protocol::resources::{Demand, ReserveShare};
 use super::backfills::fits_with_backfills;
 use super::blocked::{BlockedRequests, Stage};
 use super::context::Context;
+use super::deleted_topics::DeletedTopics;
 use super::eviction::Eviction;
+use super::histories::HistoryKeeper;
 use super::invalidation::Invalidations;
 use super::job_holder::JobHolder;
 use super::memory::{Fits, MemoryBudget};
-use super::needs::reserve_share;
+use super::needs::{demand_of, reserve_share};
 use super::proposals::{HEAVY_WEIGHT, Proposals};
 use super::reads::Reads;
 use super::request::{ConnKey, LeaderConn, Request, Write};
@@ -71,6 +73,8 @@ pub(super) struct Admission {
     memory: MemoryBudget,
     eviction: Eviction,
     jobs: JobHolder,
+    histories: HistoryKeeper,
+    deleted_topics: DeletedTopics,
     /// True from a tick until `make_room`.
     is_tick_due: bool,
 }
@@ -85,6 +89,8 @@ impl Admission {
             memory: MemoryBudget::default(),
             eviction: Eviction::new(u64::from(config.shard.0) << 32 ^ term),
             jobs: JobHolder::default(),
+            histories: HistoryKeeper::default(),
+            deleted_topics: DeletedTopics::default(),
             is_tick_due: false,
         }
     }
@@ -139,7 +145,7 @@ impl Admission {
 
     fn check_disk_space(&mut self, cx: &Context<'_>, pending: Growth, work: &Work) -> Result<(), Reply> {
         let Some((node, op)) = lacks_disk_space(cx, pending, work) else { return Ok(()) };
-        self.jobs.note_refused(cx.now, op);
+        self.jobs.note_refused(cx, op);
         let text = format!(
             "shard {} rejects writes: {}; delete data (DEL, FLUSHALL, ACK, PURGE, QDEL), or free some space there",
             cx.config.shard.0,
@@ -156,6 +162,9 @@ impl Admission {
         conn: ConnKey,
         request: Request,
     ) {
+        if let Some(eviction) = self.deleted_topics.before(cx, &request) {
+            self.admit(cx, down, conn, Request::Write(LeaderConn::SpareKeys.write(cx.me(), eviction)));
+        }
         if self.blocked.is_blocked(conn) {
             if let Request::Write(Write { logged, released_grant, .. }) = &request {
                 // So the writes of a pipeline share one round of invalidations.
@@ -196,6 +205,11 @@ impl Admission {
             return Flow::Blocked;
         }
         if from <= Stage::FindMemory {
+            if let Some(error) = self.histories.refusal(cx, down.proposals.growth(), &write.logged) {
+                cx.counters.refused_for_room += 1;
+                cx.output.reject(&write.logged.requester, write.attempt, Response::Reply(error));
+                return Flow::Left;
+            }
             skip_without_room(cx, down.proposals.growth(), &mut write.logged.work);
             let fits = |pending| self.memory.fits(cx, pending, down.invalidations, (conn, &write.logged));
             match fits_with_backfills(cx, down.proposals.growth(), &write.logged, fits) {
@@ -315,7 +329,8 @@ impl Admission {
             if !cx.resources.key_limit.evicts() {
                 return;
             }
-            let excess = self.memory.reclaiming.key_bytes_to_evict(&cx.usage(pending), first.map(|_| needed));
+            let excess =
+                self.memory.reclaiming.keys.bytes_to_evict(&cx.usage(pending), first.map(|_| needed));
             if !self.eviction.can_choose(excess) {
                 return;
             }
@@ -367,30 +382,22 @@ impl Admission {
 
     fn reject_for_memory(&mut self, cx: &mut Context<'_>, write: &Write, error: Reply) {
         if let Some(op) = write.logged.work.op() {
-            self.jobs.note_refused(cx.now, op);
+            self.jobs.note_refused(cx, op);
         }
         cx.counters.refused_for_room += 1;
         cx.output.reject(&write.logged.requester, write.attempt, Response::Reply(error));
     }
 
-    /// Evicts spare keys, drops events and holds jobs back, if memory or disk space is short.
+    /// Evicts spare keys, limits histories and holds jobs back, if memory or disk space is short.
     pub(super) fn make_room(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
         let is_tick = core::mem::take(&mut self.is_tick_due);
         if is_tick && !cx.config.bug.is(Bug::SpareKeysKept) {
             self.evict_spare_keys(cx, down);
         }
-        if is_tick && !cx.config.bug.is(Bug::HistoryKeptOnFullNode) {
-            self.drop_events(cx, down.proposals);
+        if is_tick && let Some(work) = self.histories.tick(cx, down.proposals.growth()) {
+            down.proposals.push(LeaderConn::Eviction.write(cx.me(), work));
         }
         self.jobs.update(cx, is_tick, down.proposals);
-    }
-
-    /// `Work::DropEvents` names a size, so it may be repeated.
-    fn drop_events(&mut self, cx: &Context<'_>, proposals: &mut Proposals) {
-        let own = cx.applied.state.history_size();
-        if let Some(kept) = self.memory.reclaiming.events.size_to_keep(&cx.usage(proposals.growth()), own) {
-            proposals.push(LeaderConn::Eviction.write(cx.me(), Work::DropEvents(kept)));
-        }
     }
 
     fn evict_spare_keys(&mut self, cx: &mut Context<'_>, down: &mut Downstream<'_>) {
@@ -402,6 +409,7 @@ impl Admission {
                 down.invalidations,
                 &mut self.memory.reclaiming,
             )
+            .or_else(|| self.deleted_topics.next(cx, down.invalidations))
         {
             self.admit(cx, down, conn, Request::Write(LeaderConn::SpareKeys.write(cx.me(), eviction)));
         }
@@ -457,18 +465,11 @@ impl Admission {
 }
 
 /// Returns the node with the full disk, and the command, if `work` does not fit there.
-pub(super) fn lacks_disk_space<'a>(
-    cx: &Context<'_>,
-    pending: Growth,
-    work: &'a Work,
-) -> Option<(NodeId, &'a Op)> {
+fn lacks_disk_space<'a>(cx: &Context<'_>, pending: Growth, work: &'a Work) -> Option<(NodeId, &'a Op)> {
     let (Some(node), Work::Op(op)) = (cx.resources.full_disk, work) else { return None };
     let share = reserve_share(cx, pending, op);
-    let demand = match share {
-        _ if cx.config.bug.is(Bug::FullDiskRefusesDeletes) => Demand::Adds,
-        None => Demand::Little,
-        Some(_) => op.demand(),
-    };
+    let demand =
+        if cx.config.bug.is(Bug::FullDiskRefusesDeletes) { Demand::Adds } else { demand_of(cx, op, share) };
     let share = share.unwrap_or(ReserveShare::None);
     let fits = work.is_read() || fits_on_full_disk(cx.usage(pending).disk_room(), demand, share);
     (!fits).then_some((node, op))
@@ -476,7 +477,7 @@ pub(super) fn lacks_disk_space<'a>(
 
 /// A node has few such requests at a time, and its clients would lose their locks without them. So
 /// they pass in any load, and also after another request of their node was rejected.
-pub(super) fn keeps_sessions(work: &Work) -> bool {
+fn keeps_sessions(work: &Work) -> bool {
     matches!(work, Work::OpenSession(_) | Work::Renew(_) | Work::ReportClients(_))
 }
 

@@ -8,6 +8,7 @@ use crate::shard::applied_state::AppliedState;
 use crate::shard::config::ReplicaConfig;
 use crate::shard::metrics::ShardCounters;
 use crate::shard::output::PendingOutput;
+use crate::state::State;
 use crate::state::queues::BegunJob;
 
 /// A leader can read the state, but change it only through the log.
@@ -39,20 +40,30 @@ impl Context<'_> {
     }
 
     pub(super) fn usage(&self, pending: Growth) -> ShardUsage<'_> {
-        let state = &self.applied.state;
+        let is_writing_snapshot = self.is_writing_snapshot;
         ShardUsage {
             now: self.now,
-            nodes: self.resources,
             pending,
-            key_bytes: state.keys.bytes(),
-            durable_key_bytes: state.keys.bytes_outside(self.resources.key_limit.evictable),
-            job_key_bytes: state.keys.spare_bytes(),
-            step_bytes: state.queues.step_bytes(),
-            is_writing_snapshot: self.is_writing_snapshot,
+            is_writing_snapshot,
+            ..usage_of(&self.applied.state, self.resources)
         }
     }
 
     pub(super) fn begun_job(&self, key: DeliveryKey) -> Option<BegunJob> {
         self.applied.state.queues.view().begun_job(key, self.applied.state.keys.clock())
+    }
+}
+
+/// The usage of a shard without work in progress.
+pub(super) fn usage_of<'a>(state: &State, nodes: &'a ShardResources) -> ShardUsage<'a> {
+    ShardUsage {
+        now: 0,
+        nodes,
+        pending: Growth::default(),
+        key_bytes: state.keys.bytes(),
+        durable_key_bytes: state.durable_key_bytes(nodes.key_limit.evictable),
+        job_key_bytes: state.keys.spare_bytes(),
+        step_bytes: state.queues.step_bytes(),
+        is_writing_snapshot: false,
     }
 }

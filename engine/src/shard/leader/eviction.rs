@@ -5,7 +5,7 @@
 //! Invariants:
 //! - An eviction waits until no node caches the key, as DEL does. The eviction removes the key only
 //!   if the value has not changed since the key was chosen. Keys with a write in progress are never
-//!   chosen, nor keys of the write that waits for memory.
+//!   chosen, nor keys of the write that waits for memory, nor those of topics.
 //! - A turn of the engine evicts at most `EVICTED_AT_ONCE` keys and examines at most about
 //!   `EXAMINED_PER_TURN_MAX`. If this does not release enough memory for a write, the write waits
 //!   for the next turn.
@@ -81,10 +81,12 @@ impl Eviction {
         mut spared: Vec<Bytes>,
     ) -> Vec<Write> {
         spared.sort_unstable();
+        let state = &cx.applied.state;
         let mut victims: Vec<Victim> = Vec::new();
         while self.can_choose(excess_bytes) {
             let is_candidate = |key: &Bytes| {
                 invalidations.is_open(key)
+                    && !state.is_key_of_topic(key)
                     && victims.iter().all(|victim| victim.sample.key != *key)
                     && spared.binary_search(key).is_err()
             };

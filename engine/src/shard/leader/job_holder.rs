@@ -8,6 +8,7 @@ use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::Work;
 use quorate_protocol::resources::{JobHold, ReserveShare};
+use quorate_protocol::wire::Added;
 
 use super::context::Context;
 use super::favored_jobs::FavoredJobs;
@@ -44,6 +45,7 @@ struct JobShortage {
     moved_us: u64,
     /// The size of the largest recent command of a job.
     command_bytes: u64,
+    is_oldest_refused: bool,
 }
 
 impl JobHolder {
@@ -52,6 +54,8 @@ impl JobHolder {
         let Some(shortage) = &mut self.shortage else { return };
         self.stuck.note_accepted(op);
         if op.advances_job() {
+            let ends_oldest = |op: &Op| matches!(op, Op::Ack(_)) && is_of_oldest(cx, op);
+            shortage.is_oldest_refused &= !op.commands().iter().any(ends_oldest);
             shortage.command_bytes = shortage.command_bytes.max(op.weight() as u64);
         } else if let Op::Fetch(fetch) = op
             && let Some(group) = cx.applied.state.queues.view().group_with_begun_jobs(&fetch.topic)
@@ -60,8 +64,14 @@ impl JobHolder {
         }
     }
 
-    pub(super) fn note_refused(&mut self, now: u64, op: &Op) {
-        self.stuck.note_refused(now, op);
+    pub(super) fn note_refused(&mut self, cx: &Context<'_>, op: &Op) {
+        self.stuck.note_refused(cx.now, op);
+        if let Some(shortage) = &mut self.shortage
+            && cx.applied.state.level().has(LevelChange::BystandersGoOn)
+            && !cx.config.bug.is(Bug::StuckJobStopsOthers)
+        {
+            shortage.is_oldest_refused |= op.commands().iter().any(|op| is_of_oldest(cx, op));
+        }
     }
 
     /// Returns true if each entry may change the hold.
@@ -111,12 +121,19 @@ impl JobHolder {
         let begin = || JobShortage {
             favored: FavoredJobs::of(cx, logged),
             moved_us: cx.now,
+            is_oldest_refused: logged.is_some_and(|hold| hold.is_oldest_refused.is_some()),
             ..JobShortage::default()
         };
         let shortage = self.shortage.get_or_insert_with(begin);
         shortage.examine(cx, room);
         self.stuck.examine(cx, shortage.favored.has_due_job(cx));
     }
+}
+
+/// Returns true for a command that the handler of the first favored job has sent.
+fn is_of_oldest(cx: &Context<'_>, op: &Op) -> bool {
+    matches!(op, Op::Step(_) | Op::Spawn(_) | Op::AwaitEntries(_) | Op::Ack(_))
+        && cx.applied.state.queues.view().reserve_share(op) == Some(ReserveShare::OldestJob)
 }
 
 impl JobShortage {
@@ -151,7 +168,13 @@ impl JobShortage {
             has_due: self.favored.has_due_job(cx),
             unmoved_us: cx.now.saturating_sub(self.moved_us),
         });
-        let hold = JobHold { begun_max, favored: self.favored.keys().collect(), ..JobHold::default() };
+        let is_oldest_refused = Added(self.is_oldest_refused.then_some(()));
+        let hold = JobHold {
+            begun_max,
+            favored: self.favored.keys().collect(),
+            is_oldest_refused,
+            ..JobHold::default()
+        };
         if cx.config.bug.is(Bug::NewJobsAlwaysHeld) {
             return hold;
         }

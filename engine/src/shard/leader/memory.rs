@@ -79,7 +79,6 @@ impl MemoryBudget {
         match decide(&cx.usage(pending), &need, &mut self.reclaiming, cx.config.bug) {
             Decision::Accept => Fits::Yes(need.growth),
             Decision::Reclaim(Kind::JobKeys, _) => later(WriteWait::JobKeys),
-            Decision::Reclaim(Kind::Events, _) => later(WriteWait::History),
             Decision::Reclaim(Kind::Keys, needed_bytes) => {
                 Fits::Later { reason: WriteWait::Eviction, needed_bytes }
             }

@@ -13,10 +13,11 @@ mod backfills;
 mod blocked;
 mod cleanup;
 mod context;
-mod disk_pause;
+mod deleted_topics;
 mod eviction;
 mod favored_jobs;
 mod getv_fill;
+mod histories;
 mod invalidation;
 mod job_holder;
 mod long_waits;
@@ -40,7 +41,6 @@ use quorate_protocol::cache::{CacheMessage, Grant};
 use quorate_protocol::database::Database;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ConnId, Index, NodeId, Replica, Term};
-use quorate_protocol::limits::CONTINUED_PER_TURN_MAX;
 use quorate_protocol::op::Op;
 use quorate_protocol::peer::{CancelledRequest, ForwardedRequest, Response, Work};
 use quorate_protocol::reply::Reply;
@@ -62,8 +62,8 @@ use crate::turn_budget::TurnBudget;
 use admission::{Admission, Downstream};
 use cleanup::Cleanup;
 pub(super) use context::Context;
-use disk_pause::{Arrival, PausedRequests};
 use getv_fill::Fills;
+pub(super) use histories::history_warning;
 use invalidation::{GrantTime, Invalidations};
 use long_waits::LongWaits;
 use proposals::Proposals;
@@ -99,7 +99,6 @@ pub(super) struct Leader {
     /// The time of the next regular entry, if it is near.
     regular_alarm_us: Option<u64>,
     cleanup: Cleanup,
-    paused: PausedRequests,
     admission: Admission,
     proposals: Proposals,
     reads: Reads,
@@ -135,7 +134,6 @@ impl Leader {
             next_deadline: (applied.index, applied.state.next_deadline()),
             regular_alarm_us: None,
             cleanup: Cleanup::default(),
-            paused: PausedRequests::default(),
             admission: Admission::new(config, term),
             proposals: Proposals::default(),
             reads: Reads::default(),
@@ -164,7 +162,6 @@ impl Leader {
         self.waiting_reads.redirect_all(output);
         self.proposals.redirect_all(output);
         self.reads.redirect_all(output);
-        self.paused.redirect_all(output);
     }
 
     pub(super) fn term(&self) -> Term {
@@ -200,25 +197,7 @@ impl Leader {
         rejection_epoch: u64,
         request: ForwardedRequest,
     ) {
-        let arrival = Arrival { conn, rejection_epoch, request };
-        if let Some(arrival) = self.paused.pass(cx, self.proposals.growth(), arrival) {
-            return self.admit(cx, arrival);
-        }
-        while let Some(oldest) = self.paused.pop_excess(cx) {
-            self.admit(cx, oldest);
-        }
-    }
-
-    fn resume_paused(&mut self, cx: &mut Context<'_>) {
-        for _ in 0..CONTINUED_PER_TURN_MAX {
-            let Some(arrival) = self.paused.pop_ready(cx, self.proposals.growth()) else { return };
-            self.admit(cx, arrival);
-        }
-    }
-
-    fn admit(&mut self, cx: &mut Context<'_>, arrival: Arrival) {
-        let requester = arrival.requester();
-        let Arrival { conn, rejection_epoch, request } = arrival;
+        let requester = Requester { conn, request: request.request, client: request.client };
         let (admission, mut down) = self.admission();
         if let Err(reply) = admission.check(cx, &mut down, (conn.into(), rejection_epoch), &request) {
             return cx.output.reject(&requester, request.attempt, Response::Reply(reply));
@@ -259,7 +238,6 @@ impl Leader {
         wall_offset_ms: Option<i64>,
     ) {
         self.has_wall_clock = wall_offset_ms.is_some();
-        self.resume_paused(cx);
         self.answer_reads(cx);
         // A new leader knows how much memory the keys use only after it has applied all entries of
         // former leaders.
@@ -325,7 +303,6 @@ impl Leader {
     pub(super) fn is_settled(&mut self, cx: &Context<'_>) -> bool {
         !self.proposals.has_waiting()
             && self.reads.is_empty()
-            && self.paused.is_empty()
             && self.admission.is_idle()
             && !self.transfer.is_pending()
             && !self.directory().has_ready()
@@ -561,8 +538,7 @@ impl Leader {
     /// Replies nil to a cancelled read, if it waits.
     pub(super) fn cancel_read(&mut self, cancelled: &CancelledRequest, output: &mut PendingOutput) {
         let key = RequestKey { conn: cancelled.conn.into(), request: cancelled.request };
-        let waiting = self.waiting_reads.cancel(key).or_else(|| self.fills.cancel(key));
-        if let Some(requester) = waiting.or_else(|| self.paused.cancel(key)) {
+        if let Some(requester) = self.waiting_reads.cancel(key).or_else(|| self.fills.cancel(key)) {
             output.answer(&requester, Response::Reply(Reply::Nil), None);
         }
     }
@@ -599,7 +575,6 @@ impl Leader {
     }
 
     pub(super) fn set_resources(&mut self, resources: &ShardResources) {
-        self.paused.set_resources(resources);
         self.proposals.limit_window(resources.memory.free_bytes);
         self.admission.set_resources(resources, &self.proposals);
     }

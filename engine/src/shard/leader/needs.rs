@@ -24,9 +24,10 @@ pub(super) fn need_of(
     let (growth, bytes) = if writes_keys { present_growth(cx, pending, op) } else { (bounded, 0) };
     let is_settled = !writes_keys || op.keys().into_iter().all(|key| invalidations.is_open(key));
     let growth = if is_settled { growth } else { Growth::between(bytes, bounded.most) };
+    let share = reserve_share(cx, pending, op);
     Need {
-        demand: op.demand(),
-        share: reserve_share(cx, pending, op),
+        demand: demand_of(cx, op, share),
+        share: share.unwrap_or(ReserveShare::None),
         advances_job: op.advances_job(),
         command_bytes: signed(op.weight() as u64),
         bound_bytes: bounded.most,
@@ -34,6 +35,15 @@ pub(super) fn need_of(
         growth: growth.with_others(bounded.others).with_locks(bounded.locks),
         is_settled,
         place,
+    }
+}
+
+/// `share` is the `reserve_share` of the command.
+pub(super) fn demand_of(cx: &Context<'_>, op: &Op, share: Option<ReserveShare>) -> Demand {
+    match share {
+        Some(_) => op.demand(),
+        None if cx.applied.state.queues.view().only_limits_history(op) => Demand::Frees,
+        None => Demand::Little,
     }
 }
 
@@ -92,14 +102,26 @@ pub(super) fn reserve_share(cx: &Context<'_>, pending: Growth, op: &Op) -> Optio
         Op::Lock(_) if bug.is(Bug::LocksExhaustReserve) => ReserveShare::SteadyLock,
         Op::Lock(_) => {
             let lock_bytes = state.locks.memory_bytes().saturating_add_signed(pending.locks);
-            share_of_lock(cx.resources, lock_bytes, queues.job_hold.get().is_some())
+            share_of_lock(cx.resources, lock_bytes, queues.job_hold.get())
         }
         Op::Multi(_) if op.advances_job() => {
             let shares =
                 op.commands().iter().map(|op| queues.reserve_share(op).unwrap_or(ReserveShare::Result));
-            shares.max().unwrap_or(ReserveShare::None)
+            match shares.max().unwrap_or(ReserveShare::None) {
+                ReserveShare::Result | ReserveShare::Bystander if multiplies_jobs(op) => {
+                    ReserveShare::BegunJob
+                }
+                share => share,
+            }
         }
         _ => queues.reserve_share(op)?,
     };
     Some(if bug.is(Bug::FullNodeRefusesResults) { ReserveShare::None } else { share })
+}
+
+/// Jobs that multiply without end must not take the room in which other jobs finish.
+fn multiplies_jobs(op: &Op) -> bool {
+    let ended = |op: &Op| if let Op::Ack(ack) = op { ack.receipts.len() } else { 0 };
+    let added = op.commands().iter().filter(|op| matches!(op, Op::Pub(_))).count();
+    added > op.commands().iter().map(ended).sum::<usize>().max(1)
 }

@@ -255,6 +255,7 @@ impl Proposals {
                 | Work::SetClock(_)
                 | Work::HoldJobs(_)
                 | Work::DropEvents(_)
+                | Work::PauseEvents(_)
                 | Work::SetUnreached(_)
         ) {
             return self.urgent.push(command);

@@ -12,6 +12,7 @@ use quorate_protocol::wire::{Malformed, Wire};
 
 use super::expired_count::ExpiredCount;
 use super::job_index::JobIndex;
+use super::library_index::LibraryIndex;
 use super::row::{ByDeadline, Row};
 use super::row_map::RowMap;
 use crate::collections::deferred_drop::DeferredDrop;
@@ -44,6 +45,7 @@ pub(super) struct Keyspace {
     /// For `absolute` and for `relative`.
     pub expired: [ExpiredCount; 2],
     pub of_jobs: JobIndex,
+    pub of_libraries: LibraryIndex,
     /// The indexes from before a flush, whose memory is not freed yet.
     dropped: DeferredDrop,
     /// The memory that the keys use.
@@ -63,6 +65,7 @@ impl Keyspace {
             relative,
             expired,
             of_jobs: JobIndex::default(),
+            of_libraries: LibraryIndex::default(),
             dropped,
             bytes: 0,
             extra_bytes: 0,
@@ -95,11 +98,13 @@ impl Keyspace {
         self.hashes += usize::from(row.is_hash());
         self.of_jobs.add(&row);
         let indexed = row.deadline().map(|deadline| (deadline, row.by_deadline()));
+        let of_library = LibraryIndex::entry(&row);
         let old = self.rows.replace(row, Touched(Cell::new(touched)), |row| Row::named(row.name()));
         // The old row leaves the index first, because it may have the same place there.
         if let Some((old, _)) = &old {
             self.unindex(old);
         }
+        self.of_libraries.add(of_library);
         if let Some((deadline, row)) = indexed {
             let (rows, expired) = self.deadlines_like(deadline);
             expired.note_added(&row);
@@ -121,6 +126,7 @@ impl Keyspace {
         self.extra_bytes = self.extra_bytes.saturating_sub(row.extra_bytes());
         self.hashes -= usize::from(row.is_hash());
         self.of_jobs.remove(row);
+        self.of_libraries.remove(row);
         if let Some(deadline) = row.deadline() {
             let (rows, expired) = self.deadlines_like(deadline);
             let row = row.by_deadline();
@@ -145,6 +151,7 @@ impl Keyspace {
             self.dropped.push(deadlines.into_iter().map(|row| row.value_len()));
         }
         self.dropped.push(core::mem::take(&mut self.of_jobs).into_rows().map(|row| row.value_len()));
+        self.dropped.push(core::mem::take(&mut self.of_libraries).into_rows().map(|row| row.value_len()));
         self.expired = Default::default();
         self.bytes = 0;
         self.extra_bytes = 0;

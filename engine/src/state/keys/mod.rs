@@ -27,6 +27,8 @@ mod job_index;
 mod job_keys;
 mod keyspace;
 mod level_2_estimates;
+mod library_index;
+mod library_keys;
 mod read;
 mod row;
 mod row_map;

@@ -27,6 +27,8 @@ pub(crate) use views::begun_jobs::{BegunJob, FAVORED_MAX, JobActivity, UNDER_WAY
 pub(crate) use views::checks::old_limits::with_level_of_limit;
 pub(crate) use views::checks::plan::{FetchBudget, QueuePlan};
 pub(crate) use views::checks::references::References;
+pub(crate) use views::events::EVENT_MEMORY_BYTES;
+pub(crate) use views::history_growth::GrowingHistory;
 pub(crate) use views::jobs::JobAction;
 pub(crate) use views::read_forecast::ReadForecast;
 pub(crate) use views::usage::HASHED_ID;

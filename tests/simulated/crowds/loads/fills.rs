@@ -117,7 +117,7 @@ pub(super) fn growth(table: TableId) -> Growth {
             Little
         }
         T::WallClock | T::QueueCounters | T::JobHold | T::TokenTimes | T::MessageTimes | T::Scripts => Little,
-        T::ClockChanges | T::Spread => Little,
+        T::ClockChanges | T::EventPause | T::Spread => Little,
         // Unfinished work.
         T::LockDisconnects | T::UnfinishedGrants | T::QueueDisconnects | T::AbortedConnections => Little,
         T::AnsweredRedrives | T::Sweeps | T::TopicCommands | T::PublisherIdSweeps | T::Backfills => Little,

@@ -117,7 +117,7 @@ pub(crate) async fn retry(host: Host) -> Result<(), Stop> {
     let page = host.ask_until_reply(&format!("QHISTORY {topic} OUTCOME done")).await?;
     let (events, left) = (elements(&elements(&page)[1]).len(), pipeline.count_messages(&host).await?);
     let (done, jobs) = (&pipeline.done, PARENTS.len() + LEAVES.len());
-    // A full node may have dropped events.
+    // An exhausted node may have omitted events.
     if done.len() != jobs || done.values().any(|times| *times != 1) || events > jobs || left != [0, 0] {
         return Err(Stop::Violation(format!(
             "in {topic}, these jobs were done: {done:?}, with {events} events; {left:?} jobs and dead letters are left"

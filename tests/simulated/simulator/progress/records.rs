@@ -40,7 +40,7 @@ fn check_names(inventory: &Inventory) -> CheckResult {
 }
 
 fn check_events(application: &Application, inventory: &Inventory) -> CheckResult {
-    // A full node drops events.
+    // An exhausted node omits events.
     let client = &application.client;
     let was_short_of_memory = client.shortage.is_some() || client.has_memory_faults.get();
     for (index, job) in application.jobs.iter().enumerate().filter(|(_, job)| job.is_stored.get()) {

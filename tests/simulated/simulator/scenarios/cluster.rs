@@ -33,8 +33,8 @@ pub(super) struct Cluster {
     /// histories.
     pub small_node: Option<(usize, u64)>,
     pub capacity_bytes: u64,
-    /// A node, and the size of its disk.
-    pub small_disk: Option<(usize, u64)>,
+    /// Nodes, and the sizes of their disks.
+    pub small_disks: Vec<(usize, u64)>,
     last_conn: u64,
     last_name: u64,
     keep: usize,
@@ -58,7 +58,7 @@ impl Cluster {
             rng,
             small_node: None,
             capacity_bytes: CAPACITY_BYTES,
-            small_disk: None,
+            small_disks: Vec::new(),
             last_conn: FIRST_PROGRAM_CONN,
             last_name: 0,
             keep,
@@ -161,7 +161,7 @@ impl Cluster {
                 };
                 self.world.post(at, Input::Memory(memory));
             }
-            if let Some((at, size_bytes)) = self.small_disk {
+            for &(at, size_bytes) in &self.small_disks {
                 let free_bytes = size_bytes.saturating_sub(self.world.nodes[at].disk.used_bytes());
                 self.world.post(at, Input::DiskSpace(free_bytes));
             }
@@ -356,6 +356,11 @@ impl Cluster {
         let at = self.any_node();
         let mut connection = self.connect(at);
         self.send(&mut connection, line)
+    }
+
+    /// Sends a command once, and returns its reply. It must succeed.
+    pub(super) fn succeed(&mut self, line: &str) -> Result<Reply, String> {
+        self.pipeline(vec![line.into()]).map(|mut replies| replies.remove(0))
     }
 
     /// Sends SNAPSHOT to a node.

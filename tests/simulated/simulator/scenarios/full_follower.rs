@@ -15,7 +15,7 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     (plan.shards, plan.disk_reserve) = (1, Some(RESERVE_BYTES));
     cluster.replace_plan(plan);
     cluster.wait_for_preferred_leaders()?;
-    cluster.small_disk = Some((FULL, cluster.world.nodes[FULL].disk.used_bytes() + RESERVE_BYTES * 3 / 4));
+    cluster.small_disks = vec![(FULL, cluster.world.nodes[FULL].disk.used_bytes() + RESERVE_BYTES * 3 / 4)];
     cluster.run_for(REPORT_US)?;
     cluster.ask_at(Some(0), "SET missed 1")?;
 

@@ -1,5 +1,5 @@
-//! A history outgrows the disk of the leader, and messages that stay lie between its events. So no
-//! file becomes empty. The disk must never be full, and the history must keep most of its room.
+//! A history takes most of the disk of the leader, and messages that stay lie between its events.
+//! So no file becomes empty when old events go. The disk must never be full.
 //! The disk also stays free when a follower stops, and this follower catches up later.
 
 use quorate_protocol::id::ShardId;
@@ -9,7 +9,7 @@ use crate::check::violation::CheckResult;
 use crate::parts::event::Event;
 use crate::replies::{field, number};
 
-pub(crate) const PROPERTY: &str = "dropped events free their files";
+pub(crate) const PROPERTY: &str = "old events free their files";
 
 const SHARD: ShardId = ShardId(1);
 const RESERVE_BYTES: u64 = 1 << 20;
@@ -27,11 +27,12 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     cluster.replace_plan(plan);
     cluster.wait_for_preferred_leaders()?;
     let small = cluster.leader(SHARD).ok_or("the shard has no leader")?;
-    cluster.small_disk = Some((small, DISK_BYTES));
+    cluster.small_disks = vec![(small, DISK_BYTES)];
     let topic = cluster.new_name(SHARD);
-    cluster.ask(&format!("QSET {topic} HISTORY 100000 3600000"))?;
-
     let kept_bytes = cluster.rng.pick(&[10, 1000, 7000]);
+    let count = (ROOM_BYTES / 8 * 7 - (ROUNDS * kept_bytes) as u64) / BODY_BYTES as u64;
+    cluster.ask(&format!("QSET {topic} HISTORY {count} 3600000"))?;
+
     let mut lines = vec![format!("PUB {topic} {}", "m".repeat(BODY_BYTES)); JOBS_PER_ROUND];
     lines.push(format!("PUB {topic}-kept {}", "k".repeat(kept_bytes)));
     for round in 0..ROUNDS {
@@ -40,7 +41,7 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
         check_space(cluster, small, &format!("in round {round}"))?;
     }
     let events = number(field(&cluster.ask(&format!("QINFO {topic}"))?, "events"));
-    if events * (BODY_BYTES as u64) + ((ROUNDS * kept_bytes) as u64) < ROOM_BYTES / 4 * 3 {
+    if events != count {
         return Err(format!("only {events} events are left"));
     }
 

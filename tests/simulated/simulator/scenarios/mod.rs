@@ -10,6 +10,7 @@ mod differing_settings;
 mod ended_jobs;
 pub(crate) mod ended_names;
 mod ended_suspect;
+pub(crate) mod endless_tree;
 pub(crate) mod endless_workflow;
 pub(crate) mod failed_waits;
 mod failing_job;
@@ -17,13 +18,14 @@ pub(crate) mod frozen_leader;
 mod full_backlog;
 pub(crate) mod full_catch_up;
 pub(crate) mod full_follower;
-mod full_history;
+pub(crate) mod full_history;
 pub(crate) mod full_job;
 mod full_node;
 pub(crate) mod handovers;
 pub(crate) mod inbox;
 pub(crate) mod job_keys;
 mod late_founder;
+pub(crate) mod library_keys;
 pub(crate) mod listed_workers;
 pub(crate) mod mixed_files;
 pub(crate) mod old_dead_letters;
@@ -53,7 +55,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 53] = [
+const PROPERTIES: [(&str, Scenario); 56] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -70,7 +72,7 @@ const PROPERTIES: [(&str, Scenario); 53] = [
     (handovers::PROPERTY, handovers::run),
     (failed_waits::PROPERTY, failed_waits::run),
     (slow_disks::PROPERTY, slow_disks::run),
-    ("history gives way to live work", full_history::run),
+    (full_history::KEPT, full_history::keep_events),
     (frozen_leader::PROPERTY, frozen_leader::run),
     (job_keys::LIFETIME, job_keys::follow_job),
     (job_keys::ROOM, job_keys::give_way),
@@ -107,6 +109,9 @@ const PROPERTIES: [(&str, Scenario); 53] = [
     (old_dead_letters::PROPERTY, old_dead_letters::run),
     (listed_workers::PROPERTY, listed_workers::run),
     (small_learner::TOO_SMALL, small_learner::lose_voter),
+    (full_history::OTHERS_GO_ON, full_history::stop_source),
+    (endless_tree::PROPERTY, endless_tree::run),
+    (library_keys::PROPERTY, library_keys::run),
 ];
 
 #[must_use]

@@ -1,7 +1,7 @@
 //! A node joins whose memory or disk is too small for a shard. While three voters work, it fetches
 //! nothing, and costs no event and no write, also across a restart of the leader. It gets its
-//! replica when it has room, or when the shard has lost a voter and the events have given way.
-//! If its memory would not suffice even then, it goes on waiting, and the shard takes writes.
+//! replica when it has room, or when the shard has lost a voter and the history has got a
+//! count. If its keys do not fit even then, it goes on waiting, and the shard takes writes.
 
 use quorate_engine::consensus::Role;
 use quorate_engine::effect::RequestKind;
@@ -45,7 +45,7 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
         cluster.capacity_bytes = MEMORY_BYTES;
         cluster.small_node = Some((NEW, 0));
     } else {
-        cluster.small_disk = Some((NEW, DISK_BYTES));
+        cluster.small_disks = vec![(NEW, DISK_BYTES)];
     }
     join(cluster)?;
     cluster.run_for(RECOVERY_US / 2)?;
@@ -63,9 +63,15 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
 
     if cluster.rng.chance(500) {
         cluster.capacity_bytes = 1 << 30;
-        cluster.small_disk = Some((NEW, 1 << 30));
+        cluster.small_disks = vec![(NEW, 1 << 30)];
     } else {
         cluster.world.crash(2, false, false);
+        cluster.run_for(5 * RECOVERY_US)?;
+        let events = number(field(&cluster.ask("QINFO jobs")?, "events"));
+        if events != EVENTS as u64 {
+            return Err(format!("without a voter, {events} events are left"));
+        }
+        cluster.ask(&format!("QSET jobs HISTORY {} 3600000", EVENTS / 4))?;
     }
     cluster.wait_until("the new node votes", 8 * RECOVERY_US, votes)
 }

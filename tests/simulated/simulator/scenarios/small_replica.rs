@@ -1,14 +1,13 @@
-//! A history grows beyond the disk of one replica. Its oldest events must go in time, so that this
-//! replica can stand in when another node fails. If other data has filled that disk, all events
-//! stay.
+//! A history grows beyond the disk of one follower, or other data fills that disk. No job may be
+//! refused, and no event may go. The follower catches up when the history has got a count.
 
 use quorate_protocol::id::ShardId;
 
-use super::cluster::{Cluster, REPORT_US};
+use super::cluster::{Cluster, RECOVERY_US, REPORT_US};
 use crate::check::violation::CheckResult;
 use crate::replies::{field, number};
 
-pub(crate) const PROPERTY: &str = "a history costs no replica";
+pub(crate) const PROPERTY: &str = "the disk of a minority refuses no job";
 
 const SHARD: ShardId = ShardId(1);
 const RESERVE_BYTES: u64 = 1 << 20;
@@ -27,37 +26,20 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     let small = (leader + 1 + cluster.rng.index(2)) % 3;
     let topic = cluster.new_name(SHARD);
     cluster.ask(&format!("QSET {topic} HISTORY 100000 3600000"))?;
-    let events = |cluster: &mut Cluster| {
-        cluster.ask(&format!("QINFO {topic}")).map(|info| number(field(&info, "events")))
-    };
-
-    // A long history is larger than what the node lacks, but the node cannot store its drop.
-    let is_long = cluster.rng.chance(300);
-    let rounds = if is_long { ROUNDS } else { ROUNDS / 4 };
-    add_events(cluster, &topic, rounds)?;
-    cluster.small_disk = Some((small, 0));
-    cluster.run_for(REPORT_US)?;
-    if events(cluster)? != (rounds * JOBS_PER_ROUND) as u64 {
-        return Err("events go for a disk that is full without them".into());
-    }
-    if is_long {
-        return Ok(());
-    }
-
-    cluster.small_disk = Some((small, DISK_BYTES));
+    let disk_bytes = cluster.rng.pick(&[0, DISK_BYTES]);
+    cluster.small_disks = vec![(small, disk_bytes)];
     cluster.run_for(REPORT_US)?;
     add_events(cluster, &topic, ROUNDS)?;
     cluster.run_for(REPORT_US)?;
-    cluster.world.crash(3 - leader - small, false, false);
-    cluster.run_for(3 * REPORT_US)?;
-    let mut connection = cluster.connect(leader);
-    if let Some(failure) = cluster.send(&mut connection, &format!("PUB {topic} m"))?.failure() {
-        return Err(format!("without the third node, a PUB fails with {failure:?}"));
+    let events = number(field(&cluster.ask(&format!("QINFO {topic}"))?, "events"));
+    if events != (ROUNDS * JOBS_PER_ROUND) as u64 {
+        return Err(format!("only {events} events are left"));
     }
-    match events(cluster)? {
-        left @ ..20 => Err(format!("only {left} events are left")),
-        _ => Ok(()),
-    }
+
+    cluster.small_disks = vec![(small, DISK_BYTES)];
+    cluster.ask(&format!("QSET {topic} HISTORY 10 3600000"))?;
+    let missed = cluster.applied(leader, SHARD);
+    cluster.wait_until("the follower catches up", 4 * RECOVERY_US, |it| it.applied(small, SHARD) >= missed)
 }
 
 fn add_events(cluster: &mut Cluster, topic: &str, rounds: usize) -> CheckResult {

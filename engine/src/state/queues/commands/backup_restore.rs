@@ -32,6 +32,7 @@ impl Queues {
         self.topic_work.forget_commands();
         self.consumers.remove_all();
         self.job_hold.set(None);
+        self.history.set_paused(false);
         self.deliveries.forget_all_answers();
         for group in self.deliveries.reservations().groups().collect::<Vec<_>>() {
             self.deliveries.reservations_mut().remove(group);

@@ -1,7 +1,8 @@
 //! Adds events to the histories of topics, and removes the oldest ones.
 //!
 //! Invariants:
-//! - An event never keeps a command from its effect. A full node drops old events instead.
+//! - An event never keeps a command from its effect. An exhausted node writes none instead,
+//!   unless it has a result.
 //! - Each event that goes is counted with its cause, unless a client has deleted its history.
 
 use alloc::format;
@@ -55,6 +56,10 @@ impl Queues {
         result: Option<&Bytes>,
     ) {
         let Some(history) = self.view().history_of_group(key.group) else { return };
+        if self.history.is_paused() && result.is_none() {
+            self.statistics.note_dropped_event(self.topics.topic_name_of(key.group));
+            return self.statistics.count_drop(DropCause::HistoryRoom);
+        }
         if self.history.is_full(history) {
             self.drop_oldest_event(history, DropCause::HistoryLimit);
             if self.bug.is(Bug::FullHistoryDropsTwo) {
@@ -92,7 +97,12 @@ impl Queues {
         });
     }
 
-    /// Applies `Work::DropEvents`, and returns the number of dropped events.
+    /// Applies `Work::PauseEvents`.
+    pub(crate) fn pause_events(&mut self, is_paused: bool) {
+        self.history.set_paused(is_paused);
+    }
+
+    /// Applies `Work::DropEvents`, which logs below `LevelChange::EventsKept` have, and returns the number of dropped events.
     pub(crate) fn drop_events(&mut self, ctx: &Ctx, kept: HistorySize, out: &mut Outcomes) -> u64 {
         let mut dropped = 0;
         while let Some(history) = self.history.longest().filter(|_| dropped < DROPPED_AT_ONCE_MAX) {
@@ -114,8 +124,8 @@ impl Queues {
     fn log_dropped_events(&mut self, ctx: &Ctx, out: &mut Outcomes) {
         if let Some((events, topic)) = self.statistics.take_dropped_events(ctx.time) {
             out.push(Outcome::Notice(format!(
-                "a node is full, so the {events} oldest events of the longest histories were dropped, the last one \
-                 from the topic \"{}\"; add memory or disk space, or lower QSET HISTORY",
+                "a node is full, so {events} history events were not kept, the last one of the topic \"{}\"; add memory \
+                 or disk space, or lower the count of QSET HISTORY",
                 topic.escape_ascii()
             )));
         }

@@ -19,7 +19,7 @@ use crate::state::queues::parts::steps::{DEAD, DurableJob, JobKey, StepEntry, jo
 use crate::state::queues::types::{DeliveryKey, GroupNumber, HistoryNumber, Label, Order};
 
 /// A bound for the memory of an event in a message file. `Work::DropEvents` depends on it.
-const EVENT_MEMORY_BYTES: u64 = 110;
+pub(crate) const EVENT_MEMORY_BYTES: u64 = 110;
 /// The bytes of an event's row in a message file beside its encoded form.
 const EVENT_ROW_BYTES: u64 = 21;
 /// What a step entry counts toward `EVENT_BYTES_MAX` beside its name and its value.

@@ -22,6 +22,7 @@ pub(super) mod deadlines;
 pub(super) mod descendants;
 pub(super) mod events;
 mod groups;
+pub(super) mod history_growth;
 pub(super) mod jobs;
 pub(super) mod read_forecast;
 pub(super) mod replies;

@@ -25,7 +25,7 @@ const NAME: Space = Space::new(230, 28);
 pub(crate) const HASHED_ID: Space = Space::new(42, 44);
 const DURABLE_JOB: Space = Space::new(160, 48);
 const STEP_ENTRY: Space = Space::new(170, 32);
-const EVENT: Space = Space::new(56, 21);
+pub(super) const EVENT: Space = Space::new(56, 21);
 
 /// The numbers of items of one topic, or of all.
 #[derive(Default)]
@@ -82,9 +82,14 @@ impl View<'_> {
         self.usage_with_bodies(&self.all_contents())
     }
 
+    /// What a topic takes of each kind, if all its messages and events are in files.
+    pub(super) fn topic_usage(&self, topic: TopicNumber) -> Usage {
+        self.contents_of(topic).usage()
+    }
+
     /// The size by which a topic is ranked. It changes only with the topic itself.
     pub(crate) fn topic_space(&self, topic: TopicNumber) -> Space {
-        self.contents_of(topic).usage().total()
+        self.topic_usage(topic).total()
     }
 
     /// The `count` topics with the most memory, and those with the most disk space.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_engine::state::inventory::{GroupName, Inventory, Item, Lifetime, ListedEvent};
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{EventOutcome, Op};
 use quorate_protocol::peer::Work;
 
@@ -42,9 +43,10 @@ pub(super) fn explain_event(change: &Change<'_>, event: &ListedEvent, lifetime: 
     if events(change.after, topic).any(|kept| kept.id < event.id) {
         return None;
     }
+    let may_give_way = !change.step.ctx.level.has(LevelChange::EventsKept);
     by_command
         .or(change.is_over(lifetime.deadline).then_some(Path::HistoryAge))
-        .or(matches!(change.work(), Some(Work::DropEvents(_))).then_some(Path::HistoryRoom))
+        .or((may_give_way && matches!(change.work(), Some(Work::DropEvents(_)))).then_some(Path::HistoryRoom))
         .or(is_full(change.after, topic).then_some(Path::HistoryLimit))
 }
 
@@ -60,7 +62,8 @@ struct Ends {
 }
 
 /// Checks that each job that leaves a group has one event with its outcome and its message, and
-/// that no other job has one. Only a full history may have lost the event again.
+/// that no other job has one. Only a full history may have lost the event again, and only an
+/// exhausted node writes none.
 pub(super) fn check_events(change: &Change<'_>) -> CheckResult {
     let mut jobs: BTreeMap<(&GroupName, u64), Ends> = BTreeMap::new();
     for (item, lifetime) in &change.gone {
@@ -85,7 +88,8 @@ pub(super) fn check_events(change: &Change<'_>) -> CheckResult {
     for ((place, id), mut ends) in jobs {
         ends.due.sort();
         ends.recorded.sort();
-        let is_dropped = ends.recorded.len() < ends.due.len() && is_full(change.after, &place.topic);
+        let is_dropped = ends.recorded.len() < ends.due.len()
+            && (is_full(change.after, &place.topic) || change.step.state.are_events_paused());
         let is_purged = change.step.command.is_none() && (1..=ends.purged).contains(&ends.recorded.len());
         if ends.due != ends.recorded && !is_dropped && !is_purged && !ends_in_backfill(change, id, &ends) {
             return Err(format!("job {id} in {place:?} has {ends:?}"));

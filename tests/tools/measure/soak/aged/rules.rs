@@ -28,7 +28,7 @@ impl fmt::Display for Rule {
             Self::Unnoticed => "rule 2 (an operation causes no election and no refusal)",
             Self::CatchUp => "rule 3 (a node fetches what it has missed, within its disk)",
             Self::Turn => "rule 4 (a turn reads a bounded amount)",
-            Self::History => "rule 5 (a history costs no write and no replica)",
+            Self::History => "rule 5 (a history that fits costs no write and no replica)",
             Self::SmallNode => "rule 6 (a new node that is too small only waits)",
             Self::Data => "safety (acknowledged data stays)",
             Self::Completion => "progress (each step ends)",
@@ -42,8 +42,8 @@ pub(super) fn fetched_bytes_max(missed_bytes: u64) -> u64 {
     missed_bytes * 3 / 2 + 16 * MIB
 }
 
-/// Returns the size of the bodies that a history must keep if it has `room_bytes` of a disk.
-pub(super) fn history_bytes_min(room_bytes: u64, snapshot_bytes: u64) -> u64 {
+/// Returns the size of the bodies that a history can keep if it has `room_bytes` of a disk.
+pub(super) fn history_bytes(room_bytes: u64, snapshot_bytes: u64) -> u64 {
     const RESERVE_AND_MARGIN_BYTES: u64 = (80 + 40) * MIB;
     const MESSAGE_FILES_BYTES: u64 = 2 * 64 * MIB;
     let log_bytes = 80 * MIB + snapshot_bytes;

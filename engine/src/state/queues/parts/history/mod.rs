@@ -69,6 +69,8 @@ tables! {
     pub(crate) struct History {
         replicated {
             rows: Table<HistoryNumber, HistoryRow> = Table::new(TableId::Histories),
+            /// Has the key 0 while only the events with a result are written.
+            pause: Table<u8, ()> = Table::new(TableId::EventPause),
         }
         local {
             indexes: BTreeMap<HistoryNumber, Box<EventIndex>>,
@@ -86,6 +88,18 @@ impl History {
     #[inline]
     pub(crate) fn is_unused(&self) -> bool {
         self.by_topic.is_empty()
+    }
+
+    pub(crate) fn is_paused(&self) -> bool {
+        self.pause.contains(&0)
+    }
+
+    pub(crate) fn set_paused(&mut self, is_paused: bool) {
+        if is_paused {
+            self.pause.insert(0, ())
+        } else {
+            self.pause.remove(&0)
+        };
     }
 
     pub(crate) fn of_topic(&self, topic: TopicNumber) -> Option<HistoryNumber> {

@@ -32,7 +32,7 @@ pub(crate) use throughput::TopicThroughput;
 const SUMMARIES_PER_TICK: usize = 4;
 const SUMMARIES_PER_TICK_MAX: usize = 256;
 const TOPICS_PER_SUMMARY: usize = 500;
-/// A full node may drop events several times a second. The log has their sum for this time.
+/// A full node may omit events many times a second. The log has their sum for this time.
 const DROP_LINE_INTERVAL_MS: u64 = 10_000;
 
 /// The number of changed topics that a tick summarizes in a shard with this many topics.
@@ -68,7 +68,7 @@ pub(crate) struct Statistics {
     summaries: TopicSummaries,
     throughput: Throughput,
     counters: ActivityCounter,
-    /// The number of events that were dropped for room and are not logged, and the last topic.
+    /// The number of events that were not kept for lack of room and are not logged, and the last topic.
     dropped_events: Option<(u64, Bytes)>,
     /// The shard time from which the next line about them may be logged.
     next_drop_line_ms: u64,

@@ -3,7 +3,7 @@
 //! A command only marks the topic or group that it changes, which costs it almost nothing. The
 //! ticks of the replica compute the summaries again (`Queues::update_summaries`).
 //!
-//! Invariant: `total` and the orders follow from `summaries`.
+//! Invariant: `total`, `owed` and the orders follow from `summaries`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
@@ -40,6 +40,8 @@ pub(crate) struct Summary {
     pub name: Bytes,
     pub messages: usize,
     pub space: Space,
+    /// See `GrowingHistory::owed`.
+    pub owed: Space,
     pub amounts: Amounts,
     /// The shard time since which the oldest ready message waits, unless it is a dead letter.
     pub ready_since_ms: Option<u64>,
@@ -58,11 +60,16 @@ pub(crate) struct TopicSummaries {
     by_memory: BTreeSet<(u64, TopicNumber)>,
     by_disk: BTreeSet<(u64, TopicNumber)>,
     total: Amounts,
+    owed: Space,
 }
 
 impl TopicSummaries {
     pub(crate) fn total(&self) -> Amounts {
         self.total
+    }
+
+    pub(crate) fn owed(&self) -> Space {
+        self.owed
     }
 
     /// The earliest `Summary::ready_since_ms`.
@@ -126,6 +133,7 @@ impl TopicSummaries {
     pub(super) fn set(&mut self, topic: TopicNumber, summary: Summary) {
         self.remove(topic);
         self.total.combine(summary.amounts, |sum, part| sum + part);
+        self.owed = self.owed + summary.owed;
         self.by_depth.insert((Reverse(summary.messages), summary.name.clone()));
         self.by_age.extend(summary.ready_since_ms.map(|time| (time, topic)));
         let Space { memory_bytes, disk_bytes } = summary.space;
@@ -140,6 +148,7 @@ impl TopicSummaries {
         self.unmark(topic);
         let Some(summary) = self.summaries.remove(&topic) else { return };
         self.total.combine(summary.amounts, |sum, part| sum - part);
+        self.owed = self.owed.saturating_sub(summary.owed);
         self.by_depth.remove(&(Reverse(summary.messages), summary.name));
         self.by_memory.remove(&(summary.space.memory_bytes, topic));
         self.by_disk.remove(&(summary.space.disk_bytes, topic));

@@ -1,12 +1,12 @@
-//! Which share of a full node's reserve a queue command may use (`shard/room.rs`).
+//! Which share of a full node's reserve a queue command may use (`shard/leader/needs.rs`).
 
 use bytes::Bytes;
-use quorate_protocol::op::{Op, Receipt};
+use quorate_protocol::op::{Op, QSet, Receipt};
 use quorate_protocol::resources::{Demand, ReserveShare};
 
 use crate::deliberate_bugs::Bug;
 use crate::state::queues::parts::steps::{DEAD, JobKey, StepEntryKind};
-use crate::state::queues::types::Tenant;
+use crate::state::queues::types::{GroupNumber, Tenant};
 use crate::state::queues::views::View;
 use crate::state::queues::views::begun_jobs::UNDER_WAY_MAX;
 
@@ -20,10 +20,9 @@ impl View<'_> {
         let job_of = |topic, receipt: &Receipt| self.find_job_key(topic, receipt.id);
         // Otherwise the jobs that wait in one topic would leave no room for those of another, which
         // may send their signals.
-        let has_few_begun = |JobKey { group, .. }: JobKey| {
-            group != DEAD && self.deliveries.of(group).begun() < UNDER_WAY_MAX as usize
-        };
+        let has_few_begun = |job: JobKey| self.has_few_begun(job.group);
         let of_entry = |job: Option<JobKey>| match job.and_then(|job| self.steps.job(job)) {
+            _ if job.is_some_and(|job| self.is_bystander(job)) => ReserveShare::Bystander,
             None if self.job_hold.get().is_some() && job.is_some_and(has_few_begun) => {
                 ReserveShare::DeliveredJob
             }
@@ -35,13 +34,26 @@ impl View<'_> {
             Op::Ack(op) => {
                 let receipts = op.receipts.iter().take(if self.job_hold.get().is_some() { 1 } else { 0 });
                 receipts
-                    .map(|it| self.favored_share(job_of(&op.topic, it)))
+                    .map(|it| match job_of(&op.topic, it) {
+                        Some(job) if self.is_bystander(job) => ReserveShare::Bystander,
+                        job => self.favored_share(job),
+                    })
                     .fold(ReserveShare::Result, Ord::max)
             }
             // A command that frees room, such as HISTORY OFF, must also pass an exhausted node.
             _ if self.configures_existing(op) && op.demand() == Demand::Adds => return None,
             Op::Step(op) => of_entry(job_of(&op.topic, &op.receipt)),
-            Op::Spawn(op) => of_entry(job_of(&op.topic, &op.receipt)),
+            Op::Spawn(op) => {
+                let groups = self.topics.number(&op.child.topic).map(|topic| self.topics.groups_of(topic));
+                match of_entry(job_of(&op.topic, &op.receipt)) {
+                    ReserveShare::Bystander
+                        if !groups.unwrap_or_default().iter().all(|it| self.has_few_begun(*it)) =>
+                    {
+                        ReserveShare::DeliveredJob
+                    }
+                    share => share,
+                }
+            }
             Op::AwaitEntries(op) => match job_of(&op.topic, &op.receipt) {
                 Some(job) if self.steps.has_entries_for(job, &op.awaited) => return None,
                 // A job closes its inbox only once, and does so in order to end.
@@ -63,6 +75,29 @@ impl View<'_> {
             }
             _ => ReserveShare::None,
         })
+    }
+
+    fn has_few_begun(&self, group: GroupNumber) -> bool {
+        group != DEAD && self.deliveries.of(group).begun() < UNDER_WAY_MAX as usize
+    }
+
+    /// The oldest job may need more than any node has, as a tree without end does. Once it has used
+    /// its share, nothing is gained by letting the jobs of other groups wait for it.
+    fn is_bystander(&self, job: JobKey) -> bool {
+        self.job_hold.get().is_some_and(|hold| {
+            hold.is_oldest_refused.is_some()
+                && hold.favored.first().is_none_or(|oldest| oldest.group != job.group)
+                && self.has_few_begun(job.group)
+        })
+    }
+
+    /// Returns true for a QSET that only changes the limits of a history. Even an exhausted node
+    /// accepts it, because lower limits free room, and higher ones take none yet.
+    pub(crate) fn only_limits_history(&self, op: &Op) -> bool {
+        let Op::QSet(op) = op else { return false };
+        op.history.is_some()
+            && **op == QSet { topic: op.topic.clone(), history: op.history, ..QSet::default() }
+            && self.topics.number(&op.topic).is_some_and(|topic| self.history.of_topic(topic).is_some())
     }
 
     /// A signal or a message `is_expected` if its job waits for it, or has it already.

@@ -1,5 +1,6 @@
 //! Measures the topics for metrics, and answers QSTATS.
 
+use crate::usage::Space;
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -38,12 +39,14 @@ impl View<'_> {
     pub(crate) fn summary(&self, topic: TopicNumber) -> Summary {
         let (name, messages) = (self.topics.name(topic).clone(), self.messages.backlog(topic).len());
         let space = self.topic_space(topic);
+        let owed = self.growing_history(topic).map_or_else(Space::default, |history| history.owed);
         let mut amounts = Amounts::default();
         if self.is_dead_letter_topic(topic) {
             return Summary {
                 name,
                 messages,
                 space,
+                owed,
                 amounts: Amounts { dead: messages, ..amounts },
                 ready_since_ms: None,
             };
@@ -58,6 +61,7 @@ impl View<'_> {
             name,
             messages,
             space,
+            owed,
             amounts,
             ready_since_ms: self.unheld_ready_since(topic).map(|(since, _)| since).min(),
         }

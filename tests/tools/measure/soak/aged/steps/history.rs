@@ -1,6 +1,6 @@
-//! Lets a history outgrow the smallest disk, and then stops another node.
+//! Lets a history take most of the smallest disk and renew itself, and then stops another node.
 //!
-//! A few reminders and dead letters lie between the events, so dropping events empties no file.
+//! A few reminders and dead letters lie between the events, so no file becomes empty when old ones go.
 
 use quorate_harness::metrics::metric;
 use quorate_harness::millis;
@@ -11,7 +11,7 @@ use crate::soak::aged::backlog::filler;
 use crate::soak::aged::mix::WEEK_MS;
 use crate::soak::aged::operator::Operator;
 use crate::soak::aged::plan::{FOUNDERS, Fill, MIB, Plan};
-use crate::soak::aged::rules::{Rule, history_bytes_min};
+use crate::soak::aged::rules::{Rule, history_bytes};
 use crate::soak::aged::session::{Session, error_of, field, words};
 
 const TOPIC: &str = "reports";
@@ -29,8 +29,7 @@ pub(super) fn outgrow_disk(operator: &mut Operator<'_>) -> Result<(), String> {
         delete_all(operator)?;
         wait_for_memory(operator)?;
     }
-    let mut session = operator.session();
-    operator.retry(|_| session.ask(words!["QSET", TOPIC, "HISTORY", "60000000", WEEK_MS]))?;
+    let session = operator.session();
     operator.step_rule = Some(Rule::History);
     if let Some(bytes) = plan.chosen_disk_bytes {
         FOUNDERS.iter().for_each(|node| machines.of(*node).disk.set_ballast(bytes));
@@ -53,7 +52,7 @@ pub(super) fn outgrow_disk(operator: &mut Operator<'_>) -> Result<(), String> {
     result
 }
 
-/// Events that go for lack of memory would look like the end of the disk.
+/// Without memory, the history would refuse jobs.
 fn wait_for_memory(operator: &mut Operator<'_>) -> Result<(), String> {
     operator.retry(|operator| {
         let free = FOUNDERS.map(|node| metric(&operator.soak.cluster, node, "quorate_memory_free_bytes"));
@@ -79,49 +78,27 @@ fn fill_and_stop(operator: &mut Operator<'_>, jobs: &mut Jobs) -> Result<(), Str
     operator.check_terms(true)
 }
 
-/// Finishes jobs until the history meets the end of the disk, and then at least half as many again.
+/// Gives the history a count that fits. Finishes as many jobs, and then at least half as many again.
 fn fill(operator: &mut Operator<'_>, jobs: &mut Jobs) -> Result<(), String> {
     let node = operator.plan.smallest_node;
     let machine = operator.machines.of(node);
     // The files of older messages may be half empty.
     let older_bytes = 2 * operator.usage_bytes(node, "disk", &["jobs", "events"]);
     let room_bytes = machine.usable_bytes().saturating_sub(older_bytes);
-    // The files of deleted data may still leave the disk, so the number of jobs is not known.
-    let mut events = 0;
-    while events >= jobs.finished && !operator.watch.node(node).seen.had_full_disk {
-        operator.insist(|| jobs.run_batch())?;
-        events = operator.insist(|| jobs.session.count(TOPIC, "events"))?;
-    }
-    let first_bytes = bytes_of(jobs.finished);
-    println!("  the history meets the end of the disk at {} MiB", first_bytes / MIB);
-    let last_bytes = first_bytes + (first_bytes / 2).max(free_bytes(operator.plan));
-    let mut fewest_events = events;
-    let mut snapshot_bytes = 0;
+    let count =
+        (history_bytes(room_bytes, machine.snapshot_bytes()) / JOB_BYTES as u64).max(BATCH_JOBS as u64);
+    operator.retry(|_| jobs.session.ask(words!["QSET", TOPIC, "HISTORY", count.to_string(), WEEK_MS]))?;
+    let last_bytes = bytes_of(count) + (bytes_of(count) / 2).max(free_bytes(operator.plan));
     let mut longest_batch_ms = 0;
     while bytes_of(jobs.finished) < last_bytes {
         let start_ms = millis();
         operator.insist(|| jobs.run_batch())?;
         longest_batch_ms = longest_batch_ms.max(millis() - start_ms);
-        events = operator.insist(|| jobs.session.count(TOPIC, "events"))?;
-        fewest_events = fewest_events.min(events);
-        snapshot_bytes = snapshot_bytes.max(machine.snapshot_bytes());
-        if bytes_of(events) < history_bytes_min(room_bytes, snapshot_bytes) {
-            break;
-        }
     }
-    println!(
-        "  it has {events} events of {} jobs; the slowest batch took {longest_batch_ms} ms",
-        jobs.finished
-    );
-    let bytes_min = history_bytes_min(room_bytes, snapshot_bytes);
-    let what = format!(
-        "the history was cut to {} MiB; with room of {} MiB, it must keep {} MiB",
-        bytes_of(fewest_events) / MIB,
-        room_bytes / MIB,
-        bytes_min / MIB
-    );
-    println!("  {what}");
-    if bytes_of(fewest_events) < bytes_min {
+    let events = operator.insist(|| jobs.session.count(TOPIC, "events"))?;
+    let what = format!("the history has {events} events of {} jobs, and a count of {count}", jobs.finished);
+    println!("  {what}; the slowest batch took {longest_batch_ms} ms");
+    if events != count {
         operator.findings.add(Rule::History, &what);
     }
     Ok(())

@@ -51,8 +51,7 @@ pub(super) fn add(operator: &mut Operator<'_>) -> Result<(), String> {
     let events = count_events(operator)?;
     let what = format!("{events} of {events_before} events are left");
     println!("  {what}");
-    // A full cluster drops events by itself.
-    if events < events_before && operator.plan.fill != Fill::Full {
+    if events < events_before {
         operator.findings.add(Rule::SmallNode, &what);
     }
     stayed.and(removed)

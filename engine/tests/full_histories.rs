@@ -1,6 +1,5 @@
-//! Tests that histories are the first thing that a full node gives up.
+//! Tests that a full node keeps its events, and what gives way instead.
 
-use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::effect::{Input, NodeMemory};
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Added;
@@ -19,9 +18,9 @@ struct Nodes {
 }
 
 impl Nodes {
-    fn new(bug: ActiveBug, events: usize) -> Self {
+    fn new(events: usize) -> Self {
         let mut cluster = SimulatedCluster::with_bounds(3, 64 << 20, (u64::MAX, true));
-        (cluster.shards, cluster.bug) = (1, bug);
+        cluster.shards = 1;
         cluster.disks.clear();
         (1..=3).for_each(|node| cluster.start(node));
         cluster.run(3 * SECOND);
@@ -76,60 +75,48 @@ impl Nodes {
     }
 }
 
-/// Fills the nodes, and writes on another connection than that of the measurement. Returns the
-/// error codes of the writes that are answered, and the number of events that are left.
-fn write_to_full_nodes(bug: ActiveBug) -> (Vec<Option<Code>>, u64) {
-    let mut nodes = Nodes::new(bug, 200);
-    nodes.other_bytes = Some(CAPACITY_BYTES - 190 * EVENT_BYTES);
-    nodes.run(1);
-    let first = nodes.cluster.submit_next(2, vec![op("PUB other m"), op("SET new v")]);
-    nodes.run(SECOND);
-    assert_eq!(nodes.cluster.engine(1).metrics().store_bytes / 20_000, 1, "the key is not evicted");
-    let replies = [first, first + 1].into_iter().filter_map(|id| nodes.cluster.answer(2, id));
-    (replies.map(|reply| reply.failure().map(|failure| failure.code)).collect(), nodes.events())
+fn code(reply: &Reply) -> Option<Code> {
+    reply.failure().map(|failure| failure.code)
 }
 
 #[test]
-fn events_go_before_keys_are_evicted_or_writes_refused() {
-    let (codes, events) = write_to_full_nodes(ActiveBug::default());
-    assert_eq!(codes, [None, None]);
-    assert!((80..150).contains(&events), "{events} events are left");
-}
-
-#[cfg(feature = "bugs")]
-#[test]
-fn the_deliberate_bug_is_found() {
-    use quorate_engine::deliberate_bugs::Bug;
-    assert_eq!(write_to_full_nodes(ActiveBug(Some(Bug::HistoryKeptOnFullNode))), (Vec::new(), 200));
+fn a_history_at_its_count_takes_jobs_where_a_growing_one_does_not() {
+    let mut nodes = Nodes::new(200);
+    nodes.ask("DEL cached");
+    nodes.other_bytes = Some(CAPACITY_BYTES - 220 * EVENT_BYTES);
+    nodes.run(10);
+    assert_eq!(code(&nodes.ask("PUB t m")), Some(Code::Oom));
+    assert_eq!(nodes.ask("QSET t HISTORY 200 3600000"), Reply::OK);
+    nodes.add_events(3);
+    assert_eq!(nodes.events(), 200);
 }
 
 #[test]
-fn a_history_that_cannot_end_the_shortage_only_stops_growing() {
-    let mut nodes = Nodes::new(ActiveBug::default(), 20);
+fn an_exhausted_node_writes_no_event_and_says_so() {
+    let mut nodes = Nodes::new(20);
     let ids = nodes.publish(30);
-    nodes.other_bytes = Some(CAPACITY_BYTES);
+    nodes.other_bytes = Some(2 * CAPACITY_BYTES);
     nodes.run(10);
     assert_eq!(nodes.ask(&format!("QREMOVE t {ids}")), Reply::Int(30));
-    nodes.run(10);
-    assert_eq!(nodes.events(), 20);
-    assert!(nodes.cluster.logs.iter().any(|(_, line)| line.contains("30") && line.contains("events")));
+    nodes.run(2 * SECOND);
     nodes.other_bytes = Some(0);
     nodes.run(10);
+    assert_eq!(nodes.events(), 20);
+    assert!(nodes.cluster.logs.iter().any(|(_, line)| line.contains("30 history events were not kept")));
     nodes.add_events(5);
-    nodes.run(10);
     assert_eq!(nodes.events(), 25);
 }
 
 #[test]
-fn events_go_only_if_no_majority_has_disk_space() {
-    let mut nodes = Nodes::new(ActiveBug::default(), 20);
+fn events_are_written_while_a_majority_has_disk_space() {
+    let mut nodes = Nodes::new(20);
     let leader = nodes.cluster.engine(1).report()[0].leader.expect("the shard has a leader").0;
-    for (follower, expected) in [(leader % 3 + 1, 25), ((leader + 1) % 3 + 1, 25)] {
-        let ids = nodes.publish(5);
-        nodes.cluster.post(follower, Input::DiskSpace(70 << 20));
-        nodes.run(10);
-        nodes.ask(&format!("QREMOVE t {ids}"));
-        nodes.run(10);
-        assert_eq!(nodes.events(), expected);
-    }
+    let ids = nodes.publish(5);
+    nodes.cluster.post(leader % 3 + 1, Input::DiskSpace(6 << 20));
+    nodes.run(10);
+    nodes.add_events(5);
+    nodes.cluster.post((leader + 1) % 3 + 1, Input::DiskSpace(70 << 20));
+    nodes.run(10);
+    nodes.ask(&format!("QREMOVE t {ids}"));
+    assert_eq!(nodes.events(), 30);
 }
