@@ -15,9 +15,10 @@ use quorate_protocol::limits::SESSION_LEASE;
 /// The maximum difference between the speed of a node's monotonic clock and the speed of simulated
 /// time, in millionths.
 const DRIFT_MILLIONTHS: u64 = 5000;
-/// The rates between which chrony slews a clock by default, with some drift.
-pub const SLOWEST_RATE: u64 = 916_000;
-pub const FASTEST_RATE: u64 = 1_084_000;
+/// The same while chrony slews a clock. Each check derives its margin for clocks from this.
+const SLEW_MILLIONTHS: u64 = 84_000;
+pub const SLOWEST_RATE: u64 = 1_000_000 - SLEW_MILLIONTHS;
+pub const FASTEST_RATE: u64 = 1_000_000 + SLEW_MILLIONTHS;
 /// The true Unix time at the beginning of a run, in milliseconds.
 pub const START_UNIX_MS: u64 = 1_760_000_000_000;
 
@@ -28,10 +29,23 @@ pub struct ClockRates {
 }
 
 impl ClockRates {
+    /// The rates that hold in every run.
+    pub const ANY: Self = Self { are_slewed: true };
+
+    const fn error_millionths(self) -> u64 {
+        if self.are_slewed { SLEW_MILLIONTHS } else { DRIFT_MILLIONTHS }
+    }
+
+    /// Returns the longest simulated time in which a clock counts `span_us`.
+    #[must_use]
+    pub const fn longest_us(self, span_us: u64) -> u64 {
+        span_us * 1_000_000 / (1_000_000 - self.error_millionths())
+    }
+
     /// Returns the shortest simulated time in which a clock counts `span_us`.
     #[must_use]
-    pub fn shortest_us(self, span_us: u64) -> u64 {
-        let rate = if self.are_slewed { FASTEST_RATE } else { 1_000_000 + DRIFT_MILLIONTHS };
+    pub const fn shortest_us(self, span_us: u64) -> u64 {
+        let rate = 1_000_000 + self.error_millionths();
         span_us / rate * 1_000_000 + span_us % rate * 1_000_000 / rate
     }
 
@@ -47,7 +61,7 @@ impl ClockRates {
     #[must_use]
     pub fn session_overrun_us(self) -> u64 {
         let session_us = SESSION_LEASE * 1000;
-        if self.are_slewed { session_us * 1_000_000 / SLOWEST_RATE - self.shortest_us(session_us) } else { 0 }
+        if self.are_slewed { self.longest_us(session_us) - self.shortest_us(session_us) } else { 0 }
     }
 }
 
@@ -123,6 +137,11 @@ impl Clock {
     /// Sets the wall clock to the true time.
     pub fn set_right(&mut self) {
         self.wall = START_UNIX_MS;
+    }
+
+    /// Sets the wall clock to the true time plus `error_ms`.
+    pub fn set_wrong(&mut self, error_ms: i64) {
+        self.wall = START_UNIX_MS.saturating_add_signed(error_ms);
     }
 
     /// Sets the wall clock to a random time.

@@ -19,6 +19,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::reply::Reply;
 
 use super::violation::CheckResult;
+use crate::clock::ClockRates;
 use crate::history::{History, Record};
 
 /// Events after which the shard may ask another client to fill a missing key, that is, to write its
@@ -62,9 +63,8 @@ pub fn check(
             for (second, other) in &leads[at + 1..] {
                 let (from, to) = (first.invoked.min(second.invoked), first.ended.max(second.ended));
                 // `time` and `other` are the times that the two clients had to fill the key, in
-                // milliseconds. The factor 900 converts them to microseconds, and makes them a
-                // tenth shorter, because the clocks of the nodes differ.
-                if to - from >= time.min(other) * 900 {
+                // milliseconds.
+                if to - from >= ClockRates::ANY.shortest_us(time.min(other) * 1000) {
                     continue;
                 }
                 let within = |moment: &u64| (from..=to).contains(moment);

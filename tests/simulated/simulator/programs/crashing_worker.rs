@@ -4,6 +4,7 @@
 use quorate_protocol::limits::SUSPECT_HOLD;
 use quorate_protocol::reply::Reply;
 
+use crate::clock::ClockRates;
 use crate::parts::programs::{Host, Stop};
 use crate::replies::{elements, field, number};
 
@@ -65,5 +66,6 @@ async fn work(host: &Host, topics: &[String], is_detached: bool) -> Result<u64, 
     }
     // If the cluster was so slow that a lease or the hold of a suspect has ended, then any job may
     // fail.
-    if host.time_us() - start_us > lease_ms.min(SUSPECT_HOLD) * 900 { Err(Stop::Fault) } else { Ok(done) }
+    let certain_us = ClockRates::ANY.shortest_us(lease_ms.min(SUSPECT_HOLD) * 1000);
+    if host.time_us() - start_us > certain_us { Err(Stop::Fault) } else { Ok(done) }
 }

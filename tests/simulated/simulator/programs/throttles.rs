@@ -1,13 +1,14 @@
 //! A consumer asks a throttled topic for jobs through random nodes, also while leaders change.
 
+use crate::clock::ClockRates;
 use crate::parts::programs::{Host, Stop};
 use crate::replies::{elements, field, number};
 
 const LIMIT: usize = 2;
 /// Longer than a failover.
 const WINDOW_MS: u64 = 2500;
-/// The window is at least this long although clocks drift.
-const SHORTEST_WINDOW_US: u64 = WINDOW_MS * 950;
+/// The window is at least this long on the fastest clock.
+const SHORTEST_WINDOW_US: u64 = ClockRates::ANY.shortest_us(WINDOW_MS * 1000);
 const RUN_US: u64 = 4_000_000;
 
 pub(crate) async fn run(host: Host) -> Result<(), Stop> {

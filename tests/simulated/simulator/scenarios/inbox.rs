@@ -6,12 +6,13 @@ use quorate_protocol::reply::Reply;
 
 use super::cluster::Cluster;
 use crate::check::violation::CheckResult;
+use crate::clock::ClockRates;
 use crate::replies::{elements, field, number};
 
 pub(crate) const PROPERTY: &str = "a job receives its inbox once and in order";
 
 const TIMEOUT_MS: u64 = 1000;
-const AFTER_TIMEOUT_US: u64 = 1200 * TIMEOUT_MS;
+const AFTER_TIMEOUT_US: u64 = ClockRates::ANY.longest_us(TIMEOUT_MS * 1000) + 100_000;
 
 struct Job<'a> {
     cluster: &'a mut Cluster,

@@ -6,6 +6,7 @@ use quorate_protocol::reply::Reply;
 
 use super::cluster::{Cluster, RECOVERY_US};
 use crate::check::violation::CheckResult;
+use crate::clock::ClockRates;
 use crate::replies::{elements, field, number};
 
 /// Longer than a restart with its recovery.
@@ -30,7 +31,7 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
     expect(&cluster.ask(FETCH)?, &[])?;
     expect(&wait(cluster, None)?, &["rated"])?;
     let waited_ms = (cluster.world.time - first_us) / 1000;
-    if waited_ms < WINDOW_MS * 9 / 10 {
+    if waited_ms * 1000 < ClockRates::ANY.shortest_us(WINDOW_MS * 1000) {
         return Err(format!("a rate of 1 in {WINDOW_MS} ms gives two jobs within {waited_ms} ms"));
     }
     expect(&wait(cluster, Some(&format!("ACK t {}", jobs[0])))?, &["busy"])?;
