@@ -8,6 +8,7 @@
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::process::ExitCode;
 
 use quorate_engine::backup_restore::salvage::{Directory, Salvaged, empty_shard, salvage};
 use quorate_engine::journal::{Meta, Refusal, read_meta};
@@ -29,11 +30,14 @@ struct Source {
     is_quarantine: bool,
 }
 
-/// Writes the backup and prints a report.
+/// The exit code if the backup was written, but certainly lacks data.
+const DATA_MISSING: u8 = 3;
+
+/// Writes the backup, prints a report, and returns the exit code.
 ///
 /// # Errors
 /// Returns one line that says what to do. No file is left behind.
-pub fn run(flags: &SalvageFlags) -> Result<(), String> {
+pub fn run(flags: &SalvageFlags) -> Result<ExitCode, String> {
     let mut sources = Vec::new();
     for path in &flags.dirs {
         open(path, &flags.file, &mut sources)?;
@@ -76,7 +80,7 @@ pub fn run(flags: &SalvageFlags) -> Result<(), String> {
     // The error is ignored: it only means that the program that reads the output has closed the
     // pipe.
     let _ = writeln!(io::stdout().lock(), "{}", report.join("\n"));
-    Ok(())
+    Ok(if doubts.has_losses || doubts.empty_shards > 0 { DATA_MISSING.into() } else { ExitCode::SUCCESS })
 }
 
 /// Adds a data directory and its quarantines to `sources`. `file` is the new backup.
@@ -174,6 +178,7 @@ struct Doubts {
     /// The number of shards that may lack acknowledged writes, without the empty ones.
     uncertain_shards: usize,
     has_log_entries: bool,
+    has_losses: bool,
 }
 
 impl Doubts {
@@ -190,6 +195,7 @@ impl Doubts {
             ));
             self.uncertain_shards += 1;
         }
+        self.has_losses |= !losses.is_empty();
         self.has_log_entries |= *applied > 0;
     }
 
@@ -207,10 +213,5 @@ impl Doubts {
         if self.has_log_entries {
             report.push("the last log entries may contain writes that were never acknowledged".to_owned());
         }
-        report.push(
-            "a restore skips 2^40 fencing tokens and the IDs of 2^32 log entries in each shard, which covers the missing \
-             writes; if there are more, or a backup of this cluster was restored before, restore with a higher --generation"
-                .to_owned(),
-        );
     }
 }
