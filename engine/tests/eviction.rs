@@ -412,3 +412,33 @@ fn a_write_needs_memory_if_a_command_in_progress_makes_it_valid() {
         assert_eq!(cluster.answer(1, id).as_ref().and_then(code), Some(Code::Oom));
     }
 }
+
+#[test]
+fn a_new_leader_evicts_keys_that_are_often_read_only_by_chance() {
+    const KEYS: usize = 1000;
+    const HOT: usize = 100;
+    let mut cluster = cluster_with_share(KEYS * 211, true);
+    let write = |cluster: &mut SimulatedCluster, node, keys: std::ops::Range<usize>| {
+        let first = cluster.submit_next(node, keys.clone().map(|n| set(&key(n), &"v".repeat(100))).collect());
+        cluster.run_until("the replies", |cluster| {
+            cluster.answer(node, first + keys.len() as u64 - 1).is_some()
+        });
+        cluster.run(1);
+    };
+    let count_hot = |cluster: &mut SimulatedCluster, node| {
+        call(cluster, node, Op::Exists((0..HOT).map(|n| key(n).into()).collect()))
+    };
+    let shard = usize::from(shard_of(b"{a}", 16).0);
+    let (leader, _) = cluster.leaders()[shard].expect("the shard has a leader");
+    for first in (0..KEYS).step_by(HOT) {
+        write(&mut cluster, leader, first..first + HOT);
+        assert_eq!(count_hot(&mut cluster, leader), Reply::int(HOT as u64));
+    }
+    cluster.kill(leader);
+    let others = Vec::from_iter((1..=3).filter(|node| *node != leader));
+    cluster.run_until("new leaders", |cluster| cluster.is_led_by(&others));
+    write(&mut cluster, others[0], KEYS..KEYS + HOT);
+    // A tenth of all keys is evicted.
+    let left = count_hot(&mut cluster, others[0]);
+    assert!(matches!(left, Reply::Int(80..)), "{left:?} of {HOT} are left");
+}

@@ -80,14 +80,14 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    pub(super) fn new(config: &ReplicaConfig, term: Term) -> Self {
+    pub(super) fn new(config: &ReplicaConfig, term: Term, start_ms: u64) -> Self {
         Self {
             rejected: BTreeMap::new(),
             blocked: BlockedRequests::default(),
             reservations: Reservations::default(),
             pending_values: PendingValues::default(),
             memory: MemoryBudget::default(),
-            eviction: Eviction::new(u64::from(config.shard.0) << 32 ^ term),
+            eviction: Eviction::new(u64::from(config.shard.0) << 32 ^ term, start_ms),
             jobs: JobHolder::default(),
             histories: HistoryKeeper::default(),
             deleted_topics: DeletedTopics::default(),

@@ -12,6 +12,9 @@
 //!
 //! The leader does not see reads that nodes answer from their caches. So it assumes that a cached
 //! key is in use, until the node must read it from the leader again (`CACHED_MAX_US`).
+//!
+//! Nor has it seen the reads that earlier leaders have answered. So all keys count as used when it
+//! began to lead. Otherwise it would first evict the keys that are often read and seldom written.
 
 use alloc::collections::VecDeque;
 use alloc::vec::Vec;
@@ -41,6 +44,8 @@ struct Victim {
 #[derive(Debug, Default)]
 pub(super) struct Eviction {
     random_state: u64,
+    /// The shard time up to which other leaders may have answered reads.
+    unseen_until_ms: u64,
     chosen_in_turn: usize,
     examined_in_turn: usize,
     /// For the evictions that wait until nodes have dropped the cached keys: the bytes that each
@@ -50,8 +55,8 @@ pub(super) struct Eviction {
 }
 
 impl Eviction {
-    pub(super) fn new(seed: u64) -> Self {
-        Self { random_state: seed, ..Self::default() }
+    pub(super) fn new(seed: u64, unseen_until_ms: u64) -> Self {
+        Self { random_state: seed, unseen_until_ms, ..Self::default() }
     }
 
     pub(super) fn is_over_budget(&self) -> bool {
@@ -126,7 +131,7 @@ impl Eviction {
             samples.map(|sample| Victim { is_cached: invalidations.is_cached(cx.now, &sample.key), sample });
         let oldest = victims.min_by_key(|victim| {
             let grace_ms = if victim.is_cached { CACHED_MAX_US / 1000 } else { 0 };
-            (victim.sample.touched + grace_ms).min(cx.applied.time_ms)
+            (victim.sample.touched.max(self.unseen_until_ms) + grace_ms).min(cx.applied.time_ms)
         });
         self.examined_in_turn += examined;
         cx.counters.examined += examined as u64;
