@@ -6,9 +6,9 @@
 //!
 //! ```text
 //!  kept       keys, versions, deadlines; topics; messages with their attempts and the ids that
-//!             publishers gave them; users; the feature level
+//!             publishers gave them; users
 //!  advanced   the log index, so later ids and versions are new; fencing tokens;
-//!             ids of client sessions
+//!             ids of client sessions; the feature level
 //!  reset      members, replicas, boots; node and client sessions; locks and their waiters;
 //!             leases of messages (the messages are ready again); consumers
 //! ```
@@ -17,12 +17,12 @@
 //! - The old cluster may continue to run after the snapshot. The new cluster issues no token, id or
 //!   version that the old cluster has issued. This holds until the old cluster has written
 //!   `SKIPPED_INDEXES` more entries to a shard.
-//! - Generation N skips N times as far. So it also skips the numbers of the clusters that were
-//!   restored from the same backup with a lower generation.
+//! - The first leader skips further, by the wall clock (`state/restore_skip.rs`). So the new cluster
+//!   also repeats no number of an earlier restore. Generation N skips N times as far before that.
 //! - No other data of the old cluster gets into the new one: each `restored` function starts with
 //!   an empty state, and copies only the items that are kept or advanced.
-//! - Shard time continues from the snapshot, so each deadline has the same time left, unless
-//!   `count_elapsed_time` has tied it to the wall clock.
+//! - The time since the snapshot is a downtime like any other (`state/downtime.rs`), unless
+//!   `ignore_elapsed_time` was called.
 
 pub mod first_release;
 pub mod salvage;
@@ -31,7 +31,6 @@ use quorate_protocol::id::{Index, LogPos, ShardId};
 
 use crate::engine::founding;
 use crate::journal::{HardState, Meta, ReplicaRecord, Standing};
-use crate::shard_time::is_over;
 use crate::snapshot::Header;
 use crate::state::State;
 
@@ -58,13 +57,14 @@ pub fn restore_shard(
     let index =
         header.index.checked_add(u64::from(generation) * SKIPPED_INDEXES).filter(|&index| index <= INDEX_MAX);
     let index = index.ok_or("the shard has been restored so often that no log indexes are left")?;
-    let (state, conf) = (state.restored(shard, meta, generation)?, founding(shard, meta));
+    let (mut state, conf) = (state.restored(shard, meta, generation)?, founding(shard, meta));
+    state.await_first_leader(header.index, generation);
     Ok((Header::new(shard, (index, header.term), header.time, conf), state))
 }
 
-/// Lets the time since the snapshot count for the TTLs of keys and the delays of messages: their
-/// deadlines become Unix times. No clock is read, because the nodes are restored at different times
-/// and must get equal states. Returns the Unix time of the snapshot.
+/// Lets the time since the snapshot count as a downtime, which the first leader measures. No clock
+/// is read, because the nodes are restored at different times and must get equal states. Returns the
+/// Unix time of the snapshot.
 ///
 /// `saved_ms` is the time in the head of the backup. It counts only if the shard has logged no wall
 /// clock, because it comes from an unchecked clock, and a salvage happens long after its states.
@@ -73,20 +73,21 @@ pub fn count_elapsed_time(header: &Header, state: &mut State, saved_ms: u64) -> 
     if state.keys.clock() == 0 {
         state.keys.set_clock(signed(saved_ms) - signed(header.time));
     }
-    let origin_ms = state.keys.clock();
-    let unix_ms = |time| u64::try_from(signed(time).saturating_add(origin_ms)).unwrap_or(0);
-    // A deadline that has passed must not return if the new cluster's clock is behind.
-    let to_unix = |deadline| (!is_over(deadline, header.time)).then(|| unix_ms(deadline));
-    state.keys.make_deadlines_absolute(to_unix);
-    state.queues.make_delays_absolute(to_unix);
-    unix_ms(header.time)
+    let origin_ms = state.downtime().latest_origin_ms.unwrap_or(state.keys.clock());
+    state.set_latest_origin(Some(origin_ms));
+    header.time.saturating_add_signed(origin_ms)
+}
+
+/// Lets each relative deadline keep the time that it had left in the snapshot.
+pub fn ignore_elapsed_time(state: &mut State) {
+    state.set_latest_origin(None);
 }
 
 /// Returns true if the IDs, versions or tokens that follow a restored state reach 2^53. A program
 /// that stores numbers as doubles cannot keep them apart.
 #[must_use]
 pub fn exceeds_doubles(header: &Header, state: &State) -> bool {
-    let next_id = LogPos { index: header.index + 1, offset: 0 }.serial();
+    let next_id = state.last_position(LogPos { index: header.index + 1, offset: 0 });
     next_id.max(state.locks.last_token()).max(state.last_client_id()) >= 1 << 53
 }
 

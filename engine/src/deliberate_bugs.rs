@@ -71,6 +71,16 @@ bugs! {
     NewDirectoryVotes,
     /// After a step of its wall clock, a node compares the clock with others only at the next tick.
     ClockCheckedLate,
+    /// A new leader continues shard time from its log, however long the shard had no leader.
+    DowntimeIgnored,
+    /// A new leader measures the downtime by its own wall clock alone.
+    DowntimeByOwnClock,
+    /// Downtime uses up leases, sessions and the windows of publishers' IDs.
+    DowntimeEndsLeases,
+    /// The TTL of a message whose delay has ended in a downtime starts only after it.
+    TtlStartsAfterDowntime,
+    /// Each restore of a backup continues with the same tokens, IDs and versions.
+    RestoreRepeatsNumbers,
     /// A leader answers reads from its lease, although lease reads are switched off.
     LeaseReadsKept,
     /// A leader answers reads between its turns although its lease has ended.

@@ -1,13 +1,14 @@
 //! Shard time: the clock for all deadlines of a shard.
 //!
 //! Every log entry carries a stamp of shard time. A new leader continues from the highest stamp in
-//! its log and adds the time that has passed on its own clock since it began to lead. So stamps
-//! never fall, and shard time stands still while there is no leader.
+//! its log, adds the downtime by the voters' wall clocks (`shard/leader/downtime.rs`), and from then
+//! on the time that passes on its own monotonic clock. So stamps never fall. Leases do not count
+//! the downtime (`state/downtime.rs`).
 //!
 //! A deadline takes effect with the first log entry whose stamp is later than the deadline. So on
 //! all replicas, a key or a lease ends at the same entry. A deadline never takes effect early, but
-//! it can take effect late: by a millisecond, plus the time in which the shard had no leader, plus
-//! up to `STAMP_INTERVAL_MS` for each change of leader.
+//! it can take effect late. A lease is late by a millisecond, plus the time in which the shard had
+//! no leader, plus up to `STAMP_INTERVAL_MS` for each change of leader.
 //!
 //! Subtlety: stamps are whole milliseconds, so the difference between two stamps can exceed the
 //! time between them by almost 1 ms. If a lease ended as soon as a stamp reached its deadline, it
@@ -45,6 +46,16 @@ pub(crate) fn is_over(deadline: u64, time: u64) -> bool {
 #[must_use]
 pub(crate) fn over_at(deadline: u64) -> u64 {
     deadline.saturating_add(1)
+}
+
+/// What the wall clocks of a shard's voters agree on, as offsets to the time of this node. Their
+/// median lies between the two bounds, whatever the unknown clocks show.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ClockRange {
+    pub earliest_ms: i64,
+    pub latest_ms: i64,
+    /// True if the bounds are far apart, and an unknown clock could decide between them.
+    pub is_undecided: bool,
 }
 
 /// The leader's clock for shard time, the time to which all deadlines of the shard refer.

@@ -97,8 +97,6 @@ pub enum LevelChange {
     RedisRules,
     /// Shard 0 and the member list have zones and chosen leaders (`Work::SetZone`, MEMBER LEAD).
     Zones,
-    /// By default, a restore counts the time since the backup for TTLs of keys and for delays.
-    RestoreCountsTime,
     /// CANCEL exists (`Work::Cancel`, `Work::CancelFill`).
     CancelledWaits,
     /// FETCH and SUB have the option FULL.
@@ -263,6 +261,11 @@ pub enum LevelChange {
     LibraryKeysKept,
     /// Without eviction, the default of `--store-max-memory` is `STORE_MEMORY_UNLIMITED`.
     KeysUnlimited,
+    /// A new leader advances shard time by the downtime, and leases have a time of their own
+    /// (`Work::CountDowntime`, `Work::SetClocks`). After a restore, it also skips tokens and IDs.
+    DowntimeCounted,
+    /// The chunks of messages in a backup have zeros in place of deleted messages.
+    BackupsBlanked,
 }
 
 impl LevelChange {
@@ -309,8 +312,7 @@ impl LevelChange {
             | Self::Jobs
             | Self::Throttles
             | Self::Databases
-            | Self::Hashes
-            | Self::RestoreCountsTime => FeatureLevel(3),
+            | Self::Hashes => FeatureLevel(3),
             Self::ShortagesMeasured
             | Self::SettingsCompared
             | Self::StrictTransactions
@@ -370,9 +372,7 @@ impl LevelChange {
             | Self::SmallLearnersWait
             | Self::WorkersListed
             | Self::WarningsShared => FeatureLevel(8),
-            Self::EventsKept | Self::BystandersGoOn | Self::LibraryKeysKept | Self::KeysUnlimited => {
-                FeatureLevel(9)
-            }
+            Self::EventsKept | Self::BystandersGoOn | Self::LibraryKeysKept | Self::KeysUnlimited | Self::DowntimeCounted | Self::BackupsBlanked => FeatureLevel(9),
         }
     }
 }

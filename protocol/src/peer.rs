@@ -43,8 +43,8 @@ pub use crate::snapshot_messages::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 use crate::tracked_push::TrackedPush;
 use crate::wire::{Malformed, Wire};
 pub use crate::work::{
-    CancelledRequest, ClientReport, HistorySize, OpenSession, Renewal, UsersConfirmation, UsersPage,
-    WithdrawnRequest, Work,
+    CancelledRequest, ClientReport, CountedDowntime, HistorySize, OpenSession, Renewal, UsersConfirmation,
+    UsersPage, WithdrawnRequest, Work,
 };
 use crate::{wire_enum, wire_struct};
 

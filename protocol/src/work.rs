@@ -172,6 +172,22 @@ wire_enum! {
         SetSpread(plan: Box<Spread>) = 31,
         /// Begins or ends a time in which histories get only the events with a result. Returns OK.
         PauseEvents(is_paused: bool) = 32,
+        /// Like `SetClock`. The second number is the highest value that the first can have by the
+        /// clocks of the voters, if enough are known. The next leader measures its downtime from it.
+        SetClocks(unix_ms: (i64, Option<i64>)) = 33,
+        /// The only command of a leader's first entry. Returns OK.
+        CountDowntime(counted: CountedDowntime) = 34,
+    }
+}
+
+wire_struct! {
+    /// The time for which a shard has had no leader.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub struct CountedDowntime {
+        /// The stamp of the entry is ahead of the previous one by this time.
+        pub length_ms: u64,
+        /// The wall clock at its end, in milliseconds since 1970; 0 if it is unknown.
+        pub unix_ms: u64,
     }
 }
 
@@ -236,6 +252,7 @@ impl Work {
             Self::Op(op) => op.level(),
             Self::SetZone(_) => LevelChange::Zones.level(),
             Self::SetSpread(_) => LevelChange::ShardsSpread.level(),
+            Self::SetClocks(_) | Self::CountDowntime(_) => LevelChange::DowntimeCounted.level(),
             Self::SetSettings(_) => LevelChange::SettingsCompared.level(),
             Self::ReportClients(_) => LevelChange::FewerIdleWrites.level(),
             Self::DropEvents(_) => LevelChange::History.level(),

@@ -43,7 +43,7 @@ pub struct TaskJobInfo {
     pub waits_for: Option<String>,
     /// The process that has a leased job, as `host:pid`.
     pub worker: Option<String>,
-    /// The time since the job was submitted, without outages.
+    /// The time since the job was submitted.
     pub age: Option<Duration>,
     /// When the job was submitted.
     pub published_at: Option<SystemTime>,

@@ -15,7 +15,7 @@ use quorate_protocol::id::{
 use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::members::SharedSettings;
 use quorate_protocol::op::{HashChange, HashWrite, Op, SaveScript};
-use quorate_protocol::peer::{ClientReport, OpenSession, UsersConfirmation, Work};
+use quorate_protocol::peer::{ClientReport, CountedDowntime, OpenSession, UsersConfirmation, Work};
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resources::JobHold;
 
@@ -213,7 +213,7 @@ fn restored(old: State, index: Index, nodes: &[u64]) -> (Header, State) {
 #[test]
 fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let (mut old, ids) = full();
-    old.apply(None, Work::SetClock(5));
+    old.apply(None, Work::SetClocks((5, Some(6))));
     let before = table_rows(&mut old.state);
     let mut fresh = table_rows(&mut State::new(HERE, &meta(2, &[1])));
     // Some tables have no rows in this test: tables 504, 505, 608, 613, 617, 620, 625, 626, 629,
@@ -221,18 +221,22 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     // message files, table 616 only if a consumer has not answered in time, and table 619 only
     // if a waiting message has a duplicate.
     let temporary = [504, 505, 608, 609, 613, 616, 617, 619, 620, 625, 626, 629, 632, 642, 645];
+    let of_restore = [403, 902];
     for (table, rows) in &before {
-        assert!(rows != &fresh[table] || temporary.contains(table), "the test has no rows in table {table}");
+        assert!(
+            rows != &fresh[table] || temporary.contains(table) || of_restore.contains(table),
+            "the test has no rows in table {table}"
+        );
     }
     let (header, mut state) = restored(old.state, 60, &[1]);
     let after = table_rows(&mut state);
     // A restore keeps these tables unchanged: the feature level, keys, payloads, their times, the
-    // ids that publishers gave them, the number of the last topic, reasons, throttles, tenants,
+    // ids that publishers gave them, the downtime, reasons, throttles, tenants,
     // steps, histories, the jobs with keys, the changes of the clock, crashes, the holds of
     // suspects, the passes over dead letters, scripts, and users.
     for table in [
-        207, 401, 402, 602, 606, 607, 611, 612, 614, 621, 622, 623, 624, 627, 628, 630, 631, 640, 641, 644,
-        646, 647, 649, 701, 801, 802,
+        207, 401, 402, 602, 606, 611, 612, 614, 621, 622, 623, 624, 627, 628, 630, 631, 640, 641, 644, 646,
+        647, 649, 701, 801, 802, 901,
     ]
     .into_iter()
     .chain(411..=425)
@@ -244,8 +248,11 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     }
     for (table, rows) in &fresh {
         // Tables 601, 603 and 610 (topics, groups and deliveries) change, because leases and
-        // consumers are reset.
-        assert!([601, 603, 610].contains(table) || after[table] == *rows, "table {table}");
+        // consumers are reset. Table 607 has the last message ID.
+        assert!(
+            [601, 603, 607, 610].contains(table) || of_restore.contains(table) || after[table] == *rows,
+            "table {table}"
+        );
     }
     assert_eq!((header.index, header.term, header.time), (60 + (1 << 32), 6, 1234));
     assert_eq!(header.conf, founding(HERE, &meta(2, &[1])));
@@ -328,29 +335,63 @@ fn elapsed_time_counts_from_the_logged_clock_or_else_from_the_head_of_the_backup
         old.run("SET k v PX 9000");
         let (header, mut state) = restored(old.state, 60, &[1]);
         assert_eq!(count_elapsed_time(&header, &mut state, saved_ms), 501_234);
-        let mut new = Old { time: header.time, ..Old::new(state, header.index) };
-        for (origin_ms, ttl_ms) in [(500_000, 8766), (508_000, 766), (400_000, 108_766), (509_000, -2)] {
-            new.apply(None, Work::SetClock(origin_ms));
-            assert_eq!([new.run("PTTL k"), new.run("GET passed")], [Reply::Int(ttl_ms), Reply::Nil]);
-        }
+        assert_eq!(state.downtime().latest_origin_ms, Some(500_000));
+        let mut new = resumed(&header, state, 8000, 0);
+        assert_eq!([new.run("PTTL k"), new.run("GET passed")], [Reply::Int(766), Reply::Nil]);
     }
+}
+
+/// Returns a restored state after the first entry of its first leader.
+fn resumed(header: &Header, mut state: State, length_ms: u64, unix_ms: u64) -> Old {
+    let (index, time) = (header.index + 1, header.time + length_ms);
+    let ctx = Ctx { at: LogPos { index, offset: 0 }, time, level: FeatureLevel::NEWEST };
+    state.count_downtime(&ctx, &Work::CountDowntime(CountedDowntime { length_ms, unix_ms }));
+    Old { time, ..Old::new(state, index) }
 }
 
 #[test]
 fn the_time_since_a_backup_counts_for_the_deadline_of_a_signal() {
-    for (origin_ms, reply) in [(500_000, 1), (509_000, 0)] {
+    for (length_ms, reply) in [(0, 1), (9000, 0)] {
         let mut old = Old::new(State::new(HERE, &meta(1, &[1])), 0);
         old.session = old.open(1);
-        old.state.keys.set_clock(500_000);
         let id = number(&old.run("PUB flow m"));
         old.run("FETCH flow");
         assert_eq!(old.run(&format!("QWAIT flow {id}@1 SIGNAL go TIMEOUT 9000")), Reply::Nil);
-        let (header, mut state) = restored(old.state, 60, &[1]);
-        count_elapsed_time(&header, &mut state, 0);
-        let mut new = Old { time: header.time, ..Old::new(state, header.index) };
-        new.apply(None, Work::SetClock(origin_ms));
+        let (header, state) = restored(old.state, 60, &[1]);
+        let mut new = resumed(&header, state, length_ms, 0);
         assert_eq!(new.run(&format!("QSIGNAL flow {id} go v")), Reply::Int(reply));
     }
+}
+
+/// Restores a state at this time, and returns it with its next token, ID, version and session.
+fn numbers_after_restore(old: State, index: Index, unix_ms: u64) -> (Old, [u64; 4]) {
+    let (header, state) = restored(old, index, &[1]);
+    let mut new = resumed(&header, state, 0, unix_ms);
+    new.session = new.open(1);
+    let [token, id] = ["LOCK l OWNER me", "PUB t m"].map(|line| number(&new.run(line)));
+    new.run("SET k v");
+    let version = new.state.keys.version_and_deadline(&"k".into(), 0).0;
+    let client = number(&new.apply(None, Work::OpenClient));
+    (new, [token, id, version, client])
+}
+
+#[test]
+fn a_later_restore_has_higher_numbers_below_2_to_the_53() {
+    const YEAR_MS: u64 = 365 * 24 * 3_600_000;
+    let empty = || State::new(HERE, &meta(1, &[1]));
+    let assert_rise = |earlier: [u64; 4], later: [u64; 4], least: u64| {
+        let rises =
+            earlier.iter().zip(later).all(|(earlier, later)| earlier + least < later && later < 1 << 53);
+        assert!(rises, "{earlier:?}, then {later:?}");
+    };
+    for unix_ms in [56, 80, 120].map(|years| years * YEAR_MS) {
+        // The second backup is much older than the first.
+        let (first, numbers) = numbers_after_restore(empty(), 1_000_000_000, unix_ms);
+        assert_rise(numbers, numbers_after_restore(empty(), 60, unix_ms + 1000).1, 2_000_000);
+        // The clock of the next restore is behind.
+        assert_rise(numbers, numbers_after_restore(first.state, first.index, YEAR_MS).1, 1 << 39);
+    }
+    assert_rise([0; 4], numbers_after_restore(empty(), 60, 8000 * YEAR_MS).1, 1 << 40);
 }
 
 #[test]

@@ -12,10 +12,13 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use quorate_protocol::id::NodeId;
+use quorate_protocol::id::{NodeId, Replica};
 
+use crate::clock_rates::lengthened;
 use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::Now;
+use crate::journal::Configuration;
+use crate::shard_time::ClockRange;
 
 /// If the local wall clock differs by more than this from the median of all nodes' clocks, the node
 /// uses the median.
@@ -97,6 +100,39 @@ impl WallClocks {
         }
     }
 
+    /// Returns the range for a shard that this node leads. `None` if it knows the clocks of no
+    /// majority of the voters.
+    pub(super) fn range(&self, me: NodeId, conf: &Configuration) -> Option<ClockRange> {
+        let own = offset_of(self.own);
+        if self.bug.is(Bug::DowntimeByOwnClock) {
+            return Some(ClockRange { earliest_ms: own, latest_ms: own, is_undecided: false });
+        }
+        let bounds =
+            |replica: &Replica| if replica.node == me { Some((own, own)) } else { self.bounds(replica.node) };
+        let mut earliest: Vec<i64> = conf.voters.iter().filter_map(bounds).map(|(low, _)| low).collect();
+        // A learner may be a voter when the next leader measures its downtime.
+        let mut latest: Vec<i64> = conf.replicas().iter().filter_map(bounds).map(|(_, high)| high).collect();
+        let (voters, known) = (conf.voters.len(), earliest.len());
+        let spare = known.checked_sub(voters / 2 + 1)?;
+        earliest.sort_unstable();
+        latest.sort_unstable_by(|a, b| b.cmp(a));
+        let (earliest_ms, mut latest_ms) = (*earliest.get(spare)?, *latest.get(spare)?);
+        // The time of another node is too early by the delay of its message.
+        if own.abs_diff(latest_ms) <= TOLERANCE_MS {
+            latest_ms = latest_ms.max(own);
+        }
+        let is_undecided = known < voters && latest_ms.abs_diff(earliest_ms) > TOLERANCE_MS;
+        Some(ClockRange { earliest_ms, latest_ms, is_undecided })
+    }
+
+    /// The lowest and the highest offset that another node can have reached since its last message.
+    fn bounds(&self, node: NodeId) -> Option<(i64, i64)> {
+        let &(at_us, offset) = self.others.get(&node)?;
+        let age_us = Some(self.own.mono.saturating_sub(at_us)).filter(|age_us| *age_us < VALID_US)?;
+        let drift_ms = lengthened(age_us).saturating_sub(age_us) / 1000;
+        Some((offset.saturating_sub_unsigned(drift_ms), offset.saturating_add_unsigned(drift_ms)))
+    }
+
     fn compare(&mut self) {
         let valid = self.others.values().filter(|(at_us, _)| self.own.mono < at_us + VALID_US);
         let mut offsets: Vec<i64> = valid.map(|(_, offset)| *offset).collect();
@@ -159,6 +195,21 @@ mod tests {
         clocks.set_own(Now { mono: 2_005_000, wall: 902_105 + HOUR_MS });
         assert!(clocks.tick(2_005_000).unwrap().contains("differs by +3599 s"));
         assert_eq!(clocks.tick(2_005_000), None);
+    }
+
+    #[test]
+    fn the_range_contains_the_true_time_although_one_clock_is_wrong() {
+        let replica = |node| Replica { node: NodeId(node), ..Replica::default() };
+        let conf = Configuration { voters: [1, 2, 3].map(replica).into(), ..Configuration::default() };
+        let range = |clocks: &WallClocks| {
+            clocks.range(NodeId(1), &conf).map(|it| (it.earliest_ms, it.latest_ms, it.is_undecided))
+        };
+        let mut clocks = clocks_at(0, 5 * HOUR_MS);
+        assert_eq!(range(&clocks), None);
+        clocks.receive(0, NodeId(2), HOUR_MS);
+        assert_eq!(range(&clocks), Some((3_600_000, 18_000_000, true)));
+        clocks.receive(0, NodeId(3), HOUR_MS + 7);
+        assert_eq!(range(&clocks), Some((3_600_007, 3_600_007, false)));
     }
 
     #[test]

@@ -32,6 +32,7 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::effect::{Effect, Effects, TICK};
 use crate::journal::FilePart;
 use crate::router::{Router, SnapshotTask};
+use crate::shard::BackupPiece;
 
 /// SNAPSHOT fails if the local replica still lacks committed entries after this time. The replica
 /// is then too far behind its leader.
@@ -39,6 +40,9 @@ const CATCH_UP_TIMEOUT_US: u64 = 500 * TICK;
 /// While a client or a node copies the present snapshot of a shard, SNAPSHOT waits before it
 /// replaces this snapshot. After this time, SNAPSHOT replaces it even if the copy is not complete.
 const COPY_GRACE_US: u64 = 1500 * TICK;
+/// A large PURGE or expiry takes many entries. SNAPSHOT waits for them, so that a backup does not
+/// contain their data. A shard that is never done gets its snapshot after this time.
+const LEFTOVERS_GRACE_US: u64 = 1500 * TICK;
 
 struct WaitingSnapshot {
     conn: u64,
@@ -54,7 +58,8 @@ struct WaitingSnapshot {
 #[derive(Default)]
 pub(super) struct SnapshotCommands {
     waiting: Vec<WaitingSnapshot>,
-    reads_in_flight: usize,
+    /// The reads in progress, by their connections and requests.
+    reads: BTreeMap<(u64, u64), Option<BackupPiece>>,
 }
 
 impl SnapshotCommands {
@@ -88,7 +93,10 @@ impl SnapshotCommands {
                     });
                 }
                 SnapshotTask::Read(at) => match self.begin_read(now, at, shards) {
-                    Ok(parts) => fx.push(Effect::ReadPiece { conn, request, parts }),
+                    Ok((parts, piece)) => {
+                        self.reads.insert((conn, request), piece);
+                        fx.push(Effect::ReadPiece { conn, request, parts });
+                    }
                     Err(reply) => router.complete(conn, request, reply),
                 },
             }
@@ -135,7 +143,12 @@ impl SnapshotCommands {
             shards.get(id).is_some_and(|shard| {
                 let reached = shard.snapshot_report().map_or(0, |report| report.at.0);
                 let is_free = !shard.is_snapshot_needed(now) || now > since_us + COPY_GRACE_US;
-                reached < index && shard.applied() >= index && disk.admits_snapshot(now, shard) && is_free
+                let is_clean = !shard.has_leftovers() || now > since_us + LEFTOVERS_GRACE_US;
+                reached < index
+                    && shard.applied() >= index
+                    && disk.admits_snapshot(now, shard)
+                    && is_free
+                    && is_clean
             })
         };
         self.waiting.iter().find_map(|waiting| {
@@ -149,32 +162,33 @@ impl SnapshotCommands {
 
     /// Returns the parts of files that the server must read, or else the reply.
     fn begin_read(
-        &mut self,
+        &self,
         now: u64,
         at: SnapshotAt,
         shards: &mut LocalShards,
-    ) -> Result<Vec<FilePart>, Reply> {
+    ) -> Result<(Vec<FilePart>, Option<BackupPiece>), Reply> {
         let shard = shards.get_mut(at.shard).ok_or(Reply::Nil)?;
         if shard.snapshot_report().is_none_or(|report| report.at.0 != at.index) {
             return Err(Reply::Nil);
         }
-        if self.reads_in_flight >= SNAPSHOT_READS_MAX {
+        if self.reads.len() >= SNAPSHOT_READS_MAX {
             let text = format!(
                 "{SNAPSHOT_READS_MAX} SNAPSHOT READ requests are already in progress on this node; retry later"
             );
             return Err(Reply::error(Code::Busy, text));
         }
         shard.note_copied(now, at.offset);
-        self.reads_in_flight += 1;
         Ok(shard.parts_for_client(&at, SNAPSHOT_READ as u64))
     }
 
     /// Returns the reply to SNAPSHOT READ, after the server has read the piece or has failed to.
-    pub(super) fn finish_read(&mut self, bytes: Result<Option<Bytes>, String>) -> Reply {
-        self.reads_in_flight = self.reads_in_flight.saturating_sub(1);
-        match bytes {
-            Ok(bytes) => bytes.map_or(Reply::Nil, Reply::Bulk),
-            Err(why) => Reply::error(Code::Err, format!("cannot read the snapshot: {why}; use another node")),
+    pub(super) fn finish_read(&mut self, of: (u64, u64), bytes: Result<Option<Bytes>, String>) -> Reply {
+        match (bytes, self.reads.remove(&of).flatten()) {
+            (Ok(Some(read)), Some(piece)) => Reply::Bulk(piece.cut(&read)),
+            (Ok(bytes), _) => bytes.map_or(Reply::Nil, Reply::Bulk),
+            (Err(why), _) => {
+                Reply::error(Code::Err, format!("cannot read the snapshot: {why}; use another node"))
+            }
         }
     }
 }

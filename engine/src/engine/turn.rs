@@ -122,6 +122,7 @@ impl Engine {
         }
         let leading = shard.leading();
         shard.set_wall(self.wall_clocks.offset(shard.has_transfer_targets()));
+        shard.compare_clocks(|me, conf| self.wall_clocks.range(me, conf));
         shard.flush(now, self.levels.for_entries(id, shard, self.members.list()));
         let mut has_progress = false;
         while *applied_bytes < APPLY_BYTES

@@ -88,6 +88,9 @@ impl Applier<'_> {
         let mut out = Outcomes::new();
         let mut budget = WorkBudget::of_entry(bytes, batch.remaining);
         out.audience = self.audience(|| None);
+        if let Some(logged) = batch.only_command().unwrap_or_else(|why| stop(why)) {
+            self.applied.state.count_downtime(&ctx(0), &logged.work);
+        }
         self.applied.state.expire(&ctx(0), &mut budget, &mut out);
         if batch.remaining == 0 {
             self.applied.state.expire_newest(&ctx(0), &mut out);

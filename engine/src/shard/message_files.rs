@@ -28,6 +28,7 @@ use bytes::Bytes;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::snapshot_chunks::has_sound_messages;
 
+use super::backup_piece::BackupPiece;
 use super::config::ReplicaConfig;
 use super::file_queue::{FileQueue, Synced};
 use super::output::PendingOutput;
@@ -199,6 +200,11 @@ impl MessageFiles {
         parts
     }
 
+    /// See `BackupPiece::new`.
+    pub(super) fn backup_piece(&self, offset: u64, length: u64) -> Option<BackupPiece> {
+        BackupPiece::new(self.shard, &self.snapshot, offset..offset.saturating_add(length))
+    }
+
     /// Notes the message files that the node has found on the disk when it started.
     pub(super) fn found(&mut self, files: &BTreeMap<FileNumber, Bytes>, state: &State) {
         self.lengths = files.iter().map(|(&file, bytes)| (file, bytes.len() as u64)).collect();
@@ -236,7 +242,7 @@ impl MessageFiles {
     fn check_next_chunk(&mut self) {
         let Some(at) = self.unchecked else { return };
         self.unchecked = self.snapshot.get(at).map(|_| at + 1);
-        if let Some(MappedChunk { place, checksum, payload }) = self.snapshot.get(at)
+        if let Some(MappedChunk { place, checksum, payload, .. }) = self.snapshot.get(at)
             && !has_sound_messages(self.shard, payload, *checksum)
         {
             self.damage =
@@ -526,7 +532,7 @@ mod tests {
         let state = State::new(ShardId(0), &meta);
         let chunk = |file| {
             let place = ChunkPlace { file, offset: 0, length: 10 };
-            MappedChunk { place, checksum: 0, payload: Bytes::new() }
+            MappedChunk { place, checksum: 0, payload: Bytes::new(), deleted: None }
         };
         let mut files = MessageFiles {
             lengths: [(1, 10), (2, 10), (3, 10), (4, 10)].into(),

@@ -12,6 +12,7 @@
 
 mod applied_state;
 mod apply;
+mod backup_piece;
 mod checkpoints;
 mod cold_messages;
 mod config;
@@ -49,6 +50,7 @@ use crate::capacity::usage::ShardResources;
 use crate::collections::deferred_drop::DeferredDrop;
 use crate::consensus::{Consensus, SNAPSHOT, Setup};
 use crate::journal::{Configuration, Entry, File, HardState, Meta, RESET, ReplicaRecord, Standing};
+use crate::shard_time::ClockRange;
 use crate::state::State;
 use crate::state::command_batch::BatchReader;
 use crate::state::outcome::Requester;
@@ -56,6 +58,7 @@ use crate::timing::Timing;
 use crate::turn_budget::TurnBudget;
 use applied_state::AppliedState;
 use apply::Applier;
+pub(crate) use backup_piece::BackupPiece;
 use checkpoints::Checkpoints;
 pub(crate) use config::ReplicaConfig;
 use file_queue::FileQueue;
@@ -368,6 +371,16 @@ impl Shard {
     pub(crate) fn set_wall(&mut self, offset_ms: Option<i64>) {
         if offset_ms.zip(self.wall_offset_ms).is_none_or(|(new, old)| new.abs_diff(old) > 1) {
             self.wall_offset_ms = offset_ms;
+        }
+    }
+
+    /// Gives a leader the result of `range`, if it needs a new one.
+    pub(crate) fn compare_clocks(
+        &mut self,
+        range: impl FnOnce(NodeId, &Configuration) -> Option<ClockRange>,
+    ) {
+        if let Some(leader) = &mut self.leader {
+            leader.compare_clocks(|| range(self.consensus.me().node, self.consensus.conf()));
         }
     }
 

@@ -17,6 +17,7 @@ use quorate_protocol::id::{Index, NodeId};
 use quorate_protocol::peer::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 
 use super::Shard;
+use super::backup_piece::BackupPiece;
 use super::file_queue::Synced;
 use super::log_size::LogSize;
 use super::newest_snapshot::SnapshotReport;
@@ -118,10 +119,20 @@ impl Shard {
 
     /// Like `parts_of_snapshot`, but for a client (SNAPSHOT READ). Such a client reads the snapshot
     /// file and the queue messages outside of it as one sequence of bytes.
-    pub(crate) fn parts_for_client(&self, at: &SnapshotAt, length: u64) -> Vec<FilePart> {
+    pub(crate) fn parts_for_client(
+        &self,
+        at: &SnapshotAt,
+        length: u64,
+    ) -> (Vec<FilePart>, Option<BackupPiece>) {
         let in_messages = at.offset.checked_sub(self.newest.file_bytes());
         let (of_messages, offset) = (in_messages.is_some(), in_messages.unwrap_or(at.offset));
-        self.parts_of_snapshot(&SnapshotAt { of_messages, offset, ..*at }, length)
+        // An earlier release would not find a chunk whose checksum has changed.
+        let may_blank = of_messages && self.level().has(LevelChange::BackupsBlanked);
+        let piece = may_blank.then(|| self.message_files.backup_piece(offset, length)).flatten();
+        let needed = piece.as_ref().map(BackupPiece::needed);
+        let (offset, length) =
+            needed.map_or((offset, length), |needed| (needed.start, needed.end - needed.start));
+        (self.parts_of_snapshot(&SnapshotAt { of_messages, offset, ..*at }, length), piece)
     }
 
     /// Removes log entries that are part of the snapshot and that no other replica needs. A
@@ -158,6 +169,12 @@ impl Shard {
         // use the same file.
         let is_idle = !self.writer.is_writing() && self.fetcher.is_idle();
         is_idle && self.dropped.is_none() && self.applied.index > self.record.snapshot().0
+    }
+
+    /// Returns true if later entries must still remove something that has expired or was deleted.
+    #[must_use]
+    pub(crate) fn has_leftovers(&self) -> bool {
+        self.applied.state.next_deadline().is_some_and(|deadline| deadline <= self.applied.time_ms)
     }
 
     /// Returns true if the leader should write a new snapshot, because a follower cannot use the

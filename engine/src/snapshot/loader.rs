@@ -177,6 +177,7 @@ impl Loader {
     pub fn into_state(mut self) -> (Header, State) {
         assert!(self.complete, "the snapshot is complete");
         self.state.queues.finish_load(&mut usize::MAX.clone());
+        self.state.share_downtime();
         (self.header.expect("a complete snapshot has a header"), self.state)
     }
 }

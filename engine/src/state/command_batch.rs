@@ -147,6 +147,17 @@ impl BatchReader {
         Ok(self.decoded.as_slice())
     }
 
+    /// Returns the command of a new reader, if it has exactly one.
+    pub(crate) fn only_command(&mut self) -> Result<Option<&Logged>, Malformed> {
+        if self.remaining != 1 {
+            return Ok(None);
+        }
+        if self.decoded.as_slice().is_empty() {
+            self.decode_ahead()?;
+        }
+        Ok(self.decoded.as_slice().first())
+    }
+
     /// Returns the next command. `remaining` must be above 0.
     pub(crate) fn next_command(&mut self) -> Result<Logged, Malformed> {
         if let Some(command) = self.decoded.next() {

@@ -14,6 +14,7 @@
 pub mod activity;
 pub mod command_batch;
 pub mod dedup;
+pub mod downtime;
 pub mod id_hash;
 pub mod inventory;
 pub(crate) mod job_keys;
@@ -29,6 +30,8 @@ pub mod queues;
 pub mod read_context;
 mod refusals;
 mod request_rings;
+mod restore_skip;
+mod resume;
 pub mod scripts;
 pub mod sessions;
 pub mod sorted_map;
@@ -64,6 +67,7 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::persistent_types::Meta;
 use crate::state::activity::{Activity, ActivityCounter, DropCause};
 use crate::state::dedup::Dedup;
+use crate::state::downtime::StoredDowntime;
 use crate::state::inventory::Inventory;
 use crate::state::keys::Keys;
 use crate::state::locks::Locks;
@@ -74,6 +78,7 @@ use crate::state::outcome::{Ctx, EndedBy, Outcome, Outcomes, Requester, push_rep
 use crate::state::queues::JobAction;
 use crate::state::queues::Queues;
 use crate::state::read_context::ReadContext;
+use crate::state::restore_skip::RestoreSkip;
 use crate::state::scripts::Scripts;
 use crate::state::sessions::{ExpiredSessions, Sessions};
 use crate::state::table_id::TableId;
@@ -97,6 +102,8 @@ pub struct State {
     pub(crate) users: Users,
     /// The members of the cluster; `None` in all shards but shard 0.
     membership: Option<Box<Membership>>,
+    pub(crate) downtime: StoredDowntime,
+    restore_skip: RestoreSkip,
     activity: ActivityCounter,
     bug: ActiveBug,
 }
@@ -115,6 +122,8 @@ impl State {
             scripts: Scripts::default(),
             users: Users::default(),
             membership: (shard == ShardId::FIRST).then(|| Box::new(Membership::new(meta))),
+            downtime: StoredDowntime::default(),
+            restore_skip: RestoreSkip::default(),
             activity: ActivityCounter::default(),
             bug: ActiveBug::default(),
         }
@@ -151,6 +160,8 @@ impl State {
             scripts,
             users: users.restored(),
             membership: membership.map(|membership| Box::new(membership.restored(meta))),
+            downtime: self.downtime,
+            restore_skip: self.restore_skip,
             ..Self::new(shard, meta)
         })
     }
@@ -256,6 +267,8 @@ impl State {
             self.sessions.digest(),
             self.scripts.digest(),
             self.users.digest(),
+            self.downtime.digest(),
+            self.restore_skip.digest(),
             self.membership().map_or(0, Tables::digest),
         ];
         parts.into_iter().fold(0, u64::wrapping_add)
@@ -281,7 +294,7 @@ impl State {
     /// One entry removes only as many as `budget` permits, and later entries remove the rest.
     pub fn expire(&mut self, ctx: &Ctx, budget: &mut WorkBudget, out: &mut Outcomes) {
         let ExpiredSessions { nodes, clients } =
-            self.sessions.expire(ctx, budget, |client| self.dedup.request_count(client));
+            self.sessions.expire(&self.for_leases(ctx), budget, |client| self.dedup.request_count(client));
         for (node, session) in nodes {
             self.end_session(ctx, node, session, out);
             out.push(session_end_notice(node, session.0));
@@ -290,7 +303,7 @@ impl State {
             self.activity.count_drop(DropCause::SessionTimeout);
             self.end_client(ctx, client, out);
         }
-        self.locks.expire(ctx, budget, out);
+        self.locks.expire(&self.for_leases(ctx), budget, out);
         let mut half = budget.split_off_half();
         self.release_job_keys(ctx, &mut half);
         budget.join(half);
@@ -310,7 +323,7 @@ impl State {
         {
             return;
         }
-        self.locks.expire_newest(ctx, out);
+        self.locks.expire_newest(&self.for_leases(ctx), out);
         self.queues.expire_newest(ctx, self.keys.clock(), |conn| self.sessions.is_live(conn), out);
         let before = self.keys.len();
         self.keys.expire_newest(ctx, out);
@@ -338,7 +351,7 @@ impl State {
             activity.add_counters(&counter.take());
         }
         if let Some(time) = time {
-            self.locks.measure(time, &mut activity);
+            self.locks.measure(self.downtime().lease_time(time), &mut activity);
             self.queues.view().measure(time, &mut activity);
             activity.keys = self.keys.len() as u64;
             activity.expiring_keys = self.keys.len_with_deadline() as u64;
@@ -348,6 +361,8 @@ impl State {
 
     /// See `Locks::describe_wait`.
     pub(crate) fn describe_lock_wait(&self, time: u64, began: RangeInclusive<u64>) -> Option<String> {
+        let lease_time = |time| self.downtime().lease_time(time);
+        let (time, began) = (lease_time(time), lease_time(*began.start())..=lease_time(*began.end()));
         self.locks.describe_wait(
             &ReadContext { time, level: self.level, has_session: &|conn| self.sessions.is_live(conn) },
             began,
@@ -355,7 +370,7 @@ impl State {
     }
 
     fn end_session(&mut self, ctx: &Ctx, node: NodeId, session: SessionId, out: &mut Outcomes) {
-        self.locks.end_session(ctx, node, session, out);
+        self.locks.end_session(&self.for_leases(ctx), node, session, out);
         self.queues.end_session(ctx, node, session, out);
         self.users.end_session(node, &self.sessions, out);
     }
@@ -365,7 +380,7 @@ impl State {
         if self.bug.is(Bug::SessionEndTakesOtherReplies) {
             self.dedup.remove_session(ClientId(self.last_client_id()), ctx.level);
         }
-        self.locks.end_client(ctx, client, out);
+        self.locks.end_client(&self.for_leases(ctx), client, out);
     }
 
     /// The earliest shard time at which `expire` may find something to remove. At this time, the
@@ -374,8 +389,9 @@ impl State {
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         let all = [
-            self.sessions.next_deadline(),
-            self.locks.next_deadline().filter(|_| !self.bug.is(Bug::LockDeadlinesOverlooked)),
+            self.in_shard_time(self.sessions.next_deadline()),
+            self.in_shard_time(self.locks.next_deadline())
+                .filter(|_| !self.bug.is(Bug::LockDeadlinesOverlooked)),
             self.queues.view().next_deadline(self.keys.clock()),
             self.queues.view().has_old_names(self.level).then_some(0),
             self.keys.next_deadline(),
@@ -386,11 +402,21 @@ impl State {
         all.into_iter().flatten().min()
     }
 
+    /// Converts the next deadline of locks or sessions. 0 stands for work that is left.
+    fn in_shard_time(&self, deadline: Option<u64>) -> Option<u64> {
+        deadline.map(|deadline| if deadline == 0 { 0 } else { self.downtime().shard_time(deadline) })
+    }
+
+    /// The context for locks and sessions.
+    fn for_leases(&self, ctx: &Ctx) -> Ctx {
+        self.downtime().for_leases(ctx)
+    }
+
     /// Returns true if a deadline has passed at `time` whose end may wake a client. Only the leader
     /// knows whether a client waits for the end of a key.
     pub(crate) fn has_awaited_deadline(&self, time: u64) -> bool {
         let deadlines = [self.sessions.next_deadline(), self.locks.next_deadline()];
-        deadlines.into_iter().flatten().any(|deadline| deadline <= time)
+        deadlines.into_iter().flatten().any(|deadline| deadline <= self.downtime().lease_time(time))
             || self.queues.view().has_old_names(self.level)
             || self.queues.view().has_awaited_deadline(time, self.keys.clock())
     }
@@ -417,7 +443,9 @@ impl State {
             }
             Work::OpenSession(open) => self.open_session(ctx, open, out),
             Work::Renew(renewal) => Reply::Int(i64::from(self.renew(ctx, &renewal))),
-            Work::ReportClients(report) => Reply::Int(i64::from(self.sessions.apply_report(ctx, &report))),
+            Work::ReportClients(report) => {
+                Reply::Int(i64::from(self.sessions.apply_report(&self.for_leases(ctx), &report)))
+            }
             Work::CloseConn(conn) => self.end_conn(ctx, conn, EndedBy::Client, out),
             Work::AbortConn(conn) => self.end_conn(ctx, conn, EndedBy::Node, out),
             Work::OpenClient => self.open_client(ctx, None, out),
@@ -425,7 +453,7 @@ impl State {
             Work::CloseClient(client) => self.close_client(ctx, client, out),
             Work::ConfirmUsers(of) => Reply::Int(i64::from(self.users.confirm(of, &self.sessions, out))),
             Work::Cancel(request) => {
-                self.locks.cancel(ctx, &request, out);
+                self.locks.cancel(&self.for_leases(ctx), &request, out);
                 self.queues.cancel(ctx, &request, out);
                 Reply::Nil
             }
@@ -449,11 +477,13 @@ impl State {
                 }
                 Reply::OK
             }
-            Work::SetClock(unix_ms) => {
-                self.keys.set_clock(unix_ms);
-                self.queues.set_clock(ctx, unix_ms);
-                Reply::OK
+            Work::SetClock(origin_ms) => self.set_clock(ctx, origin_ms),
+            Work::SetClocks((origin_ms, latest_origin_ms)) => {
+                self.set_latest_origin(latest_origin_ms);
+                self.set_clock(ctx, origin_ms)
             }
+            // `count_downtime` has applied it.
+            Work::CountDowntime(_) => Reply::OK,
             Work::DropEvents(kept) => Reply::int(self.queues.drop_events(ctx, kept, out)),
             Work::PauseEvents(is_paused) => {
                 self.queues.pause_events(is_paused);
@@ -475,6 +505,12 @@ impl State {
         push_reply(out, *requester, reply);
     }
 
+    fn set_clock(&mut self, ctx: &Ctx, origin_ms: i64) -> Reply {
+        self.keys.set_clock(origin_ms);
+        self.queues.set_clock(ctx, origin_ms);
+        Reply::OK
+    }
+
     fn change_member(&mut self, change: impl FnOnce(&mut Membership)) -> Reply {
         if let Some(membership) = &mut self.membership {
             change(membership);
@@ -483,7 +519,7 @@ impl State {
     }
 
     fn open_client(&mut self, ctx: &Ctx, user: Option<String>, out: &mut Outcomes) -> Reply {
-        let (client, ended) = match self.sessions.open_client(ctx) {
+        let (client, ended) = match self.sessions.open_client(&self.for_leases(ctx)) {
             Ok(opened) => opened,
             Err(full) => return full,
         };
@@ -507,7 +543,7 @@ impl State {
     }
 
     fn end_conn(&mut self, ctx: &Ctx, conn: ConnId, by: EndedBy, out: &mut Outcomes) -> Reply {
-        self.locks.close(ctx, conn, out);
+        self.locks.close(&self.for_leases(ctx), conn, out);
         self.queues.close(ctx, conn, by, out);
         if self.locks.is_disconnecting(conn) || self.queues.is_disconnecting(conn) {
             Reply::error(Code::Err, "later log entries release the rest of what the connection holds")
@@ -547,7 +583,7 @@ impl State {
             let text = "the session of this connection's node has ended; reconnect and retry";
             return push_reply(out, *requester, Reply::error(Code::Err, text));
         }
-        self.locks.catch_up(ctx, &op, out);
+        self.locks.catch_up(&self.for_leases(ctx), &op, out);
         if let Op::Multi(multi) = op {
             return self.exec(ctx, requester, *multi, out);
         }
@@ -569,19 +605,23 @@ impl State {
             {
                 Ok(())
             }
-            _ => op.fences().try_for_each(|fence| self.locks.check_fence(ctx.time, fence).map(drop)),
+            _ => op
+                .fences()
+                .try_for_each(|fence| self.locks.check_fence(self.for_leases(ctx).time, fence).map(drop)),
         }
     }
 
     /// Applies a command. The caller has already checked the node's session and the fencing tokens.
     pub(crate) fn apply_command(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes) {
         match op {
-            Op::Lock(op) => self.locks.lock(ctx, requester, op, out),
-            Op::Unlock(op) => self.locks.unlock(ctx, requester, op, out),
-            Op::Renew(op) => self.locks.renew(ctx, requester, op, out),
-            Op::Downgrade(op) => self.locks.downgrade(ctx, requester, op, out),
-            Op::KeepAlive(op) => push_reply(out, *requester, self.locks.keep_alive(ctx, &op)),
-            Op::ForceUnlock(name) => self.locks.force_unlock(ctx, requester, &name, out),
+            Op::Lock(op) => self.locks.lock(&self.for_leases(ctx), requester, op, out),
+            Op::Unlock(op) => self.locks.unlock(&self.for_leases(ctx), requester, op, out),
+            Op::Renew(op) => self.locks.renew(&self.for_leases(ctx), requester, op, out),
+            Op::Downgrade(op) => self.locks.downgrade(&self.for_leases(ctx), requester, op, out),
+            Op::KeepAlive(op) => {
+                push_reply(out, *requester, self.locks.keep_alive(&self.for_leases(ctx), &op))
+            }
+            Op::ForceUnlock(name) => self.locks.force_unlock(&self.for_leases(ctx), requester, &name, out),
             // The caller has checked the fencing token, so the reply is always 1.
             Op::CheckFence(_) => push_reply(out, *requester, Reply::Int(1)),
             Op::Pub(op) => self.queues.publish(ctx, requester, *op, self.keys.clock(), out),
@@ -665,7 +705,7 @@ impl State {
             return refusal;
         }
         let before = self.sessions.live_session(open.node);
-        let session = match self.sessions.open(ctx, &open) {
+        let session = match self.sessions.open(&self.for_leases(ctx), &open) {
             Ok(session) => session,
             Err(refusal) => return refusal,
         };
@@ -686,7 +726,7 @@ impl State {
     /// in the state `Closing`: such a member is removed as soon as its session has ended.
     fn renew(&mut self, ctx: &Ctx, renewal: &Renewal) -> bool {
         let standing = self.membership().and_then(|membership| membership.standing(renewal.node));
-        standing != Some(MemberStanding::Closing) && self.sessions.renew(ctx, renewal)
+        standing != Some(MemberStanding::Closing) && self.sessions.renew(&self.for_leases(ctx), renewal)
     }
 
     /// Completes the removal of a member whose replicas have all moved to other nodes. Returns
@@ -724,16 +764,19 @@ impl State {
 
     pub(crate) fn read_op(&self, time: u64, op: &Op) -> Reply {
         let cx = &ReadContext { time, level: self.level, has_session: &|conn| self.sessions.is_live(conn) };
+        let of_locks = &ReadContext { time: self.downtime().lease_time(time), ..*cx };
         match op {
-            Op::LockInfo(name) | Op::LockInfoAfter(WaitingRead { name, .. }) => self.locks.info(cx, name),
-            Op::ListLocks(list) => self.locks.list(cx, list),
-            Op::LockWaits => self.locks.list_waits(cx),
-            Op::LocksPage(page) => self.locks.holders_page(cx, page),
-            Op::LockWaitsPage(page) => self.locks.waits_page(cx, page),
+            Op::LockInfo(name) | Op::LockInfoAfter(WaitingRead { name, .. }) => {
+                self.locks.info(of_locks, name)
+            }
+            Op::ListLocks(list) => self.locks.list(of_locks, list),
+            Op::LockWaits => self.locks.list_waits(of_locks),
+            Op::LocksPage(page) => self.locks.holders_page(of_locks, page),
+            Op::LockWaitsPage(page) => self.locks.waits_page(of_locks, page),
             Op::TopicsPage(page) => self.queues.view().topics_page(page),
             Op::WorkersPage(page) => self.queues.view().workers_page(cx, page),
             Op::TopicStatsPage(page) => self.queues.view().stats_page(cx, page),
-            Op::CheckFence(fence) => Reply::Int(i64::from(self.locks.is_held(time, fence))),
+            Op::CheckFence(fence) => Reply::Int(i64::from(self.locks.is_held(of_locks.time, fence))),
             Op::QInfo(topic) => self.queues.view().info(cx, topic),
             Op::TopicStats(list) => self.queues.view().stats(cx, list),
             Op::ListLeases(list) => self.queues.view().leases(cx, list),
@@ -775,7 +818,10 @@ impl State {
     #[must_use]
     pub fn expires_between(&self, op: &Op, time: u64, later: u64) -> bool {
         match op {
-            Op::CheckFence(fence) => self.locks.is_held(time, fence) && !self.locks.is_held(later, fence),
+            Op::CheckFence(fence) => {
+                let is_held = |time| self.locks.is_held(self.downtime().lease_time(time), fence);
+                is_held(time) && !is_held(later)
+            }
             op => self.keys.expires_between(op, time, later),
         }
     }
@@ -807,11 +853,14 @@ impl State {
             scripts,
             users,
             membership,
+            downtime,
+            restore_skip,
             level: _,
             activity: _,
             bug: _,
         } = self;
-        let parts: [&mut dyn Part; 7] = [keys, queues, locks, dedup, sessions, scripts, users];
+        let parts: [&mut dyn Part; 9] =
+            [keys, queues, locks, dedup, sessions, scripts, users, downtime, restore_skip];
         parts.into_iter().chain(membership.as_deref_mut().map(|membership| membership as &mut dyn Part))
     }
 

@@ -17,7 +17,8 @@ impl State {
     /// Returns true if a write will have no effect unless its keys change first. `may_lock` says
     /// that the commands before it may contain a LOCK.
     pub(crate) fn will_refuse(&self, op: &Op, forecast: &Forecast<'_>, time: u64, may_lock: bool) -> bool {
-        let is_stale = |fence: &Fence| self.locks.stays_stale(time, fence, may_lock);
+        let is_stale =
+            |fence: &Fence| self.locks.stays_stale(self.downtime().lease_time(time), fence, may_lock);
         let Op::Multi(multi) = op else { return op.fences().any(is_stale) };
         let has_changed = |(key, watched): &(Bytes, u64)| {
             let (version, deadline) = self.keys.version_and_deadline(key, time);

@@ -5,6 +5,7 @@
 //! session* makes retried requests take effect once; `dedup.rs` stores the replies.
 //!
 //! Invariants:
+//! - All times here are lease time (`downtime.rs`).
 //! - A node has at most one live session in a shard. A new session ends the old one in the same
 //!   command.
 //! - A client session exists in one shard only. The ID of the session contains the number of this
@@ -34,6 +35,7 @@ use crate::shard_time::{is_over, over_at};
 use crate::state::inventory::{Item, Listed};
 use crate::state::ordered_table::{Table, discard, take_row};
 use crate::state::outcome::Ctx;
+use crate::state::restore_skip::{Counter, Skip};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
 use crate::state::work_budget::WorkBudget;
@@ -47,7 +49,7 @@ wire_struct! {
         pub boot: Boot,
         /// The ID of the session; 0 after its end.
         pub session: SessionId,
-        /// The shard time at which the session ends.
+        /// The lease time at which the session ends.
         pub deadline: u64,
     }
 }
@@ -65,7 +67,7 @@ wire_struct! {
         pub node: NodeId,
         /// `ClientReport::number` of its newest report.
         pub report: u64,
-        /// The shard time of its last renewal or report.
+        /// The lease time of its last renewal or report.
         pub renewed_at: u64,
     }
 }
@@ -77,9 +79,6 @@ const CLIENT_SESSION_COST_MAX: usize = 128;
 /// If the limit of client sessions is reached, a session can end early when its client has not been
 /// connected for this time, in milliseconds. The nodes name their new clients every two seconds.
 const CLIENT_ABSENCE_MIN_MS: u64 = 5000;
-/// The number of client session IDs that a restored cluster skips, because the old cluster may have
-/// used them after the backup.
-const RESTORE_CLIENT_ID_GAP: u64 = 1 << 40;
 
 /// Sessions that have ended because their deadline has passed.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -130,13 +129,17 @@ impl Sessions {
     /// # Errors
     /// If the cluster was restored so often that no client session IDs are left.
     pub fn restored(&self, generation: u16) -> Result<Self, &'static str> {
-        let opened = self.opened().saturating_add(u64::from(generation) * RESTORE_CLIENT_ID_GAP);
+        let opened = self.opened().saturating_add(u64::from(generation) * Counter::CLIENTS.gap);
         if ClientId::new(self.shard, opened).is_none() {
             return Err("no client session IDs are left: the cluster was restored too often");
         }
         let mut fresh = Self::new(self.shard);
         fresh.opened.insert(0, opened);
         Ok(fresh)
+    }
+
+    pub(super) fn skip_client_ids(&mut self, skip: Skip) {
+        self.opened.insert(0, skip.after(Counter::CLIENTS, self.opened()));
     }
 
     /// The ID of the newest client session. The next one is higher.
@@ -158,7 +161,7 @@ impl Sessions {
         self.clients.len()
     }
 
-    /// The earliest shard time at which `expire` has work.
+    /// The earliest lease time at which `expire` has work.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
         let nodes = self.nodes.iter().filter(|(_, row)| row.live().is_some()).map(|(_, row)| row.deadline);

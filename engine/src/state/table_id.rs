@@ -45,6 +45,9 @@ macro_rules! table_ids {
 }
 
 table_ids! {
+    Downtime = 901 since DowntimeCounted,
+    RestoreSkip = 902 since DowntimeCounted,
+
     Users = 801 since Users,
     UsersVersion = 802 since Users,
     ConfirmedUsers = 803 since Users,
@@ -92,6 +95,7 @@ table_ids! {
     Keys14 = 424 since Databases,
     Keys15 = 425 since Databases,
     WallClock = 402,
+    LastVersion = 403 since DowntimeCounted,
 
     QueueCounters = 607,
     Topics = 601,

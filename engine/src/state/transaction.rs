@@ -97,7 +97,7 @@ impl State {
             }
         }
         push_reply(out, *requester, Reply::Array(replies));
-        self.locks.grant_deferred(ctx, out);
+        self.locks.grant_deferred(&self.for_leases(ctx), out);
         self.queues.deliver_deferred(ctx, out);
     }
 
@@ -115,7 +115,7 @@ impl State {
         let is_strict = is_strict(commands);
         let of_jobs = job_key_writes(commands);
         if is_strict {
-            self.keys.collect_changes(ctx.at.serial()..ctx.at.serial() + commands.len() as u64);
+            self.keys.collect_changes(ctx.at, commands.len());
         }
         for (at, op) in commands.iter_mut().enumerate() {
             if !matches!(op, key_read!() | key_write!()) || self.is_skipped_by_bug(at, op) {
@@ -166,7 +166,7 @@ impl State {
         }
         for (at, op) in commands.iter().enumerate() {
             self.locks
-                .check_exec(ctx, requester, op, &mut locks)
+                .check_exec(&self.for_leases(ctx), requester, op, &mut locks)
                 .map_err(|reason| abort_reason(at, op, reason))?;
             let frees_id = matches!(op, Op::Pub(publish) if queues.frees_id_of(publish));
             if let Some(failure) =

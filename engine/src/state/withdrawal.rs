@@ -31,8 +31,8 @@ impl State {
         }
         let is_undone = match &withdrawn.lock {
             Some((name, owner)) => {
-                self.locks.cancel(ctx, cancelled, out)
-                    || self.locks.take_back(ctx, &requester, name, owner.as_ref(), out)
+                self.locks.cancel(&self.for_leases(ctx), cancelled, out)
+                    || self.locks.take_back(&self.for_leases(ctx), &requester, name, owner.as_ref(), out)
             }
             None => self.queues.cancel(ctx, cancelled, out) || self.queues.take_back(ctx, &requester, out),
         };

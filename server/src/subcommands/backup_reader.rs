@@ -10,10 +10,9 @@ use std::path::Path;
 use bytes::{Bytes, BytesMut};
 use quorate_engine::backup_restore::first_release;
 use quorate_engine::journal::Meta;
-use quorate_engine::snapshot::{Header, Loader, compare_version, read_header};
+use quorate_engine::snapshot::{Header, Loader, compare_version};
 use quorate_engine::state::State;
 use quorate_protocol::backup::{Head, NEWER_RELEASE, Part, Piece, Reader, format_utc};
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::wire::Malformed;
 use xxhash_rust::xxh3::Xxh3;
 
@@ -87,12 +86,6 @@ impl Backup {
         }
         let backup = Self { head, parts, hash: hash.digest(), notes: Vec::new() };
         if backup.head.is_of_first_release() { backup.converted(path) } else { Ok(backup) }
-    }
-
-    /// The feature level of the saved cluster. A single shard may not have reached it.
-    pub(super) fn level(&self) -> FeatureLevel {
-        let headers = self.parts.iter().filter_map(|(part, file)| read_header(file, part.shard, part.index));
-        headers.map(|header| header.level()).max().unwrap_or_default()
     }
 
     /// Returns the lines that say which cluster was saved, and what a conversion has changed.

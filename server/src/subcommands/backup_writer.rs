@@ -8,10 +8,13 @@ use std::io::{self, BufWriter, ErrorKind, Read, Seek, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use quorate_engine::snapshot::{self, Header};
 use quorate_engine::state::State;
+use quorate_engine::state::queues::blank_deleted;
 use quorate_protocol::backup::{self, Head, Part};
-use quorate_protocol::snapshot_chunks::{FRAME, MESSAGES};
+use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::snapshot_chunks::MESSAGES;
 use quorate_protocol::wire::Wire;
 
 use super::progress;
@@ -66,10 +69,13 @@ impl BackupWriter {
             // The frame keeps the stored checksum. A new one would hide bytes that the disk returns
             // wrongly now.
             let length = u32::try_from(chunk.payload.len()).expect("a chunk is short");
-            out.write_all(&(length, chunk.checksum).to_wire())?;
-            out.write_all(&[MESSAGES])?;
-            out.write_all(&chunk.payload)?;
-            bytes += (FRAME + chunk.payload.len()) as u64;
+            let mut copy =
+                Bytes::from([&(length, chunk.checksum).to_wire()[..], &[MESSAGES], &chunk.payload].concat());
+            if let Some(deleted) = chunk.deleted.filter(|_| state.level().has(LevelChange::BackupsBlanked)) {
+                copy = blank_deleted(shard, copy, &deleted);
+            }
+            out.write_all(&copy)?;
+            bytes += copy.len() as u64;
         }
         out.flush()?;
         self.file.write_all_at(&part(bytes), part_offset)

@@ -123,13 +123,13 @@ pub struct RestoreFlags {
     /// same nodes; the same on all of them.
     #[arg(long, env = "QUORATE_INITIAL_CLUSTER_TOKEN", value_name = "WORD", default_value = "")]
     pub initial_cluster_token: String,
-    /// Skip N times as many fencing tokens and IDs. Use a higher number than in any earlier restore
-    /// of this cluster; the same on all nodes.
+    /// Skip N times as many fencing tokens and IDs, in addition to those that the first leader
+    /// skips for the time that has passed; the same on all nodes.
     // From 256 on, every message ID would exceed 2^53.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=255))]
     pub generation: u16,
-    /// Whether the time since the backup counts for the TTLs of keys and the delays of messages;
-    /// the same on all nodes [default: count, but ignore for backups below feature level 3].
+    /// Whether the time since the backup counts for TTLs, delays and histories; the same on all
+    /// nodes [default: count].
     #[arg(long, value_parser = choice::<ElapsedTime>())]
     pub elapsed_time: Option<ElapsedTime>,
 }

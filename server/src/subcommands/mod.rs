@@ -69,7 +69,7 @@ impl Subcommand {
             Self::Check(flags) if !check::run(flags)? => return Ok(ExitCode::FAILURE),
             Self::Check(_) => {}
             Self::Restore(flags) => restore::run(flags)?,
-            Self::Salvage(flags) => salvage::run(flags)?,
+            Self::Salvage(flags) => return salvage::run(flags),
         }
         Ok(ExitCode::SUCCESS)
     }

@@ -15,12 +15,14 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_engine::backup_restore::{count_elapsed_time, exceeds_doubles, holds, record, restore_shard};
+use quorate_engine::backup_restore::{
+    count_elapsed_time, exceeds_doubles, holds, ignore_elapsed_time, record, restore_shard,
+};
 use quorate_engine::journal::{File as Name, Meta};
 use quorate_engine::snapshot::{Header, Writer};
 use quorate_engine::state::State;
 use quorate_protocol::backup::format_utc;
-use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ClusterId, Identity, NodeId, ShardId};
 use quorate_protocol::snapshot_chunks::MessageChunks;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -72,7 +74,7 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         write(out, line);
     }
     let (mut records, mut bytes, mut has_large_ids) = (Vec::new(), 0, false);
-    let (counts_time, mut state_ms) = (counts_elapsed_time(flags, &backup), 0);
+    let (counts_time, mut state_ms) = (counts_elapsed_time(flags), 0);
     // A node without a replica of shard 0 also needs to know whether there are users.
     let is_needed = |shard| shard == ShardId::FIRST || holds(shard, &meta);
     let parts: Vec<_> = backup.parts.into_iter().filter(|(part, _)| is_needed(part.shard)).collect();
@@ -95,6 +97,8 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         })?;
         if counts_time {
             state_ms = state_ms.max(count_elapsed_time(&header, &mut state, backup.head.saved));
+        } else {
+            ignore_elapsed_time(&mut state);
         }
         has_large_ids |= exceeds_doubles(&header, &state);
         let token = state.locks.last_token();
@@ -118,7 +122,6 @@ fn restore(flags: &RestoreFlags, out: &mut Vec<u8>) -> Result<(), String> {
         write(out, LARGE_IDS.to_owned());
     }
     write(out, describe_elapsed_time(counts_time, state_ms));
-    write(out, generation_warning(generation));
     let (dir, id, cluster) = (data_dir.display(), node.0, meta.cluster.0);
     write(
         out,
@@ -176,11 +179,8 @@ fn check_shards(wanted: Option<u16>, saved: u16) -> Result<(), String> {
     }
 }
 
-fn counts_elapsed_time(flags: &RestoreFlags, backup: &Backup) -> bool {
-    match flags.elapsed_time {
-        Some(chosen) => chosen == ElapsedTime::Count,
-        None => backup.level().has(LevelChange::RestoreCountsTime),
-    }
+fn counts_elapsed_time(flags: &RestoreFlags) -> bool {
+    flags.elapsed_time != Some(ElapsedTime::Ignore)
 }
 
 /// `state_ms` is the Unix time of the newest restored state.
@@ -188,7 +188,7 @@ fn describe_elapsed_time(is_counted: bool, state_ms: u64) -> String {
     let now_ms = clock::now().wall;
     let now = format_utc(now_ms);
     if !is_counted {
-        "TTLs of keys and delays have as much time left as in the backup; --elapsed-time count changes that"
+        "TTLs, delays and histories have as much time left as in the backup; --elapsed-time count changes that"
             .to_owned()
     } else if now_ms + CLOCK_TOLERANCE_MS < state_ms {
         format!(
@@ -198,17 +198,10 @@ fn describe_elapsed_time(is_counted: bool, state_ms: u64) -> String {
         )
     } else {
         format!(
-            "the time since the backup counts for TTLs of keys and for delays, and it is now {now}; --elapsed-time \
+            "the time since the backup counts for TTLs, delays and histories, and it is now {now}; --elapsed-time \
              ignore changes that"
         )
     }
-}
-
-fn generation_warning(generation: u16) -> String {
-    format!(
-        "this is generation {generation}: if a backup of the same cluster was restored before, and clients have used \
-         the result, restore all nodes with a higher --generation than then, or fencing tokens and IDs repeat"
-    )
 }
 
 /// Returns the identity of the new data directory.
@@ -220,9 +213,10 @@ fn new_meta(
 ) -> Result<Meta, String> {
     let spec = founders_spec(&founders);
     let name = format!("{:016x} {spec} {}", backup.hash, flags.initial_cluster_token);
-    // Nodes with different states must refuse each other. With the seed 0, every release computes
-    // the same id.
-    let seed = u64::from(flags.generation - 1) | u64::from(counts_elapsed_time(flags, backup)) << 16;
+    // Nodes with different states must refuse each other.
+    let seed = u64::from(flags.generation - 1)
+        | u64::from(counts_elapsed_time(flags)) << 16
+        | u64::from(FeatureLevel::NEWEST.0) << 32;
     Ok(Meta {
         cluster: ClusterId(xxh3_64_with_seed(name.as_bytes(), seed)),
         node,

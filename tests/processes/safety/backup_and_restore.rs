@@ -2,6 +2,7 @@
 //! creates a new cluster from the backup.
 
 mod busy_node;
+mod deleted_data;
 mod elapsed_time;
 mod forwarded_ports;
 mod generations;

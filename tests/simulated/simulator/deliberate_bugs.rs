@@ -96,7 +96,7 @@ impl Plan {
             Bug::ExpiredByClock => self.focus_on_expiry(),
             Bug::LockOrderIgnored => self.focus_on_disconnects(4),
             Bug::SnapshotAnsweredEarly => self.snapshot_requests = true,
-            Bug::RestoreDropsLeasedMessages | Bug::SalvageSkipsEntry => {
+            Bug::RestoreDropsLeasedMessages | Bug::RestoreRepeatsNumbers | Bug::SalvageSkipsEntry => {
                 (self.backup, self.only_profile) = (Some(self.end / 2), Some(Profile::Queues));
             }
             _ if expected_check(bug) == ExpectedCheck::Property(deletions::PROPERTY) => {
@@ -271,6 +271,10 @@ impl Plan {
             | Bug::ClosedWorkerStays
             | Bug::DeadChildExpires
             | Bug::KeptDeadLetterForgotten
+            | Bug::DowntimeIgnored
+            | Bug::DowntimeByOwnClock
+            | Bug::DowntimeEndsLeases
+            | Bug::TtlStartsAfterDowntime
             | Bug::DeadTtlCountsFromPub
             | Bug::LeaderLeaseIgnoresSlew
             | Bug::CacheLeaseIgnoresSlew

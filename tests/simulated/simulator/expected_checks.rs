@@ -6,7 +6,7 @@ use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
-    cold_messages, crashing_jobs, dated_events, ended_names, endless_tree, endless_workflow, failed_waits,
+    cold_messages, crashing_jobs, dated_events, downtime, ended_names, endless_tree, endless_workflow, failed_waits,
     frozen_leader, full_catch_up, full_follower, full_history, full_job, handovers, inbox, job_keys,
     library_keys, listed_workers, mixed_files, old_dead_letters, paced_snapshots, reopened_receive,
     returning_node, sentinels, slewed_clocks, slow_disks, small_learner, small_replica, spread, steady_locks,
@@ -180,6 +180,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::TenantLimitsLostWithLeader
         | Bug::IdleTopicLosesSettings => Property("deletions take nothing else"),
         Bug::RestoreDropsLeasedMessages => Property("a restore keeps all data"),
+        Bug::RestoreRepeatsNumbers => Property("a second restore repeats no number"),
+        Bug::DowntimeIgnored | Bug::TtlStartsAfterDowntime => Property(downtime::COUNTS),
+        Bug::DowntimeByOwnClock | Bug::DowntimeEndsLeases => Property(downtime::SPARES),
         Bug::SalvageSkipsEntry => Property("salvage keeps all entries"),
         Bug::StrictNotUndone | Bug::StrictRefusesConditions => {
             Property("a strict transaction is whole or has no effect")

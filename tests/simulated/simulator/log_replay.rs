@@ -34,6 +34,14 @@ pub struct Step<'a> {
     pub state: &'a State,
 }
 
+impl Step<'_> {
+    /// The time by which leases, sessions and the IDs of publishers end.
+    #[must_use]
+    pub fn lease_time(&self) -> u64 {
+        self.state.downtime().lease_time(self.ctx.time)
+    }
+}
+
 /// Identifies a request, also after its client session has moved to another connection.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum RequestId {
@@ -87,6 +95,9 @@ impl LogReplay {
         let (time, level, mut out) = (batch.stamp, batch.level, Outcomes::new());
         let ctx = |offset| Ctx { at: LogPos { index, offset }, time, level };
         self.state.begin_entry(level);
+        if let [only] = &batch.commands[..] {
+            self.state.count_downtime(&ctx(0), &only.work);
+        }
         self.state.expire(&ctx(0), &mut WorkBudget::of_entry(data.len(), batch.commands.len()), &mut out);
         if batch.commands.is_empty() {
             self.state.expire_newest(&ctx(0), &mut out);

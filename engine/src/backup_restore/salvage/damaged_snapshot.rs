@@ -98,6 +98,10 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
             header.index
         ));
     }
+    if !losses.is_empty() {
+        state.forget_restores();
+    }
+    state.share_downtime();
     state.begin_entry(header.level());
     Ok(Some((state, losses)))
 }
@@ -105,6 +109,7 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
 /// Keeps only the keys, the topics and the users of a state whose sessions are lost.
 fn without_sessions(old: State, header: &Header, meta: &Meta) -> Result<State, &'static str> {
     let mut state = state_without_data(header, meta)?;
+    state.downtime = old.downtime;
     state.keys = old.keys;
     state.queues = old.queues;
     state.queues.restore(header.level());

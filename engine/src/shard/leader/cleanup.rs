@@ -12,6 +12,7 @@ use quorate_protocol::op::Op;
 use quorate_protocol::peer::Work;
 
 use super::context::Context;
+use super::request::Read;
 use crate::shard_time::TICK;
 use crate::state::work_budget::EMPTY_ENTRY_UNITS;
 
@@ -65,7 +66,7 @@ impl Cleanup {
 
 /// Returns true if a read may list or count what has expired. A read that names its keys waits only
 /// if one of them has expired (`Reads::pop_ready`).
-pub(super) fn may_see_leftovers(work: &Work) -> bool {
+pub(super) fn may_see_leftovers(read: &Read) -> bool {
     let reads_lock = |op: &Op| matches!(op, Op::CheckFence(_) | Op::LockInfo(_) | Op::LockInfoAfter(_));
-    matches!(work, Work::Op(op) if op.keys().is_empty() && !reads_lock(op))
+    read.is_for_snapshot() || matches!(&*read.work, Work::Op(op) if op.keys().is_empty() && !reads_lock(op))
 }

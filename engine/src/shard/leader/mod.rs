@@ -14,6 +14,7 @@ mod blocked;
 mod cleanup;
 mod context;
 mod deleted_topics;
+mod downtime;
 mod eviction;
 mod favored_jobs;
 mod getv_fill;
@@ -39,10 +40,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::cache::{CacheMessage, Grant};
 use quorate_protocol::database::Database;
-use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{ConnId, Index, NodeId, Replica, Term};
 use quorate_protocol::op::Op;
-use quorate_protocol::peer::{CancelledRequest, ForwardedRequest, Response, Work};
+use quorate_protocol::peer::{CancelledRequest, CountedDowntime, ForwardedRequest, Response, Work};
 use quorate_protocol::reply::Reply;
 
 use super::applied_state::AppliedState;
@@ -54,7 +55,7 @@ use crate::capacity::usage::{Growth, ShardResources};
 use crate::collections::deferred_drop::DeferredDrop;
 use crate::consensus::Consensus;
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::shard_time::{RENEWAL_LEAD_US, ShardClock, TICK};
+use crate::shard_time::{ClockRange, RENEWAL_LEAD_US, ShardClock, TICK};
 use crate::state::command_batch::{Batch, Logged};
 use crate::state::outcome::Requester;
 use crate::state::queues::JobChange;
@@ -62,6 +63,7 @@ use crate::turn_budget::TurnBudget;
 use admission::{Admission, Downstream};
 use cleanup::Cleanup;
 pub(super) use context::Context;
+use downtime::{CLOCK_TOLERANCE_MS, DowntimeMeter};
 use getv_fill::Fills;
 pub(super) use histories::history_warning;
 use invalidation::{GrantTime, Invalidations};
@@ -77,8 +79,6 @@ pub(crate) use unreached::ReachedNodes;
 use unreached::Unreached;
 use waiting_reads::WaitingReads;
 
-/// The leader logs its wall clock again if the logged value is wrong by more than this.
-const CLOCK_TOLERANCE_MS: u64 = 10;
 /// One tick replaces at most this many fillers that have missed their deadline, to stay short.
 const NEW_FILLERS_PER_TICK: usize = 1024;
 /// A larger reply to a read waits while the link to its node is full.
@@ -89,6 +89,11 @@ pub(super) struct Leader {
     clock: ShardClock,
     /// The Unix time at which shard time was 0, as this leader has logged it last.
     logged_origin_ms: Option<i64>,
+    /// See `Downtime::latest_origin_ms`.
+    logged_latest_ms: Option<i64>,
+    downtime: DowntimeMeter,
+    /// True if the last `flush` has proposed nothing, because it could not count the downtime.
+    awaits_downtime: bool,
     has_wall_clock: bool,
     /// The state has the wall clock of this leader when this entry is applied.
     wall_clock_index: Option<Index>,
@@ -124,17 +129,21 @@ impl Leader {
         let term = consensus.term();
         // Shard time continues from the newest entry, which may not be applied yet.
         let newest_ms = consensus.data_after(applied.index).find_map(Batch::stamp_of).unwrap_or(0);
+        let start_ms = applied.time_ms.max(newest_ms);
         Self {
             term,
-            clock: ShardClock::new(now, applied.time_ms.max(newest_ms)),
+            clock: ShardClock::new(now, start_ms),
             logged_origin_ms: None,
+            logged_latest_ms: None,
+            downtime: DowntimeMeter::new(now),
+            awaits_downtime: false,
             has_wall_clock: false,
             wall_clock_index: None,
             lease_until: 0,
             next_deadline: (applied.index, applied.state.next_deadline()),
             regular_alarm_us: None,
             cleanup: Cleanup::default(),
-            admission: Admission::new(config, term),
+            admission: Admission::new(config, term, start_ms),
             proposals: Proposals::default(),
             reads: Reads::default(),
             direct_weight: 0,
@@ -260,6 +269,13 @@ impl Leader {
     fn propose(&mut self, cx: &mut Context<'_>, cluster_level: FeatureLevel, wall_offset_ms: Option<i64>) {
         let log_level = cx.applied.log_level(cx.consensus);
         let level = cluster_level.max(log_level);
+        if level.has(LevelChange::DowntimeCounted) && !self.downtime.is_counted() {
+            self.count_downtime(cx, level, wall_offset_ms);
+            self.awaits_downtime = !self.downtime.is_counted();
+            if self.awaits_downtime {
+                return;
+            }
+        }
         let is_time_due = self.is_time_due(cx);
         self.proposals.update_delay(is_time_due);
         if let Some(wall_offset_ms) = wall_offset_ms {
@@ -287,6 +303,35 @@ impl Leader {
                 self.wall_clock_index.get_or_insert_with(|| cx.consensus.last_index());
             }
         }
+    }
+
+    pub(super) fn compare_clocks(&mut self, range: impl FnOnce() -> Option<ClockRange>) {
+        self.downtime.compare_clocks(range);
+    }
+
+    /// Advances shard time by the downtime and logs that, as soon as the downtime is known.
+    fn count_downtime(&mut self, cx: &mut Context<'_>, level: FeatureLevel, wall_offset_ms: Option<i64>) {
+        let applied = cx.applied;
+        if applied.term != self.term {
+            return;
+        }
+        if !applied.state.awaits_downtime() {
+            return self.downtime.note_counted(0, None);
+        }
+        let Some(length_ms) = self.downtime.measure(cx.now, applied) else { return };
+        let length_ms = if cx.config.bug.is(Bug::DowntimeIgnored) { 0 } else { length_ms };
+        self.clock = ShardClock::new(cx.now, applied.time_ms + length_ms);
+        let unix_ms = wall_offset_ms.map_or(0, |offset_ms| (cx.now / 1000).saturating_add_signed(offset_ms));
+        let work = Work::CountDowntime(CountedDowntime { length_ms, unix_ms });
+        self.proposals.propose_alone(
+            cx,
+            level,
+            self.clock.stamp(cx.now),
+            LeaderConn::WallClock.write(cx.me(), work),
+        );
+        let logged_ms =
+            applied.state.downtime().latest_origin_ms.map(|ms| ms.saturating_sub(self.clock.origin()));
+        self.downtime.note_counted(cx.consensus.last_index(), logged_ms);
     }
 
     /// Returns true if a deadline needs an entry with the present time.
@@ -323,16 +368,21 @@ impl Leader {
     }
 
     /// Logs the Unix time at which shard time was 0, so that all replicas convert absolute
-    /// deadlines in the same way. It changes when the shard has no leader for a while, and when an
-    /// operator sets the clock. A restore converts relative deadlines with it, so only a shard
-    /// without commands and deadlines does not need it.
+    /// deadlines in the same way, and the next leader can measure its downtime. It changes when an
+    /// operator sets the clocks. Only a shard without commands and deadlines does not need it.
     fn log_wall_clock(&mut self, cx: &Context<'_>, wall_offset_ms: i64) {
-        let origin_ms = wall_offset_ms.saturating_add(self.clock.origin());
-        if self.logged_origin_ms.is_none_or(|logged| logged.abs_diff(origin_ms) > CLOCK_TOLERANCE_MS)
+        let origin = |offset_ms: i64| offset_ms.saturating_add(self.clock.origin());
+        let (origin_ms, latest_ms) = (origin(wall_offset_ms), self.downtime.latest_offset_ms().map(origin));
+        let differs = |logged: Option<i64>, ms| logged.is_none_or(|it| it.abs_diff(ms) > CLOCK_TOLERANCE_MS);
+        if (differs(self.logged_origin_ms, origin_ms)
+            || latest_ms.is_some_and(|ms| differs(self.logged_latest_ms, ms)))
             && (self.proposals.can_propose(cx.consensus, cx.applied) || self.next_deadline.1.is_some())
         {
-            self.proposals.push(LeaderConn::WallClock.write(cx.me(), Work::SetClock(origin_ms)));
-            self.logged_origin_ms = Some(origin_ms);
+            let is_counted = self.downtime.is_counted();
+            let work =
+                if is_counted { Work::SetClocks((origin_ms, latest_ms)) } else { Work::SetClock(origin_ms) };
+            self.proposals.push(LeaderConn::WallClock.write(cx.me(), work));
+            (self.logged_origin_ms, self.logged_latest_ms) = (Some(origin_ms), latest_ms);
         }
     }
 
@@ -368,11 +418,12 @@ impl Leader {
         self.reads.round_confirmed(number, commit);
     }
 
-    /// After a stop or a restore, the state has an old wall clock, by which expired keys exist.
+    /// After a stop or a restore, the state has an old time, at which expired keys exist.
     fn awaits_wall_clock(&self, applied: &AppliedState) -> bool {
-        self.wall_clock_index.is_none_or(|index| applied.index < index)
-            && self.has_wall_clock
-            && applied.state.has_absolute_deadlines()
+        self.downtime.is_awaited(applied)
+            || (self.wall_clock_index.is_none_or(|index| applied.index < index)
+                && self.has_wall_clock
+                && applied.state.has_absolute_deadlines())
     }
 
     pub(super) fn answer_reads(&mut self, cx: &mut Context<'_>) {
@@ -553,6 +604,7 @@ impl Leader {
     }
 
     pub(super) fn tick(&mut self, now: u64, consensus: &mut Consensus, output: &mut PendingOutput) {
+        self.downtime.tick();
         self.proposals.end_delay();
         self.proposals.set_timing(consensus.timing());
         self.invalidations.directory_mut().set_timing(consensus.timing());
@@ -602,11 +654,12 @@ impl Leader {
 
     /// Returns true if `flush` has something to do.
     pub(super) fn has_work(&self, consensus: &Consensus, applied: &AppliedState) -> bool {
-        self.proposals.can_propose(consensus, applied)
+        let may_propose = !self.awaits_downtime;
+        (may_propose && self.proposals.can_propose(consensus, applied))
             || self.reads.new_len() > 0
             || self.directory().has_ready()
             || self.admission.has_ready(&self.proposals)
-            || self.proposals.has_expired_left(applied)
+            || (may_propose && self.proposals.has_expired_left(applied))
     }
 
     pub(super) fn is_over_budget(&self) -> bool {

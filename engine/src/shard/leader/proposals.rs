@@ -253,6 +253,7 @@ impl Proposals {
             Work::Renew(_)
                 | Work::OpenSession(_)
                 | Work::SetClock(_)
+                | Work::SetClocks(_)
                 | Work::HoldJobs(_)
                 | Work::DropEvents(_)
                 | Work::PauseEvents(_)
@@ -297,6 +298,17 @@ impl Proposals {
         self.propose_entry(cx, Batch::begin(level, stamp, 0), &[]);
         self.time_entries.note_proposed(cx.consensus.last_index(), stamp);
         self.hidden_weight = 0;
+    }
+
+    /// Proposes an entry with this command alone, before all that wait.
+    pub(super) fn propose_alone(
+        &mut self,
+        cx: &mut Context<'_>,
+        level: FeatureLevel,
+        stamp: u64,
+        command: Write,
+    ) {
+        self.propose_entry(cx, Batch::begin(level, stamp, 0), &[command]);
     }
 
     /// Returns true if expired locks, keys or leases are left after all entries without commands.

@@ -89,12 +89,13 @@ impl Reads {
 
     /// Returns true if a command of a client is new, or waits for an entry after `last_index`.
     pub(super) fn need_present_time(&self, last_index: Index) -> bool {
-        self.floor > last_index || self.new.iter().any(|read| matches!(*read.work, Work::Op(_)))
+        self.floor > last_index
+            || self.new.iter().any(|read| matches!(*read.work, Work::Op(_)) || read.is_for_snapshot())
     }
 
     /// Lets the new reads wait for the entry `index`, if one of them may see what it removes.
     pub(super) fn await_cleanup(&mut self, index: Index) {
-        if index > self.floor && self.new.iter().any(|read| may_see_leftovers(&read.work)) {
+        if index > self.floor && self.new.iter().any(may_see_leftovers) {
             self.floor = index;
         }
     }

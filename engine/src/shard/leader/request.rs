@@ -93,6 +93,11 @@ impl Read {
     pub(super) fn checked_wait(&self) -> Option<Requester> {
         Some(Requester { request: ForwardedRequest::checked_wait(self.requester.request)?, ..self.requester })
     }
+
+    /// Returns true if the read asks which index the snapshot for a SNAPSHOT must reach.
+    pub(super) fn is_for_snapshot(&self) -> bool {
+        matches!(*self.work, Work::SeeIndex) && self.checked_wait().is_none()
+    }
 }
 
 /// A request that the leader must write to the log.

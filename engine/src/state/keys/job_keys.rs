@@ -19,7 +19,9 @@ impl Keys {
     /// Binds the key that the command at `ctx` has written to a job, or without one makes it spare.
     /// Returns false if the command has written nothing, or a later one has replaced the key.
     pub(crate) fn tie_to_job(&mut self, ctx: &Ctx, key: &Bytes, job: Option<u64>) -> bool {
-        let Some(row) = self.row(key).filter(|row| row.version() == ctx.at.serial()) else { return false };
+        let Some(row) = self.row(key).filter(|row| row.version() == self.versions.at(ctx.at)) else {
+            return false;
+        };
         let kept_ms = row.deadline().map_or(0, |deadline| self.shard_time(deadline).saturating_sub(ctx.time));
         let tied = match job {
             Some(job) => row.with_lifetime(None, Some(JobTie::Bound(Binding { job, kept_ms }))),

@@ -6,8 +6,7 @@
 //! qualified keys.
 //!
 //! Invariants:
-//! - The version of a key is the log position of its last write, as a number (`LogPos::serial`). It
-//!   rises with every write and never repeats, even after DEL.
+//! - The version of a key rises with every write and never repeats, even after DEL (`versions.rs`).
 //! - A key expires at the first log entry whose shard time is past the key's deadline (`is_over` in
 //!   `shard_time.rs`). A read that finds a key past its deadline waits for this entry. From this
 //!   entry on, commands treat the key as missing. The entry also removes the key's row or, if many
@@ -17,7 +16,6 @@
 //! Subtlety: keys are sorted by the hashes of their names, so one number can describe the progress
 //! of SCAN.
 
-mod backup_restore;
 pub mod eviction;
 mod expired_count;
 pub mod forecast;
@@ -35,14 +33,15 @@ mod row_map;
 mod scan;
 mod undo;
 mod value;
+mod versions;
 mod write;
 
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use core::ops::Range;
 use quorate_protocol::database::{self, Database};
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::STORE_ROW;
 use quorate_protocol::long_keys;
 use quorate_protocol::op::{FencedSet, HashChange, JobSet, Moment, Op};
@@ -65,6 +64,7 @@ pub(crate) use row::check_key_row;
 use row::{ByDeadline, Row};
 use undo::UndoLog;
 use value::Value;
+use versions::Versions;
 
 tables! {
     /// All keys of a shard.
@@ -74,6 +74,7 @@ tables! {
             /// The wall-clock time that corresponds to shard time 0, in milliseconds since 1970.
             /// Absolute deadlines (EXPIREAT) are converted to shard time with it.
             clock: Table<u8, i64> = Table::with_rows(TableId::WallClock, [(0, 0)]),
+            versions: Versions,
         }
         local {
             /// The number of keys that were evicted since the node started.
@@ -307,10 +308,20 @@ impl Keys {
         }
     }
 
-    /// Notes the changes of the commands with these log positions, until `keep_changes` or
+    /// No version before the log entry at this position is higher than the result.
+    pub(crate) fn last_version(&self, at: LogPos) -> u64 {
+        self.versions.at(at)
+    }
+
+    pub(crate) fn continue_versions_after(&mut self, version: u64) {
+        self.versions.continue_after(version);
+    }
+
+    /// Notes the changes of `commands` commands from this log position on, until `keep_changes` or
     /// `undo_changes`.
-    pub(crate) fn collect_changes(&mut self, versions: Range<u64>) {
-        self.undo.begin(versions);
+    pub(crate) fn collect_changes(&mut self, at: LogPos, commands: usize) {
+        let first = self.versions.at(at);
+        self.undo.begin(first..first + commands as u64);
     }
 
     pub(crate) fn keep_changes(&mut self) {
@@ -402,9 +413,8 @@ impl Keys {
 
     /// A value from a log entry must pass `compact_value` first.
     fn put(&mut self, ctx: &Ctx, key: &Bytes, value: impl Into<Value>, deadline: Option<Moment>) {
-        self.store(ctx, key, |name| {
-            Row::new(name, value.into().stored_at(ctx.level), ctx.at.serial(), deadline)
-        });
+        let version = self.versions.issue(ctx.at);
+        self.store(ctx, key, |name| Row::new(name, value.into().stored_at(ctx.level), version, deadline));
     }
 
     /// `row` gets the plain name of the key.

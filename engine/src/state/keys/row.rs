@@ -297,7 +297,7 @@ impl Row {
         self.deadline().put(out);
     }
 
-    /// The log position of the last write, as a number (`LogPos::serial`).
+    /// See `versions.rs`.
     pub(super) fn version(&self) -> u64 {
         self.data.header().version
     }

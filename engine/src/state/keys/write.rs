@@ -126,7 +126,8 @@ impl Keys {
         if let Err(full) = self.check_capacity(self.growth(old, &op.key, value.len())) {
             return full;
         }
-        self.store(ctx, &op.key, |name| Row::inline(name, value, false, ctx.at.serial(), deadline));
+        let version = self.versions.issue(ctx.at);
+        self.store(ctx, &op.key, |name| Row::inline(name, value, false, version, deadline));
         Reply::Int(sum)
     }
 

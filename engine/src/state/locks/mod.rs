@@ -57,6 +57,7 @@ use crate::state::activity::ActivityCounter;
 use crate::state::inventory::{Item, Lifetime, Listed};
 use crate::state::ordered_table::{ROW_MEMORY_BYTES, Rows, Table, take_row};
 use crate::state::outcome::{Ctx, LostLock, Outcome, Outcomes, Push, Requester, push_reply};
+use crate::state::restore_skip::{Counter, Skip};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
 use crate::state::timeline::Timeline;
@@ -72,9 +73,6 @@ use standing::Standing;
 const REFUSAL_HINTS_MAX: usize = 4096;
 /// The warning about an expired lease looks at this many requests for one without STANDBY.
 const EXAMINED_WAITS_MAX: usize = 16;
-/// The number of fencing tokens that a restored cluster skips. The old cluster may have granted
-/// them after the backup.
-const RESTORE_TOKEN_GAP: u64 = 1 << 40;
 /// The lowest queue position of an ordinary LOCK request. A request to upgrade a shared lock to an
 /// exclusive one gets a lower position, so it precedes all ordinary requests.
 const FIRST_ORDINARY_POSITION: u64 = 1 << 63;
@@ -128,13 +126,17 @@ impl Locks {
     /// # Errors
     /// If the cluster was restored so often that no fencing tokens are left.
     pub fn restored(self, generation: u16) -> Result<Self, &'static str> {
-        let gap = u64::from(generation) * RESTORE_TOKEN_GAP;
+        let gap = u64::from(generation) * Counter::TOKENS.gap;
         let skipped = self.last_token().checked_add(gap).filter(|&token| i64::try_from(token).is_ok());
         let mut fresh = Self::default();
         fresh
             .token
             .insert(0, skipped.ok_or("no fencing tokens are left: the cluster was restored too often")?);
         Ok(fresh)
+    }
+
+    pub(crate) fn skip_tokens(&mut self, skip: Skip) {
+        self.token.insert(0, skip.after(Counter::TOKENS, self.last_token()).min(i64::MAX.unsigned_abs()));
     }
 
     pub fn set_bug(&mut self, bug: ActiveBug) {

@@ -1,4 +1,4 @@
-//! Tests what the time between a backup and its restore does to deadlines.
+//! Tests what a downtime, and the time between a backup and its restore, do to deadlines.
 
 use std::path::Path;
 use std::process::Command;
@@ -35,7 +35,7 @@ fn keys_expire_and_delays_end_while_a_backup_is_stored() {
         "SET long v EX 3600\nSET fixed v PXAT 9000000000000\nSET code 1 PX {SHORT_MS}\n\
          QSET jobs BACKOFF {SHORT_MS}\nFETCH jobs\nNACK jobs {failed}\n\
          PUB jobs delayed DELAY {SHORT_MS}\nPUB jobs later DELAY 3600000\n\
-         FETCH unique\nPUB unique second UNIQUE u DELAY {SHORT_MS}"
+         PUB mortal m TTL {SHORT_MS}\nFETCH unique\nPUB unique second UNIQUE u DELAY {SHORT_MS}"
     ));
     assert!(!replies.contains('-'), "{replies}");
     let (end_ms, long, version) = (millis() + SHORT_MS, deadline(&old, "long"), client.ask_all("GETV long"));
@@ -51,7 +51,9 @@ fn keys_expire_and_delays_end_while_a_backup_is_stored() {
         let new = start_from(&file, nodes, &[]);
         let mut client = new.client(1);
         assert_eq!(client.ask("GET code"), "(nil)");
-        assert_eq!([deadline(&new, "long"), deadline(&new, "fixed")], [long, 9_000_000_000_000]);
+        assert!((long..long + 250).contains(&deadline(&new, "long")));
+        assert_eq!(deadline(&new, "fixed"), 9_000_000_000_000);
+        assert_eq!(client.ask("FETCH mortal"), "(nil)");
         assert_eq!(client.ask_all("GETV long"), version);
         assert_eq!(Vec::from_iter(fetch_all(&mut client, "jobs").into_keys()), ["delayed", "failed"]);
         assert_eq!(Vec::from_iter(fetch_all(&mut client, "unique").into_keys()), ["first"]);
@@ -79,8 +81,8 @@ fn a_restore_warns_if_its_clock_is_before_the_backup() {
 }
 
 #[test]
-fn the_level_of_the_backup_decides_unless_the_flag_does() {
-    for (level, other) in [("2", "count"), ("3", "ignore")] {
+fn the_time_counts_for_backups_of_each_level_unless_the_flag_says_otherwise() {
+    for level in ["8", "9"] {
         let (mut old, scratch) = (Cluster::plan(1), Scratch::new());
         let file = scratch.path().join("backup");
         old.flags = vec!["--max-feature-level", level];
@@ -88,10 +90,10 @@ fn the_level_of_the_backup_decides_unless_the_flag_does() {
         old.client(1).ask("SET k v EX 3600");
         assert_eq!(save(&old, 1, &file).code, Some(0));
         wait_until(millis() + 500);
-        let choices = [&[][..], &["--elapsed-time", other]];
+        let choices = [&[][..], &["--elapsed-time", "ignore"]];
         let counts =
             choices.map(|flags| deadline(&start_from(&file, 1, flags), "k") < deadline(&old, "k") + 250);
-        assert_eq!(counts, [level == "3", other == "count"]);
+        assert_eq!(counts, [true, false]);
 
         let mixed = Cluster::plan(2);
         let outputs = [1, 2].map(|id| restore(&file, &mixed, id, choices[id - 1]).out);
@@ -101,21 +103,34 @@ fn the_level_of_the_backup_decides_unless_the_flag_does() {
 }
 
 #[test]
-fn a_stop_before_the_backup_does_not_count() {
-    let (mut old, scratch) = (Cluster::plan(1), Scratch::new());
-    let (file, keys) = (scratch.path().join("backup"), ["a", "b", "c", "d"]);
-    old.shards = 4;
-    old.spawn_all();
-    let before = keys.map(|key| {
-        old.client(1).ask(&format!("SET {key} v EX 3600"));
-        deadline(&old, key)
+fn a_stop_ends_keys_messages_and_delays_but_no_lease() {
+    let mut clusters = [1, 3].map(|nodes| {
+        let mut cluster = Cluster::plan(nodes);
+        cluster.shards = 4;
+        cluster.spawn_all();
+        cluster
     });
-    old.stop(1);
-    wait_until(millis() + 500);
-    old.spawn_all();
-    let are_later =
-        |cluster: &Cluster| keys.iter().zip(before).all(|(key, ms)| deadline(cluster, key) > ms + 250);
-    poll("the wall clock in each shard", || are_later(&old).then_some(()));
-    assert_eq!(save(&old, 1, &file).code, Some(0));
-    assert!(are_later(&start_from(&file, 1, &[])));
+    let ids = clusters.each_mut().map(|cluster| {
+        let mut client = cluster.client(1);
+        let replies = client.ask_all(&format!(
+            "SET long v EX 3600\nSET code 1 PX {SHORT_MS}\nPUB mortal m TTL {SHORT_MS}\n\
+             PUB jobs delayed DELAY {SHORT_MS}\nLOCK l OWNER me TTL {SHORT_MS}\nQSET once DEDUP {SHORT_MS}"
+        ));
+        assert!(!replies.contains('-'), "{replies}");
+        let id = client.ask("PUB once m ID a");
+        assert!(client.ask_all(&format!("FETCH once LEASE {SHORT_MS} DETACHED")).contains(" 1 m"));
+        (1..=cluster.size()).for_each(|node| cluster.kill(node));
+        id
+    });
+    wait_until(millis() + SHORT_MS + 100);
+    for (cluster, id) in clusters.iter_mut().zip(ids) {
+        cluster.spawn_all();
+        let mut client = cluster.client(1);
+        for line in ["GET code", "FETCH mortal", "LOCK l OWNER you", "FETCH once"] {
+            assert_eq!(client.ask(line), "(nil)", "{line}");
+        }
+        assert_eq!(client.ask("PUB once m ID a"), id);
+        assert_eq!(Vec::from_iter(fetch_all(&mut client, "jobs").into_keys()), ["delayed"]);
+        assert!((3000..3600 - SHORT_MS / 1000 + 1).contains(&number(&client.ask("TTL long"))));
+    }
 }

@@ -1,4 +1,4 @@
-//! Tests `restore --generation`, and `quorate-server check` of backup files.
+//! Tests repeated restores, and `quorate-server check` of backup files.
 
 use quorate_harness::releases::{FIRST, LEVEL_1, unpack};
 
@@ -9,36 +9,52 @@ fn check(path: &Path) -> RunOutput {
 }
 
 #[test]
-fn a_higher_generation_repeats_no_number_of_an_earlier_restore() {
+fn no_restore_repeats_a_number_of_an_earlier_one() {
     let scratch = Scratch::new();
-    let file = scratch.path().join("backup");
+    let [older, file] = ["older", "backup"].map(|name| scratch.path().join(name));
     let old = Cluster::start(1);
-    let token = number(&old.client(1).ask("LOCK a OWNER me"));
+    // Returns the first and the last token, message ID and version of some writes.
+    let use_numbers = |cluster: &Cluster| {
+        let mut client = cluster.client(1);
+        let mut round = |n| {
+            let [token, id] =
+                [format!("LOCK l{n} OWNER me"), "PUB t x".into()].map(|line| number(&client.ask(&line)));
+            assert_eq!(client.ask("SET k v"), "+OK");
+            let reply = client.ask_all("GETV k");
+            let version = reply.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).max();
+            [token, id, version.expect("GETV returns the version")]
+        };
+        let all = Vec::from_iter((0..50).map(&mut round));
+        assert!(all.windows(2).all(|pair| (0..3).all(|at| pair[0][at] < pair[1][at])), "{all:?}");
+        (all[0], all[49])
+    };
+    assert_eq!(save(&old, 1, &older).code, Some(0));
+    let (_, mut highest) = use_numbers(&old);
     assert_eq!(save(&old, 1, &file).code, Some(0));
 
-    let mut new = Cluster::plan(1);
-    let mut restored = |flags: &[&str]| {
-        let output = restore(&file, &new, 1, flags);
-        assert!(output.code == Some(0) && output.out.contains("--generation"), "{output:?}");
+    let (mut new, mut clusters) = (Cluster::plan(1), BTreeSet::new());
+    for (file, generation) in
+        [(&file, None), (&file, None), (&older, None), (&file, Some("2")), (&file, Some("100"))]
+    {
+        let flags = generation.map_or(Vec::new(), |generation| vec!["--generation", generation]);
+        let output = restore(file, &new, 1, &flags);
+        assert!(output.code == Some(0) && !output.out.contains("warning"), "{output:?}");
+        clusters.insert(
+            output.out.split("new cluster ").nth(1).expect("the output names the cluster")[..16].to_owned(),
+        );
         new.spawn_all();
-        let mut client = new.client(1);
-        let numbers = ["LOCK a OWNER you", "PUB t x"].map(|command| number(&client.ask(command)));
+        let (first, last) = use_numbers(&new);
+        let skipped = if generation.is_some() { 1 << 39 } else { 0 };
+        assert!(
+            (0..3).all(|at| highest[at] + skipped < first[at] && last[at] < 1 << 53),
+            "{highest:?}, then {first:?}"
+        );
+        highest = last;
         new.kill(1);
         fs::remove_dir_all(new.data_dir(1)).expect("the directory can be removed");
-        let cluster = output.out.split("new cluster ").nth(1).expect("the output names the cluster");
-        (cluster[..16].to_owned(), numbers, output.out.contains("exceed 2^53"))
-    };
-    let mut clusters = BTreeSet::from([restored(&[]).0]);
-    for generation in [1, 2, 255] {
-        let (cluster, [new_token, id], warns) = restored(&["--generation", &generation.to_string()]);
-        assert_eq!((new_token, id >> 45), (token + 1 + (generation << 40), generation));
-        assert_eq!(
-            clusters.insert(cluster),
-            generation > 1,
-            "only a higher generation changes the cluster id"
-        );
-        assert!(id < 1 << 53 && warns == (generation == 255), "only IDs of client sessions are too large");
     }
+    assert_eq!(clusters.len(), 4, "the file and the generation determine the cluster id");
+    assert!(restore(&file, &Cluster::plan(1), 1, &["--generation", "255"]).out.contains("exceed 2^53"));
     for wrong in ["0", "256", "18446744073709551615", "two"] {
         let output = restore(&file, &new, 1, &["--generation", wrong]);
         assert!(output.code == Some(2) && output.err.contains("--generation"), "{output:?}");

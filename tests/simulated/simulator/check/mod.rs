@@ -288,7 +288,7 @@ impl Checks {
                 verdict = deletions.check(&step, &mut self.deletion_paths);
             }
             self.turn_sizes.observe(&step);
-            let (pos, stamp, level) = (step.ctx.at, step.ctx.time, step.ctx.level);
+            let (pos, stamp, level) = (step.ctx.at, step.lease_time(), step.ctx.level);
             if let Some(logged) = step.command {
                 let node = logged.requester.conn.node;
                 self.history.applied(logged, Place { shard, pos, stamp, level, time, node });

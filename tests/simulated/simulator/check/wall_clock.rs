@@ -17,7 +17,7 @@ pub fn check(time: u64, persist: &Persist) -> CheckResult {
     let latest = START_UNIX_MS + time / 1000 + TOLERANCE_MS;
     for batch in persist.entries.iter().filter_map(|entry| Batch::read(entry.data.clone()).ok()) {
         for logged in &batch.commands {
-            if let Work::SetClock(origin) = logged.work
+            if let Work::SetClock(origin) | Work::SetClocks((origin, _)) = logged.work
                 && batch.stamp.saturating_add_signed(origin) > latest
             {
                 let ahead = batch.stamp.saturating_add_signed(origin) - latest;

@@ -1,4 +1,4 @@
-//! Jobs run before, across and after two outages. In the second, all wall clocks jump. Each event
+//! Jobs run before, across and after two outages. Before the second, all wall clocks jump. Each event
 //! must have its result and the right times, and SINCE and UNTIL must select what a filter on the
 //! whole history does.
 
@@ -6,7 +6,7 @@ use quorate_harness::rng::Rng;
 use quorate_protocol::limits::EVENT_RESULT_BYTES_MAX;
 use quorate_protocol::reply::Reply;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, REPORT_US};
 use crate::check::violation::CheckResult;
 use crate::replies::{elements, field, number};
 
@@ -42,6 +42,8 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
         if is_second {
             let seed = cluster.rng.draw();
             cluster.world.nodes.iter_mut().for_each(|node| node.clock.jump(&mut Rng::new(seed, 0)));
+            // A jump during the outage would count as downtime, and end the history.
+            cluster.run_for(REPORT_US)?;
         }
         cluster.restart_all(OUTAGE_US)?;
         jobs.push(Job::begin(cluster)?.end(cluster, Some(1))?);

@@ -7,6 +7,7 @@ pub(crate) mod crashing_jobs;
 pub(crate) mod dated_events;
 mod dead_children;
 mod differing_settings;
+pub(crate) mod downtime;
 mod ended_jobs;
 pub(crate) mod ended_names;
 mod ended_suspect;
@@ -55,7 +56,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 56] = [
+const PROPERTIES: [(&str, Scenario); 58] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -112,6 +113,8 @@ const PROPERTIES: [(&str, Scenario); 56] = [
     (full_history::OTHERS_GO_ON, full_history::stop_source),
     (endless_tree::PROPERTY, endless_tree::run),
     (library_keys::PROPERTY, library_keys::run),
+    (downtime::COUNTS, downtime::count),
+    (downtime::SPARES, downtime::spare),
 ];
 
 #[must_use]

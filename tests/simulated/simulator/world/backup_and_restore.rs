@@ -19,7 +19,7 @@
 //!   during the backup. To check this, `linearizable_keys.rs` treats the restored values as replies
 //!   to reads during the backup.
 //! - The fencing tokens, versions and message IDs that the restored cluster assigns are higher than
-//!   all that the first cluster assigned.
+//!   all that the first cluster assigned. Those of a second restore are higher still.
 //! - `quorate-server salvage` computes from the disks of all nodes a state that the replicas had.
 //!
 //! Subtlety: a node may replace a snapshot by a newer one before the backup has copied it. The
@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_engine::backup_restore::salvage::{Directory, salvage};
-use quorate_engine::backup_restore::{count_elapsed_time, holds, record, restore_shard};
+use quorate_engine::backup_restore::{count_elapsed_time, holds, ignore_elapsed_time, record, restore_shard};
 use quorate_engine::journal::{File, Io, found_with};
 use quorate_engine::snapshot::{Loader, Writer};
 use quorate_engine::state::inventory::Inventory;
@@ -64,6 +64,7 @@ const BACKUP_AGE_MS: u64 = 3_600_000;
 /// so that it does not store the message twice. This is less than the real limit, to leave time for
 /// the checks.
 const ID_MEMORY_US: u64 = 60_000_000;
+const GENERATION_MAX: u16 = 255;
 /// The checks write this value to keys of the restored cluster, and publish it as a message.
 const PROBE: &[u8] = b"probe";
 /// The name of the property that this file checks, for the report of a violation.
@@ -124,7 +125,13 @@ impl World {
             violation
                 .map_or(Ok(()), |violation| Err(format!("{}: {}", violation.property, violation.text)))?;
             assert!(complete, "an incomplete audit has a violation");
-            self.compare(&other, (backup.began, ended))
+            self.compare(&other, (backup.began, ended))?;
+            // The highest generation leaves no room below 2^53 for the time.
+            if self.generation() < GENERATION_MAX {
+                let second = self.check_second_restore(&other, &backup.parts);
+                self.checks.record_result("a second restore repeats no number", self.time, second);
+            }
+            Ok(())
         });
         self.record_verdict(PROPERTY, verdict.into()) && {
             let verdict = self.check_salvage(&backup.parts).unwrap_or_else(Verdict::Failed);
@@ -157,6 +164,28 @@ impl World {
         Ok(verdict)
     }
 
+    /// Restores the backup again, just after the end of `first`, which was restored from it.
+    fn check_second_restore(&mut self, first: &Self, parts: &Parts) -> Result<(), String> {
+        let mut second = self.restore_from(parts)?;
+        let later_ms = (first.time / 1000).cast_signed();
+        second.nodes.iter_mut().for_each(|node| node.clock.set_wrong(later_ms));
+        second.load_stopped = true;
+        let is_running = second.run_until(START_US);
+        let auditor = second.add_auditor();
+        let probe = Op::Pub(Pub::new(name("q", 0), Bytes::from_static(PROBE)).into());
+        if !(is_running
+            && second.request_numbers(auditor)
+            && second.request_until_reply(auditor, probe).is_some())
+        {
+            return Err(format!("the cluster fails: {:?}", second.checks.violation));
+        }
+        first.numbers_continue(&second)
+    }
+
+    fn generation(&self) -> u16 {
+        [1, 2, GENERATION_MAX][(self.plan.seed % 3) as usize]
+    }
+
     fn counts_elapsed_time(&self) -> bool {
         self.plan.seed % 2 == 1
     }
@@ -164,7 +193,8 @@ impl World {
     pub(crate) fn restore_from(&mut self, parts: &Parts) -> Result<Self, String> {
         let mut other = Self::new(self.plan.for_restored_cluster(), 0);
         other.checks.is_restored = true;
-        let generation = [1, 2, 255][(self.plan.seed % 3) as usize];
+        other.nodes.iter_mut().for_each(|node| node.clock.set_right());
+        let generation = self.generation();
         for at in 0..other.nodes.len() {
             let meta = other.plan.meta(other.nodes[at].id, 0);
             let meta = quorate_engine::journal::Meta { boot: Boot::before(0), ..meta };
@@ -186,8 +216,9 @@ impl World {
                 state.set_bug(self.plan.active_bug);
                 let saved = state.inventory(&Inventory::default());
                 let (header, mut state) = restore_shard(&header, state, &meta, generation).map_err(failed)?;
+                // A wall clock of the first cluster may have jumped by years.
+                ignore_elapsed_time(&mut state);
                 if self.counts_elapsed_time() {
-                    // The wall clocks of the first cluster have jumped by years.
                     state.keys.set_clock(0);
                     count_elapsed_time(&header, &mut state, START_UNIX_MS - BACKUP_AGE_MS);
                 }

@@ -74,7 +74,12 @@ impl World {
                     self.fault_rng.pick(&[5_000..80_000, 5_000..500_000].each_ref()).clone();
             }
             14 if self.plan.disconnects => self.disconnect_random_client(),
-            15 => self.nodes[self.plan.wrong_clock.unwrap_or(at)].clock.jump(&mut self.fault_rng),
+            // If most clocks jump during a downtime, keys may expire early (`scenarios/downtime.rs`).
+            15 if self.plan.nodes >= 3 => {
+                if let Some(wrong) = self.plan.wrong_clock {
+                    self.nodes[wrong].clock.jump(&mut self.fault_rng);
+                }
+            }
             16 if self.plan.missing_volumes => self.unmount_all_but(at),
             16 if self.plan.disk_losses => self.lose_disk(at),
             17 if self.plan.full_disks => self.begin_shortage(at),

@@ -47,7 +47,7 @@ impl Queues {
             answered.entry(conn).or_default().push(seq);
         }
         for (conn, seqs) in answered {
-            self.deliveries.restart_leases(ctx, conn, &seqs, None);
+            self.deliveries.restart_leases(&self.downtime.for_leases(ctx), conn, &seqs, None);
         }
         if settled > 0 {
             self.end_slowdown(group);
@@ -116,7 +116,7 @@ impl Queues {
         let reply =
             if op.full.is_some() { self.view().describe_return(ctx, key, returned) } else { Reply::Int(1) };
         push_reply(out, *requester, reply);
-        self.deliveries.restart_leases(ctx, lease.conn, &[lease.seq], None);
+        self.deliveries.restart_leases(&self.downtime.for_leases(ctx), lease.conn, &[lease.seq], None);
         self.deliver(ctx, out);
     }
 
@@ -127,17 +127,18 @@ impl Queues {
             Ok(found) => found,
             Err(reply) => return self.refuse(ctx, requester, reply, out),
         };
-        let until = ctx.time.saturating_add(op.lease);
+        let now = self.downtime.lease_time(ctx.time);
+        let until = now.saturating_add(op.lease);
         self.change_delivery(key, |delivery| {
             if let MessageState::Leased(lease) = &mut delivery.state {
                 lease.until = until;
                 lease.length = op.lease;
             }
         });
-        self.deliveries.restart_leases(ctx, lease.conn, &[lease.seq], Some(until));
+        self.deliveries.restart_leases(&self.downtime.for_leases(ctx), lease.conn, &[lease.seq], Some(until));
         // The lease is longer than requested if an earlier delivery was extended further.
         let until = self.deliveries.lease_end(&MessageLease { until, ..lease });
-        push_reply(out, *requester, Reply::int(until.saturating_sub(ctx.time)));
+        push_reply(out, *requester, Reply::int(until.saturating_sub(now)));
         self.deliver(ctx, out);
     }
 

@@ -9,21 +9,16 @@ use super::Queues;
 use super::job_end::JobEnd;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
-use crate::state::queues::types::{DeliveryKey, MessageState, NEVER, TopicNumber};
+use crate::state::queues::types::{DeliveryKey, MessageState, TopicNumber};
 
 impl Queues {
-    /// Replaces the end of each delay for which `to_unix` has a Unix time.
-    pub(crate) fn make_delays_absolute(&mut self, to_unix: impl Fn(u64) -> Option<u64>) {
-        let absolute = |state: &MessageState| match *state {
-            MessageState::Delayed(until) if until < NEVER => to_unix(until).map(MessageState::Scheduled),
-            _ => None,
-        };
-        let delayed = self.deliveries.iter().filter_map(|(key, row)| Some((key, absolute(&row.state)?)));
-        for (key, state) in delayed.collect::<Vec<_>>() {
-            self.change_delivery(key, |delivery| delivery.state = state);
-        }
-        self.steps.make_deadlines_absolute(absolute);
-        self.uniques.make_delays_absolute(absolute);
+    /// An ID that separates the existing messages from later ones.
+    pub(crate) fn last_id(&self, ctx: &Ctx) -> u64 {
+        self.counters.last_id(ctx)
+    }
+
+    pub(crate) fn continue_ids_after(&mut self, id: u64) {
+        self.counters.continue_ids_after(id);
     }
 
     /// Removes all subscriptions, waiting FETCHes and unanswered commands, and makes leased

@@ -282,7 +282,7 @@ impl Queues {
             .has(LevelChange::WorkersNamed)
             .then(|| LeaseStart { time: ctx.time, worker: worker.cloned() });
         let lease = MessageLease {
-            until: ctx.time.saturating_add(length),
+            until: self.downtime.lease_time(ctx.time).saturating_add(length),
             length,
             conn,
             seq,

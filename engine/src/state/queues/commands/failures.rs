@@ -79,8 +79,8 @@ impl Queues {
         // A client that never got the message cannot answer it.
         let is_pushed = lease.receiver == Receiver::Subscription;
         let may_be_lost = is_pushed && self.counters.may_have_lost_pushes(lease.seq.entry);
-        let until = self.deliveries.lease_end(&lease);
-        if !is_over(until, ctx.time) {
+        let (until, now) = (self.deliveries.lease_end(&lease), self.downtime.lease_time(ctx.time));
+        if !is_over(until, now) {
             if may_be_lost && !self.bug.is(Bug::LostPushStaysLeased) {
                 let (topic, group) =
                     (self.topics.topic_name_of(key.group), &self.topics.group(key.group).name);
@@ -89,7 +89,7 @@ impl Queues {
             }
             // The lease may be longer because an earlier delivery was extended. But if that one is
             // answered soon, this lease need not last so long. So it is examined again.
-            let until = until.min(ctx.time.saturating_add(lease.length.max(1)));
+            let until = until.min(now.saturating_add(lease.length.max(1)));
             return self.change_delivery(key, |delivery| {
                 delivery.state = MessageState::Leased(MessageLease { until, ..lease }.into());
             });

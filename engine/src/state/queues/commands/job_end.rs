@@ -205,7 +205,7 @@ impl Queues {
             && (!self.view().has_messages_of_job(first_id) || self.bug.is(Bug::NameEndsWithDeath))
             && !self.bug.is(Bug::NameNeverEnds)
         {
-            self.publisher_ids.end_name(ctx, self.topics.get(topic), first_id);
+            self.publisher_ids.end_name(&self.downtime.for_leases(ctx), self.topics.get(topic), first_id);
             self.statistics.mark_changed(topic);
         }
     }

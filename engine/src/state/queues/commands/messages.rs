@@ -101,8 +101,11 @@ impl Queues {
 
     /// Makes a delayed message ready.
     pub(super) fn end_delay(&mut self, ctx: &Ctx, key: DeliveryKey) {
+        let due = self.deliveries.get(key).and_then(|row| row.state.delay_end(self.clock));
+        let missed = due.and_then(|due| self.downtime.missed_start(key.id, due));
+        let time = missed.filter(|_| !self.bug.is(Bug::TtlStartsAfterDowntime)).unwrap_or(ctx.time);
         self.change_delivery(key, |delivery| delivery.state = MessageState::Ready.beginning(ctx));
-        self.messages.start_ttl(ctx, key.id);
+        self.messages.start_ttl(&Ctx { time, ..*ctx }, key.id);
         self.dispatch.wake(key.group);
     }
 

@@ -71,6 +71,7 @@ use bytes::Bytes;
 use crate::collections::deferred_drop::DeferredDrop;
 use crate::deliberate_bugs::ActiveBug;
 use crate::state::activity::Activity;
+use crate::state::downtime::Downtime;
 use crate::state::outcome::{Ctx, Outcomes};
 use crate::state::queues::parts::clock_changes::ClockChanges;
 use crate::state::queues::parts::consumers::Consumers;
@@ -128,6 +129,8 @@ tables! {
             in_transaction: bool,
             /// A copy of `Keys::clock` during a log entry, for the times in events.
             clock: i64,
+            /// A copy of `State::downtime`, for leases and publishers' IDs.
+            downtime: Downtime,
             bug: ActiveBug,
         }
     }
@@ -176,6 +179,7 @@ impl Queues {
             disconnects: &self.disconnects,
             statistics: &self.statistics,
             limits: &self.limits,
+            downtime: &self.downtime,
             bug: self.bug,
         }
     }
@@ -183,6 +187,10 @@ impl Queues {
     #[must_use]
     pub fn store(&self) -> &MessageStore {
         self.messages.store()
+    }
+
+    pub(crate) fn set_downtime(&mut self, downtime: Downtime) {
+        self.downtime = downtime;
     }
 
     /// Lets the replica move messages between memory and message files.

@@ -30,7 +30,11 @@ impl Queues {
                 if self.bug.is(Bug::MigrationLosesName) {
                     self.publisher_ids.remove(self.topics.get(topic), IdKey::Text(topic, text.clone()));
                 }
-                self.publisher_ids.hash_old_text(self.topics.get(topic), text, ctx.time);
+                self.publisher_ids.hash_old_text(
+                    self.topics.get(topic),
+                    text,
+                    self.downtime.lease_time(ctx.time),
+                );
                 self.statistics.mark_changed(topic);
             }
         });
@@ -45,7 +49,9 @@ impl Queues {
         out: &mut Outcomes,
     ) -> Option<Stage> {
         let age_ms = if self.bug.is(Bug::ForgetTakesYoungNames) { 0 } else { op.age_ms };
-        let Some((topic, last_time)) = self.topics.number(&op.topic).zip(ctx.time.checked_sub(age_ms)) else {
+        let Some((topic, last_time)) =
+            self.topics.number(&op.topic).zip(self.downtime.lease_time(ctx.time).checked_sub(age_ms))
+        else {
             push_reply(out, *requester, Reply::Int(0));
             return None;
         };

@@ -72,7 +72,12 @@ impl Queues {
             if op.is_name.is_some() && !self.topics.groups_of(topic).is_empty() {
                 self.publisher_ids.add_name(self.topics.get(topic), publisher_id, id);
             } else {
-                self.publisher_ids.add(ctx, self.topics.get(topic), publisher_id, id);
+                self.publisher_ids.add(
+                    &self.downtime.for_leases(ctx),
+                    self.topics.get(topic),
+                    publisher_id,
+                    id,
+                );
             }
         }
         if self.bug.is(Bug::LostMessage) {
@@ -171,7 +176,11 @@ impl Queues {
         let topic = self.topics.find(&op.topic)?;
         // `repeat` may remove a forgotten ID.
         self.statistics.mark_changed(topic.number);
-        let first = self.publisher_ids.repeat(topic, id, op.is_name.is_none().then_some(ctx.time))?;
+        let first = self.publisher_ids.repeat(
+            topic,
+            id,
+            op.is_name.is_none().then_some(self.downtime.lease_time(ctx.time)),
+        )?;
         if op.is_name.is_some() && self.view().has_messages_of_job(first) {
             self.publisher_ids.turn_into_name(topic, id);
         }
@@ -191,7 +200,7 @@ impl Queues {
         if !self.in_transaction {
             self.view().check_publisher_id(ctx, op, QueuePlan::NONE)?;
         }
-        self.publisher_ids.add(ctx, topic, id.clone(), first);
+        self.publisher_ids.add(&self.downtime.for_leases(ctx), topic, id.clone(), first);
         self.statistics.mark_changed(topic.number);
         Ok(())
     }

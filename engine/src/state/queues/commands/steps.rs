@@ -173,7 +173,7 @@ impl Queues {
         let Some(state) = self.steps.begin_wait(job_key(key), row.attempt, kind, open) else { return };
         self.count_run_time(ctx, key);
         self.change_delivery(key, |row| row.state = state);
-        self.deliveries.restart_leases(ctx, consumer, &[seq], None);
+        self.deliveries.restart_leases(&self.downtime.for_leases(ctx), consumer, &[seq], None);
         self.end_slowdown(key.group);
         self.dispatch.wake(key.group);
     }

@@ -1,5 +1,6 @@
-//! How the difference between wall time and shard time has changed. Shard time stands still in an
-//! outage. With only the present difference, all that happened before would be dated too late.
+//! How the difference between wall time and shard time has changed. It does so when the clocks are
+//! set, and in a downtime that does not count. With only the present difference, all that happened
+//! before would get a wrong date.
 //!
 //! Invariant: `rows` is empty before `LevelChange::JobsDated`.
 

@@ -57,6 +57,10 @@ impl Counters {
         ctx.at.serial().max(self.get(LAST_MESSAGE))
     }
 
+    pub(crate) fn continue_ids_after(&mut self, id: u64) {
+        self.rows.insert(LAST_MESSAGE, id);
+    }
+
     pub(crate) fn note_lost_pushes(&mut self, before_entry: u64) {
         self.rows.insert(PUSHES_LOST, before_entry);
     }

@@ -70,15 +70,6 @@ impl Uniques {
         waits
     }
 
-    /// Replaces the later state of each waiting message for which `absolute` returns one.
-    pub(crate) fn make_delays_absolute(&mut self, absolute: impl Fn(&MessageState) -> Option<MessageState>) {
-        let changes =
-            self.rows.iter().filter_map(|(key, row)| Some((key.clone(), absolute(&row.next_state)?)));
-        for (key, state) in changes.collect::<Vec<_>>() {
-            self.rows.change(&key, |row| row.next_state = state);
-        }
-    }
-
     /// Removes a message. If another one has waited for it, returns its ID and its new state.
     pub(crate) fn remove(&mut self, topic: TopicNumber, text: Bytes, id: u64) -> Option<(u64, MessageState)> {
         let key = (topic, text);

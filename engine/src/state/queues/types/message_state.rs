@@ -94,7 +94,7 @@ wire_struct! {
     /// has not ended.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct MessageLease {
-        /// The shard time at which the lease ends. Then the message can be delivered again.
+        /// The lease time at which the lease ends. Then the message can be delivered again.
         pub until: u64,
         /// The length of the lease, in milliseconds.
         pub length: u64,

@@ -50,6 +50,15 @@ impl AwaitedKind {
         [Self::Scheduled, Self::LeaseOrDelay, Self::Ttl, Self::Rate, Self::TenantRate, Self::FetchWaiter];
 }
 
+/// Timers, and what must be added to their times to compare them with others.
+pub(crate) type ShiftedTimers<'a> = (&'a Timers, u64);
+
+/// The lowest timer of a group at a time, among timers with this shift.
+fn bound(time: u64, shift: u64, group: GroupNumber) -> (u64, DeliveryKey) {
+    let (time, group) = time.checked_sub(shift).map_or((0, 0), |time| (time, group));
+    (time, DeliveryKey { group, id: 0 })
+}
+
 impl View<'_> {
     /// The earliest shard time at which a lease, a delay, the wait of a FETCH or a publisher ID
     /// ends. If earlier log entries have left work for later ones, then the result is 0, so that
@@ -89,7 +98,11 @@ impl View<'_> {
 
     fn first_of_each_kind(&self) -> impl Iterator<Item = (u64, Due)> {
         let firsts = [
-            self.deliveries.first_deadline().map(|(time, key)| (time, Due::LeaseOrDelay(key))),
+            self.deliveries.delays().first().map(|&(time, key)| (time, Due::LeaseOrDelay(key))),
+            self.deliveries
+                .lease_ends()
+                .first()
+                .map(|&(time, key)| (self.downtime.shard_time(time), Due::LeaseOrDelay(key))),
             self.messages.ttls().first_deadline().map(|(time, id)| (time, Due::Ttl(id))),
             self.throttles.first_deadline().map(|(time, group)| (time, Due::Rate(group))),
             self.tenants.first_deadline().map(|(time, key)| (*time, Due::TenantRate(key.clone()))),
@@ -99,7 +112,9 @@ impl View<'_> {
                 .first_deadline()
                 .map(|(time, position)| (time, Due::FetchWaiter(position))),
             self.topics.first_deadline().map(|(time, topic)| (time, Due::Topic(topic))),
-            self.publisher_ids.first_deadline().map(|time| (time, Due::PublisherId)),
+            self.publisher_ids
+                .first_deadline()
+                .map(|time| (self.downtime.shard_time(time), Due::PublisherId)),
         ];
         firsts.into_iter().flatten()
     }
@@ -108,9 +123,9 @@ impl View<'_> {
     pub(crate) fn newest_due(&self, kind: AwaitedKind, time: u64, clock: i64) -> Option<(u64, Due)> {
         match kind {
             AwaitedKind::Scheduled => {
-                self.passing_message(self.deliveries.scheduled(), time.saturating_add_signed(clock))
+                self.passing_message([(self.deliveries.scheduled(), 0)], time.saturating_add_signed(clock))
             }
-            AwaitedKind::LeaseOrDelay => self.passing_message(self.deliveries.deadlines(), time),
+            AwaitedKind::LeaseOrDelay => self.passing_message(self.leases_and_delays(), time),
             AwaitedKind::Ttl => self.messages.ttls().newest_due(time).map(|(time, id)| (time, Due::Ttl(id))),
             AwaitedKind::Rate => {
                 self.throttles.newest_due(time).map(|(time, group)| (time, Due::Rate(group)))
@@ -126,31 +141,42 @@ impl View<'_> {
         }
     }
 
+    pub(crate) fn leases_and_delays(&self) -> [ShiftedTimers<'_>; 2] {
+        [(self.deliveries.lease_ends(), self.downtime.total_ms), (self.deliveries.delays(), 0)]
+    }
+
     /// The lease or delay that ends next at `now`. That is the oldest one, so that a topic keeps
     /// its order. But if the oldest is more than `LATE_MS` late, its topic may have a million more.
     /// Then it is the newest due one of another topic, which must not wait for them.
-    fn passing_message(&self, timers: &Timers, now: u64) -> Option<(u64, Due)> {
-        let oldest @ &(since, DeliveryKey { group, .. }) =
-            timers.first().filter(|(time, _)| is_over(*time, now))?;
-        let before = |time, group| {
-            timers
-                .range(..(time, DeliveryKey { group, id: 0 }))
-                .next_back()
-                .map(|(time, key)| (*time, key.group))
+    fn passing_message<const N: usize>(&self, all: [ShiftedTimers<'_>; N], now: u64) -> Option<(u64, Due)> {
+        // The first timer from a time and a group on, and the last one before them.
+        let from = |time, group| {
+            let firsts = all.iter().filter_map(|&(timers, shift)| {
+                let found = timers.range(bound(time, shift, group)..).next();
+                found.map(|&(time, key)| (time.saturating_add(shift), key))
+            });
+            firsts.min()
         };
+        let before = |time, group| {
+            let lasts = all.iter().filter_map(|&(timers, shift)| {
+                let found = timers.range(..bound(time, shift, group)).next_back();
+                found.map(|&(time, key)| (time.saturating_add(shift), key.group))
+            });
+            lasts.max()
+        };
+        let oldest @ (since, DeliveryKey { group, .. }) =
+            from(0, 0).filter(|(time, _)| is_over(*time, now))?;
         let runs = core::iter::successors(before(now, 0), |&(time, group)| before(time, group));
         let mut runs = runs.take(if now - since > LATE_MS { PASSED_RUNS_MAX } else { 0 });
         let other = runs.find(|(_, other)| self.topics.topic_of(*other) != self.topics.topic_of(group));
-        let first =
-            other.and_then(|(time, group)| timers.range((time, DeliveryKey { group, id: 0 })..).next());
-        let &(time, key) = first.unwrap_or(oldest);
+        let (time, key) = other.and_then(|(time, group)| from(time, group)).unwrap_or(oldest);
         Some((time, Due::LeaseOrDelay(key)))
     }
 
     /// The units of work for the TTLs and publisher IDs that are over at `time`, up to `max`.
     pub(crate) fn cleanup_units(&self, time: u64, max: usize) -> usize {
-        let items =
-            self.messages.ttls().due(time).take(max).count() + self.publisher_ids.count_due(time, max);
+        let items = self.messages.ttls().due(time).take(max).count()
+            + self.publisher_ids.count_due(self.downtime.lease_time(time), max);
         (DUE_COST * items).min(max)
     }
 

@@ -30,6 +30,7 @@ mod topics;
 pub(super) mod usage;
 
 use crate::deliberate_bugs::ActiveBug;
+use crate::state::downtime::Downtime;
 use crate::state::queues::parts::clock_changes::ClockChanges;
 use crate::state::queues::parts::consumers::Consumers;
 use crate::state::queues::parts::counters::Counters;
@@ -74,5 +75,6 @@ pub(crate) struct View<'a> {
     pub disconnects: &'a Disconnects,
     pub statistics: &'a Statistics,
     pub limits: &'a Limits,
+    pub downtime: &'a Downtime,
     pub bug: ActiveBug,
 }

@@ -84,8 +84,10 @@ impl<'a> ReadForecast<'a> {
         let time = self.time;
         let scheduled =
             deliveries.scheduled().range(..).take_while(|(at, _)| is_over(shard_time(*at, clock), time));
-        let due = deliveries.deadlines().range(..).take_while(|(at, _)| is_over(*at, time));
-        for &(_, key) in scheduled.chain(due).take(units.div_ceil(DUE_COST)) {
+        let (count, lease_time) = (units.div_ceil(DUE_COST), self.view.downtime.lease_time(time));
+        let delays = deliveries.delays().range(..).take_while(|(at, _)| is_over(*at, time));
+        let leases = deliveries.lease_ends().range(..).take_while(|(at, _)| is_over(*at, lease_time));
+        for &(_, key) in scheduled.chain(delays).take(count).chain(leases.take(count)) {
             if deliveries.get(key).is_some_and(|row| row.lease().is_some()) {
                 self.add_failure(key);
             } else {

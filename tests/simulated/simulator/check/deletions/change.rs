@@ -71,6 +71,11 @@ impl Change<'_> {
         deadline.is_some_and(|deadline| deadline < self.step.ctx.time)
     }
 
+    /// Like `is_over`, for a deadline that does not count a downtime.
+    pub(super) fn is_lease_over(&self, deadline: Option<u64>) -> bool {
+        deadline.is_some_and(|deadline| deadline < self.step.lease_time())
+    }
+
     pub(super) fn has_ended(&self, conn: ConnId) -> bool {
         self.closed.contains(&conn)
             || !self.after.items().any(|item| *item == Item::NodeSession(conn.node, conn.session))

@@ -33,7 +33,7 @@ pub(super) fn explain(
     });
     by_command
         .or(is_withdrawn.then_some(Path::Withdrawal))
-        .or(change.is_over(lifetime.deadline).then_some(Path::LockLease))
+        .or(change.is_lease_over(lifetime.deadline).then_some(Path::LockLease))
         .or(has_new_token.then_some(Path::ModeChange))
         .or_else(|| change.has_ended(lifetime.holder?).then_some(Path::LockDisconnect))
 }

@@ -83,7 +83,7 @@ pub(super) fn explain_message(
     let has_expired = change.is_over(lifetime.deadline)
         && !(keeps_expired(change.before) && keeps_expired(change.after))
         && lifetime.holder.is_none_or(|conn| {
-            change.is_over(lifetime.leased_until)
+            change.is_lease_over(lifetime.leased_until)
                 || change.has_ended(conn)
                 || change.withdrawn().is_some_and(|withdrawn| withdrawn.request.conn == conn)
                 || change.commands.iter().any(|(op, _)| is_returned(op))
@@ -194,7 +194,7 @@ pub(super) fn explain_id(
         }
         _ => None,
     });
-    by_command.or(change.is_over(lifetime.deadline).then_some(Path::DedupWindow))
+    by_command.or(change.is_lease_over(lifetime.deadline).then_some(Path::DedupWindow))
 }
 
 /// Checks that a confirmed message is stored for every group, or returns why it need not be.

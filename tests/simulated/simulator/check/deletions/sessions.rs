@@ -13,7 +13,7 @@ pub(super) fn explain_node(change: &Change<'_>, node: NodeId, lifetime: &Lifetim
         Some(Work::EndFormerSession((restarted, _))) => *restarted == node,
         _ => false,
     };
-    (is_replaced || change.is_over(lifetime.deadline)).then_some(Path::NodeSessionEnd)
+    (is_replaced || change.is_lease_over(lifetime.deadline)).then_some(Path::NodeSessionEnd)
 }
 
 pub(super) fn explain_client(change: &Change<'_>, client: ClientId, lifetime: &Lifetime) -> Option<Path> {
@@ -24,7 +24,7 @@ pub(super) fn explain_client(change: &Change<'_>, client: ClientId, lifetime: &L
             let used_later = sessions.filter(|(_, other)| other.deadline >= lifetime.deadline);
             (used_later.count() == CLIENTS_MAX).then_some(Path::SessionLimit)
         }
-        _ => change.is_over(lifetime.deadline).then_some(Path::SessionTimeout),
+        _ => change.is_lease_over(lifetime.deadline).then_some(Path::SessionTimeout),
     }
 }
 

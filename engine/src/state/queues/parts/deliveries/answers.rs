@@ -36,7 +36,7 @@ wire_struct! {
     pub struct Restart {
         /// The answered delivery.
         pub seq: DeliverySeq,
-        /// The shard time of the answer.
+        /// The lease time of the answer.
         pub time: u64,
     }
 }
@@ -50,7 +50,7 @@ wire_struct! {
         pub seq: DeliverySeq,
         /// The index of the log entry with the EXTEND.
         pub at: u64,
-        /// The shard time at which the new lease ends.
+        /// The lease time at which the new lease ends.
         pub until: u64,
     }
 }
@@ -69,7 +69,7 @@ tables! {
 }
 
 impl Answers {
-    /// The shard time at which a lease ends, after the answers to earlier deliveries.
+    /// The lease time at which a lease ends, after the answers to earlier deliveries.
     pub(super) fn lease_end(&self, lease: &MessageLease) -> u64 {
         let answers = self.rows.get(&lease.conn).filter(|_| lease.receiver != Receiver::Detached);
         let Some(ConnAnswers { restarts, extensions }) = answers else { return lease.until };

@@ -15,8 +15,8 @@
 //! | `reasons.rs` | why each message has last failed |
 //!
 //! Invariants:
-//! - Each of `rows` is indexed in `groups`. Depending on its state, it is also in `deadlines` or
-//!   `scheduled`, in `by_conn` or `detached`, and in `suspects`.
+//! - Each of `rows` is indexed in `groups`. Depending on its state, it is also in `delays`,
+//!   `leases` or `scheduled`, in `by_conn` or `detached`, and in `suspects`.
 //! - Each key of `reasons` and `crashes` is a key of `rows`.
 //! - `last_served` and `tenants_served` have rows only for subqueues and tenants with messages, and
 //!   for the main subqueue. So the order is the same after a snapshot is loaded.
@@ -96,7 +96,9 @@ tables! {
         local {
             groups: BTreeMap<GroupNumber, Box<GroupDeliveries>>,
             /// The ends of leases and delays, in shard time.
-            deadlines: Timers,
+            delays: Timers,
+            /// The leased messages, by the ends of their leases in lease time.
+            leases: Timers,
             /// The times of PUB AT, in milliseconds since 1970.
             scheduled: Timers,
             /// The leases that end with their connection, in the order in which it received them.
@@ -175,12 +177,12 @@ impl Deliveries {
         matches!(row.state, MessageState::Delayed(_) | MessageState::Scheduled(_)).then_some(row.attempt)
     }
 
-    pub(crate) fn first_deadline(&self) -> Option<(u64, DeliveryKey)> {
-        self.deadlines.first().copied()
+    pub(crate) fn delays(&self) -> &Timers {
+        &self.delays
     }
 
-    pub(crate) fn deadlines(&self) -> &Timers {
-        &self.deadlines
+    pub(crate) fn lease_ends(&self) -> &Timers {
+        &self.leases
     }
 
     pub(crate) fn scheduled(&self) -> &Timers {
@@ -480,10 +482,10 @@ impl Deliveries {
         self.index_begun(key, delivery, true);
         match &delivery.state {
             MessageState::Ready | MessageState::ReadySince(_) => {}
-            MessageState::Delayed(until) => _ = self.deadlines.insert((*until, key)),
+            MessageState::Delayed(until) => _ = self.delays.insert((*until, key)),
             MessageState::Scheduled(unix_ms) => _ = self.scheduled.insert((*unix_ms, key)),
             MessageState::Leased(lease) => {
-                self.deadlines.insert((lease.until, key));
+                self.leases.insert((lease.until, key));
                 if delivery.suspicion.is_suspect() {
                     self.suspects.insert((lease.conn, key));
                 }
@@ -499,10 +501,10 @@ impl Deliveries {
     fn unindex(&mut self, key: DeliveryKey, delivery: &Delivery) -> RowChange {
         match &delivery.state {
             MessageState::Ready | MessageState::ReadySince(_) => {}
-            MessageState::Delayed(until) => _ = self.deadlines.remove(&(*until, key)),
+            MessageState::Delayed(until) => _ = self.delays.remove(&(*until, key)),
             MessageState::Scheduled(unix_ms) => _ = self.scheduled.remove(&(*unix_ms, key)),
             MessageState::Leased(lease) => {
-                self.deadlines.remove(&(lease.until, key));
+                self.leases.remove(&(lease.until, key));
                 self.suspects.remove(&(lease.conn, key));
                 if let (Receiver::Detached, Some(request)) = (lease.receiver, *lease.request) {
                     self.detached.remove(&(lease.conn, request, key));
@@ -523,7 +525,8 @@ impl Deliveries {
     pub(crate) fn discard_index(self, deferred: &mut DeferredDrop) {
         // Each group counts as an item, or one turn would free all empty ones.
         discard(self.groups.into_values().flat_map(|group| group.into_items().chain([0])), deferred);
-        discard(self.deadlines.into_keys(), deferred);
+        discard(self.delays.into_keys(), deferred);
+        discard(self.leases.into_keys(), deferred);
         discard(self.suspects, deferred);
         discard(self.seniorities, deferred);
         discard(self.detached, deferred);

@@ -40,7 +40,7 @@ use crate::state::timeline::Timeline;
 use backlogs::{Backlog, Backlogs, IndexedOptions};
 pub use pages::{FileNumber, FileSlice};
 pub(crate) use rows::{JobDetails, Message, MessageOptions, Origin};
-pub use store::{ChunkPlace, MappedChunk, MessageStore};
+pub use store::{ChunkPlace, MappedChunk, MessageStore, blank_deleted};
 use ttls::{LongerTtl, MessageTtl, Ttls};
 
 /// What other parts must know of a message that was loaded from a snapshot.

@@ -21,10 +21,14 @@
 //!   is wrong, then `take_damage` reports it, and the engine stops without sending the results of
 //!   the present `Engine::step`.
 
+mod blanks;
 mod reads;
+
+pub use blanks::blank_deleted;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use core::cell::{Cell, RefCell};
@@ -72,6 +76,9 @@ pub struct MappedChunk {
     /// The checksum that precedes the payload in the file.
     pub checksum: u32,
     pub payload: Bytes,
+    /// For each message, whether it was deleted when `MessageStore::chunks` has returned the chunk.
+    /// `None` if none was.
+    pub deleted: Option<Arc<[bool]>>,
 }
 
 impl MappedChunk {
@@ -80,7 +87,7 @@ impl MappedChunk {
     pub fn new(file: FileNumber, chunk: MessageChunk) -> Self {
         let MessageChunk { offset, checksum, payload } = chunk;
         let place = ChunkPlace { file, offset, length: (FRAME + payload.len()) as u64 };
-        Self { place, checksum, payload }
+        Self { place, checksum, payload, deleted: None }
     }
 
     /// If the chunk belongs to `file`, lets it refer to `bytes`, the mapping of this file.
@@ -110,6 +117,16 @@ wire_struct! {
         /// The sum of the hashes of the messages that are not deleted. With it, damage is detected
         /// when the chunk is loaded.
         pub digest: u64,
+    }
+}
+
+impl ChunkRow {
+    /// Returns true if a payload differs at most in the deleted messages (`blanks.rs`).
+    fn has_same_messages(&self, payload: &Bytes) -> bool {
+        decode(payload).is_ok_and(|rows| {
+            let live = rows.iter().zip(0..).filter(|(_, at)| self.deleted.binary_search(at).is_err());
+            live.fold(0, |sum: u64, ((row, _), _)| sum.wrapping_add(row.hash)) == self.digest
+        })
     }
 }
 
@@ -297,6 +314,12 @@ impl Chunk {
 
     fn live_bytes(&self) -> u64 {
         self.live_rows().map(|at| self.row(at).len() as u64).sum()
+    }
+
+    fn with_deletions(&self) -> MappedChunk {
+        let deleted =
+            (self.live < self.rows.len()).then(|| self.rows.iter().map(|row| !row.is_live()).collect());
+        MappedChunk { deleted, ..self.mapped.clone() }
     }
 
     fn snapshot_row(&self) -> ChunkRow {
@@ -524,7 +547,9 @@ impl MessageStore {
     pub(super) fn load_chunk(&mut self, mapped: MappedChunk) -> Result<Vec<(u64, Message)>, Malformed> {
         let first = u64::take(&mut mapped.payload.clone())?;
         let Some(chunk_row) = self.chunks.missing.get(&first) else { return Ok(Vec::new()) };
-        if chunk_row.length as usize != mapped.payload.len() || chunk_row.checksum != mapped.checksum {
+        if chunk_row.length as usize != mapped.payload.len()
+            || (chunk_row.checksum != mapped.checksum && !chunk_row.has_same_messages(&mapped.payload))
+        {
             return Ok(Vec::new());
         }
         let chunk_row = self.chunks.missing.remove(&first).expect("the row was just seen");
@@ -582,7 +607,7 @@ impl MessageStore {
     /// All chunks, in the order of their messages.
     #[must_use]
     pub fn chunks(&self) -> Vec<MappedChunk> {
-        self.chunks.rows.range(..).map(|(_, chunk)| chunk.mapped.clone()).collect()
+        self.chunks.rows.range(..).map(|(_, chunk)| chunk.with_deletions()).collect()
     }
 
     /// The length of each chunk to which the loaded snapshot refers and that is not loaded yet.

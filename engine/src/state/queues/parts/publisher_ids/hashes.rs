@@ -120,7 +120,7 @@ impl HashedIds {
         self.deadlines.first().copied()
     }
 
-    /// The rows whose deadlines have passed at the shard time `time`.
+    /// The rows whose deadlines have passed at the lease time `time`.
     pub(super) fn due(&self, time: u64) -> impl Iterator<Item = HashedKey> {
         self.deadlines.range(..(time, 0)).flat_map(move |(_, topic)| {
             let keys = self.rows_from(HashedKey::first_of(*topic)).map(|(key, _)| key);

@@ -118,7 +118,7 @@ impl PublisherIds {
         }))
     }
 
-    /// Counts the IDs whose deadlines have passed at the shard time `time`, up to `max`.
+    /// Counts the IDs whose deadlines have passed at the lease time `time`, up to `max`.
     pub(crate) fn count_due(&self, time: u64, max: usize) -> usize {
         let texts = self.texts.count_due(time, max);
         texts + self.hashes.due(time).take(max - texts).count()
@@ -185,7 +185,7 @@ impl PublisherIds {
         }
     }
 
-    /// Returns the message for which a known ID stands. With the present shard time as
+    /// Returns the message for which a known ID stands. With the present lease time as
     /// `renewed_at`, its window begins again, unless it is a name. A forgotten ID is removed, so
     /// that the PUB can store it anew.
     pub(crate) fn repeat(&mut self, topic: &Topic, id: &Bytes, renewed_at: Option<u64>) -> Option<u64> {
@@ -240,7 +240,7 @@ impl PublisherIds {
     }
 
     /// Examines `count` IDs of a topic from `first` on, and removes those whose windows have begun
-    /// by the shard time `time`. Returns the key at which to continue, unless no ID is left.
+    /// by the lease time `time`. Returns the key at which to continue, unless no ID is left.
     pub(crate) fn remove_old(
         &mut self,
         topic: &Topic,

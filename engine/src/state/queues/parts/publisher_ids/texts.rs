@@ -28,7 +28,7 @@ wire_struct! {
     pub struct PublisherId {
         /// The message that was first published with this ID.
         pub message: u64,
-        /// The shard time until which duplicates are detected. Then this row is removed. `NEVER`
+        /// The lease time until which duplicates are detected. Then this row is removed. `NEVER`
         /// for a name.
         pub until: u64,
     }
@@ -98,7 +98,7 @@ impl TextIds {
         self.rows.iter()
     }
 
-    /// Counts the IDs whose deadlines have passed at the shard time `time`, up to `max`.
+    /// Counts the IDs whose deadlines have passed at the lease time `time`, up to `max`.
     pub(crate) fn count_due(&self, time: u64, max: usize) -> usize {
         self.deadlines.range(..).take(max).take_while(|(deadline, _)| *deadline < time).count()
     }
@@ -107,7 +107,7 @@ impl TextIds {
         self.deadlines.first()
     }
 
-    /// Stores a new ID that stands for `message`, from the shard time `now` on.
+    /// Stores a new ID that stands for `message`, from the lease time `now` on.
     pub(crate) fn add(&mut self, topic: &Topic, id: Bytes, message: u64, now: u64) {
         self.insert(topic, id, PublisherId { message, until: end_of_window(topic, now) });
     }
@@ -132,7 +132,7 @@ impl TextIds {
         self.insert(topic, name, PublisherId { message, until: NEVER });
     }
 
-    /// Called when a job has ended at the shard time `now`. Begins the window of its name.
+    /// Called when a job has ended at the lease time `now`. Begins the window of its name.
     pub(crate) fn end_name(&mut self, topic: &Topic, first_id: u64, now: u64) {
         let Some(key) = self.names.remove(&first_id) else { return };
         let until = end_of_window(topic, now);
@@ -141,7 +141,7 @@ impl TextIds {
         self.deadlines.insert((until, key));
     }
 
-    /// Returns the message for which a known ID stands. With the present shard time as
+    /// Returns the message for which a known ID stands. With the present lease time as
     /// `renewed_at`, its window begins again, unless it is a name. A forgotten ID is removed, so
     /// that the PUB can store it anew.
     pub(crate) fn repeat(&mut self, topic: &Topic, id: &Bytes, renewed_at: Option<u64>) -> Option<u64> {

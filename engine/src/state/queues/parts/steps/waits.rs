@@ -139,18 +139,4 @@ impl Steps {
             if wait.kind == WaitKind::Children { Bug::ChildWakesNoParent } else { Bug::SignalWakesNoJob };
         wait.open == 1 && !self.bug.is(bug)
     }
-
-    /// Replaces the deadline of each open signal for which `absolute` returns another one.
-    pub(crate) fn make_deadlines_absolute(
-        &mut self,
-        absolute: impl Fn(&MessageState) -> Option<MessageState>,
-    ) {
-        let open = self.entries.iter().filter(|(_, entry)| entry.is_open());
-        let changes = open.filter_map(|(key, entry)| {
-            Some((key.clone(), absolute(entry.details.as_ref()?.until.as_ref()?)?))
-        });
-        for (key, until) in changes.collect::<Vec<_>>() {
-            self.entries.change(&key, |entry| entry.details_mut().until = Some(until));
-        }
-    }
 }

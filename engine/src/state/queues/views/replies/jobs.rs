@@ -318,7 +318,7 @@ impl View<'_> {
         fields.extend([
             ("attempt", number((!is_dead).then(|| group.row.map_or(0, |row| row.attempt.into())))),
             ("due_in", rest(due)),
-            ("ttl", rest(lease.map(|lease| self.deliveries.lease_end(lease)))),
+            ("ttl", rest(lease.map(|lease| self.downtime.shard_time(self.deliveries.lease_end(lease))))),
         ]);
         fields.extend(cx.node_and_client(lease.map(|lease| lease.conn)));
         let dlq = is_dead.then(|| self.topics.name(group.message.topic).clone());

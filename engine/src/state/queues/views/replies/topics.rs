@@ -131,7 +131,12 @@ impl View<'_> {
                 ("id", Reply::int(id)),
                 ("attempt", Reply::int(u64::from(delivery.attempt))),
                 ("group", Reply::Bulk(self.topics.group(group).name.clone())),
-                ("ttl", Reply::int(self.deliveries.lease_end(lease).saturating_sub(cx.time))),
+                (
+                    "ttl",
+                    Reply::int(
+                        self.deliveries.lease_end(lease).saturating_sub(self.downtime.lease_time(cx.time)),
+                    ),
+                ),
             ];
             let counts = [
                 ("failures", Reply::int(u64::from(delivery.failures))),
