@@ -1,5 +1,7 @@
 # The image of a Quorate node. It also holds the command line `quorate` and `bench-client`.
 #
+# A node starts only with QUORATE_SECRET_FILE, or with QUORATE_ALLOW=anonymous, which opens it to everyone.
+#
 # The build needs BuildKit (the default since Docker 23) or Podman, and about 4 GB of memory.
 # Other base images: docker compose build --build-arg RUNTIME_IMAGE=docker.io/library/debian:trixie-slim
 

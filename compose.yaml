@@ -24,12 +24,13 @@ x-node: &node
     start_period: 30s
 
 x-environment: &environment
-  # For the status page: a published port is reached from beyond the loopback of the container.
+  # The nodes have no secret, and listen beyond the loopback of their containers.
   QUORATE_ALLOW: anonymous
+  # The log shows each invalidation of a cached key, with its name. Remove this line if names are secret.
+  QUORATE_LOG_KEYS: "on"
   QUORATE_PEER_LISTEN: 0.0.0.0:7412
   QUORATE_INITIAL_CLUSTER: 1=quorate-1:7412,2=quorate-2:7412,3=quorate-3:7412
-  # For Redis clients in other containers:
-  # QUORATE_SENTINEL_MASTER=mymaster QUORATE_SENTINEL_FAIL_FAST=on docker compose up
+  # For Redis clients in other containers: QUORATE_SENTINEL_MASTER=mymaster docker compose up
   QUORATE_SENTINEL_MASTER: ${QUORATE_SENTINEL_MASTER:-}
   QUORATE_SENTINEL_FAIL_FAST: ${QUORATE_SENTINEL_FAIL_FAST:-}
 

@@ -130,6 +130,9 @@ run_quorate() {
     server="$(quorate_server)"
     ids="$(seq "${BENCH_NODES:-3}")"
     for id in $ids; do founders+="${founders:+,}$id=$(ip_of "$id"):$((first + 3 * id - 2))"; done
+    # A single node then needs no --create-cluster.
+    [ "$ids" != 1 ] || set -- --initial-quorum majority "$@"
+    [[ $(ip_of 1) == 127.* || $* == *--secret-file* ]] || set -- --allow anonymous "$@"
     for id in $ids; do
         port=$((first + 3 * id - 3)) ip="$(ip_of "$id")"
         run_node "$name" "$id" env -u QUORATE_SECRET_FILE "$server" --node-id "$id" --initial-cluster "$founders" \

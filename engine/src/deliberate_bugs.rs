@@ -69,6 +69,8 @@ bugs! {
     ReachIgnored,
     /// A node with a new data directory votes before it has asked the other founders.
     NewDirectoryVotes,
+    /// Nodes with new data directories found their cluster while another founder does not answer.
+    AbsentFoundersIgnored,
     /// After a step of its wall clock, a node compares the clock with others only at the next tick.
     ClockCheckedLate,
     /// A new leader continues shard time from its log, however long the shard had no leader.
@@ -165,6 +167,8 @@ bugs! {
     OwnMasterNamed,
     /// A Sentinel learns of missed live messages only from the node of their publisher.
     MessageGapsNotRelayed,
+    /// A node that is cut off keeps its subscribers.
+    CutOffSubscribersStay,
     /// A Sentinel names a master and keeps its clients while it is cut off.
     CutOffSentinelServes,
     /// A topic with a history refuses new jobs for the disk of a single replica.

@@ -12,13 +12,15 @@
 //! Invariants:
 //! - A client gets the reply to SUBSCRIBE before the first message, and no message after the reply
 //!   to UNSUBSCRIBE. For this, replies and messages take the same way, through the router.
-//! - A message is delivered at most once. A node that cannot be reached misses it.
+//! - A message is delivered at most once. A node that cannot be reached misses it, and closes its
+//!   subscribers (`gaps.rs`).
 //! - The backlog is executed in order, within a `TurnBudget`.
 //! - A request waits while the unanswered ones fill the window. So a backlog is short on every node
 //!   that replies. One that was silent drops requests beyond `LIVE_BACKLOG_BYTES_MAX`.
 //! - SUBSCRIBE and UNSUBSCRIBE have a window of their own, so they wait for no other node.
 
 mod command;
+mod gaps;
 mod subscriptions;
 mod unanswered;
 mod waiting;
@@ -39,6 +41,7 @@ use crate::log_event::LogEvent;
 use crate::router::Router;
 use crate::turn_budget::{TURN_WORK, TurnBudget};
 use command::{Change, Command, OVERHEAD_BYTES, compact_request};
+pub(crate) use gaps::Gaps;
 use subscriptions::{Execution, Subscriptions, empty_replies};
 use unanswered::{BACKLOG_REPORT, Caller, ReplyForm, Unanswered};
 use waiting::Waiting;

@@ -12,7 +12,9 @@ use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::{LIVE_BACKLOG_BYTES_MAX, NAME_MAX};
 
 /// The beginning of the line about a key that has reached its largest size.
-pub const FULL_KEY: &str = "refused a write to the full key";
+pub const FULL_KEY: &str = "refused a write to a full key";
+/// A line about a key ends with this text and the key, so that the server can leave both out.
+pub const KEY_SUFFIX: &str = "; the key is ";
 /// The beginnings of the notices that are counted separately, so that none hides another.
 const NOTICE_SUBJECTS: [&str; 4] = ["DEADLOCK DETECTED: lease", "DEADLOCK DETECTED", "LOCKFORCE", FULL_KEY];
 
@@ -35,6 +37,12 @@ pub enum LogEvent {
 }
 
 impl LogEvent {
+    /// Returns true if the line says nothing without the name of its key.
+    #[must_use]
+    pub fn is_only_about_key(&self) -> bool {
+        matches!(self, Self::Invalidated(_) | Self::Cached { .. })
+    }
+
     /// Returns the words by which the log names the events of this kind when it counts them.
     #[must_use]
     pub fn subject(&self) -> &'static str {

@@ -230,13 +230,7 @@ impl Rights {
             // A rule names the number without leading zeros.
             C::Select(database) => self.check_database(*database),
             C::Watch(keys) => keys.iter().try_for_each(|key| self.check_read(key)),
-            C::Track(Track::On(tracks)) if tracks.broadcast && tracks.prefixes.is_empty() => {
-                self.check_matching(Names::ALL, Access::Read)
-            }
-            C::Track(Track::On(tracks)) => tracks
-                .prefixes
-                .iter()
-                .try_for_each(|text| self.check_matching(Names { text, is_prefix: true }, Access::Read)),
+            C::Track(Track::On(tracks)) if tracks.broadcast => self.check_broadcast(&tracks.prefixes),
             // These show no channel and change nothing, so a monitoring user needs no more.
             C::ConfigGet(_) | C::SlowLog(SlowLogCommand::Len) => {
                 self.check_matching(Names::ALL, Access::Read)
@@ -244,7 +238,7 @@ impl Rights {
             C::ClientList | C::ClientKill(_) | C::ConfigSet(_) | C::SlowLog(_) | C::BackupSaved => {
                 self.check_administrator(verb)
             }
-            C::Track(Track::Off | Track::Caching(_) | Track::Info | Track::GetRedir)
+            C::Track(Track::On(_) | Track::Off | Track::Caching(_) | Track::Info | Track::GetRedir)
             | C::Ping(_)
             | C::Echo(_)
             | C::Ready
@@ -278,6 +272,22 @@ impl Rights {
             | C::Discard
             | C::Unwatch => Ok(()),
         }
+    }
+
+    /// A broadcast names each key that is written, so it needs the rights of a listing.
+    fn check_broadcast(&self, prefixes: &[Bytes]) -> Result<(), Denial> {
+        if prefixes.is_empty() {
+            self.check_matching(Names::ALL, Access::Read)?;
+        }
+        for text in prefixes {
+            self.check_matching(Names { text, is_prefix: true }, Access::Read)?;
+        }
+        let mut listings = ["SCAN", "KEYS"].into_iter().filter_map(|name| find(name.as_bytes()));
+        if listings.any(|spec| self.may_run(spec, None)) {
+            return Ok(());
+        }
+        let text = format!("User {} needs +scan for BCAST, which shows the names of keys", self.user);
+        Err(denial(Lack::Command, "client|tracking".into(), text))
     }
 
     fn check_live(&self, command: &LiveCommand) -> Result<(), Denial> {

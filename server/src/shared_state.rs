@@ -73,7 +73,7 @@ pub struct Shared {
     pub health: Mutex<Health>,
     /// The answers to SENTINEL. `None` without `--sentinel-master`.
     pub sentinel: Mutex<Option<SentinelView>>,
-    /// True with `--sentinel-fail-fast on`.
+    /// True on a Sentinel without `--sentinel-fail-fast off`.
     pub sentinel_fails_fast: bool,
     /// True once this Sentinel has been ready, and then cut off.
     pub was_cut_off: AtomicBool,

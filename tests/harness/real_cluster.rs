@@ -94,6 +94,19 @@ impl Cluster {
         Self::running().unwrap_or_else(|| Self::plan(n).spawned())
     }
 
+    /// Like [`Self::start`], with `--log-keys on`, as `dev` and compose.yaml have it.
+    ///
+    /// # Panics
+    /// If a node does not become ready.
+    #[must_use]
+    pub fn start_logging_keys(n: usize) -> Self {
+        Self::running().unwrap_or_else(|| {
+            let mut this = Self::plan(n);
+            this.flags = vec!["--log-keys=on"];
+            this.spawned()
+        })
+    }
+
     /// Starts a cluster with one shard and a secret, and waits until every node is ready.
     ///
     /// # Panics
@@ -331,6 +344,7 @@ impl Cluster {
                 command.args(["--shards", &self.shards.to_string()]);
             }
         }
+        command.args(self.permissions(id));
         command.args(["--listen", &address(node.client), "--peer-listen", &address(node.peer)]);
         command.args(&self.flags).args(["--admin-listen", &address(node.admin)]);
         if let Some(timeout) = self.election_timeout {
@@ -341,6 +355,22 @@ impl Cluster {
         }
         command.arg("--data-dir").arg(self.data_dir(id));
         command
+    }
+
+    /// The flags without which a node refuses to be open beyond loopback, or to found a cluster
+    /// alone. A test of those rules makes its own command.
+    fn permissions(&self, id: usize) -> Vec<&'static str> {
+        let node = &self.nodes[id - 1];
+        let is_local = node.place.ip.is_loopback();
+        let lacks = |name: &str| !self.flags.iter().any(|flag| flag.starts_with(name));
+        let mut flags = Vec::new();
+        if self.secret.is_none() && !is_local && lacks("--allow") {
+            flags.push("--allow=anonymous");
+        }
+        if self.founders == 1 && !node.joins && (self.secret.is_some() || !is_local) {
+            flags.push("--initial-quorum=majority");
+        }
+        flags
     }
 
     /// Starts a node that does not run.

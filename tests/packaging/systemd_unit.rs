@@ -22,11 +22,12 @@ fn setting<'a>(unit: &'a str, name: &str) -> &'a str {
     unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('=')).expect("the unit has it")
 }
 
-/// Returns the command of a unit, with its variable.
+/// Returns the command of a unit, with its variables.
 fn command_of(unit: &str) -> Command {
     let mut words = setting(unit, "ExecStart").split(' ');
     let mut command = Command::new(words.next().expect("a program"));
-    command.args(words).env_clear().envs(setting(unit, "Environment").split_once('='));
+    let variables = unit.lines().filter_map(|line| line.strip_prefix("Environment=")?.split_once('='));
+    command.args(words).env_clear().envs(variables);
     command
 }
 
@@ -84,6 +85,24 @@ fn the_backup_unit_saves_into_its_state_directory() {
 }
 
 #[test]
+fn the_units_of_several_founders_need_no_further_command() {
+    let ports = poll("six free ports", || Some(next_ports(6)).filter(|ports| !ports.is_empty()));
+    let (etc, state, mut nodes) = (Scratch::new(), Scratch::new(), Cluster::plan(2));
+    let hosts = format!("--nodes=localhost:{},localhost:{}", ports[0], ports[3]);
+    assert_eq!(run(Command::new(binary()).arg("init").arg(etc.path()).arg(hosts), "").code, Some(0));
+    let unit = localized(UNIT).replace("/etc/quorate", &etc.path().display().to_string());
+    let unit = unit.replace("/var/lib/quorate", &state.path().display().to_string());
+    for node in 1..=2 {
+        let mut command = command_of(&unit.replace("node.toml", &format!("node{node}.toml")));
+        command.current_dir(setting(&unit, "WorkingDirectory"));
+        nodes.spawn_with(node, command);
+    }
+    let client = || Client::try_new(([127, 0, 0, 1], ports[0]).into());
+    poll("a ready node", || (client()?.ask("READY") == "+OK").then_some(()));
+    assert!(state.path().join("node2-data/meta").exists());
+}
+
+#[test]
 fn the_unit_runs_a_secure_node_with_the_files_of_init() {
     let ports = poll("three free ports", || Some(next_ports(3)).filter(|ports| !ports.is_empty()));
     let (etc, state, credentials) = (Scratch::new(), Scratch::new(), Scratch::new());
@@ -98,6 +117,10 @@ fn the_unit_runs_a_secure_node_with_the_files_of_init() {
         command.current_dir(setting(&unit, "WorkingDirectory"));
         command
     };
+
+    let refused = run(&mut start(), "");
+    assert!(refused.code == Some(1) && refused.err.contains("once with --create-cluster"), "{refused:?}");
+    assert_eq!(run(start().arg("--create-cluster"), "").code, Some(0));
 
     // LoadCredential gives the node a read-only copy. With an ACL, its mode is 0440.
     let credential = credentials.path().join("secret");

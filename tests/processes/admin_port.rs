@@ -3,6 +3,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::process::Command;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_harness::external_programs::or_skip;
@@ -73,6 +74,10 @@ fn remote_node(is_secured: bool) -> Option<(Cluster, Network)> {
 
 fn start(cluster: &mut Cluster) {
     cluster.spawn(1);
+    wait_ready(cluster);
+}
+
+fn wait_ready(cluster: &Cluster) {
     let admin = SocketAddr::new(cluster.address(1).ip(), cluster.admin_port(1));
     poll("the admin port", || TcpStream::connect(admin).ok());
     poll("a ready node", || (status(&request(cluster, 1, false, "/readyz", "")) == "200").then_some(()));
@@ -113,9 +118,14 @@ fn an_open_node_shows_names_only_under_its_own_host_names() {
 #[test]
 fn beyond_loopback_an_open_node_shows_names_only_if_that_is_allowed() {
     let Some((mut cluster, _network)) = remote_node(false) else { return };
-    for (flags, expected) in [(vec![], "403"), (vec!["--allow", "anonymous"], "200")] {
-        cluster.flags = flags;
-        start(&mut cluster);
+    let mut only_admin_port = Command::new("nsenter");
+    // The first two arguments enter the node's namespace.
+    only_admin_port.args(cluster.command(1).get_args().take(2)).arg("--data-dir").arg(cluster.data_dir(1));
+    only_admin_port.arg(format!("--admin-listen={}:{}", cluster.address(1).ip(), cluster.admin_port(1)));
+    // The harness gives an open node beyond loopback `--allow anonymous`.
+    for (command, expected) in [(only_admin_port, "403"), (cluster.command(1), "200")] {
+        cluster.spawn_with(1, command);
+        wait_ready(&cluster);
         for path in ROUTES_WITH_NAMES {
             assert_eq!(status(&request(&cluster, 1, false, path, LOCALHOST)), expected, "{path}");
         }

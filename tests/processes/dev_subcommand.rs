@@ -140,7 +140,7 @@ fn a_local_cluster_keeps_its_number_of_shards() {
 #[test]
 fn the_sentinels_of_a_local_cluster_answer_as_soon_as_it_is_shown() {
     let scratch = Scratch::new();
-    let flags = ["--sentinel-master", "shop", "--sentinel-fail-fast", "on"];
+    let flags = ["--sentinel-master", "shop"];
     let dev = Dev::start_with(3, base_port(3), scratch.path(), &flags);
     for node in 1..=3 {
         assert!(

@@ -4,8 +4,8 @@ use quorate_harness::{Cluster, poll};
 use quorate_protocol::limits::{HASH_FIELDS_MAX, VALUE_MAX};
 
 #[test]
-fn the_log_names_a_full_key_however_it_is_written() {
-    let cluster = Cluster::start(1);
+fn with_log_keys_the_log_names_a_full_key_however_it_is_written() {
+    let cluster = Cluster::start_logging_keys(1);
     let mut client = cluster.resp_client(1);
     client.ask(["SELECT", "3"]);
     let fields = Vec::from_iter((0..2 * HASH_FIELDS_MAX).map(|number| number.to_string()));
@@ -25,7 +25,7 @@ fn the_log_names_a_full_key_however_it_is_written() {
         client.ask(command.split(' '));
     }
     for key in ["line\\nbreak", "queued", "strict", "scripted", "text"] {
-        let line = format!("refused a write to the full key {key} in database 3: ");
+        let line = format!("; the key is {key} in database 3\n");
         poll(&line, || cluster.log(1).contains(&line).then_some(()));
     }
     assert!(cluster.log(1).contains("exceeds a limit: a hash can have at most"));

@@ -21,12 +21,11 @@ fn a_subscriber_that_does_not_read_is_disconnected_with_a_reason() {
 }
 
 #[test]
-fn a_client_that_waits_for_keyspace_notifications_is_named_in_the_log() {
+fn a_client_that_waits_for_keyspace_notifications_causes_a_warning() {
     let cluster = Cluster::start(1);
     let advice = "Quorate sends no keyspace notifications";
     assert!(cluster.client(1).ask("CONFIG SET notify-keyspace-events KEA").contains(advice));
     assert_eq!(cluster.client(1).ask("SUBSCRIBE __keys"), "subscribe __keys 1");
     assert_eq!(cluster.client(1).ask("PSUBSCRIBE __keyspace@0__:a*"), "psubscribe __keyspace@0__:a* 1");
     poll("the warning", || cluster.log(1).contains(advice).then_some(()));
-    assert!(cluster.log(1).contains("subscribes to '__keyspace@0__:a*'"), "{}", cluster.log(1));
 }

@@ -30,7 +30,7 @@ fn each_deadlock_is_logged_or_counted_and_hides_no_other_line() {
 
 #[test]
 fn a_flood_of_invalidations_is_counted() {
-    let mut cluster = Cluster::start(2);
+    let mut cluster = Cluster::start_logging_keys(2);
     let (mut writer, mut reader) = (cluster.client(1), cluster.client(2));
     poll("many invalidations", || {
         for (client, command) in [(&mut reader, "GET k#"), (&mut writer, "SET k# v")] {

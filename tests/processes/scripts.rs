@@ -85,11 +85,7 @@ fn the_node_warns_once_of_scripts_with_keys_in_several_shards() {
     // This causes a later line, which shows that the log is complete.
     client.ask(["SET", "k", "v", "PXAT", "2000000000"]);
     let log = poll("the last warning", || Some(cluster.log(1)).filter(|log| log.contains("lies in 1970")));
-    assert_eq!(
-        log.matches(r"got CROSSSLOT and did nothing; its first key is '{a}\n\x1b'.").count(),
-        1,
-        "{log}"
-    );
+    assert_eq!(log.matches("got CROSSSLOT and did nothing").count(), 1, "{log}");
 }
 
 mod safety {

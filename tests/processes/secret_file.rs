@@ -141,7 +141,12 @@ fn a_node_warns_of_what_is_open() {
         ]);
         run(command.arg("--data-dir").arg(cluster.data_dir(1)).args(arguments).arg("--end-with-stdin"), "")
     };
-    let output = beyond_loopback(&[]);
+    assert_refused(
+        &beyond_loopback(&[]),
+        1,
+        "--secret-file (QUORATE_SECRET_FILE), or in a trusted network with --allow anonymous",
+    );
+    let output = beyond_loopback(&[&"--allow=anonymous"]);
     assert!(matches!(warnings(&output)[..], [line] if line.contains("is open to everyone")), "{output:?}");
     assert_eq!(warnings(&beyond_loopback(&[&"--secret-file", &file.path()])), [""; 0]);
 
@@ -154,10 +159,26 @@ fn a_node_warns_of_what_is_open() {
 }
 
 #[test]
+fn without_a_secret_only_the_admin_port_may_listen_beyond_loopback() {
+    for (exposed, code) in [("--listen", 1), ("--peer-listen", 1), ("--admin-listen", 0)] {
+        let (scratch, mut command) = (Scratch::new(), Command::new(binary()));
+        for flag in ["--listen", "--peer-listen", "--admin-listen"] {
+            command.args([flag, if flag == exposed { "0.0.0.0:0" } else { "127.0.0.1:0" }]);
+        }
+        command.args(["--initial-cluster=1=127.0.0.1:1", "--end-with-stdin"]).current_dir(scratch.path());
+        let output = run(&mut command, "");
+        assert_eq!(output.code, Some(code), "{output:?}");
+        assert_eq!(output.err.contains("--allow anonymous"), code == 1, "{output:?}");
+        assert_eq!(scratch.path().join("quorate-data").exists(), code == 0);
+    }
+}
+
+#[test]
 fn a_lost_flag_never_opens_a_node() {
     let (mut cluster, file) = (Cluster::plan(1), SecretFile::generate());
     let marker = cluster.data_dir(1).join("SECURED");
     let with_plain_peers: [&dyn AsRef<OsStr>; 3] = [&"--secret-file", &file.path(), &"--allow=plain-peers"];
+    assert_eq!(run(cluster.command(1).args(with_plain_peers).arg("--create-cluster"), "").code, Some(0));
     assert_eq!(start_and_stop(&cluster, &with_plain_peers).code, Some(0));
     assert_eq!(start_and_stop(&cluster, &[]).code, Some(0), "the way back is still open");
 

@@ -8,7 +8,7 @@ use quorate_harness::{Cluster, poll, run};
 
 use crate::service_manager::slow_start::SlowFile;
 
-const FAIL_FAST: [&str; 2] = ["--sentinel-master=shop", "--sentinel-fail-fast=on"];
+const SENTINEL: &str = "--sentinel-master=shop";
 
 #[test]
 fn the_announced_address_is_named_and_in_the_certificate() {
@@ -48,11 +48,10 @@ fn wrong_settings_say_what_to_do() {
 }
 
 #[test]
-fn with_fail_fast_a_loading_node_refuses_clients() {
+fn a_loading_sentinel_refuses_clients() {
     let (mut cluster, file) = SlowFile::with_cluster();
-    let mut command = cluster.command(1);
-    command.arg("--sentinel-master=shop").env("QUORATE_SENTINEL_FAIL_FAST", "true");
-    cluster.spawn_with(1, command);
+    cluster.flags = vec![SENTINEL];
+    cluster.spawn(1);
     let finish_load = file.wait_for_reader();
     assert_eq!(TcpStream::connect(cluster.address(1)).unwrap_err().kind(), ErrorKind::ConnectionRefused);
     finish_load();
@@ -63,33 +62,34 @@ fn with_fail_fast_a_loading_node_refuses_clients() {
 }
 
 #[test]
-fn with_only_one_of_the_two_settings_a_loading_node_warns_and_lets_clients_wait() {
-    for (flag, advice) in FAIL_FAST.into_iter().zip(["add --sentinel-fail-fast on", "add --sentinel-master"])
-    {
+fn without_fail_fast_or_without_a_master_name_a_loading_node_lets_clients_wait() {
+    for flags in [vec![SENTINEL, "--sentinel-fail-fast=off"], vec!["--sentinel-fail-fast=on"]] {
         let (mut cluster, file) = SlowFile::with_cluster();
-        cluster.flags = vec![flag];
+        let has_no_effect = flags.len() == 1;
+        cluster.flags = flags;
         cluster.spawn(1);
         let finish_load = file.wait_for_reader();
         let mut client = cluster.client(1);
         finish_load();
         assert_eq!(client.ask("PING"), "+PONG");
-        poll("the warning", || cluster.log(1).contains(advice).then_some(()));
+        poll("the start", || cluster.log(1).contains("node 1 starts").then_some(()));
+        assert_eq!(cluster.log(1).contains("has no effect; add --sentinel-master"), has_no_effect);
     }
 }
 
 #[test]
-fn with_fail_fast_the_port_opens_without_a_majority() {
+fn the_port_of_a_sentinel_opens_without_a_majority() {
     let mut cluster = Cluster::plan(3);
-    cluster.flags = FAIL_FAST.to_vec();
+    cluster.flags = vec![SENTINEL];
     cluster.spawn(1);
     poll("the start", || cluster.log(1).contains("node 1 starts").then_some(()));
     assert_eq!(cluster.client(1).ask("PING"), "+PONG");
 }
 
 #[test]
-fn with_fail_fast_a_port_that_is_taken_before_or_during_the_load_is_reported() {
+fn a_port_that_is_taken_before_or_during_the_load_is_reported() {
     let (mut cluster, file) = SlowFile::with_cluster();
-    cluster.flags = FAIL_FAST.to_vec();
+    cluster.flags = vec![SENTINEL];
     let error = format!("port {} is taken by another process", cluster.port(1));
     let other = TcpListener::bind(cluster.address(1)).unwrap();
     let output = run(&mut cluster.command(1), "");

@@ -118,7 +118,7 @@ fn administration_and_refusals_are_logged_without_passwords() {
         };
         assert!(log.lines().any(is_logged), "{command}: {log}");
     }
-    assert_eq!(log.matches("User ann has no permissions to read 'other\\nforged line'").count(), 1, "{log}");
+    assert_eq!(log.matches("user ann has no permissions for a key").count(), 1, "{log}");
     assert_eq!(metric(&cluster, 1, "quorate_refused_noperm_total"), 3);
     let entries = root.ask_all("ACL LOG");
     assert!(

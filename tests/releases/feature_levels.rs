@@ -47,6 +47,7 @@ fn status_shows_the_level_that_each_member_has_reported() {
     let wait_for_line = |cluster: &Cluster, line: &str| {
         poll(line, || (level_line(cluster, 2) == line).then_some(()));
     };
+    cluster.flags = vec!["--initial-quorum=majority"];
     // Node 2 is the only other founder that runs, so the first leader learns of the limit.
     spawn_limited(&mut cluster, 1);
     cluster.spawn(2);

@@ -340,7 +340,10 @@ fn nodes_of_both_releases_found_and_join_one_cluster(old: &Release) {
     let mut cluster = Cluster::plan(3);
     cluster.set_program(2, old.server());
     // Without the old node, the new one has no majority. So it must not raise the level.
-    (1..=2).for_each(|node| cluster.spawn(node));
+    let mut without_third = cluster.command(1);
+    without_third.arg("--initial-quorum=majority");
+    cluster.spawn_with(1, without_third);
+    cluster.spawn(2);
     (1..=2).for_each(|node| cluster.wait_ready(node));
     write(&cluster, 2, "SET k v");
     assert_eq!(levels(&cluster, 1), [old.level].into());

@@ -69,7 +69,7 @@ fn an_unacknowledged_message_returns_after_thirty_seconds() {
 /// value is invalid, and never returns the old value again.
 #[test]
 fn a_write_through_another_node_invalidates_a_cached_key_and_is_logged() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_logging_keys(3);
     let (mut one, mut two, mut three) = (cluster.client(1), cluster.client(2), cluster.client(3));
     let mut round = 0;
     // On a slow machine, the cache lease of node 2 may end before the write. Then the node gets no

@@ -106,6 +106,8 @@ export async function startCluster(server, { size = 1, shards = 1, isSecure = fa
   while (ports.length < size) ports.push(await freePort([0, 1, 2]));
   const members = ports.map((port, index) => `${index + 1}=127.0.0.1:${port + 1}`);
   const flags = [`--initial-cluster=${members}`, `--shards=${shards}`];
+  // A single node with a secret then needs no --create-cluster.
+  if (isSecure && size === 1) flags.push("--initial-quorum=majority");
   const nodes = [];
   const secret = `--secret-file=${directory}/keys/secret`;
   if (isSecure) await run(server, ["init", `${directory}/keys`, "--nodes=localhost"]);

@@ -15,11 +15,12 @@ replicas: 3
 founders: 3
 shards: 1
 
-# Set this to true when the cluster runs. From then on, a pod with an empty volume joins, and never creates a cluster.
+# If true, a pod with an empty volume joins, and never creates a cluster. `helm upgrade` does that by itself once a
+# pod has been ready. Set it for tools that only render the chart, such as Argo CD.
 founded: false
 
 # Further settings of all nodes, by the names of their flags, such as `log-format: json`. A change restarts the pods.
-# With `sentinel-master: mymaster` and `sentinel-fail-fast: "on"`, Redis clients can use the pods as their Sentinels.
+# With `sentinel-master: mymaster`, Redis clients can use the pods as their Sentinels.
 settings: {}
 
 # Further names for the certificate of the nodes, such as that of a load balancer.
@@ -34,7 +35,8 @@ storage:
   # Empty: the default class.
   className: ""
 
-# A node refuses new data before it reaches its memory limit. A limit for the CPU would cause elections.
+# A node refuses new data before it reaches its memory limit. If the request is lower, it also does so when its machine
+# is full. A limit for the CPU would cause elections.
 resources:
   requests:
     cpu: 500m

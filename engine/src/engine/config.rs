@@ -98,7 +98,7 @@ impl Config {
             window_bytes: WINDOW_BYTES_MIN,
             quorum_reads: false,
             election_timeout_min_us: ELECTION_TIMEOUT,
-            initial_quorum: InitialQuorum::Majority,
+            initial_quorum: InitialQuorum::default(),
             new_peer_address: None,
             zone: None,
             sentinel: None,

@@ -15,6 +15,7 @@ use alloc::vec::Vec;
 
 use quorate_protocol::id::NodeId;
 
+use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::journal::Recovered;
 
 /// After the first founder has answered, the others get this time.
@@ -23,10 +24,11 @@ const ANSWER_TIMEOUT_US: u64 = 3_000_000;
 /// The founders that must answer before a node with a new data directory votes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum InitialQuorum {
-    /// All that can be reached. A cluster forms as soon as a majority of its founders runs.
-    #[default]
+    /// All that can be reached. A cluster forms as soon as a majority of its founders runs, even if
+    /// an absent one has the data of an earlier cluster.
     Majority,
     /// All of them.
+    #[default]
     All,
 }
 
@@ -53,7 +55,8 @@ pub(super) struct FoundingCheck {
 }
 
 impl FoundingCheck {
-    pub(super) fn new(recovered: &Recovered, quorum: InitialQuorum) -> Self {
+    pub(super) fn new(recovered: &Recovered, quorum: InitialQuorum, bug: ActiveBug) -> Self {
+        let quorum = if bug.is(Bug::AbsentFoundersIgnored) { InitialQuorum::Majority } else { quorum };
         let meta = &recovered.meta;
         let mut awaited: BTreeSet<NodeId> = meta.founders.iter().map(|(node, _)| *node).collect();
         let is_founder = awaited.remove(&meta.node) && meta.boot.life() == 0;
@@ -114,7 +117,8 @@ impl FoundingCheck {
         }
         if self.quorum == InitialQuorum::All {
             return Some(format!(
-                "--initial-quorum all: this node waits for the founders {absent}; start them"
+                "this node waits for the founders {absent}, because its data directory is new; start them. If they \
+                 never return, and none has data of this cluster, start this node with --initial-quorum majority"
             ));
         }
         self.awaited.clear();

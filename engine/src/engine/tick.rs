@@ -56,18 +56,26 @@ impl Engine {
         self.router.set_timing(timing);
         self.router.tick(now);
         self.live.tick(now, self.levels.known(), &mut self.router);
-        self.run_sentinel(now, fx);
+        self.watch_live_messages(now, fx);
     }
 
-    fn run_sentinel(&mut self, now: u64, fx: &mut Effects) {
-        let around = self.sentinel.is_some().then(|| self.surroundings());
-        let Some((sentinel, around)) = self.sentinel.as_mut().zip(around) else { return };
+    /// Runs the Sentinel, and closes the subscribers that may have missed a message.
+    fn watch_live_messages(&mut self, now: u64, fx: &mut Effects) {
+        let around = self.surroundings();
         for node in self.live.take_unconfirmed(&around.other_members) {
-            sentinel.gaps.add(now, node);
+            self.gaps.add(now, node);
         }
-        let events = sentinel.tick(now, &around, fx);
-        self.live.publish_events(events);
-        if sentinel.gaps.take_miss(now) {
+        self.gaps.retain_members(&around.other_members);
+        let hears_all = around.other_members.iter().all(|node| around.reached.contains(node));
+        self.gaps.set_cut_off(!around.is_ready && !hears_all);
+        if let Some(sentinel) = &mut self.sentinel {
+            self.live.publish_events(sentinel.tick(now, &around, fx));
+        }
+        if around.may_report {
+            let sentinel = self.sentinel.as_ref().map(|sentinel| (sentinel.view(), around.availability()));
+            self.sentinel_reports.send(now, sentinel, self.gaps.iter().collect(), &around.other_members, fx);
+        }
+        if self.gaps.take_miss(now) {
             self.live.close_subscribers(fx);
         }
     }

@@ -256,7 +256,8 @@ impl Subscriptions {
     /// Returns the connections that can get a message of a client.
     pub(super) fn receivers(&self) -> Vec<u64> {
         let receives = |conn: &u64, subscription: &Subscription| {
-            !is_event_channel(&subscription.1) && self.subscribers[subscription][conn] == Scope::All
+            let is_event = self.is_sentinel && is_event_channel(&subscription.1);
+            !is_event && self.subscribers[subscription][conn] == Scope::All
         };
         let connections = self.by_connection.iter();
         connections

@@ -87,7 +87,7 @@ pub(super) struct Unanswered {
     /// Nodes that have not replied in time. Requests are still sent to such a node, but no client
     /// waits for its reply until it has replied again.
     silent: BTreeSet<NodeId>,
-    /// The nodes that should confirm each message. Empty unless this node is a Sentinel.
+    /// The nodes that should confirm each message.
     expected: Vec<NodeId>,
     /// The nodes whose confirmation of a message is not awaited, since `take_unconfirmed`.
     unconfirmed: BTreeSet<NodeId>,

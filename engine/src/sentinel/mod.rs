@@ -7,7 +7,7 @@
 //!
 //! Safety does not depend on the choice, because every node serves every command.
 
-mod gaps;
+mod report_sender;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -15,16 +15,14 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use quorate_protocol::id::{Boot, NodeId};
+use quorate_protocol::id::NodeId;
 use quorate_protocol::live_messages::LiveMessage;
-use quorate_protocol::peer::LinkFrame;
 use quorate_protocol::sentinel::{AnnouncedNode, Availability, SentinelReport};
 
 use crate::deliberate_bugs::{ActiveBug, Bug};
-use crate::effect::{Effect, Effects, Level, SentinelView, Side};
-use gaps::Gaps;
+use crate::effect::{Effect, Effects, Level, SentinelView};
+pub(crate) use report_sender::ReportSender;
 
-const REPORT_INTERVAL_US: u64 = 100_000;
 /// A node that has become ready waits this long for the leader's choice. The leader may lack the
 /// setting.
 const LEADER_WAIT_US: u64 = 1_000_000;
@@ -53,7 +51,7 @@ pub(crate) struct Surroundings {
 }
 
 impl Surroundings {
-    fn availability(&self) -> Availability {
+    pub(crate) fn availability(&self) -> Availability {
         if !self.is_ready || self.is_stopping {
             Availability::Unavailable
         } else if self.is_draining {
@@ -74,16 +72,12 @@ pub(crate) struct Sentinel {
     reports: BTreeMap<NodeId, SentinelReport>,
     /// The nodes whose other name for the master was logged.
     differing: BTreeSet<NodeId>,
-    /// The last report of this node, and its time.
-    sent: Option<(SentinelReport, u64)>,
-    pub(crate) gaps: Gaps,
 }
 
 impl Sentinel {
-    pub(crate) fn new(config: SentinelConfig, boot: Boot, bug: ActiveBug) -> Self {
+    pub(crate) fn new(config: SentinelConfig, bug: ActiveBug) -> Self {
         Self {
             bug,
-            gaps: Gaps::new(config.announced.node, boot),
             view: SentinelView {
                 master_name: config.master_name,
                 me: config.announced,
@@ -95,7 +89,6 @@ impl Sentinel {
             ready_since_us: 0,
             reports: BTreeMap::new(),
             differing: BTreeSet::new(),
-            sent: None,
         }
     }
 
@@ -104,8 +97,11 @@ impl Sentinel {
     }
 
     pub(crate) fn receive(&mut self, from: NodeId, report: SentinelReport, fx: &mut Effects) {
-        let skips_relayed = self.bug.is(Bug::MessageGapsNotRelayed);
-        self.gaps.merge(report.gaps.iter().filter(|gap| gap.from == from || !skips_relayed));
+        if report.master_name.is_empty() {
+            // The node is no Sentinel, and only reports gaps.
+            self.reports.remove(&from);
+            return;
+        }
         if report.master_name != self.view.master_name && self.differing.insert(from) {
             let line = format!(
                 "--sentinel-master is {:?} on this node, and {:?} on node {}; give all nodes the same value",
@@ -119,7 +115,6 @@ impl Sentinel {
     /// Returns the events for the subscribers of this node.
     pub(crate) fn tick(&mut self, now: u64, around: &Surroundings, fx: &mut Effects) -> Vec<LiveMessage> {
         self.reports.retain(|node, _| around.reached.contains(node));
-        self.gaps.retain_members(&around.other_members);
         if !self.view.is_ready {
             self.ready_since_us = now;
         }
@@ -130,11 +125,7 @@ impl Sentinel {
             view.master = self.next_master(now, around).cloned();
             view.others = self.reports.values().map(|report| report.sender.clone()).collect();
         }
-        let events = self.set_view(view, fx);
-        if around.may_report {
-            self.send_report(now, around, fx);
-        }
-        events
+        self.set_view(view, fx)
     }
 
     /// Returns false while a node that has just become ready waits for the first reports.
@@ -207,28 +198,6 @@ impl Sentinel {
             events.push(event("+sentinel", body));
         }
         events
-    }
-
-    fn send_report(&mut self, now: u64, around: &Surroundings, fx: &mut Effects) {
-        let report = SentinelReport {
-            master_name: self.view.master_name.clone(),
-            sender: self.view.me.clone(),
-            availability: around.availability(),
-            master: self.view.master.clone(),
-            gaps: self.gaps.iter().collect(),
-        };
-        if self.sent.as_ref().is_some_and(|(sent, at_us)| *sent == report && now < at_us + REPORT_INTERVAL_US)
-        {
-            return;
-        }
-        for &peer in &around.other_members {
-            fx.push(Effect::Link {
-                peer,
-                side: Side::Opener,
-                frame: LinkFrame::Sentinel(Box::new(report.clone())),
-            });
-        }
-        self.sent = Some((report, now));
     }
 }
 

@@ -82,6 +82,12 @@ fn a_list_needs_a_pattern_within_the_users_names() {
          PSUBSCRIBE app:* news*, PUBSUB CHANNELS, PUBSUB NUMPAT, CLIENT TRACKING ON BCAST, \
          CLIENT TRACKING ON BCAST PREFIX one",
     );
+    check(
+        "-@all +get +info ~*",
+        "CLIENT TRACKING ON",
+        "CLIENT TRACKING ON BCAST, CLIENT TRACKING ON BCAST PREFIX a",
+    );
+    check("-@all +@read -@dangerous ~*", "CLIENT TRACKING ON BCAST", "KEYS *");
     let denial = permit(&rights("+@all ~app:* %W~log:* ~one"), "SCAN 0").unwrap_err();
     assert_eq!(denial.failure.text, "User ann has no permissions to read '*'; it may use app:* one");
 }

@@ -28,6 +28,7 @@ pub const VARIABLES: &[&str] = &[
     "LEASE_READS",
     "LISTEN",
     "LOG_FORMAT",
+    "LOG_KEYS",
     "LOG_LEVEL",
     "MAX_CLIENTS",
     "MAX_FEATURE_LEVEL",

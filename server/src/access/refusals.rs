@@ -114,12 +114,18 @@ impl Refusals {
 
     pub(super) fn note_denial(&self, user: &str, address: SocketAddr, denial: &Denial) {
         let mut log = self.0.lock();
-        log.commands.count(|| format!("refused a command from {address}: {}", denial.failure.text));
         let reason = match denial.lack {
             Lack::Command => "command",
             Lack::Key => "key",
             Lack::Channel => "channel",
         };
+        log.commands.count(|| match denial.lack {
+            Lack::Command => format!("refused a command from {address}: {}", denial.failure.text),
+            // A name can be a secret, such as the cookie of a session.
+            Lack::Key | Lack::Channel => format!(
+                "refused a command from {address}: user {user} has no permissions for a {reason}; ACL LOG shows the name"
+            ),
+        });
         log.add(Subject { reason, object: denial.object.clone(), user: user.to_owned() }, address);
     }
 

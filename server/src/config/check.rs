@@ -1,7 +1,7 @@
 //! Combines the sources of the settings, checks them, and fills in the defaults.
 
 use std::ffi::OsString;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::{ArgMatches, Args as _, Command, FromArgMatches as _};
 use quorate_engine::engine::InitialQuorum;
@@ -16,11 +16,12 @@ use quorate_protocol::placement::Zone;
 use quorate_security::input;
 
 use super::addresses::AddressCheck;
+use super::data_place::DataPlace;
 use super::effective::{Config, Origin};
 use super::error::SettingsError;
 use super::flags::NodeFlags;
 use super::values::{Eviction, PageAccess, Quorum, Switch, usage_error, without_blank_variables};
-use super::{file, sentinel};
+use super::{data_place, file, sentinel};
 use crate::memory::Budgets;
 use crate::security::SecurityFlags;
 use crate::storage::founding_record::founding_meta;
@@ -34,7 +35,8 @@ const CLIENT_LIMIT_MAX: usize = 100_000;
 /// and variables that `given` was made of.
 pub(crate) fn read(given: &NodeFlags, matches: &ArgMatches) -> Result<Config, SettingsError> {
     // `--print-config` starts no node, and scripts use its exit code to check settings.
-    let checked = combine(given, matches).and_then(|flags| check(&flags));
+    let settings_file = given.config.as_deref().filter(|_| given.data_dir.is_none());
+    let checked = combine(given, matches).and_then(|flags| check(&flags, settings_file));
     checked.map_err(|error| if given.print_config { SettingsError::Wrong(error.into_text()) } else { error })
 }
 
@@ -73,13 +75,15 @@ fn check_count(flag: &str, count: usize, max: usize) -> Result<usize, String> {
     }
 }
 
-fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
+/// `settings_file` is given unless a flag or a variable names the data directory.
+fn check(flags: &NodeFlags, settings_file: Option<&Path>) -> Result<Config, SettingsError> {
     let mut warnings = input::unknown_variables();
     let security = security_flags(flags);
     let allowed = security.allowed()?;
     let security = security.check()?;
     let node = check_node_id(flags.node_id.unwrap_or(1))?;
-    let data_dir = data_dir(flags.data_dir.as_deref().unwrap_or("quorate-data".as_ref()), &mut warnings)?;
+    let typed_dir = flags.data_dir.as_deref().unwrap_or("quorate-data".as_ref());
+    let DataPlace { dir: data_dir, alternative } = data_place::find(typed_dir, settings_file, &mut warnings)?;
     if flags.data_dir.is_none() && input::is_blank_variable("QUORATE_DATA_DIR") {
         warnings.push(format!("QUORATE_DATA_DIR is empty, so the data directory is {}", data_dir.display()));
     }
@@ -109,6 +113,7 @@ fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
         advertise: addresses.advertise,
         zone: check_zone(flags.zone.as_deref().unwrap_or_default())?,
         data_dir,
+        data_dir_alternative: alternative,
         peer_advertise: addresses.peer_advertise,
         shards: flags.shards.map(|shards| check_shards(shards, &addresses.origin)).transpose()?,
         origin: addresses.origin,
@@ -132,8 +137,8 @@ fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
         store_eviction: flags.store_eviction.unwrap_or_default(),
         store_evict_databases: evictable_databases(flags, &mut warnings),
         initial_quorum: match flags.initial_quorum {
-            Some(Quorum::All) => InitialQuorum::All,
-            Some(Quorum::Majority) | None => InitialQuorum::Majority,
+            Some(Quorum::All) | None => InitialQuorum::All,
+            Some(Quorum::Majority) => InitialQuorum::Majority,
         },
         lease_reads,
         election_timeout_min_ms: check_election_timeout(flags.min_election_timeout)?,
@@ -141,6 +146,8 @@ fn check(flags: &NodeFlags) -> Result<Config, SettingsError> {
         runs_scripts: flags.scripts != Some(Switch::Off),
         max_feature_level: flags.max_feature_level.map(check_feature_level).transpose()?,
         log_level: check_log_level(flags.log_level.as_deref().unwrap_or("info"))?,
+        logs_keys: flags.log_keys == Some(Switch::On),
+        create_cluster: flags.create_cluster,
         print_config: flags.print_config,
         end_with_stdin: flags.end_with_stdin,
         warnings,
@@ -156,21 +163,6 @@ fn security_flags(flags: &NodeFlags) -> SecurityFlags {
         tls_key: flags.tls_key.clone(),
         allow: list(flags.allow.as_deref()),
     }
-}
-
-/// Expands the path of the data directory, unless a node has already stored data under the literal
-/// path. Release `5ed6bab` expands nothing, and its nodes must not start empty.
-fn data_dir(typed: &Path, warnings: &mut Vec<String>) -> Result<PathBuf, String> {
-    let expanded = input::expand_path(typed);
-    if expanded.as_deref() != Ok(typed) && !matches!(founding_meta(typed), Ok(None)) {
-        let literal = std::path::absolute(typed).unwrap_or_else(|_| typed.to_owned());
-        warnings.push(format!(
-            "--data-dir {typed:?} is taken literally, because {literal:?} holds data; to change that, stop the \
-             node and move the directory"
-        ));
-        return Ok(typed.to_owned());
-    }
-    expanded.map_err(|error| format!("--data-dir: {error}"))
 }
 
 fn check_shards(shards: u16, origin: &Origin) -> Result<u16, String> {

@@ -36,12 +36,14 @@ pub struct Config {
     pub sentinel: Option<SentinelConfig>,
     /// The value of `--sentinel-advertise`, if it is given.
     pub sentinel_advertise: Option<String>,
-    /// True if the node is a Sentinel with `--sentinel-fail-fast on`.
+    /// True if the node is a Sentinel without `--sentinel-fail-fast off`.
     pub sentinel_fails_fast: bool,
     /// The zone of this node.
     pub zone: Option<Zone>,
     /// The data directory.
     pub data_dir: PathBuf,
+    /// Another directory that the settings may mean, if neither holds data.
+    pub data_dir_alternative: Option<PathBuf>,
     /// The peer address that this node announces.
     pub peer_advertise: String,
     /// What the node does if its data directory is empty: found a cluster, or join one.
@@ -86,6 +88,10 @@ pub struct Config {
     pub log_format: LogFormat,
     /// The lowest level of log lines.
     pub log_level: String,
+    /// True if the log may show the names of keys.
+    pub logs_keys: bool,
+    /// True if the process must create the data directory instead of starting the node.
+    pub create_cluster: bool,
     /// True if the process must print the settings instead of starting the node.
     pub print_config: bool,
     /// True if the node stops when standard input ends.
@@ -177,6 +183,7 @@ impl Config {
             ("page-access", if self.has_full_page { "full" } else { "limited" }.to_owned()),
             ("log-format", format.to_owned()),
             ("log-level", self.log_level.clone()),
+            ("log-keys", switch(self.logs_keys)),
         ];
         let shards = self.shards.map(|shards| ("shards", shards.to_string()));
         let level = self.max_feature_level.map(|level| ("max-feature-level", level.to_string()));

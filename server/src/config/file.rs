@@ -22,8 +22,7 @@ pub(super) fn read(path: &Path) -> Result<NodeFlags, SettingsError> {
         let line = text.bytes().take(offset).filter(|&byte| byte == b'\n').count() + 1;
         format!("--config {name}, line {line}: {fault}")
     })?;
-    // These files are copied together with the settings. `data-dir` starts at the working
-    // directory instead, as it does in every release.
+    // These files are copied together with the settings. `data_place.rs` finds `data-dir`.
     for file in [&mut flags.secret_file, &mut flags.tls_cert, &mut flags.tls_key].into_iter().flatten() {
         if !path.with_file_name(&file).exists() {
             *file = input::expand_path(file).map_err(|error| format!("--config {name}: {error}"))?;

@@ -45,7 +45,7 @@ pub struct NodeFlags {
     #[arg(long, env = "QUORATE_SENTINEL_ADVERTISE", value_name = "HOST:PORT")]
     pub(super) sentinel_advertise: Option<String>,
     /// Make Redis clients ask the next Sentinel: refuse connections while this node loads its data,
-    /// and close those that ask for the master while it names none; recommended [default: off].
+    /// and close those that ask for the master while it names none [default: on].
     #[arg(long, env = "QUORATE_SENTINEL_FAIL_FAST", value_parser = choice::<Switch>())]
     pub(super) sentinel_fail_fast: Option<Switch>,
     /// Zone of this node, such as eu-west-1a; when all nodes have one, the replicas of each shard
@@ -60,7 +60,8 @@ pub struct NodeFlags {
     #[arg(long, env = "QUORATE_INITIAL_CLUSTER", value_name = "SPEC")]
     pub(super) initial_cluster: Option<String>,
     /// How many nodes of --initial-cluster must run before this node, with an empty data directory,
-    /// votes; `all` protects against the loss of several directories [default: majority].
+    /// votes. With `majority`, nodes that have lost their directories can found a second cluster,
+    /// and a single node needs no --create-cluster [default: all].
     #[arg(long, env = "QUORATE_INITIAL_QUORUM", value_parser = choice::<Quorum>())]
     pub(super) initial_quorum: Option<Quorum>,
     /// Number of shards of a new cluster; the same on all nodes, and cannot be changed later
@@ -84,8 +85,8 @@ pub struct NodeFlags {
     #[arg(long, env = "QUORATE_TLS_KEY", value_name = "FILE")]
     pub(super) tls_key: Option<PathBuf>,
     /// What this node accepts although it has a secret, while a running cluster is being secured:
-    /// some of plain-peers,plain-clients,anonymous. Without a secret, anonymous opens the status
-    /// page beyond loopback.
+    /// some of plain-peers,plain-clients,anonymous. Without a secret, anonymous lets the node
+    /// listen beyond loopback, open to everyone.
     #[arg(long, env = "QUORATE_ALLOW", value_name = "LIST")]
     pub(super) allow: Option<String>,
     /// Memory for the whole node, in bytes or as in 512m or 1.5GiB [default: the limit of its
@@ -143,6 +144,14 @@ pub struct NodeFlags {
     /// Log level: error, warn, info, debug or trace [default: info].
     #[arg(long, env = "QUORATE_LOG_LEVEL", value_name = "LEVEL")]
     pub(super) log_level: Option<String>,
+    /// Write the names of keys to the log, although they can be secrets such as session cookies
+    /// [default: off].
+    #[arg(long, env = "QUORATE_LOG_KEYS", value_parser = choice::<Switch>())]
+    pub(super) log_keys: Option<Switch>,
+    /// Create the data directory of a new cluster and exit. A single node with a secret needs this
+    /// once, before its first start.
+    #[arg(long, conflicts_with = "print_config")]
+    pub(super) create_cluster: bool,
     /// Print the effective settings and exit.
     #[arg(long)]
     pub(super) print_config: bool,

@@ -6,6 +6,7 @@
 
 mod addresses;
 mod check;
+mod data_place;
 mod effective;
 mod error;
 mod file;
@@ -15,6 +16,7 @@ pub(crate) mod sentinel;
 pub(crate) mod values;
 
 pub(crate) use check::{check_node_id, of_node, read};
+pub(crate) use data_place::holds_data;
 pub use effective::{Config, Origin};
 pub use error::SettingsError;
 pub use flags::NodeFlags;

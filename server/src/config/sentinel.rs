@@ -41,16 +41,10 @@ pub(super) fn fails_fast(
     warnings: &mut Vec<String>,
 ) -> bool {
     let is_sentinel = master_name.is_some_and(|name| !name.is_empty());
-    let is_on = setting == Some(Switch::On);
-    if is_sentinel && !is_on {
-        let warning = "some Redis clients will not ask another Sentinel while this node loads its data or is cut \
-                       off; add --sentinel-fail-fast on";
-        warnings.push(warning.to_owned());
-    }
-    if is_on && !is_sentinel {
+    if setting == Some(Switch::On) && !is_sentinel {
         warnings.push("--sentinel-fail-fast has no effect; add --sentinel-master NAME".to_owned());
     }
-    is_sentinel && is_on
+    is_sentinel && setting != Some(Switch::Off)
 }
 
 fn announced(node: NodeId, address: &str) -> Option<AnnouncedNode> {

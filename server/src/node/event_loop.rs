@@ -36,7 +36,7 @@ use crate::handoff::output_queue::{Output, OutputKind};
 use crate::handoff::wake_queue::WakeQueue;
 use crate::memory::allocator::release_if_requested;
 use crate::os::clock;
-use crate::os::log_limit;
+use crate::os::{log_keys, log_limit};
 use crate::shared_engine::SharedEngine;
 use crate::shared_state::Shared;
 use crate::storage::{Listener, StorageThreads};
@@ -354,7 +354,7 @@ fn perform_io(effect: Effect, shared: &Shared, disk: &StorageThreads, batches: &
         Effect::Raft { to, frame } => shared.peers.send_raft(to, frame),
         Effect::Link { peer, side, frame } => shared.peers.send_link(peer, side, frame),
         Effect::Log(level, line) => log_limit::write(log_limit::level_of(level), line),
-        Effect::LogEvent(level, event) => log_limit::log(log_limit::level_of(level), event.subject(), event),
+        Effect::LogEvent(level, event) => log_keys::log_event(level, &event),
         Effect::Reply { .. }
         | Effect::Push { .. }
         | Effect::Close { .. }

@@ -2,6 +2,7 @@
 
 pub mod event_loop;
 mod measurements;
+mod new_cluster;
 mod ports;
 mod progress;
 pub(crate) mod refusal_file;
@@ -32,7 +33,7 @@ use crate::config::{Config, Eviction, Origin};
 use crate::os::clock;
 use crate::os::signals::StopRequest;
 use crate::os::systemd::Systemd;
-use crate::os::{open_files, threads};
+use crate::os::{log_keys, open_files, threads};
 use crate::security::{self, Allow, Security, marker_file};
 use crate::shared_state::Shared;
 use crate::statistics::node_description::NodeDescription;
@@ -56,11 +57,13 @@ const TRACKED_KEY_BYTES: usize = 512;
 /// # Errors
 /// If the node cannot start. The text is one line that says what to do.
 pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
+    log_keys::set(config.logs_keys);
     let systemd = Systemd::start();
     systemd.set_status(LOADING_STATUS);
     let limits = open_files::connection_limits(config.max_clients, config.client_threads)?;
     let runtime = threads::event_loop().map_err(|error| format!("cannot create the event loop: {error}"))?;
     let security = start_security(config)?;
+    new_cluster::check_start(config)?;
     let mut ports = runtime.block_on(Ports::bind(config))?;
     let (founding, joined_members) = runtime.block_on(founding(config, &security, &systemd))?;
     let LoadedNode { dir, journal, meta, identities, members, engine } = load(config, &founding, &systemd)?;
@@ -101,6 +104,7 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
         tokio::spawn(Arc::clone(&shared.logins).follow_secret());
         tokio::spawn(Arc::clone(&shared.scripts).serve());
         tokio::spawn(refusal_file::save(data.clone(), Arc::clone(&shared.peers)));
+        new_cluster::note_growth(config, &shared.peers);
         start_reports(&data, &shared, &client_registry);
         tokio::spawn(peers::read_pieces(data, Arc::clone(&shared.peers)));
         tokio::spawn(peers::log_suppressed_warnings(Arc::clone(&shared.peers)));
@@ -128,6 +132,17 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     let _ = runtime.block_on(engine);
     runtime.shutdown_background();
     Ok(())
+}
+
+/// Performs `--create-cluster`, and returns what the operator must do next.
+///
+/// # Errors
+/// Returns one line that says what to do.
+pub fn create_cluster(config: &Config) -> Result<String, String> {
+    let security = start_security(config)?;
+    let (dir, next_step) = new_cluster::create(config)?;
+    mark_if_secured(dir.path(), &security)?;
+    Ok(next_step)
 }
 
 fn start_reports(data: &Path, shared: &Arc<Shared>, clients: &Arc<ClientRegistry>) {

@@ -6,6 +6,7 @@
 
 pub mod clock;
 pub mod connection_limit;
+pub(crate) mod log_keys;
 pub mod log_limit;
 pub mod open_files;
 pub mod output;

@@ -22,7 +22,7 @@ use super::key_values::{KeyValue, KeyValues, VALUES_BYTES_MAX, too_large};
 use super::spare_keys::SpareKeys;
 use crate::access::{Caller, CommandName};
 use crate::cache::script_reads::ScriptReads;
-use crate::os::log_limit;
+use crate::os::{log_keys, log_limit};
 
 /// A script can change no further key when all keys of its copy have more than this size, which
 /// includes their names.
@@ -183,7 +183,8 @@ impl KeyCopy {
         }
         let has_racing_deadline = self.has_racing_deadline(&op);
         let earlier_versions = self.versions_written_by(&op);
-        let reply = apply_and_log(op.clone(), |op| self.apply(op), |line| log_limit::warn(FULL_KEY, line));
+        let log = |line: String| log_limit::warn(FULL_KEY, log_keys::shown(&line));
+        let reply = apply_and_log(op.clone(), |op| self.apply(op), log);
         // A command without an effect must not be committed, because each write invalidates its
         // keys. Clients that wait for a lock would wake each other without end.
         if reply.failure().is_some() || self.versions_written_by(&op) == earlier_versions {

@@ -66,7 +66,7 @@ impl SecurityFlags {
                 ("--tls-names", !self.tls_names.is_empty()),
                 ("--tls-cert", self.tls_cert.is_some()),
                 ("--tls-key", self.tls_key.is_some()),
-                // Without a secret, `anonymous` opens the status page.
+                // Without a secret, `anonymous` opens the node beyond loopback.
                 ("--allow", self.allowed()?.iter().any(|&value| value != Allow::Anonymous)),
             ];
             return match given.iter().find(|(_, is_given)| *is_given) {

@@ -13,7 +13,8 @@ use crate::os::threads;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Reads the secret, if the node has one, and starts the thread that reads it again.
+/// Reads the secret, and starts the thread that reads it again. A node without a secret listens
+/// beyond loopback only with `--allow anonymous`.
 ///
 /// `listens` are the addresses of the client port and the peer port, and `names` are for the
 /// derived certificate.
@@ -28,8 +29,15 @@ pub(crate) fn start(
         if marker_file::exists(data_dir) {
             return Err(marker_file::refusal(data_dir));
         }
-        let is_local = listens.iter().all(|address| address.ip().to_canonical().is_loopback());
-        return Ok(Arc::new(Security::without_secret(is_local, allowed)));
+        let exposed = listens.iter().find(|address| !address.ip().to_canonical().is_loopback());
+        if let Some(address) = exposed.filter(|_| !allowed.contains(&Allow::Anonymous)) {
+            return Err(format!(
+                "without a secret, everyone who reaches {address} could read and delete all data; start the node \
+                 with --secret-file (QUORATE_SECRET_FILE), or in a trusted network with --allow anonymous \
+                 (QUORATE_ALLOW=anonymous)"
+            ));
+        }
+        return Ok(Arc::new(Security::without_secret(exposed.is_none(), allowed)));
     };
     let files = KeyFiles::read(settings, names).map_err(|error| error.to_string())?;
     let keys = files.keys().map_err(|error| error.to_string())?;

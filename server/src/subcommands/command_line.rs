@@ -84,7 +84,7 @@ impl CommandLine {
             None => config::read(&self.node, &self.matches).map(|config| Plan::Node(Box::new(config))),
         };
         let warnings = match &plan {
-            Ok(Plan::Node(config)) if config.print_config => config.warnings.clone(),
+            Ok(Plan::Node(config)) if config.print_config || config.create_cluster => config.warnings.clone(),
             // A node writes them to its log.
             Ok(Plan::Node(_)) => Vec::new(),
             Ok(Plan::Subcommand(subcommand)) => {

@@ -83,11 +83,11 @@ fn start(flags: &DevFlags) -> Result<Vec<Node>, String> {
         let mut command = Command::new(&program);
         command.args(["--node-id", &id.to_string(), "--initial-cluster", &spec.join(","), END_WITH_STDIN]);
         command.args(["--listen", &client, "--peer-listen", &peer, "--admin-listen", &admin]);
-        command.args(["--page-access", "full"]);
+        command.args(["--page-access", "full", "--log-keys", "on"]);
         command.args(flags.shards.map(|shards| format!("--shards={shards}")));
         command.args(flags.sentinel_master.iter().map(|name| format!("--sentinel-master={name}")));
-        if flags.sentinel_fail_fast == Some(Switch::On) {
-            command.arg("--sentinel-fail-fast=on");
+        if flags.sentinel_fail_fast == Some(Switch::Off) {
+            command.arg("--sentinel-fail-fast=off");
         }
         command.arg("--data-dir").arg(data_dir.join(format!("node{id}")));
         let args = command.get_args().filter(|arg| *arg != END_WITH_STDIN);

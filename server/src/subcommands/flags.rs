@@ -23,8 +23,7 @@ pub struct DevFlags {
     /// Let the nodes answer as Redis Sentinels for a master with this name.
     #[arg(long, value_name = "NAME", value_parser = config::sentinel::check_master_name)]
     pub sentinel_master: Option<String>,
-    /// Make Redis clients ask the next Sentinel while a node cannot name a master; recommended
-    /// [default: off].
+    /// Make Redis clients ask the next Sentinel while a node cannot name a master [default: on].
     #[arg(long, requires = "sentinel_master", value_parser = choice::<Switch>())]
     pub(crate) sentinel_fail_fast: Option<Switch>,
     /// Client port of the first node. Node i uses BASE_PORT + 10 * (i - 1) for clients, the next

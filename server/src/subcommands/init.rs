@@ -121,7 +121,7 @@ node-id = {id}
 {zone}
 # The path starts at the directory of this file.
 secret-file = "{SECRET_FILE}"
-# The path starts at the working directory. Give a service an absolute one.
+# The node looks for it in the working directory, and then beside this file.
 data-dir = "node{id}-data"
 
 listen = "{listen}"
@@ -132,9 +132,7 @@ admin-listen = "{admin_listen}"
 
 # The same on all nodes, and at every start.
 initial-cluster = "{founders}"
-{shards}# A node with an empty data directory waits for all of them, so lost disks never found an empty cluster.
-initial-quorum = "all"
-"#
+{shards}"#
     )
 }
 
@@ -149,7 +147,13 @@ fn next_steps(dir: &Path, nodes: &[NodeAddress]) -> String {
         ),
     };
     let start = |(id, node): (usize, &NodeAddress)| {
-        format!("  quorate-server --config {}    # on {}\n", settings_name(id), node.host)
+        let start = format!("  quorate-server --config {}", settings_name(id));
+        let create = if nodes.len() == 1 {
+            format!("{start} --create-cluster    # only once\n")
+        } else {
+            String::new()
+        };
+        format!("{create}{start}    # on {}\n", node.host)
     };
     let starts: String = (1..).zip(nodes).map(start).collect();
     let servers = nodes.iter().map(|node| node.advertised(Port::Client)).collect::<Vec<_>>().join(",");

@@ -226,6 +226,9 @@ class Cluster:
         if self.ca_file:
             _output([server, "init", str(self.ca_file.parent), "--nodes=localhost"])
             command.append(secret)
+            if len(self.nodes) == 1:
+                # It then needs no --create-cluster.
+                command.append("--initial-quorum=majority")
         for node in self.nodes:
             node.command = command
             node.start()

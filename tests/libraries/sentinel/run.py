@@ -69,7 +69,7 @@ def failures_of(names: list[str], arguments: argparse.Namespace, is_secure: bool
     cluster = Cluster(
         arguments.server,
         f"--sentinel-master={MASTER}",
-        *([] if arguments.without_fail_fast else ["--sentinel-fail-fast=on"]),
+        *(["--sentinel-fail-fast=off"] if arguments.without_fail_fast else []),
         is_secure=is_secure,
         has_peer_proxies=True,
         make_proxy=PeerProxy,

@@ -133,7 +133,7 @@ fn kubernetes_creates_the_pods_at_the_restricted_level_and_numbers_them_from_1()
     assert!(unconfined.err.contains("violates PodSecurity"), "the level is in force: {unconfined:?}");
 
     let notes = plane.succeed("helm", &format!("install quorate CHART {REQUIRED}"));
-    assert!(notes.contains("exec quorate-1 -- quorate status") && notes.contains("founded=true"), "{notes}");
+    assert!(notes.contains("exec quorate-1 -- quorate status"), "{notes}");
     let pods = [1, 2, 3].map(|id| format!("quorate-{id}.quorate-nodes.apps.svc.cluster.local:7411"));
     assert!(notes.contains(&format!("@{}?prefer=leader\n", pods.join(","))), "{notes}");
     plane.wait_for(NODE_IDS, "1 2 3");
@@ -141,7 +141,21 @@ fn kubernetes_creates_the_pods_at_the_restricted_level_and_numbers_them_from_1()
 
     let refused = plane.run("helm", "upgrade quorate CHART --reuse-values --set=replicas=5,founders=5");
     assert!(refused.err.contains("the cluster was founded with founders=3,shards=1"), "{refused:?}");
-    plane.succeed("helm", "upgrade quorate CHART --reuse-values --set=replicas=5,founded=true");
+
+    // Empty volumes can found a cluster until an upgrade has seen a ready pod.
+    for (is_ready, ready_pods, expected) in
+        [("False", "", "initial-cluster"), ("True", "1", "join"), ("False", "", "join")]
+    {
+        let status = format!(
+            r#"{{"status":{{"phase":"Running","conditions":[{{"type":"Ready","status":"{is_ready}"}}]}}}}"#
+        );
+        plane.succeed("kubectl", &format!("patch pod quorate-1 --subresource=status --patch={status}"));
+        plane.wait_for("get statefulset quorate -ojsonpath={.status.readyReplicas}", ready_pods);
+        plane.succeed("helm", "upgrade quorate CHART --reuse-values");
+        let settings = plane.succeed("kubectl", r"get configmap quorate -ojsonpath={.data.node1\.toml}");
+        assert!(settings.starts_with(expected), "{settings}");
+    }
+    plane.succeed("helm", "upgrade quorate CHART --reuse-values --set=replicas=5");
     plane.wait_for(NODE_IDS, "1 2 3 4 5");
     assert_eq!(plane.succeed("kubectl", TEMPLATE), template, "no pod restarts");
 

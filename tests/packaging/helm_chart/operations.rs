@@ -53,6 +53,7 @@ fn a_secure_cluster_is_updated_and_grows_to_five_nodes_under_load() {
         let mut socket = TcpStream::connect(pods.cluster.address(2)).unwrap();
         Tls::connect(&mut socket, client_config(pods.cluster.secret_file()), name).expect(name);
     }
+    assert!(pods.cluster.log(1).contains("may use 2048 MiB of memory, the limit of --max-memory"));
     assert!(succeed(&pods, 1, "user add app --prefix app:").contains("quorates://app:"));
     let mut load = start_load(&pods);
 
@@ -154,6 +155,22 @@ fn two_lost_volumes_found_no_cluster() {
         assert_eq!(pods.cluster.wait_exit(pod), Some(1));
         assert!(!pods.cluster.data_dir(pod).join("meta").exists());
     }
+}
+
+#[test]
+fn a_single_pod_that_has_grown_founds_no_second_cluster() {
+    if !has_tools() {
+        return;
+    }
+    let mut pods = Pods::install("{founders: 1, replicas: 1}");
+    assert!(pods.objects.get("ConfigMap", "quorate")["data"]["node2.toml"].is_null(), "no kubectl scale");
+    assert!(!pods.upgrade("{founders: 1, replicas: 2, founded: true}"));
+    pods.start(2);
+    pods.wait_ready(2);
+    pods.lose_volume(1);
+    pods.start(1);
+    assert_eq!(pods.cluster.wait_exit(1), Some(1));
+    assert!(!pods.cluster.data_dir(1).join("meta").exists());
 }
 
 #[test]

@@ -42,12 +42,14 @@ fn image_variables() -> impl Iterator<Item = (String, String)> {
 }
 
 impl Pods {
-    /// Renders the chart, starts three pods, and waits until they are ready.
+    /// Renders the chart, starts its pods, and waits until they are ready.
     pub(super) fn install(values: &str) -> Self {
         let (cluster, objects) = (Cluster::plan_secured(PODS_MAX), Objects::render(values));
+        let replicas = objects.get("StatefulSet", "quorate")["spec"]["replicas"].as_u64();
+        let count = replicas.and_then(|count| usize::try_from(count).ok()).expect("a number of pods");
         let mut this = Self { cluster, objects, zone_labels: &[], volumes: Scratch::new() };
-        (1..=3).for_each(|pod| this.start(pod));
-        (1..=3).for_each(|pod| this.wait_ready(pod));
+        (1..=count).for_each(|pod| this.start(pod));
+        (1..=count).for_each(|pod| this.wait_ready(pod));
         this
     }
 
@@ -141,6 +143,11 @@ impl Pods {
     fn variables(&self, pod: usize) -> BTreeMap<String, String> {
         let variable = |variable: &Value| {
             let value = variable["value"].as_str().map(str::to_owned).unwrap_or_else(|| {
+                if variable["valueFrom"]["resourceFieldRef"]["resource"] == "limits.memory" {
+                    let limit = text(&self.container()["resources"]["limits"]["memory"]);
+                    let gibibytes = limit.strip_suffix("Gi").and_then(|count| count.parse::<u64>().ok());
+                    return (gibibytes.expect("the tests give limits in Gi") << 30).to_string();
+                }
                 let field = &variable["valueFrom"]["fieldRef"]["fieldPath"];
                 if field == "metadata.labels['topology.kubernetes.io/zone']" {
                     return self.zone_labels.get(pod - 1).copied().unwrap_or_default().to_owned();

@@ -105,6 +105,34 @@ fn the_pods_take_another_user_and_the_backup_pod_its_own_annotations() {
 }
 
 #[test]
+fn only_a_reserved_memory_limit_becomes_the_limit_of_the_node() {
+    if !has_tools() {
+        return;
+    }
+    let reserved = ["--max-memory=$(MEMORY_LIMIT_BYTES)"];
+    for (values, expected) in [
+        ("{}", &reserved[..]),
+        ("resources: {requests: {memory: 1536Mi}, limits: {memory: 1.5Gi}}", &reserved),
+        ("resources: {requests: {memory: 2000000000}, limits: {memory: 2G}}", &reserved),
+        ("resources: {requests: null}", &reserved),
+        ("resources: {requests: {memory: 2G}}", &[]),
+        ("resources: {requests: {memory: 0}}", &[]),
+        ("resources: {limits: null}", &[]),
+        ("resources: null", &[]),
+        ("settings: {max-memory: 1g}", &["--max-memory=1g"]),
+    ] {
+        let objects = Objects::render(values);
+        let arguments = objects.pod_template()["spec"]["containers"][0]["args"].as_array().unwrap();
+        let flags = arguments.iter().filter_map(|flag| flag.as_str());
+        assert_eq!(
+            Vec::from_iter(flags.filter(|flag| flag.starts_with("--max-memory"))),
+            expected,
+            "{values}"
+        );
+    }
+}
+
+#[test]
 fn settings_become_the_flags_that_they_look_like() {
     if !has_tools() {
         return;

@@ -368,11 +368,13 @@ fn run_faults(cluster: &mut Cluster, network: Option<&Network>, traffic: &Traffi
 /// Starts a cluster in which each node has its own network. If this machine does not support that,
 /// the nodes use the loopback interface, and the test disconnects no node.
 fn cluster() -> (Cluster, Option<Network>) {
+    let start = |mut cluster: Cluster| {
+        cluster.flags = vec!["--log-keys=on"];
+        cluster.with_default_timing().spawned()
+    };
     match or_skip(Network::new(3).map_err(|why| format!("no node is cut off: {why}"))) {
-        Some(network) => {
-            (Cluster::plan_at(network.places()).sharded().with_default_timing().spawned(), Some(network))
-        }
-        None => (Cluster::plan(3).with_default_timing().spawned(), None),
+        Some(network) => (start(Cluster::plan_at(network.places()).sharded()), Some(network)),
+        None => (start(Cluster::plan(3)), None),
     }
 }
 

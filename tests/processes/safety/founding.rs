@@ -56,8 +56,8 @@ fn two_nodes_without_their_directories_serve_nothing_also_after_the_third_has_go
 }
 
 #[test]
-fn a_cluster_that_was_founded_again_ends_when_a_former_member_returns() {
-    let mut cluster = cluster_with_data(&[]);
+fn a_cluster_that_a_majority_has_founded_again_ends_when_a_former_member_returns() {
+    let mut cluster = cluster_with_data(&["--initial-quorum", "majority"]);
     cluster.stop(3);
     lose_two_directories(&mut cluster);
     cluster.wait_ready(1);
@@ -69,8 +69,8 @@ fn a_cluster_that_was_founded_again_ends_when_a_former_member_returns() {
 }
 
 #[test]
-fn with_initial_quorum_all_new_directories_wait_for_every_founder() {
-    let mut cluster = cluster_with_data(&["--initial-quorum", "all"]);
+fn new_directories_wait_for_every_founder() {
+    let mut cluster = cluster_with_data(&[]);
     cluster.stop(3);
     lose_two_directories(&mut cluster);
     for id in [1, 2] {
@@ -82,9 +82,17 @@ fn with_initial_quorum_all_new_directories_wait_for_every_founder() {
 }
 
 #[test]
+fn a_cluster_that_has_formed_starts_again_without_a_founder() {
+    let mut cluster = cluster_with_data(&[]);
+    (1..=3).for_each(|id| cluster.kill(id));
+    (1..=2).for_each(|id| cluster.spawn(id));
+    assert_eq!(cluster.read_when_served(1, "GET k"), "v");
+}
+
+#[test]
 fn new_directories_wait_for_a_founder_whose_cluster_has_another_id() {
     let mut cluster = cluster_with_data(&["--shards", "2"]);
-    cluster.flags.clear();
+    cluster.flags = vec!["--initial-quorum", "majority"];
     lose_two_directories(&mut cluster);
     poll("the warning", || cluster.log(1).contains("founder 3 belongs to another cluster").then_some(()));
     // Each reply takes 600 ms, so the last ones come after the time limit for absent founders.
@@ -138,6 +146,24 @@ fn a_single_node_moves_and_another_one_joins_it() {
     cluster.spawn_with(1, single_node(&cluster, cluster.peer_port(1)));
     cluster.wait_ready(1);
     assert_eq!(cluster.client(1).ask("GET k"), "vw");
+}
+
+#[test]
+fn an_open_single_node_that_others_have_joined_founds_no_second_cluster() {
+    let mut cluster = Cluster::start(1);
+    cluster.kill(1);
+    cluster.wipe_founder(1);
+    cluster.spawn_all();
+    let second = cluster.plan_node();
+    cluster.spawn(second);
+    cluster.wait_ready(second);
+    [1, second].into_iter().for_each(|id| cluster.kill(id));
+    cluster.wipe_founder(1);
+    let refused = run(cluster.command(1).arg("--end-with-stdin"), "");
+    assert!(refused.code == Some(1) && refused.err.contains("--create-cluster"), "{refused:?}");
+    assert_eq!(run(cluster.command(1).arg("--create-cluster"), "").code, Some(0));
+    cluster.spawn(1);
+    cluster.wait_ready(1);
 }
 
 #[test]

@@ -177,7 +177,7 @@ fn a_secret_from_a_pipe_is_read_once() {
     let pipe = own.path("pipe");
     assert!(Command::new("mkfifo").args(["-m", "600"]).arg(&pipe).status().unwrap().success());
     let mut command = cluster.command(1);
-    command.arg("--secret-file").arg(&pipe);
+    command.args(["--initial-quorum=majority", "--secret-file"]).arg(&pipe);
     command.arg("--tls-cert").arg(own.path("tls.crt")).arg("--tls-key").arg(own.path("tls.key"));
     cluster.spawn_with(1, command);
     fs::write(pipe, secret.to_file_text()).unwrap();

@@ -1,6 +1,7 @@
 //! Tests how the feature level of a cluster is chosen and rises, and what levels have added.
 
 use quorate_engine::command_batch::Batch;
+use quorate_engine::engine::InitialQuorum;
 use quorate_engine::journal::COMMANDS;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_thread_cluster::{Client, Setup, ThreadCluster};
@@ -14,6 +15,13 @@ fn numbers(cluster: &mut ThreadCluster, node: u64, command: &str, name: &str) ->
     ask_values(cluster, client, command, name).iter().map(|text| text.parse().ok()).collect()
 }
 
+/// Plans three nodes, of which two can form the cluster.
+fn plan_with_late_founder(shards: u16) -> ThreadCluster {
+    let mut cluster = ThreadCluster::plan(Setup::new(3, shards));
+    (1..=3).for_each(|node| cluster.config(node).initial_quorum = InitialQuorum::Majority);
+    cluster
+}
+
 /// Waits until a node and its four replicas have `level`, and it knows these levels of the members.
 fn wait_for_levels(cluster: &mut ThreadCluster, node: u64, level: u16, reported: [Option<u16>; 3]) {
     cluster.poll("the levels", |cluster| {
@@ -24,7 +32,7 @@ fn wait_for_levels(cluster: &mut ThreadCluster, node: u64, level: u16, reported:
 
 #[test]
 fn a_new_cluster_logs_no_command_below_level_4_although_a_founder_is_absent() {
-    let mut cluster = ThreadCluster::plan(Setup::new(3, 4));
+    let mut cluster = plan_with_late_founder(4);
     cluster.start_node(1);
     cluster.start_node(2);
     let client = cluster.connect(1);
@@ -44,7 +52,7 @@ fn a_new_cluster_logs_no_command_below_level_4_although_a_founder_is_absent() {
 
 #[test]
 fn the_level_rises_when_the_last_member_allows_it_and_never_falls() {
-    let cluster = &mut ThreadCluster::plan(Setup::new(3, 4));
+    let cluster = &mut plan_with_late_founder(4);
     let start_first = |cluster: &mut ThreadCluster, level| {
         cluster.config(1).max_level = FeatureLevel(level);
         cluster.start_node(1);
@@ -137,7 +145,7 @@ fn a_client_can_keep_the_cursor_of_scan_in_a_double() {
 
 #[test]
 fn a_founder_that_starts_late_waits_for_the_level_before_it_flushes() {
-    let mut cluster = ThreadCluster::plan(Setup::new(3, 1));
+    let mut cluster = plan_with_late_founder(1);
     (1..=2).for_each(|node| cluster.start_node(node));
     cluster.wait_ready();
     let first = cluster.connect(1);

@@ -65,7 +65,7 @@ fn the_queries_have_the_replies_of_redis() {
 }
 
 #[test]
-fn without_the_setting_nothing_changes() {
+fn without_the_setting_a_cut_off_node_closes_only_its_subscribers() {
     let mut cluster = ThreadCluster::start(Setup::new(3, 1));
     let subscriber = connect_and_ask(&mut cluster, 3, "SUBSCRIBE +switch-master");
     let client = cluster.connect(1);
@@ -75,9 +75,20 @@ fn without_the_setting_nothing_changes() {
         "{error}"
     );
     assert_eq!(cluster.ask_last(client, "PUBLISH +switch-master text"), "1");
+    let [plain, elsewhere] =
+        [(3, "PING"), (2, "SUBSCRIBE news")].map(|(node, line)| connect_and_ask(&mut cluster, node, line));
     cluster.isolate(3, true);
     cluster.run_for(5_000_000);
-    assert!(cluster.is_open(subscriber));
+    assert!(!cluster.is_open(subscriber) && cluster.is_open(plain) && cluster.is_open(elsewhere));
+
+    // One that returns stays until it is known to have missed a message.
+    let returned = connect_and_ask(&mut cluster, 3, "SUBSCRIBE news");
+    assert_eq!(cluster.ask_last(client, "PUBLISH news text"), "1");
+    cluster.run_for(5_000_000);
+    assert!(cluster.is_open(returned));
+    cluster.repair();
+    cluster.run_for(5_000_000);
+    assert!(!cluster.is_open(returned) && cluster.is_open(elsewhere));
 }
 
 #[test]

@@ -255,6 +255,8 @@ impl Plan {
             | Bug::ReturningNodeNamed
             | Bug::OwnMasterNamed
             | Bug::MessageGapsNotRelayed
+            | Bug::CutOffSubscribersStay
+            | Bug::AbsentFoundersIgnored
             | Bug::CutOffSentinelServes
             | Bug::MinorityRefusesJobs
             | Bug::UnreachedNodeServed

@@ -38,7 +38,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::ZonesIgnored => Property("replicas spread over the zones"),
         Bug::ZoneLossNeedsNoMajority => Property("shards survive the loss of a zone"),
         Bug::ReachIgnored => Property("the leader reaches all members"),
-        Bug::NewDirectoryVotes => Property("one leader per term"),
+        Bug::NewDirectoryVotes | Bug::AbsentFoundersIgnored => Property("one leader per term"),
         Bug::ClockCheckedLate => Property("one wrong clock"),
         Bug::StaleReads
         | Bug::RetryAppliedTwice
@@ -242,7 +242,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::ReturningNodeNamed | Bug::OwnMasterNamed | Bug::CutOffSentinelServes => {
             Property(sentinels::MASTER)
         }
-        Bug::MessageGapsNotRelayed => Property(sentinels::SUBSCRIBERS),
+        Bug::MessageGapsNotRelayed | Bug::CutOffSubscribersStay => Property(sentinels::SUBSCRIBERS),
         Bug::MissedLogDropped | Bug::MissedLogUnlimited => Property(returning_node::PROPERTY),
         Bug::MinorityRefusesJobs => Property(small_replica::PROPERTY),
         Bug::DeletedMessagesKept | Bug::FollowerFillsLeader => Property(mixed_files::PROPERTY),

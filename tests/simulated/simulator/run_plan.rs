@@ -124,6 +124,8 @@ pub struct Plan {
     pub slow_elections: bool,
     /// If true, nodes start without their data directories for a while (`missing_volumes.rs`).
     pub missing_volumes: bool,
+    /// If true, the cluster forms without the founders that do not run.
+    pub absent_founders: bool,
     /// If set, all wall clocks are right, except that of this node, which steps. Otherwise all are
     /// wrong.
     pub wrong_clock: Option<usize>,
@@ -577,8 +579,9 @@ impl Plan {
             config.window_bytes = 512;
         }
         config.quorum_reads = self.stopping_clocks;
-        if self.missing_volumes {
-            config.initial_quorum = InitialQuorum::All;
+        if self.absent_founders || self.membership {
+            // An operator may remove a founder before another one has first reached it.
+            config.initial_quorum = InitialQuorum::Majority;
         }
         config.disk_reserve = self.disk_reserve.unwrap_or(config.disk_reserve);
         config.sentinel = self.sentinels.then(|| SentinelConfig {

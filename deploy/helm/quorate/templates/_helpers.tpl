@@ -44,6 +44,32 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 founders={{ .Values.founders }},shards={{ .Values.shards }},clusterDomain={{ .Values.clusterDomain }}
 {{- end -}}
 
+{{/* Not empty if the cluster has ever run. Without access to Kubernetes, only the value `founded` can say so. */}}
+{{- define "quorate.isFounded" -}}
+{{- $name := include "quorate.name" . -}}
+{{- $readyPods := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "status" "readyReplicas" 0 | int -}}
+{{- $firstNode := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "node1.toml" "" -}}
+{{- if or .Values.founded (gt $readyPods 0) (contains "join = " $firstNode) }}yes{{ end -}}
+{{- end -}}
+
+{{/* The bytes in a quantity such as 2Gi or 1.5G. */}}
+{{- define "quorate.bytes" -}}
+{{- $text := toString . -}}
+{{- $unit := regexFind "[kKMGT]i?$" $text -}}
+{{- $units := dict "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
+{{- mulf (trimSuffix $unit $text) (get $units $unit | default 1) | int64 -}}
+{{- end -}}
+
+{{/* Not empty if Kubernetes reserves a pod's whole memory limit, and `settings` has no other limit. */}}
+{{- define "quorate.usesReservedMemory" -}}
+{{- $resources := default dict .Values.resources -}}
+{{- $limit := get (default dict $resources.limits) "memory" -}}
+{{- if and $limit (not (hasKey (default dict .Values.settings) "max-memory")) -}}
+  {{- $request := get (default dict $resources.requests) "memory" | toString | default $limit -}}
+  {{- if eq (include "quorate.bytes" $request) (include "quorate.bytes" $limit) }}yes{{ end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* What the pods of nodes and of backups have in common. */}}
 {{- define "quorate.podSettings" -}}
 automountServiceAccountToken: false

@@ -2,13 +2,13 @@
 {{- $founders := int .Values.founders -}}
 {{- $replicas := int .Values.replicas -}}
 
-{{- if not .Values.founded -}}
+{{- if not (include "quorate.isFounded" .) -}}
   {{- if gt $founders $replicas -}}
     {{- fail (printf "%d founders need %d replicas; for a new cluster set founders=%d, for a running one founded=true"
           $founders $founders (max 1 $replicas)) -}}
   {{- end -}}
   {{- if and (eq $founders 1) (gt $replicas 1) -}}
-    {{- fail "a single founder would found an empty cluster if it lost its volume; set founded=true when it runs" -}}
+    {{- fail "a single founder would found an empty cluster if it lost its volume; install one replica, and add the others when it is ready" -}}
   {{- end -}}
 {{- end -}}
 

@@ -51,6 +51,10 @@ spec:
             - --tls-cert=/etc/quorate/tls/tls.crt
             - --tls-key=/etc/quorate/tls/tls.key
             {{- end }}
+            {{- if include "quorate.usesReservedMemory" . }}
+            # Otherwise the node would refuse writes when other pods fill the machine.
+            - --max-memory=$(MEMORY_LIMIT_BYTES)
+            {{- end }}
             {{- range $setting, $value := .Values.settings }}
             - {{ printf "--%s=%s" $setting (include "quorate.flagValue" $value) | quote }}
             {{- end }}
@@ -65,6 +69,12 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['{{ $zoneLabel }}']
+            {{- end }}
+            {{- if include "quorate.usesReservedMemory" . }}
+            - name: MEMORY_LIMIT_BYTES
+              valueFrom:
+                resourceFieldRef:
+                  resource: limits.memory
             {{- end }}
             # A variable, so that `kubectl exec POD -- quorate status` logs in too.
             - name: QUORATE_SECRET_FILE

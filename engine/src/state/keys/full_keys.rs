@@ -8,7 +8,7 @@ use quorate_protocol::op::{Append, HashWrite, Op};
 use quorate_protocol::reply::{Code, Reply};
 
 use super::write::STRING_TOO_LONG;
-use crate::log_event::{FULL_KEY, shown_key};
+use crate::log_event::{FULL_KEY, KEY_SUFFIX, shown_key};
 
 /// Runs a command through `apply`, and passes a line to `log` if its key has no room for it.
 #[inline]
@@ -21,7 +21,7 @@ pub fn apply_and_log(op: Op, apply: impl FnOnce(Op) -> Reply, log: impl FnOnce(S
     if let Some(failure) = reply.failure()
         && (failure.code == Code::TooBig || failure.text == STRING_TOO_LONG)
     {
-        log(format!("{FULL_KEY} {}: {}", shown_key(&key), failure.text));
+        log(format!("{FULL_KEY}: {}{KEY_SUFFIX}{}", failure.text, shown_key(&key)));
     }
     reply
 }

@@ -8,6 +8,7 @@ use crate::parts::event::Event;
 const DATABASES: [u8; 3] = [0, 1, 15];
 
 pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
+    cluster.world.plan.absent_founders = true;
     let late = cluster.any_node();
     // A node does not start while it has no `member`.
     let member = cluster.world.nodes[late].member.take();

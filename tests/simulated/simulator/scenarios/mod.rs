@@ -8,6 +8,7 @@ pub(crate) mod dated_events;
 mod dead_children;
 mod differing_settings;
 pub(crate) mod downtime;
+pub(crate) mod empty_volumes;
 mod ended_jobs;
 pub(crate) mod ended_names;
 mod ended_suspect;
@@ -56,7 +57,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 58] = [
+const PROPERTIES: [(&str, Scenario); 59] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     ("FLUSHALL leaves no key", late_founder::run),
@@ -115,6 +116,7 @@ const PROPERTIES: [(&str, Scenario); 58] = [
     (library_keys::PROPERTY, library_keys::run),
     (downtime::COUNTS, downtime::count),
     (downtime::SPARES, downtime::spare),
+    (empty_volumes::PROPERTY, empty_volumes::run),
 ];
 
 #[must_use]

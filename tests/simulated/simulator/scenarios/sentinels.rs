@@ -1,5 +1,6 @@
 //! Sentinels agree on a master that serves, and keep it while it does. A node sends its clients
-//! away when it is cut off, and its subscribers when they miss a message, but not for an election.
+//! away when it is cut off. Every node closes its subscribers when they may miss a message, but not
+//! for an election.
 
 use quorate_engine::effect::{Input, RequestKind};
 use quorate_protocol::id::ShardId;
@@ -10,7 +11,7 @@ use crate::check::violation::CheckResult;
 use crate::parts::event::Event;
 
 pub(crate) const MASTER: &str = "Sentinels agree on a master that serves";
-pub(crate) const SUBSCRIBERS: &str = "Sentinels close the subscribers that miss a message";
+pub(crate) const SUBSCRIBERS: &str = "nodes close the subscribers that miss a message";
 
 /// All nodes have reacted to a fault within this time.
 const NOTICED_US: u64 = 3_000_000;
@@ -23,8 +24,8 @@ enum Fault {
     Partition,
 }
 
-fn start(cluster: &mut Cluster) -> Result<Vec<usize>, String> {
-    cluster.world.plan.sentinels = true;
+fn start(cluster: &mut Cluster, are_sentinels: bool) -> Result<Vec<usize>, String> {
+    cluster.world.plan.sentinels = are_sentinels;
     cluster.wait_for_preferred_leaders()?;
     cluster.run_for(REPORT_US)?;
     Ok((0..cluster.world.nodes.len()).collect())
@@ -66,7 +67,7 @@ fn leader(cluster: &Cluster) -> Result<usize, String> {
 }
 
 pub(super) fn name_master(cluster: &mut Cluster) -> CheckResult {
-    let all = start(cluster)?;
+    let all = start(cluster, true)?;
     let fault = cluster.rng.pick(&[Fault::Crash, Fault::Stop, Fault::Freeze]);
     for fault in [fault, Fault::Partition] {
         let failing = [agreed_master(cluster, &all)?, leader(cluster)?, cluster.any_node()];
@@ -180,7 +181,8 @@ impl Subscribers {
 }
 
 pub(super) fn close_subscribers(cluster: &mut Cluster) -> CheckResult {
-    let all = start(cluster)?;
+    let are_sentinels = cluster.rng.chance(300);
+    let all = start(cluster, are_sentinels)?;
     let followers = without(&all, leader(cluster)?);
     let mut subscribers = Subscribers::connect(cluster, &followers)?;
     cluster.restart(leader(cluster)?, REPORT_US);
@@ -209,5 +211,19 @@ pub(super) fn close_subscribers(cluster: &mut Cluster) -> CheckResult {
         subscribers.publish(cluster, at)?;
     }
     cluster.run_for(NOTICED_US)?;
-    subscribers.closed(cluster).map(drop)
+    subscribers.closed(cluster)?;
+
+    cluster.run_for(RECOVERY_US)?;
+    let mut subscribers = Subscribers::connect(cluster, &all)?;
+    let isolated = cluster.any_node();
+    let others = without(&all, isolated);
+    others.iter().for_each(|other| cut(cluster, isolated, *other));
+    subscribers.publish(cluster, others[0])?;
+    cluster.run_for(NOTICED_US)?;
+    match subscribers.closed(cluster)? {
+        closed if closed == [isolated] => Ok(()),
+        closed => {
+            Err(format!("the node at {isolated} is cut off, and those at {closed:?} close subscribers"))
+        }
+    }
 }

@@ -45,6 +45,7 @@ pub(super) fn run(cluster: &mut Cluster) -> CheckResult {
 
 fn spread_before_a_founder_starts(cluster: &mut Cluster, keys: &mut Vec<String>) -> CheckResult {
     let node = cluster.any_node();
+    cluster.world.plan.absent_founders = true;
     let member = cluster.world.nodes[node].member.take();
     write(cluster, keys)?;
     cluster.ask("MEMBER SPREAD")?;

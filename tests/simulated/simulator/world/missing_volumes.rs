@@ -19,19 +19,24 @@ impl World {
         }
         self.nodes[keeper].paused_until = (self.time + self.fault_rng.below(2_000_000)).min(self.plan.end);
         for at in (0..self.nodes.len()).filter(|&at| at != keeper) {
-            self.crash(at, false, false);
-            self.note(at, &[63], || "loses its volume".into());
-            let node = &mut self.nodes[at];
-            let volume = Volume { disk: node.disk.clone(), expected: self.checks.journal[at].clone() };
-            node.missing_volume = Some(volume);
-            node.disk.empty();
-            node.directories += 1;
-            self.checks.emptied(at);
+            self.unmount(at);
             let [start, remount] =
                 [500_000, 3_000_000].map(|most| self.time + 1 + self.fault_rng.below(most));
             self.schedule(start, Event::Start { node: at });
             self.schedule(remount, Event::Fault(Fault::Remount(at)));
         }
+    }
+
+    /// Crashes a node, and gives it an empty disk until `remount`.
+    pub fn unmount(&mut self, at: usize) {
+        self.crash(at, false, false);
+        self.note(at, &[63], || "loses its volume".into());
+        let node = &mut self.nodes[at];
+        let volume = Volume { disk: node.disk.clone(), expected: self.checks.journal[at].clone() };
+        node.missing_volume = Some(volume);
+        node.disk.empty();
+        node.directories += 1;
+        self.checks.emptied(at);
     }
 
     /// Restarts a node with its own volume, if it lacks it.
