@@ -132,7 +132,7 @@ pub(crate) struct LoadOptions {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "TLS and login")]
 pub(crate) struct LoginOptions {
-    /// Nodes and login: quorate://USER:PASSWORD@HOST:PORT,… or quorates://… for TLS. The user needs
+    /// Nodes and login: quorates://USER:PASSWORD@HOST:PORT,… or quorate://… without TLS. The user needs
     /// the prefix `bench:` [env: QUORATE_URL]
     #[arg(long)]
     url: Option<UrlText>,

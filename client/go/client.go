@@ -41,9 +41,8 @@ type Options struct {
 	Logger *slog.Logger
 	// Hooks surround the publishing and handling of jobs. The first one is the outermost.
 	Hooks []Hook
-	// Strict makes each transaction, also that of a job, do nothing if one of its commands fails.
-	// The job has then failed. By default, the other commands take effect, as in Redis. It needs
-	// feature level 4. Below it, a worker takes no job.
+	// Strict matters only below feature level 9. There, it makes the job of a plain topic fail and
+	// commit nothing if one of its commands fails. All other transactions do nothing then anyway.
 	Strict bool
 	// ExactValues refuses a body, result, progress, signal or value of a step that would not come back
 	// equal from its JSON, such as a struct with data in an unexported field, or a string that is no
@@ -121,6 +120,9 @@ func New(url string, options *Options) (*Client, error) {
 		return nil, invalid("RetryFor is negative")
 	case !t.isTLS && (o.CAFile != "" || o.TLS != nil):
 		return nil, invalid("with CAFile or TLS, %s must begin with quorates://", source)
+	case t.exposesPassword():
+		return nil, invalid("the password would go to another machine in plain text; " +
+			"use quorates:// for TLS, or add ?tls=off to the URL if the network is safe")
 	}
 	t.database = cmp.Or(o.Database, t.database)
 	o.RetryFor, o.Hooks, o.TLS = cmp.Or(o.RetryFor, 30*time.Second), slices.Clone(o.Hooks), o.TLS.Clone()

@@ -30,7 +30,7 @@ func TestAWrongURLNamesItsFaultButNoPassword(t *testing.T) {
 		is(t, err, quorate.ErrInvalid, fault)
 		equal(t, strings.Contains(err.Error(), "SECRET"), false)
 	}
-	equal(t, must(quorate.New("redis://:p@/%@a, [::1]:7/15?prefer=leader", nil)).String(), "quorate.Client[a:6379 [::1]:7]")
+	equal(t, must(quorate.New("redis://:p@/%@a, [::1]:7/15?prefer=leader&tls=off", nil)).String(), "quorate.Client[a:6379 [::1]:7]")
 	is(t, errOf(quorate.New("quorate://h/1", &quorate.Options{Database: 16})), quorate.ErrInvalid)
 	is(t, errOf(quorate.New("quorate://h", &quorate.Options{CAFile: "ca.pem"})), quorate.ErrInvalid, "quorates://")
 	is(t, errOf(quorate.New("quorates://h", &quorate.Options{CAFile: "missing.pem"})), os.ErrNotExist)
@@ -215,4 +215,16 @@ func TestACancelledCallDoesNotReportTheOutcomeOfAnotherCall(t *testing.T) {
 		equal(t, errors.Is(err, quorate.ErrNotFound) || errors.Is(err, quorate.ErrInDoubt), false)
 		equal(t, errors.As(err, new(*quorate.ServerError)), false)
 	}
+}
+
+// New opens no connection.
+func TestAPasswordLeavesTheMachineOnlyWithTLSOrOnRequest(t *testing.T) {
+	for _, hosts := range []string{"db.invalid", "127.0.0.1,192.0.2.1", "[2001:db8::1]", "localhost.invalid"} {
+		is(t, errOf(quorate.New("quorate://app:word@"+hosts, nil)), quorate.ErrInvalid, "?tls=off")
+		must(quorate.New("quorate://app:word@"+hosts+"?tls=off", nil))
+		must(quorate.New("quorates://app:word@"+hosts, nil))
+		must(quorate.New("quorate://"+hosts, nil))
+	}
+	must(quorate.New("redis://app:word@LocalHost,127.0.0.2,[::1]", nil))
+	is(t, errOf(quorate.New("quorates://localhost?tls=off", nil)), quorate.ErrInvalid, "asks for TLS")
 }

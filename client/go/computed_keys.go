@@ -68,7 +68,7 @@ func (c *Client) Invalidate(ctx context.Context, key string) error {
 	var tx Tx
 	tx.Delete(key)
 	tx.Set(markerOf(key), nil, &SetOptions{TTL: markerTTL})
-	_, err := c.Commit(ctx, &tx)
+	_, err := c.commit(ctx, &tx, false)
 	return err
 }
 

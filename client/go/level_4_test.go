@@ -42,10 +42,15 @@ func pay(_ context.Context, j *job) error {
 }
 
 func TestAStrictTransactionCommitsWholeAtLevel4(t *testing.T) {
-	q, _ := clientWithLog(t, true)
+	q, _ := clientWithLog(t, false)
 	is(t, q.Set(ctx, "balance", []byte("10.50"), nil), nil)
 	says(t, errOf(q.Commit(ctx, addPayment(new(quorate.Tx)))), "nothing was done: command 2 (INCRBY): ERR ")
 	equal(t, field(q, "QINFO", "receipts", "messages"), 0)
+
+	var ofRedis quorate.Tx
+	ofRedis.Increment("n", 5)
+	ofRedis.Increment("balance", 1)
+	says(t, errOf(q.Commit(ctx, &ofRedis)), "nothing was done: command 2 (INCRBY): ERR ")
 
 	var tx quorate.Tx
 	tx.Do("SET", "balance", 1, "NX")
@@ -55,8 +60,8 @@ func TestAStrictTransactionCommitsWholeAtLevel4(t *testing.T) {
 	is(t, errOf(q.Commit(ctx, &tx)), quorate.ErrConflict)
 }
 
-func TestAStrictJobFailsWithItsCommandAtLevel4(t *testing.T) {
-	q, _ := clientWithLog(t, true)
+func TestAJobFailsWithItsCommandAtLevel9(t *testing.T) {
+	q, _ := clientWithLog(t, false)
 	task := quorate.NewTask[int, any](q, "jobs")
 	is(t, task.Configure(ctx, quorate.TopicSettings{MaxFailures: 2, Backoff: []time.Duration{time.Hour}}), nil)
 	is(t, q.Set(ctx, "balance", []byte("10.50"), nil), nil)
@@ -77,8 +82,8 @@ func TestAStrictJobFailsWithItsCommandAtLevel4(t *testing.T) {
 	equal(t, field(q, "QINFO", "receipts", "messages"), 1)
 }
 
-func TestAWorkerWithoutStrictAdvisesIt(t *testing.T) {
-	q, log := clientWithLog(t, false)
+func TestAWorkerWithoutStrictAdvisesItAtLevel8(t *testing.T) {
+	q, log := clientWithLog(t, false, "--max-feature-level=8")
 	topic := quorate.NewTopic[int](q, "jobs")
 	is(t, q.Set(ctx, "balance", []byte("10.50"), nil), nil)
 	must(topic.Publish(ctx, 1, nil))

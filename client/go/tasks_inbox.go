@@ -95,7 +95,7 @@ func (h *Handle[R]) toInbox(ctx context.Context, stored string, options *SendOpt
 }
 
 // SendTx is like [Handle.Send]. Its reply is 1, 0 for a repeated ID, or nil if the job is gone. An error
-// also makes the commit fail. A task of [DefineTask] makes the transaction strict.
+// also makes the commit fail.
 func (t *Task[T, R]) SendTx(tx *Tx, jobID int64, message any, options *SendOptions) error {
 	if tx == nil {
 		return errNilTx

@@ -369,7 +369,7 @@ func (t *Topic[T]) removeAtOnce(ctx context.Context, o RemoveOptions, ids []int6
 	for _, id := range slices.Sorted(slices.Values(ids)) {
 		tx.add(append([]string{"QREMOVE", t.name, decimal(id)}, options...)...)
 	}
-	replies, err := t.client.Commit(ctx, &tx)
+	replies, err := t.client.commit(ctx, &tx, false)
 	count := 0
 	for _, reply := range replies {
 		if wire.As[int64](reply) > 0 {

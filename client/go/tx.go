@@ -10,8 +10,8 @@ import (
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
-// Tx collects commands that run as one step. With [Options.Strict], they take effect together or
-// not at all. The zero value is empty. Nothing is sent before [Client.Commit], which also reports
+// Tx collects commands that run as one step. They take effect together or not at all.
+// The zero value is empty. Nothing is sent before [Client.Commit], which also reports
 // wrong arguments. [Topic.PublishTx] adds a job.
 //
 // With several shards, all names need the same {tag}.
@@ -161,6 +161,7 @@ func (tx *Tx) commandCount() int {
 	return len(tx.commands)
 }
 
+// isStrict says whether a worker sends STRICT. From level 9 on, its ACK is enough.
 func (tx *Tx) isStrict(c *Client) bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
@@ -227,10 +228,13 @@ func (tx *Tx) request(c *Client, further ...[]string) (*request, error) {
 
 // Commit executes a transaction, and returns the reply to each command, as [Client.Do] does.
 //
-// A command can fail on its key's value, such as an increment of a text. With [Options.Strict],
-// nothing then takes effect, and the error is a [*ServerError] that names the command. Otherwise
-// the others take effect, as in Redis: its reply is the [*ServerError], and the error is nil.
+// A command can fail on its key's value, such as an increment of a text. Nothing then takes
+// effect, and the error is a [*ServerError] that names the command.
 func (c *Client) Commit(ctx context.Context, tx *Tx) ([]any, error) {
+	return c.commit(ctx, tx, true)
+}
+
+func (c *Client) commit(ctx context.Context, tx *Tx, isStrict bool) ([]any, error) {
 	if tx == nil {
 		return nil, errNilTx
 	}
@@ -245,7 +249,7 @@ func (c *Client) Commit(ctx context.Context, tx *Tx) ([]any, error) {
 		r.resend = never
 	}
 	defer checkDuringWrite(ctx, tx.topicsToCheck()...)()
-	return c.execForProgram(ctx, r, tx.isStrict(c))
+	return c.execForProgram(ctx, r, isStrict)
 }
 
 // execForProgram puts STRICT last, so that errors have the numbers of the

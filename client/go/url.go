@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"net/url"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -20,13 +21,14 @@ type target struct {
 	user, password string
 	database       int
 	prefersLeader  bool
+	// allowsPlainLogin is true if the password may go to other machines without TLS.
+	allowsPlainLogin bool
 }
 
 var (
 	defaultPorts   = map[string]string{"quorate": "7411", "quorates": "7411", "redis": "6379", "rediss": "6379"}
 	addressPattern = regexp.MustCompile(`^(?:([\w.-]+)|\[(.+)\])(?::(\d+))?$`)
 	pathPattern    = regexp.MustCompile(`^(?:/(\d|1[0-5])?)?$`)
-	preferPattern  = regexp.MustCompile(`^[^?]*\?prefer(=[^&]*)?$`)
 	escapePattern  = regexp.MustCompile(`%[[:xdigit:]]{2}`)
 )
 
@@ -46,13 +48,24 @@ func parseURL(text string) (target, error) {
 		t.user, t.password, rest = unescape(cmp.Or(user, "default")), unescape(password), rest[at+1:]
 	}
 	end := strings.IndexAny(rest+"/", "/?#")
-	tail, prefersLeader := strings.CutSuffix(rest[end:], "?prefer=leader")
-	if preferPattern.MatchString(tail) {
-		return t, errors.New("has an invalid option: prefer has only one value, as in ?prefer=leader")
-	}
+	tail, query, hasOptions := strings.Cut(rest[end:], "?")
 	path := pathPattern.FindStringSubmatch(tail)
+	for _, option := range strings.Split(query, "&") {
+		switch name, _, _ := strings.Cut(option, "="); {
+		case option == "prefer=leader":
+			t.prefersLeader = true
+		case option == "tls=off" && t.isTLS:
+			return t, errors.New("asks for TLS by its scheme, but has the option tls=off")
+		case option == "tls=off":
+			t.allowsPlainLogin = true
+		case name == "prefer":
+			return t, errors.New("has an invalid option: prefer has only one value, as in ?prefer=leader")
+		case hasOptions:
+			path = nil
+		}
+	}
 	if path == nil {
-		return t, errors.New("may have only a database from /0 to /15 and ?prefer=leader after its hosts")
+		return t, errors.New("may have only a database from /0 to /15, ?prefer=leader and ?tls=off after its hosts")
 	}
 	t.database, _ = strconv.Atoi(path[1])
 	for i, host := range strings.Split(rest[:end], ",") {
@@ -62,8 +75,19 @@ func parseURL(text string) (target, error) {
 		}
 		t.addresses = append(t.addresses, address)
 	}
-	t.prefersLeader = prefersLeader && len(t.addresses) > 1
+	t.prefersLeader = t.prefersLeader && len(t.addresses) > 1
 	return t, nil
+}
+
+func (t *target) exposesPassword() bool {
+	return t.password != "" && !t.isTLS && !t.allowsPlainLogin && slices.ContainsFunc(t.addresses, isRemote)
+}
+
+// isRemote resolves no name, because its answer may change before the connection.
+func isRemote(address string) bool {
+	host, _, _ := net.SplitHostPort(address)
+	ip, _ := netip.ParseAddr(host)
+	return !ip.IsLoopback() && !ip.IsUnspecified() && !strings.EqualFold(host, "localhost")
 }
 
 func parseAddress(text, defaultPort string) (string, error) {

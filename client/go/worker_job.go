@@ -79,8 +79,7 @@ func (d *Delivery) Client() *Client { return d.lease.client }
 // run twice, but the transaction takes effect once. After a conflict with a watched key, or at a
 // full topic, the job runs again without a failure. [Client.Commit] refuses it.
 //
-// If one of its commands fails, the job fails with [Options.Strict]. Otherwise the job is done, the
-// other commands take effect, and the worker logs the error.
+// If one of its commands fails, none takes effect, and the job fails.
 func (d *Delivery) Tx() *Tx { return &d.tx }
 
 // OnOutcome calls a function when this delivery has ended, for example to end the span of a trace.

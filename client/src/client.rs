@@ -26,7 +26,7 @@ pub struct Client {
 impl Client {
     /// Connects to the first node that replies, and opens a client session in shard 0, with default
     /// [`Options`]. Addresses are `host:port` of client ports. Must be called within a tokio
-    /// runtime. For TLS, a login or strict transactions, use a [`Connector`](crate::Connector).
+    /// runtime. For TLS or a login, use a [`Connector`](crate::Connector).
     ///
     /// # Errors
     /// `Unreachable` if no node serves clients within [`Options::connect`]; `Refused` with `NOAUTH`

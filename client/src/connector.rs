@@ -12,7 +12,7 @@ use crate::options::Options;
 use crate::single_node::Node;
 use crate::transport::DialerCache;
 
-/// Connects a [`Client`] or a [`Node`] with TLS, a login or strict transactions. TLS needs the
+/// Connects a [`Client`] or a [`Node`] with TLS or a login. TLS needs the
 /// feature `tls` of this crate, which is on by default.
 ///
 /// ```no_run
@@ -20,10 +20,10 @@ use crate::transport::DialerCache;
 ///
 /// # async fn example() -> Result<(), quorate_client::Error> {
 /// let url = "quorates://app:password@node1,node2,node3?prefer=leader";
-/// let client = Connector::from_url(url)?.ca_file("ca.pem").strict().connect().await?;
+/// let client = Connector::from_url(url)?.ca_file("ca.pem").connect().await?;
 ///
 /// // The same, from QUORATE_URL and QUORATE_CA_FILE.
-/// let client = Connector::from_env()?.strict().connect().await?;
+/// let client = Connector::from_env()?.connect().await?;
 /// # Ok(())
 /// # }
 /// ```
@@ -45,7 +45,7 @@ impl Connector {
         Self::of(Target::default()).addresses(addresses)
     }
 
-    /// Parses `quorate://user:password@host1,host2:7411`, or `quorates://…` for TLS.
+    /// Parses `quorates://user:password@host1,host2:7411`, or `quorate://…` without TLS.
     ///
     /// A host without a port has port 7411. User and password are percent-encoded, and may be left
     /// out; `:password@` alone means the user `default`. `redis://` and `rediss://` are accepted
@@ -100,9 +100,15 @@ impl Connector {
         self
     }
 
-    /// Logs in as this user on each connection. Without TLS, the password is sent in plain text.
+    /// Logs in as this user on each connection. Other machines get the password only with TLS,
+    /// or after [`allow_plain_login`](Connector::allow_plain_login).
     pub fn login(self, user: impl Into<Vec<u8>>, password: impl Into<Vec<u8>>) -> Self {
         self.change(|target| target.login = Some(Login { user: user.into(), password: password.into() }))
+    }
+
+    /// Lets the password go to other machines without TLS, as `?tls=off` in a URL does.
+    pub fn allow_plain_login(self) -> Self {
+        self.change(|target| target.allows_plain_login = true)
     }
 
     /// Uses TLS. Unless a file is given, the CAs of the operating system are trusted.
@@ -126,10 +132,9 @@ impl Connector {
         Self { options, ..self }
     }
 
-    /// Makes each [`Transaction`](crate::Transaction) of the client, also that of a job, do nothing
-    /// if one of its commands fails, such as an increment of a text. The job has then failed. By
-    /// default, the other commands take effect, as in Redis. Needs feature level 4. Below it, a
-    /// worker takes no job.
+    /// Matters only below feature level 9. There, it makes the job of a plain topic fail and commit
+    /// nothing if one of its commands fails. Every other [`Transaction`](crate::Transaction) does
+    /// nothing then anyway.
     pub fn strict(self) -> Self {
         Self { is_strict: true, ..self }
     }
@@ -137,9 +142,10 @@ impl Connector {
     /// Connects like [`Client::connect`].
     ///
     /// # Errors
-    /// `Usage` if a file cannot be used. After one attempt at each node: `Refused` with `NOAUTH` if
-    /// the login is wrong or missing, and `Unreachable` if the certificates are refused. Otherwise
-    /// `Unreachable` if no node serves clients within [`Options::connect`].
+    /// `Usage` if a file cannot be used, or the password needs TLS. After one attempt at each node:
+    /// `Refused` with `NOAUTH` if the login is wrong or missing, and `Unreachable` if the
+    /// certificates are refused. Otherwise `Unreachable` if no node serves clients within
+    /// [`Options::connect`].
     pub async fn connect(&self) -> Result<Client, Error> {
         let mut client =
             Client::open(self.target.clone(), Arc::clone(&self.dialers), self.options.clone()).await?;

@@ -6,8 +6,7 @@
 //!
 //! # async fn example() -> Result<(), quorate_client::Error> {
 //! let nodes = ["127.0.0.1:7411", "127.0.0.1:7421", "127.0.0.1:7431"];
-//! // With `strict`, a transaction does nothing if one of its commands fails.
-//! let client = Connector::new(nodes).strict().connect().await?;
+//! let client = Connector::new(nodes).connect().await?;
 //!
 //! // A lock with a named owner: it survives a lost connection.
 //! let lock = Lock::owned_by("worker-7").ttl(Duration::from_secs(10)).wait(Duration::from_secs(5));

@@ -22,9 +22,8 @@ use crate::queues::{Nack, Publish};
 use crate::raw_command::retry_policy;
 use crate::transport::{Request, RetryPolicy, first_shard};
 
-/// A transaction: commands that run as one step. With a [strict](crate::Connector::strict) client,
-/// they take effect together or not at all. [`Client::transaction`] begins one, and
-/// [`Transaction::exec`] sends it.
+/// A transaction: commands that run as one step. They take effect together or not at all.
+/// [`Client::transaction`] begins one, and [`Transaction::exec`] sends it.
 ///
 /// All locks, topics and keys must belong to one shard. If the cluster has several shards, use the
 /// same `{tag}` in all their names.
@@ -32,7 +31,7 @@ use crate::transport::{Request, RetryPolicy, first_shard};
 /// ```no_run
 /// # use quorate_client::{Connector, Error, Message, Publish, Set};
 /// # async fn example(job: Message, token: u64) -> Result<(), Error> {
-/// let client = Connector::from_env()?.strict().connect().await?;
+/// let client = Connector::from_env()?.connect().await?;
 /// let replies = client
 ///     .transaction()
 ///     .ack(&job)
@@ -66,7 +65,7 @@ impl Client {
             watched: Vec::new(),
             commands: Vec::new(),
             is_of_job: false,
-            is_strict: self.is_strict,
+            is_strict: true,
             reports_full_disk: false,
             #[cfg(feature = "tasks")]
             preparation: crate::topic_setup::Preparation::default(),
@@ -229,12 +228,17 @@ impl Transaction {
         self.add("RENEW", args)
     }
 
+    /// Gives a transaction that has only commands of Redis the rule of Redis: if one fails, its
+    /// reply is the error, and the others take effect.
+    pub fn as_in_redis(self) -> Self {
+        Self { is_strict: false, ..self }
+    }
+
     /// Sends the transaction. Returns the replies in the order of the commands, or `None` if a
     /// watched key has changed.
     ///
     /// A command fails if it does not fit the stored value, for example INCR if the value is a
-    /// text. With a [strict](crate::Connector::strict) client, this aborts the transaction.
-    /// Otherwise only the reply of this command is an error, and the other commands take effect.
+    /// text. This aborts the transaction.
     ///
     /// The transaction is sent in the client session of its shard, so it takes effect once. If it
     /// contains FETCH without DETACHED, or a lock that belongs to the connection, then it is sent

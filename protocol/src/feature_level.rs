@@ -266,6 +266,8 @@ pub enum LevelChange {
     DowntimeCounted,
     /// The chunks of messages in a backup have zeros in place of deleted messages.
     BackupsBlanked,
+    /// A transaction that writes is strict if it has a command or an option that Redis lacks.
+    OwnTransactionsStrict,
 }
 
 impl LevelChange {
@@ -372,7 +374,13 @@ impl LevelChange {
             | Self::SmallLearnersWait
             | Self::WorkersListed
             | Self::WarningsShared => FeatureLevel(8),
-            Self::EventsKept | Self::BystandersGoOn | Self::LibraryKeysKept | Self::KeysUnlimited | Self::DowntimeCounted | Self::BackupsBlanked => FeatureLevel(9),
+            Self::EventsKept
+            | Self::BystandersGoOn
+            | Self::LibraryKeysKept
+            | Self::KeysUnlimited
+            | Self::DowntimeCounted
+            | Self::BackupsBlanked
+            | Self::OwnTransactionsStrict => FeatureLevel(9),
         }
     }
 }

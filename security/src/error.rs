@@ -32,8 +32,8 @@ impl From<rcgen::Error> for Error {
 /// Why no socket could be opened.
 #[derive(Debug)]
 pub enum DialError {
-    /// The node's certificate is refused, or the node has no TLS. Another attempt ends in the same
-    /// way until a setting changes.
+    /// The node's certificate is refused, or TLS is needed and missing. Another attempt ends in the
+    /// same way until a setting changes.
     Untrusted(String),
     /// The node is down, or the connection broke.
     Io(io::Error),

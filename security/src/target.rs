@@ -1,9 +1,12 @@
 //! Where a client connects and how it logs in, from a URL, flags and environment variables.
 //!
-//! Invariant: if any source asks for TLS, then TLS is used. So a contradiction between sources
-//! never sends a password in plain text.
+//! Invariants:
+//! - If any source asks for TLS, then TLS is used. So a contradiction between sources never sends a
+//!   password in plain text.
+//! - Without TLS, a password leaves this machine only if the URL has `?tls=off`.
 
 use std::ffi::OsString;
+use std::net::IpAddr;
 use std::path::PathBuf;
 
 use crate::error::Error;
@@ -31,6 +34,8 @@ pub struct Target {
     pub database: u8,
     /// True if the client should use the node that leads, provided that it is near.
     pub prefers_leader: bool,
+    /// True if the login may go to other machines without TLS.
+    pub allows_plain_login: bool,
 }
 
 /// The addresses that a program has besides those of a URL, by their source. Each text is as it was
@@ -132,10 +137,52 @@ impl Target {
     pub fn uses_tls(&self) -> bool {
         self.wants_tls || self.ca_file.is_some() || self.secret_file.is_some()
     }
+
+    /// Refuses a login that would go to another machine in plain text.
+    pub fn check_login(&self) -> Result<(), Error> {
+        self.addresses.iter().try_for_each(|address| self.reach().check(address))
+    }
+
+    pub(crate) fn reach(&self) -> Reach {
+        let is_exposed = self.login.is_some() && !self.uses_tls() && !self.allows_plain_login;
+        if is_exposed { Reach::ThisMachine } else { Reach::Anywhere }
+    }
+}
+
+/// Where a client may connect with its login.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Reach {
+    #[default]
+    Anywhere,
+    ThisMachine,
+}
+
+impl Reach {
+    /// Resolves no name, because its answer may change before the connection.
+    pub(crate) fn check(self, address: &str) -> Result<(), Error> {
+        let host = host_of(address);
+        let ip = host.parse().map(|ip: IpAddr| ip.to_canonical());
+        let is_local = host.eq_ignore_ascii_case("localhost")
+            || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified());
+        if self == Reach::Anywhere || is_local {
+            return Ok(());
+        }
+        Err(Error(
+            "the password would go to another machine in plain text; use quorates:// or rediss:// for TLS, or add \
+             ?tls=off to the URL if the network is safe"
+                .to_owned(),
+        ))
+    }
+}
+
+/// Returns the host of `host:port` or of `[IPv6%zone]:port`.
+pub(crate) fn host_of(address: &str) -> &str {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_matches(['[', ']']).split('%').next().unwrap_or(host)
 }
 
 impl From<Url> for Target {
-    fn from(Url { is_tls, login, addresses, database, prefers_leader }: Url) -> Target {
+    fn from(Url { is_tls, login, addresses, database, options }: Url) -> Target {
         let database = database.unwrap_or(0).try_into().expect("`Url::parse` has checked the database");
         Target {
             addresses,
@@ -144,7 +191,8 @@ impl From<Url> for Target {
             ca_file: None,
             secret_file: None,
             database,
-            prefers_leader,
+            prefers_leader: options.prefers_leader,
+            allows_plain_login: options.allows_plain_login,
         }
     }
 }

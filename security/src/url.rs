@@ -82,7 +82,16 @@ pub(crate) struct Url {
     /// At least one `host:port`.
     pub(crate) addresses: Vec<String>,
     pub(crate) database: Option<u32>,
+    pub(crate) options: Options,
+}
+
+/// What follows the `?` of a URL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Options {
+    /// `prefer=leader`.
     pub(crate) prefers_leader: bool,
+    /// `tls=off`.
+    pub(crate) allows_plain_login: bool,
 }
 
 /// The URL of a Redis or Valkey server from which keys are imported.
@@ -96,6 +105,8 @@ pub struct SourceUrl {
     pub address: String,
     /// Such a server may have more databases than a cluster.
     pub database: Option<u32>,
+    /// True for `?tls=off`.
+    pub allows_plain_login: bool,
 }
 
 impl SourceUrl {
@@ -111,15 +122,15 @@ impl SourceUrl {
                 || invalid("it must begin with redis:// or valkey://, or rediss:// or valkeys:// for TLS"),
             )?;
         let after_login = rest.rsplit_once('@').map_or(rest, |(_, after)| after);
-        if after_login.contains('?') {
+        if after_login.split_once('?').is_some_and(|(_, options)| options != "tls=off") {
             return Err(invalid(
-                "it may have no options, and no path but the number of a database, such as /1",
+                "it may have no options but ?tls=off, and no path but the number of a database, such as /1",
             ));
         }
-        let Url { is_tls, login, addresses, database, .. } =
+        let Url { is_tls, login, addresses, database, options } =
             Url::parse_parts(&format!("{scheme}://{rest}"), password).map_err(|fault| invalid(&fault))?;
         let [address] = addresses.try_into().map_err(|_| invalid("it has several hosts"))?;
-        Ok(SourceUrl { is_tls, login, address, database })
+        Ok(SourceUrl { is_tls, login, address, database, allows_plain_login: options.allows_plain_login })
     }
 }
 
@@ -144,7 +155,10 @@ impl Url {
             None => (Login::parse("", password).ok(), rest),
         };
         let (hosts, tail) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
-        let (path, prefers_leader) = split_option(tail)?;
+        let (path, options) = split_options(tail)?;
+        if is_tls && options.allows_plain_login {
+            return Err("its scheme asks for TLS, but it has the option tls=off".to_owned());
+        }
         let database = parse_database(path)?;
         // In a URL, the brackets are required.
         if input::list(hosts).any(|host| !host.starts_with('[') && host.matches(':').count() > 1) {
@@ -159,7 +173,7 @@ impl Url {
         if addresses.is_empty() {
             return Err("it has no host".to_owned());
         }
-        Ok(Url { is_tls, login, addresses, database, prefers_leader })
+        Ok(Url { is_tls, login, addresses, database, options })
     }
 
     /// Parses a list of client addresses. An address may lack its port. It may have a scheme, which
@@ -194,7 +208,13 @@ impl Url {
         let addresses = endpoints.into_iter().map(|(Endpoint { host, port }, default_port)| {
             Endpoint { host: if host.is_empty() { LOOPBACK } else { host }, port }.with_port(default_port)
         });
-        Ok(Url { is_tls, login: None, addresses: addresses.collect(), database: None, prefers_leader: false })
+        Ok(Url {
+            is_tls,
+            login: None,
+            addresses: addresses.collect(),
+            database: None,
+            options: Options::default(),
+        })
     }
 }
 
@@ -205,16 +225,23 @@ fn split_scheme(text: &str) -> Option<(bool, u16, &str)> {
     Some((is_tls, port, rest))
 }
 
-/// Splits what follows the hosts of a URL into the path, and whether `?prefer=leader` ends it.
-fn split_option(tail: &str) -> Result<(&str, bool), &'static str> {
-    let Some((path, options)) = tail.split_once('?') else { return Ok((tail, false)) };
-    match options.split_once('=').unwrap_or((options, "")) {
-        ("prefer", "leader") => Ok((path, true)),
-        ("prefer", value) if !value.contains('&') => {
-            Err("its option prefer has only one value, as in ?prefer=leader")
+/// Splits what follows the hosts of a URL into the path and the options.
+fn split_options(tail: &str) -> Result<(&str, Options), &'static str> {
+    let mut options = Options::default();
+    let Some((path, query)) = tail.split_once('?') else { return Ok((tail, options)) };
+    for option in query.split('&') {
+        match option.split_once('=').unwrap_or((option, "")) {
+            ("prefer", "leader") => options.prefers_leader = true,
+            ("prefer", _) => return Err("its option prefer has only one value, as in ?prefer=leader"),
+            ("tls", "off") => options.allows_plain_login = true,
+            _ => {
+                return Err(
+                    "it may have no options but ?prefer=leader and ?tls=off; a database is a path, such as /1",
+                );
+            }
         }
-        _ => Err("it may have no options but ?prefer=leader; a database is a path, such as /1"),
     }
+    Ok((path, options))
 }
 
 /// Reads the path of a URL.
@@ -262,7 +289,10 @@ mod tests {
         ] {
             let addresses = addresses.split(' ').map(str::to_owned).collect();
             let database = text.ends_with("/0").then_some(0);
-            assert_eq!(parse(text), Url { is_tls, login: None, addresses, database, prefers_leader: false });
+            assert_eq!(
+                parse(text),
+                Url { is_tls, login: None, addresses, database, options: Options::default() }
+            );
         }
     }
 
@@ -272,7 +302,7 @@ mod tests {
             [("quorate://a,b?prefer=leader", None), ("quorate://a,b/3?prefer=leader", Some(3))]
         {
             let url = parse(text);
-            assert_eq!((url.addresses.len(), url.database, url.prefers_leader), (2, database, true));
+            assert_eq!((url.addresses.len(), url.database, url.options.prefers_leader), (2, database, true));
         }
     }
 
@@ -287,7 +317,8 @@ mod tests {
             ("quorates://a,quorate://b", true, "a:7411 b:7411"),
         ] {
             let addresses = addresses.split(' ').map(str::to_owned).collect();
-            let expected = Url { is_tls, login: None, addresses, database: None, prefers_leader: false };
+            let expected =
+                Url { is_tls, login: None, addresses, database: None, options: Options::default() };
             assert_eq!(Url::parse_servers(text), Ok(expected));
         }
         for text in [" ,", "db 7421", "http://a:1", "redis://a/1", "redis://app:x,hunter2!", "app:hunter2@a"]
@@ -304,6 +335,7 @@ mod tests {
             login: login("app", b"%40"),
             address: "a:6379".into(),
             database: Some(300),
+            allows_plain_login: false,
         };
         assert_eq!(source("valkeys://app@a/300").unwrap(), expected);
         assert_eq!(source("redis://a").unwrap().login, login("default", b"%40"));

@@ -3,7 +3,7 @@
 use tokio::net::TcpStream;
 
 use crate::error::{DialError, Error};
-use crate::target::Target;
+use crate::target::{Reach, Target};
 use crate::url::Login;
 
 /// A connection to a node.
@@ -13,6 +13,7 @@ pub type Stream = TcpStream;
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
     login: Option<Login>,
+    reach: Reach,
 }
 
 impl Dialer {
@@ -23,7 +24,8 @@ impl Dialer {
                 "this program is built without TLS; enable the feature tls of quorate-client".into(),
             ));
         }
-        Ok(Dialer { login: target.login.clone() })
+        target.check_login()?;
+        Ok(Dialer { login: target.login.clone(), reach: target.reach() })
     }
 
     /// Returns the arguments of the AUTH with which each connection begins.
@@ -33,6 +35,8 @@ impl Dialer {
 
     /// Opens a socket to `host:port`. The caller limits the time.
     pub async fn dial(&self, address: &str) -> Result<Stream, DialError> {
+        // The address may come from the cluster, and not from the target.
+        self.reach.check(address).map_err(|error| DialError::Untrusted(error.0))?;
         let socket = TcpStream::connect(address).await.map_err(DialError::Io)?;
         socket.set_nodelay(true).map_err(DialError::Io)?;
         Ok(socket)
@@ -47,6 +51,6 @@ mod tests {
     fn a_url_with_tls_is_refused() {
         let load = |url| Dialer::load(&Target::from_url(url).unwrap());
         assert!(load("quorates://app:password@node").unwrap_err().to_string().contains("feature tls"));
-        assert!(load("quorate://app:password@node").unwrap().login().is_some());
+        assert!(load("quorate://app:password@localhost").unwrap().login().is_some());
     }
 }

@@ -4,15 +4,18 @@
 //! never edited.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::UdpSocket;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::{Dialect, encode};
+use quorate_security::Algorithm;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::file_corruption::files;
+use crate::inline_client::Client;
 use crate::process::{RunOutput, run};
 use crate::programs::{binary, repository};
 use crate::real_cluster::Cluster;
@@ -130,6 +133,66 @@ pub fn start_recorded_with_secret(directory: &Path, flags: &[&str]) -> Cluster {
     cluster.spawn_with(1, command);
     cluster.wait_for_all_shards(1);
     cluster
+}
+
+/// Starts three nodes with four shards on the directories `node1` to `node3`, which the release of
+/// this level founds or has founded. They have a secret if the level has users.
+///
+/// The directories store the peer addresses. So each level has fixed ports, below those of
+/// `free_ports`. The returned socket keeps other test processes away from them.
+#[must_use]
+pub fn start_recorded_cluster(server: &Path, level: u16, directories: &Path) -> (Cluster, UdpSocket) {
+    let first_port = 10_100 + 3 * level;
+    let reservation = poll("the ports of the level", || UdpSocket::bind(("127.0.0.1", first_port)).ok());
+    let peers = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first_port + offset));
+    let founders = format!("1={},2={},3={}", peers[0], peers[1], peers[2]);
+    let mut cluster = Cluster::plan(3);
+    cluster.secret = (level > 1).then(|| SecretFile::generate_for(Algorithm::P256));
+    for (node, peer) in (1..).zip(&peers) {
+        cluster.set_data_dir(node, directories.join(format!("node{node}")));
+        let mut command = Command::new(server);
+        command.args(["--node-id", &node.to_string(), "--initial-cluster", &founders, "--shards", "4"]);
+        command.args(["--listen", &cluster.address(node).to_string(), "--peer-listen", peer]);
+        command.args(["--admin-listen", &format!("127.0.0.1:{}", cluster.admin_port(node))]);
+        command.arg("--data-dir").arg(cluster.data_dir(node));
+        if let Some(secret) = &cluster.secret {
+            command.arg("--secret-file").arg(secret.path());
+        }
+        cluster.spawn_with(node, command);
+    }
+    (1..=3).for_each(|node| cluster.wait_for_all_shards(node));
+    (cluster, reservation)
+}
+
+/// Sends lines, and returns the words of their replies without the numbers of array elements.
+/// Returns `None` if the connection is closed.
+pub fn reply_words(client: &mut Client, lines: &str) -> Option<Vec<String>> {
+    let is_position = |word: &str| word.strip_suffix(')').is_some_and(|digits| digits.parse::<u32>().is_ok());
+    let reply = client.try_ask_all(lines)?;
+    Some(reply.split_whitespace().filter(|word| !is_position(word)).map(str::to_owned).collect())
+}
+
+/// Makes a node remove the log that an absent node needs. A node keeps that log until it is longer
+/// than half of the data, so this overwrites one key until all present segments are gone.
+///
+/// # Panics
+/// If the node has no journal, or keeps it.
+pub fn outgrow_kept_log(cluster: &Cluster, node: usize) {
+    let segments = || -> BTreeSet<u64> {
+        let files = std::fs::read_dir(cluster.data_dir(node).join("journal")).expect("the journal exists");
+        files.filter_map(|file| file.ok()?.file_name().to_str()?.strip_suffix(".seg")?.parse().ok()).collect()
+    };
+    let (present, value) = (segments(), "v".repeat(1 << 20));
+    assert!(!present.is_empty(), "the node has segments");
+    poll("the removal of the segments", || {
+        let mut client = cluster.resp_client(node);
+        if let Some(secret) = &cluster.secret {
+            client.ask(["AUTH", "root", &secret.password()]);
+        }
+        (0..4).for_each(|_| drop(client.ask(["SET", "filler", &value])));
+        client.ask(["SNAPSHOT"]);
+        segments().is_disjoint(&present).then_some(())
+    });
 }
 
 /// Restores a backup into a directory for `start_recorded`. The result does not depend on its age.

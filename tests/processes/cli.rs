@@ -2,6 +2,7 @@
 
 mod databases;
 mod dialog;
+mod exit_codes;
 mod finished_jobs;
 mod history;
 mod import;

@@ -3,5 +3,6 @@
 mod feature_levels;
 mod first_release;
 mod interface;
+mod recorded_clusters;
 mod recorded_releases;
 mod rolling_upgrade;

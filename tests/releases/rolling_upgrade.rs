@@ -7,7 +7,8 @@ use std::sync::OnceLock;
 
 use quorate_checked_load::Load;
 use quorate_harness::releases::{
-    LEVEL_8_COMMIT, NEWEST, file_hashes, levels, programs, restore_recorded, status_field, wait_for_level,
+    LEVEL_8_COMMIT, NEWEST, file_hashes, levels, outgrow_kept_log, programs, restore_recorded, status_field,
+    wait_for_level,
 };
 use quorate_harness::secret::SecretFile;
 use quorate_harness::{Cluster, Scratch, binary, is_unavailable, poll, quorate, run};
@@ -94,23 +95,6 @@ fn snapshot_indexes(cluster: &Cluster, node: usize) -> Vec<u64> {
     let status = cluster.client(node).ask_all("STATUS");
     let indexes = status.lines().filter_map(|line| line.trim().strip_prefix("snapshot: ")?.parse().ok());
     indexes.take(cluster.shards.into()).collect()
-}
-
-/// A node keeps the log for an absent one until it is longer than half of the data. So this
-/// overwrites one key until the node has removed all its present segments.
-fn outgrow_kept_log(cluster: &Cluster, node: usize) {
-    let segments = || -> BTreeSet<u64> {
-        let files = std::fs::read_dir(cluster.data_dir(node).join("journal")).expect("the journal exists");
-        files.filter_map(|file| file.ok()?.file_name().to_str()?.strip_suffix(".seg")?.parse().ok()).collect()
-    };
-    let (present, value) = (segments(), "v".repeat(1 << 20));
-    assert!(!present.is_empty(), "the node has segments");
-    poll("the removal of the segments", || {
-        let mut client = cluster.resp_client(node);
-        (0..4).for_each(|_| drop(client.ask(["SET", "filler", &value])));
-        client.ask(["SNAPSHOT"]);
-        segments().is_disjoint(&present).then_some(())
-    });
 }
 
 /// Stops node 3 until the others have dropped the log that it needs. Then starts it with this

@@ -90,7 +90,7 @@ _LAST_READ_TIMEOUT = 2.0
 class AsyncClient:
     """A client for asyncio. All tasks of one event loop can share it. Use it with `async with`.
 
-    `url` is `quorate://user:password@host1,host2:7411`, or `quorates://` for TLS. The default is
+    `url` is `quorates://user:password@host1,host2:7411`; `quorate://` has no TLS. The default is
     the variable QUORATE_URL, and then `quorate://127.0.0.1`. `ca_file`, or QUORATE_CA_FILE, names
     the certificates to trust instead of the system's, and switches TLS on. With
     `?prefer=leader` at the end of the URL, the client uses the node that leads if that is near.
@@ -100,8 +100,9 @@ class AsyncClient:
 
     `timeout` limits each call, with all its retries. If a call has a `wait`, that is added.
 
-    With `strict`, a transaction or a job commits nothing if one of its commands fails. Without it,
-    the other commands take effect, as in Redis. It needs feature level 4.
+    A transaction or a job commits nothing if one of its commands fails. `strict=True` extends that
+    to the jobs of plain topics below feature level 9. With `strict=False`, a transaction that has
+    only commands of Redis behaves as in Redis: the other commands take effect.
 
     JSON changes some values: a tuple comes back as a list, and the key 7 as "7". The client warns
     once of such a body, step, signal, result or progress. With `exact_values`, it refuses them.
@@ -122,7 +123,7 @@ class AsyncClient:
         ca_file: str | os.PathLike[str] | None = None,
         timeout: Duration = 30,
         database: int | None = None,
-        strict: bool = False,
+        strict: bool | None = None,
         exact_values: bool = False,
     ) -> None:
         self._timeout = positive_seconds("timeout", timeout)
@@ -184,13 +185,12 @@ class AsyncClient:
     async def commit(self, transaction: Transaction) -> list[Any]:
         """Executes a transaction, and returns the reply to each command, as `call` does.
 
-        Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. If a command
-        on a key fails, such as `increment` of a text, a `strict` client raises `RefusedError`.
-        Without `strict`, the others take effect, and the reply to this one is a `RefusedError`.
+        Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. That is also
+        raised if a command fails on the value of its key, such as `increment` of a text.
         """
         check_values(transaction, self._core.values)
         if not transaction._tasks:
-            return await self._commit(transaction, strict=self._core.is_strict)
+            return await self._commit(transaction, strict=not self._core.allows_partial_commits)
         checks = await self._core.setups.before_write(
             transaction._tasks, transaction._commands, self._timeout
         )

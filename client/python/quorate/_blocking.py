@@ -373,7 +373,7 @@ class Client:
         ca_file: str | os.PathLike[str] | None = None,
         timeout: Duration = 30,
         database: int | None = None,
-        strict: bool = False,
+        strict: bool | None = None,
         exact_values: bool = False,
     ) -> None:
         self._inner: AsyncClient = _ThreadedClient(
@@ -486,12 +486,12 @@ def connect(
     ca_file: str | os.PathLike[str] | None = None,
     timeout: Duration = 30,
     database: int | None = None,
-    strict: bool = False,
+    strict: bool | None = None,
     exact_values: bool = False,
 ) -> Client:
     """Returns a blocking client that is connected and logged in.
 
-    `url` is `quorate://user:password@host1,host2:7411`, or `quorates://` for TLS. The default is
+    `url` is `quorates://user:password@host1,host2:7411`; `quorate://` has no TLS. The default is
     the variable QUORATE_URL, and then `quorate://127.0.0.1`. `ca_file`, or QUORATE_CA_FILE, names
     the certificates to trust instead of the system's, and switches TLS on. With
     `?prefer=leader` at the end of the URL, the client uses the node that leads if that is near.
@@ -501,8 +501,9 @@ def connect(
 
     `timeout` limits each call, with all its retries. If a call has a `wait`, that is added.
 
-    With `strict`, a transaction or a job commits nothing if one of its commands fails. Without it,
-    the other commands take effect, as in Redis. It needs feature level 4.
+    A transaction or a job commits nothing if one of its commands fails. `strict=True` extends that
+    to the jobs of plain topics below feature level 9. With `strict=False`, a transaction that has
+    only commands of Redis behaves as in Redis: the other commands take effect.
 
     JSON changes some values: a tuple comes back as a list, and the key 7 as "7". The client warns
     once of such a body, step, signal, result or progress. With `exact_values`, it refuses them.

@@ -37,14 +37,16 @@ class Core:
         ca_file: str | os.PathLike[str] | None,
         database: int | None,
         runtime: Callable[[Dialer], Runtime],
-        strict: bool,
+        strict: bool | None,
         exact_values: bool,
     ) -> None:
-        if not isinstance(strict, bool):
+        if not isinstance(strict, bool | None):
             raise TypeError(f"strict must be True or False, not {strict!r}")
         if not isinstance(exact_values, bool):
             raise TypeError(f"exact_values must be True or False, not {exact_values!r}")
-        self.is_strict = strict
+        self.is_strict = strict is True
+        """Whether the workers of plain topics send STRICT. From level 9 on, their ACK is enough."""
+        self.allows_partial_commits = strict is False
         self.values = ValuePolicy(refuses=exact_values)
         if url is None:
             self._url = parse_url(os.environ.get("QUORATE_URL") or _DEFAULT_URL, "QUORATE_URL")
@@ -57,6 +59,8 @@ class Core:
                 raise UsageError(f"database must be an integer from 0 to 15, not {database!r}")
             self._url = replace(self._url, database=int(database))
         ca_file = ca_file or os.environ.get("QUORATE_CA_FILE")
+        if not (self._url.is_tls or ca_file):
+            self._url.check_login_without_tls()
         self._dialer = Dialer(self._url.is_tls, os.fspath(ca_file) if ca_file else None)
         self.hooks: tuple[Hook, ...] = ()
         self._new_runtime = runtime

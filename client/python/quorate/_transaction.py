@@ -37,7 +37,7 @@ HANDLER_HAS_ENDED = "the handler of this job has ended; let it wait for its task
 class Transaction:
     """Commands that take effect at one moment. Pass it to `commit` of a client.
 
-    If a command on a key fails, a `strict` client commits nothing, and any other client the rest.
+    If one of them fails, none takes effect.
 
     Each method returns the transaction, so calls can be chained. In a cluster with several shards,
     all names need the same `{tag}`.
@@ -152,7 +152,7 @@ class Transaction:
     def submit(
         self, task: Task[Body, Any, Any], body: Body, **options: "Unpack[JobOptions]"
     ) -> "Transaction":
-        """Submits a job of a task, and makes the transaction strict. The reply is the job's id."""
+        """Submits a job of a task. The reply is the job's id."""
         check_task(task)
         self.publish(
             task.topic,
@@ -165,7 +165,7 @@ class Transaction:
     def send(
         self, task: Task[Any, Any, Inbox], job_id: int | str, message: Inbox, *, id: str | None = None
     ) -> "Transaction":
-        """Appends a message to the inbox of a job, and makes the transaction strict.
+        """Appends a message to the inbox of a job.
 
         The reply is 1, 0 if the job has had a message with this `id`, or None if the job is gone.
         """

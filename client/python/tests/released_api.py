@@ -25,7 +25,11 @@ def concerns_programs(breakage):
     is_for_celery = path[-2] in ("Transport", "Backend")
     # griffe takes the expression that initializes an attribute for its value.
     is_value = breakage.kind is griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE
-    return not (is_for_celery or is_value or ".".join(path[-2:]) in INTERNAL)
+    # Without this option, a transaction is now strict. Programs that pass it get what they got.
+    is_strict = (
+        breakage.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT and breakage.old_value.name == "strict"
+    )
+    return not (is_for_celery or is_value or is_strict or ".".join(path[-2:]) in INTERNAL)
 
 
 def ancestors(cls):

@@ -153,8 +153,19 @@ class UrlTest(unittest.TestCase):
         self.assertEqual(parse_url("quorate://:word@a").login, (b"default", b"word"))
         self.assertEqual(parse_url("quorate://a%3Ab:%40%ff+@a").login, (b"a:b", b"@\xff+"))
         self.assertEqual(parse_url("quorate://app:a@b/c:d?e#,100%@a").login, (b"app", b"a@b/c:d?e#,100%"))
-        url = "quorate://app:hunter2@a"
+        url = "quorates://app:hunter2@a"
         self.assertNotIn("hunter2", repr((parse_url(url), quorate.Client(url))))
+
+    def test_a_password_leaves_the_machine_only_with_tls_or_on_request(self) -> None:
+        # A client connects only at its first call.
+        for hosts in ("db.invalid", "127.0.0.1,192.0.2.1", "[2001:db8::1]", "localhost.invalid"):
+            for client in (quorate.Client, quorate.AsyncClient):
+                self.assertRaisesRegex(quorate.UsageError, "tls=off", client, f"quorate://app:word@{hosts}")
+            quorate.Client(f"quorate://app:word@{hosts}/1?tls=off&prefer=leader")
+            quorate.Client(f"quorates://app:word@{hosts}")
+            quorate.Client(f"quorate://{hosts}")
+        quorate.Client("redis://app:word@LocalHost,127.0.0.2,[::1]")
+        self.assertRaisesRegex(quorate.UsageError, "asks for TLS", quorate.Client, "quorates://a?tls=off")
 
     def test_an_error_names_the_fault_and_never_the_password(self) -> None:
         for text, fault in [

@@ -1,4 +1,4 @@
-"""With `strict`, a transaction or a job commits whole or not at all."""
+"""A transaction or a job commits whole or not at all."""
 
 import asyncio
 
@@ -11,7 +11,6 @@ from .support import NodeTest
 class StrictTest(NodeTest):
     def setUp(self) -> None:
         super().setUp()
-        self.plain, self.q = self.q, self.connect(self.url, strict=True)
         self.next = f"{self.name}:next"
         self.q.set(self.name, "10.50")
 
@@ -26,7 +25,7 @@ class StrictTest(NodeTest):
         return self.q.get(self.name), self.q.get(self.next), self.stored_messages(self.next)
 
     def test_a_failed_command_refuses_the_transaction(self) -> None:
-        for q in (self.q, self.q.with_timeout(PATIENCE)):
+        for q in (self.q, self.q.with_timeout(PATIENCE), self.connect(self.url, strict=False)):
             with self.assertRaisesRegex(quorate.RefusedError, r"nothing was done: command 2 \(INCRBY\)"):
                 q.commit(self.pay(quorate.Transaction()))
         self.assertEqual(self.effects(), (b"10.50", None, 0))
@@ -55,7 +54,7 @@ class StrictTest(NodeTest):
             return self.handle(job)
 
         async def main() -> None:
-            q = quorate.AsyncClient(self.url, database=1, strict=True)
+            q = quorate.AsyncClient(self.url, database=1)
             async with q, q.worker(self.name)(handle).running():
                 await q.set_fields(self.name, {"a": 1})
                 await q.configure_topic(self.name, max_failures=1)
@@ -66,12 +65,22 @@ class StrictTest(NodeTest):
         asyncio.run(main())
         self.assertEqual(self.effects(), (b"10.50", None, 0))
 
-    def test_a_worker_without_strict_commits_the_rest_and_advises_it(self) -> None:
-        self.q.publish(self.name, "")
-        with self.assertLogs("quorate") as logs:
-            self.plain.worker(self.name)(self.handle).run_until_empty()
-        self.assertRegex(logs.output[-1], "one command failed: .*integer.*strict=True")
-        self.assertEqual(self.effects(), (b"10.50", b"1", 1))
+    def test_commands_of_redis_take_effect_in_part_only_on_request(self) -> None:
+        transaction = quorate.Transaction().set(self.next, 1).increment(self.name)
+        self.assertRaisesRegex(quorate.RefusedError, "nothing was done", self.q.commit, transaction)
+        self.assertEqual(self.effects(), (b"10.50", None, 0))
+        _, failure = self.connect(self.url, strict=False).commit(transaction)
+        self.assertIsInstance(failure, quorate.RefusedError)
+        self.assertEqual(self.effects(), (b"10.50", b"1", 0))
+
+    def test_a_transaction_may_have_4096_commands(self) -> None:
+        transaction = quorate.Transaction()
+        for _ in range(4096):
+            transaction.increment(self.next)
+        self.assertEqual(self.q.commit(transaction), list(range(1, 4097)))
+        for extra in (("INCR", self.next), ("STRICT",)):
+            self.assertRaises(quorate.TooLargeError, self.q.commit, transaction.call(*extra))
+        self.assertEqual(self.q.get(self.next), b"4096")
 
     def test_the_option_must_be_a_bool(self) -> None:
         self.assertRaisesRegex(TypeError, "True or False", quorate.Client, strict="false")

@@ -12,8 +12,7 @@ use crate::jobs::id_args;
 use crate::topic_setup::Declaration;
 use crate::transaction::Transaction;
 
-/// Each of these calls makes the transaction [strict](crate::Connector::strict). If a value cannot
-/// be stored, [`Transaction::exec`] returns [`Error::Usage`], and sends nothing.
+/// If a value cannot be stored, [`Transaction::exec`] returns [`Error::Usage`], and sends nothing.
 impl Transaction {
     /// Like [`TaskClient::submit`](super::TaskClient::submit). The reply is the id of the job. A
     /// duplicate does not abort the transaction.

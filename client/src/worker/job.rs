@@ -37,6 +37,8 @@ impl Job {
     pub fn transaction(&self) -> Transaction {
         let mut transaction = self.client.transaction();
         transaction.is_of_job = true;
+        // From level 9 on, the ACK makes it strict.
+        transaction.is_strict = self.client.is_strict;
         transaction
     }
 

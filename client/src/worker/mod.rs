@@ -50,7 +50,7 @@ const GRACE: Duration = Duration::from_secs(30);
 /// # use quorate_client::{Connector, Error, Publish, Set};
 /// # async fn resize(image: &[u8]) -> std::io::Result<Vec<u8>> { Ok(image.to_vec()) }
 /// # async fn example() -> Result<(), Error> {
-/// let client = Connector::from_env()?.strict().connect().await?;
+/// let client = Connector::from_env()?.connect().await?;
 /// let worker = client.worker("jobs").concurrency(8);
 /// worker
 ///     .run_until(tokio::signal::ctrl_c(), |job| async move {

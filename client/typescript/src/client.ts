@@ -102,7 +102,7 @@ import type {
 import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { isSelect, requestFor, split, topicName } from "./protocol/routing.js";
-import { DATABASES, parseUrl, type Url } from "./protocol/url.js";
+import { checkLoginWithoutTls, DATABASES, parseUrl, type Url } from "./protocol/url.js";
 import { data, dataOrNull, decoded, fieldsOf, type Reply } from "./replies.js";
 import { listSchedules, removeSchedule, type Schedule } from "./schedules.js";
 import { TaskClient } from "./tasks/client.js";
@@ -190,7 +190,7 @@ const checkNack = optionsCheck<NackOptions>("delay", "keep", "dead", "reason", .
 /**
  * Creates a client, connects and logs in. It throws if no node accepts the client.
  *
- * `url` is `quorate://user:password@host1,host2:7411`, or `quorates://` for TLS. The default is the
+ * `url` is `quorates://user:password@host1,host2:7411`; `quorate://` has no TLS. The default is the
  * variable QUORATE_URL, and then `quorate://127.0.0.1`. The option `signal` cancels only this call.
  * A path from `/0` (the default) to `/15` names the database of the keys. With `?prefer=leader` at
  * the end of the URL, the client uses the node that leads if that is near.
@@ -238,6 +238,7 @@ export class Client {
     }
     if (ca !== undefined && options.caFile !== undefined) throw new UsageError("give ca or caFile, not both");
     const caFile = ca === undefined ? options.caFile || process.env.QUORATE_CA_FILE || undefined : undefined;
+    if (!parsed.isTls && ca === undefined && caFile === undefined) checkLoginWithoutTls(parsed);
     const host = new SocketHost(parsed.isTls, ca === undefined ? ca : word(ca).toString(), caFile);
     const transport = new Transport({ ...parsed, database }, host, timeout, onWarning);
     this.#transport = transport;
@@ -253,6 +254,7 @@ export class Client {
       setups,
       hooks: new Hooks(),
       isStrict,
+      allowsPartialCommits: options.strict === false,
       workers: new Set(),
     };
     this.#memberships = new Memberships(transport, locks);
@@ -305,9 +307,8 @@ export class Client {
   /**
    * Executes a transaction, and returns the reply to each command.
    *
-   * Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. If a command on
-   * a key fails, such as `increment` of a text, a `strict` client throws `RefusedError`. Without
-   * `strict`, the others take effect, and the reply to this one is a `RefusedError`.
+   * Nothing is done after `ConflictError`, `FencedError` or another `RefusedError`. That includes a
+   * command that fails on the value of its key, such as `increment` of a text.
    */
   async commit<Binary extends boolean = false>(
     transaction: Transaction,
@@ -317,7 +318,7 @@ export class Client {
     if (!(transaction instanceof Transaction)) throw new TypeError("commit needs a Transaction");
     if (transaction.values)
       throw new UsageError("the worker commits job.transaction when the handler returns");
-    const replies = await this.#commit(transaction, this.#core.isStrict, options);
+    const replies = await this.#commit(transaction, !this.#core.allowsPartialCommits, options);
     return replies.map((reply) => decoded(reply, options.binary));
   }
 

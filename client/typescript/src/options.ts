@@ -41,8 +41,9 @@ export interface ClientOptions {
    */
   database?: number | undefined;
   /**
-   * A transaction or a job commits nothing if one of its commands fails. By default, the other
-   * commands take effect, as in Redis. It needs feature level 4.
+   * A transaction or a job commits nothing if one of its commands fails. `true` extends that to the
+   * jobs of plain topics below feature level 9. With `false`, a transaction that has only commands
+   * of Redis behaves as in Redis: the other commands take effect.
    */
   strict?: boolean | undefined;
   /**

@@ -68,7 +68,7 @@ const checkMessage = optionsCheck<MessageOptions>(...MESSAGE_OPTIONS);
 /**
  * Commands that take effect at one moment. Pass it to `commit` of a client.
  *
- * If a command on a key fails, a `strict` client commits nothing, and any other client the rest.
+ * If one of its commands fails, none takes effect.
  *
  * Each method returns the transaction, so calls can be chained. In a cluster with several shards,
  * all names need the same `{tag}`.
@@ -188,7 +188,7 @@ export class Transaction {
     return this.#notePublication({ words, headers });
   }
 
-  /** Submits a job of a task. The reply is its id. With a task, the commit is always strict. */
+  /** Submits a job of a task. The reply is its id. */
   submit<Body>(task: Task<Body>, body: Input<Body>, options: TaskSubmitOptions = {}): this {
     checkTask(task);
     checkSubmit(options);

@@ -103,7 +103,7 @@ test("a login is decoded and never shown", () => {
   assert.deepEqual(login("quorate://:word@a"), ["default", "word"]);
   assert.deepEqual(login("quorate://a%3Ab:%40%ff+@a"), ["a:b", "@\xff+"]);
   assert.deepEqual(login("quorate://app:a@b/c:d?e#,100%@a"), ["app", "a@b/c:d?e#,100%"]);
-  assert.equal(inspect(new Client("quorate://app:hunter2@a")), "Client {}");
+  assert.equal(inspect(new Client("quorates://app:hunter2@a")), "Client {}");
 });
 
 test("the error for a URL names the fault and never the password", () => {
@@ -214,4 +214,16 @@ test("the errors of older nodes have their causes", () => {
     const error = refusal(code, text);
     assert.deepEqual([error.cause ?? "-", String(error.command ?? "-")], [cause, command], text);
   }
+});
+
+// A client connects only at its first call.
+test("a password leaves the machine only with TLS or on request", () => {
+  for (const hosts of ["db.invalid", "127.0.0.1,192.0.2.1", "[2001:db8::1]", "localhost.invalid"]) {
+    assert.throws(() => new Client(`quorate://app:word@${hosts}`), /^UsageError: .*plain text.*\?tls=off/);
+    new Client(`quorate://app:word@${hosts}/1?tls=off&prefer=leader`);
+    new Client(`quorates://app:word@${hosts}`);
+    new Client(`quorate://${hosts}`);
+  }
+  new Client("redis://app:word@LocalHost,127.0.0.2,[::1]");
+  assert.throws(() => new Client("quorates://localhost?tls=off"), /asks for TLS/);
 });

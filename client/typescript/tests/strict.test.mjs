@@ -1,10 +1,8 @@
-// With `strict`, a transaction or a job commits whole or not at all.
+// A transaction or a job commits whole or not at all.
 
 import assert from "node:assert/strict";
 import { Client, Transaction } from "quorate";
 import { nodeTest } from "./support.mjs";
-
-const strict = { strict: true };
 
 function pay(transaction, name) {
   return transaction.set(`${name}:next`, 1).increment(name).publish(`${name}:next`, "paid");
@@ -17,14 +15,14 @@ async function effects(q, name) {
 
 nodeTest("a failed command refuses the transaction", async ({ url, open, name }) => {
   assert.throws(() => new Client(url, { strict: "false" }), /strict must be true or false/);
-  const q = await open(url, strict);
+  const q = await open(url);
   await q.set(name, "10.50");
   await assert.rejects(q.commit(pay(new Transaction(), name)), /^RefusedError: .* command 2 \(INCRBY\)/);
   assert.deepEqual(await effects(q, name), ["10.50", null, 0]);
 });
 
 nodeTest("replies and conditions are as without strict", async ({ url, open, name }) => {
-  const q = await open(url, strict);
+  const q = await open(url);
   const transaction = new Transaction().call("SET", [name, 1, "NX"]).increment(name);
   assert.deepEqual(await q.commit(transaction), ["OK", 2]);
   assert.deepEqual(await q.commit(transaction), [null, 3]);
@@ -33,7 +31,7 @@ nodeTest("replies and conditions are as without strict", async ({ url, open, nam
 });
 
 nodeTest("a job fails with the reason, and commits after the repair", async ({ url, open, name }) => {
-  const q = await open(`${url}/1`, strict);
+  const q = await open(`${url}/1`);
   await q.set(name, "10.50");
   await q.configureTopic(name, { maxFailures: 2, backoff: [0] });
   q.worker(name, async (job) => {
@@ -52,10 +50,11 @@ nodeTest("a job fails with the reason, and commits after the repair", async ({ u
   assert.deepEqual([await job.result(), await effects(q, name)], ["paid", ["11", "1", 1]]);
 });
 
-nodeTest("a worker without strict commits the rest, and advises it", async ({ q, name, warnings }) => {
+nodeTest("commands of Redis take effect in part only on request", async ({ q, url, open, name }) => {
   await q.set(name, "10.50");
-  await q.publish(name, "");
-  await q.worker(name, (job) => pay(job.transaction, name)).runUntilEmpty();
-  assert.match(warnings.join(), /one command failed: .*integer.*strict: true/);
-  assert.deepEqual(await effects(q, name), ["10.50", "1", 1]);
+  const transaction = new Transaction().set(`${name}:next`, 1).increment(name);
+  await assert.rejects(q.commit(transaction), /nothing was done/);
+  assert.deepEqual(await effects(q, name), ["10.50", null, 0]);
+  const [, failure] = await (await open(url, { strict: false })).commit(transaction);
+  assert.deepEqual([failure.name, await effects(q, name)], ["RefusedError", ["10.50", "1", 0]]);
 });

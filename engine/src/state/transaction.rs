@@ -9,8 +9,8 @@
 //!
 //! Invariants:
 //! - After the checks, only a command on a key can get an error (INCR of a value that is not a
-//!   number). As in Redis, the other commands take effect nevertheless, unless the transaction
-//!   contains STRICT.
+//!   number). As in Redis, the other commands take effect nevertheless, unless the transaction is
+//!   strict: it contains STRICT, or it writes and has a command or an option that Redis lacks.
 //! - Keys do not affect locks or queues, nor the other way round. So all commands on keys run
 //!   before the others, and a strict transaction has only keys to undo.
 //! - Each command has its own log position. Message IDs are computed from log positions, so two
@@ -20,7 +20,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::LogPos;
 use quorate_protocol::limits::{MULTI_WORK_MAX, VALUES_MAX};
 use quorate_protocol::op::{Multi, Op, abort_text};
@@ -43,8 +43,17 @@ fn abort_reason(at: usize, op: &Op, reason: impl core::fmt::Display) -> String {
     abort_text(at, Some(op.name_in_errors()), reason)
 }
 
-fn is_strict(commands: &[Op]) -> bool {
+fn asks_for_strict(commands: &[Op]) -> bool {
     commands.iter().any(|op| matches!(op, Op::Strict))
+}
+
+/// No program for Redis can rely on a partial effect of a transaction that Redis would refuse. A
+/// transaction that only reads has no effect, and the same reply with and without a log entry.
+fn is_strict(commands: &[Op], level: FeatureLevel) -> bool {
+    asks_for_strict(commands)
+        || (level.has(LevelChange::OwnTransactionsStrict)
+            && !commands.iter().all(Op::exists_in_redis)
+            && !commands.iter().all(Op::is_read))
 }
 
 /// The context of the command at this position of a transaction.
@@ -112,7 +121,7 @@ impl State {
         replies: &mut [Reply],
         out: &mut Outcomes,
     ) -> Result<(), String> {
-        let is_strict = is_strict(commands);
+        let is_strict = is_strict(commands, ctx.level);
         let of_jobs = job_key_writes(commands);
         if is_strict {
             self.keys.collect_changes(ctx.at, commands.len());
@@ -232,7 +241,7 @@ impl State {
         }
         let reply = self.keys.read(multi, time);
         if let Reply::Array(replies) = &reply
-            && is_strict(commands)
+            && asks_for_strict(commands)
             && let Some((at, failure)) =
                 replies.iter().enumerate().find_map(|(at, reply)| Some((at, reply.failure()?)))
         {

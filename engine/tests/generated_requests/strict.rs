@@ -19,7 +19,8 @@ use crate::simulated_cluster::op;
 /// Longer values only take time. This is above the length from which values are hashed in blocks.
 const VALUE_BYTES_MAX: usize = 400_000;
 
-/// Two replicas, of which only the first gets STRICT.
+/// Two replicas, of which only the first gets STRICT. They have the last level at which nothing
+/// else makes a transaction strict.
 struct Twins {
     states: [State; 2],
     ctx: Ctx,
@@ -29,7 +30,7 @@ struct Twins {
 impl Twins {
     /// Begins with clients that wait for the names of the generator.
     fn new() -> Self {
-        let (node, identity, boot, level) = (NodeId(1), Identity(1), Boot(1), FeatureLevel::NEWEST);
+        let (node, identity, boot, level) = (NodeId(1), Identity(1), Boot(1), FeatureLevel(8));
         let meta = Meta {
             cluster: ClusterId(1),
             node,

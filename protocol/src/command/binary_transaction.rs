@@ -55,7 +55,7 @@ fn malformed(what: &str) -> Failure {
 
 impl<'a> ExecArgs<'a> {
     /// Decodes the arguments of EXEC. The commands are not parsed yet. It stops after the first
-    /// command beyond `MULTI_MAX`, at which the caller refuses the transaction.
+    /// command beyond `MULTI_MAX` and one STRICT, at which the caller refuses the transaction.
     ///
     /// # Errors
     /// If the arguments do not have the format that the top of this file describes, or if a watched
@@ -76,7 +76,7 @@ impl<'a> ExecArgs<'a> {
             }
         }
         let mut commands = Vec::new();
-        while !args.is_empty() && commands.len() <= MULTI_MAX {
+        while !args.is_empty() && commands.len() <= MULTI_MAX + 1 {
             let what = format!("command {}", commands.len() + 1);
             let count = take_number(args, &format!("the number of words of {what}"))?;
             if count == 0 {

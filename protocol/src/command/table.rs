@@ -303,8 +303,8 @@ pub static TABLE: &[Spec] = &[
     row!(117 "EVAL_RO" -3 READ, NONE, Scripts, Read, scripts::eval_ro, "EVAL_RO script number-of-keys [key ...] [argument ...]",
         "EVAL for a read-only script.", "the script's result", "that of its commands"),
     row!(85 "EXEC" 1 WRITE, NONE, Connection, No, keys::exec, "EXEC",
-        "Executes the queued commands atomically, unless a watched key has changed. Without STRICT, a key command can fail \
-        while the others take effect.",
+        "Executes the queued commands atomically, unless a watched key has changed. If a command fails, none takes \
+        effect, unless all are commands of Redis: then the others do, as in Redis.",
         "the replies in order, or nil if a watched key has changed; -CROSSSLOT if the names span shards", "O(commands)"),
     row!(35 "EXISTS" -2 READ, ALL, Keys, Read, keys::exists, "EXISTS key [key ...]",
         "Counts the keys that exist.", "the count", "O(log n) per key"),
@@ -724,7 +724,7 @@ pub static TABLE: &[Spec] = &[
         the missing entries, and a snapshot's fetched_bytes and total_bytes), memory_bytes and disk_bytes. With TOPICS also topics: topic, memory_usage \
         and disk_usage of the top ten by memory and by disk space", "O(shards)"),
     row!(159 "STRICT" 1 FAST, NONE, Connection, Never, keys::strict, "STRICT",
-        "Makes a transaction all-or-nothing (feature level 4). Send it anywhere between MULTI and EXEC. If a command fails, \
+        "Makes a transaction of Redis commands all-or-nothing. Send it anywhere between MULTI and EXEC. If a command fails, \
         EXEC returns -EXECABORT with that command and its error.",
         "OK, among the replies of EXEC", "O(1)"),
     row!(101 "STRLEN" 2 READ, ONE, Keys, Read, keys::strlen, "STRLEN key",

@@ -191,6 +191,13 @@ impl Op {
         this.in_multi && this.wait_ms == 0
     }
 
+    /// For a command of a transaction: returns true if Redis has it, with all its options.
+    #[must_use]
+    pub fn exists_in_redis(&self) -> bool {
+        // What Quorate adds to the commands on keys are versions, locks and jobs, as for scripts.
+        self.may_run_in_script()
+    }
+
     /// Returns true if a script may call the command. A script runs on a copy of its keys, which
     /// has no versions, locks or jobs.
     #[must_use]

@@ -21,7 +21,7 @@ use super::provider::provider;
 use super::secret::Secret;
 use super::stream::Stream;
 use crate::error::{DialError, Error};
-use crate::target::Target;
+use crate::target::{Reach, Target, host_of};
 use crate::url::Login;
 
 /// What a [`Target`] and its files said at one time. The default uses no TLS and no login.
@@ -30,6 +30,7 @@ pub struct Dialer {
     tls: Option<Tls>,
     login: Option<Login>,
     database: u8,
+    reach: Reach,
 }
 
 #[derive(Clone, Debug)]
@@ -41,6 +42,7 @@ struct Tls {
 impl Dialer {
     /// Reads the files of a target.
     pub fn load(target: &Target) -> Result<Dialer, Error> {
+        target.check_login()?;
         let secret = target.secret_file.as_deref().map(Secret::read).transpose()?;
         let trust = match (&secret, &target.ca_file) {
             (Some(secret), _) => Some(Trust::Secret(secret)),
@@ -51,7 +53,12 @@ impl Dialer {
         let tls = config.map(|config| Tls { config: Arc::new(config), trusts_secret: secret.is_some() });
         let root =
             secret.map(|secret| Login { user: "root".into(), password: secret.root_password().into() });
-        Ok(Dialer { tls, login: target.login.clone().or(root), database: target.database })
+        Ok(Dialer {
+            tls,
+            login: target.login.clone().or(root),
+            database: target.database,
+            reach: target.reach(),
+        })
     }
 
     /// Uses TLS and no login, and trusts only a server that has the certificate in this file.
@@ -86,6 +93,8 @@ impl Dialer {
 
     /// Opens a socket to `host:port`, and verifies the node. The caller limits the time.
     pub async fn dial(&self, address: &str) -> Result<Stream, DialError> {
+        // The address may come from the cluster, and not from the target.
+        self.reach.check(address).map_err(|error| DialError::Untrusted(error.0))?;
         let socket = TcpStream::connect(address).await.map_err(DialError::Io)?;
         socket.set_nodelay(true).map_err(DialError::Io)?;
         let Some(tls) = &self.tls else { return Ok(Stream::Plain(socket)) };
@@ -130,12 +139,6 @@ impl Tls {
             other => format!("the TLS handshake failed: {other}"),
         })
     }
-}
-
-/// Returns the host of `host:port` or of `[IPv6%zone]:port`.
-fn host_of(address: &str) -> &str {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_matches(['[', ']']).split('%').next().unwrap_or(host)
 }
 
 #[cfg(test)]

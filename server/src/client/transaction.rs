@@ -82,6 +82,7 @@ struct Queue {
     messages: Vec<(usize, LiveMessage)>,
     keys: usize,
     bytes: usize,
+    has_strict: bool,
     /// True if a command was refused. Then EXEC refuses the transaction.
     has_error: bool,
     /// True if MULTI itself was refused. Commands then get an error instead of QUEUED, which a
@@ -367,7 +368,9 @@ impl Queue {
         };
         // A command without keys (PUB, LOCK) counts as one key. So the limit of keys also limits
         // the number of commands.
-        self.count(op.keys().len().max(1), op.weight())?;
+        // The first STRICT is free, because the libraries add it to the commands of a program.
+        let is_free = matches!(op, Op::Strict) && !std::mem::replace(&mut self.has_strict, true);
+        self.count(if is_free { 0 } else { op.keys().len().max(1) }, op.weight())?;
         Ok(op.clone())
     }
 

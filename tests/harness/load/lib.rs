@@ -122,7 +122,9 @@ async fn work(
         last_id = id;
         let jobs = client.fetch(name("jobs"), Fetch::default().count(10).detached(LEASE)).await?;
         assert_eq!(jobs.iter().map(|job| (job.id, job.attempt)).collect::<Vec<_>>(), [(id, 1)]);
-        let step = client.transaction().ack(&jobs[0]).command(["INCR".to_owned(), name("count")]);
+        // Below level 4, a cluster refuses STRICT.
+        let step =
+            client.transaction().as_in_redis().ack(&jobs[0]).command(["INCR".to_owned(), name("count")]);
         let step = step.set(name(&format!("key{round}")), "v", Set::default());
         step.publish(name("done"), round.to_string(), Publish::default())
             .exec()
@@ -194,7 +196,10 @@ async fn write_at_level_3(client: &Client, prefix: &str, round: u64) -> Result<u
     let id = client.publish(topic.clone(), "job", options).await?;
     let jobs = client.fetch_full(topic, Fetch::default().count(10).detached(LEASE)).await?;
     assert_eq!(jobs.iter().map(|job| job.first_id).collect::<Vec<_>>(), [id]);
-    let step = client.transaction().nack_with(&jobs[0], Nack::default().dead().reason(round.to_string()));
+    let step = client
+        .transaction()
+        .as_in_redis()
+        .nack_with(&jobs[0], Nack::default().dead().reason(round.to_string()));
     step.incr_field(format!("{prefix}hash"), id.to_string(), 1).exec().await?.expect("nothing is watched");
     Ok(id)
 }

@@ -178,8 +178,8 @@ fn redrive_of_a_topic_names_the_topic_of_its_dead_letters() {
         client.ask_all(&format!("FETCH {topic}\nNACK {topic} {id} DEAD"));
         let piped = run(&mut quorate_command(&cluster, 1, &[]), &format!("redrive {topic}"));
         for output in [piped, quorate(&cluster, 1, &["REDRIVE", topic])] {
-            assert_eq!((output.code, output.out.as_str()), (Some(0), "0\n"));
-            assert!(output.err.ends_with(&format!("holds 1; use REDRIVE {dlq}\n")), "{output:?}");
+            assert_eq!((output.code, output.out.as_str()), (Some(73), "0\n"));
+            assert!(output.err.contains(&format!("holds 1; use REDRIVE {dlq}")), "{output:?}");
         }
         for (name, moved) in [(dlq, "1\n"), (dlq, "0\n"), (topic, "0\n")] {
             let output = quorate(&cluster, 1, &["REDRIVE", name]);

@@ -66,7 +66,7 @@ fn a_watch_and_a_transaction_survive_the_loss_of_their_node() {
     dialog.send("INCR n\nEXEC\nEVAL \"return redis.call('incr', KEYS[1])\" 1 n\n");
     dialog.expect("1) 6\r\n2) 7\n");
     dialog.expect("8\n");
-    assert_eq!(dialog.end_input(), Some(0));
+    assert_eq!(dialog.end_input(), Some(73), "the first transaction did nothing");
     assert!(dialog.output().contains("locks without OWNER and fetched messages were released"));
 }
 

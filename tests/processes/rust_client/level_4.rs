@@ -65,11 +65,14 @@ async fn reaches(client: &Client, topic: &'static str, id: u64, state: Option<Jo
 #[tokio::test]
 async fn a_strict_transaction_commits_whole() -> Result<(), Error> {
     let cluster = Cluster::start(1);
-    let client = connect_strict(&cluster).await?;
+    let client = connect(&cluster, 1).await;
     client.set("balance", "10.50", Set::default()).await?;
     let error = add_payment(client.transaction()).exec().await.expect_err("it is aborted");
     assert!(error.to_string().contains(FAILED_COMMAND), "{error}");
     assert_eq!(client.peek("receipts", 9).await?, []);
+
+    let of_redis = client.transaction().incr("n", 5).incr("balance", 1).exec().await;
+    assert!(of_redis.is_err_and(|error| error.to_string().contains(FAILED_COMMAND)));
 
     let step = client.transaction().command(["SET", "balance", "1", "NX"]).incr("n", 2);
     assert_eq!(step.exec().await?, Some(vec![Reply::Nil, Reply::Int(2)]));
@@ -81,7 +84,7 @@ async fn a_strict_transaction_commits_whole() -> Result<(), Error> {
 #[tokio::test]
 async fn a_strict_job_fails_with_its_command_and_later_commits_under_its_first_id() -> Result<(), Error> {
     let cluster = Cluster::start(1);
-    let client = connect_strict(&cluster).await?;
+    let client = connect(&cluster, 1).await;
     client.set_topic("jobs", TopicSettings::default().max_deliver(2)).await?;
     client.set("balance", "10.50", Set::default()).await?;
     let id = client.publish("jobs", "a", Publish::default()).await?;
@@ -99,8 +102,10 @@ async fn a_strict_job_fails_with_its_command_and_later_commits_under_its_first_i
 }
 
 #[tokio::test]
-async fn a_worker_without_strict_advises_it() -> Result<(), Error> {
-    let (cluster, log) = (Cluster::start(1), Log::capture());
+async fn at_level_8_a_worker_without_strict_advises_it() -> Result<(), Error> {
+    let mut held = Cluster::plan(1);
+    held.flags = vec!["--max-feature-level", "8"];
+    let (cluster, log) = (held.spawned(), Log::capture());
     let client = connect(&cluster, 1).await;
     client.set("balance", "10.50", Set::default()).await?;
     let id = client.publish("jobs", "a", Publish::default()).await?;

@@ -1,10 +1,13 @@
 //! Tests `quorate` with TLS and logins, and its subcommands `user` and `secret`.
 
+use std::fs::{File, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
+use quorate_client::{Connector, Error};
 use quorate_harness::added_users::{AddedUser, quorate_as_root};
 use quorate_harness::secret::SecretFile;
-use quorate_harness::{Cluster, Scratch, cli, free_ports, poll, quorate_command, run};
+use quorate_harness::{Cluster, Scratch, bench_client, cli, free_ports, poll, quorate_command, run};
 use quorate_security::Secret;
 use serde_json::{Value, json};
 
@@ -228,4 +231,61 @@ fn users_are_added_while_a_node_is_dead_and_root_sees_a_cluster_without_majority
     });
     assert_eq!(output.code, Some(69));
     assert!(as_root(&cluster, "status").contains("no answer"));
+}
+
+#[test]
+fn a_file_that_gets_a_secret_or_a_backup_is_closed_to_other_users() {
+    let (cluster, scratch) = (Cluster::start_secured(1), Scratch::new());
+    let secret = cluster.secret_file().path();
+    for (words, mode) in [
+        ("secret new".to_owned(), 0o600),
+        ("-o json secret new".to_owned(), 0o600),
+        (format!("secret password {}", secret.display()), 0o600),
+        ("user add app --prefix app:".to_owned(), 0o600),
+        ("snapshot save --stdout".to_owned(), 0o600),
+        (format!("secret ca {}", secret.display()), 0o664),
+    ] {
+        let file = File::create(scratch.path().join("out")).expect("a file");
+        file.set_permissions(Permissions::from_mode(0o664)).expect("it is our own");
+        let mut command = quorate_command(&cluster, 1, &Vec::from_iter(words.split(' ')));
+        let status =
+            command.env("QUORATE_SECRET_FILE", &secret).stdout(file.try_clone().expect("a file")).status();
+        assert!(status.is_ok_and(|status| status.success()), "{words}");
+        assert_eq!(file.metadata().expect("a file").permissions().mode() & 0o777, mode, "{words}");
+    }
+}
+
+/// The name `127.1` is not known to be local, but leads to this machine.
+#[test]
+fn a_password_goes_to_another_machine_only_with_tls_or_on_request() {
+    let (cluster, listener) =
+        (Cluster::start_secured(1), std::net::TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let login = format!("root:{}", cluster.secret_file().password());
+    let other = format!("127.1:{}", listener.local_addr().expect("an address").port());
+    let local = format!("quorate://{login}@localhost:{}", cluster.port(1));
+    for words in [
+        format!("--url quorate://{login}@{other} PING"),
+        format!("--url redis://{login}@127.0.0.1:{},{other} status", cluster.port(1)),
+        format!("--url {local} --server {other} PING"),
+        format!("--server {other} AUTH root word"),
+        format!("--url {local} import redis://:word@{other}"),
+    ] {
+        fails(&mut quorate(&words), 2, "?tls=off");
+    }
+    let output = run(Command::new(bench_client()).args(["--url", &format!("quorate://{login}@{other}")]), "");
+    assert!(output.code != Some(0) && output.err.contains("?tls=off"), "{output:?}");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let refused = runtime.block_on(Connector::new([&other]).login("root", "word").connect());
+    assert!(matches!(refused, Err(Error::Usage(text)) if text.contains("?tls=off")));
+    let connector = Connector::from_url(&local).expect("a URL");
+    let refused = runtime.block_on(connector.connect_node(&other, std::time::Duration::from_secs(60)));
+    assert!(refused.is_err_and(|error| error.to_string().contains("?tls=off")));
+    listener.set_nonblocking(true).expect("a socket");
+    assert!(listener.accept().is_err(), "a program has connected");
+
+    assert_eq!(stdout(&mut quorate(&format!("--url {local} PING"))), "PONG\n");
+    let allowed =
+        format!("--url quorate://{login}@127.1:{}/1?prefer=leader&tls=off SET k v", cluster.port(1));
+    assert_eq!(stdout(&mut quorate(&allowed)), "OK\n");
+    fails(&mut quorate("--url quorates://localhost?tls=off PING"), 2, "asks for TLS");
 }

@@ -6,9 +6,9 @@ use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
-    cold_messages, crashing_jobs, dated_events, downtime, ended_names, endless_tree, endless_workflow, failed_waits,
-    frozen_leader, full_catch_up, full_follower, full_history, full_job, handovers, inbox, job_keys,
-    library_keys, listed_workers, mixed_files, old_dead_letters, paced_snapshots, reopened_receive,
+    cold_messages, crashing_jobs, dated_events, downtime, ended_names, endless_tree, endless_workflow,
+    failed_waits, frozen_leader, full_catch_up, full_follower, full_history, full_job, handovers, inbox,
+    job_keys, library_keys, listed_workers, mixed_files, old_dead_letters, paced_snapshots, reopened_receive,
     returning_node, sentinels, slewed_clocks, slow_disks, small_learner, small_replica, spread, steady_locks,
     unreached_nodes,
 };

@@ -37,6 +37,23 @@ class Url:
     login: tuple[bytes, bytes] | None = field(repr=False)
     database: int = 0
     prefers_leader: bool = False
+    allows_plain_login: bool = False
+
+    def check_login_without_tls(self) -> None:
+        if self.login and not self.allows_plain_login and not all(map(_is_local, self.addresses)):
+            raise UsageError(
+                "the password would go to another machine in plain text; use quorates:// for TLS, "
+                "or add ?tls=off to the URL if the network is safe"
+            )
+
+
+def _is_local(address: Address) -> bool:
+    """Resolves no name, because its answer may change before the connection."""
+    try:
+        ip = ipaddress.ip_address(address.host)
+    except ValueError:
+        return address.host.lower() == "localhost"
+    return ip.is_loopback or ip.is_unspecified
 
 
 def parse_url(text: str, source: str = "the URL") -> Url:
@@ -56,16 +73,28 @@ def _parse(text: str) -> Url:
     # The last `@` ends the login, so that a password may contain `@` and `/` unescaped.
     login, has_login, rest = rest.rpartition("@")
     hosts = re.split("[/?#]", rest)[0]
-    tail = rest[len(hosts) :]
-    path = tail.removesuffix("?prefer=leader")
-    if re.fullmatch(r"[^?]*\?prefer(=[^&]*)?", path):
+    path, has_options, query = rest[len(hosts) :].partition("?")
+    options = set(query.split("&")) if has_options else set()
+    unknown = options - {"prefer=leader", "tls=off"}
+    if any(option.partition("=")[0] == "prefer" for option in unknown):
         raise UsageError("its option prefer has only one value, as in ?prefer=leader")
-    if (database := _PATHS.get(path)) is None:
+    database = _PATHS.get(path)
+    if unknown or database is None:
         raise UsageError(
-            "it may have no options but ?prefer=leader, and no path but a database from /0 to /15"
+            "it may have no options but ?prefer=leader and ?tls=off, "
+            "and no path but a database from /0 to /15"
         )
+    if is_tls and "tls=off" in options:
+        raise UsageError("its scheme asks for TLS, but it has the option tls=off")
     addresses = (_address(host.strip(), port, number) for number, host in enumerate(hosts.split(","), 1))
-    return Url(tuple(addresses), is_tls, _login(login) if has_login else None, database, path != tail)
+    return Url(
+        tuple(addresses),
+        is_tls,
+        _login(login) if has_login else None,
+        database,
+        prefers_leader="prefer=leader" in options,
+        allows_plain_login="tls=off" in options,
+    )
 
 
 def _login(text: str) -> tuple[bytes, bytes]:

@@ -12,7 +12,7 @@ from urllib.parse import quote, unquote
 from .._blocking import Client
 from .._errors import UsageError
 
-_OPTIONS = ("prefix", "ca_file", "lease", "timeout", "prefer")
+_OPTIONS = ("prefix", "ca_file", "lease", "timeout", "prefer", "tls")
 _SECONDS_MIN, _SECONDS_MAX = 0.5, 86_400
 
 
@@ -72,8 +72,10 @@ class Settings:
                     f"the URL has an unknown option; write ?name=value&... with {', '.join(_OPTIONS)}"
                 )
             options[name] = unquote(value)
-        # The client checks the value of its own option.
-        client_options = f"prefer={quote(options['prefer'])}" if "prefer" in options else ""
+        # The client checks the values of its own options.
+        client_options = "&".join(
+            f"{name}={quote(options[name])}" for name in ("prefer", "tls") if name in options
+        )
         return cls(
             url=str(parts._replace(options=client_options)),
             prefix=options.get("prefix", default_prefix),
@@ -83,7 +85,8 @@ class Settings:
         )
 
     def new_client(self) -> Client:
-        return Client(self.url, ca_file=self.ca_file, timeout=self.timeout)
+        # A part of a chord must count even if its APPEND fails, or the chord would never end.
+        return Client(self.url, ca_file=self.ca_file, timeout=self.timeout, strict=False)
 
 
 _shared: dict[Settings, Client] = {}

@@ -36,7 +36,7 @@ pub(crate) struct Args {
     pub(crate) server: Vec<String>,
     #[arg(skip)]
     server_source: Option<ValueSource>,
-    /// Nodes, credentials and database: quorate://USER:PASSWORD@HOST:PORT,…/0 or quorates://… for
+    /// Nodes, credentials and database: quorates://USER:PASSWORD@HOST:PORT,…/0 or quorate://… without
     /// TLS. Other local users can see flags, so put passwords in the variable [env: QUORATE_URL]
     #[arg(long, global = true)]
     url: Option<UrlText>,
@@ -88,7 +88,7 @@ impl Args {
         };
         let (url, ca_file, secret_file) = (self.url.clone(), self.ca_file.clone(), self.secret_file.clone());
         let target = Target::from_flags(Flags { url, ca_file, secret_file }, servers)?;
-        Ok(match self.verb {
+        let target = match self.verb {
             // A health check runs with the variables of its node. It must not fail because the
             // secret file is broken, which the node survives, or because a user was changed.
             Some(Verb::Ready) => {
@@ -99,7 +99,9 @@ impl Args {
             None | Some(Verb::Other(_) | Verb::Import(_)) => target,
             // The keys of schedules are in database 0, and the other commands use no keys.
             _ => Target { database: 0, ..target },
-        })
+        };
+        target.check_login()?;
+        Ok(target)
     }
 }
 
@@ -244,11 +246,22 @@ pub(crate) enum Snapshot {
     Other(Vec<OsString>),
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub(crate) enum ExtraKeysAction {
+    /// Name them, and exit with 1.
+    Fail,
+    /// Do not look for them.
+    Keep,
+    /// Delete them.
+    Delete,
+}
+
 #[derive(Debug, clap::Args)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct ImportArgs {
     /// redis://USER:PASSWORD@HOST:PORT, or rediss://… for TLS. With /N, only this database is
     /// copied. Other users of this machine can see an argument, so give the password in
-    /// QUORATE_SOURCE_PASSWORD.
+    /// QUORATE_SOURCE_PASSWORD. Without TLS, it goes to another machine only with ?tls=off.
     pub(crate) source: UrlText,
     /// The parser would quote a second URL in its error.
     #[arg(hide = true)]
@@ -259,6 +272,16 @@ pub(crate) struct ImportArgs {
     /// Overwrite the keys that differ from those of the source.
     #[arg(long)]
     pub(crate) replace: bool,
+    /// What to do if the cluster has keys that the source lacks, among the databases and names that
+    /// are copied.
+    #[arg(long, value_name = "ACTION", default_value = "fail")]
+    pub(crate) extra_keys: ExtraKeysAction,
+    /// Succeed although the source is a Quorate cluster with jobs, which are not copied.
+    #[arg(long)]
+    pub(crate) leave_jobs: bool,
+    /// Read a source that is at its maxmemory, although that makes it evict keys.
+    #[arg(long)]
+    pub(crate) full_source: bool,
     /// Copy only the keys that match this pattern, such as 'session:*'.
     #[arg(long = "match", value_name = "PATTERN", value_parser = word())]
     pub(crate) pattern: Option<Bytes>,

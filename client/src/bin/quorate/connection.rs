@@ -73,8 +73,12 @@ struct Answer {
 impl Cluster {
     pub(crate) fn new(target: Target) -> Self {
         let uses_tls = target.uses_tls();
-        let Target { addresses, wants_tls, login, ca_file, secret_file, database, prefers_leader } = target;
-        let mut connector = Connector::new(&addresses).database(database).prefer_leader(prefers_leader);
+        let Target { addresses, wants_tls, login, ca_file, secret_file, database, .. } = target;
+        let mut connector =
+            Connector::new(&addresses).database(database).prefer_leader(target.prefers_leader);
+        if target.allows_plain_login {
+            connector = connector.allow_plain_login();
+        }
         if wants_tls {
             connector = connector.tls();
         }

@@ -16,8 +16,9 @@ pub(crate) const UNAVAILABLE: u8 = 69;
 /// Exit code: an error that should not happen, such as a reply that cannot be decoded.
 /// (EX_SOFTWARE)
 pub(crate) const INTERNAL: u8 = 70;
-/// Exit code: the lock was not granted in time. (EX_CANTCREAT)
-pub(crate) const NOT_GRANTED: u8 = 73;
+/// Exit code: a lock was not granted, or another condition of the command does not hold.
+/// (EX_CANTCREAT)
+pub(crate) const NOT_DONE: u8 = 73;
 /// Exit code: the lock was lost while the program of `quorate lock` ran. (EX_TEMPFAIL)
 pub(crate) const LOCK_LOST: u8 = 75;
 /// Exit code: the program of `quorate lock` cannot be run. Shells use the same code.

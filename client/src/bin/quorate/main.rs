@@ -58,6 +58,7 @@ mod timed_reader;
 mod transaction;
 mod typed_time;
 mod unknown_verbs;
+mod unmet;
 mod user;
 mod waiting;
 
@@ -131,6 +132,9 @@ async fn run_command(
         Verb::User { what } => user::run(cluster?, screen, &what).await,
         Verb::Secret { what } => secret::run(screen, &what),
         Verb::Snapshot { what: Some(Snapshot::Save { path, keep, .. }) } => {
+            if path.is_none() {
+                screen.make_private();
+            }
             snapshot::save(cluster?, screen, path.as_deref(), keep).await
         }
         Verb::Snapshot { what: Some(Snapshot::Restore { words }) } => Err(snapshot::restore(&words)),

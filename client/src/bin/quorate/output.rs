@@ -1,11 +1,15 @@
 //! Prints results as text or as JSON.
 
+use std::fs::{File, Metadata, Permissions};
 use std::io::{self, ErrorKind, Write as _};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use quorate_protocol::reply::Reply;
 use quorate_protocol::resp::{self, Dialect};
+use rustix::process::getegid;
 use serde_json::{Map, Value, json};
 use unicode_width::UnicodeWidthStr as _;
 
@@ -76,6 +80,23 @@ impl Screen {
     /// Prints rows in columns. The first row is the heading.
     pub(crate) fn table(&self, rows: &[Vec<String>]) {
         self.write_out(columns(rows).as_bytes());
+    }
+
+    /// Call this before a password, a secret or a backup is written to standard output. If that is
+    /// a file, which the shell has created for everybody to read, this closes it to other users.
+    pub(crate) fn make_private(&self) {
+        let Ok(file) = io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
+        let Some(found) = file.metadata().ok().filter(Metadata::is_file) else { return };
+        // Somebody has prepared such a file for a service, as with `install -m 640 -g quorate`.
+        let is_for_group = found.mode() & 0o007 == 0 && found.gid() != getegid().as_raw();
+        if found.mode() & 0o077 != 0
+            && !is_for_group
+            && let Err(error) = file.set_permissions(Permissions::from_mode(found.mode() & 0o700))
+        {
+            self.note(&format!(
+                "other users may read the output file, whose mode cannot be changed: {error}"
+            ));
+        }
     }
 
     /// Prints a note to standard error.

@@ -15,10 +15,10 @@ use tokio::time::timeout;
 
 use crate::connection::{Cluster, NODE_TIMEOUT};
 use crate::ctrl_c::CtrlC;
-use crate::error::{CliError, INTERRUPTED, REFUSED};
+use crate::error::{CliError, INTERRUPTED, NOT_DONE, REFUSED};
 use crate::fields::{bytes_in, number_in};
 use crate::output::Screen;
-use crate::waiting;
+use crate::{unmet, waiting};
 
 /// Sends the one command that was given as arguments of `quorate`, and then closes the connection.
 /// So LOCK without an owner is rejected, because the lock would be released at once. FETCH prints a
@@ -69,7 +69,8 @@ pub(crate) async fn send(
     ctrl_c: &mut CtrlC,
     words: Vec<Bytes>,
 ) -> Result<(), CliError> {
-    let reply = match parse(&words) {
+    let command = parse(&words);
+    let reply = match command.clone() {
         Ok(Command::Op(Op::Sub(sub))) => {
             return follow(&ctrl_c.run(cluster.client()).await?, screen, ctrl_c, sub).await;
         }
@@ -97,7 +98,8 @@ pub(crate) async fn send(
                 && let Some(Ok(Some(hint))) =
                     ctrl_c.unless_pressed(timeout(NODE_TIMEOUT, redrive_hint(&client, topic))).await
             {
-                screen.note(&hint);
+                screen.reply(&moved);
+                return Err(CliError::new(NOT_DONE, hint));
             }
             moved
         }
@@ -110,7 +112,7 @@ pub(crate) async fn send(
         _ => ctrl_c.run(cluster.ask_node(words)).await?,
     };
     screen.reply(&reply);
-    Ok(())
+    if let Ok(Command::Op(op)) = &command { unmet::check(op, &reply) } else { Ok(()) }
 }
 
 /// Returns a hint if the dead letters of `topic` wait in another topic.

@@ -17,6 +17,9 @@ pub(crate) fn run(screen: &Screen, verb: &SecretVerb) -> Result<ExitCode, CliErr
         SecretVerb::Ca { file } => ("ca", Secret::read(file)?.client_ca_pem()),
         SecretVerb::Password { file } => ("password", Secret::read(file)?.root_password()),
     };
+    if !matches!(verb, SecretVerb::Ca { .. }) {
+        screen.make_private();
+    }
     if screen.is_json() {
         screen.value(&json!({ field: text.trim_end() }));
     } else {

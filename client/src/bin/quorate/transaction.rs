@@ -18,7 +18,7 @@ use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::op::count_unseen_commands;
 use quorate_protocol::reply::{Failure, Reply};
 
-use crate::error::{CliError, REFUSED};
+use crate::error::{CliError, NOT_DONE, REFUSED};
 
 /// What a word needs in a request besides its bytes, rounded up.
 const WORD_BYTES: usize = 16;
@@ -168,7 +168,7 @@ impl Transaction {
 
     /// EXEC: returns the replies to all commands, or nil if a watched key has changed.
     pub(crate) async fn exec(self, client: &Client) -> Result<Reply, Error> {
-        let request = client.transaction();
+        let request = client.transaction().as_in_redis();
         let request =
             self.watched.into_iter().fold(request, |request, (key, version)| request.watch(key, version));
         let request = self.commands.into_iter().fold(request, quorate_client::Transaction::command);
@@ -189,9 +189,14 @@ impl Transaction {
     }
 }
 
-/// Returns the error of the first command that has failed in a transaction that took effect.
+/// Fails if a watched key has changed, or a command has failed in a transaction that took effect.
 pub(crate) fn check_replies(exec: &Reply) -> Result<(), CliError> {
-    let Reply::Array(replies) = exec else { return Ok(()) };
+    let Reply::Array(replies) = exec else {
+        return Err(CliError::new(
+            NOT_DONE,
+            "the transaction did nothing, because a watched key has changed",
+        ));
+    };
     let Some((number, failure)) = (1..).zip(replies).find_map(|(n, reply)| Some((n, reply.failure()?)))
     else {
         return Ok(());

@@ -68,6 +68,7 @@ async fn add(cluster: &mut Cluster, screen: &Screen, name: &str, kind: &UserKind
         ("url", &url),
         ("redis_url", &redis_url),
     ];
+    screen.make_private();
     if screen.is_json() {
         screen.value(&fields.into_iter().collect());
     } else {

@@ -2,7 +2,7 @@
 //
 // Invariant: no error quotes a part of a URL. In a malformed one, any part may be the password.
 
-import { isIPv6 } from "node:net";
+import { BlockList, isIP, isIPv6 } from "node:net";
 import { messageOf, UsageError } from "../errors.js";
 
 export const DATABASES = 16;
@@ -20,6 +20,23 @@ export interface Url {
   login: [user: Buffer, password: Buffer] | undefined;
   database: number;
   prefersLeader: boolean;
+  allowsPlainLogin: boolean;
+}
+
+const LOCAL = new BlockList();
+LOCAL.addSubnet("127.0.0.0", 8);
+LOCAL.addAddress("0.0.0.0");
+LOCAL.addSubnet("::", 127, "ipv6");
+
+/** Resolves no name, because its answer may change before the connection. */
+function isLocal({ host }: Address): boolean {
+  return isIP(host) ? LOCAL.check(host, isIPv6(host) ? "ipv6" : "ipv4") : host.toLowerCase() === "localhost";
+}
+
+export function checkLoginWithoutTls(url: Url): void {
+  if (!url.login || url.allowsPlainLogin || url.addresses.every(isLocal)) return;
+  const advice = "use quorates:// for TLS, or add ?tls=off to the URL if the network is safe";
+  throw new UsageError(`the password would go to another machine in plain text; ${advice}`);
 }
 
 /** `source` says in an error where the text comes from. */
@@ -34,24 +51,30 @@ export function parseUrl(text: string, source = "the URL"): Url {
 
 function parse(text: string): Url {
   // The last `@` ends the login, so that a password may contain `@` and `/` unescaped.
-  const parts = /^(quorate|redis)(s?):\/\/(?:(.*)@)?([^/?#]*)(.*)$/is.exec(text);
+  const parts = /^(quorate|redis)(s?):\/\/(?:(.*)@)?([^/?#]*)([^?]*)(?:\?(.*))?$/is.exec(text);
   if (!parts) throw new Error("it must begin with quorate://, or quorates:// for TLS");
-  const [, scheme = "", tls, login, hosts = "", tail = ""] = parts;
-  const rest = tail.replace(/\?prefer=leader$/, "");
-  if (/^[^?]*\?prefer(=[^&]*)?$/.test(rest)) {
+  const [, scheme = "", tls, login, hosts = "", path = "", query] = parts;
+  const options = query?.split("&") ?? [];
+  const unknown = options.filter((option) => option !== "prefer=leader" && option !== "tls=off");
+  if (unknown.some((option) => /^prefer(=|$)/.test(option))) {
     throw new Error("its option prefer has only one value, as in ?prefer=leader");
   }
-  const database = Number(rest.slice(1));
-  if (!/^(\/(1?\d)?)?$/.test(rest) || database >= DATABASES) {
-    throw new Error("it may have no options but ?prefer=leader, and no path but a database from /0 to /15");
+  const database = Number(path.slice(1));
+  if (unknown.length > 0 || !/^(\/(1?\d)?)?$/.test(path) || database >= DATABASES) {
+    throw new Error(
+      "it may have no options but ?prefer=leader and ?tls=off, and no path but a database from /0 to /15",
+    );
   }
+  const allowsPlainLogin = options.includes("tls=off");
+  if (tls && allowsPlainLogin) throw new Error("its scheme asks for TLS, but it has the option tls=off");
   const port = scheme.toLowerCase() === "redis" ? 6379 : 7411;
   return {
     addresses: hosts.split(",").map((host, index) => parseAddress(host.trim(), port, index + 1)),
     isTls: tls !== "",
     login: login === undefined ? undefined : parseLogin(login),
     database,
-    prefersLeader: rest !== tail,
+    prefersLeader: options.includes("prefer=leader"),
+    allowsPlainLogin,
   };
 }
 

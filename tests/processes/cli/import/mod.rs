@@ -33,7 +33,7 @@ fn keys_arrive_with_deadlines_and_databases_and_the_source_is_only_read() {
     ends(&mut import(&cluster, &url.replace("redis", "valkey"), ""), 0, "\n0 copied, 0 replaced, 4505 equal");
 
     let statistics = ask(&mut source, "INFO commandstats");
-    let reads = "config|resetstat info select dbsize scan type strlen hlen memory|usage get hgetall pttl hpttl \
+    let reads = "config|resetstat info select dbsize scan exists type strlen hlen memory|usage get hgetall pttl hpttl \
          client|no-touch";
     for (command, _) in statistics.lines().filter_map(|line| line.strip_prefix("cmdstat_")?.split_once(':')) {
         assert!(reads.split(' ').any(|read| read == command), "{command}");
@@ -59,7 +59,7 @@ fn keys_that_differ_are_overwritten_only_with_replace() {
     let mut target = cluster.resp_client(1);
     ask(
         &mut source,
-        "MSET new 1 value 1 string 1 lasting 1; SET later 1 EX 9000; HSET hash a 1; HSET fields a 1; HSET same a 1 b 2",
+        "MSET own 2 new 1 value 1 string 1 lasting 1; SET later 1 EX 9000; HSET hash a 1; HSET fields a 1; HSET same a 1 b 2",
     );
     ask(
         &mut target,
@@ -69,12 +69,12 @@ fn keys_that_differ_are_overwritten_only_with_replace() {
     let output = ends(
         &mut import(&cluster, &url, ""),
         1,
-        "\n1 copied, 0 replaced, 1 equal, 0 gone, 6 skipped (differs: 6)",
+        "\n1 copied, 0 replaced, 2 equal, 0 gone, 6 skipped (differs: 6)",
     );
     assert!(output.out.contains("skipped later in database 0: it exists with a different TTL; --replace"));
-    ends(&mut import(&cluster, &url, "--replace --dry-run"), 0, " 0 to copy, 6 to replace, 2 equal");
+    ends(&mut import(&cluster, &url, "--replace --dry-run"), 0, " 0 to copy, 6 to replace, 3 equal");
     assert_eq!(ask(&mut target, "MGET new value hash string"), "1 2 2 nil");
-    ends(&mut import(&cluster, &url, "--replace"), 0, "\n0 copied, 6 replaced, 2 equal");
+    ends(&mut import(&cluster, &url, "--replace"), 0, "\n0 copied, 6 replaced, 3 equal");
     assert_eq!(ask(&mut target, "MGET own value hash string"), "2 1 nil 1");
     assert_eq!(
         ["HGETALL fields", "TTL fields", "TTL lasting"].map(|read| ask(&mut target, read)),
@@ -104,9 +104,10 @@ fn other_types_names_and_databases_are_reported() {
     ends(&mut import(&cluster, &url, "--match n"), 0, "\n0 copied");
     ends(&mut import(&cluster, &url, "--to-database 2"), 2, "name one database");
     ends(&mut import(&cluster, &format!("{url}/400"), "--to-database 2"), 1, "refuses SELECT 400");
-    for (flags, database) in
-        [("--to-database 0".to_owned(), 0), (format!("--url quorate://{}/5", cluster.address(1)), 5)]
-    {
+    for (flags, database) in [
+        ("--to-database 0 --extra-keys keep".to_owned(), 0),
+        (format!("--url quorate://{}/5", cluster.address(1)), 5),
+    ] {
         ends(&mut import(&cluster, &format!("{url}/300"), &flags), 0, "\n1 copied");
         assert_eq!(ask(&mut cluster.resp_client(1), &format!("SELECT {database}; GET high")), "1");
     }
@@ -146,5 +147,32 @@ fn values_are_copied_up_to_the_limits_and_larger_ones_are_not_loaded() {
     ends(&mut import(&cluster, &url, "--match fits:*"), 0, " 3 equal");
     // The old values do not fit into one reply.
     ask(&mut source, "FLUSHALL; SET fits:string 1; HSET fits:hash a 1; HSET fits:fields a 1");
-    ends(&mut import(&cluster, &url, "--replace"), 0, " 3 replaced");
+    ends(&mut import(&cluster, &url, "--replace --match fits:*"), 0, " 3 replaced");
+}
+
+#[test]
+fn keys_that_the_source_has_lost_fail_the_next_import_and_are_deleted_only_on_request() {
+    let Some((_redis, mut source, url)) = redis("--databases 4") else { return };
+    let cluster = start(Cluster::plan(1).sharded());
+    let mut target = cluster.resp_client(1);
+    ask(&mut source, "MSET session:ann 1 session:bob 1; SELECT 3; HSET cart a 1; EXPIRE cart 5000");
+    ends(&mut import(&cluster, &url, ""), 0, "\n3 copied");
+    // The source cannot have had these: a result of the cluster's own job, and a key in a further database.
+    ask(&mut target, "SET mail{mail}:result:7 json:1; SELECT 9; SET own 1; SELECT 0");
+    ends(&mut import(&cluster, &url, ""), 0, " 3 equal");
+
+    ask(&mut source, "DEL cart; SELECT 0; DEL session:bob");
+    for flags in ["", "--replace", "--dry-run"] {
+        let output = ends(&mut import(&cluster, &url, flags), 1, "\n2 extra, kept");
+        assert!(output.out.starts_with("extra key session:bob in database 0"), "{output:?}");
+    }
+    ends(&mut import(&cluster, &url, "-o json"), 1, r#""extra":2"#);
+    ends(&mut import(&cluster, &format!("{url}/3"), "--to-database 3"), 1, "\n1 extra");
+    ends(&mut import(&cluster, &url, "--match session:a*"), 0, " 1 equal");
+    ends(&mut import(&cluster, &url, "--extra-keys keep"), 0, " 1 equal");
+    ends(&mut import(&cluster, &url, "--extra-keys delete --dry-run"), 0, "\n2 extra, to delete");
+    assert_eq!(ask(&mut target, "DBSIZE"), "3");
+    ends(&mut import(&cluster, &url, "--extra-keys delete"), 0, "\n2 extra, deleted");
+    assert_eq!(ask(&mut target, "MGET session:ann session:bob mail{mail}:result:7"), "1 nil json:1");
+    assert_eq!(["SELECT 3; DBSIZE", "SELECT 9; DBSIZE"].map(|read| ask(&mut target, read)), ["0", "1"]);
 }

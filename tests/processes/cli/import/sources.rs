@@ -280,15 +280,41 @@ fn keys_that_the_source_evicts_are_counted_and_fail_the_import() {
 }
 
 #[test]
-fn a_source_that_evicts_at_its_limit_causes_a_warning() {
+fn a_source_that_evicts_at_its_limit_is_read_only_on_request() {
     let Some((_server, mut source, url)) = redis("--maxmemory-policy volatile-lru") else { return };
     let cluster = start(Cluster::plan(1));
     ask(&mut source, "SET a 1; SET b 1 EX 5000; CONFIG SET maxmemory 1; PING");
-    for (free_bytes, warns) in [(1 << 20, true), (16 << 20, false)] {
+    for (free_bytes, flags, code, text) in [
+        (1 << 20, "", 1, "is at its maxmemory"),
+        (1 << 20, "--dry-run --full-source", 0, "1 to copy"),
+        (16 << 20, "", 0, "\n1 copied"),
+    ] {
         let limit = info_number(&mut source, "used_memory") + free_bytes;
         ask(&mut source, &format!("CONFIG SET maxmemory {limit}"));
-        let output = ends(&mut import(&cluster, &url, "--dry-run"), 0, "1 to copy");
-        assert_eq!(output.err.contains("is at its maxmemory"), warns, "{output:?}");
+        ends(&mut import(&cluster, &url, flags), code, text);
+    }
+}
+
+#[test]
+fn a_write_behind_the_copy_fails_the_import_unless_it_concerns_other_keys() {
+    let Some((server, mut source, _)) = redis("") else { return };
+    let cluster = start(Cluster::plan(1));
+    ask(&mut source, "SET app:a 0; SELECT 1; SET app:b 1; SELECT 0");
+    for (write, code, text) in [
+        ("SET other 1", 0, "\n2 copied"),
+        ("INCR app:a", 1, "keys have changed during the import"),
+        ("SET app:new 1", 1, "keys have changed during the import"),
+        ("DEL app:a", 1, "extra key app:a"),
+    ] {
+        let mut write = Some(write);
+        let step = |command: &str| {
+            if let Some(write) = write.take_if(|_| command == "GET app:b") {
+                ask(&mut source, write);
+            }
+            Step::Pass
+        };
+        let flags = "--replace --match app:*";
+        through_proxy(server.address, step, |url| _ = ends(&mut import(&cluster, url, flags), code, text));
     }
 }
 

@@ -25,7 +25,9 @@ use crate::programs::{
 type Start = fn(Host, u16) -> Program;
 
 const PROPERTIES: [(&str, Start); 12] = [
-    ("a strict transaction is whole or has no effect", |host, _| Box::pin(strict_job::run(host))),
+    ("a strict transaction is whole or has no effect", |host, shards| {
+        Box::pin(strict_job::run(host, shards))
+    }),
     ("a duplicate is shown, and FORGET frees its ID", |host, _| Box::pin(resubmitted_job::run(host))),
     ("an expired job becomes a dead letter", |host, _| Box::pin(expired_job::run(host))),
     ("a hash in a durable database stays whole", |host, _| Box::pin(durable_hash::run(host))),

@@ -6,6 +6,8 @@ use crate::fields::info_field;
 /// towards `maxmemory`, and so evicts keys for them, or refuses the writes of other clients.
 const BATCH_BYTES_MIN: usize = 12 << 10;
 const BATCH_BYTES_MAX: usize = 2 << 20;
+/// What the smallest batches need in the source, with their commands.
+const CONNECTION_BYTES: usize = 128 << 10;
 /// A batch may take one part in this many of the free memory.
 const FREE_MEMORY_PARTS: u64 = 8;
 
@@ -44,9 +46,21 @@ impl Info {
         }
     }
 
-    /// Returns true if the connection of the import may have cost keys before the first INFO.
+    /// Returns true if the source would evict keys to make room for the replies to the import. A
+    /// node of Quorate does not count them towards its limit for keys.
     pub(super) fn is_evicting(&self) -> bool {
-        self.evicted_keys().is_some_and(|count| count > 0) && self.free_bytes() < BATCH_BYTES_MAX as u64
+        let has_evicted = self.evicted_keys().is_some_and(|count| count > 0);
+        let needed_bytes = if has_evicted { BATCH_BYTES_MAX } else { CONNECTION_BYTES };
+        self.field("maxmemory_policy").is_some_and(|policy| policy != "noeviction")
+            && self.field("quorate_node").is_none()
+            && self.free_bytes() < needed_bytes as u64
+    }
+
+    /// Returns a value that changes with each write to the source, if the source has one.
+    pub(super) fn write_marker(&self) -> Option<[u64; 2]> {
+        // A save resets the count. In Quorate, these fields are only there for Redis clients.
+        let marker = [self.number("rdb_changes_since_last_save")?, self.number("rdb_last_save_time")?];
+        self.field("quorate_node").is_none().then_some(marker)
     }
 
     /// The size of the replies that may wait in the source.

@@ -120,6 +120,8 @@ pub(super) struct Outcomes {
     pub(super) equal: usize,
     /// They have expired or were deleted since the source listed them.
     pub(super) gone: usize,
+    /// They belong to the libraries.
+    pub(super) omitted: usize,
     pub(super) skipped: Vec<(Bytes, Reason)>,
 }
 
@@ -129,11 +131,12 @@ impl Outcomes {
         self.replaced += other.replaced;
         self.equal += other.equal;
         self.gone += other.gone;
+        self.omitted += other.omitted;
         self.skipped.extend(other.skipped);
     }
 
     pub(super) fn keys(&self) -> usize {
-        self.copied + self.replaced + self.equal + self.gone + self.skipped.len()
+        self.copied + self.replaced + self.equal + self.gone + self.omitted + self.skipped.len()
     }
 }
 

@@ -3,11 +3,14 @@
 //! The `source` lists names, page by page. The `reader` gets their values, while tasks of the
 //! `writer` store earlier ones.
 //!
-//! Invariant: the source is only read. The exit code is 0 only if each listed key is in the
-//! cluster, or has expired or was deleted in the source.
+//! Invariant: the source is only read. The exit code is 0 only if the cluster has the keys of the
+//! source and no others, and no job stays behind, unless a flag accepts that. If the source may have
+//! changed during the copy, a second pass compares all keys again.
 
+mod extra_keys;
 mod info;
 mod key;
+mod library_keys;
 mod nodes;
 mod pipeline;
 mod reader;
@@ -21,17 +24,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Connector, Error, Options};
+use quorate_client::{Client, Code, Connector, Error, Options};
 use quorate_protocol::limits::DATABASES;
 use quorate_security::SourceUrl;
 use tokio::task::{JoinError, JoinSet};
 use tokio::time::timeout;
 
-use crate::arguments::ImportArgs;
+use crate::arguments::{ExtraKeysAction, ImportArgs};
+use crate::cells;
 use crate::connection::Cluster;
 use crate::ctrl_c::CtrlC;
 use crate::error::{CliError, INTERRUPTED, REFUSED};
 use crate::output::Screen;
+use extra_keys::ExtraKeys;
 use key::{Key, Outcomes, Reason};
 use nodes::{Clock, Nodes};
 use reader::Reader;
@@ -49,14 +54,10 @@ const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// A write gets the time that a link with this many bytes per second needs.
 const LINK_RATE_MIN: usize = 32 << 10;
 
-const QUORATE_SOURCE_WARNING: &str = "\
-warning: the source is a Quorate cluster, and an import copies only its keys
-  It leaves out, and does not count as skipped: jobs with their steps and inboxes, dead letters, job names,
-  deduplication IDs, histories, topic settings, consumer groups, locks, users and scripts.
-  The target has its own fencing tokens, key versions and job ids, which may be lower than the source's.
-  A new job can then get the copied result of an old job, so give a --match that omits *:result:* keys.
-  To move the data and keep the tokens rising, use `quorate snapshot save` and `quorate-server restore`.
-  A restore keeps the number of shards; to get more, see docs/operating/scaling.md";
+const QUORATE_SOURCE_NOTE: &str = "\
+the source is a Quorate cluster, and an import copies only its keys: no jobs, names, histories, topic settings, \
+locks, users or scripts. The target has its own fencing tokens. To move all of it, use `quorate snapshot save` and \
+`quorate-server restore`";
 
 pub(crate) async fn run(
     cluster: &mut Cluster,
@@ -67,13 +68,21 @@ pub(crate) async fn run(
     let url = source_url(args, to_database)?;
     let mut source = Source::open(&url, args).await?;
     if source.is_quorate {
-        screen.note(QUORATE_SOURCE_WARNING);
+        screen.note(QUORATE_SOURCE_NOTE);
     }
     let databases = match url.database {
         Some(database) => vec![database],
         None if source.is_quorate => Source::open(&url, args).await?.databases_of_quorate().await?,
         None => source.databases().await?,
     };
+    let in_cluster =
+        |from: u32| u8::try_from(from).ok().filter(|&database| usize::from(database) < DATABASES);
+    let routes = |from: Vec<u32>| {
+        Vec::from_iter(from.into_iter().map(|from| (from, to_database.or(in_cluster(from)))))
+    };
+    // A database that is empty in the source may have extra keys in the cluster.
+    let searched = routes(url.database.map_or_else(|| (0..).take(DATABASES).collect(), |only| vec![only]));
+    let copied = routes(databases);
     let nodes = Nodes::find(cluster).await?;
     note_missing_checks(&source, &nodes, screen);
     let options = Options { timeout: None, retry: OUTAGE_MAX, ..Options::default() };
@@ -85,11 +94,12 @@ pub(crate) async fn run(
         writer: None,
         writes: JoinSet::new(),
         writes_bytes: 0,
-        report: Report::new(screen, args.dry_run),
+        compares_only: args.dry_run,
+        report: Report::new(screen, args.dry_run, args.extra_keys == ExtraKeysAction::Delete),
     };
     let mut ctrl_c = CtrlC::default();
     ctrl_c.catch();
-    let result = ctrl_c.unless_pressed(import.copy(&databases, to_database)).await;
+    let result = ctrl_c.unless_pressed(import.copy_and_compare(&copied, &searched)).await;
     let result = match result.unwrap_or_else(|| Err(CliError::new(INTERRUPTED, "interrupted"))) {
         Ok(()) => import.check_complete(&nodes).await,
         Err(error) => {
@@ -123,12 +133,6 @@ fn note_missing_checks(source: &Source, nodes: &Nodes, screen: &Screen) {
              detect keys that the source evicts; give its user +info",
         );
     }
-    if source.info.is_evicting() {
-        screen.note(
-            "the source is at its maxmemory and evicts keys, maybe also for this connection, which the import \
-             cannot count; raise its maxmemory",
-        );
-    }
     if source.info.hides_link() {
         screen.note("the source is a replica, and may lack keys: only INFO shows the link to its primary");
     }
@@ -136,6 +140,9 @@ fn note_missing_checks(source: &Source, nodes: &Nodes, screen: &Screen) {
         screen.note("no node answers INFO for this user, so the import cannot detect evicted keys");
     }
 }
+
+/// A database of the source, and the one of the cluster that gets its keys, if there is one.
+type Route = (u32, Option<u8>);
 
 /// The end of a batch.
 struct Written {
@@ -153,14 +160,51 @@ struct Import<'a> {
     writer: Option<Writer>,
     writes: JoinSet<Written>,
     writes_bytes: usize,
+    compares_only: bool,
     report: Report<'a>,
 }
 
 impl Import<'_> {
-    async fn copy(&mut self, databases: &[u32], to_database: Option<u8>) -> Result<(), CliError> {
-        for &from in databases {
-            let to =
-                to_database.or(u8::try_from(from).ok().filter(|&database| usize::from(database) < DATABASES));
+    async fn copy_and_compare(&mut self, copied: &[Route], searched: &[Route]) -> Result<(), CliError> {
+        let before = self.reader.source.info.write_marker();
+        self.copy(copied).await?;
+        let may_have_changed = before.is_none() || before != self.reader.source.info.write_marker();
+        // After a skipped key, the import fails in any case.
+        if may_have_changed && !self.args.dry_run && self.report.skipped() == 0 {
+            self.compares_only = true;
+            self.report.begin_second_pass();
+            self.copy(copied).await?;
+        }
+        if self.args.extra_keys == ExtraKeysAction::Keep {
+            return Ok(());
+        }
+        let client = self.connector.clone().database(0).connect().await?;
+        let result = self.find_extra_keys(&client, searched).await;
+        client.shutdown().await;
+        result
+    }
+
+    async fn find_extra_keys(&mut self, client: &Client, routes: &[Route]) -> Result<(), CliError> {
+        let deletes = self.args.extra_keys == ExtraKeysAction::Delete && !self.args.dry_run;
+        for (from, to) in routes.iter().filter_map(|&(from, to)| Some((from, to?))) {
+            match client.switch_database(to).await {
+                // This user cannot have imported keys there.
+                Err(error) if error.code() == Some(Code::NoPerm) => continue,
+                result => result?,
+            }
+            let mut extra_keys = ExtraKeys::new(client, self.args.pattern.as_ref());
+            while let Some(names) = extra_keys.next(&mut self.reader.source, from).await? {
+                if deletes && !names.is_empty() {
+                    client.del(names.clone()).await?;
+                }
+                names.into_iter().for_each(|name| self.report.add_extra(to, name));
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy(&mut self, routes: &[Route]) -> Result<(), CliError> {
+        for &(from, to) in routes {
             let mut result = self.copy_database(from, to).await;
             // Also after an error, so that the report counts what was written.
             while !self.writes.is_empty() {
@@ -174,7 +218,7 @@ impl Import<'_> {
         self.reader.source.finish().await
     }
 
-    async fn check_complete(&self, nodes: &Nodes) -> Result<(), CliError> {
+    async fn check_complete(&mut self, nodes: &Nodes) -> Result<(), CliError> {
         let mut losses = Vec::new();
         if self.reader.source.evicted_keys > 0 {
             losses.push(
@@ -191,7 +235,35 @@ impl Import<'_> {
         if self.report.skipped() > 0 {
             losses.push("some keys cannot be copied; the output names them and says why");
         }
+        if self.report.changed() > 0 {
+            losses.push(
+                "keys have changed during the import; stop the programs that write them, and repeat the import \
+                 with --replace",
+            );
+        }
+        if self.report.extra() > 0 && self.args.extra_keys == ExtraKeysAction::Fail {
+            losses.push(
+                "the cluster has keys that the source lacks, maybe from an earlier import; add --extra-keys \
+                 delete, or --extra-keys keep if other programs own them",
+            );
+        }
+        let jobs = self.describe_jobs_left_behind().await;
+        losses.extend(jobs.as_deref());
         if losses.is_empty() { Ok(()) } else { Err(CliError::new(REFUSED, losses.join(". Also, "))) }
+    }
+
+    async fn describe_jobs_left_behind(&mut self) -> Option<String> {
+        if !self.reader.source.is_quorate || self.args.leave_jobs {
+            return None;
+        }
+        Some(match self.reader.source.topic_with_jobs(self.args.pattern.as_deref()).await.transpose()? {
+            Ok(topic) => format!(
+                "the source has jobs that stay behind, for example in {}; let its workers finish them, or accept \
+                 that with --leave-jobs",
+                cells::name(&topic)
+            ),
+            Err(error) => error.text,
+        })
     }
 
     async fn copy_database(&mut self, from: u32, to: Option<u8>) -> Result<(), CliError> {
@@ -236,7 +308,7 @@ impl Import<'_> {
         }
         let client = self.connector.clone().database(database).connect().await?;
         let writer =
-            Writer { client, clock: self.clock, replaces: self.args.replace, is_dry_run: self.args.dry_run };
+            Writer { client, clock: self.clock, replaces: self.args.replace, is_dry_run: self.compares_only };
         Ok(self.writer.insert(writer).clone())
     }
 

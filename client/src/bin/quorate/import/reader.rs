@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_protocol::limits::{HASH_FIELDS_MAX, KEY_MAX, REQUEST_MAX, VALUE_MAX};
 
 use super::key::{DEADLINE_TOLERANCE_MS, Key, Outcomes, Reason, Value, WORD_BYTES, now};
+use super::library_keys::is_library_key;
 use super::pipeline::Answer;
 use super::source::{Source, refusal, texts};
 use crate::cells;
@@ -242,6 +243,9 @@ impl Reader {
                 }
                 (_, other) => self.set_aside(name, "PTTL", other)?,
             }
+        }
+        if self.source.is_quorate {
+            self.outcomes.omitted += keys.extract_if(.., |key| is_library_key(key)).count();
         }
         for key in keys.extract_if(.., |key| key.transaction_bytes() > REQUEST_MAX) {
             self.skip(key.name, Reason::TooLargeWithFields);

@@ -29,10 +29,15 @@ pub(super) struct Report<'a> {
     database: u32,
     totals: Outcomes,
     skipped: BTreeMap<&'static str, usize>,
+    /// The keys of the cluster that the source lacks, and whether they are deleted.
+    extra: usize,
+    deletes_extra: bool,
+    /// During the second pass, the number of keys that have changed since the first one.
+    changed: Option<usize>,
 }
 
 impl<'a> Report<'a> {
-    pub(super) fn new(screen: &'a Screen, is_dry_run: bool) -> Self {
+    pub(super) fn new(screen: &'a Screen, is_dry_run: bool, deletes_extra: bool) -> Self {
         let (totals, skipped) = Default::default();
         Self {
             screen,
@@ -42,16 +47,53 @@ impl<'a> Report<'a> {
             database: 0,
             totals,
             skipped,
+            extra: 0,
+            deletes_extra,
+            changed: None,
         }
     }
 
     pub(super) fn begin_database(&mut self, database: u32, keys: Option<u64>) {
         self.database = database;
-        self.progress.count(format!("database {database}"), "keys", keys);
+        let pass = if self.changed.is_some() { "comparing " } else { "" };
+        self.progress.count(format!("{pass}database {database}"), "keys", keys);
+    }
+
+    /// From now on, `add` only counts the keys that the cluster does not have as the source has them.
+    pub(super) fn begin_second_pass(&mut self) {
+        self.changed = Some(0);
+    }
+
+    pub(super) fn changed(&self) -> usize {
+        self.changed.unwrap_or(0)
+    }
+
+    pub(super) fn extra(&self) -> usize {
+        self.extra
+    }
+
+    /// Notes a key in this database of the cluster that the source lacks.
+    pub(super) fn add_extra(&mut self, database: u8, name: Bytes) {
+        self.extra += 1;
+        let text = "the source lacks it";
+        let line = if self.screen.is_json() {
+            json_line(
+                &json!({ "database": database, "key": json(&Reply::Bulk(name)), "reason": "extra", "text": text }),
+            )
+        } else if self.extra <= NAMED_KEYS_MAX {
+            format!("extra key {} in database {database}: {text}", shown(&name))
+        } else {
+            return;
+        };
+        self.progress.suspend(|| self.screen.line(&line));
     }
 
     pub(super) fn add(&mut self, mut outcomes: Outcomes) {
         self.progress.advance(outcomes.keys());
+        if let Some(changed) = &mut self.changed {
+            *changed += outcomes.copied + outcomes.replaced + outcomes.skipped.len();
+            return;
+        }
         let skipped = outcomes.skipped.drain(..);
         let lines: Vec<String> =
             skipped.filter_map(|(name, reason)| self.count_skipped(name, &reason)).collect();
@@ -75,11 +117,8 @@ impl<'a> Report<'a> {
             let line = json!({ "database": database, "key": key, "reason": word, "text": reason.text() });
             return Some(json_line(&line));
         }
-        (*count <= NAMED_KEYS_MAX).then(|| {
-            let shown = cells::name(&name[..name.len().min(SHOWN_NAME_BYTES)]);
-            let more = if name.len() > SHOWN_NAME_BYTES { "…" } else { "" };
-            format!("skipped {shown}{more} in database {database}: {}", reason.text())
-        })
+        (*count <= NAMED_KEYS_MAX)
+            .then(|| format!("skipped {} in database {database}: {}", shown(&name), reason.text()))
     }
 
     pub(super) fn skipped(&self) -> usize {
@@ -102,19 +141,37 @@ impl<'a> Report<'a> {
     pub(super) fn finish(self, is_complete: bool, source_evicted: u64) {
         let (summary, skipped) = (self.summary(), self.skipped());
         drop(self.progress);
-        let Outcomes { copied, replaced, equal, gone, .. } = self.totals;
+        let Outcomes { copied, replaced, equal, gone, omitted, .. } = self.totals;
         if self.screen.is_json() {
             return self.screen.value(&json!({
                 "copied": copied, "replaced": replaced, "equal": equal, "gone": gone, "skipped": skipped,
                 "dry_run": self.is_dry_run, "complete": is_complete, "source_evicted": source_evicted,
+                "omitted": omitted, "extra": self.extra, "changed": self.changed.unwrap_or(0),
             }));
         }
         self.screen.line(&format!("{}{summary}", if self.is_dry_run { "dry run: " } else { "" }));
+        if omitted > 0 {
+            self.screen
+                .line(&format!("{omitted} omitted, because they belong to the source's jobs and libraries"));
+        }
+        if self.extra > 0 {
+            let fate = match (self.deletes_extra, self.is_dry_run) {
+                (false, _) => "kept",
+                (true, true) => "to delete",
+                (true, false) => "deleted",
+            };
+            self.screen.line(&format!("{} extra, {fate}", self.extra));
+        }
         if source_evicted > 0 {
             self.screen.line(&format!("{source_evicted} evicted by the source"));
         }
-        if self.skipped.values().any(|&count| count > NAMED_KEYS_MAX) {
-            self.screen.note("for a list of all skipped keys, add --output json");
+        if self.skipped.values().chain([&self.extra]).any(|&count| count > NAMED_KEYS_MAX) {
+            self.screen.note("for a list of all these keys, add --output json");
         }
     }
+}
+
+fn shown(name: &[u8]) -> String {
+    let more = if name.len() > SHOWN_NAME_BYTES { "…" } else { "" };
+    format!("{}{more}", cells::name(&name[..name.len().min(SHOWN_NAME_BYTES)]))
 }

@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use super::info::Info;
 use super::key::now;
+use super::library_keys::holds_ticks;
 use super::pipeline::{Answer, Pipeline};
 use crate::arguments::ImportArgs;
 use crate::error::{CliError, REFUSED, UNAVAILABLE};
@@ -49,17 +50,27 @@ pub(super) fn refusal(command: &str, answer: &Answer) -> CliError {
     CliError::new(REFUSED, text)
 }
 
+fn is_missing_database(error: &str) -> bool {
+    ["out of range", "invalid DB index", "in cluster mode"].iter().any(|text| error.contains(text))
+}
+
 fn unavailable(address: &str, why: impl Display) -> CliError {
     CliError::new(UNAVAILABLE, format!("cannot read the source {address}: {why}"))
 }
 
 async fn dial(url: &SourceUrl, args: &ImportArgs) -> Result<Pipeline, CliError> {
     let wants_tls = url.is_tls || args.source_tls_cert.is_some();
+    let target = Target {
+        addresses: vec![url.address.clone()],
+        wants_tls: wants_tls || args.source_pinned_cert.is_some(),
+        login: url.login.clone(),
+        ca_file: args.source_ca_file.clone(),
+        allows_plain_login: url.allows_plain_login,
+        ..Target::default()
+    };
     let mut dialer = match &args.source_pinned_cert {
         Some(path) => Dialer::pinning(path)?,
-        None => {
-            Dialer::load(&Target { wants_tls, ca_file: args.source_ca_file.clone(), ..Target::default() })?
-        }
+        None => Dialer::load(&target)?,
     };
     if let (Some(chain), Some(key)) = (&args.source_tls_cert, &args.source_tls_key) {
         dialer = dialer.with_certificate(OwnCertificate::read(chain, key)?);
@@ -105,6 +116,11 @@ impl Source {
         source.complete_info().await?;
         source.check_mode(args.one_node)?;
         source.check_is_ready()?;
+        if source.info.is_evicting() && !args.full_source {
+            let text = "the source is at its maxmemory, and would evict keys to make room for the import; raise its \
+                        maxmemory by 16 MB, or accept the evictions with --full-source";
+            return Err(CliError::new(REFUSED, text));
+        }
         source.allow_reads_of_replica().await?;
         if source.info.has_no_touch() {
             // Otherwise all keys look recently used, and the source later evicts the wrong ones. A
@@ -264,11 +280,10 @@ impl Source {
             databases.extend(keyspace.map(|(database, _)| database).filter(|&database| database > 0));
             return Ok(databases);
         }
-        let ends = ["out of range", "invalid DB index", "in cluster mode"];
         for database in 1..=PROBED_DATABASES_MAX {
             match self.call(&[b"SELECT", database.to_string().as_bytes()]).await? {
                 Answer::Text(_) => self.database = database,
-                Answer::Error(error) if ends.iter().any(|end| error.contains(end)) => return Ok(databases),
+                Answer::Error(error) if is_missing_database(&error) => return Ok(databases),
                 _ => break,
             }
             databases.push(database);
@@ -293,13 +308,61 @@ impl Source {
         Ok(databases)
     }
 
-    /// Returns the number of keys in the database, if the source tells it.
-    pub(super) async fn select(&mut self, database: u32) -> Result<Option<u64>, CliError> {
+    /// Returns the answer if the source refuses the database.
+    async fn try_select(&mut self, database: u32) -> Result<Option<Answer>, CliError> {
         if database != self.database {
             match self.call(&[b"SELECT", database.to_string().as_bytes()]).await? {
                 Answer::Text(_) => self.database = database,
-                other => return Err(refusal(&format!("SELECT {database}"), &other)),
+                other => return Ok(Some(other)),
             }
+        }
+        Ok(None)
+    }
+
+    /// Returns false if the source has no such database.
+    pub(super) async fn select_if_exists(&mut self, database: u32) -> Result<bool, CliError> {
+        match self.try_select(database).await? {
+            None => Ok(true),
+            Some(Answer::Error(error)) if is_missing_database(&error) => Ok(false),
+            Some(other) => Err(refusal(&format!("SELECT {database}"), &other)),
+        }
+    }
+
+    /// For a Quorate cluster: returns a topic that matches the pattern and has jobs.
+    pub(super) async fn topic_with_jobs(
+        &mut self,
+        pattern: Option<&[u8]>,
+    ) -> Result<Option<Bytes>, CliError> {
+        let mut cursor = Bytes::from("0");
+        loop {
+            let mut words: Vec<&[u8]> = vec![b"QLIST", b"CURSOR", &cursor];
+            words.extend(pattern.into_iter().flat_map(|pattern| [b"MATCH", pattern]));
+            let answer = self.call(&words).await?;
+            let page = if let Answer::List(page) = &answer { &page[..] } else { &[] };
+            let [Answer::Text(next), Answer::List(topics)] = page else {
+                let text = "the source does not list its topics, so jobs may stay behind; give its user +qlist, or \
+                            accept that with --leave-jobs";
+                return Err(CliError::new(REFUSED, text));
+            };
+            for topic in topics {
+                if let Answer::List(fields) = topic
+                    && let [_, Answer::Text(name), _, Answer::Int(1..), ..] = &fields[..]
+                    && !holds_ticks(name)
+                {
+                    return Ok(Some(name.clone()));
+                }
+            }
+            if next == "0" {
+                return Ok(None);
+            }
+            cursor = next.clone();
+        }
+    }
+
+    /// Returns the number of keys in the database, if the source tells it.
+    pub(super) async fn select(&mut self, database: u32) -> Result<Option<u64>, CliError> {
+        if let Some(answer) = self.try_select(database).await? {
+            return Err(refusal(&format!("SELECT {database}"), &answer));
         }
         let Answer::Int(keys) = self.call(&[b"DBSIZE"]).await? else { return Ok(None) };
         self.has_shown_keys |= keys > 0;

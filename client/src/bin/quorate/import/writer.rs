@@ -89,7 +89,7 @@ impl Writer {
     /// Returns false, and writes nothing, if another client has created one of the keys.
     async fn attempt(&self, keys: &[Key], outcomes: &mut Outcomes) -> Result<bool, Error> {
         let found = self.compare(keys).await?;
-        let (mut transaction, mut planned) = (self.client.transaction(), Outcomes::default());
+        let (mut transaction, mut planned) = (self.client.transaction().as_in_redis(), Outcomes::default());
         let now_ms = self.clock.unix_ms(now());
         for (key, found) in keys.iter().zip(found) {
             match found {
@@ -140,7 +140,7 @@ impl Writer {
         if self.client.exists(names).await? == 0 {
             return Ok(vec![Found::Nothing; keys.len()]);
         }
-        let reads = keys.iter().fold(self.client.transaction(), |reads, key| {
+        let reads = keys.iter().fold(self.client.transaction().as_in_redis(), |reads, key| {
             let read = if matches!(key.value, Value::Hash(_)) { "HGETALL" } else { "GET" };
             reads.command([read.into(), key.name.clone()]).command(["PEXPIRETIME".into(), key.name.clone()])
         });

@@ -16,7 +16,7 @@ use super::list::has_dead_letters_elsewhere;
 use super::search::Search;
 use crate::cells;
 use crate::confirmation::confirm;
-use crate::error::{CliError, USAGE};
+use crate::error::{CliError, REFUSED, USAGE};
 use crate::fields::number_in;
 use crate::job_arguments::JobSelection;
 use crate::output::Screen;
@@ -60,19 +60,38 @@ pub(super) async fn run(
         screen.note(&unknown.unwrap_or(found));
     }
     let changed = apply(client, action, args, &ids).await?;
+    let result =
+        if changed < ids.len() as u64 { check_none_left(client, action, args, &ids).await } else { Ok(()) };
     if screen.is_json() {
         screen.value(&json!({ "found": count, "changed": changed }));
-        return Ok(());
+        return result;
     }
     let children = if action.has_children() { ", including children" } else { "" };
     screen.line(&format!("{} {}{children}", action.done(), jobs(changed)));
-    if let rest @ 1.. = count.saturating_sub(changed) {
-        screen.note(&format!("{} changed in the meantime, or cannot be {}", jobs(rest), action.done()));
+    if let (rest @ 1.., Ok(())) = (count.saturating_sub(changed), &result) {
+        screen.note(&format!("{} changed in the meantime", jobs(rest)));
     }
     if args.filter.state.is_none() && has_dead_letters_elsewhere(client, &args.topic).await {
         screen.note("the dead letters of the topic stay; to remove them, add --state dead");
     }
-    Ok(())
+    result
+}
+
+/// Fails if some of these jobs still match. The others have run or become ready by themselves.
+async fn check_none_left(
+    client: &Client,
+    action: Action,
+    args: &JobSelection,
+    ids: &[u64],
+) -> Result<(), CliError> {
+    let still_found = BTreeSet::from_iter(find(client, args).await?.ids);
+    let left = Vec::from_iter(ids.iter().filter(|id| still_found.contains(id)));
+    let Some(first) = left.first() else { return Ok(()) };
+    let (count, done) = (jobs(left.len() as u64), action.done());
+    Err(CliError::new(
+        REFUSED,
+        format!("{count} cannot be {done}; to see why, give the id {first} instead of --all"),
+    ))
 }
 
 /// Returns the number of changed jobs, with their children.

@@ -33,7 +33,7 @@ use self::program::Program;
 use self::signals::Signals;
 use crate::arguments::LockArgs;
 use crate::connection::Cluster;
-use crate::error::{CliError, INTERNAL, LOCK_LOST, NOT_FOUND, NOT_GRANTED, NOT_RUNNABLE};
+use crate::error::{CliError, INTERNAL, LOCK_LOST, NOT_DONE, NOT_FOUND, NOT_RUNNABLE};
 use crate::output::Screen;
 use crate::waiting::WITHDRAW_TIMEOUT;
 
@@ -70,7 +70,7 @@ pub(crate) async fn run(
     };
     let Some(held) = granted else {
         let text = format!("lock {shown} is held by another owner; wait longer with --wait, or retry later");
-        return Err(CliError::new(NOT_GRANTED, text));
+        return Err(CliError::new(NOT_DONE, text));
     };
     let Some(kept) = held.keep(ttl).await? else {
         return Err(lost(&shown, "its lease expired before the program started"));
