@@ -331,9 +331,9 @@ pub static TABLE: &[Spec] = &[
         age, key, headers, body; for a dead letter also topic, group, reason; with a TTL also expires_in, on_expiry (level \
         4); salt and any name (level 5)", "O(log n) per message"),
     row!(50 "FLUSHALL" -1 WRITE, NONE, Keys, SoleWriter, keys::flush_all, "FLUSHALL [ASYNC | SYNC]",
-        "Deletes the keys of all databases, atomically within each shard. Locks and queues stay, and so do the results, progress and schedules of existing topics.", "OK", "O(keys that stay)"),
+        "Deletes the keys of all databases, atomically within each shard. Locks and queues stay, and so do the results, progress and schedules of existing topics.", "OK", "O(topics)"),
     row!(51 "FLUSHDB" -1 WRITE, NONE, Keys, SoleWriter, keys::flush_db, "FLUSHDB [ASYNC | SYNC]",
-        "FLUSHALL for the selected database.", "OK", "O(keys that stay)"),
+        "FLUSHALL for the selected database.", "OK", "O(topics)"),
     row!(32 "GET" 2 READ, ONE, Keys, Read, keys::get, "GET key",
         "Returns a key's value, reflecting all acknowledged writes.", "the value or nil", "O(log n)"),
     row!(121 "GETBIT" 3 READ, ONE, Keys, Read, keys::get_bit, "GETBIT key offset",

@@ -40,7 +40,7 @@ impl Keys {
         self.spaces
             .iter()
             .filter(|(database, _)| !databases.contains(*database))
-            .map(|(_, space)| space.bytes)
+            .map(|(_, space)| space.bytes())
             .sum()
     }
 

@@ -42,7 +42,7 @@ impl Keys {
     #[inline]
     pub(super) fn needs_other_type(&self, op: &Op, time: u64) -> bool {
         string_key(op).is_some_and(|key| {
-            self.spaces[self.split(key).0].hashes > 0 && self.live_row(key, time).is_some_and(Row::is_hash)
+            self.spaces[self.split(key).0].has_hashes() && self.live_row(key, time).is_some_and(Row::is_hash)
         })
     }
 

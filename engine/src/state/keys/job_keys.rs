@@ -35,7 +35,7 @@ impl Keys {
     pub(crate) fn release_from_job(&mut self, ctx: &Ctx, job: u64, budget: &mut WorkBudget) -> bool {
         let mut is_complete = true;
         self.spaces.for_each_mut(|space| {
-            while let Some(row) = space.of_jobs.first_bound_to(job)
+            while let Some(row) = space.first_bound_to(job)
                 && let Some(JobTie::Bound(binding)) = row.job_tie()
             {
                 if !budget.take(long_keys::units(row.name())) {
@@ -63,13 +63,13 @@ impl Keys {
 
     /// The memory of the spare keys.
     pub(crate) fn spare_bytes(&self) -> u64 {
-        self.spaces.iter().map(|(_, space)| space.of_jobs.spare_bytes()).sum()
+        self.spaces.sections().map(|section| section.of_jobs.spare_bytes()).sum()
     }
 
     /// The spare keys of each database, the oldest first.
     pub(crate) fn spare_keys(&self) -> impl Iterator<Item = Sample> {
         self.spaces.iter().flat_map(move |(database, space)| {
-            space.of_jobs.spare().map(move |row| Sample {
+            space.spare().map(move |row| Sample {
                 key: self.key_of(database, row.name()),
                 version: row.version(),
                 cost: row.cost(),

@@ -1,172 +1,172 @@
-//! The keys that one database has in a shard, by their plain names, with the index of deadlines.
+//! The keys that one database has in a shard.
+//!
+//! In database 0, the keys with the names of results, progress and schedules have a section of
+//! their own. So a flush that leaves them takes no time (`library_keys.rs`).
+//!
+//! Invariant: each order is that of all keys together. Both sections have the same table ID, so
+//! replies, digests and old snapshots do not depend on the division.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
-use alloc::vec::Vec;
-use bytes::Bytes;
-use core::cell::Cell;
+use core::iter::from_fn;
 use core::ops::Index;
 use quorate_protocol::database::{Database, DatabaseSet};
 use quorate_protocol::op::Moment;
-use quorate_protocol::wire::{Malformed, Wire};
 
-use super::expired_count::ExpiredCount;
-use super::job_index::JobIndex;
 use super::library_index::LibraryIndex;
 use super::row::{ByDeadline, Row};
-use super::row_map::RowMap;
+use super::section::{Section, Touched};
 use crate::collections::deferred_drop::DeferredDrop;
-use crate::state::ordered_table::{self, Rows, Table};
-use crate::state::table_id::TableId;
+use crate::state::ordered_table::Rows;
 use crate::state::tables::Tables;
 
-/// The shard time at which a command last used a key on this replica. Replicas may differ in this
-/// time, so it is not part of the replicated state: snapshots and digests do not contain it.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Touched(pub Cell<u64>);
+/// Joins two sorted sequences.
+fn merged<T>(
+    [first, second]: [impl Iterator<Item = T>; 2],
+    precedes: impl Fn(&T, &T) -> bool,
+) -> impl Iterator<Item = T> {
+    let (mut first, mut second) = (first.peekable(), second.peekable());
+    from_fn(move || {
+        second.next_if(|next| first.peek().is_none_or(|other| precedes(next, other))).or_else(|| first.next())
+    })
+}
 
-impl Wire for Touched {
-    fn put(&self, _: &mut Vec<u8>) {}
+/// The keys with one kind of deadline.
+pub(super) struct Deadlines<'a> {
+    pub of_sections: [&'a BTreeSet<ByDeadline>; 2],
+    pub kind: fn(u64) -> Moment,
+}
 
-    fn take(_: &mut Bytes) -> Result<Self, Malformed> {
-        Ok(Self::default())
+impl<'a> Deadlines<'a> {
+    #[inline]
+    pub(super) fn first(&self) -> Option<&'a ByDeadline> {
+        self.of_sections.into_iter().filter_map(BTreeSet::first).min()
+    }
+
+    /// The keys before `bound`, the latest first.
+    pub(super) fn before(&self, bound: &ByDeadline) -> impl Iterator<Item = &'a ByDeadline> + use<'a> {
+        merged(self.of_sections.map(|rows| rows.range(..bound).rev()), |a, b| a > b)
     }
 }
 
-/// Keys in the order of their deadlines, and the function that makes a `Moment` of each.
-pub(super) type Deadlines<'a> = (&'a BTreeSet<ByDeadline>, fn(u64) -> Moment);
-
 pub(super) struct Keyspace {
-    pub rows: Table<Row, Touched, RowMap<ordered_table::Row<Touched>>>,
-    /// The keys with a deadline in wall-clock time (EXPIREAT).
-    pub absolute: BTreeSet<ByDeadline>,
-    /// The keys with a deadline in shard time (EXPIRE).
-    pub relative: BTreeSet<ByDeadline>,
-    /// For `absolute` and for `relative`.
-    pub expired: [ExpiredCount; 2],
-    pub of_jobs: JobIndex,
-    pub of_libraries: LibraryIndex,
-    /// The indexes from before a flush, whose memory is not freed yet.
-    dropped: DeferredDrop,
-    /// The memory that the keys use.
-    pub bytes: u64,
-    /// The sum of `Row::extra_bytes`.
-    pub extra_bytes: u64,
-    /// The number of keys whose values are hashes.
-    pub hashes: usize,
+    ordinary: Section,
+    of_libraries: Section,
+    /// Has the keys of `of_libraries`.
+    library_index: LibraryIndex,
+    is_first: bool,
 }
 
 impl Keyspace {
     fn new(database: Database) -> Self {
-        let (absolute, relative, expired, dropped) = Default::default();
         Self {
-            rows: Table::new(TableId::of_keys(database)),
-            absolute,
-            relative,
-            expired,
-            of_jobs: JobIndex::default(),
-            of_libraries: LibraryIndex::default(),
-            dropped,
-            bytes: 0,
-            extra_bytes: 0,
-            hashes: 0,
+            ordinary: Section::new(database),
+            of_libraries: Section::new(database),
+            library_index: LibraryIndex::default(),
+            is_first: database == Database::FIRST,
         }
+    }
+
+    pub(super) fn sections(&self) -> [&Section; 2] {
+        [&self.ordinary, &self.of_libraries]
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.ordinary.rows.len() + self.of_libraries.rows.len()
+    }
+
+    pub(super) fn len_with_deadline(&self) -> usize {
+        self.ordinary.len_with_deadline() + self.of_libraries.len_with_deadline()
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.ordinary.bytes + self.library_bytes()
+    }
+
+    pub(super) fn library_bytes(&self) -> u64 {
+        self.of_libraries.bytes
+    }
+
+    pub(super) fn library_index(&self) -> &LibraryIndex {
+        &self.library_index
+    }
+
+    pub(super) fn has_hashes(&self) -> bool {
+        self.ordinary.hashes + self.of_libraries.hashes > 0
     }
 
     #[inline]
     pub(super) fn find(&self, name: &[u8]) -> Option<(&Row, &Touched)> {
-        self.rows.map().find(name).map(|(row, stored)| (row, &stored.value))
+        self.ordinary.find(name).or_else(|| self.of_libraries.find(name))
     }
 
     /// The rows whose hash is at least `hash`, in order.
     pub(super) fn rows_from(&self, hash: u64) -> impl Iterator<Item = (&Row, &Touched)> {
-        self.rows.map().iter_from(hash).map(|(row, stored)| (row, &stored.value))
+        merged(self.sections().map(|section| section.rows_from(hash)), |a, b| a.0 < b.0)
     }
 
+    /// The absolute deadlines, and then the relative ones.
+    #[inline]
     pub(super) fn deadlines(&self) -> [Deadlines<'_>; 2] {
-        [(&self.absolute, Moment::Unix), (&self.relative, Moment::Shard)]
+        [
+            Deadlines { of_sections: self.sections().map(|section| &section.absolute), kind: Moment::Unix },
+            Deadlines { of_sections: self.sections().map(|section| &section.relative), kind: Moment::Shard },
+        ]
     }
 
-    pub(super) fn len_with_deadline(&self) -> usize {
-        self.absolute.len() + self.relative.len()
+    pub(super) fn first_bound_to(&self, job: u64) -> Option<&Row> {
+        let firsts = self.sections().into_iter().filter_map(|section| section.of_jobs.first_bound_to(job));
+        firsts.min_by_key(|row| row.version())
+    }
+
+    /// The spare keys, the oldest first.
+    pub(super) fn spare(&self) -> impl Iterator<Item = &Row> {
+        merged(self.sections().map(|section| section.of_jobs.spare()), |a, b| a.version() < b.version())
     }
 
     /// Adds a row, in place of the one with the same name. Returns that one.
+    #[inline]
     pub(super) fn store(&mut self, row: Row, touched: u64) -> Option<Row> {
-        self.bytes += row.cost();
-        self.extra_bytes += row.extra_bytes();
-        self.hashes += usize::from(row.is_hash());
-        self.of_jobs.add(&row);
-        let indexed = row.deadline().map(|deadline| (deadline, row.by_deadline()));
-        let of_library = LibraryIndex::entry(&row);
-        let old = self.rows.replace(row, Touched(Cell::new(touched)), |row| Row::named(row.name()));
-        // The old row leaves the index first, because it may have the same place there.
-        if let Some((old, _)) = &old {
-            self.unindex(old);
+        let Some(base) = LibraryIndex::base_of(&row).filter(|_| self.is_first) else {
+            return self.ordinary.store(row, touched);
+        };
+        let old = self.of_libraries.store(row.clone(), touched);
+        if let Some(old) = &old {
+            self.library_index.remove(base, old);
         }
-        self.of_libraries.add(of_library);
-        if let Some((deadline, row)) = indexed {
-            let (rows, expired) = self.deadlines_like(deadline);
-            expired.note_added(&row);
-            rows.insert(row);
-        }
-        old.map(|(old, _)| old)
+        self.library_index.add(base, row);
+        old
     }
 
     /// Removes and returns the row of a key.
     pub(super) fn take(&mut self, name: &[u8]) -> Option<Row> {
-        let (row, _) = self.rows.remove_entry(&Row::named(name))?;
-        self.unindex(&row);
-        Some(row)
+        self.ordinary.take(name).or_else(|| {
+            let row = self.of_libraries.take(name)?;
+            self.library_index.remove(LibraryIndex::base_of(&row)?, &row);
+            Some(row)
+        })
     }
 
-    /// Removes a row that has left the table from the sums and the indexes.
-    fn unindex(&mut self, row: &Row) {
-        self.bytes -= row.cost();
-        self.extra_bytes = self.extra_bytes.saturating_sub(row.extra_bytes());
-        self.hashes -= usize::from(row.is_hash());
-        self.of_jobs.remove(row);
-        self.of_libraries.remove(row);
-        if let Some(deadline) = row.deadline() {
-            let (rows, expired) = self.deadlines_like(deadline);
-            let row = row.by_deadline();
-            expired.note_removed(&row);
-            let existed = rows.remove(&row);
-            assert!(existed, "every deadline is indexed");
-        }
+    /// Removes all keys but those with the names of the libraries.
+    pub(super) fn flush_ordinary(&mut self) {
+        self.ordinary.flush();
     }
 
-    fn deadlines_like(&mut self, deadline: Moment) -> (&mut BTreeSet<ByDeadline>, &mut ExpiredCount) {
-        match deadline {
-            Moment::Unix(_) => (&mut self.absolute, &mut self.expired[0]),
-            Moment::Shard(_) => (&mut self.relative, &mut self.expired[1]),
-        }
-    }
-
-    /// Removes all keys. Freeing a million rows takes a large part of a second, so it is done later
-    /// in slices.
     pub(super) fn flush(&mut self) {
-        self.rows.remove_all();
-        for deadlines in [&mut self.absolute, &mut self.relative].map(core::mem::take) {
-            self.dropped.push(deadlines.into_iter().map(|row| row.value_len()));
-        }
-        self.dropped.push(core::mem::take(&mut self.of_jobs).into_rows().map(|row| row.value_len()));
-        self.dropped.push(core::mem::take(&mut self.of_libraries).into_rows().map(|row| row.value_len()));
-        self.expired = Default::default();
-        self.bytes = 0;
-        self.extra_bytes = 0;
-        self.hashes = 0;
+        self.ordinary.flush();
+        self.of_libraries.flush();
+        self.of_libraries.drop_later(core::mem::take(&mut self.library_index).into_rows());
     }
 
     pub(super) fn take_deferred_drops(&mut self, deferred: &mut DeferredDrop) {
-        self.rows.take_deferred_drops(deferred, |row, _| row.value_len());
-        deferred.append(&mut self.dropped);
+        self.ordinary.take_deferred_drops(deferred);
+        self.of_libraries.take_deferred_drops(deferred);
     }
 
     pub(super) fn discard(&mut self, deferred: &mut DeferredDrop) {
-        self.rows.discard(deferred, |row, _| row.value_len());
         self.flush();
-        self.take_deferred_drops(deferred);
+        self.ordinary.discard(deferred);
+        self.of_libraries.discard(deferred);
     }
 }
 
@@ -193,9 +193,9 @@ impl Keyspaces {
     pub(super) fn change<R>(&mut self, database: Database, change: impl FnOnce(&mut Keyspace) -> R) -> R {
         self.used.insert(database);
         let space = &mut self.all[database.slot()];
-        let other_bytes = self.bytes - space.bytes;
+        let other_bytes = self.bytes - space.bytes();
         let result = change(space);
-        self.bytes = other_bytes + space.bytes;
+        self.bytes = other_bytes + space.bytes();
         result
     }
 
@@ -215,6 +215,10 @@ impl Keyspaces {
         self.used.iter().map(|database| (database, &self[database]))
     }
 
+    pub(super) fn sections(&self) -> impl Iterator<Item = &Section> {
+        self.iter().flat_map(|(_, space)| space.sections())
+    }
+
     pub(super) fn for_each_mut(&mut self, mut visit: impl FnMut(&mut Keyspace)) {
         for database in self.used.iter() {
             self.change(database, &mut visit);
@@ -232,12 +236,15 @@ impl Index<Database> for Keyspaces {
 
 impl Tables for Keyspaces {
     fn digest(&self) -> u64 {
-        self.iter().map(|(_, space)| Rows::digest(&space.rows)).fold(0, u64::wrapping_add)
+        self.sections().map(|section| Rows::digest(&section.rows)).fold(0, u64::wrapping_add)
     }
 
     fn for_each_table<'a>(&'a mut self, visit: &mut dyn FnMut(&'a mut dyn Rows)) {
         for space in &mut self.all {
-            visit(&mut space.rows);
+            visit(&mut space.ordinary.rows);
+            if space.is_first {
+                visit(&mut space.of_libraries.rows);
+            }
         }
     }
 }

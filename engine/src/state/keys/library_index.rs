@@ -1,6 +1,7 @@
 //! Finds the results, progress and schedules of a database (`protocol/src/library_keys.rs`).
 
 use alloc::collections::BTreeMap;
+use core::iter::successors;
 use quorate_protocol::library_keys::LibraryKey;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -12,45 +13,28 @@ use crate::collections::hash_trie::Hashed;
 #[derive(Default)]
 pub(super) struct LibraryIndex {
     rows: BTreeMap<[u64; 3], Row>,
-    bytes: u64,
-}
-
-fn place_of(row: &Row) -> Option<[u64; 3]> {
-    LibraryKey::parse(row.name()).map(|key| [xxh3_64(key.base), row.version(), row.hash()])
 }
 
 impl LibraryIndex {
-    /// Returns what `add` needs of a row, before the table takes it.
+    /// The hash of the base, if the row has the name of a library's key.
     #[inline]
-    pub(super) fn entry(row: &Row) -> Option<([u64; 3], Row)> {
-        place_of(row).map(|place| (place, row.clone()))
+    pub(super) fn base_of(row: &Row) -> Option<u64> {
+        LibraryKey::parse(row.name()).map(|key| xxh3_64(key.base))
     }
 
-    #[inline]
-    pub(super) fn add(&mut self, entry: Option<([u64; 3], Row)>) {
-        if let Some((place, row)) = entry {
-            self.bytes += row.cost();
-            self.rows.insert(place, row);
-        }
+    pub(super) fn add(&mut self, base: u64, row: Row) {
+        self.rows.insert([base, row.version(), row.hash()], row);
     }
 
-    #[inline]
-    pub(super) fn remove(&mut self, row: &Row) {
-        if !self.rows.is_empty()
-            && let Some(place) = place_of(row)
-        {
-            self.bytes -= row.cost();
-            self.rows.remove(&place);
-        }
+    pub(super) fn remove(&mut self, base: u64, row: &Row) {
+        self.rows.remove(&[base, row.version(), row.hash()]);
     }
 
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// The keys with the same base follow each other.
-    pub(super) fn rows(&self) -> impl Iterator<Item = &Row> {
-        self.rows.values()
+    /// The keys of each base.
+    pub(super) fn by_base(&self) -> impl Iterator<Item = impl Iterator<Item = &Row>> {
+        let first_from = |base: u64| self.rows.range([base, 0, 0]..).next().map(|([base, ..], _)| *base);
+        successors(first_from(0), move |base| first_from(base.checked_add(1)?))
+            .map(|base| self.rows.range([base, 0, 0]..=[base, u64::MAX, u64::MAX]).map(|(_, row)| row))
     }
 
     /// The keys with this base whose version is at most `version_max`.

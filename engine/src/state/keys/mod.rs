@@ -31,6 +31,7 @@ mod read;
 mod row;
 mod row_map;
 mod scan;
+mod section;
 mod undo;
 mod value;
 mod versions;
@@ -59,9 +60,10 @@ use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::table_id::TableId;
 use crate::state::tables::{Part, Tables, tables};
 use crate::state::work_budget::{NEWEST_DEADLINES, WorkBudget};
-use keyspace::{Keyspace, Keyspaces, Touched};
+use keyspace::{Deadlines, Keyspace, Keyspaces};
 pub(crate) use row::check_key_row;
 use row::{ByDeadline, Row};
+use section::Touched;
 use undo::UndoLog;
 use value::Value;
 use versions::Versions;
@@ -121,7 +123,7 @@ impl Keys {
     /// The number of keys.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.spaces.iter().map(|(_, space)| space.rows.len()).sum()
+        self.spaces.iter().map(|(_, space)| space.len()).sum()
     }
 
     /// Returns true if there are no keys.
@@ -138,7 +140,7 @@ impl Keys {
 
     /// For each database in use: the number of its keys, and of those that have a deadline.
     pub fn sizes(&self) -> impl Iterator<Item = (Database, usize, usize)> {
-        self.spaces.iter().map(|(database, space)| (database, space.rows.len(), space.len_with_deadline()))
+        self.spaces.iter().map(|(database, space)| (database, space.len(), space.len_with_deadline()))
     }
 
     /// The memory that all keys use, in bytes.
@@ -149,7 +151,7 @@ impl Keys {
 
     /// An estimate of the memory of long values and large hashes that `bytes` does not count.
     pub(crate) fn extra_bytes(&self) -> u64 {
-        self.spaces.iter().map(|(_, space)| space.extra_bytes).sum()
+        self.spaces.sections().map(|section| section.extra_bytes).sum()
     }
 
     /// Returns true if a key has not expired at the shard time `time`.
@@ -172,7 +174,7 @@ impl Keys {
     /// Returns true if any key has a deadline in wall-clock time (EXPIREAT).
     #[must_use]
     pub fn has_absolute_deadlines(&self) -> bool {
-        self.spaces.iter().any(|(_, space)| !space.absolute.is_empty())
+        self.spaces.sections().any(|section| !section.absolute.is_empty())
     }
 
     /// Converts a deadline to shard time.
@@ -190,8 +192,8 @@ impl Keys {
     fn earliest(&self) -> impl Iterator<Item = (u64, Database, &ByDeadline)> {
         self.spaces.iter().filter(|(_, space)| space.len_with_deadline() > 0).flat_map(
             move |(database, space)| {
-                space.deadlines().into_iter().filter_map(move |(rows, kind)| {
-                    rows.first().map(|row| (self.shard_time(kind(row.deadline_ms())), database, row))
+                space.deadlines().into_iter().filter_map(move |rows| {
+                    rows.first().map(|row| (self.shard_time((rows.kind)(row.deadline_ms())), database, row))
                 })
             },
         )
@@ -203,10 +205,12 @@ impl Keys {
     #[must_use]
     pub fn count_live(&self, database: Database, time: u64, max: usize) -> Option<usize> {
         let space = &self.spaces[database];
-        let mut live = space.rows.len();
-        for ((rows, kind), expired) in space.deadlines().into_iter().zip(&space.expired) {
-            live -=
-                expired.advance(rows, |row| is_over(self.shard_time(kind(row.deadline_ms())), time), max)?;
+        let mut live = space.len();
+        for (at, Deadlines { of_sections, kind }) in space.deadlines().into_iter().enumerate() {
+            let is_expired = |row: &ByDeadline| is_over(self.shard_time(kind(row.deadline_ms())), time);
+            for (rows, section) in of_sections.into_iter().zip(space.sections()) {
+                live -= section.expired[at].advance(rows, is_expired, max)?;
+            }
         }
         Some(live)
     }
@@ -250,11 +254,12 @@ impl Keys {
     pub(crate) fn expire_newest(&mut self, ctx: &Ctx, out: &mut Outcomes) {
         let mut expired = Vec::new();
         for (database, space) in self.spaces.iter() {
-            for ((rows, kind), now) in
+            for (rows, now) in
                 space.deadlines().into_iter().zip([ctx.time.saturating_add_signed(self.clock()), ctx.time])
             {
+                let kind = rows.kind;
                 let bound = Row::inline(b"", b"", false, 0, Some(kind(now)));
-                let due = rows.range(..bound.by_deadline()).rev().take(NEWEST_DEADLINES);
+                let due = rows.before(&bound.by_deadline()).take(NEWEST_DEADLINES);
                 let due = due.filter(|row| is_over(self.shard_time(kind(row.deadline_ms())), ctx.time));
                 expired.extend(due.map(|row| self.key_of(database, row.name())));
             }

@@ -221,7 +221,8 @@ fn random_commands_agree_with_a_simple_map() {
     let space = &s.store.spaces[Database::FIRST];
     let rows = space.rows_from(0).map(|(row, _)| row).filter(|row| row.deadline().is_some());
     let deadlines = rows.map(Row::by_deadline).collect();
-    assert_eq!((space.absolute.len(), &space.relative), (0, &deadlines), "the index matches the rows");
+    let [section, _] = space.sections();
+    assert_eq!((section.absolute.len(), &section.relative), (0, &deadlines), "the index matches the rows");
     assert_eq!(s.store.bytes(), space.rows_from(0).map(|(row, _)| row.cost()).sum::<u64>());
 }
 
