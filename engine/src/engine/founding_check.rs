@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - A founder that has never voted processes no Raft message until the other founders have
-//!   accepted a connection from it. `InitialQuorum` says how long it waits for absent ones.
+//!   accepted a connection from it, or one of a running cluster has. `InitialQuorum` says how long
+//!   it waits for absent ones.
 //! - A node whose directory was refused has no running replica, and changes none of its data.
 
 use alloc::collections::BTreeSet;
@@ -47,6 +48,8 @@ pub(super) struct FoundingCheck {
     quorum: InitialQuorum,
     /// The founders whose answers this node waits for.
     awaited: BTreeSet<NodeId>,
+    /// Those that have answered.
+    accepting: BTreeSet<NodeId>,
     deadline: Deadline,
     /// The founders that run in another cluster, for example one that was restored from a backup.
     /// They are not absent, and may have the data that this node has lost.
@@ -66,14 +69,25 @@ impl FoundingCheck {
         {
             awaited.clear();
         }
-        Self { quorum, awaited, deadline: Deadline::Unset, foreign: BTreeSet::new(), is_refused: false }
+        let (accepting, foreign) = Default::default();
+        Self { quorum, awaited, accepting, deadline: Deadline::Unset, foreign, is_refused: false }
     }
 
     /// Notes that another node has accepted this node's data directory.
     pub(super) fn accepted_by(&mut self, now: u64, node: NodeId) {
-        self.awaited.remove(&node);
+        if self.awaited.remove(&node) {
+            self.accepting.insert(node);
+        }
         if self.deadline == Deadline::Unset {
             self.deadline = Deadline::At(now + ANSWER_TIMEOUT_US);
+        }
+    }
+
+    /// Notes that a node has the member list of a running cluster. Such a founder has met all others,
+    /// so it accepts only the directory that this node had then. The others may have been removed.
+    pub(super) fn found_running(&mut self, node: NodeId) {
+        if self.accepting.contains(&node) {
+            self.awaited.clear();
         }
     }
 
