@@ -131,6 +131,7 @@ fn a_tree_without_end_stops_neither_locks_nor_queued_jobs_and_can_be_removed() {
     assert_eq!(mail.finished, 100);
     mail.assert_all_events(&mut client);
 
-    assert_eq!(ask(&mut client, &format!("QREMOVE tree {root} CHILDREN")), "1");
+    let removed = ask(&mut client, &format!("QREMOVE tree {root} CHILDREN"));
+    assert!(removed.parse::<usize>().is_ok_and(|count| count > 200), "{removed}");
     poll("room for keys", || (ask(&mut client, "SET key v") == "OK").then_some(()));
 }

@@ -40,8 +40,8 @@ pub(super) fn usable_parts(share: ReserveShare) -> UsableParts {
         ReserveShare::DeliveredJob => UsableParts { memory: 7, disk: 14 },
         ReserveShare::Result => UsableParts { memory: 8, disk: 16 },
         ReserveShare::FavoredJob => UsableParts { memory: 10, disk: 20 },
-        ReserveShare::OldestJob => UsableParts { memory: 13, disk: 24 },
-        ReserveShare::Bystander => UsableParts { memory: 15, disk: 28 },
+        ReserveShare::OldestJob => UsableParts { memory: 12, disk: 24 },
+        ReserveShare::Bystander => UsableParts { memory: 16, disk: 28 },
         // A released lock returns its memory, but not the disk space of its entries.
         ReserveShare::SteadyLock => UsableParts { memory: RESERVE_PARTS, disk: 16 },
     }
