@@ -243,10 +243,9 @@ fn a_frozen_node_does_not_serve_a_user_who_was_deleted_meanwhile() {
 fn a_node_that_loses_its_session_ends_the_connections_of_users() {
     let mut cluster = Cluster::start_secured(3);
     add_user(&cluster, "ann", "+@all ~* &*");
-    let (mut root, mut subscriber) = (cluster.root(1), log_in(&cluster, 1, "ann"));
-    subscriber.ask(["SUBSCRIBE", "news"]);
+    let (mut root, mut idle) = (cluster.root(1), log_in(&cluster, 1, "ann"));
     [2, 3].into_iter().for_each(|node| cluster.signal(node, Signal::STOP));
-    assert!(subscriber.read().text().starts_with("-LOADING this node has no session in shard 0"));
+    assert!(idle.read().text().starts_with("-LOADING this node has no session in shard 0"));
     let auth = format!("AUTH ann {PASSWORD}");
     assert!(cluster.client(1).ask(&auth).starts_with("-LOADING"));
     assert_eq!(root.ask("ACL WHOAMI"), "root");

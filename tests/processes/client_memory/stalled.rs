@@ -1,5 +1,6 @@
 //! Tests that clients which stop reading or sending give way before any stored data.
 
+use quorate_harness::jobs_with_history::JobsWithHistory;
 use quorate_harness::metrics::metric;
 use quorate_harness::raw_connection::{Socket, request};
 use quorate_harness::resp::{self, RespClient, Value};
@@ -252,8 +253,9 @@ fn a_long_pipeline_works_on_a_node_that_is_full_of_events() {
     let mut node = FilledNode::start(12 * MIB);
     let value = "v".repeat(64);
     assert_eq!(node.ask(&format!("SET small {value}")), "OK");
-    while node.metric(DROPPED_EVENTS) == 0 {
-        node.finish_jobs(1000);
+    let mut jobs = JobsWithHistory::new(&mut node.client, "jobs", 4);
+    while jobs.publish(&mut node.client, 1000).is_none() {
+        jobs.finish(&mut node.client, 1000, "done");
     }
     let mut client = node.connect(1).remove(0);
     client.send(&resp::encode(["GET", "small"]).repeat(500_000));

@@ -272,7 +272,8 @@ fn a_password_goes_to_another_machine_only_with_tls_or_on_request() {
     ] {
         fails(&mut quorate(&words), 2, "?tls=off");
     }
-    let output = run(Command::new(bench_client()).args(["--url", &format!("quorate://{login}@{other}")]), "");
+    let output =
+        run(Command::new(bench_client()).args(["set", "--url", &format!("quorate://{login}@{other}")]), "");
     assert!(output.code != Some(0) && output.err.contains("?tls=off"), "{output:?}");
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let refused = runtime.block_on(Connector::new([&other]).login("root", "word").connect());

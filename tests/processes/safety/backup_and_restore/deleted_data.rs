@@ -5,8 +5,10 @@ use quorate_harness::millis;
 
 use super::*;
 
-fn contains(file: &Path, text: &str) -> bool {
-    fs::read(file).expect("the file is readable").windows(text.len()).any(|bytes| bytes == text.as_bytes())
+/// Returns the first text that begins with `GONE-`.
+fn find_gone(file: &Path) -> Option<String> {
+    let bytes = fs::read(file).expect("the file is readable");
+    bytes.windows(16).find(|text| text.starts_with(b"GONE-")).map(|text| text.escape_ascii().to_string())
 }
 
 #[test]
@@ -45,7 +47,7 @@ fn a_backup_has_no_data_that_is_gone() {
     );
 
     for file in [saved, salvaged] {
-        assert!(!contains(&file, "GONE-"), "{}", file.display());
+        assert_eq!(find_gone(&file), None, "{}", file.display());
         let mut new = Cluster::plan(1);
         restore_node(&file, &new, 1);
         new.spawn_all();
