@@ -14,8 +14,9 @@ use quorate_protocol::id::Index;
 use crate::shard::applied_state::AppliedState;
 use crate::shard_time::ClockRange;
 
-/// A leader logs its clocks again if the logged values are wrong by more than this.
-pub(super) const CLOCK_TOLERANCE_MS: u64 = 10;
+/// A leader logs the latest origin again if the logged one is wrong by more than this. It includes
+/// the delays of messages, whose jitter must not make an idle shard write.
+pub(super) const LATEST_TOLERANCE_MS: u64 = 100;
 /// Each of two origins is rounded.
 const ROUNDING_MS: u64 = 2;
 /// While the known clocks disagree, a new leader waits this long for the others.
@@ -92,7 +93,7 @@ impl DowntimeMeter {
             return Some(0);
         };
         let shard_ms = (now / 1000).saturating_add_signed(range.earliest_ms.saturating_sub(origin_ms));
-        Some(shard_ms.saturating_sub(applied.time_ms).saturating_sub(CLOCK_TOLERANCE_MS + ROUNDING_MS))
+        Some(shard_ms.saturating_sub(applied.time_ms).saturating_sub(LATEST_TOLERANCE_MS + ROUNDING_MS))
     }
 
     /// `logged_ms` is the latest origin of the former leader, as an offset to the time of this node.

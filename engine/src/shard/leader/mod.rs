@@ -63,7 +63,7 @@ use crate::turn_budget::TurnBudget;
 use admission::{Admission, Downstream};
 use cleanup::Cleanup;
 pub(super) use context::Context;
-use downtime::{CLOCK_TOLERANCE_MS, DowntimeMeter};
+use downtime::{DowntimeMeter, LATEST_TOLERANCE_MS};
 use getv_fill::Fills;
 pub(super) use histories::history_warning;
 use invalidation::{GrantTime, Invalidations};
@@ -79,6 +79,8 @@ pub(crate) use unreached::ReachedNodes;
 use unreached::Unreached;
 use waiting_reads::WaitingReads;
 
+/// The leader logs its wall clock again if the logged value is wrong by more than this.
+const CLOCK_TOLERANCE_MS: u64 = 10;
 /// One tick replaces at most this many fillers that have missed their deadline, to stay short.
 const NEW_FILLERS_PER_TICK: usize = 1024;
 /// A larger reply to a read waits while the link to its node is full.
@@ -373,9 +375,10 @@ impl Leader {
     fn log_wall_clock(&mut self, cx: &Context<'_>, wall_offset_ms: i64) {
         let origin = |offset_ms: i64| offset_ms.saturating_add(self.clock.origin());
         let (origin_ms, latest_ms) = (origin(wall_offset_ms), self.downtime.latest_offset_ms().map(origin));
-        let differs = |logged: Option<i64>, ms| logged.is_none_or(|it| it.abs_diff(ms) > CLOCK_TOLERANCE_MS);
-        if (differs(self.logged_origin_ms, origin_ms)
-            || latest_ms.is_some_and(|ms| differs(self.logged_latest_ms, ms)))
+        let differs =
+            |logged: Option<i64>, ms, tolerance_ms| logged.is_none_or(|it| it.abs_diff(ms) > tolerance_ms);
+        if (differs(self.logged_origin_ms, origin_ms, CLOCK_TOLERANCE_MS)
+            || latest_ms.is_some_and(|ms| differs(self.logged_latest_ms, ms, LATEST_TOLERANCE_MS)))
             && (self.proposals.can_propose(cx.consensus, cx.applied) || self.next_deadline.1.is_some())
         {
             let is_counted = self.downtime.is_counted();
