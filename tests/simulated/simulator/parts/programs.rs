@@ -52,6 +52,7 @@ pub struct HostState {
     pub time_us: u64,
     /// The running nodes with the newest feature level.
     pub nodes: Vec<NodeLife>,
+    pub have_all_risen: bool,
     /// The inputs that the nodes have not got yet.
     pub inputs: Vec<(NodeLife, Input)>,
     pub open: BTreeMap<u64, NodeLife>,
@@ -77,6 +78,7 @@ impl Host {
             rng,
             time_us: 0,
             nodes,
+            have_all_risen: false,
             inputs,
             open,
             replies,
@@ -94,6 +96,12 @@ impl Host {
 
     pub(crate) fn pick<T: Copy>(&self, choices: &[T]) -> T {
         self.0.borrow_mut().rng.pick(choices)
+    }
+
+    /// During an upgrade, the leader of a shard may learn of the rise later than a client's node.
+    #[must_use]
+    pub fn have_all_risen(&self) -> bool {
+        self.0.borrow().have_all_risen
     }
 
     #[must_use]

@@ -1,17 +1,14 @@
 //! A worker commits a job, with or without STRICT. If its INCR fails, nothing may take effect.
 //! Otherwise all must, although a condition does not hold.
 
-use quorate_protocol::feature_level::FeatureLevel;
-use quorate_protocol::id::ShardId;
-use quorate_protocol::op::shard_of;
 use quorate_protocol::reply::{Code, Reply};
 
 use crate::parts::programs::{Host, Stop, command};
 use crate::replies::{elements, field, number};
 
-pub(crate) async fn run(host: Host, shards: u16) -> Result<(), Stop> {
+pub(crate) async fn run(host: Host) -> Result<(), Stop> {
     let tag = format!("{{strict{}}}", host.time_us());
-    let outcome = commit(&host, &tag, shard_of(tag.as_bytes(), shards)).await;
+    let outcome = commit(&host, &tag).await;
     for line in ["/1 DEL $sum $note", "QDEL $", "QDEL $next", "LOCKFORCE $"] {
         // This only frees memory, so a failure changes no verdict.
         if host.ask_until_reply(&line.replace('$', &tag)).await.is_err() {
@@ -21,15 +18,7 @@ pub(crate) async fn run(host: Host, shards: u16) -> Result<(), Stop> {
     outcome
 }
 
-/// During an upgrade, the leader of a shard may learn of the rise later than the worker's node.
-fn has_risen(status: &Reply, shard: ShardId) -> bool {
-    elements(field(status, "shards")).iter().any(|replica| {
-        *field(replica, "shard") == Reply::Int(shard.0.into())
-            && *field(replica, "level") == Reply::Int(FeatureLevel::NEWEST.0.into())
-    })
-}
-
-async fn commit(host: &Host, tag: &str, shard: ShardId) -> Result<(), Stop> {
+async fn commit(host: &Host, tag: &str) -> Result<(), Stop> {
     let (mut worker, is_valid) = (host.connect()?, host.random_below(2) == 0);
     let sum = if is_valid { "10" } else { "10.50" };
     worker.ask(&format!("/1 MSET {tag}sum {sum} {tag}note old;LOCK {tag} OWNER {tag} TTL 3600000")).await?;
@@ -37,7 +26,7 @@ async fn commit(host: &Host, tag: &str, shard: ShardId) -> Result<(), Stop> {
     worker.ask(&format!("FETCH {tag} DETACHED LEASE 3600000")).await?;
     let change = host.pick(&["DEL $note", "APPEND $note er", "SET $note new"]);
     let mut line = format!("/1 ACK $ {id}@1;{change};PUB $next job;UNLOCK $ OWNER $;SET $sum 0 NX;INCR $sum");
-    if host.random_below(2) == 0 || !has_risen(&worker.ask("STATUS").await?, shard) {
+    if host.random_below(2) == 0 || !host.have_all_risen() {
         line += ";STRICT";
     }
     let reply = worker.request_or_error(command(&line.replace('$', tag))).await;

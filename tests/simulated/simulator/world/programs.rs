@@ -25,9 +25,7 @@ use crate::programs::{
 type Start = fn(Host, u16) -> Program;
 
 const PROPERTIES: [(&str, Start); 12] = [
-    ("a strict transaction is whole or has no effect", |host, shards| {
-        Box::pin(strict_job::run(host, shards))
-    }),
+    ("a strict transaction is whole or has no effect", |host, _| Box::pin(strict_job::run(host))),
     ("a duplicate is shown, and FORGET frees its ID", |host, _| Box::pin(resubmitted_job::run(host))),
     ("an expired job becomes a dead letter", |host, _| Box::pin(expired_job::run(host))),
     ("a hash in a durable database stays whole", |host, _| Box::pin(durable_hash::run(host))),
@@ -70,6 +68,7 @@ impl World {
         let level = |at: usize| Some(self.nodes[at].engine.as_ref()?.feature_level());
         let usable = (0..self.nodes.len()).filter(|at| level(*at) == Some(FeatureLevel::NEWEST));
         host.nodes = usable.map(|at| (at, self.nodes[at].life)).collect();
+        host.have_all_risen = host.nodes.len() == self.nodes.len();
         host.open.retain(|_, node| self.still_runs(*node));
         host.time_us = self.time;
     }
