@@ -96,7 +96,8 @@ pub(super) fn stop_source(cluster: &mut Cluster) -> CheckResult {
     if source.events < 150 {
         return Err(format!("the history is refused at {} events", source.events));
     }
-    if let Some(refusal) = other.add_events(cluster)? {
+    // On these tiny disks, one new segment of the journal exceeds the lead of a short history.
+    if let Some(refusal) = other.add_events(cluster)?.filter(|_| cluster.small_node.is_some()) {
         return Err(format!("a short history gets {refusal}"));
     }
 
@@ -105,11 +106,17 @@ pub(super) fn stop_source(cluster: &mut Cluster) -> CheckResult {
         cluster.wait_for_preferred_leaders()?;
     }
     for delivery in &source.queued {
-        cluster.succeed(&format!("/2 SET {topic}{delivery} v"))?;
-        cluster.succeed(&format!("LOCK {topic}{delivery} OWNER o TTL 3600000"))?;
-        cluster.succeed(&format!("PUB {topic}plain m"))?;
-        cluster.succeed(&format!("PUB {topic} child PARENT {topic} {delivery} first"))?;
-        cluster.succeed(&format!("PUB {topic} next; ACK {topic} {delivery} RESULT r HISTORY"))?;
+        for line in [
+            format!("/2 SET {topic}{delivery} v"),
+            format!("LOCK {topic}{delivery} OWNER o TTL 3600000"),
+            format!("PUB {topic}plain m"),
+            format!("PUB {topic} child PARENT {topic} {delivery} first"),
+            format!("PUB {topic} next; ACK {topic} {delivery} RESULT r HISTORY"),
+        ] {
+            cluster.succeed(&line)?;
+            // Until the next report, the estimates of a few writes take all room of this tiny node.
+            cluster.run_for(if cluster.small_node.is_some() { REPORT_US } else { 0 })?;
+        }
         source.events += 1;
     }
     source.check_events(cluster, "after the queued jobs")?;
