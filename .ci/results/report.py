@@ -5,6 +5,7 @@ The failures come last, because a long output is cut at its beginning.
 
 import argparse
 import contextlib
+import csv
 import os
 import sys
 import time
@@ -80,11 +81,29 @@ def minutes(seconds: float) -> str:
     return f"{int(seconds) // 60:3} min {int(seconds) % 60:02} s"
 
 
-def print_times(stages: list[Stage], batches: list[Batch], failed: list[Finding], seconds: float) -> None:
+def result_of(stage: Stage, failed: list[Finding]) -> str:
+    return "FAILED" if any(finding.stage == stage.name for finding in failed) else "passed"
+
+
+def keep_times(file: Path, commit: str, stages: list[Stage], failed: list[Finding]) -> dict[str, int]:
+    """Appends a row for each stage. Returns the seconds that each stage took when it passed last."""
+    date = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
+    with file.open("a+", newline="") as kept:
+        kept.seek(0)
+        earlier = {row[2]: int(row[3]) for row in csv.reader(kept, "excel-tab") if row[-1:] == ["passed"]}
+        rows = ((date, commit, *stage[:3], result_of(stage, failed)) for stage in stages)
+        csv.writer(kept, "excel-tab").writerows(rows)
+    return earlier
+
+
+def print_times(
+    stages: list[Stage], batches: list[Batch], failed: list[Finding], earlier: dict[str, int], seconds: float
+) -> None:
     print("\n== Stages; + marks a build or an installation")
     for stage in stages:
-        result = "FAILED" if any(finding.stage == stage.name for finding in failed) else "passed"
-        print(f"{stage.name:18}{minutes(stage.seconds)}  CPU {minutes(stage.processor_seconds)}  {result}")
+        line = f"{stage.name:18}{minutes(stage.seconds)}  CPU {minutes(stage.processor_seconds)}"
+        before = f"  last time {minutes(earlier[stage.name])}" if stage.name in earlier else ""
+        print(f"{line}  {result_of(stage, failed)}{before}")
     print(f"{'total':18}{minutes(seconds)}  CPU {minutes(sum(stage.processor_seconds for stage in stages))}")
     print("\n== The slowest tests and commands")
     times = [(outcome.seconds, batch.stage, outcome.name) for batch in batches for outcome in batch.outcomes]
@@ -102,6 +121,8 @@ def print_findings(title: str, findings: list[Finding], lines_max: int) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=int, required=True, help="the time of the run so far")
+    parser.add_argument("--times", type=Path, required=True, help="the file that keeps the times of all runs")
+    parser.add_argument("--commit", default="")
     parser.add_argument("--no-rerun", action="store_true")
     options = parser.parse_args()
     start = time.monotonic() - options.seconds
@@ -116,7 +137,8 @@ def main() -> int:
 
     record_passes(stages, flaky + failed)
 
-    print_times(stages, batches, failed, time.monotonic() - start)
+    earlier = keep_times(options.times, options.commit, stages, failed)
+    print_times(stages, batches, failed, earlier, time.monotonic() - start)
     if reused := read_lines("reused"):
         print(f"\n== Reused: these have passed with the same inputs, and are not counted\n{' '.join(reused)}\n")
     print_findings("Flaky: these have passed only on their rerun. Repair them before the next feature", flaky, 30)

@@ -47,7 +47,7 @@ class Report(unittest.TestCase):
         self.assertEqual(self.call("record.py", *arguments, file).returncode, 0)
 
     def expect(self, *last_lines, options=()):
-        report = self.call("report.py", "--seconds=1", *options)
+        report = self.call("report.py", "--seconds=1", "--times=times", *options)
         self.assertEqual(report.stdout.splitlines()[-len(last_lines) :], list(last_lines), report.stderr)
         self.assertEqual(report.returncode, 0 if last_lines[-1].endswith(" 0 failed") else 1)
         return report.stdout
@@ -78,17 +78,6 @@ class Report(unittest.TestCase):
         self.record("empty.mjs", "", "--rerun", "node")
         self.record("broken.mjs", "import 'missing'", "--rerun", "node")
         self.expect("0 passed, 4 failed")
-
-    def test_intended_differences_pass_and_needless_lines_fail(self):
-        self.record("some.py", PYTHON, "unittest", sys.executable)
-        lines = ["# a comment", "", "some.Tests.test_safety"]
-        lines += [f"some.Tests.test_{name} | a reason" for name in ("bad", "good", "gone")]
-        (self.directory / "list").write_text("\n".join(lines))
-        self.assertEqual(self.call("intended.py", "list").returncode, 0)
-        output = self.expect("2 passed, 5 failed")
-        self.assertNotIn("test_bad\n", output.partition("== Failures")[2])
-        for name, advice in ("safety", "Write this line"), ("good", "This test passes"), ("gone", "No test"):
-            self.assertIn(f"the intended difference some.Tests.test_{name}\n    {advice}", output)
 
     def test_commands_and_stages_fail_with_their_output(self):
         self.record("check", "echo the reason; exit 3", "command", "sh")

@@ -7,7 +7,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-ALWAYS = {"text", "dependencies", "suites", "safety", "releases"}
+ALWAYS = {"text", "suites", "safety", "releases"}
 STAND_INS = """
 for name in $(compgen -A function build_); do eval "$name() { :; }"; done
 for name in $(stage_table | cut -d ' ' -f 1); do eval "stage_$name() { source probe; }"; done
@@ -81,6 +81,13 @@ class Reuse(unittest.TestCase):
             self.assertEqual(self.stages_run(*some), set(some))
         self.commit("engine/src/lib.rs")
         self.assertEqual(self.stages_run(), everything)
+
+    def test_the_times_of_all_runs_are_kept(self):
+        self.stages_run("text", "units")
+        self.stages_run("text")
+        self.assertRegex(self.output, r"\ntext .* passed  last time +0 min")
+        rows = [line.split("\t") for line in (self.cache / "quorate/target/gate-times.tsv").read_text().splitlines()]
+        self.assertEqual([row[2] for row in rows if "+" not in row[2]], ["text", "units", "text"])
 
     def test_variables_and_tools_are_inputs(self):
         for variables in ({}, {"QUORATE_SEEDS": "1..2"}, {"TOOL_VERSION": "2"}):
