@@ -48,6 +48,7 @@ pub(crate) const CONNECTION: &[&str] = &[
     "CLIENT|GETREDIR",
     "CLIENT|ID",
     "CLIENT|INFO",
+    "CLIENT|LEVEL",
     "CLIENT|REMOVALS",
     "CLIENT|SETINFO",
     "CLIENT|SETNAME",

@@ -49,6 +49,17 @@ impl LevelCheck {
         Ok(None)
     }
 
+    /// Returns the reply to CLIENT LEVEL. Libraries retry `-LOADING`, and give up after `-ERR`.
+    pub(crate) fn require(&self, needed: FeatureLevel) -> Reply {
+        match &self.members {
+            _ if self.known >= needed => Reply::OK,
+            Some(members) if members.iter().any(|(_, level)| *level < needed) => {
+                level_error(needed, self.known, members)
+            }
+            _ => Reply::error(Code::Loading, "this node does not know the cluster's feature level yet; retry"),
+        }
+    }
+
     fn adapt(&self, work: &mut Work, members: &MemberLevels) -> Option<Reply> {
         let Work::Op(op) = work else { return None };
         if let Some(key) = op.keys().into_iter().find(|key| long_keys::is_long(key))
@@ -99,6 +110,18 @@ mod tests {
         let op = if needed == 1 { Op::DbSize } else { Op::DeleteUsers(Vec::new()) };
         let reply = check.check(&mut [Part::new(ShardId::FIRST, op)]).unwrap()?;
         reply.failure().map(ToString::to_string)
+    }
+
+    #[test]
+    fn a_required_level_is_refused_only_if_a_member_holds_it_back() {
+        let code = |reports: Option<[u16; 2]>| {
+            let members = reports.map(|levels| (1..).map(NodeId).zip(levels.map(FeatureLevel)).collect());
+            let reply = LevelCheck { known: FeatureLevel(8), members }.require(FeatureLevel(9));
+            reply.failure().map(|failure| failure.code)
+        };
+        assert_eq!(code(Some([9, 8])), Some(Code::Err));
+        assert_eq!(code(Some([9, 9])), Some(Code::Loading));
+        assert_eq!(code(None), Some(Code::Loading));
     }
 
     #[test]

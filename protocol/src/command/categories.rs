@@ -90,6 +90,7 @@ const SUBCOMMANDS: &[(&str, &[&str])] = &[
             "ID",
             "INFO",
             "KILL",
+            "LEVEL",
             "LIST",
             "REMOVALS",
             "SETINFO",
@@ -166,7 +167,7 @@ impl Verb {
     }
 
     fn is_always_allowed(self) -> bool {
-        ALWAYS.contains(&self.spec.name)
+        ALWAYS.contains(&self.spec.name) || (self.spec.name, self.subcommand) == ("CLIENT", Some("LEVEL"))
     }
 
     /// `-@category` must leave no way to do what it forbids in Redis, so it can cover more than

@@ -7,10 +7,11 @@ use super::argument_reader::{
 };
 use super::client_tracking::track;
 use super::parsed::{
-    ClientKill, ClientSwitch, ConnectionCommand, Credentials, Parsed, SlowLogCommand, connection,
+    ClientKill, ClientSwitch, Command, ConnectionCommand, Credentials, NodeCommand, Parsed, SlowLogCommand, connection,
 };
 use crate::acl::{DEFAULT_USER, PasswordHash};
 use crate::database::Database;
+use crate::feature_level::FeatureLevel;
 use crate::id::{ClientId, ShardId};
 use crate::limits::{CLIENT_NAME_MAX, SHARDS_MAX};
 use crate::reply::{Code, Failure};
@@ -93,6 +94,11 @@ pub(super) fn client(words: &mut Words<'_>) -> Parsed {
         }
         "CAUSES" => ConnectionCommand::ClientSwitch(ClientSwitch::Causes, is_on(words, &name)?),
         "REMOVALS" => ConnectionCommand::ClientSwitch(ClientSwitch::Removals, is_on(words, &name)?),
+        "LEVEL" => {
+            let level = words.number("the level", 1, u16::MAX.into())?;
+            let level = FeatureLevel(u16::try_from(level).unwrap_or(u16::MAX));
+            return Ok(Command::Node(NodeCommand::RequireLevel(level)));
+        }
         "INFO" => ConnectionCommand::ClientInfo,
         "LIST" => ConnectionCommand::ClientList,
         "KILL" => ConnectionCommand::ClientKill(client_kill(words)?),

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::client_tracking::Track;
 use crate::acl::PasswordHash;
 use crate::database::Database;
+use crate::feature_level::FeatureLevel;
 use crate::id::{ClientId, ShardId};
 use crate::live_messages::LiveCommand;
 use crate::op::{HashQuery, HashRead, Op, RandomFields};
@@ -33,6 +34,8 @@ pub enum NodeCommand {
     Snapshots,
     /// SNAPSHOT READ shard index offset: returns a part of a snapshot.
     SnapshotRead(SnapshotAt),
+    /// CLIENT LEVEL n: checks that the cluster has at least this feature level.
+    RequireLevel(FeatureLevel),
 }
 
 /// A command about the client's connection itself, such as PING or MULTI.

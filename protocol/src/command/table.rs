@@ -262,13 +262,14 @@ pub static TABLE: &[Spec] = &[
         "OK", "O(waiting requests of the connection)"),
     row!(71 "CLIENT" -2 FAST, NONE, Connection, Idempotent, connection::client,
         "CLIENT ID | GETNAME | SETNAME name | SETINFO LIB-NAME|LIB-VER value | INFO | LIST | \
-        CAUSES ON|OFF | REMOVALS ON|OFF | \
+        CAUSES ON|OFF | REMOVALS ON|OFF | LEVEL n | \
         KILL ip:port | KILL [ID id] [ADDR ip:port] [USER name] [SKIPME yes|no] | \
         TRACKING ON|OFF [BCAST [PREFIX prefix ...]] [OPTIN] [OPTOUT] [NOLOOP] | CACHING YES|NO | TRACKINGINFO | GETREDIR",
         "Lists connections and configures this one. KILL closes connections to this node and releases their locks. CAUSES \
         adds cause fields to errors. REMOVALS pushes `removed topic group id attempt` (level 4) when a job leased to this \
-        connection is removed. TRACKING sends invalidations for client-side caching (RESP3).",
-        "as in Redis", "O(1); LIST O(connections)"),
+        connection is removed. LEVEL checks that the cluster has at least this feature level. TRACKING sends \
+        invalidations for client-side caching (RESP3).",
+        "as in Redis; LEVEL: OK, -ERR with the nodes to upgrade, or -LOADING until the node knows the level", "O(1); LIST O(connections)"),
     row!(72 "COMMAND" -1 FAST, NONE, Connection, Read, connection::command, "COMMAND [COUNT | LIST | INFO [name ...] | DOCS [name ...]]",
         "Describes the commands.", "as in Redis", "O(commands)"),
     row!(73 "CONFIG" -2 FAST, NONE, Connection, Idempotent, connection::config,
