@@ -26,7 +26,7 @@ RUN --mount=type=cache,id=quorate-registry,target=/usr/local/cargo/registry,shar
     --mount=type=cache,id=quorate-target-${RUST_IMAGE}-${TARGETARCH},target=/target,sharing=locked \
     find . -type f -exec touch {} + && \
     cargo build --jobs "$BUILD_JOBS" --target-dir /target --profile dist --locked \
-        -p quorate-server -p quorate-client -p quorate-bench-client && \
+        -p quorate-server -p quorate-cli -p quorate-bench-client && \
     mkdir /programs /data && \
     cp /target/dist/quorate-server /target/dist/quorate /target/dist/bench-client /programs && \
     python3 deploy/packages/licenses.py "$(rustc --print host-tuple)" quorate-bench-client >LICENSE-THIRD-PARTY

@@ -36,10 +36,9 @@
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `tasks` | the module `tasks`: typed jobs with results, durable steps and schedules |
+//! | `tasks`, a default | the module `tasks`: typed jobs with results, durable steps and schedules |
 //! | `testing` | the module `testing`: a real node for the tests of an application |
-//! | `tls` | connections to a secure cluster; needs a C compiler |
-//! | `cli`, the default | `tls` and the program `quorate`, which an application does not need |
+//! | `tls`, a default | connections to a secure cluster; needs a C compiler |
 //!
 //! For background jobs, prefer `tasks::App` to [`Client::worker`].
 //!

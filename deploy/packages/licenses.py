@@ -20,7 +20,7 @@ def cargo(*arguments: str) -> str:
 
 def main(target: str, *further: str) -> None:
     # Build dependencies count, because one of them holds the source of Luau.
-    programs = [f"--package={name}" for name in ("quorate-server", "quorate-client", *further)]
+    programs = [f"--package={name}" for name in ("quorate-server", "quorate-cli", *further)]
     tree = cargo("tree", *programs, "--edges=no-dev", "--prefix=none", "--target", target)
     used = set(re.findall(r"^\S+ v\S+", tree, re.MULTILINE))
     metadata = json.loads(cargo("metadata", "--format-version=1", "--filter-platform", target))

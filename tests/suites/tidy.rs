@@ -51,7 +51,7 @@ impl Source {
 fn sources() -> Vec<Source> {
     let mut found = Vec::new();
     let mut waiting: Vec<PathBuf> =
-        ["protocol", "engine", "security", "server", "client", "bench-client", "benches", "tests"]
+        ["protocol", "engine", "security", "server", "client", "cli", "bench-client", "benches", "tests"]
             .map(|room| repository().join(room))
             .into();
     while let Some(path) = waiting.pop() {
@@ -205,7 +205,7 @@ fn subsystems_do_not_know_each_other() {
     );
     none(
         "the client imports the engine or the server",
-        &lines_with(&["quorate_engine", "quorate_server"], |source| source.is_in("client/src/")),
+        &lines_with(&["quorate_engine", "quorate_server"], |source| source.is_in("client/src/") || source.is_in("cli/src/")),
     );
 }
 
