@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use clap::Subcommand;
 use clap::builder::TypedValueParser as _;
-use quorate_protocol::inspection::{STATES, SearchCursor};
+use quorate_inspection::{STATES, SearchCursor};
 use quorate_security::input;
 
 use crate::shell_words::word;

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
-use quorate_protocol::inspection::{DeadLetterCounts, count_by_tenant};
+use quorate_inspection::{DeadLetterCounts, count_by_tenant};
 use quorate_protocol::limits::{MATCH_WORK, TOPICS_COUNT_MAX};
 use quorate_protocol::pattern::matches_pattern;
 use serde_json::json;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Code, Error};
-use quorate_protocol::inspection::{ListReader, Reader};
+use quorate_inspection::{ListReader, Reader};
 use rustix::time::{ClockId, clock_gettime};
 
 /// The time for an inspection that only adds to the output of a command.

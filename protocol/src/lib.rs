@@ -7,7 +7,7 @@
 //! parses a request into an `op`, whatever its format. `reply` defines the replies, and `cause`
 //! says why an error has occurred. Nodes exchange the messages in `peer`, `cache` and
 //! `snapshot_messages`, encoded as in `wire`. `acl` defines users, and `rights` decides what they
-//! may do. `limits` holds all limits. `inspection` combines reads into answers for operators.
+//! may do. `limits` holds all limits.
 //!
 //! This crate does no I/O and reads no clock.
 #![warn(missing_docs)]
@@ -24,7 +24,6 @@ pub mod feature_level;
 pub mod frame;
 pub mod health;
 pub mod id;
-pub mod inspection;
 pub mod library_keys;
 pub mod limits;
 pub mod live_messages;

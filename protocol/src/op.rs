@@ -62,7 +62,10 @@ pub use queues::{
 };
 pub use routing::Home;
 pub use scripts::{Reserve, SaveScript};
-pub use steps::{AwaitEntries, Awaited, EntriesMark, ListEntries, ListNewEntries, Reopen, SetEntry, Spawn};
+pub use steps::{
+    AwaitEntries, Awaited, EntriesMark, ListEntries, ListNewEntries, RESULT_TOO_LARGE, Reopen, SetEntry,
+    Spawn,
+};
 pub use summary::Summary;
 pub use tenants::{ListTenants, SetTenant, TenantLimits};
 pub use users::SetUser;

@@ -11,7 +11,8 @@ use quorate_harness::repository;
 const SKIPPED_DIRECTORIES: [&str; 7] =
     [".git", "artifacts", "bench-data", "corpus", "node_modules", "quorate-data", "target"];
 /// The directories with code, as the manual writes the beginning of a path.
-const CODE_DIRECTORIES: [&str; 7] = ["bench-client/", "cli/", "client/", "engine/", "protocol/", "server/", "tests/"];
+const CODE_DIRECTORIES: [&str; 8] =
+    ["bench-client/", "cli/", "client/", "engine/", "inspection/", "protocol/", "server/", "tests/"];
 
 struct TextFile {
     path: PathBuf,

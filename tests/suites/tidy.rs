@@ -50,10 +50,20 @@ impl Source {
 /// Returns all Rust files of the workspace.
 fn sources() -> Vec<Source> {
     let mut found = Vec::new();
-    let mut waiting: Vec<PathBuf> =
-        ["protocol", "engine", "security", "server", "client", "cli", "bench-client", "benches", "tests"]
-            .map(|room| repository().join(room))
-            .into();
+    let mut waiting: Vec<PathBuf> = [
+        "protocol",
+        "engine",
+        "security",
+        "inspection",
+        "server",
+        "client",
+        "cli",
+        "bench-client",
+        "benches",
+        "tests",
+    ]
+    .map(|room| repository().join(room))
+    .into();
     while let Some(path) = waiting.pop() {
         if path.is_dir() {
             // Directories with the name `target` contain generated files, so they are skipped. The
@@ -205,7 +215,9 @@ fn subsystems_do_not_know_each_other() {
     );
     none(
         "the client imports the engine or the server",
-        &lines_with(&["quorate_engine", "quorate_server"], |source| source.is_in("client/src/") || source.is_in("cli/src/")),
+        &lines_with(&["quorate_engine", "quorate_server"], |source| {
+            source.is_in("client/src/") || source.is_in("cli/src/")
+        }),
     );
 }
 
@@ -242,6 +254,7 @@ fn only_the_event_loop_steps_and_only_the_clock_reads_time() {
         server(source) && source.name != "server/src/os/clock.rs"
             || source.is_in("engine/src/")
             || source.is_in("protocol/src/")
+            || source.is_in("inspection/src/")
     });
     none("only clock.rs reads time", &hits);
 }

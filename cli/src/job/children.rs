@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use quorate_client::Client;
 use quorate_client::reply::Reply;
-use quorate_protocol::inspection::{FailedChild, RetryPlan, plan_retry};
+use quorate_inspection::{FailedChild, RetryPlan, plan_retry};
 
 use super::get::get;
 use crate::cells;

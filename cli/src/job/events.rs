@@ -1,7 +1,7 @@
 //! Prints the history of a job, or says why it has none.
 
 use quorate_client::reply::Reply;
-use quorate_protocol::inspection::{HistorySetting, JobEvents, first_line, turn_on_history};
+use quorate_inspection::{HistorySetting, JobEvents, first_line, turn_on_history};
 
 use crate::cells::{self, name_in};
 use crate::fields::{bytes_in, number_in};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
-use quorate_protocol::inspection::{Found, Hit, STATES, Search, first_line};
+use quorate_inspection::{Found, Hit, STATES, Search, first_line};
 use serde_json::{Value, json};
 
 use super::children::parent_cell;

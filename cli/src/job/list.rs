@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error, JobState, ListJobs};
-use quorate_protocol::inspection::first_line;
+use quorate_inspection::first_line;
 use serde_json::json;
 
 use super::children::parent_cell;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
-use quorate_protocol::inspection::ReasonCounts;
+use quorate_inspection::ReasonCounts;
 use serde_json::json;
 
 use super::search::Search;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
-use quorate_protocol::inspection::has_reason;
+use quorate_inspection::has_reason;
 use quorate_protocol::limits::FETCH_MAX;
 
 use crate::fields::{bytes_in, field, items};

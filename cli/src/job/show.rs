@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_client::Client;
 use quorate_client::reply::Reply;
-use quorate_protocol::inspection::{
+use quorate_inspection::{
     HistorySetting, JobEvents, JobOutput, JobValue, RetryPlan, Scope, awaited_lock, events_of_job, plan_retry,
 };
 use quorate_protocol::limits::VALUE_MAX;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
-use quorate_protocol::inspection::{entry_name, entry_time_ms};
+use quorate_inspection::{entry_name, entry_time_ms};
 use serde_json::json;
 
 use super::get::no_job;

@@ -1,7 +1,7 @@
 //! Prints the body, the result and the progress of a job.
 
 use quorate_client::reply::Reply;
-use quorate_protocol::inspection::{JobOutput, JobValue, result_in_event};
+use quorate_inspection::{JobOutput, JobValue, result_in_event};
 use quorate_protocol::limits::EVENT_RESULT_BYTES_MAX;
 use serde_json::{Value, json};
 

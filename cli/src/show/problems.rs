@@ -5,10 +5,10 @@ use std::process::ExitCode;
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Code, Error};
-use quorate_protocol::inspection::problems::{
+use quorate_inspection::problems::{
     ClusterState, Facts, Findings, Kind, LATE_MS, LateSchedule, Place, Problem, Text,
 };
-use quorate_protocol::inspection::{Scope, Topics, Workers};
+use quorate_inspection::{Scope, Topics, Workers};
 use serde_json::{Value, json};
 
 use super::schedules::Finder;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_client::reply::Reply;
 use quorate_client::{Client, Error};
-use quorate_protocol::inspection::{LeasedJob, Scope, Worker, Workers};
+use quorate_inspection::{LeasedJob, Scope, Worker, Workers};
 use serde_json::{Value, json};
 
 use crate::cells;

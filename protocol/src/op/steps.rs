@@ -10,6 +10,10 @@ use super::queues::{Pub, Receipt};
 use crate::wire::{Added, Malformed, Wire};
 use crate::{wire_enum, wire_struct};
 
+/// How the reason of a child begins that has succeeded, but whose result its parent cannot store.
+/// Digests depend on this text.
+pub const RESULT_TOO_LARGE: &str = "the result of the child is too large";
+
 /// The arguments of `QSTEP topic id@attempt name value` and `QSIGNAL topic id name value`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetEntry {

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use hyper::http::request::Parts;
-use quorate_protocol::inspection::{Found, Hit, STATES, Search, SearchCursor, first_line, result_in_event};
+use quorate_inspection::{Found, Hit, STATES, Search, SearchCursor, first_line, result_in_event};
 use quorate_protocol::reply::{Code, Reply};
 use serde_json::{Value, json};
 

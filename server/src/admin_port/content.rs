@@ -4,7 +4,7 @@
 //! or value of a header or step is in a description. Each field is copied by its name, so the new
 //! fields of a newer leader stay out too.
 
-use quorate_protocol::inspection::{JobValue, entry_name, entry_time_ms};
+use quorate_inspection::{JobValue, entry_name, entry_time_ms};
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 

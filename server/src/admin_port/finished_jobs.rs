@@ -1,7 +1,7 @@
 //! Reads a page of the history of a topic, for the tab of its finished jobs.
 
 use bytes::Bytes;
-use quorate_protocol::inspection::{Reader as _, first_line, result_in_event};
+use quorate_inspection::{Reader as _, first_line, result_in_event};
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 

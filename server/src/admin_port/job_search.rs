@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use hyper::http::request::Parts;
-use quorate_protocol::inspection::{ReasonCounts, has_reason, literal_part};
+use quorate_inspection::{ReasonCounts, has_reason, literal_part};
 use quorate_protocol::limits::{FETCH_MAX, NAME_MAX};
 use quorate_protocol::reply::{Code, Reply};
 use serde_json::{Value, json};

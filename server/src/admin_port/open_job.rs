@@ -1,6 +1,6 @@
 //! Describes the job that the viewer has opened: as it is now, and as its history knows it.
 
-use quorate_protocol::inspection::{
+use quorate_inspection::{
     FailedChild, HistorySetting, JobEvents, JobOutput, awaited_lock, events_of_job, plan_retry,
 };
 use quorate_protocol::limits::EVENT_VALUE_BYTES_MAX;

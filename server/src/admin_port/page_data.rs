@@ -6,8 +6,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use quorate_protocol::inspection::problems::{ClusterState, Facts, Kind, Problem};
-use quorate_protocol::inspection::{List, Workers};
+use quorate_inspection::problems::{ClusterState, Facts, Kind, Problem};
+use quorate_inspection::{List, Workers};
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 

@@ -1,7 +1,7 @@
 //! Describes problems and workers for the status page.
 
-use quorate_protocol::inspection::problems::{Part, Place, Problem, Text};
-use quorate_protocol::inspection::{LeasedJob, Worker, Workers};
+use quorate_inspection::problems::{Part, Place, Problem, Text};
+use quorate_inspection::{LeasedJob, Worker, Workers};
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 

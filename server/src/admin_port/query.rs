@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
+use quorate_inspection::Scope;
 use quorate_protocol::acl::Access;
 use quorate_protocol::command::Command;
 use quorate_protocol::id::ShardId;
-use quorate_protocol::inspection::Scope;
 use quorate_protocol::limits::MATCH_WORK;
 use quorate_protocol::pattern::matches_pattern;
 use quorate_protocol::reply::{Code, Reply};

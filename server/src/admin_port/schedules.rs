@@ -7,7 +7,7 @@
 //! Invariant: of a value, only the fields of a schedule leave the node.
 
 use bytes::Bytes;
-use quorate_protocol::inspection::problems::{LATE_MS, LateSchedule};
+use quorate_inspection::problems::{LATE_MS, LateSchedule};
 use quorate_protocol::reply::Reply;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use hyper::http::request::Parts;
-use quorate_protocol::inspection::{DeadLetterCounts, count_by_tenant};
+use quorate_inspection::{DeadLetterCounts, count_by_tenant};
 use quorate_protocol::limits::FETCH_MAX;
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};

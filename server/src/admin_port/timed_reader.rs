@@ -1,8 +1,8 @@
 //! Lets an inspection of jobs read with the rights of the viewer, for a limited time.
 
 use bytes::Bytes;
+use quorate_inspection::{ListReader, Reader};
 use quorate_protocol::id::ShardId;
-use quorate_protocol::inspection::{ListReader, Reader};
 use quorate_protocol::reply::Reply;
 
 use super::query::Query;

@@ -6,8 +6,8 @@
 use alloc::format;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::inspection::RESULT_TOO_LARGE;
 use quorate_protocol::limits::CHILD_REASON_BYTES;
+use quorate_protocol::op::RESULT_TOO_LARGE;
 use quorate_protocol::op::{Spawn, cut_text, holds_dead_letters};
 use quorate_protocol::reply::{Code, Reply};
 

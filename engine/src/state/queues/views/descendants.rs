@@ -11,9 +11,9 @@ use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::inspection::RESULT_TOO_LARGE;
 use quorate_protocol::limits::MULTI_WORK_MAX;
 use quorate_protocol::op::JobIds;
+use quorate_protocol::op::RESULT_TOO_LARGE;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::View;

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::inspection::workers::{LockUser, Worker};
+use crate::workers::{LockUser, Worker};
 
 /// A job, a schedule or a request for a lock is late after this time.
 pub const LATE_MS: u64 = 30_000;

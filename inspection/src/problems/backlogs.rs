@@ -4,14 +4,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_protocol::op::DEAD_LETTERS;
+use quorate_protocol::reply::Reply;
 
 use super::facts::{Facts, LateSchedule};
 use super::problem::{Kind, Problem, SEPARATE_MAX};
 use super::text::{LATE_MS, Place, Text, over, plural, topic_of};
-use crate::inspection::reader::{bytes_in, field, number_in, rows_of};
-use crate::inspection::workers::Worker;
-use crate::op::DEAD_LETTERS;
-use crate::reply::Reply;
+use crate::reader::{bytes_in, field, number_in, rows_of};
+use crate::workers::Worker;
 
 /// A task fills its workers if it has this share of their jobs.
 const FILLED_PERCENT_MIN: usize = 40;

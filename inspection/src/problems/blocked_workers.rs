@@ -11,7 +11,7 @@ use super::backlogs::LateTopic;
 use super::problem::{Kind, Problem, SEPARATE_MAX};
 use super::recent::Recent;
 use super::text::{Place, Text, topic_of};
-use crate::inspection::reader::{Reader, bytes_in, number_in, page, words};
+use crate::reader::{Reader, bytes_in, number_in, page, words};
 
 /// The reason of a job whose worker has not renewed its lease.
 const LEASE_ENDED: &[u8] = b"the lease has ended without an answer";

@@ -16,9 +16,10 @@ mod problem;
 mod recent;
 mod text;
 
+use quorate_protocol::cause::Cause;
+use quorate_protocol::reply::{Failure, Reply};
+
 use super::reader::Reader;
-use crate::cause::Cause;
-use crate::reply::{Failure, Reply};
 pub use cluster::ClusterState;
 pub use facts::{Facts, LateSchedule};
 pub use problem::{Findings, Kind, Problem};

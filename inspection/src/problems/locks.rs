@@ -6,14 +6,14 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_protocol::reply::{Code, Reply};
 
 use super::backlogs::LateTopic;
 use super::facts::Facts;
 use super::problem::{Kind, Problem, SEPARATE_MAX};
 use super::text::{LATE_MS, Place, Text, over, plural, topic_of};
-use crate::inspection::reader::{Reader, bytes_in, field, number_in, page, rows_of, words};
-use crate::inspection::workers::{Worker, lock_in_reason};
-use crate::reply::{Code, Reply};
+use crate::reader::{Reader, bytes_in, field, number_in, page, rows_of, words};
+use crate::workers::{Worker, lock_in_reason};
 
 /// The search for jobs that have given up their wait reads this many topics.
 const SEARCHED_TOPICS_MAX: usize = 10;

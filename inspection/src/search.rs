@@ -8,11 +8,11 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use quorate_protocol::op::holds_dead_letters;
+use quorate_protocol::reply::{Failure, Reply};
 
 use super::reader::{Reader, add_option, bytes_in, field, number_in, page, read_all, rows_of, words};
 use super::topic_list::TopicList;
-use crate::op::holds_dead_letters;
-use crate::reply::{Failure, Reply};
 
 /// The states of a job that exists, and then the outcomes that only an event has.
 pub const STATES: [&str; 8] = ["ready", "delayed", "leased", "dead", "done", "failed", "removed", "expired"];

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::cluster::ClusterState;
-use crate::inspection::lists::{List, Topics};
-use crate::inspection::workers::Workers;
+use crate::lists::{List, Topics};
+use crate::workers::Workers;
 
 /// A schedule whose next job is overdue by `LATE_MS`.
 #[derive(Debug, Clone)]

@@ -7,13 +7,13 @@
 use std::cmp::Reverse;
 
 use bytes::Bytes;
+use quorate_protocol::op::shard_of_topic;
 
 use super::backlogs::LateTopic;
 use super::facts::Facts;
 use super::problem::{Kind, Problem, SEPARATE_MAX};
 use super::recent::Recent;
 use super::text::{Place, Text, plural, topic_of};
-use crate::op::shard_of_topic;
 
 /// A job that a worker has survived can have been in two crashes of other jobs.
 const CRASHES_MIN: u64 = 3;

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use quorate_protocol::limits::MATCH_WORK;
+use quorate_protocol::op::DEAD_LETTERS;
+use quorate_protocol::pattern::matches_pattern;
+use quorate_protocol::reply::Failure;
+use quorate_protocol::rights::offered_patterns;
 
 use super::reader::{Reader, bytes_in, page, words};
-use crate::limits::MATCH_WORK;
-use crate::op::DEAD_LETTERS;
-use crate::pattern::matches_pattern;
-use crate::reply::Failure;
-use crate::rights::offered_patterns;
 
 const TOPICS_MAX: usize = 1000;
 

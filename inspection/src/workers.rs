@@ -4,11 +4,11 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_protocol::cause::Cause;
+use quorate_protocol::reply::{Failure, Reply};
 
 use super::lists::{ListReader, Scope};
 use super::reader::{Reader, bytes_in, field, number_in, rows_of};
-use crate::cause::Cause;
-use crate::reply::{Failure, Reply};
 
 /// The libraries end the owner of a job's lock with so many hexadecimal digits.
 const RANDOM_DIGITS: usize = 32;

@@ -1,8 +1,10 @@
-//! Answers the questions of operators, for the status page and the command line alike.
+//! Internal crate of Quorate: answers the questions of operators, for the status page and the
+//! command line alike. Any release may change this API.
 //!
 //! Each answer comes from ordinary reads, which a `Reader` sends with the rights of its user.
 //!
 //! Invariant: an answer that needs many reads has a limit, and says if it has stopped early.
+#![warn(missing_docs)]
 
 mod dead_letters;
 mod entries;
@@ -24,6 +26,6 @@ pub use job_output::{JobOutput, JobValue, result_in_event};
 pub use lists::{List, ListReader, Scope, Topics};
 pub use reader::Reader;
 pub use reasons::{ReasonCounts, first_line, has_reason, literal_part};
-pub use retry_plan::{ChildAfterRetry, FailedChild, RESULT_TOO_LARGE, RetryPlan, plan_retry};
+pub use retry_plan::{ChildAfterRetry, FailedChild, RetryPlan, plan_retry};
 pub use search::{Found, Hit, STATES, Search, SearchCursor};
 pub use workers::{LeasedJob, LockUser, Worker, Workers, awaited_lock};

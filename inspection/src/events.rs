@@ -3,11 +3,11 @@
 use std::cmp::Reverse;
 
 use bytes::Bytes;
+use quorate_protocol::cause::Cause;
+use quorate_protocol::op::DEAD_LETTERS;
+use quorate_protocol::reply::{Failure, Reply};
 
 use super::reader::{Reader, field, number_in, page, words};
-use crate::cause::Cause;
-use crate::op::DEAD_LETTERS;
-use crate::reply::{Failure, Reply};
 
 const EVENTS_MAX: usize = 100;
 

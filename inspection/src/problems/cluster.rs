@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_protocol::health::WarningCause;
+use quorate_protocol::reply::Reply;
+
 use super::problem::{Findings, Kind, Problem};
 use super::text::{Place, Text};
-use crate::health::WarningCause;
-use crate::inspection::reader::{bytes_in, field, number_in, rows_of};
-use crate::reply::Reply;
+use crate::reader::{bytes_in, field, number_in, rows_of};
 
 /// The list has at most this many similar problems, such as one for each shard.
 const SIMILAR_MAX: usize = 4;

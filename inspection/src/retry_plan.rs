@@ -6,14 +6,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use quorate_protocol::op::{DEFAULT_GROUP, RESULT_TOO_LARGE};
+use quorate_protocol::reply::Reply;
 
 use super::reader::{Reader, bytes_in, field, number_in, rows_of, words};
-use crate::op::DEFAULT_GROUP;
-use crate::reply::Reply;
-
-/// How the reason of a child begins that has succeeded, but whose result its parent cannot store.
-/// Digests depend on this text.
-pub const RESULT_TOO_LARGE: &str = "the result of the child is too large";
 
 const CHILDREN_MAX: usize = 50;
 

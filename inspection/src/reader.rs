@@ -4,8 +4,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use bytes::Bytes;
-
-use crate::reply::{Code, Failure, Reply};
+use quorate_protocol::reply::{Code, Failure, Reply};
 
 /// A way to the cluster, with the time limit of one inspection.
 pub trait Reader: Sync {

@@ -1,7 +1,8 @@
 //! Names and dates the entries of a job: its steps, waits, messages and children.
 
+use quorate_protocol::reply::Reply;
+
 use super::reader::{bytes_in, field, number_in};
-use crate::reply::Reply;
 
 /// Takes a map of QSTEPS. An entry of the inbox has its name in another field.
 #[must_use]

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use quorate_protocol::limits::FETCH_MAX;
+use quorate_protocol::reply::Failure;
 
 use super::reader::{Reader, add_option, bytes_in, page, words};
-use crate::limits::FETCH_MAX;
-use crate::reply::Failure;
 
 /// The oldest dead letters of a topic, by tenant.
 #[derive(Debug, Default)]

@@ -1,11 +1,11 @@
 //! Reads the result and the progress of a job, in the format of the libraries.
 
 use bytes::Bytes;
+use quorate_protocol::limits::NAME_MAX;
+use quorate_protocol::op::DEAD_LETTERS;
+use quorate_protocol::reply::{Failure, Reply};
 
 use super::reader::{Reader, field, number_in, read_all, words};
-use crate::limits::NAME_MAX;
-use crate::op::DEAD_LETTERS;
-use crate::reply::{Failure, Reply};
 
 /// The result or the progress of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]

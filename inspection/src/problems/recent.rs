@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 
+use quorate_protocol::reply::Reply;
+
 use super::facts::Facts;
 use super::text::{LATE_MS, Text, over};
-use crate::inspection::reader::{bytes_in, field, number_in, rows_of};
-use crate::reply::Reply;
+use crate::reader::{bytes_in, field, number_in, rows_of};
 
 pub(super) struct Recent<'a> {
     pub(super) topic: &'a [u8],

@@ -9,8 +9,8 @@ use super::facts::Facts;
 use super::problem::{Kind, Problem, SEPARATE_MAX};
 use super::recent::Recent;
 use super::text::{Place, Text};
-use crate::inspection::reader::{Reader, bytes_in, number_in, page, words};
-use crate::inspection::reasons::ReasonCounts;
+use crate::reader::{Reader, bytes_in, number_in, page, words};
+use crate::reasons::ReasonCounts;
 
 /// A topic is failing with this many recent failures, if they are this share of its deliveries.
 const FAILURES_MIN: u64 = 8;

@@ -4,13 +4,13 @@
 //! others can still be inspected.
 
 use bytes::Bytes;
+use quorate_protocol::limits::{LOCKINFO_MAX, MATCH_WORK};
+use quorate_protocol::op::ListCursor;
+use quorate_protocol::pattern::matches_pattern;
+use quorate_protocol::reply::{Code, Failure, Reply};
+use quorate_protocol::rights::offered_patterns;
 
 use super::reader::{Reader, bytes_in, number_in, page, words};
-use crate::limits::{LOCKINFO_MAX, MATCH_WORK};
-use crate::op::ListCursor;
-use crate::pattern::matches_pattern;
-use crate::reply::{Code, Failure, Reply};
-use crate::rights::offered_patterns;
 
 /// The search for problems reads the longest topics: first this many of each shard, and if they all
 /// have jobs, `TOPICS_PER_SHARD_MAX`.
