@@ -1,8 +1,9 @@
 //! `quorate` without a command: reads commands from a file or a pipe.
 
-use std::io::{self, BufRead};
+use std::io::{self, BufRead, BufReader};
 use std::process::ExitCode;
 
+use encoding_rs_io::DecodeReaderBytesBuilder;
 use quorate_protocol::limits::INLINE_MAX;
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
@@ -41,10 +42,6 @@ async fn run_lines(
     let (mut code, mut line_number) = (None, 0);
     while let Some(Some(line)) = session.ctrl_c.unless_pressed(lines.recv()).await {
         let line = line.map_err(|error| CliError::usage(format!("cannot read standard input: {error}")))?;
-        // PowerShell writes such files.
-        if line.starts_with(b"\xff\xfe") || line.starts_with(b"\xfe\xff") {
-            return Err(CliError::usage("the input is in UTF-16; save it as UTF-8"));
-        }
         line_number += 1;
         if let Err(error) = session.run_line(&line).await {
             code = code.or(Some(screen.print_error_in(&error, Some(line_number))));
@@ -65,7 +62,10 @@ async fn run_lines(
 /// Reads on another thread, so that pushes and Ctrl-C are handled while the input pauses.
 fn read_lines() -> Result<mpsc::Receiver<io::Result<Vec<u8>>>, CliError> {
     let (sender, lines) = mpsc::channel(READ_AHEAD_LINES);
-    let read = move || split_lines(io::stdin().lock()).all(|line| sender.blocking_send(line).is_ok());
+    // UTF-16 with a byte order mark is decoded. All other input stays as it is, because a value may
+    // have any bytes.
+    let input = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(io::stdin());
+    let read = move || split_lines(BufReader::new(input)).all(|line| sender.blocking_send(line).is_ok());
     std::thread::Builder::new().spawn(read).map_err(|error| CliError::no_thread(&error))?;
     Ok(lines)
 }

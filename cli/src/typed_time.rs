@@ -1,10 +1,12 @@
 //! Parses times as people type them. Without a zone, a time is in UTC, like those in the output.
 
+use jiff::Timestamp;
+use jiff::civil::{Date, Time};
+use jiff::fmt::strtime;
+use jiff::tz::Offset;
 use quorate_security::input;
 
 use crate::timed_reader::now_ms;
-
-const DAY_MS: u64 = 86_400_000;
 
 /// Returns milliseconds since 1970.
 pub(crate) fn moment(text: &str) -> Result<u64, &'static str> {
@@ -41,56 +43,33 @@ fn parse(text: &str, now_ms: u64) -> Option<u64> {
 }
 
 fn day_and_time(text: &str, now_ms: u64) -> Option<u64> {
-    let (text, offset_ms) = split_zone(text)?;
-    let today = now_ms.checked_add_signed(offset_ms)? / DAY_MS;
+    let (text, offset) = split_zone(text)?;
+    let today = offset.to_datetime(Timestamp::from_millisecond(now_ms.try_into().ok()?).ok()?).date();
     let (day, time) = if let Some(time) = text.strip_prefix("today") {
         (today, time)
     } else if let Some(time) = text.strip_prefix("yesterday") {
-        (today.checked_sub(1)?, time)
+        (today.yesterday().ok()?, time)
     } else if text.contains(':') && !text.contains('-') {
         (today, text)
     } else {
         let (date, time) = text.split_once([' ', 't']).unwrap_or((text, ""));
-        (days_since_1970(date)?, time)
+        // `03-02-26` has no clear year.
+        (Date::strptime("%Y-%m-%d", date).ok().filter(|date| date.year() >= 1970)?, time)
     };
-    let time_ms = if time.trim().is_empty() { 0 } else { time_of_day_ms(time.trim())? };
-    Some((day * DAY_MS + time_ms).saturating_add_signed(-offset_ms))
+    let time = match time.trim().replace(',', ".").as_str() {
+        "" => Time::midnight(),
+        time => Time::strptime("%H:%M", time).or_else(|_| Time::strptime("%H:%M:%S%.f", time)).ok()?,
+    };
+    Some(offset.to_timestamp(day.to_datetime(time)).ok()?.as_millisecond().try_into().unwrap_or(0))
 }
 
 /// Returns the text before the zone, and the offset of the zone from UTC.
-fn split_zone(text: &str) -> Option<(&str, i64)> {
+fn split_zone(text: &str) -> Option<(&str, Offset)> {
     let Some(sign) = text.rfind(['+', '-']).filter(|sign| text[..*sign].contains(':')) else {
-        return Some((text.strip_suffix("utc").or(text.strip_suffix('z')).unwrap_or(text), 0));
+        return Some((text.strip_suffix("utc").or(text.strip_suffix('z')).unwrap_or(text), Offset::UTC));
     };
-    let (hours, minutes) = text[sign + 1..].split_at_checked(2)?;
-    let minutes = if minutes.is_empty() { "00" } else { minutes.trim_start_matches(':') };
-    let offset_ms = i64::try_from(time_of_day_ms(&format!("{hours}:{minutes}"))?).ok()?;
-    Some((&text[..sign], if text[sign..].starts_with('-') { -offset_ms } else { offset_ms }))
-}
-
-fn days_since_1970(date: &str) -> Option<u64> {
-    let parts = date.split('-').map(number).collect::<Option<Vec<u64>>>()?;
-    let [year @ 1970..=9999, month @ 1..=12, day] = parts[..] else { return None };
-    let leap_days_until = |year: u64| year / 4 - year / 100 + year / 400;
-    let days_in = |month: u64| match month {
-        2 => 28 + leap_days_until(year) - leap_days_until(year - 1),
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    };
-    let before_year = 365 * (year - 1970) + leap_days_until(year - 1) - leap_days_until(1969);
-    let before_month: u64 = (1..month).map(days_in).sum();
-    (1..=days_in(month)).contains(&day).then(|| before_year + before_month + day - 1)
-}
-
-fn time_of_day_ms(time: &str) -> Option<u64> {
-    let mut parts = time.splitn(3, ':');
-    let hours = number(parts.next()?).filter(|hours| *hours < 24)?;
-    let minutes = number(parts.next()?).filter(|minutes| *minutes < 60)?;
-    let rest = parts.next().unwrap_or("0");
-    let (seconds, fraction) = rest.split_once(['.', ',']).unwrap_or((rest, "0"));
-    let seconds = number(seconds).filter(|seconds| *seconds < 60)?;
-    let ms = number(fraction).and(number(&format!("{fraction:0<3.3}")))?;
-    Some(((hours * 60 + minutes) * 60 + seconds) * 1000 + ms)
+    let (text, zone) = text.split_at(sign);
+    Some((text, strtime::parse("%z", zone).or_else(|_| strtime::parse("%:::z", zone)).ok()?.offset()?))
 }
 
 fn number(digits: &str) -> Option<u64> {

@@ -2,7 +2,7 @@
 //! these functions, for flags, environment variables and settings files alike.
 //!
 //! Invariants:
-//! - A form that a release has accepted keeps its meaning.
+//! - Each form that the manual shows stays valid, and no form changes its meaning.
 //! - A form with two meanings is an error that says what to write.
 //! - An error is one line, and quotes no text that may hold a password. The caller adds the name
 //!   of the setting.

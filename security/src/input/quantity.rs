@@ -3,28 +3,15 @@
 use std::str::FromStr;
 use std::time::Duration;
 
+use jiff::SpanRelativeTo;
+use jiff::fmt::friendly::SpanParser;
+
 use super::text::{quoted, trim};
 use crate::error::Error;
 
-/// The most digits in a value with a unit. With more, the value could overflow.
+/// The most digits in a size with a unit. With more, the value could overflow.
 const SIZE_DIGITS_MAX: usize = 19;
-const DURATION_DIGITS_MAX: usize = 12;
-
 const SECOND_NS: u128 = 1_000_000_000;
-const DAY_NS: u128 = 86_400 * SECOND_NS;
-/// The names of each unit of time, and its nanoseconds. A month has 30.44 days, and a year 365.25.
-const TIME_UNITS: [(&[&str], u128); 10] = [
-    (&["ns", "nsec", "nanos"], 1),
-    (&["us", "µs", "usec"], 1000),
-    (&["ms", "msec", "millis"], 1_000_000),
-    (&["s", "sec", "secs", "second", "seconds"], SECOND_NS),
-    (&["m", "min", "mins", "minute", "minutes"], 60 * SECOND_NS),
-    (&["h", "hr", "hrs", "hour", "hours"], 3600 * SECOND_NS),
-    (&["d", "day", "days"], DAY_NS),
-    (&["w", "wk", "wks", "week", "weeks"], 7 * DAY_NS),
-    (&["month", "months"], 3044 * DAY_NS / 100),
-    (&["y", "yr", "yrs", "year", "years"], 36_525 * DAY_NS / 100),
-];
 
 /// Parses a whole number. `_` may stand between its digits.
 pub fn number<T: FromStr>(text: &str) -> Result<T, Error> {
@@ -42,7 +29,7 @@ pub fn size(text: &str) -> Result<u64, Error> {
     let text = trim(text);
     // `1.000` is a thousand in many countries, and no size has a fraction of a byte.
     let has_unit = text.contains(|c: char| c.is_ascii_alphabetic() && !"bB".contains(c));
-    let is_clear = has_clear_digits(text, SIZE_DIGITS_MAX) && (has_unit || !text.contains('.'));
+    let is_clear = has_clear_digits(text) && (has_unit || !text.contains('.'));
     let with_unit = || {
         let parser = parse_size::Config::new().with_binary();
         is_clear.then(|| parser.parse_size(text.strip_prefix('+').unwrap_or(text)).ok())?
@@ -62,43 +49,22 @@ pub fn duration(text: &str, unit: Duration) -> Result<Duration, Error> {
         Duration::try_from_secs_f64(count * unit.as_secs_f64()).ok()
     } else if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
         return Err(Error(format!("{} may mean minutes or months; write min for minutes", quoted(text))));
-    } else if has_clear_digits(text, DURATION_DIGITS_MAX) {
-        sum_of_parts(&text.to_lowercase())
     } else {
-        None
+        with_units(&text.to_lowercase())
     };
     parsed.ok_or_else(|| {
         Error(format!("{} is not a duration; write it as in 500ms, 30s, 1.5h or 2m30s", quoted(text)))
     })
 }
 
-/// Adds up numbers that each have a unit of time. With `DURATION_DIGITS_MAX`, nothing overflows.
-fn sum_of_parts(text: &str) -> Option<Duration> {
-    let mut sum_ns = 0;
-    let mut rest = text;
-    loop {
-        let (count, after_count) = rest.split_at(rest.find(char::is_alphabetic)?);
-        let unit_end = after_count.find(|c: char| !c.is_alphabetic()).unwrap_or(after_count.len());
-        let (unit, after_unit) = after_count.split_at(unit_end);
-        let (_, unit_ns) = TIME_UNITS.iter().find(|(names, _)| names.contains(&unit))?;
-        sum_ns += exact_product(count.trim(), *unit_ns)?;
-        rest = after_unit;
-        if rest.is_empty() {
-            return from_nanoseconds(sum_ns);
-        }
-    }
-}
-
-/// Multiplies a decimal number such as `1.5`. Returns `None` unless the product is a whole number.
-fn exact_product(decimal: &str, factor: u128) -> Option<u128> {
-    let (whole, fraction) = decimal.split_once('.').unwrap_or((decimal, "0"));
-    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_digits(whole) || !is_digits(fraction) {
+/// Months and years have no fixed length, so they are refused.
+fn with_units(text: &str) -> Option<Duration> {
+    // `1,000ms` would be read as one millisecond.
+    if text.contains(',') {
         return None;
     }
-    let product = format!("{whole}{fraction}").parse::<u128>().ok()? * factor;
-    let divisor = 10_u128.pow(u32::try_from(fraction.len()).ok()?);
-    product.is_multiple_of(divisor).then_some(product / divisor)
+    let span = SpanParser::new().parse_span(text).ok()?;
+    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }
 
 fn from_nanoseconds(nanoseconds: u128) -> Option<Duration> {
@@ -122,10 +88,10 @@ pub fn milliseconds(text: &str) -> Result<u64, Error> {
 }
 
 /// Returns false for too many digits, and for `1 5g`, which would be read as `15g`.
-fn has_clear_digits(text: &str, digits_max: usize) -> bool {
+fn has_clear_digits(text: &str) -> bool {
     let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
     let mut pairs = text.split_whitespace().zip(text.split_whitespace().skip(1));
-    text.bytes().filter(u8::is_ascii_digit).count() <= digits_max
+    text.bytes().filter(u8::is_ascii_digit).count() <= SIZE_DIGITS_MAX
         && !pairs.any(|(left, right)| left.ends_with(is_numeric) && right.starts_with(is_numeric))
 }
 
@@ -153,13 +119,11 @@ mod tests {
             assert_eq!(milliseconds(text), Ok(90_000), "{text}");
         }
         for (text, ms) in [
-            ("30s 1m", 90_000),
-            ("0.5s 0.5s", 1000),
+            ("0.5s", 500),
+            ("400d", 34_560_000_000),
             ("2000 µs", 2),
             ("1.25hrs", 4_500_000),
             ("1wk 1 day", 691_200_000),
-            ("1month", 2_630_016_000),
-            ("1y", 31_557_600_000),
         ] {
             assert_eq!(milliseconds(text), Ok(ms), "{text}");
         }
@@ -169,7 +133,9 @@ mod tests {
             ("", "not a duration"),
             ("-1", "not a duration"),
             ("inf", "not a duration"),
-            ("1,5s", "not a duration"),
+            ("1,000ms", "not a duration"),
+            ("1month", "not a duration"),
+            ("-1s", "not a duration"),
             ("1 30s", "not a duration"),
             ("1m30", "not a duration"),
             ("1.s", "not a duration"),
@@ -183,7 +149,7 @@ mod tests {
             ("0.5", "whole number"),
             ("30.000", "whole number"),
             ("1500us", "whole number"),
-            ("99999999999y", "too long"),
+            ("99999999999999999999", "too long"),
         ] {
             assert!(milliseconds(text).is_err_and(|error| error.0.contains(fault)), "{text}");
         }

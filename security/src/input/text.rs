@@ -3,23 +3,10 @@
 /// Decodes a file in UTF-8, or in UTF-16 as Windows PowerShell writes it. The result has LF for
 /// CR LF and CR, and no byte order marks. Invalid bytes give `Err`, with U+FFFD in their places.
 pub fn file_text(bytes: &[u8]) -> Result<String, String> {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16(&units).map_err(|_| String::from_utf16_lossy(&units))
-    };
-    let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
-        _ => String::from_utf8(bytes.to_vec()).map_err(|_| String::from_utf8_lossy(bytes).into_owned()),
-    };
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
     // Files that were joined have a mark in the middle, too.
-    let clean = |text: String| {
-        text.trim_start_matches('\u{feff}')
-            .replace("\r\n", "\n")
-            .replace('\r', "\n")
-            .replace("\n\u{feff}", "\n")
-    };
-    text.map(clean).map_err(clean)
+    let text = text.replace("\r\n", "\n").replace('\r', "\n").replace('\u{feff}', "");
+    if has_errors { Err(text) } else { Ok(text) }
 }
 
 /// Removes a byte order mark, white space and one pair of quotes around a value. A file of
@@ -60,6 +47,18 @@ pub fn nearest<'a>(typed: &str, names: impl IntoIterator<Item = &'a str>) -> Opt
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_may_have_any_mark_and_line_end() {
+        let windows = "\u{feff}é\r\n\u{feff}b\r";
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| Vec::from_iter(windows.encode_utf16().flat_map(bytes));
+        for bytes in [windows.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(file_text(&bytes).as_deref(), Ok("é\nb\n"));
+        }
+        for broken in [&b"a\xe9"[..], b"\xff\xfea\0b"] {
+            assert_eq!(file_text(broken), Err("a\u{fffd}".to_owned()));
+        }
+    }
 
     #[test]
     fn a_list_has_any_usual_separator() {

@@ -49,7 +49,7 @@ impl Secret {
     }
 
     fn parse_lines(text: &str) -> Result<Secret, String> {
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).zip(1..);
+        let lines = text.lines().map(str::trim).zip(1..);
         let mut seeds = lines
             .filter(|(line, _)| !line.is_empty())
             .map(|(line, number)| Seed::parse(line).map_err(|fault| format!("line {number} {fault}")));
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn editors_do_not_change_a_secret() {
         let upper = LINE.to_uppercase();
-        for text in [format!("\u{feff}{LINE}\r\n"), format!("\n \t{upper} \n\n")] {
+        for text in [format!("{LINE}\r\n"), format!("\n \t{upper} \n\n")] {
             assert_eq!(Secret::parse(&text).unwrap().to_file_text(), format!("{LINE}\n"));
         }
     }

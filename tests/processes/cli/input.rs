@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use quorate_harness::{Client, Cluster, cli, poll, quorate, quorate_command, run};
+use quorate_harness::{Client, Cluster, Scratch, cli, poll, quorate, quorate_command, run};
 use rustix::process::Signal;
 
 use super::dialog::Dialog;
@@ -23,6 +23,25 @@ fn a_file_may_have_a_byte_order_mark_comments_and_crlf() {
     let mut dialog = Dialog::piped(quorate_command(&cluster, 1, &["-o", "json"]));
     dialog.send("LOCK b TTL 1 NOTIFY\n");
     dialog.expect("[\"lost\",\"b\",2]\n");
+}
+
+#[test]
+fn a_file_may_be_utf_16_and_other_bytes_stay_as_they_are() {
+    let (cluster, scratch) = (Cluster::start(1), Scratch::new());
+    let windows = "\u{feff}SET k 'é 😀'\r\nGET k\r\n";
+    let utf16 = |bytes: fn(u16) -> [u8; 2]| Vec::from_iter(windows.encode_utf16().flat_map(bytes));
+    for (input, out) in [
+        (utf16(u16::to_le_bytes), "OK\né 😀\n"),
+        (utf16(u16::to_be_bytes), "OK\né 😀\n"),
+        (b"SET k \xe9\xfe\nSTRLEN k\n".to_vec(), "OK\n2\n"),
+        (b"\xef\xbb\xbfSET k \xe9\nSTRLEN k\n".to_vec(), "OK\n1\n"),
+    ] {
+        let path = scratch.path().join("commands");
+        std::fs::write(&path, input).expect("a file");
+        let file = std::fs::File::open(path).expect("a file");
+        let output = quorate_command(&cluster, 1, &[]).stdin(file).output().expect("it runs");
+        assert_eq!((output.status.code(), str::from_utf8(&output.stdout)), (Some(0), Ok(out)), "{output:?}");
+    }
 }
 
 #[test]
