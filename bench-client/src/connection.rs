@@ -192,7 +192,7 @@ impl OwnConnection {
         for words in GREETINGS {
             self.push(CLIENT, &words.iter().copied().map(Bytes::from).collect::<Vec<_>>());
         }
-        // Like the libraries, it goes on if a node of an earlier release refuses one of them.
+        // Like the libraries, it goes on if the node refuses one of them.
         self.exchange(|_, _| {}).await?;
         let (mut ids, mut shards) = (Vec::new(), 1);
         while ids.len() < shards {

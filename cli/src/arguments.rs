@@ -346,8 +346,7 @@ pub(crate) struct UserKind {
 pub(crate) enum SecretVerb {
     /// Print a new random secret: the line to add to a secret file for a rotation.
     New {
-        /// The algorithm of its certificates: p384, or p256, which release 0.2.0 can read too
-        /// [default: p384].
+        /// The algorithm of its certificates: p384 or p256 [default: p384].
         #[arg(long, value_name = "NAME")]
         algorithm: Option<quorate_security::Algorithm>,
     },

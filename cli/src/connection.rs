@@ -74,8 +74,10 @@ impl Cluster {
     pub(crate) fn new(target: Target) -> Self {
         let uses_tls = target.uses_tls();
         let Target { addresses, wants_tls, login, ca_file, secret_file, database, .. } = target;
-        let mut connector =
-            Connector::new(&addresses).database(database).prefer_leader(target.prefers_leader);
+        let mut connector = Connector::new(&addresses)
+            .database(database)
+            .prefer_leader(target.prefers_leader)
+            .allow_previous_level();
         if target.allows_plain_login {
             connector = connector.allow_plain_login();
         }
@@ -264,8 +266,8 @@ impl Cluster {
                     );
                     return Err(CliError::new(UNAVAILABLE, text));
                 }
-                // READY needs no login, but nodes of older releases do not know it. A node that
-                // has refused plain text has also closed the connection.
+                // READY needs no login. A node that has refused plain text has also closed the
+                // connection.
                 Err(error) if error.code() == Some(Code::NoAuth) => {
                     let mut node = self.connect(address).await.map_err(no_answer)?;
                     node.call(["READY"]).await.map_err(no_answer)?;

@@ -17,7 +17,7 @@ pub(crate) const BROKEN_FILE: &str =
     "its secret, certificate or key file is broken, so it could not restart; see its log";
 
 impl Exposure {
-    /// Returns `None` if the node is of an older release, or the user may not run INFO.
+    /// Returns `None` if the user may not run INFO.
     pub(crate) async fn read(node: &mut Node) -> Result<Option<Self>, Error> {
         match node.call(["INFO", "security"]).await {
             Ok(Reply::Bulk(text)) => Ok(Self::parse(&String::from_utf8_lossy(&text))),

@@ -1,4 +1,4 @@
-//! Reads the fields of replies that the library has no types for. An older node may lack any field.
+//! Reads the fields of replies that the library has no types for.
 
 use quorate_client::reply::Reply;
 

@@ -41,8 +41,7 @@ impl Identity {
         info_field(self.info.as_deref()?, name)
     }
 
-    /// Returns `None` without INFO, and before version 0.4. The list is empty until the cluster has
-    /// formed.
+    /// Returns `None` without INFO. The list is empty until the cluster has formed.
     pub(crate) fn directory_ids(&self) -> Option<Vec<&str>> {
         Some(self.field("quorate_directory_ids")?.split_terminator(',').collect())
     }

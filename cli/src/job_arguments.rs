@@ -47,7 +47,7 @@ pub(crate) enum JobVerb {
         #[arg(default_value = "null", allow_negative_numbers = true, value_parser = json_text)]
         value: String,
     },
-    /// Append a message to a job's inbox. Needs feature level 6.
+    /// Append a message to a job's inbox.
     Send {
         #[command(flatten)]
         job: JobId,
@@ -58,7 +58,7 @@ pub(crate) enum JobVerb {
         #[arg(long, value_name = "TEXT", value_parser = word())]
         message_id: Option<Bytes>,
     },
-    /// Discard a message or signal that a job cannot read. It needs feature level 7.
+    /// Discard a message or signal that a job cannot read.
     Reopen {
         #[command(flatten)]
         job: JobId,
@@ -84,7 +84,7 @@ pub(crate) enum JobVerb {
         /// Also remove open children, recursively. Dead letters stay.
         #[arg(long)]
         children: bool,
-        /// Also remove open and dead children, recursively. Needs feature level 6.
+        /// Also remove open and dead children, recursively.
         #[arg(long)]
         dead_children: bool,
     },
@@ -134,13 +134,13 @@ pub(crate) struct JobSearch {
     #[arg(long, ignore_case = true, value_parser = STATES)]
     pub(crate) state: Option<String>,
     /// Only from this time on: 2h (ago), yesterday, 14:30, 2026-03-02 or '2026-03-02 14:30+01:00'.
-    /// Without a zone, it is in UTC. For a history, it needs feature level 6.
+    /// Without a zone, it is in UTC.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = typed_time::moment)]
     pub(crate) since: Option<u64>,
     /// Only before this time. A day means its start.
     #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = typed_time::moment)]
     pub(crate) until: Option<u64>,
-    /// Continue a search from this cursor. For a history, this needs feature level 6.
+    /// Continue a search from this cursor.
     #[arg(long, value_parser = word().try_map(|text| search_cursor(&text)))]
     pub(crate) cursor: Option<SearchCursor>,
     /// List at most this many jobs.
@@ -206,8 +206,7 @@ pub(crate) enum QueueVerb {
     Resume(Deliveries),
     /// List the tenants of a topic with their jobs, dead letters and limits, the largest first.
     Tenants(TenantList),
-    /// Free the names and deduplication IDs of old jobs, so that duplicates run again. Needs
-    /// feature level 6.
+    /// Free the names and deduplication IDs of old jobs, so that duplicates run again.
     Forget(OldNames),
 }
 

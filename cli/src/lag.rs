@@ -12,8 +12,7 @@ use crate::fields::{bytes_in, field, items, number, number_in};
 /// A shard and a node.
 pub(crate) type Replica = (u64, u64);
 
-/// What one node says about the progress of replicas and about its links. Older nodes report only
-/// their own indexes.
+/// What one node says about the progress of replicas and about its links.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LagReport {
     /// The commit index of each shard on this node.

@@ -56,7 +56,7 @@ fn has_moved(view: &View, shard: &ShardInfo, args: &LeadArgs) -> bool {
     let is_wanted = |leader: u64| match (args.id, &zone) {
         (Some(id), _) => leader == id,
         (None, Some(zone)) => placement.zones.get(&leader) == Some(zone),
-        (None, None) => shard.target.iter().any(|target| target.first() == Some(&leader)),
+        (None, None) => shard.target.first() == Some(&leader),
     };
     knows_choice && shard.leader.is_some_and(is_wanted)
 }

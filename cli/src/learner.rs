@@ -63,7 +63,7 @@ pub(crate) fn voters(view: &View, survey: &Survey) -> Plan {
 }
 
 /// Asks the other nodes, because a learner may be out of reach behind a forwarded port. Also asks
-/// the node itself, because the others may run an older release.
+/// the node itself, because the others may not be reachable.
 fn votes(shard: &ShardInfo, node: u64, survey: &Survey) -> bool {
     let lists_as_learner = |shards: &Reply| {
         let rows = items(Some(shards)).iter().filter(|row| number_in(row, "shard") == Some(shard.shard));

@@ -9,7 +9,6 @@
 //! Invariant: standard output contains only results. Errors and notes go to standard error. An
 //! error says what to do, and the exit code shows its kind (docs/reference/command-line.md).
 
-mod aliases;
 mod arguments;
 mod cells;
 mod completions;
@@ -28,11 +27,11 @@ mod job_arguments;
 mod lag;
 mod lead;
 mod learner;
-mod levels;
 mod lock;
 mod member;
 mod misplaced_flags;
 mod node_notes;
+mod node_report;
 mod obstacles;
 mod output;
 mod pages;

@@ -64,7 +64,7 @@ impl PlannedChange {
     /// is the state of the cluster at that time.
     fn was_decided(&self, before: &View, node: u64) -> bool {
         match before.members.iter().find(|member| member.node == node) {
-            Some(row) => !row.standing.is_empty() && is_decided(row, self.standing),
+            Some(row) => is_decided(row, self.standing),
             None => self.standing == "gone",
         }
     }
@@ -206,22 +206,22 @@ impl AffectedShards {
             return Stage::Undecided;
         }
         let touches = |shard: &&ShardInfo| {
-            let wanted = shard.target.iter().any(|target| target.contains(&node));
+            let wanted = shard.target.contains(&node);
             wanted || shard.replicas.contains(&node)
         };
         self.0.extend(view.shards.iter().filter(touches).map(|shard| shard.shard));
         if row.client.is_empty() && !leaves {
             return Stage::NotStarted;
         }
-        let in_place = |shard: &&ShardInfo| match &shard.target {
-            _ if shard.replicas.is_empty() || learner.shards.contains(&shard.shard) => false,
-            Some(target) => is_same_set(target, &shard.replicas),
-            None => !leaves || !shard.replicas.contains(&node),
+        let in_place = |shard: &&ShardInfo| {
+            !shard.replicas.is_empty()
+                && !learner.shards.contains(&shard.shard)
+                && is_same_set(&shard.target, &shard.replicas)
         };
         let affected = |shard: &&ShardInfo| self.0.contains(&shard.shard);
         let moved = view.shards.iter().filter(affected).filter(in_place).count();
         let unknown = view.shards.iter().any(|shard| shard.replicas.is_empty());
-        let arrived = row.standing.is_empty() || row.standing == standing;
+        let arrived = row.standing == standing;
         if moved == self.0.len() && !unknown && arrived { Stage::Done } else { Stage::Moved(moved) }
     }
 }
@@ -233,11 +233,10 @@ fn knows_removal(view: &View, node: u64) -> bool {
     view.has_session || (view.source == node && knows_members)
 }
 
-/// Returns whether the reply of MEMBERS shows that the cluster has stored the change. Older
-/// releases do not send the `standing` of a node. For them the result is always true.
+/// Returns whether the reply of MEMBERS shows that the cluster has stored the change.
 fn is_decided(row: &Member, standing: &str) -> bool {
     let on_its_way = standing == "gone" && matches!(&row.standing[..], "leaving" | "closing");
-    row.standing.is_empty() || row.standing == standing || on_its_way
+    row.standing == standing || on_its_way
 }
 
 async fn observe(
@@ -333,7 +332,7 @@ mod tests {
             shard: number,
             leader: None,
             replicas: replicas.to_vec(),
-            target: Some(target.to_vec()),
+            target: target.to_vec(),
         };
         View {
             cluster: String::new(),

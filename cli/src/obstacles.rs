@@ -1,7 +1,5 @@
 //! Finds what would make the moves of a placement wait: a node that is down, or that lacks room.
 
-use quorate_client::ShardInfo;
-
 use crate::connection::View;
 use crate::learner;
 use crate::presence;
@@ -19,20 +17,20 @@ pub(crate) struct Obstacles {
 
 impl Obstacles {
     /// Checks the placement toward which the cluster moves now.
-    pub(crate) async fn of_targets(view: &View, survey: &mut Survey) -> Self {
-        Self::find(view, &targets(view), survey).await
+    pub(crate) fn of_targets(view: &View, survey: &Survey) -> Self {
+        Self::find(view, &targets(view), survey)
     }
 
     /// Checks the placement after MEMBER SPREAD.
-    pub(crate) async fn of_spread(view: &View, survey: &mut Survey) -> Self {
-        Self::find(view, &view.placement.spread_targets, survey).await
+    pub(crate) fn of_spread(view: &View, survey: &Survey) -> Self {
+        Self::find(view, &view.placement.spread_targets, survey)
     }
 
-    async fn find(view: &View, plan: &Plan, survey: &mut Survey) -> Self {
+    fn find(view: &View, plan: &Plan, survey: &Survey) -> Self {
         let voters = learner::voters(view, survey);
         Self {
             absences: presence::warnings(presence::active_nodes(view), survey, MOVES_WAIT),
-            fit: Fit::check(&voters, plan, survey).await,
+            fit: Fit::check(&voters, plan, survey),
         }
     }
 
@@ -42,8 +40,6 @@ impl Obstacles {
     }
 }
 
-/// An older node tells no targets.
 pub(crate) fn targets(view: &View) -> Plan {
-    let target = |shard: &ShardInfo| Some((shard.shard, shard.target.clone()?));
-    view.shards.iter().filter_map(target).collect()
+    view.shards.iter().map(|shard| (shard.shard, shard.target.clone())).collect()
 }

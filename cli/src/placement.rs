@@ -1,4 +1,4 @@
-//! What a node says about zones, chosen leaders and the spread. An older node says nothing.
+//! What a node says about zones, chosen leaders and the spread.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -34,7 +34,6 @@ impl Presence {
         let witnesses = survey.serving_nodes().filter(|other| *other != node);
         let lists: Vec<&Reply> = witnesses.filter_map(|other| survey.members.get(&other)).collect();
         let rows = lists.iter().flat_map(|list| items(Some(list)));
-        // A node with feature level 1 does not send these fields.
         let heard: Vec<&Reply> = rows
             .filter(|row| number_in(row, "node") == Some(node))
             .filter(|row| bytes_in(row, "contact") != b"none" && bytes_in(row, "fault") != b"unreachable")

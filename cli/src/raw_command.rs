@@ -4,7 +4,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Client, FullMessage, OnExpiry, Subscribe};
+use quorate_client::{Client, Message, OnExpiry, Subscribe};
 use quorate_protocol::acl::DEFAULT_USER;
 use quorate_protocol::command::{Command, ConnectionCommand, parse};
 use quorate_protocol::live_messages::{ChannelKind, ChannelNames, LiveCommand};
@@ -144,20 +144,14 @@ async fn follow(client: &Client, screen: &Screen, ctrl_c: &mut CtrlC, sub: Sub) 
         options = options.group(group);
     }
     let is_full = sub.full.0.is_some();
-    if is_full {
-        options = options.full();
-    }
     let mut subscription = client.subscribe(sub.topic, options).await?;
     ctrl_c.catch();
     while !screen.has_failed() {
+        let Some(message) = ctrl_c.unless_pressed(subscription.next()).await.transpose()? else { break };
         if is_full {
-            let Some(full) = ctrl_c.unless_pressed(subscription.next_full()).await.transpose()? else {
-                break;
-            };
-            screen.message(full_push(full));
+            screen.message(full_push(message));
             continue;
         }
-        let Some(message) = ctrl_c.unless_pressed(subscription.next()).await.transpose()? else { break };
         let values = [
             Reply::text("message"),
             Reply::Bulk(message.topic.clone()),
@@ -171,19 +165,19 @@ async fn follow(client: &Client, screen: &Screen, ctrl_c: &mut CtrlC, sub: Sub) 
 }
 
 /// Returns a delivery of SUB FULL in the form of the protocol.
-fn full_push(full: FullMessage) -> Vec<Reply> {
+fn full_push(full: Message) -> Vec<Reply> {
     let number = |number: Option<u64>| number.map_or(Reply::Nil, Reply::int);
     let headers = full.headers.into_iter().map(|(name, value)| (Reply::text(name), Reply::Bulk(value)));
     let mut fields = vec![
-        ("id", Reply::int(full.message.id)),
-        ("attempt", Reply::Int(full.message.attempt.into())),
+        ("id", Reply::int(full.id)),
+        ("attempt", Reply::Int(full.attempt.into())),
         ("failures", Reply::Int(full.failures.into())),
         ("max_deliver", number(full.max_deliver.map(u64::from))),
         ("first_id", Reply::int(full.first_id)),
         ("age", number(full.age.and_then(|age| age.as_millis().try_into().ok()))),
         ("key", full.key.map_or(Reply::Nil, Reply::Bulk)),
         ("headers", Reply::Map(headers.collect())),
-        ("body", Reply::Bulk(full.message.body)),
+        ("body", Reply::Bulk(full.body)),
     ];
     if let Some((rest, action)) = full.expires_in.zip(full.on_expiry) {
         fields.push(("expires_in", number(rest.as_millis().try_into().ok())));
@@ -194,8 +188,8 @@ fn full_push(full: FullMessage) -> Vec<Reply> {
         fields.push(("reason", dead.reason.map_or(Reply::Nil, Reply::Bulk)));
     }
     let fields = Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect());
-    let group = full.message.group.unwrap_or(DEFAULT_GROUP.into());
-    vec![Reply::text("delivery"), Reply::Bulk(full.message.topic), Reply::Bulk(group), fields]
+    let group = full.group.unwrap_or(DEFAULT_GROUP.into());
+    vec![Reply::text("delivery"), Reply::Bulk(full.topic), Reply::Bulk(group), fields]
 }
 
 /// SUBSCRIBE and PSUBSCRIBE: prints live messages until Ctrl-C, or until the output fails.

@@ -5,11 +5,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_client::Node;
 use quorate_client::reply::Reply;
 
 use crate::cells;
-use crate::fields::{bytes_in, field, items, number, number_in};
+use crate::fields::{bytes_in, field, items, number_in};
 use crate::survey::Survey;
 
 /// A node takes a snapshot if one part in this many of its memory stays free.
@@ -70,7 +69,7 @@ struct Gain {
 
 impl Fit {
     /// `present` has the nodes that vote now.
-    pub(crate) async fn check(present: &Plan, plan: &Plan, survey: &mut Survey) -> Self {
+    pub(crate) fn check(present: &Plan, plan: &Plan, survey: &Survey) -> Self {
         let mut gains: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for (shard, nodes) in plan {
             let is_new = |node: &&u64| present.get(shard).is_none_or(|voters| !voters.contains(node));
@@ -82,12 +81,8 @@ impl Fit {
         if gains.is_empty() {
             return fit;
         }
-        let mut rooms = BTreeMap::new();
-        for (id, node) in &mut survey.connections {
-            if let Some(status) = survey.replies.get(id) {
-                rooms.insert(*id, Room::read(status, node).await);
-            }
-        }
+        let answered = survey.replies.iter().filter(|(id, _)| matches!(survey.statuses.get(id), Some(Ok(_))));
+        let rooms = BTreeMap::from_iter(answered.map(|(id, status)| (*id, Room::of(status))));
         for (node, shards) in gains {
             let known: Vec<Gain> = shards.iter().filter_map(|shard| Gain::of(*shard, &rooms)).collect();
             let room = rooms.get(&node);
@@ -125,31 +120,18 @@ impl Gain {
 }
 
 impl Room {
-    async fn read(status: &Reply, node: &mut Node) -> Self {
-        let mut room = Self::of(status);
-        if room.memory.is_none() {
-            room.memory = memory_by_setting(status, node).await;
-        }
-        room
-    }
-
-    /// Version 0.7 reports the memory of all replicas together. Their snapshots then give the
-    /// shares, and data that is newer than the snapshots counts for no replica.
     fn of(status: &Reply) -> Self {
         let rows = items(field(status, "shards"));
         let usage = field(status, "memory_usage").unwrap_or(&Reply::Nil);
         let all_bytes = sum(DATA_KINDS.iter().filter_map(|kind| number_in(usage, kind)));
-        let snapshots_bytes = sum(rows.iter().filter_map(|row| number_in(row, "snapshot_bytes")));
         let replica = |row: &Reply| {
             let snapshot_bytes = number_in(row, "snapshot_bytes").unwrap_or(0);
-            let share_bytes = u128::from(snapshot_bytes) * u128::from(all_bytes)
-                / u128::from(snapshots_bytes.max(all_bytes).max(1));
             let replica = Replica {
                 votes: bytes_in(row, "role") != b"learner",
                 applied: number_in(row, "applied").unwrap_or(0),
                 has_snapshot: snapshot_bytes > 0,
-                memory_bytes: number_in(row, "memory_bytes").or(share_bytes.try_into().ok())?,
-                disk_bytes: number_in(row, "disk_bytes").unwrap_or(snapshot_bytes),
+                memory_bytes: number_in(row, "memory_bytes")?,
+                disk_bytes: number_in(row, "disk_bytes")?,
             };
             Some((number_in(row, "shard")?, replica))
         };
@@ -213,21 +195,6 @@ impl Room {
         };
         gains.iter().map(lack_for).max().unwrap_or(0)
     }
-}
-
-/// Version 0.7 tells its limit only if it has `--max-memory`, or is full.
-async fn memory_by_setting(status: &Reply, node: &mut Node) -> Option<Memory> {
-    let Some(Reply::Map(usage)) = field(status, "memory_usage") else { return None };
-    let used = usage.iter().filter(|(kind, _)| *kind != Reply::text("unused"));
-    let used_bytes = sum(used.filter_map(|(_, bytes)| number(bytes)));
-    if bytes_in(status, "memory") == b"full" {
-        return Some(Memory { capacity_bytes: used_bytes, free_bytes: 0 });
-    }
-    let settings = node.call(["CONFIG", "GET", "max-memory"]).await.ok()?;
-    let limit_bytes: u64 = str::from_utf8(bytes_in(&settings, "max-memory")).ok()?.parse().ok()?;
-    let reserve_bytes = (limit_bytes / 4).min((256 << 20) + limit_bytes / 16);
-    let capacity_bytes = limit_bytes - reserve_bytes;
-    Some(Memory { capacity_bytes, free_bytes: capacity_bytes.saturating_sub(used_bytes) })
 }
 
 fn sum(sizes: impl Iterator<Item = u64>) -> u64 {

@@ -118,7 +118,6 @@ impl<'a> Session<'a> {
                 Reply::OK
             }
             Some(Command::Connection(ConnectionCommand::Select(database))) => {
-                // A node of an earlier release refuses it.
                 let reply = ctrl_c.run(cluster.ask_node(words)).await?;
                 if database.slot() != usize::from(cluster.database()) && transaction.fail_if_watching() {
                     screen.note("the watched keys are in another database, so EXEC will fail; send UNWATCH");

@@ -34,11 +34,11 @@ impl SlowMoves {
             return;
         }
         let Ok((view, contacts)) = cluster.contacts().await else { return };
-        let mut survey = Survey::take(contacts).await;
+        let survey = Survey::take(contacts).await;
         // A member may be added just before it is started.
         let started = presence::active_nodes(&view).filter(|node| survey.statuses.contains_key(node));
         self.warnings = presence::warnings(started, &survey, MOVES_WAIT);
-        let misfits = Obstacles::of_targets(&view, &mut survey).await.misfits(misfit_cure);
+        let misfits = Obstacles::of_targets(&view, &survey).misfits(misfit_cure);
         self.warnings.iter().chain(&misfits).for_each(|line| screen.note(line));
     }
 

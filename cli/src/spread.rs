@@ -26,11 +26,8 @@ pub(crate) async fn run(
     args: &SpreadArgs,
 ) -> Result<ExitCode, CliError> {
     cluster.learn_addresses().await?;
-    let (view, mut survey) = view_of_voters(cluster).await?;
-    if view.shards.iter().any(|shard| planned(&view, shard).is_empty()) {
-        return Err(CliError::new(REFUSED, "this command needs feature level 7; upgrade all nodes first"));
-    }
-    let obstacles = Obstacles::of_spread(&view, &mut survey).await;
+    let (view, survey) = view_of_voters(cluster).await?;
+    let obstacles = Obstacles::of_spread(&view, &survey);
     if !args.dry_run {
         check_fit(&view, &obstacles)?;
         cluster.client().await?.call(["MEMBER", "SPREAD"]).await?;
@@ -83,9 +80,9 @@ fn warnings(obstacles: &Obstacles) -> Vec<String> {
 
 /// For `quorate status`: takes the advice to spread the shards out of the view if a move would
 /// wait, and returns a line that says why.
-pub(crate) async fn withhold_advice(view: &mut View, survey: &mut Survey) -> Option<String> {
+pub(crate) fn withhold_advice(view: &mut View, survey: &Survey) -> Option<String> {
     view.placement.spread_advice.as_ref()?;
-    let obstacles = Obstacles::of_spread(view, survey).await;
+    let obstacles = Obstacles::of_spread(view, survey);
     let why = obstacles.misfits(MISFIT_CURE).into_iter().chain(obstacles.absences).next()?;
     view.placement.spread_advice = None;
     Some(format!("the shards are placed unevenly, but do not spread them yet: {why}"))

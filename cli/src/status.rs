@@ -6,13 +6,12 @@ use std::process::ExitCode;
 use quorate_client::{Code, Error, Member, ShardInfo};
 use serde_json::json;
 
-use crate::aliases::with_groups;
 use crate::connection::{Cluster, View};
 use crate::contacts::WRONG_ADDRESS_CURE;
 use crate::error::CliError;
 use crate::fields::field;
-use crate::levels::reported_level;
 use crate::node_notes;
+use crate::node_report::reported_level;
 use crate::output::{self, Screen, heading};
 use crate::placement::is_same_set;
 use crate::spread;
@@ -122,9 +121,9 @@ fn shards(known: &[ShardInfo], survey: &Survey) -> BTreeMap<u64, Shard> {
         let shard = shards.entry(info.shard).or_default();
         shard.leader = info.leader;
         shard.replicas = info.replicas.clone();
-        shard.target = info.target.clone();
+        shard.target = Some(info.target.clone());
     }
-    // Nodes compare their digests only at level 2. This comparison also covers older nodes.
+    // The nodes compare their digests only from time to time, so this may show a difference first.
     let mut digests: BTreeMap<(u64, u64), Vec<(u64, &str)>> = BTreeMap::new();
     for (&node, status) in statuses.iter().filter_map(|(node, status)| Some((node, status.as_ref().ok()?))) {
         for row in &status.shards {
@@ -227,11 +226,11 @@ fn shard_rows(shards: &BTreeMap<u64, Shard>) -> Vec<Vec<String>> {
 /// Prints nodes and shards.
 pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<ExitCode, CliError> {
     let (mut view, contacts) = cluster.contacts().await?;
-    let mut survey = Survey::take(contacts).await;
-    let withheld_advice = spread::withhold_advice(&mut view, &mut survey).await;
+    let survey = Survey::take(contacts).await;
+    let withheld_advice = spread::withhold_advice(&mut view, &survey);
     let Survey { reports, exposures, .. } = &survey;
     let shards = shards(&view.shards, &survey);
-    let level = reports.values().map(|report| report.cluster).max();
+    let level = reports.values().filter_map(|report| report.cluster).max();
     let differing_settings: BTreeSet<_> =
         reports.values().flat_map(|report| &report.differing_settings).collect();
     let or_dash = |level: Option<u64>| level.map_or_else(|| "-".to_owned(), |level| level.to_string());
@@ -254,9 +253,9 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
                     "chosen_leader": view.placement.chosen_leaders.get(number) })
         });
         let (nodes, rows) = (nodes.collect::<Vec<_>>(), rows.collect::<Vec<_>>());
-        screen.value(&with_groups(json!({ "nodes": nodes, "shards": rows, "level": level,
+        screen.value(&json!({ "nodes": nodes, "shards": rows, "level": level,
             "differing_settings": differing_settings, "spread_advice": view.placement.spread_advice,
-            "leader_zone": view.placement.leader_zone, "survives_zone_loss": view.placement.survives_zone_loss })));
+            "leader_zone": view.placement.leader_zone, "survives_zone_loss": view.placement.survives_zone_loss }));
         return Ok(ExitCode::SUCCESS);
     }
     let mut rows = vec![[member_heading(&view), heading(&["health"])].concat()];

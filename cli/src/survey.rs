@@ -9,7 +9,7 @@ use quorate_client::{Error, Node, Status};
 use crate::contacts::Contacts;
 use crate::exposure::Exposure;
 use crate::lag::{LagReport, Positions, Replica};
-use crate::levels::LevelReport;
+use crate::node_report::NodeReport;
 
 /// A replica is behind if it does not catch up in this time.
 const CATCH_UP_TIME: Duration = Duration::from_secs(1);
@@ -25,9 +25,7 @@ pub(crate) struct Survey {
     /// Those to MEMBERS and SHARDS.
     pub(crate) members: BTreeMap<u64, Reply>,
     pub(crate) shards: BTreeMap<u64, Reply>,
-    /// The connections that still work.
-    pub(crate) connections: Vec<(u64, Node)>,
-    pub(crate) reports: BTreeMap<u64, LevelReport>,
+    pub(crate) reports: BTreeMap<u64, NodeReport>,
     pub(crate) exposures: BTreeMap<u64, Exposure>,
     pub(crate) positions: Positions,
     pub(crate) behind: BTreeSet<Replica>,
@@ -40,7 +38,7 @@ struct Answer {
     reply: Reply,
     members: Reply,
     shards: Reply,
-    report: LevelReport,
+    report: NodeReport,
     lag: LagReport,
     exposure: Option<Exposure>,
 }
@@ -51,7 +49,7 @@ async fn ask(mut node: Node) -> Result<Answer, Error> {
     let shards = node.call(["SHARDS"]).await?;
     let lag = LagReport::of(status.node, &fields, &members, &shards);
     let exposure = Exposure::read(&mut node).await?;
-    let report = LevelReport::of(&fields, &members);
+    let report = NodeReport::of(&fields, &members);
     Ok(Answer { node, status, report, reply: fields, members, shards, lag, exposure })
 }
 
@@ -74,7 +72,6 @@ impl Survey {
             tokio::time::sleep(PAUSE).await;
             nodes = survey.record(nodes.into_iter().map(|(id, node)| (id, ask(node))).collect()).await;
         }
-        survey.connections = nodes;
         survey
     }
 

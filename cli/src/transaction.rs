@@ -27,6 +27,9 @@ const WORD_BYTES: usize = 16;
 pub(crate) struct Transaction {
     is_open: bool,
     has_failed: bool,
+    /// True after a write that Redis lacks, such as ACK. At level 8, only STRICT keeps it from
+    /// taking effect beside a failed command.
+    is_strict: bool,
     has_failed_select: bool,
     /// The watched keys and their versions.
     watched: BTreeMap<Bytes, u64>,
@@ -109,7 +112,7 @@ impl Transaction {
             return Err(refused(Code::TooBig, text));
         }
         let local_reply = match command {
-            // A SELECT without an effect stays here, because nodes of earlier releases refuse it.
+            // A SELECT without an effect is answered here.
             Command::Connection(ConnectionCommand::Select(next))
                 if self.selected.is_some() || next.slot() != usize::from(database) =>
             {
@@ -123,7 +126,10 @@ impl Transaction {
         };
         match (command, local_reply) {
             (_, Some(reply)) => self.local_replies.push((position, reply)),
-            (Command::Op(op), _) if op.may_be_queued() => self.commands.push(words.to_vec()),
+            (Command::Op(op), _) if op.may_be_queued() => {
+                self.is_strict |= !op.exists_in_redis() && !op.is_read();
+                self.commands.push(words.to_vec());
+            }
             (Command::Live(LiveCommand::Publish(_)), _) => self.commands.push(words.to_vec()),
             _ => {
                 let text = "this command is not allowed between MULTI and EXEC, because it may wait or names no key, \
@@ -168,7 +174,7 @@ impl Transaction {
 
     /// EXEC: returns the replies to all commands, or nil if a watched key has changed.
     pub(crate) async fn exec(self, client: &Client) -> Result<Reply, Error> {
-        let request = client.transaction().as_in_redis();
+        let request = if self.is_strict { client.transaction() } else { client.transaction().as_in_redis() };
         let request =
             self.watched.into_iter().fold(request, |request, (key, version)| request.watch(key, version));
         let request = self.commands.into_iter().fold(request, quorate_client::Transaction::command);

@@ -16,7 +16,7 @@ pub fn entry_time_ms(entry: &Reply, job: &Reply, now_ms: u64) -> u64 {
     if let Some(at) = number_in(entry, "at") {
         return at;
     }
-    // Below level 6, there is only an age. It lacks the time for which the cluster was stopped.
+    // Stored data from below level 6 has only an age, without the time of a stopped cluster.
     let by_age = now_ms.saturating_sub(number_in(entry, "age").unwrap_or(0));
     by_age.max(number_in(job, "published_at").unwrap_or(0)).min(number_in(job, "ended_at").unwrap_or(now_ms))
 }

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 
 use bytes::Bytes;
-use quorate_protocol::cause::Cause;
 use quorate_protocol::op::DEAD_LETTERS;
 use quorate_protocol::reply::{Failure, Reply};
 
@@ -18,8 +17,6 @@ pub enum HistorySetting {
     On,
     /// It does not.
     Off,
-    /// The cluster is below feature level 5. So it lacks the option CHILDREN too.
-    NeedsLevel,
     /// The events cannot be read.
     Unknown(Failure),
 }
@@ -67,9 +64,6 @@ async fn events_in(reader: &impl Reader, topic: &[u8], first_id: u64, max_body: 
         request.extend(words(&[b"COUNT", count.as_bytes(), b"MAXBODY", max_body.as_bytes()]));
         let (events, next) = match page(reader.read(request).await) {
             Ok(page) => page,
-            Err(failure) if failure.cause() == Some(Cause::NeedsLevel) => {
-                return JobEvents { setting: HistorySetting::NeedsLevel, ..found };
-            }
             Err(failure) => return JobEvents { setting: HistorySetting::Unknown(failure), ..found },
         };
         found.events.extend(events);

@@ -4,10 +4,10 @@
 //! others can still be inspected.
 
 use bytes::Bytes;
-use quorate_protocol::limits::{LOCKINFO_MAX, MATCH_WORK};
+use quorate_protocol::limits::MATCH_WORK;
 use quorate_protocol::op::ListCursor;
 use quorate_protocol::pattern::matches_pattern;
-use quorate_protocol::reply::{Code, Failure, Reply};
+use quorate_protocol::reply::{Failure, Reply};
 use quorate_protocol::rights::offered_patterns;
 
 use super::reader::{Reader, bytes_in, number_in, page, words};
@@ -165,12 +165,6 @@ impl Scope {
     /// Reads the requests that wait for a lock.
     pub async fn lock_waits(&self, reader: &impl ListReader) -> List {
         let mut list = self.pages(reader, b"LOCKWAITS").await;
-        // Feature level 1 has no cursors.
-        if list.failure.as_ref().is_some_and(|failure| failure.code == Code::Err)
-            && let Some(Reply::Array(rows)) = reader.read_each_shard(words(&[b"LOCKWAITS"])).await
-        {
-            list = List { has_more: rows.len() >= LOCKINFO_MAX, rows, failure: None };
-        }
         list.rows.retain(|row| self.wants(bytes_in(row, "name")));
         list
     }

@@ -269,8 +269,8 @@ impl Search {
     }
 }
 
-/// When a job last failed, or else when it was published. From level 6 on, each search gets the
-/// same time, so that no job falls between two pages.
+/// When a job last failed, or else when it was published. Each search gets the same time, so that
+/// no job falls between two pages.
 fn last_change_ms(job: &Reply, now_ms: u64) -> Option<u64> {
     let age = number_in(job, "age");
     let change_age = number_in(job, "reason_age").or(age)?;

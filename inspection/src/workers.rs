@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_protocol::cause::Cause;
 use quorate_protocol::reply::{Failure, Reply};
 
 use super::lists::{ListReader, Scope};
@@ -118,11 +117,6 @@ impl Workers {
         // Steps of ten seconds keep the order of busy, healthy workers steady.
         all.sort_by_key(|worker| Reverse(worker.age_ms().unwrap_or(0) / 10_000));
         Self { all, has_more: list.has_more, failure: list.failure }
-    }
-
-    /// Returns true if the cluster is below the feature level that lists workers.
-    pub(super) fn needs_level(&self) -> bool {
-        self.failure.as_ref().and_then(Failure::cause) == Some(Cause::NeedsLevel)
     }
 
     /// Takes a holder or a waiter of LOCKINFO, LOCKS or LOCKWAITS.

@@ -1,17 +1,17 @@
-//! What the import asks the nodes of the cluster: the feature level, the time and the evictions.
+//! What the import asks the nodes of the cluster: the time and the evictions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_client::reply::Reply;
-use quorate_client::{Code, Connector, Error};
+use quorate_client::{Connector, Error};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::key::now;
 use crate::connection::{Cluster, NODE_TIMEOUT};
-use crate::error::{CliError, REFUSED};
-use crate::fields::{info_field, number_in, unix_ms};
+use crate::error::CliError;
+use crate::fields::{info_field, unix_ms};
 
 /// A node renews the numbers of INFO only in its ticks.
 const INFO_DELAY: Duration = Duration::from_millis(500);
@@ -39,18 +39,10 @@ pub(super) struct Nodes {
 }
 
 impl Nodes {
-    /// Fails if the cluster has no hashes and databases.
     pub(super) async fn find(cluster: &mut Cluster) -> Result<Self, CliError> {
-        match cluster.client().await?.call(["STATUS"]).await {
-            Ok(status) if number_in(&status, "level").is_none_or(|level| level < 3) => {
-                let text = "an import needs feature level 3; upgrade all nodes, and see `quorate status`";
-                return Err(CliError::new(REFUSED, text));
-            }
-            Ok(_) => _ = cluster.learn_addresses().await,
-            // The commands that need the level will say so.
-            Err(error) if error.code() == Some(Code::NoPerm) => {}
-            Err(error) => return Err(error.into()),
-        }
+        cluster.client().await?;
+        // A user without the right to ask gets by with the given addresses.
+        _ = cluster.learn_addresses().await;
         let addresses = cluster.servers().to_vec();
         let connector = cluster.connector().clone();
         let mut nodes = Self { connector, addresses, evicted: BTreeMap::new(), knows_evictions: false };

@@ -38,7 +38,6 @@ impl Action {
     pub(super) async fn apply(self, client: &Client, topic: &Bytes, ids: &[u64]) -> Result<u64, Error> {
         let mut words = vec![Bytes::from(if self.is_retry() { "QRETRY" } else { "QREMOVE" }), topic.clone()];
         words.extend(ids.iter().map(|id| Bytes::from(id.to_string())));
-        // In this order, the refusal of an older node names the level that is needed.
         if matches!(self, Self::Remove { dead_children: true, .. }) {
             words.push("DEADCHILDREN".into());
         } else if self.has_children() {

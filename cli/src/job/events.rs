@@ -41,7 +41,7 @@ pub(super) fn explain(hints: &Hints<'_>, topic: &[u8], history: &JobEvents) {
         HistorySetting::On if history.has_more => {
             hints.screen.note("older events are omitted; QHISTORY lists all")
         }
-        HistorySetting::On | HistorySetting::NeedsLevel => {}
+        HistorySetting::On => {}
         HistorySetting::Off => suggest_history(hints, "the topic keeps no history", topic),
         HistorySetting::Unknown(failure) => {
             hints

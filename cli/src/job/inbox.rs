@@ -54,9 +54,6 @@ fn explain(error: Error, message_id: &[u8]) -> CliError {
     let mut error = CliError::from(error);
     if error.exit == IN_DOUBT {
         error.text += &format!("; it is safe to repeat the command with{}", flag("message-id", message_id));
-    } else if error.text.contains("wrong number of arguments") {
-        // A node of release 0.5.0 does not know the option INBOX.
-        error.text = "an inbox needs feature level 6; upgrade all nodes".to_owned();
     }
     error
 }

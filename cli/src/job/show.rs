@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_client::Client;
 use quorate_client::reply::Reply;
 use quorate_inspection::{
-    HistorySetting, JobEvents, JobOutput, JobValue, RetryPlan, Scope, awaited_lock, events_of_job, plan_retry,
+    JobEvents, JobOutput, JobValue, RetryPlan, Scope, awaited_lock, events_of_job, plan_retry,
 };
 use quorate_protocol::limits::VALUE_MAX;
 use serde_json::json;
@@ -72,10 +72,7 @@ pub(super) async fn run(
         screen.value(&value);
         return Ok(());
     }
-    let plan = match history.setting {
-        HistorySetting::NeedsLevel => RetryPlan::default(),
-        _ => plan_retry(&reader, &args.topic, &job).await,
-    };
+    let plan = plan_retry(&reader, &args.topic, &job).await;
     let (groups, entries) = (items(field(&job, "groups")), items(Some(&entries)));
     screen.table(&properties(&job));
     let mut table = vec![heading(&GROUP_COLUMNS)];

@@ -87,16 +87,7 @@ async fn count_waiters(
         rows.iter().for_each(|row| *waiters.entry(bytes_in(row, "name").to_vec()).or_default() += 1);
         ControlFlow::Continue(())
     };
-    if requests::pages(client, "LOCKWAITS", selection, count_page).await? {
-        return Ok(());
-    }
-    let waits = client.call(["LOCKWAITS"]).await?;
-    for name in items(Some(&waits)).iter().map(|row| bytes_in(row, "name")) {
-        if selection.patterns == [None] || waiters.contains_key(name) {
-            *waiters.entry(name.to_vec()).or_default() += 1;
-        }
-    }
-    Ok(())
+    requests::pages(client, "LOCKWAITS", selection, count_page).await
 }
 
 /// Returns the rows for the field `list` of LOCKINFO. The field `total` has its full length.

@@ -49,13 +49,13 @@ pub(super) async fn show(
 ) -> Result<bool, Error> {
     let count = selection.count;
     let mut topics = match sample(client, selection, count + 1).await {
-        // The nodes are older, the cluster is at feature level 1, or the user lacks this command.
+        // The user lacks this command.
         Err(Error::Refused(failure))
-            if matches!(failure.code, Code::Err | Code::NoPerm) && offered_patterns(&failure).is_none() =>
+            if failure.code == Code::NoPerm && offered_patterns(&failure).is_none() =>
         {
             let topics = describe(client, selection, count + 1).await?;
             if !screen.is_json() {
-                screen.note("the rates are unknown; they need feature level 2, and permission for QSTATS");
+                screen.note("the rates are unknown; they need permission for QSTATS");
             }
             topics
         }
@@ -87,7 +87,7 @@ fn print_tables(screen: &Screen, topics: &[Topic]) {
     let mut schedules = vec![heading(&["schedule", "topic", "rule", "due in", "workers"])];
     for topic in topics {
         if let Some(schedule) = &topic.schedule {
-            let end = [consumers(topic.groups()).to_string(), pause(topic.groups())];
+            let end = [sum(topic.groups(), "consumers").to_string(), pause(topic.groups())];
             schedules.push([&schedule.cells()[..], &end].concat());
         } else {
             queues.extend(topic.rows());
@@ -245,23 +245,13 @@ impl Topic {
 /// Returns the cells from `ready` to `age` for a topic or a group.
 fn work(row: &Reply, groups: &[Reply]) -> [String; 5] {
     let sum = |name| sum(groups, name);
-    let counts = [sum("ready"), sum("delayed"), sum("unacknowledged"), consumers(groups)];
+    let counts = [sum("ready"), sum("delayed"), sum("unacknowledged"), sum("consumers")];
     let [ready, delayed, leased, consumers] = counts.map(|count| count.to_string());
     [ready, delayed, leased, consumers, cells::duration(number_in(row, "age").filter(|_| sum("ready") > 0))]
 }
 
 fn sum(groups: &[Reply], name: &str) -> u64 {
     groups.iter().filter_map(|group| number_in(group, name)).sum()
-}
-
-fn consumers(groups: &[Reply]) -> u64 {
-    let of_group = |group| {
-        // An older node does not count the holders of leases, but a lease has one.
-        let [subscribed, waiting, leased] =
-            ["subscriptions", "waiting", "unacknowledged"].map(|name| number_in(group, name).unwrap_or(0));
-        number_in(group, "consumers").unwrap_or((subscribed + waiting).max(leased.min(1)))
-    };
-    groups.iter().map(of_group).sum()
 }
 
 /// Returns the last cell of a row, which has no heading.

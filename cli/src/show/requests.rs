@@ -44,8 +44,8 @@ pub(super) async fn list(
             Ok(other) => return Err(Error::Unexpected(Box::new(other))),
             Err(error) if matches!(error.code(), Some(Code::Err | Code::TooBig)) => {
                 let mut rows = Vec::new();
-                let has_cursors = pages(client, command, selection, |page| add(&mut rows, page)).await?;
-                return if has_cursors { Ok(rows) } else { Err(error) };
+                pages(client, command, selection, |page| add(&mut rows, page)).await?;
+                return Ok(rows);
             }
             Err(error) => return Err(error),
         }
@@ -53,22 +53,18 @@ pub(super) async fn list(
     Ok(all)
 }
 
-/// Passes the pages of a list to `take`, until it breaks. Returns false if the cluster has no
-/// cursors, because it is at feature level 1.
+/// Passes the pages of a list to `take`, until it breaks.
 pub(super) async fn pages(
     client: &Client,
     command: &'static str,
     selection: &Selection,
     mut take: impl FnMut(Vec<Reply>) -> ControlFlow<()>,
-) -> Result<bool, Error> {
+) -> Result<(), Error> {
     let (mut patterns, mut cursor) = (&selection.patterns[..], Bytes::from("0"));
     while let [pattern, rest @ ..] = patterns {
         let request =
             [words(command, pattern.as_ref(), PAGE_ROWS), vec!["CURSOR".into(), cursor.clone()]].concat();
-        let page = match client.call(request).await {
-            Err(error) if cursor == "0" && error.code() == Some(Code::Err) => return Ok(false),
-            page => page?,
-        };
+        let page = client.call(request).await?;
         let [Reply::Bulk(next), Reply::Array(rows)] = items(Some(&page)) else {
             return Err(Error::Unexpected(Box::new(page)));
         };
@@ -80,7 +76,7 @@ pub(super) async fn pages(
         }
         cursor = next.clone();
     }
-    Ok(true)
+    Ok(())
 }
 
 /// Sends a command once for each name, concurrently. Returns the results in the order of the names.

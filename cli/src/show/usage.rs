@@ -50,10 +50,10 @@ pub(super) async fn show(cluster: &mut Cluster, screen: &Screen) -> Result<ExitC
     Ok(if statuses.is_empty() { ExitCode::FAILURE } else { ExitCode::SUCCESS })
 }
 
-/// An older node does not know the option, and a user with prefixes may not use it.
+/// A user with prefixes may not use the option.
 async fn ask(mut node: Node) -> Result<Reply, Error> {
     match node.call(["STATUS", "TOPICS"]).await {
-        Err(error) if matches!(error.code(), Some(Code::Err | Code::NoPerm)) => node.call(["STATUS"]).await,
+        Err(error) if error.code() == Some(Code::NoPerm) => node.call(["STATUS"]).await,
         result => result,
     }
 }

@@ -18,11 +18,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use quorate_client::{Error, Node};
+use quorate_client::Node;
 use quorate_protocol::backup::{Head, Part, Writer};
 use quorate_protocol::id::ClusterId;
 use quorate_protocol::limits::SHARDS_MAX;
-use quorate_protocol::reply::Code;
 use quorate_protocol::wire::Wire as _;
 use rustix::time::{ClockId, clock_gettime};
 use serde_json::json;
@@ -31,7 +30,6 @@ use tokio::signal::unix::{SignalKind, signal};
 use self::file::BackupFile;
 use self::series::Earlier;
 use self::sources::Sources;
-use crate::aliases::with_groups;
 use crate::connection::{Cluster, View};
 use crate::error::{CliError, INTERRUPTED, NOT_FOUND, REFUSED, TERMINATED, UNAVAILABLE};
 use crate::identity::Identity;
@@ -108,11 +106,8 @@ pub(crate) async fn save(
         target.finish(writer)?;
     }
     drop(progress);
-    match cluster.ask_node(vec!["SNAPSHOT".into(), "SAVED".into()]).await {
-        // A node of an earlier release does not know this subcommand.
-        Err(Error::Refused(failure)) if failure.code == Code::Err => {}
-        Err(error) => screen.note(&format!("the metrics of the cluster will not show this backup: {error}")),
-        Ok(_) => {}
+    if let Err(error) = cluster.ask_node(vec!["SNAPSHOT".into(), "SAVED".into()]).await {
+        screen.note(&format!("the metrics of the cluster will not show this backup: {error}"));
     }
     let deleted = match destination {
         Destination::Directory { path, keep: Some(keep) } => report.delete_older(screen, path, keep),
@@ -268,7 +263,7 @@ impl Report {
             let shards: Vec<_> = self.parts.iter().map(shard).collect();
             let file = path.display().to_string();
             let output = json!({ "file": file, "cluster": cluster, "bytes": bytes, "shards": shards, "deleted": self.deleted });
-            return screen.value(&with_groups(output));
+            return screen.value(&output);
         }
         let heading = ["SHARD", "INDEX", "TERM", "BYTES", "NODE"].map(str::to_owned).to_vec();
         let row = |(part, node): &(Part, u64)| {

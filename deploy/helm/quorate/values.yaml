@@ -1,5 +1,5 @@
 # docs/operating/kubernetes.md explains how to install and change a cluster.
-# `helm upgrade --reuse-values` ignores this file, so the templates repeat the default of each value that 0.2.0 lacks.
+# `helm upgrade --reuse-values` ignores this file, so the templates must repeat the default of each new value.
 
 # Required: the image that you have built from the Dockerfile, with its tag.
 image: ""

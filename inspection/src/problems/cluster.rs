@@ -92,13 +92,6 @@ impl ClusterState {
                 nodes.entry(text_in(warning, "text")).or_default().extend(number_in(member, "node"));
             }
         }
-        // A node of an earlier release has its warnings only in STATUS.
-        if cause == WarningCause::Capacity
-            && rows_of(&self.members).iter().all(|it| *field(it, "warnings") == Reply::Nil)
-        {
-            let own = rows_of(field(&self.status, "capacity_warnings")).iter();
-            nodes.extend(own.map(|warning| (text(warning), vec![self.own_node()])));
-        }
         nodes
     }
 

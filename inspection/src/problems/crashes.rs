@@ -1,8 +1,8 @@
 //! The problems of jobs that crash their workers.
 //!
-//! A crash counts against each job that the worker had. From feature level 8, a shard repeats a
-//! suspect alone before it makes a dead letter of it, so a dead one is known to be guilty. But a
-//! shard does not see the jobs of other shards.
+//! A crash counts against each job that the worker had. A shard repeats a suspect alone before it
+//! makes a dead letter of it, so a dead one is known to be guilty. But a shard does not see the
+//! jobs of other shards.
 
 use std::cmp::Reverse;
 
@@ -47,14 +47,14 @@ fn lasts(recent: &Recent<'_>) -> bool {
 pub(super) fn check(facts: &Facts<'_>, all: &[Recent<'_>], late: &mut Vec<LateTopic<'_>>) -> Vec<Problem> {
     let all = Vec::from_iter(all.iter().filter(|it| it.crashes > 0 || is_crashing(it)));
     if in_one_shard(facts, all.iter().map(|it| it.topic)) {
-        return check_topics(facts, all, true, late);
+        return check_topics(all, true, late);
     }
     // An app with one tag has its own verdict, whatever other apps do.
     let (isolated, others): (_, Vec<_>) =
         all.into_iter().partition(|it| has_workers_of_one_shard(facts, it.topic));
-    let mut problems = check_topics(facts, isolated, true, late);
+    let mut problems = check_topics(isolated, true, late);
     let share_a_shard = in_one_shard(facts, others.iter().map(|it| it.topic));
-    problems.extend(check_topics(facts, others, share_a_shard, late));
+    problems.extend(check_topics(others, share_a_shard, late));
     problems
 }
 
@@ -73,16 +73,14 @@ fn has_workers_of_one_shard(facts: &Facts<'_>, topic: &[u8]) -> bool {
 
 /// `is_isolated` says that no worker of these topics has had jobs of two shards.
 fn check_topics(
-    facts: &Facts<'_>,
     mut interrupted: Vec<&Recent<'_>>,
     is_isolated: bool,
     late: &mut Vec<LateTopic<'_>>,
 ) -> Vec<Problem> {
     let mut guilty = Vec::from_iter(interrupted.iter().copied().filter(|it| is_crashing(it)));
     interrupted.retain(|it| it.crashes > 0);
-    let needs_level = facts.workers.needs_level();
-    let mut problems = if guilty.len() > 1 && (needs_level || !is_isolated) {
-        vec![undecided(interrupted, needs_level, guilty.iter().any(|it| lasts(it)))]
+    let mut problems = if guilty.len() > 1 && !is_isolated {
+        vec![undecided(interrupted, guilty.iter().any(|it| lasts(it)))]
     } else {
         guilty.sort_by_key(|it| {
             Reverse((dead(it), it.acknowledged == 0, it.suspects.first().map(|it| it.crashes)))
@@ -103,16 +101,16 @@ fn check_topics(
 }
 
 /// The guilty task has a job in each crash, and finishes few.
-fn undecided(mut topics: Vec<&Recent<'_>>, needs_level: bool, lasts: bool) -> Problem {
+fn undecided(mut topics: Vec<&Recent<'_>>, lasts: bool) -> Problem {
     let crashed_percent =
         |it: &Recent<'_>| it.crashes.saturating_mul(100) / it.crashes.saturating_add(it.acknowledged).max(1);
     topics.sort_by_key(|it| Reverse((it.crashes.saturating_mul(crashed_percent(it)), it.crashes)));
     let places = Vec::from_iter(topics.iter().map(|it| Place::jobs(it.topic, "ready")));
-    let level = if needs_level { "feature level 8, and " } else { "" };
     let text = Text::of(if lasts { "Workers keep crashing" } else { "Workers have crashed" });
-    let text = text.words(" with jobs of ").topics(&places).words(format!(
-        ". The cluster cannot tell which is guilty: that needs {level}one {{tag}} for all these topics."
-    ));
+    let text = text
+        .words(" with jobs of ")
+        .topics(&places)
+        .words(". The cluster cannot tell which is guilty: that needs one {tag} for all these topics.");
     let advice = if lasts {
         "Remove no job yet. Pause the first of these topics; if the crashes go on, pause the next one. \
          The workers' last output may also tell."

@@ -16,7 +16,6 @@ mod problem;
 mod recent;
 mod text;
 
-use quorate_protocol::cause::Cause;
 use quorate_protocol::reply::{Failure, Reply};
 
 use super::reader::Reader;
@@ -61,9 +60,6 @@ impl Facts<'_> {
             ("waits for locks", self.lock_waits.has_more, &self.lock_waits.failure),
         ] {
             match failure {
-                Some(failure) if failure.cause() == Some(Cause::NeedsLevel) => {
-                    limits.push("Below feature level 8, a busy worker looks like a missing one.".into());
-                }
                 Some(failure) if Some(failure) == self.topics.list.failure.as_ref() => {}
                 Some(failure) => limits.push(unchecked(what, failure)),
                 None if has_more => {

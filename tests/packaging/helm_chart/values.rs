@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate_harness::releases::{LEVEL_2_COMMIT, LEVEL_3_COMMIT, copy_directory};
+use quorate_harness::releases::{LEVEL_8_COMMIT, copy_directory};
 use quorate_harness::{Scratch, run};
 use serde_json::json;
 
@@ -56,7 +56,7 @@ fn wrong_values_are_refused_with_their_cause() {
 
 /// `helm upgrade --reuse-values` puts the defaults of the old chart in the place of the new ones.
 #[test]
-fn the_defaults_of_earlier_charts_give_the_same_objects() {
+fn the_defaults_of_the_previous_chart_give_the_same_objects() {
     if !has_tools() {
         return;
     }
@@ -69,12 +69,11 @@ fn the_defaults_of_earlier_charts_give_the_same_objects() {
         assert_eq!(output.code, Some(0), "{output:?}");
         output.out
     };
-    for commit in [LEVEL_2_COMMIT, LEVEL_3_COMMIT] {
-        let old = run(Command::new("git").args(["-C", PATH, "show", &format!("{commit}:./values.yaml")]), "");
-        assert_eq!(old.code, Some(0), "{old:?}");
-        std::fs::write(copy.join("values.yaml"), old.out).unwrap();
-        assert_eq!(render(&copy), render(Path::new(PATH)), "{commit}");
-    }
+    let old =
+        run(Command::new("git").args(["-C", PATH, "show", &format!("{LEVEL_8_COMMIT}:./values.yaml")]), "");
+    assert_eq!(old.code, Some(0), "{old:?}");
+    std::fs::write(copy.join("values.yaml"), old.out).unwrap();
+    assert_eq!(render(&copy), render(Path::new(PATH)));
     assert!(!template("zoneLabel: ''").out.contains("QUORATE_ZONE"));
 }
 

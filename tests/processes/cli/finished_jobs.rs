@@ -111,6 +111,7 @@ fn times_are_read_as_people_type_them() {
         ("2101-03-02T14:30:07.123456Z", "2101-03-02 14:30:07"),
         ("2101-03-02T00:30+05:30", "2101-03-01 19:00:00"),
         ("2101-03-02 14:30:00 -0800", "2101-03-02 22:30:00"),
+        ("2101-03-02 14:30:00,5+02", "2101-03-02 12:30:00"),
         ("4102444800", "2100-01-01 00:00:00"),
     ] {
         let output = run_cli(&cluster, &["job", "find", "--since", typed]);
@@ -128,21 +129,17 @@ fn times_are_read_as_people_type_them() {
 
 #[test]
 fn a_step_is_not_dated_after_its_job_when_the_cluster_has_been_stopped() {
-    for level in ["5", "6"] {
-        let mut cluster = Cluster::plan(1);
-        cluster.flags = vec!["--max-feature-level", level];
-        cluster.spawn_all();
-        let id = finish(&cluster, "", "");
-        cluster.stop(1);
-        // The outage must be longer than the second to which times are rounded.
-        std::thread::sleep(std::time::Duration::from_millis(1500));
-        cluster.spawn(1);
-        cluster.wait_ready(1);
-        let show = || Some(quorate(&cluster, &format!("job show pay {id}")).out);
-        let out = poll("the job", || show().filter(|out| out.contains("charge")));
-        let times = Vec::from_iter(out.match_indices(" UTC").map(|(at, _)| &out[at - 19..at]));
-        assert!(matches!(times[..], [sent, end, step] if sent <= step && step <= end), "{out}");
-    }
+    let mut cluster = Cluster::start(1);
+    let id = finish(&cluster, "", "");
+    cluster.stop(1);
+    // The outage must be longer than the second to which times are rounded.
+    std::thread::sleep(std::time::Duration::from_millis(1500));
+    cluster.spawn(1);
+    cluster.wait_ready(1);
+    let show = || Some(quorate(&cluster, &format!("job show pay {id}")).out);
+    let out = poll("the job", || show().filter(|out| out.contains("charge")));
+    let times = Vec::from_iter(out.match_indices(" UTC").map(|(at, _)| &out[at - 19..at]));
+    assert!(matches!(times[..], [sent, end, step] if sent <= step && step <= end), "{out}");
 }
 
 #[test]
@@ -224,21 +221,4 @@ fn old_names_are_forgotten_only_on_a_clear_request() {
     assert_eq!(json(&cluster, &words("queue forget pay --older 0s --yes")), json!({ "forgotten": 1 }));
     assert_ne!(client.ask("PUB pay x NAME old"), ended);
     assert_eq!(client.ask("PUB pay x NAME live"), live);
-}
-
-#[test]
-fn at_level_5_results_are_shown_and_the_new_options_name_their_level() {
-    let mut cluster = Cluster::plan(1);
-    cluster.flags = vec!["--max-feature-level", "5"];
-    cluster.spawn_all();
-    let id = finish(&cluster, "", "");
-    cluster.client(1).ask(&format!("SET pay{{pay}}:result:{id} json:7"));
-    assert_eq!(json(&cluster, &["job", "show", "pay", &id])["result"], "json:7");
-    assert!(quorate(&cluster, "job find").out.contains(&id));
-    assert!(quorate(&cluster, "job find --since 1h").err.contains("feature level 6"));
-    for line in
-        ["job send pay 1 true", "job remove pay 1 --dead-children", "queue forget pay --older 1h --yes"]
-    {
-        fails(&cluster, &words(line), 1, "feature level 6");
-    }
 }

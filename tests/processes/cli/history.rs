@@ -208,17 +208,3 @@ fn dead_letters_are_grouped_without_their_ids_and_counted_by_tenant() {
     assert_eq!(counts("*"), json!([["t1", 1, 29], ["t0", 0, 30]]));
     assert_eq!(counts("?1"), json!([["t1", 1, 29]]));
 }
-
-#[test]
-fn at_level_4_jobs_are_found_and_only_the_new_options_are_refused() {
-    let mut cluster = Cluster::plan(1);
-    cluster.flags = vec!["--max-feature-level", "4"];
-    cluster.spawn_all();
-    let ids = dead_pipeline(&cluster, &["label"]);
-    assert_eq!(found(&cluster, "orders"), [format!("orders {} dead", ids[0])]);
-    for line in ["job find --name x", "job show orders --name x", "job retry orders 1 --children"] {
-        fails(&cluster, &Vec::from_iter(line.split(' ')), 1, "needs feature level 5");
-    }
-    let job = quorate(&cluster, &format!("job show orders {}", ids[0]));
-    assert_eq!(follow(&job, "to run it now").out, format!("retried job {}\n", ids[0]));
-}

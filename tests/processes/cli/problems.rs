@@ -193,22 +193,6 @@ fn a_task_is_not_blamed_for_jobs_that_only_wait_behind_a_crashing_one() {
 }
 
 #[test]
-fn below_level_8_the_list_says_what_it_cannot_tell() {
-    for level in ["1", "7"] {
-        let mut cluster = Cluster::plan(1);
-        cluster.flags = vec!["--max-feature-level", level];
-        cluster.spawn_all();
-        let list = poll("a healthy node", || {
-            let list = json(&mut quorate_command(&cluster, 1, &["show", "problems"]));
-            (list["problems"] == json!([])).then_some(list)
-        });
-        assert!(list["limits"].to_string().contains("Below feature level 8"), "{list}");
-        let workers = quorate(&cluster, 1, &["show", "workers"]);
-        assert!(workers.code == Some(1) && workers.err.contains("feature level 8"), "{workers:?}");
-    }
-}
-
-#[test]
 fn a_cluster_without_a_majority_still_has_a_list() {
     let mut cluster = Cluster::start(3);
     [2, 3].into_iter().for_each(|id| cluster.kill(id));

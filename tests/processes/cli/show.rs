@@ -61,13 +61,16 @@ fn a_monitor_sees_the_depth_age_and_rates_of_queues() {
 }
 
 #[test]
-fn queues_are_shown_without_rates_at_feature_level_1() {
+fn queues_are_shown_without_rates_to_a_user_without_qstats() {
     let mut cluster = Cluster::plan(1);
-    (cluster.flags, cluster.shards) = (vec!["--max-feature-level", "1"], 4);
+    cluster.shards = 4;
     cluster.spawn_all();
     let mut client = cluster.client(1);
     fill_queues(&mut client);
-    let show = |words: &[&str]| quorate_command(&cluster, 1, &[&["show", "queues"], words].concat());
+    assert_eq!(client.ask("ACL SETUSER viewer on >a-long-password-of-a-viewer ~* +@all -qstats"), "+OK");
+    let url = format!("quorate://viewer:a-long-password-of-a-viewer@{}", cluster.address(1));
+    let show =
+        |words: &[&str]| quorate_command(&cluster, 1, &[&["--url", &url, "show", "queues"], words].concat());
     assert!(
         table(&mut show(&["jobs*"])).ends_with("\njobs 3 2 0 1 1 - - - - 1\njobs.dlq 1 1 0 0 0 - - - - 0\n")
     );

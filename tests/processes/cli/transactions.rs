@@ -150,3 +150,17 @@ fn a_strict_transaction_does_nothing_if_a_command_fails() {
     );
     assert_eq!(quorate(&cluster, 1, &["STRICT"]).code, Some(2));
 }
+
+#[test]
+fn at_the_previous_level_a_failed_command_keeps_its_job_too() {
+    let mut cluster = Cluster::plan(1);
+    cluster.flags = vec!["--max-feature-level", "8"];
+    cluster.spawn_all();
+    let mut client = cluster.client(1);
+    client.ask("SET text a");
+    let id = client.ask("PUB jobs m");
+    client.ask_all("FETCH jobs LEASE 3600000");
+    let output = piped(&cluster, &format!("MULTI\nINCR text\nACK jobs {id}\nEXEC\n"));
+    assert!(output.code == Some(1) && output.err.contains("nothing was done"), "{output:?}");
+    assert_eq!(client.ask(&format!("ACK jobs {id}")), "1");
+}

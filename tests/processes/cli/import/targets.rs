@@ -33,7 +33,7 @@ fn an_import_outlasts_the_death_of_the_leader() {
 }
 
 #[test]
-fn a_full_evicting_or_old_cluster_fails_the_import() {
+fn a_full_or_evicting_cluster_fails_the_import() {
     let Some((_redis, mut source, url)) = redis("") else { return };
     fill(&mut source, 600, 10_000);
     let plan = |flags: &'static str| {
@@ -48,10 +48,6 @@ fn a_full_evicting_or_old_cluster_fails_the_import() {
         "has evicted keys",
     );
     ends(&mut import(&start(plan("--store-eviction lru")), &url, ""), 0, "\n600 copied");
-    let mut old = plan("--max-feature-level 2");
-    old.spawn_all();
-    ends(&mut import(&old, &url, ""), 1, "needs feature level 3");
-    assert_eq!(ask(&mut old.resp_client(1), "DBSIZE"), "0");
 }
 
 #[test]
@@ -59,7 +55,6 @@ fn a_user_with_a_prefix_imports_its_own_keys() {
     let Some((_redis, mut source, url)) = redis("") else { return };
     let cluster = Cluster::start_secured(1);
     let user = AddedUser::add(&cluster, "app --prefix app:");
-    poll("level 3", || (cluster.root(1).ask("HLEN h") == "0").then_some(()));
     ask(&mut source, "SELECT 1; MSET app:a 1 other 1; HSET app:b f 1; EXPIRE app:b 5000");
     ends(
         &mut user.quorate(&format!("import {url}")),

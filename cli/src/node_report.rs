@@ -1,18 +1,16 @@
 //! The feature levels, differing replicas and settings, and shortages that `quorate status` shows.
-//!
-//! A node of a release with level 1 does not send these fields of STATUS and MEMBERS.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::reply::Reply;
 
-use crate::fields::{field, items, number};
+use crate::fields::{field, items, number, number_in};
 
 /// What one node says about levels, digests and its resources.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LevelReport {
+pub(crate) struct NodeReport {
     /// The cluster's feature level.
-    pub(crate) cluster: u64,
+    pub(crate) cluster: Option<u64>,
     /// The level that the node has reported since its start. `None` until the cluster has stored
     /// it.
     pub(crate) own: Option<u64>,
@@ -28,11 +26,9 @@ pub(crate) struct LevelReport {
     pub(crate) refusals: BTreeMap<u64, String>,
 }
 
-impl LevelReport {
+impl NodeReport {
     /// Takes the replies to STATUS and MEMBERS.
     pub(crate) fn of(status: &Reply, members: &Reply) -> Self {
-        let has_session = field(status, "session") == Some(&Reply::text("open"));
-        let own = field(status, "reported_level").map_or(has_session.then_some(1), number);
         let level =
             |member| Some((number(field(member, "node")?)?, number(field(member, "reported_level")?)?));
         let (mut differing, mut refusals) = (BTreeSet::new(), BTreeMap::new());
@@ -47,8 +43,8 @@ impl LevelReport {
             }
         }
         Self {
-            cluster: field(status, "level").and_then(number).unwrap_or(1),
-            own,
+            cluster: number_in(status, "level"),
+            own: number_in(status, "reported_level"),
             members: items(Some(members)).iter().filter_map(level).collect(),
             differing,
             differing_settings: items(field(status, "differing_settings")).iter().filter_map(text).collect(),
@@ -65,7 +61,7 @@ fn text(reply: &Reply) -> Option<String> {
 }
 
 /// The level that the cluster has stored for a node. A node that answers knows this best.
-pub(crate) fn reported_level(node: u64, reports: &BTreeMap<u64, LevelReport>) -> Option<u64> {
+pub(crate) fn reported_level(node: u64, reports: &BTreeMap<u64, NodeReport>) -> Option<u64> {
     match reports.get(&node) {
         Some(report) => report.own,
         None => {
