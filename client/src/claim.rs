@@ -11,7 +11,6 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_protocol::cause::Cause;
 use quorate_protocol::limits::DURATION_MAX;
 use quorate_protocol::reply::Reply;
 use tokio::sync::OwnedMutexGuard;
@@ -91,13 +90,8 @@ impl Claim {
 
     /// Waits for the lock, and outlasts outages. Returns `Closed` after `cancel`.
     pub(crate) async fn wait(mut self, cancel: &CancellationToken) -> Result<KeptLock, Error> {
-        let wants_standby = self.is_standby;
         while !cancel.is_cancelled() {
             let result = match self.wait_in_line(cancel).await {
-                Err(error) if self.is_standby && error.has_cause(Cause::NeedsLevel) => {
-                    self.is_standby = false;
-                    continue;
-                }
                 Ok(reply) => self.keep(reply).await,
                 Err(error) => Err(error),
             };
@@ -111,7 +105,6 @@ impl Claim {
                 }
                 _ => {}
             }
-            self.is_standby = wants_standby;
         }
         Err(Error::Closed)
     }

@@ -20,7 +20,6 @@ use crate::transport::{DialerCache, Request, RetryPolicy, Transport, clean_addre
 #[derive(Debug, Clone)]
 pub struct Client {
     connections: Arc<Connections>,
-    pub(crate) is_strict: bool,
 }
 
 impl Client {
@@ -30,7 +29,7 @@ impl Client {
     ///
     /// # Errors
     /// `Unreachable` if no node serves clients within [`Options::connect`]; `Refused` with `NOAUTH`
-    /// if the cluster needs a login.
+    /// if the cluster needs a login, or with the cause `NeedsLevel` if its servers are too old.
     pub async fn connect<A: Into<String>>(addresses: impl IntoIterator<Item = A>) -> Result<Self, Error> {
         Self::connect_with(addresses, Options::default()).await
     }
@@ -65,7 +64,7 @@ impl Client {
         }
         let (connect_timeout, first_address) = (options.connect, target.addresses[0].clone());
         let transport = Transport::start(target, dialers, options).await?;
-        let client = Self { connections: Arc::new(Connections::new(transport)), is_strict: false };
+        let client = Self { connections: Arc::new(Connections::new(transport)) };
         match tokio::time::timeout(connect_timeout, client.transport().state.ready()).await {
             Ok(ready) => ready.map(|()| client),
             Err(_) => Err(Error::Unreachable(match client.transport().state.errors() {
@@ -93,7 +92,7 @@ impl Client {
     /// Returns an independent client of the same cluster, which connects in the background.
     #[cfg(feature = "tasks")]
     pub(crate) fn with_new_connection(&self) -> Self {
-        Self { connections: Arc::new(Connections::new(self.transport().start_another())), ..*self }
+        Self { connections: Arc::new(Connections::new(self.transport().start_another())) }
     }
 
     pub(crate) fn place_for_waiting_read(&self) -> Place {

@@ -50,7 +50,7 @@ pub struct ShardStatus {
     /// must have the same hash.
     pub digest: String,
     /// The last log index that the newest snapshot of the replica covers. `None` if there is no
-    /// snapshot, or if the node runs an older release.
+    /// snapshot.
     pub snapshot: Option<u64>,
 }
 
@@ -65,8 +65,7 @@ pub struct Member {
     pub peer: String,
     /// The state of the membership: `active`, `draining` (the node's replicas move to other nodes),
     /// `leaving` or `closing` (the node is being removed), `gone` (it is removed) or `unknown` (the
-    /// node that replied does not know the present members yet). Empty if the node that replied
-    /// runs an older release.
+    /// node that replied does not know the present members yet).
     pub standing: String,
     /// The number of shards that the node leads.
     pub leads: u64,
@@ -81,9 +80,8 @@ pub struct ShardInfo {
     pub leader: Option<u64>,
     /// The nodes with a replica; empty if the node that replied does not know them.
     pub replicas: Vec<u64>,
-    /// The nodes that should have a replica, according to the current members. `None` if the node
-    /// that replied runs an older release.
-    pub target: Option<Vec<u64>>,
+    /// The nodes that should have a replica, according to the current members.
+    pub target: Vec<u64>,
 }
 
 /// Describes the newest snapshot of a shard on a node.
@@ -153,8 +151,7 @@ pub(crate) fn status(reply: Reply) -> Result<Status, Error> {
         role: text(fields.take("role"))?,
         has_session: text(fields.take("session"))? == "open",
         stop_risk: text(fields.take("stop"))?.strip_prefix("no: ").map(str::to_owned),
-        // Older releases do not send this field. The list is then empty.
-        lost: optional(fields.take("lost"), |lost| list(lost, number))?.unwrap_or_default(),
+        lost: list(fields.take("lost"), number)?,
         shards: list(fields.take("shards"), shard)?,
     })
 }
@@ -167,7 +164,7 @@ pub(crate) fn members(reply: Reply) -> Result<Vec<Member>, Error> {
             node: number(fields.take("node"))?,
             client: text(fields.take("client"))?,
             peer: text(fields.take("peer"))?,
-            standing: optional(fields.take("standing"), text)?.unwrap_or_default(),
+            standing: text(fields.take("standing"))?,
             leads: number(fields.take("leads"))?,
         })
     })
@@ -181,7 +178,7 @@ pub(crate) fn shards(reply: Reply) -> Result<Vec<ShardInfo>, Error> {
             shard: number(fields.take("shard"))?,
             leader: optional(fields.take("leader"), number)?,
             replicas: list(fields.take("replicas"), number)?,
-            target: optional(fields.take("target"), |target| list(target, number))?,
+            target: list(fields.take("target"), number)?,
         })
     })
 }

@@ -35,7 +35,6 @@ use crate::transport::DialerCache;
 pub struct Connector {
     target: Target,
     options: Options,
-    is_strict: bool,
     dialers: Arc<DialerCache>,
 }
 
@@ -71,7 +70,7 @@ impl Connector {
     }
 
     fn of(target: Target) -> Self {
-        Self { target, options: Options::default(), is_strict: false, dialers: Arc::default() }
+        Self { target, options: Options::default(), dialers: Arc::default() }
     }
 
     /// The clones of a connector share what they have read, as long as they have the same settings.
@@ -87,7 +86,7 @@ impl Connector {
     }
 
     /// Chooses the database of the keys, from 0 to 15. Default: that of the URL, or 0. Locks,
-    /// topics and channels belong to no database. Databases other than 0 need feature level 3.
+    /// topics and channels belong to no database.
     pub fn database(mut self, database: u8) -> Self {
         self.target.database = database;
         self
@@ -97,6 +96,14 @@ impl Connector {
     #[doc(hidden)]
     pub fn prefer_leader(mut self, prefers_leader: bool) -> Self {
         self.target.prefers_leader = prefers_leader;
+        self
+    }
+
+    /// Only for `quorate` and the tools, which also work during the upgrade from the previous
+    /// release. The client then does not check the feature level.
+    #[doc(hidden)]
+    pub fn allow_previous_level(mut self) -> Self {
+        self.target.allows_previous_level = true;
         self
     }
 
@@ -132,25 +139,21 @@ impl Connector {
         Self { options, ..self }
     }
 
-    /// Matters only below feature level 9. There, it makes the job of a plain topic fail and commit
-    /// nothing if one of its commands fails. Every other [`Transaction`](crate::Transaction) does
-    /// nothing then anyway.
+    /// Asks that a [`Transaction`](crate::Transaction) does nothing if one of its commands fails.
+    /// That is the default.
     pub fn strict(self) -> Self {
-        Self { is_strict: true, ..self }
+        self
     }
 
     /// Connects like [`Client::connect`].
     ///
     /// # Errors
     /// `Usage` if a file cannot be used, or the password needs TLS. After one attempt at each node:
-    /// `Refused` with `NOAUTH` if the login is wrong or missing, and `Unreachable` if the
-    /// certificates are refused. Otherwise `Unreachable` if no node serves clients within
-    /// [`Options::connect`].
+    /// `Refused` with `NOAUTH` if the login is wrong or missing, or with the cause `NeedsLevel` if
+    /// the servers are too old, and `Unreachable` if the certificates are refused. Otherwise
+    /// `Unreachable` if no node serves clients within [`Options::connect`].
     pub async fn connect(&self) -> Result<Client, Error> {
-        let mut client =
-            Client::open(self.target.clone(), Arc::clone(&self.dialers), self.options.clone()).await?;
-        client.is_strict = self.is_strict;
-        Ok(client)
+        Client::open(self.target.clone(), Arc::clone(&self.dialers), self.options.clone()).await
     }
 
     /// Connects like [`Node::connect`]. The address need not be one of this connector.

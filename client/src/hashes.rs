@@ -1,4 +1,4 @@
-//! The methods of `Client` for hashes, which need feature level 3.
+//! The methods of `Client` for hashes.
 
 use std::collections::BTreeMap;
 use std::iter::once;

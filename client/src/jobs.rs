@@ -85,7 +85,7 @@ pub struct JobInfo {
     pub key: Option<Bytes>,
     /// See [`Publish::tenant`](crate::Publish::tenant).
     pub tenant: Option<Bytes>,
-    /// Why a ready or delayed job does not run, such as `key`. Needs feature level 4.
+    /// Why a ready or delayed job does not run, such as `key`.
     pub waits_for: Option<Bytes>,
     /// See [`Publish::priority`](crate::Publish::priority).
     pub priority: u8,
@@ -179,7 +179,7 @@ pub struct RemoveJobs {
 
 impl RemoveJobs {
     /// FORGET: frees the [`Publish::id`](crate::Publish::id) of each removed job, so that the next
-    /// message with this id is stored. Needs feature level 4.
+    /// message with this id is stored.
     #[must_use]
     pub fn forget_id(mut self) -> Self {
         self.forget_id = true;
@@ -203,8 +203,8 @@ pub struct JobPage {
     pub cursor: Option<Bytes>,
 }
 
-/// These calls need feature level 3. They take the id that [`Client::publish`] has returned with
-/// its topic, also for a dead letter, or the present id.
+/// These calls take the id that [`Client::publish`] has returned with its topic, also for a dead
+/// letter, or the present id.
 impl Client {
     /// QGET: describes a job. Returns `None` if it is done, removed, expired or unknown.
     ///
@@ -215,7 +215,7 @@ impl Client {
     }
 
     /// QGET with WAIT: waits until a job is a dead letter or gone, at most for `wait`. Then returns
-    /// the job without its body, or `None` if it is done or removed. Needs feature level 4.
+    /// the job without its body, or `None` if it is done or removed.
     ///
     /// # Errors
     /// See [`Error`].

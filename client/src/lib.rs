@@ -67,6 +67,9 @@
 //! `LOADING`). The client retries these commands for up to [`Options::retry`], then returns the
 //! error.
 //!
+//! The library needs a cluster of Quorate 0.9.0 or later. With an older one, connecting fails with
+//! [`Cause::NeedsLevel`].
+//!
 //! # TLS and login
 //!
 //! A [`Connector`] takes a URL such as `quorates://user:password@host1,host2`, and a CA file. The
@@ -102,7 +105,6 @@
 //! was granted just before, see [`Client::lock`].
 #![warn(missing_docs)]
 
-mod aliases;
 mod arguments;
 mod claim;
 mod client;
@@ -146,9 +148,6 @@ mod transport;
 mod waits;
 mod worker;
 
-#[allow(deprecated, reason = "programs of the first release use these names")]
-#[doc(hidden)]
-pub use aliases::{GroupStatus, Held, PartitionInfo};
 pub use client::Client;
 pub use cluster_status::{Member, ShardInfo, ShardStatus, SnapshotInfo, Status};
 pub use connector::Connector;
@@ -161,7 +160,7 @@ pub use keys::{Filled, Set, Ttl};
 pub use live_messages::{ChannelMessage, ChannelSubscription};
 pub use locks::{HeldLock, Holder, Lock, LockInfo, Waiter};
 pub use lost_locks::{LostLock, LostLocks};
-pub use message::{DeadLetter, FullMessage, Message, OnExpiry};
+pub use message::{DeadLetter, Message, OnExpiry};
 pub use observer::Observer;
 pub use options::Options;
 pub use queues::{

@@ -1,7 +1,6 @@
-//! The deliveries of FETCH and SUB, plain and with the option FULL.
+//! The deliveries of FETCH and SUB.
 
 use std::collections::BTreeMap;
-use std::ops::Deref;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +12,8 @@ use crate::error::Error;
 
 /// A delivered message. If it is not acknowledged ([`Client::ack`](crate::Client::ack)) before its
 /// lease ends, then it is delivered again.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Message {
     /// The topic of the delivery.
     pub topic: Bytes,
@@ -26,6 +26,27 @@ pub struct Message {
     pub attempt: u32,
     /// The payload.
     pub body: Bytes,
+    /// The id that the publisher got. `id` changes when a job dies, and when it returns.
+    pub first_id: u64,
+    /// How often the message has failed in this group.
+    pub failures: u32,
+    /// The number of failures that make it a dead letter; `None` if it is one.
+    pub max_deliver: Option<u32>,
+    /// The time from its publication to this delivery, if the cluster knows it.
+    pub age: Option<Duration>,
+    /// See [`Publish::key`](crate::Publish::key).
+    pub key: Option<Bytes>,
+    /// See [`Publish::tenant`](crate::Publish::tenant).
+    pub tenant: Option<Bytes>,
+    /// See [`Publish::header`](crate::Publish::header).
+    pub headers: BTreeMap<String, Bytes>,
+    /// Where and why it has died, if it is a dead letter.
+    pub dead_letter: Option<DeadLetter>,
+    /// The time from this delivery to the end of [`Publish::ttl`](crate::Publish::ttl). `None`
+    /// without a TTL.
+    pub expires_in: Option<Duration>,
+    /// What the topic does with the message after `expires_in`, if that is known.
+    pub on_expiry: Option<OnExpiry>,
 }
 
 impl Message {
@@ -33,6 +54,40 @@ impl Message {
     #[must_use]
     pub fn receipt(&self) -> Bytes {
         Bytes::from(format!("{}@{}", self.id, self.attempt))
+    }
+
+    /// Returns whether one more failure makes the message a dead letter.
+    pub(crate) fn is_last_attempt(&self) -> bool {
+        self.max_deliver.is_some_and(|max| self.failures.saturating_add(1) >= max)
+    }
+
+    /// Takes a delivery of FETCH or SUB with the option FULL.
+    pub(crate) fn decode(topic: Bytes, group: Option<Bytes>, reply: Reply) -> Result<Self, Error> {
+        Self::take_from(topic, group, &mut Fields::of(reply)?)
+    }
+
+    /// Leaves the fields that only tasks use.
+    pub(crate) fn take_from(topic: Bytes, group: Option<Bytes>, fields: &mut Fields) -> Result<Self, Error> {
+        Ok(Self {
+            topic,
+            group,
+            id: number(fields.take("id"))?,
+            attempt: small_number(fields.take("attempt"))?,
+            body: bytes(fields.take("body"))?,
+            first_id: number(fields.take("first_id"))?,
+            failures: small_number(fields.take("failures"))?,
+            max_deliver: optional(fields.take("max_deliver"), small_number)?,
+            age: optional(fields.take("age"), duration)?,
+            key: optional(fields.take("key"), bytes)?,
+            tenant: optional(fields.take("tenant"), bytes)?,
+            headers: headers(fields.take("headers"))?,
+            dead_letter: optional(fields.take("topic"), |topic| {
+                let (topic, group) = (bytes(topic)?, bytes(fields.take("group"))?);
+                Ok(DeadLetter { topic, group, reason: optional(fields.take("reason"), bytes)? })
+            })?,
+            expires_in: optional(fields.take("expires_in"), duration)?,
+            on_expiry: optional(fields.take("on_expiry"), OnExpiry::decode)?,
+        })
     }
 
     /// The arguments of ACK, and the first arguments of NACK and EXTEND.
@@ -53,37 +108,6 @@ impl Message {
         option(&mut args, "LEASE", Some(millis(lease)));
         args
     }
-}
-
-/// A delivery of [`Client::fetch_full`](crate::Client::fetch_full) or
-/// [`Subscription::next_full`](crate::Subscription::next_full). It has the fields of [`Message`]
-/// too, and is answered like one.
-#[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct FullMessage {
-    /// The delivery.
-    pub message: Message,
-    /// The id that the publisher got. `id` changes when a job dies, and when it returns.
-    pub first_id: u64,
-    /// How often the message has failed in this group.
-    pub failures: u32,
-    /// The number of failures that make it a dead letter; `None` if it is one.
-    pub max_deliver: Option<u32>,
-    /// The time from its publication to this delivery, if the cluster knows it.
-    pub age: Option<Duration>,
-    /// See [`Publish::key`](crate::Publish::key).
-    pub key: Option<Bytes>,
-    /// See [`Publish::tenant`](crate::Publish::tenant).
-    pub tenant: Option<Bytes>,
-    /// See [`Publish::header`](crate::Publish::header).
-    pub headers: BTreeMap<String, Bytes>,
-    /// Where and why it has died, if it is a dead letter.
-    pub dead_letter: Option<DeadLetter>,
-    /// The time from this delivery to the end of [`Publish::ttl`](crate::Publish::ttl). `None`
-    /// without a TTL, and below feature level 4.
-    pub expires_in: Option<Duration>,
-    /// What the topic does with the message after `expires_in`, if that is known.
-    pub on_expiry: Option<OnExpiry>,
 }
 
 /// What happens to a message at the end of its [`Publish::ttl`](crate::Publish::ttl).
@@ -123,39 +147,4 @@ pub struct DeadLetter {
     pub group: Bytes,
     /// The last reason ([`Nack::reason`](crate::Nack::reason)).
     pub reason: Option<Bytes>,
-}
-
-impl FullMessage {
-    pub(crate) fn decode(topic: Bytes, group: Option<Bytes>, reply: Reply) -> Result<Self, Error> {
-        Self::take_from(topic, group, &mut Fields::of(reply)?)
-    }
-
-    /// Leaves the fields that only tasks use.
-    pub(crate) fn take_from(topic: Bytes, group: Option<Bytes>, fields: &mut Fields) -> Result<Self, Error> {
-        let (id, attempt) = (number(fields.take("id"))?, small_number(fields.take("attempt"))?);
-        Ok(Self {
-            message: Message { topic, group, id, attempt, body: bytes(fields.take("body"))? },
-            first_id: number(fields.take("first_id"))?,
-            failures: small_number(fields.take("failures"))?,
-            max_deliver: optional(fields.take("max_deliver"), small_number)?,
-            age: optional(fields.take("age"), duration)?,
-            key: optional(fields.take("key"), bytes)?,
-            tenant: optional(fields.take("tenant"), bytes)?,
-            headers: headers(fields.take("headers"))?,
-            dead_letter: optional(fields.take("topic"), |topic| {
-                let (topic, group) = (bytes(topic)?, bytes(fields.take("group"))?);
-                Ok(DeadLetter { topic, group, reason: optional(fields.take("reason"), bytes)? })
-            })?,
-            expires_in: optional(fields.take("expires_in"), duration)?,
-            on_expiry: optional(fields.take("on_expiry"), OnExpiry::decode)?,
-        })
-    }
-}
-
-impl Deref for FullMessage {
-    type Target = Message;
-
-    fn deref(&self) -> &Message {
-        &self.message
-    }
 }

@@ -19,7 +19,7 @@ use crate::error::Error;
 use crate::keys::versioned;
 use crate::transport::{Request, RetryPolicy};
 
-/// Below feature level 3, the read of a dropped observer stays for this time.
+/// The longest wait of one read.
 const WAIT: Duration = Duration::from_secs(30);
 /// A reply that has waited longer for the next call of `next` is read again.
 const REPLY_AGE_MAX: Duration = Duration::from_secs(1);
@@ -90,7 +90,7 @@ impl<T: Clone + PartialEq> Observer<T> {
     ///
     /// # Errors
     /// The first call fails like any read. Further calls fail only if waiting cannot help: the
-    /// login or a right is refused, the client is closed, or the cluster has feature level 1.
+    /// login or a right is refused, or the client is closed.
     pub async fn next(&mut self) -> Result<T, Error> {
         loop {
             let reply = match self.known.as_ref().map(|(_, revision)| *revision) {

@@ -12,9 +12,9 @@ use tokio::task::JoinSet;
 
 use crate::arguments::{flag, group_option, millis, option, option_bytes};
 use crate::client::Client;
-use crate::decode::{Fields, boolean, bytes, duration, list, number, ok, optional, unexpected};
+use crate::decode::{Fields, boolean, bytes, duration, list, number, ok, optional, small_number, unexpected};
 use crate::error::Error;
-use crate::message::{FullMessage, Message, OnExpiry};
+use crate::message::{Message, OnExpiry};
 use crate::transport::{Request, RetryPolicy};
 
 /// Options of [`Client::publish`].
@@ -64,7 +64,7 @@ impl Publish {
     }
 
     /// TENANT: whose job it is. Tenants share the handlers fairly, and can have limits of their
-    /// own. A key orders the messages of one tenant. Needs feature level 4.
+    /// own. A key orders the messages of one tenant.
     #[must_use]
     pub fn tenant(mut self, tenant: impl Into<Bytes>) -> Self {
         self.tenant = Some(tenant.into());
@@ -111,8 +111,7 @@ impl Publish {
     }
 
     /// HEADER: sets a header, such as a trace context. A name has 1 to 128 printable ASCII
-    /// characters without spaces. A message has at most 32 headers, of 8 KiB together. Needs
-    /// feature level 3.
+    /// characters without spaces. A message has at most 32 headers, of 8 KiB together.
     #[must_use]
     pub fn header(mut self, name: impl Into<String>, value: impl Into<Bytes>) -> Self {
         self.headers.insert(name.into(), value.into());
@@ -220,7 +219,7 @@ impl Nack {
     }
 
     /// BACKOFF: if the topic has no [`TopicSettings::backoff`], the delay is about 1 s after the
-    /// first failure, and doubles with each, up to 5 minutes. Needs feature level 4.
+    /// first failure, and doubles with each, up to 5 minutes.
     #[must_use]
     pub fn backoff(self) -> Self {
         Self { backoff: true, ..self }
@@ -239,7 +238,7 @@ impl Nack {
     }
 
     /// REASON: stores this text with the message, for [`Client::job_info`]. It is cut to 4 KiB, and
-    /// in a flood of failures to 128 bytes, so begin with a summary. Needs feature level 3.
+    /// in a flood of failures to 128 bytes, so begin with a summary.
     #[must_use]
     pub fn reason(self, text: impl Into<Bytes>) -> Self {
         let text: Bytes = text.into();
@@ -334,7 +333,7 @@ impl TopicSettings {
     }
 
     /// RATE: each group gets at most this many deliveries in any time of the length `window`, over
-    /// all its consumers. Needs feature level 3.
+    /// all its consumers.
     #[must_use]
     pub fn rate(mut self, deliveries: u32, window: Duration) -> Self {
         self.rate = vec!["RATE".into(), deliveries.to_string().into(), millis(window).to_string().into()];
@@ -348,8 +347,7 @@ impl TopicSettings {
         self
     }
 
-    /// MAXLEASED: the consumers of each group have at most this many messages at a time. Needs
-    /// feature level 3.
+    /// MAXLEASED: the consumers of each group have at most this many messages at a time.
     #[must_use]
     pub fn max_leased(mut self, messages: u32) -> Self {
         self.max_leased = Some(messages.to_string().into());
@@ -364,7 +362,7 @@ impl TopicSettings {
     }
 
     /// ONEXPIRY: sets what happens to a message at the end of its [`Publish::ttl`]. Default:
-    /// [`OnExpiry::Drop`]. Needs feature level 4.
+    /// [`OnExpiry::Drop`].
     #[must_use]
     pub fn on_expiry(mut self, action: OnExpiry) -> Self {
         self.on_expiry = Some(action);
@@ -372,8 +370,7 @@ impl TopicSettings {
     }
 
     /// MAXCRASHES: a message becomes a dead letter when so many consumers have vanished with it,
-    /// from 3 to 1000. Default: only [`TopicSettings::max_deliver`] limits that. Needs feature
-    /// level 8.
+    /// from 3 to 1000. Default: only [`TopicSettings::max_deliver`] limits that.
     #[must_use]
     pub fn max_crashes(mut self, crashes: u32) -> Self {
         self.max_crashes = Some(crashes.to_string().into());
@@ -389,7 +386,7 @@ impl TopicSettings {
 
     /// DEADTTL: deletes each dead letter this long after its death. It is a setting of a
     /// dead-letter queue, so pass it to [`Client::set_topic`] with a name such as `orders.dlq`.
-    /// Default: dead letters stay. Needs feature level 8.
+    /// Default: dead letters stay.
     #[must_use]
     pub fn dead_ttl(mut self, ttl: Duration) -> Self {
         self.dead_ttl = Some(millis(ttl).to_string().into());
@@ -520,8 +517,7 @@ impl Client {
         self.send("QFIND", vec![topic, id], RetryPolicy::Read).await.and_then(number).or(Err(error))
     }
 
-    /// PUB FULL: like [`Client::publish`], and also tells whether the message was a duplicate. With
-    /// [`Publish::id`] or [`Publish::unique`], it needs feature level 4.
+    /// PUB FULL: like [`Client::publish`], and also tells whether the message was a duplicate.
     ///
     /// # Errors
     /// See [`Error`].
@@ -564,41 +560,18 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn fetch(&self, topic: impl Into<Bytes>, options: Fetch) -> Result<Vec<Message>, Error> {
-        let (topic, group) = (topic.into(), options.group.clone());
-        let reply = self.send_fetch(topic.clone(), options, false).await?;
-        messages(&topic, group.as_ref(), reply)
-    }
-
-    /// FETCH FULL: like [`Client::fetch`], with the headers and the history of each message. Needs
-    /// feature level 3.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub async fn fetch_full(
-        &self,
-        topic: impl Into<Bytes>,
-        options: Fetch,
-    ) -> Result<Vec<FullMessage>, Error> {
-        let (topic, group): (Bytes, _) = (topic.into(), options.group.clone());
-        match self.send_fetch(topic.clone(), options, true).await? {
-            Reply::Nil => Ok(Vec::new()),
-            reply => list(reply, |row| FullMessage::decode(topic.clone(), group.clone(), row)),
-        }
-    }
-
-    async fn send_fetch(&self, topic: Bytes, options: Fetch, is_full: bool) -> Result<Reply, Error> {
-        let mut args = vec![topic];
-        option_bytes(&mut args, "GROUP", options.group);
+        let (topic, group): (Bytes, _) = (topic.into(), options.group);
+        let mut args = vec![topic.clone(), "FULL".into()];
+        option_bytes(&mut args, "GROUP", group.clone());
         option(&mut args, "COUNT", options.count);
         option(&mut args, "BLOCK", (!options.block.is_zero()).then(|| millis(options.block)));
         option(&mut args, "LEASE", options.lease.map(millis));
         flag(&mut args, "DETACHED", options.detached);
-        flag(&mut args, "FULL", is_full);
         // Detached messages stay leased when the connection breaks. So a second FETCH would not get
         // the messages of the first one. In a session, it gets the stored reply of the first one
         // instead.
         let policy = if options.detached { RetryPolicy::InSession } else { RetryPolicy::Repeatable };
-        self.send_waiting("FETCH", args, policy, options.block).await
+        messages(&topic, group.as_ref(), self.send_waiting("FETCH", args, policy, options.block).await?)
     }
 
     /// ACK: acknowledges a delivery. Returns false if the message was acknowledged before, or if it
@@ -801,16 +774,13 @@ pub(crate) fn messages(topic: &Bytes, group: Option<&Bytes>, reply: Reply) -> Re
     Ok(optional(reply, |reply| list(reply, |row| message(topic, group, row)))?.unwrap_or_default())
 }
 
+/// A FETCH of [`Client::call`] may lack the option FULL.
 fn message(topic: &Bytes, group: Option<&Bytes>, row: Reply) -> Result<Message, Error> {
-    let [id, attempt, body] = match row {
-        Reply::Array(values) => values.try_into().map_err(|values| unexpected(Reply::Array(values)))?,
-        full => {
-            let mut fields = Fields::of(full)?;
-            ["id", "attempt", "body"].map(|name| fields.take(name))
-        }
-    };
-    let attempt = u32::try_from(number(attempt)?).map_err(|_| unexpected(Reply::Nil))?;
-    Ok(Message { topic: topic.clone(), group: group.cloned(), id: number(id)?, attempt, body: bytes(body)? })
+    let (topic, group) = (topic.clone(), group.cloned());
+    let Reply::Array(values) = row else { return Message::decode(topic, group, row) };
+    let [id, attempt, body] = values.try_into().map_err(|values| unexpected(Reply::Array(values)))?;
+    let (id, attempt, body) = (number(id)?, small_number(attempt)?, bytes(body)?);
+    Ok(Message { topic, group, id, attempt, body, ..Message::default() })
 }
 
 fn topic_info(reply: Reply) -> Result<TopicInfo, Error> {

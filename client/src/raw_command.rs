@@ -31,8 +31,7 @@ impl Client {
     }
 
     /// Sends a command like [`Client::call`]. When `stop` completes, the wait of a LOCK, a FETCH or
-    /// a read ends. The reply is then nil, unless the command took effect first. Below feature
-    /// level 3, only a LOCK ends early.
+    /// a read ends. The reply is then nil, unless the command took effect first.
     ///
     /// # Errors
     /// As [`Client::call`].

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::reply::Code;
 use tokio::task::JoinHandle;
 
 use crate::error::Error;
-use crate::transport::{Inbox, Registration, Request, RetryPolicy, Transport};
+use crate::transport::{Inbox, Registration, Request, Transport};
 
 /// The pause before a subscription is retried after a temporary error.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -30,16 +29,16 @@ pub(crate) struct RenewedSubscription<M> {
 }
 
 impl<M: Send + 'static> RenewedSubscription<M> {
-    /// Only a worker has a `fallback`, which is its SUB without FULL.
+    /// `preparation` precedes `subscribe` on each connection, and may fail.
     pub(crate) fn start(
         transport: &Arc<Transport>,
         registration: Registration<M>,
+        preparation: Option<Request>,
         subscribe: Request,
-        fallback: Option<Request>,
         unsubscribe: Request,
     ) -> Self {
         let (transport, inbox) = (Arc::clone(transport), Arc::clone(&registration.inbox));
-        let renewal = tokio::spawn(renew(Arc::clone(&transport), subscribe, fallback, Arc::clone(&inbox)));
+        let renewal = tokio::spawn(renew(Arc::clone(&transport), preparation, subscribe, Arc::clone(&inbox)));
         Self { inbox, transport, renewal, unsubscribe, registration: Some(registration) }
     }
 
@@ -73,8 +72,8 @@ impl<M: Send + 'static> RenewedSubscription<M> {
 /// the client is closed.
 async fn renew<M>(
     transport: Arc<Transport>,
+    preparation: Option<Request>,
     subscribe: Request,
-    fallback: Option<Request>,
     inbox: Arc<Inbox<M>>,
 ) {
     let mut subscribed_on = 0;
@@ -83,11 +82,10 @@ async fn renew<M>(
             Ok(connection) => connection,
             Err(refusal) => return inbox.end(refusal),
         };
-        let result = match &fallback {
-            Some(plain) => subscribe_worker(&transport, &subscribe, plain).await,
-            None => transport.send(subscribe.clone()).await,
-        };
-        match result {
+        if let Some(preparation) = &preparation {
+            _ = transport.send(preparation.clone()).await;
+        }
+        match transport.send(subscribe.clone()).await {
             Ok(_) => {
                 subscribed_on = connection;
                 inbox.activate();
@@ -103,16 +101,5 @@ async fn renew<M>(
             // effect, the second one changes nothing.
             Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
         }
-    }
-}
-
-async fn subscribe_worker(transport: &Transport, full: &Request, plain: &Request) -> Result<Reply, Error> {
-    // If an older node refuses this, the worker learns of a removal at its next renewal.
-    _ = transport
-        .send(Request::new("CLIENT", vec!["REMOVALS".into(), "ON".into()], RetryPolicy::Never))
-        .await;
-    match transport.level.with(LevelChange::FullDeliveries, transport.send(full.clone())).await? {
-        Some(reply) => Ok(reply),
-        None => transport.send(plain.clone()).await,
     }
 }

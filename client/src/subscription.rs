@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::arguments::{flag, group_option, millis, option, option_bytes};
+use crate::arguments::{group_option, millis, option, option_bytes};
 use crate::client::Client;
 use crate::error::Error;
-use crate::message::{FullMessage, Message};
+use crate::message::Message;
 use crate::renewed_subscription::RenewedSubscription;
-use crate::transport::{Delivery, Request, RetryPolicy, Source};
+use crate::transport::{Request, RetryPolicy, Source};
 
 /// Options of [`Client::subscribe`].
 #[derive(Debug, Clone, Default)]
@@ -18,11 +18,15 @@ pub struct Subscribe {
     pub(crate) group: Option<Bytes>,
     prefetch: Option<u32>,
     lease: Option<Duration>,
-    is_full: bool,
-    may_be_plain: bool,
+    /// True if the client wants to learn at once that one of its jobs is removed.
+    wants_removals: bool,
 }
 
 impl Subscribe {
+    pub(crate) fn for_worker() -> Self {
+        Self { wants_removals: true, ..Self::default() }
+    }
+
     /// Sets the consumer group ([`Client::add_group`]). Default: the default group, which every
     /// topic has.
     #[must_use]
@@ -46,19 +50,6 @@ impl Subscribe {
         self.lease = Some(lease);
         self
     }
-
-    /// FULL: delivers the headers and the history of each message, for
-    /// [`Subscription::next_full`]. Needs feature level 3.
-    #[must_use]
-    pub fn full(mut self) -> Self {
-        self.is_full = true;
-        self
-    }
-
-    /// Asks for FULL, but accepts plain messages from a cluster below feature level 3.
-    pub(crate) fn full_if_possible(self) -> Self {
-        Self { may_be_plain: true, ..self.full() }
-    }
 }
 
 /// A subscription of one topic and consumer group. It is renewed after a reconnect.
@@ -69,8 +60,7 @@ impl Subscribe {
 #[derive(Debug)]
 pub struct Subscription {
     client: Client,
-    renewed: RenewedSubscription<Delivery>,
-    is_full: bool,
+    renewed: RenewedSubscription<Message>,
 }
 
 impl Client {
@@ -92,17 +82,19 @@ impl Client {
         let unsubscribe = Request::new("UNSUB", args.clone(), RetryPolicy::Never);
         option(&mut args, "PREFETCH", options.prefetch);
         option(&mut args, "LEASE", options.lease.map(millis));
-        let plain = options.may_be_plain.then(|| Request::new("SUB", args.clone(), RetryPolicy::Never));
-        flag(&mut args, "FULL", options.is_full);
+        args.push("FULL".into());
         let subscribe = Request::new("SUB", args, RetryPolicy::Never);
+        let removals = options
+            .wants_removals
+            .then(|| Request::new("CLIENT", vec!["REMOVALS".into(), "ON".into()], RetryPolicy::Never));
         let sources = vec![Source::Topic { topic, group }];
         let Some(registration) = self.transport().subscribers.topics.register(sources) else {
             let text = "this client already has a subscription for the topic and group; use it, or create another client";
             return Err(Error::Usage(text.to_owned()));
         };
         let renewed =
-            RenewedSubscription::start(self.transport(), registration, subscribe, plain, unsubscribe);
-        Ok(Subscription { client: self.clone(), renewed, is_full: options.is_full })
+            RenewedSubscription::start(self.transport(), registration, removals, subscribe, unsubscribe);
+        Ok(Subscription { client: self.clone(), renewed })
     }
 }
 
@@ -117,38 +109,12 @@ impl Subscription {
     /// `Refused` if the cluster rejected the subscription; `Closed` if the client is closed. A lost
     /// connection is not an error.
     pub async fn next(&mut self) -> Result<Message, Error> {
-        self.next_delivery().await.map(|delivery| delivery.message)
+        self.renewed.inbox.next().await
     }
 
     /// Returns whether the cluster has ever accepted the subscription.
     pub(crate) fn is_active(&self) -> bool {
         self.renewed.inbox.is_active()
-    }
-
-    pub(crate) async fn next_delivery(&mut self) -> Result<Delivery, Error> {
-        self.renewed.inbox.next().await
-    }
-
-    /// Like [`Subscription::next`], with the headers and the history of the message.
-    ///
-    /// # Errors
-    /// As [`Subscription::next`]. `Usage` without the option [`Subscribe::full`].
-    pub async fn next_full(&mut self) -> Result<FullMessage, Error> {
-        if !self.is_full {
-            return Err(Error::Usage("next_full needs a subscription with Subscribe::full".to_owned()));
-        }
-        loop {
-            match self.renewed.inbox.next().await? {
-                Delivery { full: Some(full), .. } => return Ok(*full),
-                // It was sent to an earlier subscription of this client.
-                Delivery { message, .. } => {
-                    let client = self.client.clone();
-                    self.client
-                        .transport()
-                        .spawn(async move { drop(client.release(&message, Duration::ZERO).await) });
-                }
-            }
-        }
     }
 
     /// Ends the subscription. Messages that the client has received and that [`Subscription::next`]
@@ -160,12 +126,12 @@ impl Subscription {
     pub async fn close(self) -> Result<(), Error> {
         let client = self.client.clone();
         let (unsubscribed, unread) = self.end().await;
-        client.release_all(unread.into_iter().map(|delivery| delivery.message).collect()).await?;
+        client.release_all(unread).await?;
         unsubscribed
     }
 
     /// Unsubscribes. Also returns the unread deliveries, which the caller must answer.
-    pub(crate) async fn end(mut self) -> (Result<(), Error>, Vec<Delivery>) {
+    pub(crate) async fn end(mut self) -> (Result<(), Error>, Vec<Message>) {
         let unsubscribed = self.renewed.unsubscribe().await;
         (unsubscribed, std::iter::from_fn(|| self.renewed.inbox.try_next()?.ok()).collect())
     }
@@ -176,7 +142,7 @@ impl Drop for Subscription {
         let client = self.client.clone();
         let inbox = Arc::clone(&self.renewed.inbox);
         self.renewed.unsubscribe_in_background(async move {
-            let unread = std::iter::from_fn(|| Some(inbox.try_next()?.ok()?.message)).collect();
+            let unread = std::iter::from_fn(|| inbox.try_next()?.ok()).collect();
             // After an error, the messages return when their leases end.
             client.release_all(unread).await
         });

@@ -33,13 +33,13 @@ pub struct GroupFlow {
     pub name: Bytes,
     /// True from a pause until the group is resumed.
     pub is_paused: bool,
-    /// The connections that subscribe, wait or hold a lease; `None` if the node is too old to say.
-    pub consumers: Option<u64>,
+    /// The connections that subscribe, wait or hold a lease.
+    pub consumers: u64,
 }
 
 impl Client {
     /// QPAUSE: stops the deliveries to all groups of a topic. Publishing goes on, and consumers
-    /// keep the messages that they have. Needs feature level 3.
+    /// keep the messages that they have.
     ///
     /// # Errors
     /// See [`Error`].
@@ -47,7 +47,7 @@ impl Client {
         ok(self.send("QPAUSE", vec![topic.into()], RetryPolicy::InSession).await?)
     }
 
-    /// QRESUME: ends the pause of all groups of a topic. Needs feature level 3.
+    /// QRESUME: ends the pause of all groups of a topic.
     ///
     /// # Errors
     /// See [`Error`].
@@ -100,6 +100,6 @@ fn group_flow(reply: Reply) -> Result<GroupFlow, Error> {
     Ok(GroupFlow {
         name: bytes(fields.take("group"))?,
         is_paused: optional(fields.take("paused"), boolean)?.unwrap_or(false),
-        consumers: optional(fields.take("consumers"), number)?,
+        consumers: number(fields.take("consumers"))?,
     })
 }

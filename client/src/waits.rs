@@ -100,8 +100,8 @@ impl Client {
     }
 
     /// Ends the wait of a LOCK that CANCEL cannot reach, because it was sent on an earlier
-    /// connection or the node is too old. A newer request of the same owner replaces it, and
-    /// returns the token if the lock was granted meanwhile.
+    /// connection. A newer request of the same owner replaces it, and returns the token if the lock
+    /// was granted meanwhile.
     pub(crate) async fn replace_wait(&self, lock: &Request) -> Result<Reply, Error> {
         match self.transport().send(Request { cancel: None, ..lock.with_wait_ms(1) }).await {
             Err(error) if error.code() == Some(Code::Deadlock) => Ok(Reply::Nil),
@@ -121,7 +121,7 @@ impl Client {
     }
 
     /// CANCEL FILL: after [`Filled::Lead`](crate::Filled::Lead), says that this caller will not
-    /// write the key, so that the next one leads at once. Below feature level 3 it has no effect.
+    /// write the key, so that the next one leads at once.
     ///
     /// # Errors
     /// See [`Error`].
@@ -129,7 +129,6 @@ impl Client {
         match self.transport().send(Request::cancel(vec!["FILL".into(), key.into()])).await {
             // The turn ends with its connection.
             Ok(_) | Err(Error::Lost(_)) => Ok(()),
-            Err(error) if error.code() == Some(Code::Err) => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -102,7 +102,11 @@ pub const RULES: &[Rule] = &[
     (Cause::DeliveryEnded, &[ExecAbort], &["the delivery ", "the lease of this delivery has ended"]),
     (Cause::StepStored, &[ExecAbort], &["the job has the step "]),
     (Cause::CommandFailed, &[ExecAbort], &["ERR ", "WRONGTYPE ", "TOOBIG "]),
-    (Cause::NeedsLevel, &[Err, ExecAbort], &["this command needs feature level"]),
+    (
+        Cause::NeedsLevel,
+        &[Err, ExecAbort],
+        &["this command needs feature level", "this library needs a cluster of"],
+    ),
     (Cause::NoLeader, &[Loading], &["not ready: this node reaches no leader"]),
     (Cause::NoLeader, &[ClusterDown], &["no leader", "shard * has no leader"]),
     (Cause::NodeSessionEnded, &[Err], &["the session of this connection's node has ended"]),

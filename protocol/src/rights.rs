@@ -185,7 +185,11 @@ impl Rights {
             Command::Node(NodeCommand::StatusWithTopics) => self.check_matching(Names::ALL, Access::Read)?,
             Command::Script(ScriptCommand::Load(_) | ScriptCommand::Exists(_))
             | Command::Node(
-                NodeCommand::Status | NodeCommand::Members | NodeCommand::Leader | NodeCommand::Shards | NodeCommand::RequireLevel(_),
+                NodeCommand::Status
+                | NodeCommand::Members
+                | NodeCommand::Leader
+                | NodeCommand::Shards
+                | NodeCommand::RequireLevel(_),
             )
             | Command::Acl(
                 AclCommand::WhoAmI

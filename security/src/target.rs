@@ -36,6 +36,8 @@ pub struct Target {
     pub prefers_leader: bool,
     /// True if the login may go to other machines without TLS.
     pub allows_plain_login: bool,
+    /// True if the Rust client does not check the feature level of the cluster.
+    pub allows_previous_level: bool,
 }
 
 /// The addresses that a program has besides those of a URL, by their source. Each text is as it was
@@ -185,6 +187,7 @@ impl From<Url> for Target {
     fn from(Url { is_tls, login, addresses, database, options }: Url) -> Target {
         let database = database.unwrap_or(0).try_into().expect("`Url::parse` has checked the database");
         Target {
+            allows_previous_level: false,
             addresses,
             wants_tls: is_tls,
             login,

@@ -3,10 +3,9 @@
 use std::process::Command;
 use std::time::Duration;
 
-use quorate_client::reply::{Code, Reply};
-use quorate_client::{Client, Fetch, Lock, Node, Publish, Set};
+use quorate_client::{Client, Fetch, Publish};
 use quorate_harness::metrics::metric;
-use quorate_harness::{Cluster, Scratch, binary, cli, poll, run};
+use quorate_harness::{Cluster, binary, cli, poll, run};
 use serde_json::{Value, json};
 
 fn sharded_node() -> Cluster {
@@ -25,9 +24,8 @@ fn output(cluster: &Cluster, args: &[&str]) -> Value {
 
 #[test]
 fn groups_and_partitions_are_the_shards() {
-    let (cluster, scratch) = (sharded_node(), Scratch::new());
-    let file = scratch.path().join("backup").display().to_string();
-    for args in [&["STATUS"][..], &["status"], &["snapshot", "save", &file]] {
+    let cluster = sharded_node();
+    for args in [&["STATUS"][..]] {
         let output = output(&cluster, args);
         assert_eq!(output["groups"].as_array().map(Vec::len), Some(4), "{output}");
         for at in 0..4 {
@@ -73,31 +71,6 @@ fn help_shows_no_alias() {
     assert!(text.contains("SHARDS") && !text.contains("PARTITIONS") && !text.contains("WRITEBACK"));
     let help = run(Command::new(binary()).args(["check", "--help"]), "").out;
     assert!(help.contains("--shard") && !help.contains("group"), "{help}");
-}
-
-#[tokio::test]
-#[allow(deprecated, reason = "the deprecated names are the subject")]
-async fn deprecated_rust_names_work() {
-    use quorate_client::{GroupStatus, Held, PartitionInfo};
-
-    let cluster = sharded_node();
-    let address = cluster.address(1).to_string();
-    let client = Client::connect([&address]).await.expect("the node serves clients");
-    let held: Held = client.lock("db", Lock::owned_by("me")).await.expect("a reply").expect("a free lock");
-    assert_eq!(held.unlock().await, Ok(true));
-    assert_eq!(client.set("k", "v", Set::default().write_back()).await, Ok(true));
-    let error = client.incr("k", 1).await.expect_err("the value is no number");
-    assert!(!error.is_passing());
-    assert!(Code::Oom.turned_away() && !Reply::OK.turned_away());
-
-    let mut node = Node::connect(&address, Duration::from_secs(60)).await.expect("the node listens");
-    node.set_patience(Duration::from_secs(61));
-    let groups: Vec<GroupStatus> = node.status().await.expect("a reply").shards;
-    assert_eq!(groups.len(), 4);
-    let partitions = client.partitions().await.expect("a reply");
-    let last = PartitionInfo { partition: 3, leader: Some(1), replicas: vec![1], target: Some(vec![1]) };
-    assert_eq!(partitions.last(), Some(&last));
-    assert_eq!(node.partitions().await, Ok(partitions));
 }
 
 /// The first release took a plain `Duration`. A generic parameter would accept both forms, but then

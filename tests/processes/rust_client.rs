@@ -1,9 +1,9 @@
 //! Tests the Rust client with real clusters: its functions, many requests at once, and writes that
 //! take effect exactly once although nodes and connections fail.
 
+mod commits_and_expiry;
 mod databases_and_hashes;
 mod jobs;
-mod level_4;
 mod observers;
 mod retries;
 mod start_and_end;

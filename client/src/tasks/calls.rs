@@ -111,7 +111,7 @@ impl JobContext {
     async fn begin_call(&self) -> Result<(), TaskError> {
         let guard = &self.store.guard;
         guard.admit(&self.store.lease).await?;
-        if self.store.lease.row.full.max_deliver.is_none() {
+        if self.store.lease.row.message.max_deliver.is_none() {
             return Err(guard.reject("dead letters have no steps; publish a job for this"));
         }
         if self.writes.lock().has_lock_outside_steps {
@@ -182,7 +182,7 @@ impl JobContext {
         task::check(&setup.task)?;
         let options = Submit {
             name: None,
-            tenant: options.tenant.or_else(|| row.full.tenant.clone()),
+            tenant: options.tenant.or_else(|| row.message.tenant.clone()),
             publish: options.publish,
         };
         let mut children = Vec::new();
@@ -192,7 +192,7 @@ impl JobContext {
                     TaskError::InvalidValue(format!("cannot store the body of {name:?}: {why}"))
                 })?;
                 let mut options = options.clone();
-                let identity = row.identity.of_child(&row.full.topic, DEFAULT_GROUP, name);
+                let identity = row.identity.of_child(&row.message.topic, DEFAULT_GROUP, name);
                 options.publish = options.publish.header(IDENTITY_HEADER, identity);
                 children.push(NewChild {
                     name: name.into(),

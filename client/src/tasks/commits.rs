@@ -85,7 +85,7 @@ impl JobLease {
                 result => result,
             };
             if let (Some(pending), Err(error)) = (pending, &result)
-                && may_commit_later(self.client(), error)
+                && may_commit_later(error)
             {
                 pending.note_refusal();
             }
@@ -160,9 +160,7 @@ impl JobLease {
             (Some(Choice::Retry(delay)), _) => Outcome::Retry(delay, reason),
             (Some(Choice::Postpone(delay)), _) => Outcome::Postponed(delay),
             (_, Some(error)) if error.code() == Some(Code::Deadlock) => Outcome::LockLost(reason),
-            (_, Some(error)) if may_commit_later(self.client(), &error) || is_temporary(&error) => {
-                Outcome::NoRoom(reason)
-            }
+            (_, Some(error)) if may_commit_later(&error) || is_temporary(&error) => Outcome::NoRoom(reason),
             // Any error counts here, because anyhow hides the type of a FENCED from `Client`.
             _ if self.answer().has_lost_one(locks).await => Outcome::LockLost(reason),
             _ => Outcome::Failed(reason),

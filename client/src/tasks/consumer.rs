@@ -16,8 +16,9 @@ use crate::client::Client;
 use crate::clock::{now, wall_time};
 use crate::decode::{Fields, list, optional};
 use crate::error::Error;
+use crate::message::Message;
 use crate::topic_setup::is_full;
-use crate::transport::{Delivery, Request, RetryPolicy};
+use crate::transport::{Request, RetryPolicy};
 use crate::worker::answer::Answer;
 use crate::worker::presence::worker_name;
 use crate::worker::rules::prefetch::Limits;
@@ -122,7 +123,7 @@ impl Consumer {
         Some(Limits::of(Fields::of(self.info().await?).unwrap_or_default(), DEFAULT_GROUP))
     }
 
-    pub(super) fn give_back(&self, delivery: Delivery) {
+    pub(super) fn give_back(&self, delivery: Message) {
         let client = self.client.clone();
         // After an error, the job returns at the end of its lease.
         self.client.transport().clean_up(async move { _ = Answer::new(&client, &delivery).release().await });

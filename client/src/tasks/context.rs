@@ -49,7 +49,7 @@ impl JobContext {
     /// of two topics can have the same id.
     #[must_use]
     pub fn id(&self) -> u64 {
-        self.store.lease.row.full.first_id
+        self.store.lease.row.message.first_id
     }
 
     /// Returns the topic of the task.
@@ -79,13 +79,13 @@ impl JobContext {
     /// Returns the [headers](super::Submit::header) of the sender, without those of this library.
     #[must_use]
     pub fn headers(&self) -> &BTreeMap<String, Bytes> {
-        &self.store.lease.row.full.headers
+        &self.store.lease.row.message.headers
     }
 
     /// Returns the time from the job's submission to this delivery.
     #[must_use]
     pub fn age(&self) -> Duration {
-        self.store.lease.row.full.age.unwrap_or_default()
+        self.store.lease.row.message.age.unwrap_or_default()
     }
 
     /// Returns the time for which a [`Schedule`](super::Schedule) has planned this job, however
@@ -110,7 +110,7 @@ impl JobContext {
     /// Returns whether a failure would now make the job a dead letter.
     #[must_use]
     pub fn is_last_attempt(&self) -> bool {
-        self.store.lease.row.full.max_deliver.is_some_and(|max| self.failures().saturating_add(1) >= max)
+        self.store.lease.row.message.max_deliver.is_some_and(|max| self.failures().saturating_add(1) >= max)
     }
 
     /// Returns a UUID for a call to another system, such as a payment, so that a repetition has no

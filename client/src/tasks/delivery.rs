@@ -87,8 +87,8 @@ impl WorkerContext {
         row: Fetched,
         slot: Slot,
     ) -> impl Future<Output = Result<(), Error>> {
-        let known = self.run.cache.lock().take(&(row.full.topic.clone(), row.full.id));
-        let plain = self.deliveries.job(self.client.clone(), &row.delivery());
+        let known = self.run.cache.lock().take(&(row.message.topic.clone(), row.message.id));
+        let plain = self.deliveries.job(self.client.clone(), row.message.clone());
         let lease = JobLease {
             locks: self.locks.clone(),
             row,

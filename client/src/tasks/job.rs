@@ -190,7 +190,7 @@ impl<M> TaskJob<M> {
 
     /// Like [`TaskJob::receive`]. But after the timeout, which may be zero, it takes any unread
     /// message, or else closes the inbox and returns `None`. So no accepted message is left, and
-    /// senders then get the error for a finished job. It needs feature level 7.
+    /// senders then get the error for a finished job.
     ///
     /// # Errors
     /// `Suspended` until a message has come, or the timeout has passed.

@@ -13,9 +13,8 @@ use crate::arguments::millis;
 use crate::client::Client;
 use crate::decode::{Fields, bytes, number, optional};
 use crate::error::Error;
-use crate::message::FullMessage;
+use crate::message::Message;
 use crate::topic_setup::{Retention, TopicSetup};
-use crate::transport::Delivery;
 use crate::worker::Job;
 use crate::worker::answer::Answer;
 use crate::worker::delivery::Deliveries;
@@ -25,7 +24,7 @@ const RESULT_KEY_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// A row of FETCH with FULL.
 pub(super) struct Fetched {
-    pub(super) full: FullMessage,
+    pub(super) message: Message,
     pub(super) name: Option<String>,
     pub(super) key: Option<String>,
     pub(super) tenant: Option<String>,
@@ -39,20 +38,20 @@ pub(super) struct Fetched {
 impl Fetched {
     pub(super) fn decode(topic: Bytes, row: Reply) -> Result<Self, Error> {
         let mut fields = Fields::of(row)?;
-        let mut full = FullMessage::take_from(topic, None, &mut fields)?;
-        full.headers.remove(RESULT_HEADER);
+        let mut message = Message::take_from(topic, None, &mut fields)?;
+        message.headers.remove(RESULT_HEADER);
         // A handler that passes its headers on must not give two jobs the same idempotency keys.
-        let identity = match full.headers.remove(IDENTITY_HEADER).filter(|header| !header.is_empty()) {
+        let identity = match message.headers.remove(IDENTITY_HEADER).filter(|header| !header.is_empty()) {
             Some(header) => Identity::Child(header),
-            None => Identity::Root { salt: number(fields.take("salt"))?, first_id: full.first_id },
+            None => Identity::Root { salt: number(fields.take("salt"))?, first_id: message.first_id },
         };
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         Ok(Self {
             name: optional(fields.take("name"), bytes)?.as_ref().map(text),
-            key: full.key.as_ref().map(text),
-            tenant: full.tenant.as_ref().map(text),
-            scheduled_at: full.headers.remove(SCHEDULED_HEADER).as_deref().and_then(scheduled_time),
-            full,
+            key: message.key.as_ref().map(text),
+            tenant: message.tenant.as_ref().map(text),
+            scheduled_at: message.headers.remove(SCHEDULED_HEADER).as_deref().and_then(scheduled_time),
+            message,
             identity,
             entries: optional(fields.take("steps"), number)?.unwrap_or(0),
             is_child: fields.take("parent") != Reply::Nil,
@@ -62,13 +61,7 @@ impl Fetched {
 
     /// Returns whether a crash of this process could make the job a dead letter.
     pub(super) fn is_at_risk_in_crash(&self) -> bool {
-        let failures = self.full.failures;
-        let is_last_attempt = self.full.max_deliver.is_some_and(|max| failures.saturating_add(1) >= max);
-        failures > 0 || is_last_attempt
-    }
-
-    pub(super) fn delivery(&self) -> Delivery {
-        Delivery { message: self.full.message.clone(), full: None }
+        self.message.failures > 0 || self.message.is_last_attempt()
     }
 }
 
@@ -77,20 +70,19 @@ pub(super) struct JobLease {
     /// Only in an app.
     pub(super) locks: Option<TaskLocks>,
     pub(super) row: Fetched,
-    /// It has the locks, and the client of the program.
+    /// It has the locks.
     pub(super) job: Job,
     pub(super) deliveries: Arc<Deliveries>,
     pub(super) setup: Arc<TopicSetup>,
 }
 
 impl JobLease {
-    /// Unlike the client of the program, this one is always strict.
     pub(super) fn client(&self) -> &Client {
         &self.deliveries.client
     }
 
     pub(super) fn answer(&self) -> Answer<'_> {
-        Answer::of_full(self.client(), &self.row.full)
+        Answer::new(self.client(), &self.row.message)
     }
 
     /// Returns the first words of a command about this delivery.
@@ -99,7 +91,7 @@ impl JobLease {
     }
 
     pub(super) fn key(&self, kind: &str) -> Bytes {
-        beside(&self.job.topic, kind, self.row.full.first_id)
+        beside(&self.job.topic, kind, self.row.message.first_id)
     }
 
     /// The lifetime of the key with a result or the progress. It is short if an event has the

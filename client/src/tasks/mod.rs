@@ -1,7 +1,7 @@
 //! Typed jobs with results, durable steps, messages, children and schedules.
 //!
-//! This module needs the Cargo feature `tasks`, and a cluster at feature level 6. The manual's page
-//! `docs/coding/rust.md` is its guide.
+//! This module needs the Cargo feature `tasks`. The manual's page `docs/coding/rust.md` is its
+//! guide.
 //!
 //! ```no_run
 //! use std::time::Duration;

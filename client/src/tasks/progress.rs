@@ -55,7 +55,7 @@ impl Progress {
     pub(super) fn new(store: &StepStore) -> Self {
         let row = &store.lease.row;
         // A dead letter returns with a new id, and begins at attempt 1 again.
-        let may_exist = row.full.attempt > 1 || row.full.id != row.full.first_id;
+        let may_exist = row.message.attempt > 1 || row.message.id != row.message.first_id;
         Self(Mutex::new(Reports { replay: (row.entries > 0).then(Replay::default), may_exist }))
     }
 

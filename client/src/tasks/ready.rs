@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::consumer::Consumer;
 use super::lease::Fetched;
-use crate::transport::Delivery;
+use crate::message::Message;
 use crate::worker::rules::prefetch::{Prefetch, RunningJob, fetch_count};
 
 const READY_BYTES_MAX: usize = 16 << 20;
@@ -52,8 +52,8 @@ impl ReadyJobs {
         self.jobs.is_empty()
     }
 
-    pub(super) fn deliveries(&self) -> Vec<Delivery> {
-        self.jobs.iter().map(|ready| ready.job.delivery()).collect()
+    pub(super) fn deliveries(&self) -> Vec<Message> {
+        self.jobs.iter().map(|ready| ready.job.message.clone()).collect()
     }
 
     /// Returns the COUNT of the FETCH that the caller must send now, or 0.
@@ -65,9 +65,9 @@ impl ReadyJobs {
     pub(super) fn admit(&mut self, jobs: Vec<Fetched>, received_at: Instant) {
         let connection = self.consumer.client.connections();
         for (at, job) in jobs.into_iter().enumerate() {
-            self.size_bytes += job.full.body.len();
+            self.size_bytes += job.message.body.len();
             // QINFO shows no tenants if it comes between their jobs.
-            self.prefetch.has_tenants |= job.full.tenant.is_some();
+            self.prefetch.has_tenants |= job.message.tenant.is_some();
             self.jobs.push_back(Ready {
                 job,
                 received_at,
@@ -86,9 +86,9 @@ impl ReadyJobs {
             let is_late = has_deadline && now - next.received_at > READY_FOR_MAX.min(*lease / 3);
             let is_lost = !is_detached && next.connection != client.connections();
             if is_late || is_lost || self.held_until(now).is_some_and(|until| until <= now) {
-                self.consumer.give_back(next.job.delivery());
+                self.consumer.give_back(next.job.message.clone());
                 has_requeued = true;
-            } else if !client.transport().subscribers.removals.contains(&next.job.full) {
+            } else if !client.transport().subscribers.removals.contains(&next.job.message) {
                 break;
             }
             self.pop();
@@ -98,7 +98,7 @@ impl ReadyJobs {
 
     pub(super) fn requeue_all(&mut self) {
         while let Some(job) = self.pop() {
-            self.consumer.give_back(job.delivery());
+            self.consumer.give_back(job.message);
         }
     }
 
@@ -113,7 +113,7 @@ impl ReadyJobs {
             return None;
         }
         let job = self.pop()?;
-        self.prefetch.running.insert(slot, RunningJob { tenant: job.full.tenant.clone(), begun_at });
+        self.prefetch.running.insert(slot, RunningJob { tenant: job.message.tenant.clone(), begun_at });
         Some(job)
     }
 
@@ -126,12 +126,12 @@ impl ReadyJobs {
 
     fn held_until(&self, now: Instant) -> Option<Instant> {
         let next = self.jobs.front().filter(|next| next.is_ahead)?;
-        self.prefetch.held_until(next.job.full.tenant.as_deref(), now)
+        self.prefetch.held_until(next.job.message.tenant.as_deref(), now)
     }
 
     fn pop(&mut self) -> Option<Fetched> {
         let job = self.jobs.pop_front()?.job;
-        self.size_bytes -= job.full.body.len();
+        self.size_bytes -= job.message.body.len();
         Some(job)
     }
 }

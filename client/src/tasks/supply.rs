@@ -15,7 +15,7 @@ use super::lease::Fetched;
 use super::ready::{ReadyJobs, Requeue};
 use crate::clock::now;
 use crate::error::Error;
-use crate::transport::Delivery;
+use crate::message::Message;
 use crate::worker::rules::prefetch::Limits;
 use crate::worker::supply::Supply;
 
@@ -130,7 +130,7 @@ impl Supply for Fetching {
         !self.ready.is_empty()
     }
 
-    async fn end(mut self) -> (Result<(), Error>, Vec<Delivery>) {
+    async fn end(mut self) -> (Result<(), Error>, Vec<Message>) {
         self.ready.consumer.stop.cancel();
         let result = match self.fetch.take() {
             Some(fetch) => fetch.await.map(|jobs| self.ready.admit(jobs, now())),

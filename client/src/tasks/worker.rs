@@ -33,7 +33,6 @@ use crate::transport::RetryPolicy;
 use crate::worker::delivery::Deliveries;
 use crate::worker::presence::Presence;
 use crate::worker::run::Run;
-use crate::worker::strict::wait_for_level;
 
 /// It ends before Kubernetes kills the process, which it does after 30 s by default.
 pub(super) const GRACE: Duration = Duration::from_secs(20);
@@ -170,8 +169,7 @@ impl<B> TaskWorker<B> {
         self.run_until(std::future::pending::<()>()).await
     }
 
-    /// Handles jobs until `stop` completes, and outlasts any outage of the cluster. Below feature
-    /// level 6, it logs a warning, and takes no job until the upgrade.
+    /// Handles jobs until `stop` completes, and outlasts any outage of the cluster.
     ///
     /// At the stop, jobs that have not begun return to the topic, without a failure. So does a job
     /// at its next step, after the [grace](TaskWorker::grace), or when this future is dropped.
@@ -294,9 +292,12 @@ impl Settings {
         }
     }
 
-    /// Outlasts outages, and waits for feature level 6.
+    /// Outlasts outages.
     pub(super) async fn wait_for_set_up(&self) -> Result<(), Error> {
-        wait_for_level(&self.client, "worker", &self.setup.task.topic, || self.set_up()).await
+        while let Err(error) = self.set_up().await {
+            self.client.transport().outlast(error).await?;
+        }
+        Ok(())
     }
 
     pub(super) fn consumer(&self) -> Consumer {
@@ -304,9 +305,7 @@ impl Settings {
     }
 
     pub(super) fn deliveries(&self, stops_with: Option<&Deliveries>) -> Deliveries {
-        let mut strict = self.client.clone();
-        strict.is_strict = true;
-        let mut deliveries = Deliveries::new(strict, self.lease, self.time_limit);
+        let mut deliveries = Deliveries::new(self.client.clone(), self.lease, self.time_limit);
         if let Some(other) = stops_with {
             deliveries.stop_with(other);
         }

@@ -5,7 +5,8 @@
 //! connection breaks, the task connects to the next address, with growing pauses, until the client
 //! is closed.
 //!
-//! Invariant: nothing but AUTH is sent on a connection before the node has accepted the login.
+//! Invariant: nothing but AUTH is sent on a connection before the node has accepted the login, and
+//! no call before it has confirmed the feature level.
 
 use std::collections::BTreeSet;
 use std::future::pending;
@@ -88,7 +89,7 @@ impl<'a> Connection<'a> {
                 let search = search_leader(&dialer, all, index, count, Effort::BEFORE_CONNECTING);
                 index = search.await.unwrap_or(index);
             }
-            let error = match self.run_connection(&dialer, all, index, &mut watch).await {
+            let error = match self.run_connection(&dialer, target, index, &mut watch).await {
                 Ok(leader) => {
                     self.multiplexer.connection_lost("the client moves to the leader");
                     self.state.note_moved();
@@ -143,13 +144,16 @@ impl<'a> Connection<'a> {
     async fn run_connection(
         &self,
         dialer: &Dialer,
-        all: &[String],
+        target: &Target,
         index: usize,
         watch: &mut LeaderWatch<'_>,
     ) -> Result<usize, ConnectionError> {
-        let address = all[index].as_str();
-        let Socket { mut stream, input, .. } =
-            Socket::open(dialer, address, self.state.database(), self.silence).await?;
+        let (all, address) = (&target.addresses, target.addresses[index].as_str());
+        let mut socket = Socket::open(dialer, address, self.state.database(), self.silence).await?;
+        if !target.allows_previous_level {
+            socket.check_level(self.silence).await?;
+        }
+        let Socket { mut stream, input, .. } = socket;
         self.set_refusal(None);
         self.state.note_connected(address);
         let (read, write) = tokio::io::split(&mut stream);

@@ -14,7 +14,7 @@ pub(crate) enum ConnectionError {
     Down(io::Error),
     /// The node's certificate is refused, or the node has no TLS.
     Untrusted(String),
-    /// The node has refused AUTH or SELECT, or a client session for lack of a login or a right.
+    /// The node has refused the greeting, or a client session for lack of a login or a right.
     Login(Failure),
     /// The node has closed the connection with this reason.
     Goodbye(Failure),
@@ -23,17 +23,6 @@ pub(crate) enum ConnectionError {
 }
 
 impl ConnectionError {
-    pub(super) fn no_database(database: u8, mut failure: Failure) -> Self {
-        if failure.code == Code::Err {
-            failure.text = format!(
-                "the node refuses database {database} ({}); databases 1 to 15 need feature level 3, so \
-                 upgrade all nodes, or use database 0",
-                failure.text
-            );
-        }
-        Self::Login(failure)
-    }
-
     pub(super) fn late() -> Self {
         Self::Down(io::Error::other("no connection within the time limit"))
     }

@@ -1,12 +1,13 @@
-//! Opens a connection to one node: the socket, TLS, the login and the database.
+//! Opens a connection to one node: the socket, TLS, the login, the database and the level.
 
 use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::frame::{Frame, RequestFrame};
-use quorate_protocol::reply::Reply;
+use quorate_protocol::reply::{Code, Reply};
 use quorate_security::{Dialer, Login, Stream, Target, input};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
@@ -15,6 +16,10 @@ use super::connection_error::ConnectionError;
 use super::frame_input::next_frame;
 use super::request::take_opcode;
 use crate::error::Error;
+
+/// `Failure::cause` gives a text with this beginning the cause `NeedsLevel`.
+const SERVERS_TOO_OLD: &str =
+    "this library needs a cluster of Quorate 0.9.0 or later; upgrade the servers first";
 
 /// Removes white space from an address, and adds the default port. An invalid address is kept, so
 /// that the client can still use the other nodes.
@@ -65,6 +70,13 @@ pub(crate) struct Socket {
     correlation: u64,
 }
 
+/// How a request ends.
+enum Answer {
+    Reply(Reply),
+    /// The reason why the node closes the connection.
+    Goodbye(Reply),
+}
+
 impl Socket {
     /// Connects, logs in, and selects the database.
     pub(crate) async fn open(
@@ -85,15 +97,35 @@ impl Socket {
             if database > 0
                 && let Reply::Error(failure) = socket.call(select_words(database)).await?
             {
-                return Err(ConnectionError::no_database(database, *failure));
+                return Err(ConnectionError::Login(*failure));
             }
             Ok(socket)
         };
         timeout(limit, open).await.unwrap_or_else(|_| Err(ConnectionError::late()))
     }
 
+    /// Fails unless the cluster has the feature level of this release.
+    pub(super) async fn check_level(&mut self, limit: Duration) -> Result<(), ConnectionError> {
+        let words = vec!["CLIENT".into(), "LEVEL".into(), FeatureLevel::NEWEST.to_string().into()];
+        match timeout(limit, self.exchange(words)).await.map_err(|_| ConnectionError::late())?? {
+            Answer::Reply(Reply::Error(mut failure)) => {
+                if failure.code == Code::Err {
+                    failure.text = format!("{SERVERS_TOO_OLD}: {}", failure.text);
+                }
+                Err(ConnectionError::Login(*failure))
+            }
+            Answer::Goodbye(Reply::Error(failure)) => Err(ConnectionError::Goodbye(*failure)),
+            _ => Ok(()),
+        }
+    }
+
     /// Sends a command. Returns its reply, or the reason why the node closes the connection.
-    pub(crate) async fn call(&mut self, mut args: Vec<Bytes>) -> io::Result<Reply> {
+    pub(crate) async fn call(&mut self, args: Vec<Bytes>) -> io::Result<Reply> {
+        let (Answer::Reply(reply) | Answer::Goodbye(reply)) = self.exchange(args).await?;
+        Ok(reply)
+    }
+
+    async fn exchange(&mut self, mut args: Vec<Bytes>) -> io::Result<Answer> {
         let opcode = take_opcode(&mut args);
         self.correlation += 1;
         let request = RequestFrame {
@@ -111,9 +143,9 @@ impl Socket {
         loop {
             match next_frame(&mut self.input)? {
                 Some(Frame::Reply { correlation, reply }) if correlation == self.correlation => {
-                    return Ok(reply);
+                    return Ok(Answer::Reply(reply));
                 }
-                Some(Frame::Goodbye { reply }) => return Ok(reply),
+                Some(Frame::Goodbye { reply }) => return Ok(Answer::Goodbye(reply)),
                 Some(_) => {}
                 None if self.stream.read_buf(&mut self.input).await? > 0 => {}
                 None => return Err(io::Error::other("the node closed the connection")),

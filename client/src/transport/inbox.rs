@@ -19,21 +19,7 @@ use quorate_protocol::reply::{Code, Failure};
 use tokio::sync::Notify;
 
 use crate::error::Error;
-use crate::message::{FullMessage, Message};
-
-/// A delivery to the subscription of a topic.
-#[derive(Debug, PartialEq)]
-pub(crate) struct Delivery {
-    pub(crate) message: Message,
-    /// Only after SUB FULL.
-    pub(crate) full: Option<Box<FullMessage>>,
-}
-
-impl Delivery {
-    pub(super) fn new(message: Message, full: Option<Box<FullMessage>>) -> Self {
-        Self { message, full }
-    }
-}
+use crate::message::Message;
 
 /// A queue of messages from the connection to one task.
 #[derive(Debug)]
@@ -106,12 +92,12 @@ impl<M> Inbox<M> {
     }
 }
 
-impl Inbox<Delivery> {
+impl Inbox<Message> {
     /// Adds a queue message. An older delivery of the same message is removed, because it can no
     /// longer be acknowledged.
-    pub(super) fn put(&self, delivery: Delivery) {
+    pub(super) fn put(&self, delivery: Message) {
         self.change(|state| {
-            state.messages.retain(|(older, _)| older.message.id != delivery.message.id);
+            state.messages.retain(|(older, _)| older.id != delivery.id);
             state.messages.push_back((delivery, 0));
         });
     }
@@ -148,14 +134,12 @@ mod tests {
 
     #[test]
     fn an_inbox_holds_only_the_newest_delivery_of_each_message() {
-        let inbox = Inbox::<Delivery>::new();
+        let inbox = Inbox::<Message>::new();
         for (id, attempt) in [(1, 1), (2, 1), (1, 2), (3, 1)] {
-            let message = Message { topic: "t".into(), group: None, id, attempt, body: "b".into() };
-            inbox.put(Delivery::new(message, None));
+            inbox.put(Message { id, attempt, ..Message::default() });
         }
-        let taken: Vec<_> = std::iter::from_fn(|| inbox.try_next())
-            .map(|m| m.map(|m| (m.message.id, m.message.attempt)))
-            .collect();
+        let taken: Vec<_> =
+            std::iter::from_fn(|| inbox.try_next()).map(|m| m.map(|m| (m.id, m.attempt))).collect();
         assert_eq!(taken, [Ok((2, 1)), Ok((1, 2)), Ok((3, 1))]);
         inbox.end(Error::Closed);
         assert_eq!(inbox.try_next(), Some(Err(Error::Closed)));

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_protocol::cause::Cause;
 use quorate_protocol::id::ShardId;
-use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::reply::Reply;
 use quorate_security::Dialer;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -179,11 +179,9 @@ impl Liveness<'_> {
 }
 
 /// Takes the reply to READY. Each node that has used a lost shard says that it has no session,
-/// although it serves the other shards. ERR comes from a node that is too old for the command.
+/// although it serves the other shards.
 fn serves(ready: &Reply) -> bool {
-    ready.failure().is_none_or(|failure| {
-        failure.code == Code::Err || failure.text.starts_with("not ready: this node has no session")
-    })
+    ready.failure().is_none_or(|failure| failure.text.starts_with("not ready: this node has no session"))
 }
 
 fn open_words(shard: ShardId) -> Vec<Bytes> {

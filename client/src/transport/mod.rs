@@ -24,7 +24,6 @@ mod frame_input;
 mod inbox;
 mod leader_search;
 mod leader_watch;
-mod level;
 mod liveness;
 mod lost_locks;
 mod multi_shard_writes;
@@ -64,8 +63,7 @@ use connection::Connection;
 pub(crate) use connection_error::ConnectionError;
 use connection_state::ConnectionState;
 pub(crate) use dial::{DialerCache, Socket, clean_address};
-pub(crate) use inbox::{Delivery, Inbox};
-use level::Level;
+pub(crate) use inbox::Inbox;
 pub(crate) use multi_shard_writes::first_shard;
 use multiplexer::Multiplexer;
 use per_shard::PerShard;
@@ -87,7 +85,6 @@ pub(crate) struct Transport {
     pub(crate) options: Options,
     pub(crate) state: ConnectionState,
     pub(crate) subscribers: Subscribers,
-    pub(crate) level: Level,
     /// The names of the running workers and apps in QSERVE.
     pub(crate) run_names: Mutex<BTreeSet<Bytes>>,
     /// For the waiting requests of all connections of a client.
@@ -155,7 +152,6 @@ impl Transport {
             options,
             state: ConnectionState::new(route.target.database),
             subscribers: Subscribers::default(),
-            level: Level::default(),
             run_names: Mutex::default(),
             scripts: Scripts::new(route.target.clone(), Arc::clone(&route.dialers)),
             route,

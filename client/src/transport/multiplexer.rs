@@ -250,8 +250,8 @@ impl Multiplexer {
         self.request_queued.notify_one();
     }
 
-    /// After `close`, waits for the replies to SESSION CLOSE. An error does not matter: an older
-    /// node does not know the command, and the session then ends with its lease.
+    /// After `close`, waits for the replies to SESSION CLOSE. After an error, the session ends with
+    /// its lease.
     pub(super) async fn sessions_closed(&self) {
         let closings = self.pending.lock().take_session_closings();
         for closing in closings {

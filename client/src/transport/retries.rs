@@ -9,8 +9,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_protocol::cause::Cause;
-use quorate_protocol::command::{Command, parse};
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::reply::{Code, Failure, Reply};
 use tokio::time::{Sleep, sleep, timeout};
@@ -156,7 +154,7 @@ fn final_result(request: &Request, earlier: EarlierAttempts, reply: Reply) -> Re
         Reply::Error(failure) if matches!(failure.code, Code::Oom | Code::NoAuth | Code::NoPerm) => {
             Err(final_error(request, earlier, &failure))
         }
-        Reply::Error(failure) => Err(Error::Refused(with_needed_level(request, *failure))),
+        Reply::Error(failure) => Err(Error::Refused(*failure)),
         reply => Ok(reply),
     }
 }
@@ -176,21 +174,6 @@ fn leaderless_shard(request: &Request, failure: &Failure) -> Option<ShardId> {
 /// If the reply is an error after which a retry may succeed, returns this error.
 fn retryable_failure(reply: &Reply) -> Option<&Failure> {
     reply.failure().filter(|failure| failure.code.never_proposed() || failure.code == Code::InDoubt)
-}
-
-/// Adds what a node cannot say if it is too old to know a command or an option.
-fn with_needed_level(request: &Request, mut failure: Failure) -> Failure {
-    if let Some(level) = failure.level_unknown_to_node() {
-        failure.text += &format!("; this command needs feature level {level}, so upgrade all nodes");
-    } else if failure.cause() == Some(Cause::BadSyntax)
-        && let Ok(Command::Op(op)) = parse(&request.words())
-        && op.level() > FeatureLevel::FIRST
-    {
-        // With this beginning, the error has the cause `NeedsLevel`.
-        let (level, text) = (op.level(), &failure.text);
-        failure.text = format!("this command needs feature level {level}, so upgrade all nodes; {text}");
-    }
-    failure
 }
 
 fn final_error(request: &Request, earlier: EarlierAttempts, failure: &Failure) -> Error {

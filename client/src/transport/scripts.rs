@@ -120,7 +120,7 @@ impl Scripts {
                     Err(ConnectionError::Login(*failure))
                 }
                 _ if must_select => match socket.call(&select_words(database)).await? {
-                    Reply::Error(failure) => Err(ConnectionError::no_database(database, *failure)),
+                    Reply::Error(failure) => Err(ConnectionError::Login(*failure)),
                     _ => Ok(socket),
                 },
                 _ => Ok(socket),

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_protocol::live_messages::{ChannelKind, LiveDelivery};
-use quorate_protocol::peer::{self, EndedSubscription, FullDelivery, LostLock, Push};
+use quorate_protocol::peer::{EndedSubscription, FullDelivery, LostLock, Push};
 use quorate_protocol::reply::{Code, Failure};
 
-use super::inbox::{Delivery, Inbox};
+use super::inbox::Inbox;
 use super::lost_locks::LostLocks;
 use super::removals::Removals;
 use crate::arguments::group_option;
 use crate::error::Error;
-use crate::message::{FullMessage, Message};
+use crate::message::Message;
 
 /// What a client can subscribe to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,7 +29,7 @@ pub(crate) enum Source {
 /// All receivers of pushes in a client.
 #[derive(Debug, Default)]
 pub(crate) struct Subscribers {
-    pub(crate) topics: Inboxes<Delivery>,
+    pub(crate) topics: Inboxes<Message>,
     pub(crate) channels: Inboxes<LiveDelivery>,
     pub(crate) lost_locks: LostLocks,
     pub(crate) removals: Removals,
@@ -41,18 +41,14 @@ impl Subscribers {
     /// Passes a push to its receiver. Without one, the push is dropped.
     pub(super) fn deliver(&self, push: Push) {
         match push {
-            Push::Message(peer::Delivery { topic, group, id, attempt, body }) => {
-                let source = Source::Topic { topic: topic.clone(), group: group.clone() };
-                if let Some(inbox) = self.topics.get(&source) {
-                    inbox.put(Delivery::new(Message { topic, group, id, attempt, body }, None));
-                }
-            }
+            // Each subscription of this client has the option FULL.
+            Push::Message(_) => {}
             Push::FullMessage(FullDelivery { topic, group, fields }) => {
                 let group = group_option(group);
                 let source = Source::Topic { topic: topic.clone(), group: group.clone() };
                 let Some(inbox) = self.topics.get(&source) else { return };
-                match FullMessage::decode(topic, group, fields) {
-                    Ok(full) => inbox.put(Delivery::new(full.message.clone(), Some(full.into()))),
+                match Message::decode(topic, group, fields) {
+                    Ok(message) => inbox.put(message),
                     Err(error) => inbox.end(error),
                 }
             }

@@ -6,25 +6,24 @@
 use std::time::Duration;
 
 use quorate_protocol::cause::Cause;
-use quorate_protocol::feature_level::LevelChange;
-use quorate_protocol::limits::{DELAY_MAX, DURATION_MAX};
+use quorate_protocol::limits::DELAY_MAX;
 use quorate_protocol::op::holds_dead_letters;
 use quorate_protocol::reply::{Code, Reply};
 use tracing::{error, warn};
 
 use super::commits::{Committer, may_commit_later, releasing};
 use super::job::JobError;
-use super::lease;
 use super::locks::SharedState;
-use super::rules::outcome::{Outcome, doubled_delay, nack_for};
+use super::rules::outcome::{Outcome, nack_for};
+use crate::arguments::flag;
 use crate::client::Client;
 use crate::decode::Fields;
 use crate::error::Error;
 use crate::kept_lock::KeptLock;
-use crate::message::{FullMessage, Message, OnExpiry};
+use crate::message::{Message, OnExpiry};
 use crate::queues::Nack;
 use crate::transaction::Transaction;
-use crate::transport::{Delivery, RetryPolicy, is_temporary, with_jitter};
+use crate::transport::{RetryPolicy, is_temporary, with_jitter};
 
 /// Begins the reason of a job whose commit the cluster has refused.
 pub(crate) const COMMIT_FAILED: &str = "the commit has failed: ";
@@ -33,18 +32,11 @@ pub(crate) const COMMIT_FAILED: &str = "the commit has failed: ";
 pub(crate) struct Answer<'a> {
     client: &'a Client,
     pub(super) message: &'a Message,
-    /// `None` if the worker has subscribed below feature level 3.
-    full: Option<&'a FullMessage>,
 }
 
 impl<'a> Answer<'a> {
-    pub(crate) fn new(client: &'a Client, delivery: &'a Delivery) -> Self {
-        Self { client, message: &delivery.message, full: delivery.full.as_deref() }
-    }
-
-    #[cfg(feature = "tasks")]
-    pub(crate) fn of_full(client: &'a Client, full: &'a FullMessage) -> Self {
-        Self { client, message: full, full: Some(full) }
+    pub(crate) fn new(client: &'a Client, message: &'a Message) -> Self {
+        Self { client, message }
     }
 
     /// Answers with the result of a plain handler, and releases the locks of the job.
@@ -55,23 +47,18 @@ impl<'a> Answer<'a> {
         mut locks: Vec<KeptLock>,
         committer: &Committer,
     ) -> Result<(), Error> {
-        let Self { client, message, .. } = self;
+        let Self { client, message } = self;
         let outcome = match result {
             Ok(transaction) if transaction.is_empty() && locks.is_empty() => {
                 return self.send(|| client.ack(message)).await.map(drop);
             }
-            Ok(mut transaction) => {
-                // The handler may have begun the transaction with another client.
-                transaction.is_strict |= client.is_strict;
+            Ok(transaction) => {
                 let result = committer.commit(client, message, releasing(transaction, &locks)).await;
                 self.outcome_of_commit(result, &mut locks).await
             }
             Err(error) => self.outcome_of_error(error, state, &locks).await,
         };
-        let is_last_attempt = self
-            .full
-            .is_some_and(|full| full.max_deliver.is_some_and(|max| full.failures.saturating_add(1) >= max));
-        self.end(outcome, is_last_attempt).await
+        self.end(outcome, message.is_last_attempt()).await
     }
 
     /// Returns the job to its topic, without a failure.
@@ -81,8 +68,7 @@ impl<'a> Answer<'a> {
 
     /// Logs the outcome, and sends its NACK.
     pub(crate) async fn end(&self, outcome: Outcome, is_last_attempt: bool) -> Result<(), Error> {
-        let is_dead_letter =
-            holds_dead_letters(&self.message.topic) || self.full.is_some_and(|it| it.dead_letter.is_some());
+        let is_dead_letter = holds_dead_letters(&self.message.topic) || self.message.dead_letter.is_some();
         // Without this field, the record of the last failure would equal that of a retry.
         let dead_letter = (is_last_attempt && !is_dead_letter).then_some(true);
         match &outcome {
@@ -103,14 +89,8 @@ impl<'a> Answer<'a> {
         let Some(nack) = nack_for(outcome, self.message.attempt, is_dead_letter, random()) else {
             return Ok(());
         };
-        // The boxes keep these large futures out of each delivery that needs no NACK.
-        match Box::pin(self.nack(nack.clone())).await {
-            // Below feature level 3, only the cluster knows that the job is a dead letter.
-            Err(error) if nack.dead && error.code() == Some(Code::Err) => {
-                Box::pin(self.nack(Nack { dead: false, ..nack.backoff() })).await
-            }
-            result => result,
-        }
+        // The box keeps this large future out of each delivery that needs no NACK.
+        Box::pin(self.nack(nack)).await
     }
 
     /// Names the job in a log line.
@@ -138,7 +118,7 @@ impl<'a> Answer<'a> {
         let Some(refusal) = refusal else { return Outcome::Failed(cause) };
         // A full node, a deadlock and a lost lock are not the fault of the handler.
         match refusal.code() {
-            _ if state.is_lock_error(&refusal) && may_commit_later(self.client, &refusal) => {
+            _ if state.is_lock_error(&refusal) && may_commit_later(&refusal) => {
                 Outcome::NoRoom(refusal.to_string())
             }
             Some(Code::Deadlock) if !locks.is_empty() => Outcome::LockLost(cause),
@@ -154,23 +134,14 @@ impl<'a> Answer<'a> {
         locks: &mut [KeptLock],
     ) -> Outcome {
         match result {
-            Ok(Some(replies)) => {
+            Ok(Some(_)) => {
                 for lock in locks {
                     lock.leave_release_to_caller();
-                }
-                for failure in replies.iter().filter_map(Reply::failure) {
-                    let cause = failure.to_string();
-                    error!(
-                        ?cause,
-                        "{} is committed, but one command has failed; use Connector::strict, so that such \
-                         a job fails and commits nothing",
-                        self.label()
-                    );
                 }
                 Outcome::Committed
             }
             Ok(None) => Outcome::Returned,
-            Err(error) if may_commit_later(self.client, &error) => Outcome::NoRoom(error.to_string()),
+            Err(error) if may_commit_later(&error) => Outcome::NoRoom(error.to_string()),
             // If the commit has taken effect, the NACK changes nothing.
             Err(error) if is_temporary(&error) => {
                 warn!(cause = ?error.to_string(), "{} may run again", self.label());
@@ -192,27 +163,14 @@ impl<'a> Answer<'a> {
         false
     }
 
-    /// Sends a NACK in the newest form that the cluster accepts.
-    async fn nack(&self, nack: Nack) -> Result<(), Error> {
-        let (Self { client, message, .. }, mut nack) = (self, self.with_delay_within(nack, DELAY_MAX));
-        let level = &client.transport().level;
-        let may_be_dropped = self.full.is_some_and(|full| full.on_expiry == Some(OnExpiry::Drop));
-        if may_be_dropped || nack.backoff || nack.delay > Some(Duration::from_millis(DURATION_MAX)) {
-            if level.with(LevelChange::NackOptions, self.nack_with_full(&nack)).await?.is_some() {
-                return Ok(());
-            }
-            nack = self.for_level_3(nack).await;
+    async fn nack(&self, mut nack: Nack) -> Result<(), Error> {
+        let max = Duration::from_millis(DELAY_MAX);
+        if nack.delay > Some(max) {
+            warn!("{} is delayed by only {} days", self.label(), max.as_secs() / 86_400);
+            nack = nack.delay(max);
         }
-        let send = |nack: Nack| self.send(move || client.nack_with(message, nack.clone()));
-        if nack.reason.is_none() || level.with(LevelChange::Jobs, send(nack.clone())).await?.is_none() {
-            nack.reason = None;
-            send(nack).await?;
-        }
-        Ok(())
-    }
-
-    async fn nack_with_full(&self, nack: &Nack) -> Result<(), Error> {
-        let args = [nack.clone().args(self.message), vec!["FULL".into()]].concat();
+        let mut args = nack.args(self.message);
+        flag(&mut args, "FULL", self.message.on_expiry == Some(OnExpiry::Drop));
         let reply = self.send(|| self.client.send("NACK", args.clone(), RetryPolicy::InSession)).await?;
         if Fields::of(reply).is_ok_and(|mut fields| fields.take("dropped") == Reply::Int(1)) {
             warn!(
@@ -222,37 +180,6 @@ impl<'a> Answer<'a> {
             );
         }
         Ok(())
-    }
-
-    fn with_delay_within(&self, nack: Nack, max_ms: u64) -> Nack {
-        let max = Duration::from_millis(max_ms);
-        if nack.delay <= Some(max) {
-            return nack;
-        }
-        warn!("{} is delayed by only {} days", self.label(), max.as_secs() / 86_400);
-        nack.delay(max)
-    }
-
-    /// Level 3 has shorter delays, and no BACKOFF.
-    async fn for_level_3(&self, mut nack: Nack) -> Nack {
-        if std::mem::take(&mut nack.backoff) {
-            let info = self.client.topic_info(self.message.topic.clone()).await;
-            if info.ok().flatten().is_none_or(|info| info.backoff.is_empty()) {
-                return nack.delay(self.doubling_delay().await);
-            }
-        }
-        self.with_delay_within(nack, DURATION_MAX)
-    }
-
-    async fn doubling_delay(&self) -> Duration {
-        // If the cluster does not say it, each earlier attempt counts.
-        let mut failures = self.message.attempt.saturating_sub(1);
-        if failures > 0
-            && let Ok(Some(lease)) = lease::find(self.client, self.message).await
-        {
-            failures = lease.failures.unwrap_or(failures);
-        }
-        doubled_delay(failures, random())
     }
 
     /// Repeats a call about this delivery until the cluster has replied.

@@ -58,7 +58,7 @@ impl Committer {
         let (mut refused_since, mut backoff) = (None, Backoff::default());
         loop {
             let refusal = match send().await {
-                Err(error) if may_commit_later(client, &error) => error,
+                Err(error) if may_commit_later(&error) => error,
                 result => {
                     if result.is_ok() && refused_since.is_some() {
                         self.room.lock().note_success();
@@ -91,10 +91,9 @@ pub(crate) fn releasing(transaction: Transaction, locks: &[KeptLock]) -> Transac
         .fold(transaction, |transaction, lock| transaction.unlock(lock.held().name().clone(), lock.token()))
 }
 
-/// Returns whether the commit lacks room, or has met a node that does not know the new level yet.
-pub(crate) fn may_commit_later(client: &Client, error: &Error) -> bool {
+/// Returns whether the commit lacks room.
+pub(crate) fn may_commit_later(error: &Error) -> bool {
     let lack_of_room =
         [Cause::TopicFull, Cause::TenantFull, Cause::ShardFull, Cause::MemoryFull, Cause::DiskFull];
     lack_of_room.into_iter().any(|cause| error.has_cause(cause))
-        || (client.is_strict && error.has_cause(Cause::NeedsLevel))
 }

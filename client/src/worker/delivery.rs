@@ -21,9 +21,9 @@ use super::locks::SharedState;
 use crate::client::Client;
 use crate::clock::now;
 use crate::error::Error;
+use crate::message::Message;
 use crate::plain_locks;
 use crate::transaction::Transaction;
-use crate::transport::Delivery;
 
 /// What the deliveries of one run of a worker share.
 pub(crate) struct Deliveries {
@@ -78,7 +78,7 @@ impl Deliveries {
     /// ends the worker.
     pub(super) fn start<H, F>(
         self: Arc<Self>,
-        delivery: Delivery,
+        delivery: Message,
         slot: OwnedSemaphorePermit,
         handler: Arc<H>,
     ) -> impl Future<Output = Result<(), Error>>
@@ -86,7 +86,7 @@ impl Deliveries {
         H: Fn(Job) -> F + Send + Sync + 'static,
         F: Future<Output = Result<Transaction, JobError>> + Send + 'static,
     {
-        let job = self.job(self.client.clone(), &delivery);
+        let job = self.job(self.client.clone(), delivery.clone());
         let state = Arc::clone(&job.state);
         let handling = self.spawn_handler(&state, async move { handler(job).await });
         async move {
@@ -103,16 +103,8 @@ impl Deliveries {
         }
     }
 
-    pub(crate) fn job(&self, client: Client, delivery: &Delivery) -> Job {
-        let full = delivery.full.as_deref();
-        Job {
-            client,
-            message: delivery.message.clone(),
-            first_id: full.map(|full| full.first_id),
-            tenant: full.and_then(|full| full.tenant.clone()),
-            dead_letter: full.and_then(|full| full.dead_letter.clone().map(Box::new)),
-            state: Arc::new(SharedState::new(self.lease, Arc::clone(&self.lock_waiters))),
-        }
+    pub(crate) fn job(&self, client: Client, message: Message) -> Job {
+        Job { client, message, state: Arc::new(SharedState::new(self.lease, Arc::clone(&self.lock_waiters))) }
     }
 
     /// If the worker stops, waits until a job that it releases cannot come back to it.
@@ -203,7 +195,7 @@ impl Deliveries {
             // The runtime was blocked, and would be so in each attempt. A late commit still counts
             // until the job is delivered again, so the handler gets the time to finish.
             let was_late = now() - extended_at >= self.lease && state.number() == connection;
-            if was_late && matches!(Box::pin(lease::find(&self.client, answer.message)).await, Ok(None)) {
+            if was_late && Box::pin(lease::exists(&self.client, answer.message)).await == Ok(false) {
                 sleep(self.lease).await;
             }
             return Ok(());

@@ -8,7 +8,6 @@ use bytes::Bytes;
 use quorate_protocol::op::{DEFAULT_GROUP, shard_of, shard_of_topic};
 
 use super::job_lock::JobLock;
-use super::lease::{self, Lease};
 use super::locks::{SharedState, job_is_over};
 use crate::claim::{Claim, job_owner};
 use crate::client::Client;
@@ -24,10 +23,6 @@ use crate::transaction::Transaction;
 pub struct Job {
     pub(super) client: Client,
     pub(super) message: Message,
-    /// `None` if the worker has subscribed below feature level 3.
-    pub(super) first_id: Option<u64>,
-    pub(super) tenant: Option<Bytes>,
-    pub(super) dead_letter: Option<Box<DeadLetter>>,
     pub(crate) state: Arc<SharedState>,
 }
 
@@ -37,8 +32,6 @@ impl Job {
     pub fn transaction(&self) -> Transaction {
         let mut transaction = self.client.transaction();
         transaction.is_of_job = true;
-        // From level 9 on, the ACK makes it strict.
-        transaction.is_strict = self.client.is_strict;
         transaction
     }
 
@@ -107,31 +100,28 @@ impl Job {
     /// there are several: jobs of two topics can have the same id.
     ///
     /// # Errors
-    /// Only if the worker has subscribed below feature level 3. It then calls [`Job::info`].
+    /// None. The field [`Message::first_id`] has the same value.
     pub async fn first_id(&self) -> Result<u64, Error> {
-        match self.first_id {
-            Some(id) => Ok(id),
-            None => Ok(self.info().await?.first_id),
-        }
+        Ok(self.message.first_id)
     }
 
     /// Returns whose job it is ([`Publish::tenant`](crate::Publish::tenant)).
     #[must_use]
     pub fn tenant(&self) -> Option<&Bytes> {
-        self.tenant.as_ref()
+        self.message.tenant.as_ref()
     }
 
-    /// Says where and why the job has died, if it is a dead letter. Needs feature level 3.
+    /// Says where and why the job has died, if it is a dead letter.
     #[must_use]
     pub fn dead_letter(&self) -> Option<&DeadLetter> {
-        self.dead_letter.as_deref()
+        self.message.dead_letter.as_ref()
     }
 
     /// Asks the cluster for the first id, key, age and headers of this job, and for the reason of
     /// its last failure. This is one read.
     ///
     /// # Errors
-    /// `Usage` if the job is gone. `Refused` below feature level 3.
+    /// `Usage` if the job is gone.
     pub async fn info(&self) -> Result<JobInfo, Error> {
         loop {
             match self.client.get_job(self.topic.clone(), self.id, Some(0)).await {
@@ -152,37 +142,21 @@ impl Job {
         JobInfo { body: self.body.clone(), ..info }
     }
 
-    /// Asks the cluster how often this job has failed. Unlike `attempt`, this does not count a
-    /// return without a failure, such as [`JobError::Postpone`].
+    /// Returns how often this job has failed. Unlike `attempt`, this does not count a return
+    /// without a failure, such as [`JobError::Postpone`].
     ///
     /// # Errors
-    /// `Usage` if the job has no lease any more, or if a node is older than version 0.3.
+    /// None. The field [`Message::failures`] has the same value.
     pub async fn failures(&self) -> Result<u32, Error> {
-        if self.attempt == 1 { Ok(0) } else { Ok(self.counts().await?.0) }
+        Ok(self.message.failures)
     }
 
-    /// Asks the cluster whether a failure would make this job a dead letter.
+    /// Returns whether a failure would make this job a dead letter.
     ///
     /// # Errors
-    /// As [`Job::failures`].
+    /// None.
     pub async fn is_last_attempt(&self) -> Result<bool, Error> {
-        Ok(self.counts().await?.1)
-    }
-
-    async fn counts(&self) -> Result<(u32, bool), Error> {
-        loop {
-            match lease::find(&self.client, self).await {
-                Ok(Some(Lease { failures: Some(failures), is_last_attempt })) => {
-                    return Ok((failures, is_last_attempt));
-                }
-                Ok(Some(_)) => {
-                    let text = "failures and is_last_attempt need feature level 3; upgrade all nodes";
-                    return Err(Error::Usage(text.to_owned()));
-                }
-                Err(error) if !self.is_over() => self.client.transport().outlast(error).await?,
-                _ => return Err(job_is_over()),
-            }
-        }
+        Ok(self.message.is_last_attempt())
     }
 
     /// Returns true once the handler has returned or was dropped, for example at its time limit or
@@ -215,8 +189,7 @@ impl Deref for Job {
 /// Why a handler has not done its job. The operator `?` turns any error into `Failed`.
 ///
 /// A job that has failed too often ([`max_deliver`](crate::TopicSettings::max_deliver)) becomes a
-/// dead letter. From feature level 3 on, the text of its last error or panic stays with it, as
-/// [`JobInfo::reason`].
+/// dead letter. The text of its last error or panic stays with it, as [`JobInfo::reason`].
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum JobError {
@@ -230,8 +203,8 @@ pub enum JobError {
     /// The job becomes a dead letter at once, with this reason. If it is a dead letter
     /// already, it has failed as with `Failed`.
     Reject(String),
-    /// The job has not failed, and runs again after this delay, at most 400 days. Below feature
-    /// level 4, the limit of both delays is 30 days. A warning says if a delay is cut.
+    /// The job has not failed, and runs again after this delay, at most 400 days. A warning says if
+    /// a delay is cut.
     Postpone(Duration),
 }
 

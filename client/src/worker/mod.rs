@@ -17,7 +17,6 @@ pub(crate) mod pending;
 pub(crate) mod presence;
 pub(crate) mod rules;
 pub(crate) mod run;
-pub(crate) mod strict;
 pub(crate) mod supply;
 
 use std::pin::pin;
@@ -71,14 +70,12 @@ const GRACE: Duration = Duration::from_secs(30);
 /// - After an error or a panic of the handler, or if the cluster refuses its transaction, the job
 ///   has failed: see [`JobError`]. The worker logs the cause with [`tracing`], and stores it as
 ///   the reason of the job.
-/// - If one command of the transaction fails, a [strict](crate::Connector::strict) client commits
-///   nothing, and the job has failed. Otherwise the job is done, and the worker logs the error.
-/// - A job that fails or returns after its [TTL](crate::Publish::ttl) is dropped. From feature
-///   level 4 on, the worker logs a warning.
+/// - If one command of the transaction fails, nothing is committed, and the job has failed.
+/// - A job that fails or returns after its [TTL](crate::Publish::ttl) is dropped, and the worker
+///   logs a warning.
 /// - If a key that the transaction watches has changed, the job runs again, without a failure.
 /// - If a topic, the memory or a disk is full, the worker repeats the commit for up to a
 ///   [lease](Worker::lease). Then the job runs again after a growing delay, without a failure.
-/// - Below feature level 4, a strict worker logs a warning, and takes no job until the upgrade.
 /// - To protect the transaction with a lock, use [`Job::lock`].
 /// - With several shards, the topic and all names in the transaction need the same `{tag}`.
 /// - Each handler is a task. Move work that blocks to [`tokio::task::spawn_blocking`], so that the
@@ -103,7 +100,7 @@ impl Client {
         Worker {
             client: self.clone(),
             topic: topic.into(),
-            subscribe: Subscribe::default().full_if_possible(),
+            subscribe: Subscribe::for_worker(),
             concurrency: 1,
             prefetch: 0,
             lease: Duration::from_millis(MESSAGE_LEASE),
@@ -187,15 +184,6 @@ impl Worker {
             return Err(Error::Usage("time_limit must be above 0; for no limit, do not set it".to_owned()));
         }
         let mut stop = pin!(stop);
-        if client.is_strict {
-            let has_level =
-                strict::wait_for_level(&client, "strict worker", &topic, || strict::probe(&client));
-            tokio::select! {
-                biased;
-                _ = &mut stop => return Ok(()),
-                result = client.transport().until_shutdown(has_level) => result?,
-            }
-        }
         // An earlier worker may still have the subscription. `wait` needs a closed tracker.
         let earlier_workers = &client.transport().subscribers.stopping_workers;
         earlier_workers.close();

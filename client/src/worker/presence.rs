@@ -166,7 +166,7 @@ impl Announcer {
     }
 }
 
-/// Returns true for a missing level, command or right.
+/// Returns true for a refusal or a missing right.
 fn will_last(error: &Error) -> bool {
     matches!(error.code(), Some(Code::Err | Code::NoPerm)) && !error.has_cause(Cause::NodeSessionEnded)
 }

@@ -6,8 +6,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::client::Client;
 use crate::error::Error;
+use crate::message::Message;
 use crate::subscription::Subscription;
-use crate::transport::Delivery;
 
 pub(crate) trait Supply: Send + 'static {
     /// A delivery, with the slot that it occupies.
@@ -20,7 +20,7 @@ pub(crate) trait Supply: Send + 'static {
     fn may_have_jobs(&self) -> bool;
 
     /// Takes no further jobs. Also returns those that have not begun, which the caller must answer.
-    fn end(self) -> impl Future<Output = (Result<(), Error>, Vec<Delivery>)> + Send;
+    fn end(self) -> impl Future<Output = (Result<(), Error>, Vec<Message>)> + Send;
 }
 
 /// Messages that find no free slot stay in the subscription. They need no EXTEND, because the
@@ -32,13 +32,13 @@ pub(super) struct Subscribed {
 }
 
 impl Supply for Subscribed {
-    type Job = (Delivery, OwnedSemaphorePermit);
+    type Job = (Message, OwnedSemaphorePermit);
 
     async fn next(&mut self) -> Result<Self::Job, Error> {
         let slot = Arc::clone(&self.slots).acquire_owned().await.map_err(|_| Error::Closed)?;
         loop {
-            let delivery = self.subscription.next_delivery().await?;
-            if !self.client.transport().subscribers.removals.contains(&delivery.message) {
+            let delivery = self.subscription.next().await?;
+            if !self.client.transport().subscribers.removals.contains(&delivery) {
                 return Ok((delivery, slot));
             }
         }
@@ -48,7 +48,7 @@ impl Supply for Subscribed {
         self.subscription.is_active()
     }
 
-    async fn end(self) -> (Result<(), Error>, Vec<Delivery>) {
+    async fn end(self) -> (Result<(), Error>, Vec<Message>) {
         self.subscription.end().await
     }
 }

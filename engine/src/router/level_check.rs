@@ -56,7 +56,9 @@ impl LevelCheck {
             Some(members) if members.iter().any(|(_, level)| *level < needed) => {
                 level_error(needed, self.known, members)
             }
-            _ => Reply::error(Code::Loading, "this node does not know the cluster's feature level yet; retry"),
+            _ => {
+                Reply::error(Code::Loading, "this node does not know the cluster's feature level yet; retry")
+            }
         }
     }
 

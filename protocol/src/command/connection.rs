@@ -7,7 +7,8 @@ use super::argument_reader::{
 };
 use super::client_tracking::track;
 use super::parsed::{
-    ClientKill, ClientSwitch, Command, ConnectionCommand, Credentials, NodeCommand, Parsed, SlowLogCommand, connection,
+    ClientKill, ClientSwitch, Command, ConnectionCommand, Credentials, NodeCommand, Parsed, SlowLogCommand,
+    connection,
 };
 use crate::acl::{DEFAULT_USER, PasswordHash};
 use crate::database::Database;

@@ -57,7 +57,9 @@ impl Load {
             let addresses = (0..3).map(|n| cluster.address(1 + (number + n) % 3).to_string());
             let database = if level >= 3 { [0, 1, 15][number % 3] } else { 0 };
             let client = runtime
-                .block_on(secure(Connector::new(addresses).database(database)).connect())
+                .block_on(
+                    secure(Connector::new(addresses).database(database).allow_previous_level()).connect(),
+                )
                 .expect("the client connects");
             let (rounds, prefix) = (Arc::default(), format!("{prefix}{{worker{number}}}"));
             let pace = (number > 0).then_some(PACE);
@@ -194,7 +196,7 @@ async fn write_at_level_3(client: &Client, prefix: &str, round: u64) -> Result<u
     let topic = format!("{prefix}failing");
     let options = Publish::default().id(round.to_string()).ttl(LEASE).header("round", round.to_string());
     let id = client.publish(topic.clone(), "job", options).await?;
-    let jobs = client.fetch_full(topic, Fetch::default().count(10).detached(LEASE)).await?;
+    let jobs = client.fetch(topic, Fetch::default().count(10).detached(LEASE)).await?;
     assert_eq!(jobs.iter().map(|job| job.first_id).collect::<Vec<_>>(), [id]);
     let step = client
         .transaction()
@@ -214,7 +216,7 @@ async fn check_at_level_3(client: &Client, prefix: &str, dead_jobs: &[u64]) -> R
         assert_eq!(job.headers["round"], round.to_string());
     }
     assert_eq!(client.retry_jobs(topic.clone(), &dead_jobs[..1]).await?, 1);
-    let jobs = client.fetch_full(topic, Fetch::default().count(10).detached(LEASE)).await?;
+    let jobs = client.fetch(topic, Fetch::default().count(10).detached(LEASE)).await?;
     assert_eq!(jobs.iter().map(|job| job.first_id).collect::<Vec<_>>(), dead_jobs[..1]);
     Ok(())
 }

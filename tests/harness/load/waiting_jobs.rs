@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_client::reply::Reply;
-use quorate_client::{Client, Code, Error, Fetch, FullMessage, Publish};
+use quorate_client::{Client, Code, Error, Fetch, Message, Publish};
 use quorate_harness::millis;
 
 const LEASE: Duration = Duration::from_secs(600);
@@ -150,7 +150,7 @@ impl WaitingJobs {
 
     async fn serve(&mut self, block: Duration) -> Result<(), Error> {
         let options = Fetch::default().count(100).block(block).detached(LEASE);
-        for delivery in self.client.fetch_full(self.topic.clone(), options).await? {
+        for delivery in self.client.fetch(self.topic.clone(), options).await? {
             let job = self.open.get(&delivery.id).unwrap_or_else(|| panic!("{delivery:?} has ended before"));
             assert_eq!((&delivery.tenant, delivery.failures), (&Some(job.tenant.clone().into()), 0));
             match delivery.attempt {
@@ -162,7 +162,7 @@ impl WaitingJobs {
         Ok(())
     }
 
-    async fn begin(&self, delivery: &FullMessage, wait: Wait) -> Result<(), Error> {
+    async fn begin(&self, delivery: &Message, wait: Wait) -> Result<(), Error> {
         let step =
             self.client.transaction().command(words(&format!("QSTEP {} first v", self.name_of(delivery))));
         step.incr_field(self.counts(), format!("step:{}", delivery.id), 1)
@@ -180,7 +180,7 @@ impl WaitingJobs {
         Ok(())
     }
 
-    async fn end(&mut self, delivery: &FullMessage, wait: Wait) -> Result<(), Error> {
+    async fn end(&mut self, delivery: &Message, wait: Wait) -> Result<(), Error> {
         let step = self.call(&format!("QSTEP {} first again", self.name_of(delivery))).await?;
         assert_eq!(step, Reply::Int(2), "the step is stored");
         let Reply::Array(entries) = self.wait(delivery, wait).await? else {
@@ -202,7 +202,7 @@ impl WaitingJobs {
         Ok(())
     }
 
-    async fn wait(&self, delivery: &FullMessage, wait: Wait) -> Result<Reply, Error> {
+    async fn wait(&self, delivery: &Message, wait: Wait) -> Result<Reply, Error> {
         let entries = match wait {
             Wait::Sleep(ms) => format!("SLEEP go {ms}"),
             Wait::Signal => format!("SIGNAL go TIMEOUT {LONG_SLEEP_MS}"),
@@ -225,7 +225,7 @@ impl WaitingJobs {
         self.client.call(words(line)).await
     }
 
-    fn name_of(&self, delivery: &FullMessage) -> String {
+    fn name_of(&self, delivery: &Message) -> String {
         format!("{} {}@{}", self.topic, delivery.id, delivery.attempt)
     }
 

@@ -105,7 +105,7 @@ async fn without_overlap_one_job_runs_and_one_waits() {
     let hangs = client.task(&REPORTS).worker(|_, _| std::future::pending::<anyhow::Result<()>>());
     let hangs = hangs.schedule(Schedule::every("s", OFTEN).without_overlap(), &1.5);
     hangs.concurrency(4).grace(Duration::ZERO).run_until(times_pass).await.unwrap();
-    let jobs = client.fetch_full(REPORTS.topic(), Fetch::default()).await.unwrap();
+    let jobs = client.fetch(REPORTS.topic(), Fetch::default()).await.unwrap();
     assert_eq!(jobs[0].headers["quorate-result"], "3600000");
 }
 

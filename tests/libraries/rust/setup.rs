@@ -168,24 +168,3 @@ async fn a_worker_warns_once_of_progress_that_does_not_fit() -> Result<()> {
     }
     Ok(())
 }
-
-#[tokio::test]
-async fn at_level_5_the_errors_name_level_6() -> Result<()> {
-    let node = TestNode::start_with(["--max-feature-level=5"]);
-    let client = node.client().await;
-    let texts = client.task(&TEXTS);
-    let job = texts.job(client.publish("texts", "1", Publish::default()).await?);
-    assert_error(texts.submit(&1, Submit::default()).await, "level 6");
-    assert_error(client.transaction().submit(&TEXTS, &1, Submit::default()).exec().await, "level 6");
-    assert_error(job.send(&1.into()).await, "level 6");
-    assert_error(job.cancel().await, "level 6");
-    let range = HistoryFilter::default().since(std::time::UNIX_EPOCH + HOUR);
-    assert_error(texts.history(range).next().await, "level 6");
-
-    let logs = Logs::capture();
-    let strict = Connector::from_url(node.url())?.strict().connect().await?;
-    let worker = strict.task(&TEXTS).worker(async |_, _| Err(TaskError::Suspended));
-    worker.run_until(logs.wait_for("the worker of \"texts\" cannot take jobs yet")).await?;
-    assert!(logs.text().contains("takes no job yet"));
-    Ok(())
-}

@@ -8,7 +8,6 @@ use quorate_client::{
     TopicSettings, Transaction,
 };
 use quorate_harness::Cluster;
-use quorate_harness::releases::{LEVEL_2_COMMIT, programs, wait_for_level};
 
 use super::support::{MINUTE, connect, in_time, until};
 
@@ -67,8 +66,7 @@ async fn a_job_keeps_its_first_id_and_headers_through_death_and_retry() {
     let options =
         Publish::default().key("ann").priority(7).header("trace", "old").header("trace", &b"\xff"[..]);
     let id = client.publish("jobs", "body", options).await.expect("an id");
-    let first =
-        client.fetch_full("jobs", Fetch::default().lease(60 * MINUTE)).await.expect("a reply").remove(0);
+    let first = client.fetch("jobs", Fetch::default().lease(60 * MINUTE)).await.expect("a reply").remove(0);
     assert_eq!((first.id, first.first_id, first.failures, first.max_deliver), (id, id, 0, Some(16)));
     assert_eq!((&first.headers["trace"][..], &first.key), (&b"\xff"[..], &Some("ann".into())));
     let lease = info(&client, "jobs", id).await.groups.remove(0);
@@ -76,9 +74,8 @@ async fn a_job_keeps_its_first_id_and_headers_through_death_and_retry() {
     assert!(lease.ttl > Some(MINUTE), "{lease:?}");
     assert_eq!(client.nack_with(&first, Nack::default().dead().reason("why")).await, Ok(true));
 
-    let mut letters =
-        client.subscribe("jobs.dlq", Subscribe::default().full()).await.expect("it is the first");
-    let letter = in_time(letters.next_full()).await.expect("a delivery");
+    let mut letters = client.subscribe("jobs.dlq", Subscribe::default()).await.expect("it is the first");
+    let letter = in_time(letters.next()).await.expect("a delivery");
     let origin = letter.dead_letter.clone().expect("it is dead");
     assert_eq!((letter.first_id, origin.topic, origin.reason), (id, "jobs".into(), Some("why".into())));
     let dead = info(&client, "jobs", id).await;
@@ -128,8 +125,6 @@ async fn jobs_are_listed_in_pages_and_changed_by_id() {
     );
     assert_eq!(client.remove_jobs("jobs", &[]).await, Ok(0));
     assert_eq!(client.remove_jobs("jobs", &[vec![1 << 50; 1022], ids].concat()).await, Ok(3));
-    let mut plain = client.subscribe("jobs", Subscribe::default()).await.expect("it is the first");
-    assert!(matches!(plain.next_full().await, Err(Error::Usage(_))));
 }
 
 #[tokio::test]
@@ -140,7 +135,7 @@ async fn pauses_and_limits_hold_deliveries_back() {
         client.publish("jobs", "m", Publish::default()).await.expect("an id");
     }
     let options = Fetch::default().count(9).lease(60 * MINUTE);
-    let fetched = async || client.fetch_full("jobs", options.clone()).await.expect("a reply").len();
+    let fetched = async || client.fetch("jobs", options.clone()).await.expect("a reply").len();
     let flow = async || client.topic_flow("jobs").await.expect("a reply").expect("a topic");
     let set = async |settings| client.set_topic("jobs", settings).await.expect("OK");
     set(TopicSettings::default().rate(3, 60 * MINUTE).max_leased(1)).await;
@@ -148,7 +143,7 @@ async fn pauses_and_limits_hold_deliveries_back() {
     assert_eq!((client.pause_topic("jobs").await, fetched().await), (Ok(()), 0));
     assert!(flow().await.groups[0].is_paused);
     assert_eq!((client.resume_group("jobs", "default").await, fetched().await), (Ok(()), 1));
-    assert_eq!(flow().await.groups[0].consumers, Some(1));
+    assert_eq!(flow().await.groups[0].consumers, 1);
     set(TopicSettings::default().max_leased_off()).await;
     assert_eq!(fetched().await, 2);
     set(TopicSettings::default().rate_off()).await;
@@ -157,38 +152,4 @@ async fn pauses_and_limits_hold_deliveries_back() {
         client.pause_group("jobs", "none").await.map_err(|error| error.code()),
         Err(Some(Code::NoGroup))
     );
-}
-
-mod older_releases {
-    use super::*;
-
-    #[tokio::test]
-    async fn at_level_2_jobs_fail_without_reasons_and_new_calls_name_the_level() {
-        let [mut limited, mut old] = [(); 2].map(|()| Cluster::plan(1));
-        limited.flags = vec!["--max-feature-level", "2"];
-        limited.spawn_all();
-        old.set_program(1, &programs(LEVEL_2_COMMIT).join("quorate-server"));
-        old.spawn_all();
-        for cluster in [limited, old] {
-            wait_for_level(&cluster, 1, 2);
-            let client = connect(&cluster, 1).await;
-            for (body, _) in FAILURES {
-                let_die(&client, body).await;
-            }
-            let mut full =
-                client.subscribe("jobs", Subscribe::default().full()).await.expect("it is the first");
-            for error in [
-                client.job_info("jobs", 1).await.err(),
-                client.jobs("jobs", ListJobs::default()).await.err(),
-                client.retry_jobs("jobs", &[1]).await.err(),
-                client.publish("jobs", "m", Publish::default().header("a", "b")).await.err(),
-                client.set_topic("jobs", TopicSettings::default().max_leased(1)).await.err(),
-                in_time(full.next_full()).await.err(),
-            ] {
-                assert!(format!("{error:?}").contains("needs feature level 3"), "{error:?}");
-            }
-            let flow = client.topic_flow("error").await.expect("a reply").expect("a topic");
-            assert_eq!((flow.rate, flow.groups[0].is_paused), (None, false));
-        }
-    }
 }

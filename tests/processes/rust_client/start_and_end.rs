@@ -3,8 +3,9 @@
 use std::net::TcpListener;
 use std::time::Duration;
 
-use quorate_client::{Client, Code, Connector, Error, Options, Publish, Set};
+use quorate_client::{Cause, Client, Code, Connector, Error, Options, Publish, Set};
 use quorate_harness::raw_connection::{Socket, request};
+use quorate_harness::releases::{LEVEL_8_COMMIT, programs};
 use quorate_harness::{Cluster, quorate, quorate_command, run};
 use quorate_protocol::id::{ClientId, ShardId};
 use quorate_protocol::limits::VALUE_MAX;
@@ -76,4 +77,40 @@ async fn a_wrong_url_and_a_silent_node_are_named() {
     let options = Options { connect: Duration::from_millis(50), ..Options::default() };
     let result = Client::connect_with([&address], options).await;
     assert!(matches!(&result, Err(Error::Unreachable(why)) if why.contains(&address)), "{result:?}");
+}
+
+async fn check_that_only_the_tools_connect(cluster: Cluster, cause: &str) {
+    let options = Options { connect: MINUTE, ..Options::default() };
+    let connector = Connector::new([cluster.address(1).to_string()]).options(options);
+    let error = connector.connect().await.expect_err("the cluster is too old");
+    let text = error.to_string();
+    assert!(error.has_cause(Cause::NeedsLevel), "{text}");
+    assert!(text.contains("0.9.0 or later; upgrade the servers first") && text.contains(cause), "{text}");
+
+    let client = connector.allow_previous_level().connect().await.expect("it does not check the level");
+    let id = client.publish("jobs", "m", Publish::default()).await.expect("an id");
+    for words in
+        [&["status"][..], &["show", "queues"], &["show", "locks"], &["job", "show", "jobs", &id.to_string()]]
+    {
+        let output = quorate(&cluster, 1, words);
+        assert_eq!(output.code, Some(0), "{output:?}");
+    }
+}
+
+#[tokio::test]
+async fn the_library_refuses_a_cluster_that_is_held_at_the_previous_level() {
+    let mut held = Cluster::plan(1);
+    held.flags = vec!["--max-feature-level", "8"];
+    check_that_only_the_tools_connect(held.spawned(), "upgrade node 1").await;
+}
+
+mod older_releases {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_library_refuses_a_node_of_the_previous_release() {
+        let mut old = Cluster::plan(1);
+        old.set_program(1, &programs(LEVEL_8_COMMIT).join("quorate-server"));
+        check_that_only_the_tools_connect(old.spawned(), "LEVEL").await;
+    }
 }

@@ -1,4 +1,4 @@
-//! Tests how waits end early, with CANCEL and with a node that lacks it.
+//! Tests how waits end early.
 
 use std::future::ready;
 use std::time::Duration;
@@ -142,34 +142,5 @@ async fn a_dropped_wait_does_not_disturb_the_next_one_of_its_owner() {
         drop_when(lock("me"), lock_waiters(&client, 1)).await;
         let (mine, _) = in_time(async { tokio::join!(lock("me"), held.unlock()) }).await;
         assert_eq!(mine.expect("a reply").expect("it is granted").unlock().await, Ok(true));
-    }
-}
-
-mod older_releases {
-    use super::*;
-
-    #[tokio::test]
-    async fn waits_and_workers_work_with_a_node_of_level_2() {
-        let mut cluster = Cluster::plan(1);
-        cluster.set_program(1, &releases::programs(releases::LEVEL_2_COMMIT).join("quorate-server"));
-        cluster.spawn_all();
-        releases::wait_for_level(&cluster, 1, 2);
-        let client = connect(&cluster, 1).await;
-        check_waits_for_locks(&client).await;
-        assert_eq!(client.cancel_lead("k").await, Ok(()));
-        client.set_topic("jobs", TopicSettings::default().max_deliver(1).lease(HOUR)).await.expect("OK");
-        drop_when(client.fetch("jobs", Fetch::default().block(HOUR)), fetch_waiters(&client, 1)).await;
-        client.publish("jobs", "a", Publish::default()).await.expect("an id");
-        let is_done = async || client.get("n").await == Ok(Some("3".into()));
-        let run = client.worker("jobs").run_until(until(is_done), |job| async move {
-            assert!(matches!(job.failures().await, Err(Error::Usage(text)) if text.contains("level 3")));
-            job.lock("of-job").await?;
-            if job.attempt < 3 {
-                return Err(JobError::Postpone(Duration::ZERO));
-            }
-            Ok(job.transaction().incr("n", job.attempt.into()))
-        });
-        assert_eq!(run.await, Ok(()));
-        assert_eq!(client.connections(), 1);
     }
 }

@@ -162,8 +162,7 @@ impl App {
         self.run_until(client, std::future::pending::<()>()).await
     }
 
-    /// Handles jobs until `stop` completes, and outlasts any outage of the cluster. Below feature
-    /// level 6, it logs a warning, and takes no job until the upgrade.
+    /// Handles jobs until `stop` completes, and outlasts any outage of the cluster.
     ///
     /// At the stop, jobs that have not started return to their topics, without a failure. So does a
     /// job at its next step, after the [grace](App::grace), or when this future is dropped. The app

@@ -12,10 +12,10 @@ use super::health::Status;
 use super::supply::{Event, Host, TaskSupply};
 use crate::clock::now;
 use crate::error::Error;
+use crate::message::Message;
 use crate::tasks::lease::Fetched;
 use crate::tasks::supply::Slot;
 use crate::tasks::worker::Settings;
-use crate::transport::Delivery;
 use crate::worker::rules::turns::Turns;
 use crate::worker::supply::Supply;
 
@@ -133,7 +133,7 @@ impl Supply for SharedSlots {
     }
 
     /// Each task returns its own jobs when its FETCH has ended, and waits for no other shard.
-    async fn end(mut self) -> (Result<(), Error>, Vec<Delivery>) {
+    async fn end(mut self) -> (Result<(), Error>, Vec<Message>) {
         let mut releases = JoinSet::new();
         let mut open_fetches = 0;
         for supply in &self.supplies {
@@ -153,7 +153,9 @@ impl Supply for SharedSlots {
             let supply = &self.supplies[task];
             supply.release_ready(&mut releases);
             match jobs {
-                Ok(jobs) => supply.release(jobs.iter().map(Fetched::delivery).collect(), &mut releases),
+                Ok(jobs) => {
+                    supply.release(jobs.iter().map(|job| job.message.clone()).collect(), &mut releases)
+                }
                 Err(error) => result = Err(error),
             }
         }

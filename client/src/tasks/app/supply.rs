@@ -10,11 +10,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::decode::Fields;
 use crate::error::Error;
+use crate::message::Message;
 use crate::polling::started;
 use crate::tasks::consumer::{Consumer, idle_block};
 use crate::tasks::lease::Fetched;
 use crate::tasks::ready::{ReadyJobs, Requeue};
-use crate::transport::Delivery;
 use crate::worker::answer::Answer;
 use crate::worker::rules::prefetch::Limits;
 use crate::worker::rules::turns::{Fetch, Turns, rate_interval_in};
@@ -169,7 +169,7 @@ impl TaskSupply {
         self.release(self.ready.deliveries(), releases);
     }
 
-    pub(super) fn release(&self, deliveries: Vec<Delivery>, releases: &mut JoinSet<Result<(), Error>>) {
+    pub(super) fn release(&self, deliveries: Vec<Message>, releases: &mut JoinSet<Result<(), Error>>) {
         for delivery in deliveries {
             let client = self.ready.consumer.client.clone();
             releases.spawn(async move { Answer::new(&client, &delivery).release().await });
@@ -177,7 +177,7 @@ impl TaskSupply {
     }
 
     fn admit(&mut self, host: &mut Host, jobs: Vec<Fetched>, now: Instant) {
-        host.turns.note_reply(self.number, jobs.first().and_then(|job| job.full.age), now);
+        host.turns.note_reply(self.number, jobs.first().and_then(|job| job.message.age), now);
         if !jobs.is_empty() {
             self.fetched_at = now;
         }
@@ -204,7 +204,7 @@ impl TaskSupply {
         self.request(host, async move {
             let mut is_lost = false;
             for delivery in deliveries {
-                is_lost |= client.extend(&delivery.message, lease).await == Ok(false);
+                is_lost |= client.extend(&delivery, lease).await == Ok(false);
             }
             Event::Renewed { is_lost }
         });

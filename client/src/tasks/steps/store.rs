@@ -92,7 +92,7 @@ impl StepStore {
 
     /// The failures of the job, as the cluster counts them now.
     pub(crate) fn failures(&self) -> u32 {
-        if self.stored.lock().has_progressed { 0 } else { self.lease.row.full.failures }
+        if self.stored.lock().has_progressed { 0 } else { self.lease.row.message.failures }
     }
 
     pub(crate) fn note_failure(&self, name: &str, reason: &str) {
@@ -184,8 +184,8 @@ impl StepStore {
         .await
     }
 
-    /// A worker of version 0.3 stores the result of a child only in a key, which expires. If the
-    /// key exists, this copies it to a step with the name of the child.
+    /// For stored data: workers of 0.3.0 have kept the result of a child only in a key, which
+    /// expires. If the key exists, this copies it to a step with the name of the child.
     pub(crate) async fn copy_result_key(self: &Arc<Self>, name: &str, child: Entry) -> Result<(), TaskError> {
         let key = beside(&child.topic.unwrap_or_default(), "result", child.id);
         let name = name.to_owned();

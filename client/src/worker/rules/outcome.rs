@@ -100,6 +100,6 @@ pub(crate) fn nack_for(outcome: Outcome, attempt: u32, is_dead_letter: bool, ran
 
 /// One second, doubled so many times. A jitter of up to a quarter keeps jobs that end together from
 /// returning together.
-pub(crate) fn doubled_delay(times: u32, random: f64) -> Duration {
+pub(super) fn doubled_delay(times: u32, random: f64) -> Duration {
     Duration::from_secs(1 << times.min(10)).mul_f64(1.0 + random / 4.0).min(DELAY_MAX)
 }

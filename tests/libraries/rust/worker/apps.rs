@@ -208,14 +208,15 @@ async fn a_test_reports_a_job_by_its_latest_delivery() -> Result<()> {
 }
 
 #[tokio::test]
-async fn below_level_6_an_app_is_alive_and_not_ready() {
-    let shop = Shop::on(TestNode::start_with(["--max-feature-level=5"])).await;
+async fn an_app_that_starts_during_an_outage_is_alive_and_not_ready() {
+    let (node, client) = start().await;
+    drop(node);
     let app = Arc::new(both_tasks());
-    spawn(Arc::clone(&app), &shop.client);
-    shop.logs.wait_for("level 6").await;
+    spawn(Arc::clone(&app), &client);
+    wait_until(async || app.health().await.reason.is_some_and(|reason| reason.contains("set up"))).await;
     let health = app.health().await;
     assert_eq!((health.alive, health.ready), (true, false));
-    assert_like(&health.reason.unwrap(), "*orders*not set up");
+    assert_like(&health.reason.unwrap(), "*orders*not set up yet");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

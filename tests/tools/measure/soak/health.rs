@@ -50,7 +50,7 @@ pub(super) async fn find_problem(nodes: &Nodes, shard_count: u16) -> Option<Stri
     }
     for row in shards {
         let actual: BTreeSet<u64> = row.replicas.iter().copied().collect();
-        let target: BTreeSet<u64> = row.target.iter().flatten().copied().collect();
+        let target: BTreeSet<u64> = row.target.iter().copied().collect();
         if actual != target || !actual.iter().all(|id| is_healthy(*id, row.shard)) {
             let shard = row.shard;
             return Some(format!(

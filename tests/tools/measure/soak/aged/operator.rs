@@ -300,7 +300,7 @@ impl<'a> Operator<'a> {
         let deadline_ms = millis() + PREFERRED_LEADER_WAIT_MS;
         self.retry(|this| {
             let shards = this.ask(this.running_nodes()[0])?.1;
-            let is_preferred = |row: &ShardInfo| row.leader == row.target.iter().flatten().next().copied();
+            let is_preferred = |row: &ShardInfo| row.leader == row.target.iter().next().copied();
             let is_done = shards.iter().all(is_preferred) || millis() > deadline_ms;
             if is_done { Ok(()) } else { Err("a shard lacks its preferred leader".to_owned()) }
         })
@@ -316,7 +316,7 @@ impl<'a> Operator<'a> {
             let row = rows.max_by_key(|row| (row.term, row.role == "leader"));
             let leader = row.filter(|row| row.role == "leader").and_then(|row| Some((row.term, row.leader?)));
             let (term, leader) = leader.ok_or_else(|| format!("shard {shard} has no leader"))?;
-            let is_preferred = info.target.iter().flatten().find(runs) == Some(&leader);
+            let is_preferred = info.target.iter().find(runs) == Some(&leader);
             Ok((shard, Leadership { term, leader, is_preferred }))
         };
         shards.iter().map(newest).collect()

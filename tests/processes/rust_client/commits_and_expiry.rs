@@ -1,14 +1,12 @@
-//! Tests strict transactions, duplicates and expired jobs, and what these calls do at level 3.
+//! Tests strict transactions, duplicates, long delays and expired jobs.
 
 use std::fs::{File, read_to_string};
 use std::time::Duration;
 
 use quorate_client::reply::Reply;
 use quorate_client::{
-    Client, Connector, Error, Job, JobError, JobState, OnExpiry, Publish, RemoveJobs, Set, TopicSettings,
-    Transaction,
+    Client, Error, Job, JobError, JobState, OnExpiry, Publish, RemoveJobs, Set, TopicSettings, Transaction,
 };
-use quorate_harness::releases::{LEVEL_3_COMMIT, NEWEST, programs, wait_for_level};
 use quorate_harness::{Cluster, Scratch};
 use tracing::subscriber::{DefaultGuard, set_default};
 
@@ -40,10 +38,6 @@ impl Log {
     fn count(&self, text: &str) -> usize {
         read_to_string(self.directory.path().join("log")).expect("text").matches(text).count()
     }
-}
-
-async fn connect_strict(cluster: &Cluster) -> Result<Client, Error> {
-    Connector::new([cluster.address(1).to_string()]).strict().connect().await
 }
 
 fn add_payment(transaction: Transaction) -> Transaction {
@@ -98,19 +92,6 @@ async fn a_strict_job_fails_with_its_command_and_later_commits_under_its_first_i
     client.worker("jobs").run_until(reaches(&client, "jobs", id, None), pay).await?;
     assert_eq!(client.get(format!("result:{id}")).await?, Some("paid".into()));
     assert_eq!(client.peek("receipts", 9).await?.len(), 1);
-    Ok(())
-}
-
-#[tokio::test]
-async fn at_level_8_a_worker_without_strict_advises_it() -> Result<(), Error> {
-    let mut held = Cluster::plan(1);
-    held.flags = vec!["--max-feature-level", "8"];
-    let (cluster, log) = (held.spawned(), Log::capture());
-    let client = connect(&cluster, 1).await;
-    client.set("balance", "10.50", Set::default()).await?;
-    let id = client.publish("jobs", "a", Publish::default()).await?;
-    client.worker("jobs").run_until(reaches(&client, "jobs", id, None), pay).await?;
-    assert_eq!((client.peek("receipts", 9).await?.len(), log.count("Connector::strict")), (1, 1));
     Ok(())
 }
 
@@ -200,65 +181,17 @@ async fn running_and_prefetched_jobs_that_return_after_their_ttl_are_logged_or_k
     Ok(())
 }
 
-mod older_releases {
-    use super::*;
-
-    #[tokio::test]
-    async fn at_level_3_new_calls_name_the_level_and_no_job_dies() -> Result<(), Error> {
-        const LEVEL: &str = "needs feature level 4";
-        let [mut limited, mut old] = [(); 2].map(|()| Cluster::plan(1));
-        limited.flags = vec!["--max-feature-level", "3"];
-        old.set_program(1, &programs(LEVEL_3_COMMIT).join("quorate-server"));
-        for mut cluster in [limited, old] {
-            cluster.spawn_all();
-            wait_for_level(&cluster, 1, 3);
-            let (client, log) = (connect_strict(&cluster).await?, Log::capture());
-            client.set_topic("jobs", TopicSettings::default().max_deliver(1)).await?;
-            let id = client.publish_full("jobs", "a", Publish::default()).await?.id;
-            for error in [
-                add_payment(client.transaction()).exec().await.err(),
-                client.publish_full("jobs", "m", Publish::default().id("a")).await.err(),
-                client.remove_jobs_with("jobs", &[id], RemoveJobs::default().forget_id()).await.err(),
-                client.set_topic("jobs", TopicSettings::default().on_expiry(OnExpiry::Dead)).await.err(),
-            ] {
-                assert!(format!("{error:?}").contains(LEVEL), "{error:?}");
-            }
-            let fail = |_| async { Err("the worker has taken a job".into()) };
-            client.worker("jobs").run_until(until(async || log.count(LEVEL) > 0), fail).await?;
-            assert_eq!(client.job_info("jobs", id).await?.map(|job| job.failures), Some(0));
-            assert_eq!(client.get("balance").await?, None);
-
-            connect(&cluster, 1)
-                .await
-                .worker("jobs")
-                .run_until(reaches(&client, "jobs", id, None), pay)
-                .await?;
-            assert_eq!(client.get(format!("result:{id}")).await?, Some("paid".into()));
-        }
-        Ok(())
+#[tokio::test]
+async fn a_handler_delays_its_job_by_at_most_400_days() -> Result<(), Error> {
+    let cluster = Cluster::start(1);
+    let client = connect(&cluster, 1).await;
+    for (verdict, days) in [(JobError::Postpone as fn(Duration) -> JobError, 400), (JobError::Retry, 500)] {
+        let id = client.publish("jobs", "a", Publish::default()).await?;
+        let is_delayed = reaches(&client, "jobs", id, Some(JobState::Delayed));
+        let delay = move |_| async move { Err(verdict(days * 24 * HOUR)) };
+        client.worker("jobs").run_until(is_delayed, delay).await?;
+        let due_in = client.job_info("jobs", id).await?.and_then(|job| job.groups[0].due_in);
+        assert_eq!(due_in.map(|time| time.as_secs().div_ceil(86_400)), Some(400));
     }
-
-    #[tokio::test]
-    async fn a_handler_delays_its_job_by_400_days_or_at_level_3_by_30() -> Result<(), Error> {
-        const LONG: Duration = Duration::from_secs(400 * 86_400);
-        let [new, mut limited, mut old] = [(); 3].map(|()| Cluster::plan(1));
-        limited.flags = vec!["--max-feature-level", "3"];
-        old.set_program(1, &programs(LEVEL_3_COMMIT).join("quorate-server"));
-        for (mut cluster, level, days) in [(new, NEWEST, 400), (limited, 3, 30), (old, 3, 30)] {
-            cluster.spawn_all();
-            wait_for_level(&cluster, 1, level);
-            let client = connect(&cluster, 1).await;
-            for verdict in [JobError::Postpone, JobError::Retry] {
-                let id = client.publish("jobs", "a", Publish::default()).await?;
-                let is_delayed = reaches(&client, "jobs", id, Some(JobState::Delayed));
-                client
-                    .worker("jobs")
-                    .run_until(is_delayed, move |_| async move { Err(verdict(LONG)) })
-                    .await?;
-                let due_in = client.job_info("jobs", id).await?.and_then(|job| job.groups[0].due_in);
-                assert_eq!(due_in.map(|time| time.as_secs().div_ceil(86_400)), Some(days));
-            }
-        }
-        Ok(())
-    }
+    Ok(())
 }
