@@ -77,7 +77,7 @@ impl HeldLock {
         let renewal = held.client().transport().clean_up(async move {
             tokio::select! {
                 () = loss_watch.lost() => {
-                    report.send_replace(Some("its lease expired, or LOCKFORCE released it, so its lease has ended"));
+                    report.send_replace(Some("its lease expired, or LOCKFORCE released it"));
                 }
                 reason = keep_renewed(&renewed, ttl, &until, renewed_on) => {
                     report.send_replace(Some(reason));

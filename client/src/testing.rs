@@ -74,7 +74,7 @@ impl TestNode {
         let mut node = Self { guard, url: String::new() };
         match wait_for_port(&lines(output)) {
             Ok(port) => node.url = format!("quorate://127.0.0.1:{port}"),
-            Err(log) => panic!("{0} failed to start: see why {0} has not started:\n{log}", program.display()),
+            Err(log) => panic!("{} failed to start:\n{log}", program.display()),
         }
         node
     }

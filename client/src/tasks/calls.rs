@@ -116,7 +116,7 @@ impl JobContext {
         }
         if self.writes.lock().has_lock_outside_steps {
             return Err(guard.reject(
-                "the job holds a lock outside of its steps; call job.lock inside the step that needs it, as step.lock",
+                "the job holds a lock outside of its steps; call step.lock inside the step that needs it",
             ));
         }
         self.store.settle().await;

@@ -49,9 +49,8 @@ pub(super) fn next_ms(expression: &str, zone: &str, after_ms: u64) -> Result<u64
             next_fixed_time(&cron, &zone, after)
         }
     });
-    next.map(|next| next.as_millisecond().unsigned_abs()).ok_or_else(|| {
-        format!("the cron expression {expression:?} has no next run, because it has no further time")
-    })
+    next.map(|next| next.as_millisecond().unsigned_abs())
+        .ok_or_else(|| format!("the cron expression {expression:?} has no next run"))
 }
 
 /// A skipped time runs at the end of the gap, and a repeated time runs once. croner gets no zone,

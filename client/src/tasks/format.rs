@@ -51,8 +51,7 @@ pub(super) fn beside(topic: &[u8], kind: &str, name: impl Display) -> Bytes {
 pub(super) fn check_beside(topic: &[u8], kind: &str, name: impl Display) -> Result<(), Error> {
     let key = beside(topic, kind, name);
     if tag(&String::from_utf8_lossy(&key)) != tag(&String::from_utf8_lossy(topic)) {
-        let text = "the topic of a task needs a valid {tag}, or a name without braces; a proper {tag} \
-                    looks like {shop}";
+        let text = "the topic of a task needs a tag such as {shop}, or a name without braces";
         return Err(Error::Usage(text.into()));
     }
     if key.len() > NAME_MAX {

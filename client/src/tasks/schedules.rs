@@ -223,8 +223,7 @@ impl Stored {
         let (Some(value), version, _) = versioned(reply)? else { return Ok(None) };
         let stored = serde_json::from_slice(&value).map_err(|_| {
             Error::Usage(format!(
-                "the key \"{}\" holds something other than a schedule; delete it. Until then the worker has \
-                 no schedule; delete it with DEL",
+                "the key \"{}\" holds something other than a schedule; delete it with DEL",
                 key.escape_ascii()
             ))
         })?;

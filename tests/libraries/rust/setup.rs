@@ -40,8 +40,7 @@ async fn a_wrong_declaration_stores_nothing() -> Result<()> {
         ("a", Duration::ZERO, "keep"),
         ("a", Duration::MAX, "keep"),
         ("a.dlq", HOUR, ".dlq"),
-        ("a{}", HOUR, "valid {tag}"),
-        ("b{}", HOUR, "proper {tag}"),
+        ("a{}", HOUR, "a tag such as {shop}"),
     ] {
         let task = Task::<u8>::new(topic, keep);
         assert_error(client.task(&task).submit(&1, Submit::default()).await, phrase);
