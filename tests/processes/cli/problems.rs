@@ -2,7 +2,7 @@
 //! first problem of each incident with the libraries.
 
 use quorate_harness::added_users::AddedUser;
-use quorate_harness::{Client, Cluster, poll, quorate, quorate_command};
+use quorate_harness::{Client, Cluster, poll, quorate_command};
 use serde_json::json;
 
 use super::show::{ODD_NAME, json, table};

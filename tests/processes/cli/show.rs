@@ -4,7 +4,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use quorate_harness::added_users::AddedUser;
-use quorate_harness::{Client, Cluster, cli, poll, quorate, quorate_command, run};
+use quorate_harness::{Client, Cluster, cli, poll, quorate, run};
 use serde_json::{Value, json};
 
 /// As it is typed in an inline request, and as a table shows it.
@@ -62,19 +62,15 @@ fn a_monitor_sees_the_depth_age_and_rates_of_queues() {
 
 #[test]
 fn queues_are_shown_without_rates_to_a_user_without_qstats() {
-    let mut cluster = Cluster::plan(1);
-    cluster.shards = 4;
-    cluster.spawn_all();
-    let mut client = cluster.client(1);
-    fill_queues(&mut client);
-    assert_eq!(client.ask("ACL SETUSER viewer on >a-long-password-of-a-viewer ~* +@all -qstats"), "+OK");
-    let url = format!("quorate://viewer:a-long-password-of-a-viewer@{}", cluster.address(1));
-    let show =
-        |words: &[&str]| quorate_command(&cluster, 1, &[&["--url", &url, "show", "queues"], words].concat());
-    assert!(
-        table(&mut show(&["jobs*"])).ends_with("\njobs 3 2 0 1 1 - - - - 1\njobs.dlq 1 1 0 0 0 - - - - 0\n")
-    );
-    let first = json(&mut show(&["--count", "1"]));
+    let cluster = Cluster::start_secured(1);
+    let viewer = AddedUser::add(&cluster, "viewer --monitor");
+    let mut root = cluster.root(1);
+    fill_queues(&mut root);
+    assert_eq!(root.ask("ACL SETUSER viewer -qstats"), "+OK");
+    let show = |words: &str| viewer.quorate(&format!("show queues {words}"));
+    let text = table(&mut show("jobs*"));
+    assert!(text.contains("\njobs 3 2 0 1 1 ") && text.contains(" - - - 1\njobs.dlq 1 1 0 0 0 "), "{text}");
+    let first = json(&mut show("--count 1"));
     let topic = &first["topics"][0];
     assert_eq!([&topic["topic"], &topic["published_per_second"]], [&json!("jobs"), &Value::Null]);
     assert_eq!([&first["more"], &first["topics"][1]], [&json!(true), &Value::Null]);

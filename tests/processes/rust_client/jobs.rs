@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quorate_client::reply::Reply;
 use quorate_client::{
-    Client, Code, Error, Fetch, Job, JobError, JobInfo, JobState, ListJobs, Nack, Publish, Subscribe,
-    TopicSettings, Transaction,
+    Client, Code, Fetch, Job, JobError, JobInfo, JobState, ListJobs, Nack, Publish, Subscribe, TopicSettings,
+    Transaction,
 };
 use quorate_harness::Cluster;
 

@@ -25,7 +25,8 @@ impl Peer {
         Self { stream, buffer: BytesMut::new() }
     }
 
-    /// Returns the next request of the client. PING requests are answered at once and not returned.
+    /// Returns the next request of the client. PING and the check of the level are answered at
+    /// once, and not returned.
     fn receive(&mut self) -> (String, RequestFrame) {
         loop {
             let request = self.receive_any();
@@ -36,6 +37,10 @@ impl Peer {
             }
             let args = request.args.iter().map(|arg| arg.escape_ascii().to_string());
             let words: Vec<String> = std::iter::once(verb.to_owned()).chain(args).collect();
+            if words == ["CLIENT", "LEVEL", "9"] {
+                self.reply(&request, Reply::OK);
+                continue;
+            }
             return (words.join(" "), request);
         }
     }
@@ -110,6 +115,22 @@ async fn begin_with(options: Options, shards: u64) -> (Client, TcpListener, Peer
 fn incr(client: &Client) -> tokio::task::JoinHandle<Result<i64, Error>> {
     let client = client.clone();
     tokio::spawn(async move { client.incr("n", 1).await })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_client_passes_a_node_that_is_too_old_or_does_not_know_the_level_yet() {
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let addresses = listeners.each_ref().map(|it| it.local_addr().expect("it is bound").to_string());
+    let connecting = tokio::spawn(Client::connect(addresses));
+    for (listener, code) in listeners.iter().zip([Code::Err, Code::Loading]) {
+        let mut peer = Peer::accept(listener);
+        let request = peer.receive_any();
+        assert_eq!(request.args, ["LEVEL", "9"]);
+        peer.reply(&request, Reply::error(code, "no"));
+    }
+    let mut peer = Peer::accept(&listeners[0]);
+    peer.serve("SESSION OPEN 0", opened(640, 1));
+    connecting.await.expect("the task completes").expect("the session is open");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -381,12 +402,12 @@ async fn an_observer_leaves_a_node_that_reaches_no_leader() {
 async fn a_subscription_outlasts_a_full_node_after_a_reconnect() {
     let (client, listener, mut peer) = begin(Options::default()).await;
     let _jobs = client.subscribe("jobs", Subscribe::default()).await.expect("a subscription");
-    peer.serve("SUB jobs", Reply::OK);
+    peer.serve("SUB jobs FULL", Reply::OK);
     drop(peer);
     let mut peer = Peer::accept(&listener);
     peer.serve("SESSION RESUME 640", Reply::Int(640));
-    peer.serve("SUB jobs", Reply::error(Code::Oom, "the node is full"));
-    peer.expect("SUB jobs");
+    peer.serve("SUB jobs FULL", Reply::error(Code::Oom, "the node is full"));
+    peer.expect("SUB jobs FULL");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

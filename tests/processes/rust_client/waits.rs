@@ -4,7 +4,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use quorate_client::reply::Reply;
-use quorate_client::{Client, Error, Fetch, Filled, JobError, Lock, Publish, TopicSettings};
+use quorate_client::{Client, Fetch, Filled, Lock, Publish, TopicSettings};
 use quorate_harness::metrics::metric;
 use quorate_harness::{Cluster, releases};
 

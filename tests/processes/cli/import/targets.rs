@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use quorate_harness::added_users::AddedUser;
-use quorate_harness::{Cluster, cli, poll};
+use quorate_harness::{Cluster, cli};
 
 use super::support::{Step, ask, ends, fill, import, redis, start, through_proxy};
 
