@@ -59,8 +59,8 @@ pub fn duration(text: &str, unit: Duration) -> Result<Duration, Error> {
 
 /// Months and years have no fixed length, so they are refused.
 fn with_units(text: &str) -> Option<Duration> {
-    // `1,000ms` would be read as one millisecond.
-    if text.contains(',') {
+    // `1,000ms` would be read as one millisecond, and `14:30:05` may be a time of day.
+    if text.contains([',', ':']) {
         return None;
     }
     let span = SpanParser::new().parse_span(text).ok()?;
@@ -144,6 +144,7 @@ mod tests {
             ("0.5ns", "not a duration"),
             ("999999999999y", "not a duration"),
             ("1:30", "not a duration"),
+            ("14:30:05", "not a duration"),
             ("18446744073709551615s 1000ms", "not a duration"),
             ("5M", "minutes or months"),
             ("0.5", "whole number"),
