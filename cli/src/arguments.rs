@@ -36,8 +36,9 @@ pub(crate) struct Args {
     pub(crate) server: Vec<String>,
     #[arg(skip)]
     server_source: Option<ValueSource>,
-    /// Nodes, credentials and database: quorates://USER:PASSWORD@HOST:PORT,…/0 or quorate://… without
-    /// TLS. Other local users can see flags, so put passwords in the variable [env: QUORATE_URL]
+    /// Nodes, credentials and database: quorates://USER:PASSWORD@HOST:PORT,…/0 or quorate://…
+    /// without TLS. Other local users can see flags, so put passwords in the variable [env:
+    /// QUORATE_URL]
     #[arg(long, global = true)]
     url: Option<UrlText>,
     /// Use TLS, and trust the CAs in this file instead of those of the system

@@ -36,7 +36,7 @@
 //!
 //! | feature | adds |
 //! |---|---|
-//! | `tasks`, a default | the module `tasks`: typed jobs with results, durable steps and schedules |
+//! | `tasks`, a default | the module `tasks`: typed jobs with results, steps and schedules |
 //! | `testing` | the module `testing`: a real node for the tests of an application |
 //! | `tls`, a default | connections to a secure cluster; needs a C compiler |
 //!

@@ -1,8 +1,8 @@
 //! Recognizes the keys that Quorate's libraries keep beside a topic or a computed key
 //! (docs/coding/writing-a-library.md).
 //!
-//! They mean something only in their own cluster. For example, a result is named after the id of its
-//! job, and a job of the target will get the same id.
+//! They mean something only in their own cluster. For example, a result is named after the id of
+//! its job, and a job of the target will get the same id.
 
 use quorate_protocol::library_keys::LibraryKey;
 

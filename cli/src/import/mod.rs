@@ -4,8 +4,8 @@
 //! `writer` store earlier ones.
 //!
 //! Invariant: the source is only read. The exit code is 0 only if the cluster has the keys of the
-//! source and no others, and no job stays behind, unless a flag accepts that. If the source may have
-//! changed during the copy, a second pass compares all keys again.
+//! source and no others, and no job stays behind, unless a flag accepts that. If the source may
+//! have changed during the copy, a second pass compares all keys again.
 
 mod extra_keys;
 mod info;

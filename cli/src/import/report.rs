@@ -59,7 +59,8 @@ impl<'a> Report<'a> {
         self.progress.count(format!("{pass}database {database}"), "keys", keys);
     }
 
-    /// From now on, `add` only counts the keys that the cluster does not have as the source has them.
+    /// From now on, `add` only counts the keys that the cluster does not have as the source has
+    /// them.
     pub(super) fn begin_second_pass(&mut self) {
         self.changed = Some(0);
     }

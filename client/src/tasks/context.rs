@@ -48,6 +48,7 @@ impl JobContext {
     /// Returns the id that the sender got. It stays the same after a retry of a dead letter. Jobs
     /// of two topics can have the same id.
     #[must_use]
+    #[allow(clippy::misnamed_getters, reason = "the id of a job is the first id of its message")]
     pub fn id(&self) -> u64 {
         self.store.lease.row.message.first_id
     }

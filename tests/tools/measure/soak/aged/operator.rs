@@ -300,7 +300,7 @@ impl<'a> Operator<'a> {
         let deadline_ms = millis() + PREFERRED_LEADER_WAIT_MS;
         self.retry(|this| {
             let shards = this.ask(this.running_nodes()[0])?.1;
-            let is_preferred = |row: &ShardInfo| row.leader == row.target.iter().next().copied();
+            let is_preferred = |row: &ShardInfo| row.leader == row.target.first().copied();
             let is_done = shards.iter().all(is_preferred) || millis() > deadline_ms;
             if is_done { Ok(()) } else { Err("a shard lacks its preferred leader".to_owned()) }
         })
