@@ -194,6 +194,10 @@ bugs! {
     LevelIgnored,
     /// A leader writes entries of its own release's level, although a member lacks this level.
     LevelRisesEarly,
+    /// A node marks its directory with the floor before it has an entry of that level.
+    FloorMarksManifest,
+    /// A replica applies the entries of a stored log by the rules of the floor, not by their own.
+    OldEntriesRaised,
     /// A leader logs a command of a higher level than it knows.
     ForwardedLevelIgnored,
 
@@ -488,7 +492,7 @@ bugs! {
     FullNodeRefusesResults,
     /// Such transactions may use the whole reserve of a node.
     ResultsExhaustReserve,
-    /// A node that has not learned the cluster's level takes FLUSHALL for a flush of database 0.
+    /// A node that has not learned the cluster's level tells a library that it is too low.
     LevelAssumed,
     /// A leader evicts by its own settings, although another member protects the database.
     OwnEvictionSettingsUsed,

@@ -29,7 +29,6 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 use core::mem::take;
 
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::{LIVE_BACKLOG_BYTES_MAX, LIVE_WINDOW_BYTES};
 use quorate_protocol::live_messages::{LiveMessage, LiveRequest};
@@ -334,10 +333,9 @@ impl LiveMessages {
         }
     }
 
-    pub(crate) fn tick(&mut self, now: u64, level: FeatureLevel, router: &mut Router) {
+    pub(crate) fn tick(&mut self, now: u64, router: &mut Router) {
         self.unanswered.tick(now, router);
-        let reports_backlog = self.is_behind && level.has(LevelChange::BacklogsReported);
-        for node in self.peer_bytes.keys().filter(|_| reports_backlog) {
+        for node in self.peer_bytes.keys().filter(|_| self.is_behind) {
             self.replies.entry(*node).or_default().push((BACKLOG_REPORT, Vec::new()));
         }
     }

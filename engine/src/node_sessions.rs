@@ -20,8 +20,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
-use quorate_protocol::id::{Boot, ClientId, ConnId, SessionId, ShardId};
+use quorate_protocol::feature_level::FeatureLevel;
+use quorate_protocol::id::{Boot, ConnId, SessionId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::peer::{ClientReport, OpenSession, Renewal, Work};
 use quorate_protocol::reply::{Code, Reply};
@@ -77,8 +77,6 @@ enum Renunciation {
 
 pub(crate) struct NodeSessions {
     open_request: OpenSession,
-    /// The highest feature level that the cluster is known to have.
-    cluster_level: FeatureLevel,
     sessions: BTreeMap<ShardId, Session>,
     /// The earliest time of the next `RenewClients` request in each shard. It is `u64::MAX`
     /// while one is unanswered, so that many clients that resume together share a log entry.
@@ -109,7 +107,6 @@ impl NodeSessions {
         let has_restarted = boot > Boot(1) && !bug.is(Bug::FormerSessionsKept);
         Self {
             open_request: OpenSession { node, identity, boot, level, client_address },
-            cluster_level: FeatureLevel::FIRST,
             sessions: [(ShardId::FIRST, Session::None { open_at: 0 })].into(),
             renew_clients_at_us: BTreeMap::new(),
             client_reports: 0,
@@ -136,11 +133,9 @@ impl NodeSessions {
             && self.users.valid_until() > 0
     }
 
-    /// Sets the feature level that the node reports when it opens a session, and that of the
-    /// cluster.
-    pub(crate) fn set_levels(&mut self, reported: FeatureLevel, cluster: FeatureLevel) {
+    /// Sets the feature level that the node reports when it opens a session.
+    pub(crate) fn set_level(&mut self, reported: FeatureLevel) {
         self.open_request.level = reported;
-        self.cluster_level = cluster;
     }
 
     /// Returns the feature level of the node if shard 0 has stored it: its session there is open.
@@ -168,18 +163,15 @@ impl NodeSessions {
         self.users.announce_validity(fx);
         self.end_former_sessions();
         self.releases.add_withdrawals(router);
-        is_urgent |= !self.releases.is_empty() && self.releases.send(now, self.cluster_level, router);
+        is_urgent |= !self.releases.is_empty() && self.releases.send(now, router);
         is_urgent |= router.has_resumed_clients() && self.renew_resumed_clients(now, router);
-        is_urgent |= self.cluster_level.has(LevelChange::Users) && self.users.send_request(now, router);
+        is_urgent |= self.users.send_request(now, router);
         is_urgent
     }
 
     /// Waits for the session in shard 0, because a process that shard 0 refuses must end no locks.
     fn end_former_sessions(&mut self) {
-        if !self.untold_shards.is_empty()
-            && self.cluster_level.has(LevelChange::FormerSessionsEnded)
-            && self.reported_level().is_some()
-        {
+        if !self.untold_shards.is_empty() && self.reported_level().is_some() {
             let OpenSession { node, boot, .. } = self.open_request;
             for shard in self.untold_shards.by_ref() {
                 self.releases.add(ShardId(shard), Release::FormerProcess(node, boot));
@@ -223,8 +215,7 @@ impl NodeSessions {
                 }
                 Session::Live { id, until, renew_at, renewing: false } if now >= renew_at => {
                     self.sessions.insert(shard, Session::Live { id, until, renew_at, renewing: true });
-                    let clients = self.clients_to_renew(shard, router);
-                    let renewal = Renewal { node: self.open_request.node, session: id, clients };
+                    let renewal = Renewal { node: self.open_request.node, session: id, clients: Vec::new() };
                     let request = InternalRequest::RenewSession(shard, id);
                     router.request_internally(now, shard, Work::Renew(renewal), request);
                     self.report_clients(now, shard, router);
@@ -234,19 +225,10 @@ impl NodeSessions {
         }
     }
 
-    /// Until the cluster understands reports, each renewal lists all connected clients.
-    fn clients_to_renew(&self, shard: ShardId, router: &mut Router) -> Vec<ClientId> {
-        if self.cluster_level.has(LevelChange::FewerIdleWrites) {
-            return Vec::new();
-        }
-        router.clients(shard).restart_reports();
-        router.clients(shard).list()
-    }
-
     /// Tells a shard which client sessions have come or gone, if any have.
     fn report_clients(&mut self, now: u64, shard: ShardId, router: &mut Router) {
         let Some(&Session::Live { id: session, .. }) = self.sessions.get(&shard) else { return };
-        if self.reporting.contains(shard) || !self.cluster_level.has(LevelChange::FewerIdleWrites) {
+        if self.reporting.contains(shard) {
             return;
         }
         let clients = router.clients(shard).take_changes();
@@ -288,7 +270,7 @@ impl NodeSessions {
             self.releases.add(shard, Release::Connection(conn, by));
         }
         self.releases.add_withdrawals(router);
-        self.releases.send(now, self.cluster_level, router);
+        self.releases.send(now, router);
     }
 
     /// Returns true if the shards know of all closed connections and withdrawn requests.

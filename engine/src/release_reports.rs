@@ -12,7 +12,6 @@
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::ShardId;
 use quorate_protocol::peer::Work;
 
@@ -68,14 +67,14 @@ impl ReleaseReports {
     }
 
     /// Returns true if it has sent a report.
-    pub(crate) fn send(&mut self, now: u64, level: FeatureLevel, router: &mut Router) -> bool {
+    pub(crate) fn send(&mut self, now: u64, router: &mut Router) -> bool {
         let mut has_sent = false;
         self.0.retain(|&shard, reports| {
             while (now >= reports.paused_until_us || reports.allowed_in_pause > 0)
                 && reports.unanswered < UNANSWERED_MAX
                 && let Some(release) = reports.unsent.pop_front()
             {
-                let Some(work) = work_for(&release, level) else { continue };
+                let work = work_for(&release);
                 router.request_internally(now, shard, work, InternalRequest::Release(shard, release));
                 reports.unanswered += 1;
                 reports.allowed_in_pause = reports.allowed_in_pause.saturating_sub(1);
@@ -87,22 +86,11 @@ impl ReleaseReports {
     }
 }
 
-/// Returns the request that comes nearest to a release at this level.
-fn work_for(release: &Release, level: FeatureLevel) -> Option<Work> {
+fn work_for(release: &Release) -> Work {
     match release {
-        Release::Connection(conn, EndedBy::Node) if level.has(LevelChange::ClusterFaultsNotCounted) => {
-            Some(Work::AbortConn(*conn))
-        }
-        Release::Connection(conn, _) => Some(Work::CloseConn(*conn)),
-        Release::FormerProcess(node, boot) => Some(Work::EndFormerSession((*node, *boot))),
-        Release::Request(withdrawn) if level.has(LevelChange::FailedWaitsWithdrawn) => {
-            Some(Work::Withdraw(withdrawn.clone()))
-        }
-        // This ends the wait, but takes no grant back. A client session would store the reply nil,
-        // and a repetition of the request would then not wait.
-        Release::Request(withdrawn) => {
-            let can_cancel = level.has(LevelChange::CancelledWaits) && withdrawn.request.client.is_none();
-            can_cancel.then_some(Work::Cancel(withdrawn.request))
-        }
+        Release::Connection(conn, EndedBy::Node) => Work::AbortConn(*conn),
+        Release::Connection(conn, _) => Work::CloseConn(*conn),
+        Release::FormerProcess(node, boot) => Work::EndFormerSession((*node, *boot)),
+        Release::Request(withdrawn) => Work::Withdraw(withdrawn.clone()),
     }
 }

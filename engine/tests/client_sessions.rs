@@ -78,7 +78,7 @@ fn a_deploy_replaces_21_000_clients_while_a_node_is_down() {
 }
 
 #[test]
-fn a_full_node_opens_only_as_many_sessions_as_at_level_3() {
+fn a_full_node_opens_only_a_limited_number_of_sessions() {
     let mut cluster = start(1, FeatureLevel::NEWEST);
     cluster.post(2, Input::Memory(NodeMemory { free_bytes: 0, ..NodeMemory::UNLIMITED }));
     cluster.run(SECOND);
@@ -92,7 +92,7 @@ fn a_full_node_opens_only_as_many_sessions_as_at_level_3() {
 
 #[test]
 fn a_session_from_before_the_rise_of_the_level_stays_open() {
-    let mut cluster = start(1, FeatureLevel(3));
+    let mut cluster = start(1, FeatureLevel::FLOOR);
     cluster.max_level = FeatureLevel::NEWEST;
     cluster.start(1);
     cluster.run(3 * SECOND);

@@ -2,7 +2,6 @@
 
 use quorate_engine::deliberate_bugs::ActiveBug;
 use quorate_engine::effect::{Input, NodeCommand, NodeMemory};
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::reply::Reply;
 
 use crate::client_sessions::SECOND;
@@ -38,14 +37,14 @@ fn work(cluster: &mut SimulatedCluster, count: u64, answer: &str) -> [usize; 2] 
 }
 
 /// Returns how many new jobs fail in three periods, and how many jobs are left after them.
-fn run(seed: u64, level: FeatureLevel, memory: NodeMemory, bug: ActiveBug) -> ([usize; 3], usize) {
+fn run(seed: u64, memory: NodeMemory, bug: ActiveBug) -> ([usize; 3], usize) {
     let mut state = seed;
     let mut random = |below: u64| {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (state >> 33) % below
     };
     let mut cluster = SimulatedCluster::new(3);
-    (cluster.shards, cluster.max_level, cluster.bug) = (1, level, bug);
+    (cluster.shards, cluster.bug) = (1, bug);
     (1..=3).for_each(|node| cluster.start(node));
     cluster.run(3 * SECOND);
     let publish =
@@ -74,7 +73,7 @@ fn run(seed: u64, level: FeatureLevel, memory: NodeMemory, bug: ActiveBug) -> ([
 #[test]
 fn a_full_node_delivers_few_jobs_until_one_succeeds() {
     for seed in 1..=8 {
-        let ([first, second, third], left) = run(seed, FeatureLevel::NEWEST, FULL, ActiveBug::default());
+        let ([first, second, third], left) = run(seed, FULL, ActiveBug::default());
         assert!((25..60).contains(&first), "seed {seed}: {first}");
         assert!((3..10).contains(&second) && (3..10).contains(&third), "seed {seed}: {second}, {third}");
         assert_eq!(left, 0, "seed {seed}");
@@ -82,17 +81,15 @@ fn a_full_node_delivers_few_jobs_until_one_succeeds() {
 }
 
 #[test]
-fn failures_slow_nothing_down_with_free_memory_or_at_level_3() {
-    for (level, memory) in [(FeatureLevel::NEWEST, NodeMemory::UNLIMITED), (FeatureLevel(3), FULL)] {
-        assert!(run(1, level, memory, ActiveBug::default()).0[0] >= JOBS);
-    }
+fn failures_slow_nothing_down_with_free_memory() {
+    assert!(run(1, NodeMemory::UNLIMITED, ActiveBug::default()).0[0] >= JOBS);
 }
 
 #[cfg(feature = "bugs")]
 #[test]
 fn deliberate_bugs_are_found() {
     use quorate_engine::deliberate_bugs::Bug;
-    let run_with = |bug| run(1, FeatureLevel::NEWEST, FULL, ActiveBug(Some(bug)));
+    let run_with = |bug| run(1, FULL, ActiveBug(Some(bug)));
     assert!(run_with(Bug::FailuresExhaustReserve).0[0] >= JOBS);
     assert!(run_with(Bug::SlowdownNeverEnds).1 > JOBS / 2);
 }

@@ -97,9 +97,9 @@ impl Shard {
 const SIX: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 
 #[test]
-fn children_come_before_new_jobs_only_near_the_limit_and_from_level_5_on() {
-    for (level, is_full, first) in [(5, true, "child"), (5, false, "new"), (4, true, "new")] {
-        let mut shard = Shard::new(FeatureLevel(level));
+fn children_come_before_new_jobs_only_near_the_limit() {
+    for (is_full, first) in [(true, "child"), (false, "new")] {
+        let mut shard = Shard::new(FeatureLevel::NEWEST);
         shard.ask("PUB t parent");
         let (_, parent) = shard.fetch("t");
         shard.ask("PUB t new");
@@ -110,7 +110,7 @@ fn children_come_before_new_jobs_only_near_the_limit_and_from_level_5_on() {
             shard.tell(NodeMemory::UNLIMITED);
         }
         let (bodies, _) = shard.fetch("t");
-        assert_eq!((bodies[0].as_str(), bodies.len()), (first, 2), "level {level}, full: {is_full}");
+        assert_eq!((bodies[0].as_str(), bodies.len()), (first, 2), "full: {is_full}");
     }
 }
 

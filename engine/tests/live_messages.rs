@@ -39,10 +39,6 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        Self::at_level(FeatureLevel::NEWEST)
-    }
-
-    fn at_level(level: FeatureLevel) -> Self {
         let now = Now { mono: 1_000_000, wall: 0 };
         let founders = [1, 2].map(|id| (NodeId(id), format!("peer{id}")));
         let mut recovered = Disk::default().recover(meta(1, &founders));
@@ -54,7 +50,11 @@ impl Node {
             client_address: String::new(),
             peer_address,
         });
-        recovered.members = Some(MemberList { level, members: members.into(), ..MemberList::default() });
+        recovered.members = Some(MemberList {
+            level: FeatureLevel::NEWEST,
+            members: members.into(),
+            ..MemberList::default()
+        });
         Self {
             engine: Engine::new(now, Config::new(7, "client1".into()), recovered),
             now,
@@ -245,14 +245,12 @@ fn publishers_wait_for_a_busy_node_but_not_for_a_silent_one() {
 }
 
 #[test]
-fn a_backlog_is_reported_only_from_level_2_on() {
-    for (level, reports) in [(FeatureLevel::FIRST, 0), (FeatureLevel::NEWEST, 1)] {
-        let mut node = Node::at_level(level);
-        node.publish_at_peer(&numbers(3 * TURN_WORK));
-        node.step(Input::EndOfTurn);
-        node.tick();
-        assert_eq!(node.replies_to_peer.iter().filter(|(number, _)| *number == 0).count(), reports);
-    }
+fn a_backlog_is_reported() {
+    let mut node = Node::new();
+    node.publish_at_peer(&numbers(3 * TURN_WORK));
+    node.step(Input::EndOfTurn);
+    node.tick();
+    assert_eq!(node.replies_to_peer.iter().filter(|(number, _)| *number == 0).count(), 1);
 }
 
 #[test]

@@ -131,9 +131,12 @@ impl Leader {
     /// client's connection, and `run` is the number of rejections of which the other node has
     /// learned.
     fn send(&mut self, session: u64, request: u64, run: u64, op: Op) {
+        self.send_work(session, request, run, Work::Op(op));
+    }
+
+    fn send_work(&mut self, session: u64, request: u64, run: u64, work: Work) {
         let shard = shard_of(KEY, 16);
         let conn = ConnId::new(PEER, SessionId(session), Boot(1), 7);
-        let work = Work::Op(op);
         let forwarded = ForwardedRequest {
             request,
             attempt: 1,
@@ -246,21 +249,19 @@ fn a_forwarded_command_of_a_higher_level_gets_an_entry_of_that_level() {
     use quorate_engine::command_batch::Batch;
     use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
     use quorate_protocol::feature_level::FeatureLevel;
-    use quorate_protocol::op::DelEx;
 
     let level_of_entry = |bug| {
         let config = Config::new(1, String::new());
         let mut leader =
-            Leader::with(Config { max_level: FeatureLevel::FIRST, bug: ActiveBug(bug), ..config });
-        assert_eq!(leader.engine.feature_level(), FeatureLevel::FIRST);
-        let op = Op::DelEx(DelEx { key: Bytes::from_static(KEY), when: When::Equal(Bytes::new().into()) });
-        leader.send(1, 1, 0, op.clone());
+            Leader::with(Config { max_level: FeatureLevel::FLOOR, bug: ActiveBug(bug), ..config });
+        assert_eq!(leader.engine.feature_level(), FeatureLevel::FLOOR);
+        let work = Work::PauseEvents(false);
+        leader.send_work(1, 1, 0, work.clone());
         leader.write();
         let mut batches = leader.entries.into_iter().filter_map(|data| Batch::read(data).ok());
-        let batch =
-            batches.find(|batch| batch.commands.iter().any(|logged| logged.work == Work::Op(op.clone())));
+        let batch = batches.find(|batch| batch.commands.iter().any(|logged| logged.work == work));
         batch.expect("the command is in the log").level
     };
-    assert_eq!(level_of_entry(None), FeatureLevel(2));
-    assert_eq!(level_of_entry(Some(Bug::ForwardedLevelIgnored)), FeatureLevel::FIRST);
+    assert_eq!(level_of_entry(None), FeatureLevel::NEWEST);
+    assert_eq!(level_of_entry(Some(Bug::ForwardedLevelIgnored)), FeatureLevel::FLOOR);
 }

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use quorate_engine::effect::{Input, NodeCommand, Request, RequestKind, TICK};
 use quorate_protocol::command::{Command, parse};
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientId, ClientSeq, NodeId, ShardId};
 use quorate_protocol::limits::{CLIENT_LEASE, SESSION_LEASE, USER_CHANGES_MAX, USERS_MAX};
 use quorate_protocol::op::Op;
@@ -214,25 +213,6 @@ fn no_change_waits_for_a_node_that_has_stopped_in_order() {
     cluster.cut_off.insert(NodeId(far));
     assert_eq!(conn.run(&mut cluster, "ACL DELUSER a"), Reply::Int(1));
     assert_eq!(served(&cluster, far), None);
-}
-
-#[test]
-fn sessions_of_level_1_serve_an_empty_list_and_learn_of_the_first_user() {
-    let mut cluster = SimulatedCluster::new(3);
-    cluster.max_level = FeatureLevel::FIRST;
-    (1..=3).for_each(|node| cluster.start(node));
-    cluster.run_until("all nodes have an empty copy", |cluster| all_serve(cluster, &[]));
-    let refusal = Conn::new(&mut cluster, 1, 2, None).run(&mut cluster, "ACL SETUSER a on");
-    assert!(refusal.failure().is_some_and(|failure| failure.text.contains("feature level 2")));
-    cluster.max_level = FeatureLevel::NEWEST;
-    for node in 1..=3 {
-        cluster.start(node);
-        cluster.run_until("the node has restarted", |cluster| all_serve(cluster, &[]));
-    }
-    cluster.run_until("the level rises", |cluster| cluster.engine(3).feature_level() == FeatureLevel::NEWEST);
-    cluster.run(200);
-    assert_eq!(Conn::new(&mut cluster, 3, 2, None).run(&mut cluster, "ACL SETUSER a on"), Reply::OK);
-    assert!(all_serve(&cluster, &["a"]));
 }
 
 #[test]

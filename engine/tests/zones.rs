@@ -101,18 +101,6 @@ fn the_verdict_follows_changed_zones_faults_and_members() {
 }
 
 #[test]
-fn zones_wait_for_their_feature_level() {
-    let mut cluster = SimulatedCluster::new(3);
-    (cluster.zones, cluster.shards, cluster.max_level) = ("abc", 1, FeatureLevel(2));
-    (1..=3).for_each(|node| cluster.start(node));
-    await_verdict(&mut cluster, "zones need feature level 3");
-    assert!(ask(&mut cluster, "MEMBER LEAD 2").contains("needs feature level 3"));
-    cluster.max_level = FeatureLevel::NEWEST;
-    (1..=3).for_each(|node| restart(&mut cluster, node));
-    await_verdict(&mut cluster, "ok");
-}
-
-#[test]
 fn chosen_leaders_stay_and_return_after_a_restart_from_snapshots() {
     let mut cluster = start("aabbcc", 4);
     assert_eq!(ask(&mut cluster, "MEMBER LEAD 6"), "OK");
@@ -185,13 +173,12 @@ fn await_stored_plan(cluster: &mut SimulatedCluster) {
 }
 
 #[test]
-fn the_spread_needs_its_level_and_an_upgrade_moves_nothing() {
+fn an_upgrade_moves_nothing_until_the_spread() {
     let mut cluster = SimulatedCluster::new(6);
     cluster.shards = 6;
-    cluster.max_level = FeatureLevel(6);
+    cluster.max_level = FeatureLevel::FLOOR;
     ALL.iter().for_each(|node| cluster.start(*node));
     await_leaders(&mut cluster, ALL);
-    assert!(ask(&mut cluster, "MEMBER SPREAD").contains("needs feature level 7"));
     cluster.max_level = FeatureLevel::NEWEST;
     ALL.iter().for_each(|node| restart(&mut cluster, *node));
     cluster.run(100);

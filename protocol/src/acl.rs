@@ -10,7 +10,6 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use crate::feature_level::{FeatureLevel, LevelChange};
 use crate::limits::{USER_COMMAND_RULES_MAX, USER_PASSWORDS_MAX, USER_PATTERNS_MAX};
 use crate::reply::{Code, Failure};
 use crate::wire::{Malformed, Wire};
@@ -197,14 +196,6 @@ impl CommandRule {
         !self.allows
             && (["@connection", "@transaction", "@fast", "@slow"].contains(&name)
                 || CONNECTION.iter().chain(TRANSACTION).any(is_named))
-    }
-
-    /// The first level at which all nodes give the rule the same meaning. A name that covers no
-    /// command has no effect in any release.
-    pub(crate) fn level(&self) -> FeatureLevel {
-        let is_new =
-            self.restricts_connections() || ["@bitmap", "@fast", "@slow"].contains(&self.name.as_str());
-        if is_new { LevelChange::RedisRules } else { LevelChange::Users }.level()
     }
 }
 

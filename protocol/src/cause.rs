@@ -1,15 +1,13 @@
 //! The causes of errors. A program decides by the code and the cause; the text is for people.
 //!
 //! Client sessions store errors, and nodes exchange them, as a code and a text only. So the table
-//! in this file finds the cause from these two. A node uses it for CLIENT CAUSES. The libraries use
-//! generated copies for nodes that are too old for that (`tests/suites/error_causes.rs`).
+//! in this file finds the cause from these two. A node uses it for CLIENT CAUSES.
 //!
 //! Invariants:
 //! - No library reads the text of an error in any other way.
 //! - A pattern begins where the text does. So a name of the user, which stands later in the text,
 //!   cannot change the cause. The few that begin with `*` are in the last rules.
 
-use crate::feature_level::FeatureLevel;
 use crate::op::split_abort_text;
 use crate::reply::Code::{self, Busy, ClusterDown, Err, ExecAbort, Fenced, Loading};
 use crate::reply::Code::{NotOwner, Oom, QFull, TooBig};
@@ -133,109 +131,6 @@ pub const RULES: &[Rule] = &[
     ),
 ];
 
-/// How a node of an earlier release refuses what a later level adds, with `-ERR` or `-EXECABORT`.
-/// Such an error has the cause `NeedsLevel`, although the node cannot know that.
-pub const UNKNOWN_TO_OLD_NODES: &[(FeatureLevel, &[&str])] = &[
-    (
-        FeatureLevel(3),
-        &[
-            "unknown command 'CANCEL'",
-            "unknown command 'HDEL'",
-            "unknown command 'HGET'",
-            "unknown command 'HGETALL'",
-            "unknown command 'HGETV'",
-            "unknown command 'HINCRBY'",
-            "unknown command 'HSET'",
-            "unknown command 'QGET'",
-            "unknown command 'QPAUSE'",
-            "unknown command 'QREMOVE'",
-            "unknown command 'QRESUME'",
-            "unknown command 'QRETRY'",
-            "syntax error: unknown option 'CURSOR'; usage: PEEK",
-            "syntax error: unknown option 'FULL'; usage: FETCH",
-            "syntax error: unknown option 'FULL'; usage: SUB",
-            "syntax error: unknown option 'HEADER'*; usage: PUB",
-            "syntax error: unknown option 'MAXLEASED'; usage: QSET",
-            "syntax error: unknown option 'RATE'; usage: QSET",
-            "syntax error: unknown option 'REASON'; usage: NACK",
-            "syntax error: unknown option 'STANDBY'; usage: LOCK",
-        ],
-    ),
-    (
-        FeatureLevel(4),
-        &[
-            "unknown command 'QSIGNAL'",
-            "unknown command 'QSTEP'",
-            "unknown command 'QSTEPS'",
-            "unknown command 'QTENANTS'",
-            "unknown command 'QWAIT'",
-            "unknown command 'STRICT'",
-            "'FORGET' is not a message id",
-            "syntax error: unknown option 'BACKOFF'; usage: NACK",
-            "syntax error: unknown option 'CONTAINS'; usage: PEEK",
-            "syntax error: unknown option 'FULL'; usage: NACK",
-            "syntax error: unknown option 'FULL'*; usage: PUB",
-            "syntax error: unknown option 'KEY'; usage: PEEK",
-            "syntax error: unknown option 'ONEXPIRY'; usage: QSET",
-            "syntax error: unknown option 'PARENT'*; usage: PUB",
-            "syntax error: unknown option 'RESULT'; usage: QGET",
-            "syntax error: unknown option 'TENANT'; usage: PEEK",
-            "syntax error: unknown option 'TENANT'*; usage: PUB",
-            "syntax error: unknown option 'TENANT'; usage: QPAUSE",
-            "syntax error: unknown option 'TENANT'; usage: QRESUME",
-            "syntax error: unknown option 'TENANT'; usage: QSET",
-            "syntax error: unknown option 'WAIT'; usage: QGET",
-            "BACKOFF must be a number from # to 2592000000, not ##########",
-            "DEDUP must be a number from # to 2592000000, not ##########",
-            "DELAY must be a number from # to 2592000000, not ##########",
-            "the time of RATE must be a number from # to 2592000000, not ##########",
-        ],
-    ),
-    (
-        FeatureLevel(5),
-        &[
-            "unknown command 'QFIND'",
-            "unknown command 'QHISTORY'",
-            "'CHILDREN' is not a message id",
-            "syntax error: unknown option 'HISTORY'; usage: QSET",
-            "syntax error: unknown option 'KNOWN'; usage: QSTEPS",
-            "syntax error: unknown option 'NAME'*; usage: PUB",
-            "syntax error: unknown option 'WORKER'; usage: FETCH",
-            "syntax error: unknown option 'WORKER'; usage: SUB",
-        ],
-    ),
-    (
-        FeatureLevel(6),
-        &[
-            "unknown command 'QFORGET'",
-            "'DEADCHILDREN' is not a message id",
-            "syntax error: unknown option 'ATLEAST'; usage: QSET",
-            "syntax error: unknown option 'HISTORY'; usage: ACK",
-            "syntax error: unknown option 'INBOX'; usage: QWAIT",
-            "syntax error: unknown option 'JOB'; usage: SET",
-            "syntax error: unknown option 'SINCE'; usage: QHISTORY",
-            "syntax error: unknown option 'UNTIL'; usage: QHISTORY",
-        ],
-    ),
-    (
-        FeatureLevel(7),
-        &[
-            "unknown command 'QREOPEN'",
-            "syntax error: unexpected argument 'CLOSE'; usage: QWAIT",
-            "syntax error: unknown option 'CLOSE'; usage: QWAIT",
-        ],
-    ),
-    (
-        FeatureLevel(8),
-        &[
-            "unknown command 'QSERVE'",
-            "unknown command 'QWORKERS'",
-            "syntax error: unknown option 'DEADTTL'; usage: QSET",
-            "syntax error: unknown option 'MAXCRASHES'; usage: QSET",
-        ],
-    ),
-];
-
 fn begins_with(text: &str, pattern: &str) -> bool {
     let fits = |text: &[u8], part: &str| {
         text.len() >= part.len()
@@ -250,30 +145,16 @@ fn begins_with(text: &str, pattern: &str) -> bool {
 }
 
 impl Failure {
-    /// The cause of the error, if it has a named one. This works for nodes of all releases.
+    /// The cause of the error, if it has a named one.
     #[must_use]
     pub fn cause(&self) -> Option<Cause> {
-        self.level_unknown_to_node().map(|_| Cause::NeedsLevel).or_else(|| self.own_cause())
+        RULES.iter().find(|(_, codes, patterns)| self.matches(codes, patterns)).map(|(cause, ..)| *cause)
     }
 
     /// The number of the command that has aborted a transaction, from 1 on.
     #[must_use]
     pub fn failed_command(&self) -> Option<u32> {
         split_abort_text(&self.text).0
-    }
-
-    /// The level of a command that its node is too old to know.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn level_unknown_to_node(&self) -> Option<FeatureLevel> {
-        let found =
-            UNKNOWN_TO_OLD_NODES.iter().find(|(_, patterns)| self.matches(&[Err, ExecAbort], patterns));
-        found.map(|(level, _)| *level)
-    }
-
-    /// The cause of an error that a node of this release sends.
-    fn own_cause(&self) -> Option<Cause> {
-        RULES.iter().find(|(_, codes, patterns)| self.matches(codes, patterns)).map(|(cause, ..)| *cause)
     }
 
     fn matches(&self, codes: &[Code], patterns: &[&str]) -> bool {
@@ -288,7 +169,7 @@ impl Failure {
         let fields = [
             ("code", Reply::text(self.code.word())),
             ("text", Reply::text(&self.text)),
-            ("cause", self.own_cause().map_or(Reply::Nil, |cause| Reply::text(cause.name()))),
+            ("cause", self.cause().map_or(Reply::Nil, |cause| Reply::text(cause.name()))),
             ("command", self.failed_command().map_or(Reply::Nil, |number| Reply::Int(number.into()))),
         ];
         Reply::Map(fields.into_iter().map(|(name, value)| (Reply::text(name), value)).collect())
@@ -298,7 +179,7 @@ impl Failure {
     #[doc(hidden)]
     #[must_use]
     pub fn with_fields_in_text(&self) -> Reply {
-        let cause = self.own_cause().map_or(String::new(), |cause| format!("cause={} ", cause.name()));
+        let cause = self.cause().map_or(String::new(), |cause| format!("cause={} ", cause.name()));
         let command = self.failed_command().map_or(String::new(), |number| format!("command={number} "));
         Reply::error(self.code, format!("{cause}{command}{}", self.text))
     }

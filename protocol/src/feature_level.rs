@@ -10,6 +10,8 @@
 //!   message between nodes is a `LevelChange`. That includes the repair of a bug.
 //! - Code asks for a change by its name (`FeatureLevel::has`), never for a number.
 //! - A released level never changes.
+//! - No cluster runs below `FeatureLevel::FLOOR`. A change at or below the floor stays only while
+//!   stored logs or files need the rule before it, and only code that reads them asks for it.
 
 use crate::limits::{STORE_MAX, STORE_MAX_AT_LEVEL_6};
 use crate::{wire_newtype, wire_struct};
@@ -20,7 +22,8 @@ wire_newtype! {
     pub struct FeatureLevel(pub u16);
 }
 
-/// A difference between a feature level and the level before it.
+/// A difference between a feature level and the level before it. Those up to `FeatureLevel::FLOOR`
+/// serve only to read stored data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LevelChange {
     /// REDRIVE, GROUPDEL and QSET reply after their last step, and other commands on the whole
@@ -38,40 +41,19 @@ pub enum LevelChange {
     ShortScanCursors,
     /// INCRBYFLOAT accepts all numbers that Redis accepts.
     LongFloats,
-    /// DELEX and SET can compare the value of a key (IFEQ, IFNE).
-    ValueConditions,
     /// The first entry of a level in shard 0 raises the cluster's level, so a new cluster need not
     /// wait for absent founders.
     EntryRaisesCluster,
-    /// The only member of a cluster can change its peer address (`Work::Move`).
-    SoleMemberMoves,
-    /// Replicas tell each other how much disk space and memory they have, and a leader admits
-    /// writes accordingly.
-    ResourcesReported,
     /// The manifest of a data directory contains its level, so a release without this level refuses
     /// the directory.
     LevelInManifest,
-    /// Replicas send each other their digests, and report a difference.
-    DigestsCompared,
-    /// Nodes tell each other what hinders their replicas, and leaders report the lag of each.
-    HealthReported,
     /// Shard 0 stores users, each node has a copy of them, and a client session belongs to a user.
     Users,
     /// A shard knows when and for whom it has granted a lock, and since when requests and ready
     /// messages wait.
     Ages,
-    /// QSTATS and QLEASES exist.
-    QueueStatistics,
-    /// LOCKS, LOCKWAITS, QLIST and QSTATS have the option CURSOR.
-    ListCursors,
-    /// A node can reserve the keys of its scripts (`Op::Reserve`).
-    KeyReservations,
-    /// GETV and LOCKINFO can wait for a change (AFTER).
-    WaitingReads,
     /// SESSION CLOSE exists, and a shard has room for more client sessions.
     MoreClientSessions,
-    /// A node reports that live messages of another node wait in its backlog.
-    BacklogsReported,
 
     /// A node stores and promises a longer vote lockout on slow links. It pings each node whose
     /// release has this level.
@@ -92,17 +74,8 @@ pub enum LevelChange {
     RetryChangesNoRow,
     /// The error DEADLOCK names only the beginning of a very long cycle.
     LongCyclesShortened,
-    /// Rules about commands can name `@fast`, `@slow` and `@bitmap`, and can forbid the commands
-    /// of connections and transactions.
-    RedisRules,
     /// Shard 0 and the member list have zones and chosen leaders (`Work::SetZone`, MEMBER LEAD).
     Zones,
-    /// CANCEL exists (`Work::Cancel`, `Work::CancelFill`).
-    CancelledWaits,
-    /// FETCH and SUB have the option FULL.
-    FullDeliveries,
-    /// LOCK has the option STANDBY.
-    StandbyWaits,
     /// Messages whose consumers vanish become suspects, and a connection holds one at a time.
     /// The end of a detached lease is no failure if the node that fetched it has lost its session.
     Suspects,
@@ -116,16 +89,9 @@ pub enum LevelChange {
     /// The value of a key can be a hash.
     Hashes,
 
-    /// Nodes report how much memory they lack, how much eviction can free, and that they have
-    /// refused a write.
-    ShortagesMeasured,
     /// Shard 0 and the member list have the settings that must be equal on all members
     /// (`Work::SetSettings`).
     SettingsCompared,
-    /// A transaction can contain STRICT.
-    StrictTransactions,
-    /// PUB has the option FULL, and QREMOVE the option FORGET.
-    DuplicatesShown,
     /// QSET has the option ONEXPIRY, and a delivery with FULL shows the rest of its TTL.
     ExpiryShown,
     /// A LOCK that replaces a waiting one of the same mode is not searched for a deadlock.
@@ -139,8 +105,6 @@ pub enum LevelChange {
     /// of queues may be 400 days. GROUPADD FROM START copies in steps, QDEL frees IDs, and QLIST
     /// looks up a plain name.
     QueueLimitsRaised,
-    /// A key may have `KEY_MAX` bytes.
-    LongKeys,
     /// A shard holds more client sessions. They expire in the order of their deadlines, and the
     /// cost of each follows the number of its stored replies.
     ClientSessionsRaised,
@@ -151,20 +115,8 @@ pub enum LevelChange {
     FewerIdleWrites,
     /// While earlier grants of a lock wait for a later entry, a release grants it only once.
     GrantsPaced,
-    /// On a full node, a group whose jobs all return gets only single ones (`Nack::returns_max`).
-    FailuresSlowFullNodes,
-    /// The reply to a batch of GETs may bring a grant for each key (`Response::Granted`).
-    BatchesGranted,
-    /// NACK has the options BACKOFF and FULL.
-    NackOptions,
-    /// QGET can wait for the end of a job (WAIT).
-    JobsAwaited,
-    /// The consumer of a job is told if the job is removed (`Push::Removed`).
-    RemovalsPushed,
     /// Messages can have a tenant, with a fair share and limits of its own. QTENANTS exists.
     Tenants,
-    /// PEEK has the options TENANT, KEY and CONTAINS.
-    JobsSearched,
     /// Jobs can have steps, signals and children: QSTEP, QWAIT, QSIGNAL, QSTEPS, PARENT and RESULT.
     Steps,
 
@@ -174,66 +126,36 @@ pub enum LevelChange {
     /// Locks and leases name the request that got them, so that a node can take it back after its
     /// client has got an error (`Work::Withdraw`).
     FailedWaitsWithdrawn,
-    /// QSTEPS and QSIGNAL have the rights of their user, and check them for a dead letter.
-    DeadStepsNeedRights,
     /// The checks of a transaction know what its earlier commands do to a job.
     TransactionFollowsJobs,
     /// A TTL ends in each group on its own, whatever the other groups do with the message.
     TtlEndsByGroup,
-    /// PUB has the option NAME, and QFIND exists.
-    JobNames,
     /// A topic can have a history: QSET HISTORY, QHISTORY and `Work::DropEvents`.
     History,
-    /// QREMOVE and QRETRY have the option CHILDREN.
-    ChildrenIncluded,
     /// A lease stores when it has begun, and the option WORKER of FETCH and SUB.
     WorkersNamed,
     /// A shard has a salt, which each delivery with FULL shows.
     Salt,
     /// CONTAINS also finds text that JSON has escaped, or that Celery has encoded.
     EncodedTextFound,
-    /// QSTEPS has the option KNOWN.
-    KnownEntriesSkipped,
-    /// The node of a subscriber returns the messages that were lost on their way (`TrackedPush`).
-    LostPushesReturned,
 
     /// SET has the option JOB.
     JobKeys,
     /// The consumers on a node that the leader does not reach get no messages
     /// (`Work::SetUnreached`). A waiting FETCH with DETACHED follows its client session.
     UnreachedPassedOver,
-    /// A node that has restarted ends its former session in each shard (`Work::EndFormerSession`).
-    FormerSessionsEnded,
-    /// The field `index` of a heartbeat names the first entry that a replica lacks, so that the
-    /// followers keep it too.
-    MissedLogKept,
-    /// Nodes report `ResourceReport::history_disk`.
-    HistoryDisksReported,
-    /// Nodes with `--sentinel-master` send `LinkFrame::Sentinel`.
-    SentinelReports,
     /// The IDs of publishers and the names of ended jobs are stored as hashes. QFORGET exists.
     NamesHashed,
-    /// ACK has the option HISTORY, and QHISTORY the options SINCE and UNTIL.
-    ResultsInHistory,
     /// A shard remembers how its wall clock has changed, and dates jobs and their entries by that.
     JobsDated,
     /// QREMOVE has the option DEADCHILDREN, and QGET shows that a parent is gone.
     DeadChildrenRemoved,
     /// QSET has the option ATLEAST, and a topic remembers HISTORY OFF.
     RetentionRaised,
-    /// QSIGNAL and QWAIT have the option INBOX.
-    Inboxes,
 
-    /// QWAIT with INBOX has the option CLOSE.
-    InboxesClosed,
     /// A job accepts only what it can receive. A message needs room for its receive, and the limits
     /// of the job do not refuse this receive.
     MessagesReceivable,
-    /// QREOPEN exists.
-    WaitsReopened,
-    /// The offer of a snapshot has its `SnapshotNeeds`. A node leaves a new replica out of its
-    /// `ResourceReport` until it takes the snapshot.
-    SnapshotsAwaitRoom,
     /// The keys of a shard may take `STORE_MAX`, not only `STORE_MAX_AT_LEVEL_6`.
     KeyLimitRaised,
     /// MEMBER SPREAD exists. Shard 0 and the member list have its plan (`Work::SetSpread`).
@@ -245,12 +167,8 @@ pub enum LevelChange {
     CrashesLimited,
     /// QSET has the option DEADTTL.
     DeadLettersExpire,
-    /// The offer of a snapshot to a learner has `SnapshotNeeds::least_bytes`.
-    SmallLearnersWait,
     /// QSERVE and QWORKERS exist.
     WorkersListed,
-    /// Nodes send `LinkFrame::Warnings`.
-    WarningsShared,
 
     /// No leader sends `Work::DropEvents`. Histories refuse jobs instead, an exhausted node pauses
     /// their events (`Work::PauseEvents`), and offers have `SnapshotNeeds::histories`.
@@ -282,21 +200,11 @@ impl LevelChange {
             | Self::ClusterFaultsNotCounted
             | Self::ShortScanCursors
             | Self::LongFloats
-            | Self::ValueConditions
             | Self::EntryRaisesCluster
-            | Self::SoleMemberMoves
-            | Self::ResourcesReported
             | Self::LevelInManifest
-            | Self::DigestsCompared
-            | Self::HealthReported
             | Self::Users
             | Self::Ages
-            | Self::QueueStatistics
-            | Self::ListCursors
-            | Self::KeyReservations
-            | Self::WaitingReads
-            | Self::MoreClientSessions
-            | Self::BacklogsReported => FeatureLevel(2),
+            | Self::MoreClientSessions => FeatureLevel(2),
             Self::TimesFollowNetwork
             | Self::TransactionForecast
             | Self::LastSequenceRemoved
@@ -306,74 +214,42 @@ impl LevelChange {
             | Self::RetryChangesNoRow
             | Self::LongCyclesShortened
             | Self::Zones
-            | Self::RedisRules
-            | Self::CancelledWaits
-            | Self::FullDeliveries
-            | Self::StandbyWaits
             | Self::Suspects
             | Self::Jobs
             | Self::Throttles
             | Self::Databases
             | Self::Hashes => FeatureLevel(3),
-            Self::ShortagesMeasured
-            | Self::SettingsCompared
-            | Self::StrictTransactions
-            | Self::DuplicatesShown
+            Self::SettingsCompared
             | Self::ExpiryShown
             | Self::RepeatedWaitsNotSearched
             | Self::SuspectsLinger
             | Self::LateDeadlinesPassed
             | Self::QueueLimitsRaised
-            | Self::LongKeys
             | Self::ClientSessionsRaised
             | Self::CheapHashWrites
             | Self::FewerIdleWrites
             | Self::GrantsPaced
-            | Self::FailuresSlowFullNodes
-            | Self::BatchesGranted
-            | Self::NackOptions
-            | Self::JobsAwaited
-            | Self::RemovalsPushed
             | Self::Tenants
-            | Self::JobsSearched
             | Self::Steps => FeatureLevel(4),
-            Self::JobNames
-            | Self::History
-            | Self::ChildrenIncluded
+            Self::History
             | Self::WorkersNamed
             | Self::Salt
             | Self::EncodedTextFound
-            | Self::KnownEntriesSkipped
-            | Self::LostPushesReturned
-            | Self::DeadStepsNeedRights
             | Self::TransactionFollowsJobs
             | Self::TtlEndsByGroup
             | Self::JobsWaitForRoom
             | Self::FailedWaitsWithdrawn => FeatureLevel(5),
             Self::JobKeys
             | Self::UnreachedPassedOver
-            | Self::FormerSessionsEnded
-            | Self::MissedLogKept
-            | Self::HistoryDisksReported
-            | Self::SentinelReports
             | Self::NamesHashed
-            | Self::ResultsInHistory
             | Self::JobsDated
             | Self::DeadChildrenRemoved
-            | Self::RetentionRaised
-            | Self::Inboxes => FeatureLevel(6),
-            Self::InboxesClosed
-            | Self::MessagesReceivable
-            | Self::WaitsReopened
-            | Self::SnapshotsAwaitRoom
-            | Self::KeyLimitRaised
-            | Self::ShardsSpread => FeatureLevel(7),
+            | Self::RetentionRaised => FeatureLevel(6),
+            Self::MessagesReceivable | Self::KeyLimitRaised | Self::ShardsSpread => FeatureLevel(7),
             Self::ReceivesNotReserved
             | Self::CrashesLimited
             | Self::DeadLettersExpire
-            | Self::SmallLearnersWait
-            | Self::WorkersListed
-            | Self::WarningsShared => FeatureLevel(8),
+            | Self::WorkersListed => FeatureLevel(8),
             Self::EventsKept
             | Self::BystandersGoOn
             | Self::LibraryKeysKept
@@ -388,6 +264,9 @@ impl LevelChange {
 impl FeatureLevel {
     /// The level with which the log of a shard begins.
     pub const FIRST: Self = Self(1);
+    /// The lowest level at which this release runs a cluster: that of the previous release. Data
+    /// of a lower level rises to it with the first new log entry.
+    pub const FLOOR: Self = Self(8);
     /// The highest level that this release supports.
     pub const NEWEST: Self = Self(9);
 
@@ -434,8 +313,6 @@ wire_struct! {
 }
 
 impl NodeLevels {
-    /// The levels of a node that announces none.
-    pub const FIRST: Self = Self { supported: FeatureLevel::FIRST, allowed: FeatureLevel::FIRST };
     /// The levels of this release without `--max-feature-level`.
     pub const NEWEST: Self = Self { supported: FeatureLevel::NEWEST, allowed: FeatureLevel::NEWEST };
 }

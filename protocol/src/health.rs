@@ -1,4 +1,4 @@
-//! What nodes tell each other about their health (`LevelChange::HealthReported`).
+//! What nodes tell each other about their health.
 //!
 //! A follower answers heartbeats even if it cannot store or apply entries. So each node reports
 //! what hinders it, and the leader of a shard reports to all nodes what it concludes.
@@ -135,7 +135,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// What a node repeats to all others while it has warnings (`LevelChange::WarningsShared`).
+    /// What a node repeats to all others while it has warnings.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct WarningReport {
         /// The texts are for operators.

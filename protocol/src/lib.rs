@@ -13,7 +13,6 @@
 #![warn(missing_docs)]
 
 pub mod acl;
-mod aliases;
 pub mod backup;
 pub mod before_login;
 pub mod cache;

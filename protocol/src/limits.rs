@@ -7,7 +7,7 @@
 /// The maximum length of a name: of a lock, key or topic, of an owner, or of a message id chosen by
 /// the client.
 pub const NAME_MAX: usize = 1024;
-/// The maximum length of a key, from feature level 4 on.
+/// The maximum length of a key.
 pub const KEY_MAX: usize = 16 << 10;
 /// The maximum length of a client's name, of its library's name, and of its library's version.
 pub const CLIENT_NAME_MAX: usize = 128;
@@ -324,7 +324,7 @@ pub const TOPIC_MESSAGES_MAX: usize = 64 << 20;
 pub const MESSAGES_MAX: u64 = 256 << 20;
 /// The maximum number of topics of a shard. Dead letters and consumers may create further ones.
 pub const TOPICS_MAX: usize = 1 << 20;
-/// `TOPICS_MAX` before `LevelChange::QueueLimitsRaised`.
+/// `TOPICS_MAX` in stored logs from before `LevelChange::QueueLimitsRaised`.
 pub const LEVEL_3_TOPICS_MAX: usize = 65_536;
 /// The maximum number of subscriptions and waiting FETCH commands of a consumer group. Further ones
 /// get the error `-ERR`. The error `-BUSY` would be wrong, because it promises that the command was
@@ -338,14 +338,15 @@ pub const REDRIVE_TIMEOUT: u64 = 600_000;
 /// The default time for which a shard remembers the ID of a PUB. If a client sends a PUB with the
 /// same ID within this time, the message is not published again.
 pub const DEDUPE_WINDOW: u64 = 120_000;
-/// The maximum number of PUB IDs that a topic remembers before `LevelChange::QueueLimitsRaised`.
+/// The maximum number of PUB IDs that a topic remembers in stored logs from before
+/// `LevelChange::QueueLimitsRaised`.
 /// At this limit a PUB with an ID gets the error `-QFULL` until old IDs expire.
 pub const LEVEL_3_DEDUPE_MAX: usize = 1 << 20;
 
 /// The maximum memory for the keys of one shard. If it is used up, writes get the error `-OOM`. The
 /// option `store-max-memory` can set a lower limit.
 pub const STORE_MAX: u64 = 1 << 40;
-/// `STORE_MAX` before `LevelChange::KeyLimitRaised`.
+/// `STORE_MAX` in stored logs from before `LevelChange::KeyLimitRaised`.
 pub const STORE_MAX_AT_LEVEL_6: u64 = 16 << 30;
 /// The default of the option `store-max-memory`, which limits the memory for the keys of all shards
 /// together, if keys are evicted.
@@ -409,9 +410,9 @@ pub const SESSION_LEASE: u64 = 10_000;
 pub const CLIENT_LEASE: u64 = 60_000;
 /// The maximum number of open client sessions of a shard.
 pub const CLIENTS_MAX: usize = 262_144;
-/// The same limit before `LevelChange::ClientSessionsRaised`.
+/// The same limit in stored logs from before `LevelChange::ClientSessionsRaised`.
 pub const CLIENTS_MAX_AT_LEVEL_3: usize = 16_384;
-/// The same limit before `LevelChange::MoreClientSessions`.
+/// The same limit in stored logs from before `LevelChange::MoreClientSessions`.
 pub const CLIENTS_MAX_AT_LEVEL_1: usize = 4096;
 /// The number of requests that a client may send in its session, counted from the oldest request
 /// whose reply the client has not received. Further requests get the error `-BUSY` until the client

@@ -1,7 +1,7 @@
 //! The rules for keys whose names exceed `NAME_MAX`. All functions take qualified keys.
 //!
-//! Invariant: no rule affects a shorter key. So they need no check of the feature level, since a
-//! long key reaches a shard only from `LevelChange::LongKeys` on.
+//! Invariant: no rule affects a shorter key. So stored logs from before long keys give the same
+//! results without a check of their level.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use crate::limits::{NAME_MAX, WATCH_MAX};
 pub const WATCHED_BYTES_MAX: usize = 4 << 20;
 const _: () = assert!(WATCH_MAX * NAME_MAX <= WATCHED_BYTES_MAX, "short keys do not reach the limit");
 
-/// Returns true if a key needs `LevelChange::LongKeys`.
+/// Returns true if the name of a key exceeds `NAME_MAX`.
 #[inline]
 #[must_use]
 pub fn is_long(key: &[u8]) -> bool {

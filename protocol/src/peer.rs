@@ -21,9 +21,7 @@
 //! still tell the other node why.
 //!
 //! Existing messages never change. A new message is a new variant, and is sent only at its feature
-//! level (`feature_level.rs`). Greetings are the exception, because a node may not know the level
-//! of its cluster: it first tries a greeting with its levels, which a release of level 1 cannot
-//! decode.
+//! level (`feature_level.rs`). The tag of a removed variant is never used again.
 
 use bytes::Bytes;
 
@@ -57,7 +55,7 @@ wire_enum! {
     #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     pub enum Channel {
         /// Carries `RaftFrame`s from the node that opened the connection. An empty frame is a ping,
-        /// which the other node answers with one byte (`LevelChange::TimesFollowNetwork`).
+        /// which the other node answers with one byte.
         Raft = 1,
         /// Carries `LinkFrame`s in both directions.
         Work = 2,
@@ -91,14 +89,10 @@ wire_enum! {
     /// What a node wants when it connects to the peer port of another node.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub enum Opening {
-        /// `HelloWithLevels` as a release of level 1 sends and understands it.
-        Hello(hello: Hello) = 1,
-        /// `JoinWithLevels` as a release of level 1 sends and understands it.
-        Join(join: Join) = 2,
         /// A member of the cluster opens a channel: a connection for one kind of frames.
-        HelloWithLevels(hello: (Hello, NodeProcess)) = 3,
+        Hello(hello: (Hello, NodeProcess)) = 3,
         /// A node without data asks to join the cluster.
-        JoinWithLevels(join: (Join, NodeLevels)) = 4,
+        Join(join: (Join, NodeLevels)) = 4,
     }
 }
 
@@ -131,7 +125,7 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// What a node adds to its `Hello`, unless the other node runs a release of level 1.
+    /// What a node adds to its `Hello`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub struct NodeProcess {
         /// The feature levels that the node supports and allows.
@@ -140,11 +134,6 @@ wire_struct! {
         /// that run with copies of one data directory.
         pub started_us: u64,
     }
-}
-
-impl NodeProcess {
-    /// The process of a node that sends only a `Hello`.
-    pub const FIRST: Self = Self { levels: NodeLevels::FIRST, started_us: 0 };
 }
 
 wire_struct! {
@@ -180,12 +169,11 @@ wire_struct! {
 }
 
 wire_enum! {
-    /// The response to a `Greeting`. The connection stays open only after `Yes` or
-    /// `YesWithLevels`.
+    /// The response to a `Greeting`. The connection stays open only after `Yes`.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub enum Welcome {
         /// The channel is open. The message contains the identity of the responding node.
-        Yes(me: Hello) = 1,
+        Yes(me: (Hello, NodeProcess)) = 6,
         /// The connection or the join is rejected. The text says why, and what to do.
         No(why: String) = 2,
         /// The node that asked to join is a member now.
@@ -197,8 +185,6 @@ wire_enum! {
         /// The node that connects was removed from the cluster, so it should not retry. The text
         /// says what the operator can do.
         Removed(why: String) = 5,
-        /// `Yes` in response to `Opening::HelloWithLevels`.
-        YesWithLevels(me: (Hello, NodeProcess)) = 6,
     }
 }
 
@@ -250,12 +236,11 @@ wire_struct! {
         /// 0 means that it requests none.
         pub request_snapshot: Index,
         /// In a response to the leader: by how much the sender's vote lockout after `sent` is
-        /// longer than on a fast network. 0 before `LevelChange::TimesFollowNetwork`.
+        /// longer than on a fast network.
         pub extra_lockout_us: u64,
         /// In ReadIndex messages: identifies the request that a response belongs to. In a vote
         /// request: marks an election that was forced by a leadership transfer. In a request for
-        /// pre-votes: the rank of the sender, which earlier releases neither send nor read. In the
-        /// offer of a snapshot: `SnapshotNeeds`, from `LevelChange::SnapshotsAwaitRoom` on.
+        /// pre-votes: the rank of the sender. In the offer of a snapshot: `SnapshotNeeds`.
         pub context: Bytes,
         /// In a message from the leader (heartbeat, append, offer of a snapshot): the leader's
         /// clock when it sent the message, in microseconds. In a message from a follower: the
@@ -330,7 +315,7 @@ wire_enum! {
         Anonymous = 0,
         /// A node of the cluster.
         Node(node: NodeId) = 1,
-        /// No node sends this. It is part of the format of level 1.
+        /// No node sends this. It is part of the stored format.
         User(name: String) = 2,
     }
 }
@@ -362,8 +347,7 @@ pub struct ForwardedRequest {
 
 impl ForwardedRequest {
     /// With this bit in its number, a `Work::SeeIndex` asks whether the request without the bit
-    /// still waits in the shard. If so, the reply is OK instead of an index. A leader before 0.5.0
-    /// always returns an index, so the question needs no feature level.
+    /// still waits in the shard. If so, the reply is OK instead of an index.
     pub const WAIT_CHECK: u64 = 1 << 63;
 
     /// Returns the request about which the request with this number asks, if any.
@@ -427,8 +411,7 @@ wire_enum! {
         /// log, so if the leader changes meanwhile, the new leader sends the reply. Only GETV FILL
         /// is not in the log, and must be sent again to a new leader.
         Waits = 3,
-        /// The reply to an `Op::Gets` that has claimed a cache lease. Nodes send this claim only
-        /// from `LevelChange::BatchesGranted` on.
+        /// The reply to an `Op::Gets` that has claimed a cache lease.
         Granted(batch: Box<GrantedBatch>) = 4,
     }
 }
@@ -456,7 +439,7 @@ wire_struct! {
         /// The shard that responds. A request such as MGET may be split among several shards, and
         /// each of them responds.
         pub shard: ShardId,
-        /// `ForwardedRequest::attempt` in a rejection, and since 0.3.0 for a read. Otherwise 0.
+        /// `ForwardedRequest::attempt` in a rejection, and for a read. Otherwise 0.
         pub attempt: u32,
         /// The response.
         pub response: Response,
@@ -496,21 +479,20 @@ wire_enum! {
         /// of its request.
         LiveReplies(replies: Vec<(u64, Vec<Reply>)>) = 5,
         /// Recent digests of the replicas on the node that opened the link, in the order of their
-        /// indexes (`LevelChange::DigestsCompared`).
+        /// indexes.
         Digests(digests: Vec<ReplicaDigest>) = 6,
-        /// The disk space and memory of the node that opened the link
-        /// (`LevelChange::ResourcesReported`).
+        /// The disk space and memory of the node that opened the link.
         Resources(report: ResourceReport) = 7,
         /// The version of the users that the node that opened the link must read and confirm, from
-        /// the leader of shard 0 (`LevelChange::Users`).
+        /// the leader of shard 0.
         UsersChanged(version: u64) = 8,
-        /// The health of the node that opened the link (`LevelChange::HealthReported`).
+        /// The health of the node that opened the link.
         Health(report: HealthReport) = 9,
-        /// Replaces `Pushes` if one of them is not plain (`LevelChange::LostPushesReturned`).
+        /// Replaces `Pushes` if one of them is not plain.
         TrackedPushes(pushes: Vec<(ConnId, TrackedPush)>) = 10,
-        /// From the node that opened the link (`LevelChange::SentinelReports`).
+        /// From the node that opened the link.
         Sentinel(report: Box<SentinelReport>) = 11,
-        /// The warnings of the node that opened the link (`LevelChange::WarningsShared`).
+        /// The warnings of the node that opened the link.
         Warnings(report: WarningReport) = 12,
     }
 }

@@ -1,4 +1,4 @@
-//! What an operator has said about the places of replicas and leaders (`LevelChange::Zones`).
+//! What an operator has said about the places of replicas and leaders.
 
 use std::collections::BTreeMap;
 

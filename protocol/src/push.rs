@@ -70,9 +70,9 @@ wire_enum! {
         Ended(subscription: EndedSubscription) = 3,
         /// A message of PUBLISH or SPUBLISH for a client that has subscribed to the channel.
         Live(delivery: LiveDelivery) = 4,
-        /// A queue message for SUB FULL (`LevelChange::FullDeliveries`).
+        /// A queue message for SUB FULL.
         FullMessage(delivery: FullDelivery) = 5,
-        /// A job that the client has was removed (`LevelChange::RemovalsPushed`).
+        /// A job that the client has was removed.
         Removed(job: JobDelivery) = 6,
     }
 }

@@ -1,7 +1,7 @@
 //! The disk space and memory that nodes have left, and what commands need of them.
 //!
 //! A follower cannot refuse a committed command. So replicas report their resources to each other,
-//! and the leader admits only what all of them can store (`LevelChange::ResourcesReported`).
+//! and the leader admits only what all of them can store.
 
 use bytes::Bytes;
 
@@ -18,8 +18,7 @@ wire_struct! {
         pub capacity_bytes: u64,
         /// The memory that it may still fill.
         pub free_bytes: u64,
-        /// The memory that a full node must release before any is free. Below
-        /// `LevelChange::ShortagesMeasured`, a node knows only its own.
+        /// The memory that a full node must release before any is free.
         pub excess_bytes: Added<u64>,
         /// True if the node has also used much of its reserve.
         pub is_exhausted: bool,
@@ -40,13 +39,13 @@ wire_struct! {
     /// What a node reports to the other replicas of its shards.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct ResourceReport {
-        /// Present from `LevelChange::ShortagesMeasured` on.
+        /// What eviction can free on the node.
         pub eviction: Added<EvictionReport>,
-        /// True if the disk has space for the results of jobs. Present together with `eviction`.
+        /// True if the disk has space for the results of jobs.
         pub has_space_for_jobs: Added<bool>,
-        /// Present from `LevelChange::JobsWaitForRoom` on.
+        /// The room that the node has for jobs.
         pub room: Added<RoomReport>,
-        /// Present from `LevelChange::HistoryDisksReported` on.
+        /// The disk space that the node has for histories.
         pub history_disk: Added<HistoryDiskReport>,
         /// True if the disk has no space for new data.
         pub is_disk_full: bool,
@@ -148,11 +147,10 @@ wire_struct! {
         pub memory_bytes: u64,
         /// The part of both sizes that events take. Present from `LevelChange::EventsKept` on.
         pub histories: Added<HistorySize>,
-        /// Present for a learner. Below `LevelChange::SmallLearnersWait`, only if the shard can do
-        /// without it.
+        /// Present for a learner.
         pub voters: Option<VoterRoom>,
         /// The part of `estimated_bytes` that does not give way. Present for a learner that its
-        /// shard needs, from `LevelChange::SmallLearnersWait` on.
+        /// shard needs.
         pub least_bytes: Added<u64>,
     }
 }

@@ -1,4 +1,4 @@
-//! The places of the shards in a cluster that has run MEMBER SPREAD (`LevelChange::ShardsSpread`).
+//! The places of the shards in a cluster that has run MEMBER SPREAD.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
 //! What a leader tells the node of a subscriber, so that this node can find the messages that were
-//! lost on their way (`LevelChange::LostPushesReturned`).
+//! lost on their way.
 
 use crate::id::{Index, ShardId};
 use crate::push::{JobDelivery, Push};

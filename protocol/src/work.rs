@@ -245,28 +245,14 @@ impl Work {
         matches!(self, Self::Op(op) if op.is_waiting_read())
     }
 
-    /// The first level whose replicas can decode and execute the request.
+    /// The level that replicas need to decode and execute the request, at least the floor.
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         match self {
             Self::Op(op) => op.level(),
-            Self::SetZone(_) => LevelChange::Zones.level(),
-            Self::SetSpread(_) => LevelChange::ShardsSpread.level(),
             Self::SetClocks(_) | Self::CountDowntime(_) => LevelChange::DowntimeCounted.level(),
-            Self::SetSettings(_) => LevelChange::SettingsCompared.level(),
-            Self::ReportClients(_) => LevelChange::FewerIdleWrites.level(),
-            Self::DropEvents(_) => LevelChange::History.level(),
             Self::PauseEvents(_) => LevelChange::EventsKept.level(),
-            Self::HoldJobs(_) => LevelChange::JobsWaitForRoom.level(),
-            Self::Move(_) => LevelChange::SoleMemberMoves.level(),
-            Self::AbortConn(_) => LevelChange::ClusterFaultsNotCounted.level(),
-            Self::OpenUserClient(_) | Self::SeeUsers(_) | Self::ConfirmUsers(_) => LevelChange::Users.level(),
-            Self::Cancel(_) | Self::CancelFill(_) => LevelChange::CancelledWaits.level(),
-            Self::Withdraw(_) => LevelChange::FailedWaitsWithdrawn.level(),
-            Self::CloseClient(_) => LevelChange::MoreClientSessions.level(),
-            Self::SetUnreached(_) => LevelChange::UnreachedPassedOver.level(),
-            Self::EndFormerSession(_) => LevelChange::FormerSessionsEnded.level(),
-            _ => FeatureLevel::FIRST,
+            _ => FeatureLevel::FLOOR,
         }
     }
 

@@ -5,7 +5,6 @@
 
 pub mod access;
 pub mod admin_port;
-mod aliases;
 pub mod cache;
 pub mod client;
 pub mod config;

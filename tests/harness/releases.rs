@@ -37,24 +37,18 @@ pub const LEVEL_3: &str = "0.3.0";
 pub const LEVEL_3_COMMIT: &str = "4163ea6a";
 /// The release with feature level 4.
 pub const LEVEL_4: &str = "0.4.0";
-/// The commit of that release.
-pub const LEVEL_4_COMMIT: &str = "f53ea49e";
 /// The release with feature level 5.
 pub const LEVEL_5: &str = "0.5.0";
-/// The commit of that release.
-pub const LEVEL_5_COMMIT: &str = "ba99c3b4";
 /// The release with feature level 6.
 pub const LEVEL_6: &str = "0.6.0";
-/// The commit of that release.
-pub const LEVEL_6_COMMIT: &str = "b58b93c1";
 /// The release with feature level 7.
 pub const LEVEL_7: &str = "0.7.0";
-/// The commit of that release.
-pub const LEVEL_7_COMMIT: &str = "ea2bd6cf";
 /// The release with feature level 8.
 pub const LEVEL_8: &str = "0.8.0";
 /// The commit of that release.
 pub const LEVEL_8_COMMIT: &str = "7559e6e9";
+/// The lowest feature level at which the present programs run a cluster.
+pub const FLOOR: u64 = FeatureLevel::FLOOR.0 as u64;
 /// The feature level of the present programs.
 pub const NEWEST: u64 = FeatureLevel::NEWEST.0 as u64;
 
@@ -141,7 +135,7 @@ pub fn start_recorded_with_secret(directory: &Path, flags: &[&str]) -> Cluster {
 /// The directories store the peer addresses. So each level has fixed ports, below those of
 /// `free_ports`. The returned socket keeps other test processes away from them.
 #[must_use]
-pub fn start_recorded_cluster(server: &Path, level: u16, directories: &Path) -> (Cluster, UdpSocket) {
+pub fn start_recorded_cluster(level: u16, directories: &Path) -> (Cluster, UdpSocket) {
     let first_port = 10_100 + 3 * level;
     let reservation = poll("the ports of the level", || UdpSocket::bind(("127.0.0.1", first_port)).ok());
     let peers = [0, 1, 2].map(|offset| format!("127.0.0.1:{}", first_port + offset));
@@ -150,7 +144,7 @@ pub fn start_recorded_cluster(server: &Path, level: u16, directories: &Path) -> 
     cluster.secret = (level > 1).then(|| SecretFile::generate_for(Algorithm::P256));
     for (node, peer) in (1..).zip(&peers) {
         cluster.set_data_dir(node, directories.join(format!("node{node}")));
-        let mut command = Command::new(server);
+        let mut command = Command::new(binary());
         command.args(["--node-id", &node.to_string(), "--initial-cluster", &founders, "--shards", "4"]);
         command.args(["--listen", &cluster.address(node).to_string(), "--peer-listen", peer]);
         command.args(["--admin-listen", &format!("127.0.0.1:{}", cluster.admin_port(node))]);
@@ -200,7 +194,7 @@ pub fn outgrow_kept_log(cluster: &Cluster, node: usize) {
 pub fn restore_recorded(server: &Path, backup: &Path, directory: &Path) -> RunOutput {
     let mut restore = Command::new(server);
     restore.arg("restore").arg(backup).arg("--data-dir").arg(directory);
-    // Earlier releases lack this flag.
+    // The previous release lacks this flag.
     if server == binary() {
         restore.args(["--elapsed-time", "ignore"]);
     }

@@ -1,7 +1,6 @@
 //! The tests with real nodes. Each module tests one subject.
 
 mod admin_port;
-mod aliases;
 mod alone;
 mod bench_client;
 mod bench_client_sustained;

@@ -49,15 +49,11 @@ fn metrics_follow_the_work_of_the_cluster() {
         "{text}"
     );
     assert!(text.contains("# TYPE quorate_cache_hits counter") && text.ends_with("# EOF\n"), "{text}");
-    // docs/operating/monitoring.md must explain every metric, except for the aliases.
+    // docs/operating/monitoring.md must explain every metric.
     let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/operating/monitoring.md");
     let manual = std::fs::read_to_string(manual).expect("docs/operating/monitoring.md");
     for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
-        let is_alias = text.contains(&format!("# HELP {name} Deprecated"));
-        assert!(
-            is_alias || manual.contains(&format!("`{name}")),
-            "docs/operating/monitoring.md does not explain {name}"
-        );
+        assert!(manual.contains(&format!("`{name}")), "docs/operating/monitoring.md does not explain {name}");
     }
 }
 

@@ -92,15 +92,12 @@ fn unknown_nodes_of_the_cluster_are_accepted_and_foreign_nodes_get_a_reason() {
     let greet = |hello: Hello| {
         let greeting = Greeting {
             version: PEER_VERSION,
-            opening: Opening::HelloWithLevels((
-                hello,
-                NodeProcess { levels: NodeLevels::NEWEST, started_us: 1 },
-            )),
+            opening: Opening::Hello((hello, NodeProcess { levels: NodeLevels::NEWEST, started_us: 1 })),
         };
         connect(port, &greeting.to_wire())
     };
     assert!(
-        matches!(greet(hello.clone()), Welcome::YesWithLevels((me, _)) if me.node == NodeId(1)),
+        matches!(greet(hello.clone()), Welcome::Yes((me, _)) if me.node == NodeId(1)),
         "node 1 may not know the newest members"
     );
     let foreign = rejection(greet(Hello { cluster: ClusterId(1), ..hello.clone() }));

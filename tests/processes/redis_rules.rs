@@ -55,18 +55,6 @@ fn mistakes_are_refused_and_show_no_password() {
     assert_eq!(root.ask_all("ACL USERS"), "1) root\n");
 }
 
-#[test]
-fn a_rule_that_an_older_node_would_ignore_needs_level_3() {
-    let mut cluster = Cluster::plan_secured(1);
-    cluster.flags = vec!["--max-feature-level", "2"];
-    cluster.spawn_all();
-    add_user(&cluster, "ann", "+@all -@hash -debug +cluster|info -client +ping");
-    for rule in ["+@fast", "-@slow", "-@bitmap", "-@connection", "-multi", "-client|id", "-command|docs"] {
-        let reply = cluster.root(1).ask(&format!("ACL SETUSER ann {rule}"));
-        assert!(reply.starts_with('-') && reply.contains("level 3"), "{rule}: {reply}");
-    }
-}
-
 /// Returns the commands and subcommands that these rules allow.
 fn allowed_by(rules: &str) -> Vec<String> {
     let line = format!("ACL SETUSER ann {rules}");

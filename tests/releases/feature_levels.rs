@@ -1,5 +1,5 @@
-//! Tests feature levels with real nodes of this release. `rolling_upgrade.rs` adds nodes of an
-//! earlier one.
+//! Tests feature levels with real nodes of this release. `rolling_upgrade.rs` adds nodes of the
+//! previous one.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -14,7 +14,7 @@ use quorate_engine::journal::{
 use quorate_engine::snapshot::{Loader, Writer};
 use quorate_engine::state::outcome::Ctx;
 use quorate_harness::metrics::metric;
-use quorate_harness::releases::{NEWEST, copy_directory, file_hashes, wait_for_level};
+use quorate_harness::releases::{FLOOR, NEWEST, copy_directory, file_hashes, wait_for_level};
 use quorate_harness::{Cluster, binary, poll, quorate, run};
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{LogPos, ShardId};
@@ -24,7 +24,7 @@ use quorate_server::storage::ReadOnlyDir;
 
 fn spawn_limited(cluster: &mut Cluster, node: usize) {
     let mut command = cluster.command(node);
-    command.env("QUORATE_MAX_FEATURE_LEVEL", "1");
+    command.env("QUORATE_MAX_FEATURE_LEVEL", FLOOR.to_string());
     cluster.spawn_with(node, command);
 }
 
@@ -37,8 +37,16 @@ fn level_line(cluster: &Cluster, node: usize) -> String {
 fn the_version_names_the_feature_level() {
     let output = run(Command::new(binary()).arg("--version"), "");
     assert_eq!(output.out, format!("quorate-server {} (feature level 9)\n", env!("CARGO_PKG_VERSION")));
-    let output = run(Command::new(binary()).args(["--max-feature-level", "0"]), "");
-    assert!(output.code == Some(2) && output.err.contains("the first level is 1"), "{output:?}");
+}
+
+#[test]
+fn a_limit_below_the_floor_is_refused_with_the_step() {
+    for level in [0, FLOOR - 1] {
+        let output = run(Command::new(binary()).args(["--max-feature-level", &level.to_string()]), "");
+        let names_step =
+            output.err.contains("remove the setting") && output.err.contains("stopping all its nodes");
+        assert!(output.code == Some(2) && names_step, "{output:?}");
+    }
 }
 
 #[test]
@@ -51,9 +59,9 @@ fn status_shows_the_level_that_each_member_has_reported() {
     // Node 2 is the only other founder that runs, so the first leader learns of the limit.
     spawn_limited(&mut cluster, 1);
     cluster.spawn(2);
-    wait_for_line(&cluster, &format!("feature level 1 (node 1: 1, node 2: {NEWEST}, node 3: -)"));
+    wait_for_line(&cluster, &format!("feature level {FLOOR} (node 1: {FLOOR}, node 2: {NEWEST}, node 3: -)"));
     cluster.spawn(3);
-    let limited = &format!("feature level 1 (node 1: 1, node 2: {NEWEST}, node 3: {NEWEST})");
+    let limited = &format!("feature level {FLOOR} (node 1: {FLOOR}, node 2: {NEWEST}, node 3: {NEWEST})");
     wait_for_line(&cluster, limited);
     cluster.stop(1);
     wait_for_line(&cluster, limited);

@@ -1,4 +1,4 @@
-//! Tests that the data, interfaces and programs of earlier releases still work.
+//! Tests that the data of all releases opens, and that the previous release runs beside this one.
 
 mod feature_levels;
 mod first_release;

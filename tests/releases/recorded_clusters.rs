@@ -9,7 +9,7 @@ use std::path::Path;
 use quorate_engine::journal::{Options, SEGMENT_SIZE, recover};
 use quorate_harness::releases::{self, NEWEST, reply_words, start_recorded_cluster, unpack, wait_for_level};
 use quorate_harness::secret::SecretFile;
-use quorate_harness::{Cluster, binary, is_unavailable, poll};
+use quorate_harness::{Cluster, is_unavailable, poll};
 use quorate_protocol::id::ShardId;
 use quorate_server::storage::ReadOnlyDir;
 
@@ -33,7 +33,7 @@ test_releases! {
 fn assert_cluster_opens_whole(release: &str, level: u16) {
     let files = unpack(release, "cluster");
     assert_logs_differ(files.path());
-    let (cluster, _ports) = start_recorded_cluster(binary(), level, files.path());
+    let (cluster, _ports) = start_recorded_cluster(level, files.path());
     (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
     assert_confirmed(&cluster, &fs::read_to_string(files.path().join("confirmed.txt")).expect("a text"));
     poll("equal digests", || {

@@ -15,7 +15,7 @@ use quorate_engine::journal::{COMMANDS, Options, Recovered, SEGMENT_SIZE, recove
 use quorate_engine::replay::Replay;
 use quorate_engine::snapshot::{Loader, Writer};
 use quorate_harness::releases::{
-    LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, levels, restore_recorded,
+    FLOOR, LEVEL_1, LEVEL_2, LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8, restore_recorded,
     start_recorded, start_recorded_with_secret, transcript_text, unpack, wait_for_level,
 };
 use quorate_harness::users::{PASSWORD, log_in};
@@ -119,7 +119,7 @@ fn logged_work(release: &str, archive: &str) -> Vec<Work> {
 
 #[test]
 fn a_recorded_log_contains_every_command_of_its_level() {
-    for (release, level) in RELEASES {
+    for (release, level) in RELEASES.into_iter().filter(|(_, level)| *level >= FeatureLevel::FLOOR) {
         let (mut works, mut ops) = (BTreeSet::new(), BTreeSet::new());
         // The recorded log has only shard 0, which never gets this command.
         let mut of_other_shards = logged_work(release, "directory");
@@ -178,7 +178,9 @@ fn assert_recorded_replies(cluster: &Cluster, file: &Path) {
         let (command, recorded) = exchange.split_once('\n').expect("a command has a reply");
         let today = client.ask_all(command);
         let mut lines = today.lines();
-        let is_contained = recorded.lines().all(|recorded| lines.any(|line| line == recorded));
+        // Nodes added this field to QINFO. It was always 0, and never stored.
+        let mut stored = recorded.lines().filter(|line| *line != "leaving: 0");
+        let is_contained = stored.all(|recorded| lines.any(|line| line == recorded));
         let with_maps = ["QINFO", "QLIST", "PEEK", "QWAIT", "QHISTORY", "QFIND", "FULL"];
         let may_grow = command.split(' ').any(|word| with_maps.contains(&word));
         let is_equal = today.trim_end() == recorded.trim_end();
@@ -189,15 +191,15 @@ fn assert_recorded_replies(cluster: &Cluster, file: &Path) {
     }
 }
 
-/// Checks the data at the level of the release, and in a second copy after the rise to the newest
+/// Checks the data at the floor, and in a second copy after the rise to the newest
 /// level, a snapshot and a restart. `prepare` creates the data directory from the unpacked files.
 fn assert_data_is_whole(replies: &str, prepare: impl Fn(&Path) -> std::path::PathBuf) {
-    for (release, level) in RELEASES {
+    for (release, _) in RELEASES {
         let files = unpack(release, "directory");
-        let flags = ["--max-feature-level", &level.to_string()];
+        let flags = ["--max-feature-level", &FLOOR.to_string()];
         let cluster = start_recorded(binary(), &prepare(files.path()), &flags);
         assert_recorded_replies(&cluster, &files.path().join(replies));
-        assert_eq!(levels(&cluster, 1), [level.0.into()].into());
+        wait_for_level(&cluster, 1, FLOOR);
 
         let files = unpack(release, "directory");
         let directory = prepare(files.path());

@@ -1,4 +1,4 @@
-//! Tests upgrades with real processes of this release and of each earlier one, as
+//! Tests upgrades with real processes of this release and of the previous one, as
 //! docs/operating/upgrades.md describes them.
 
 use std::collections::BTreeSet;
@@ -7,8 +7,8 @@ use std::sync::OnceLock;
 
 use quorate_checked_load::Load;
 use quorate_harness::releases::{
-    LEVEL_8_COMMIT, NEWEST, file_hashes, levels, outgrow_kept_log, programs, restore_recorded, status_field,
-    wait_for_level,
+    FLOOR, LEVEL_8_COMMIT, NEWEST, file_hashes, levels, outgrow_kept_log, programs, restore_recorded,
+    status_field, wait_for_level,
 };
 use quorate_harness::secret::SecretFile;
 use quorate_harness::{Cluster, Scratch, binary, is_unavailable, poll, quorate, run};
@@ -16,59 +16,18 @@ use rustix::process::Signal;
 
 const PASSWORD: &str = "the-password-of-the-application";
 
-struct Release {
-    commit: &'static str,
-    level: u64,
-    server: OnceLock<PathBuf>,
+/// The server of the previous release, whose level is the floor.
+fn old_server() -> &'static Path {
+    static SERVER: OnceLock<PathBuf> = OnceLock::new();
+    SERVER.get_or_init(|| programs(LEVEL_8_COMMIT).join("quorate-server"))
 }
 
-static RELEASE_8: Release = Release { commit: LEVEL_8_COMMIT, level: 8, server: OnceLock::new() };
-
-impl Release {
-    fn server(&self) -> &Path {
-        self.server.get_or_init(|| programs(self.commit).join("quorate-server"))
-    }
-}
-
-/// Makes a module with the tests that suit all releases, and with the further ones that are named.
-macro_rules! test_release {
-    ($module:ident, $release:path $(, $further:ident)* $(,)?) => {
-        mod $module {
-            test_release!(
-                @each $release,
-                a_cluster_with_one_shard_is_upgraded_under_load,
-                a_cluster_with_four_shards_is_upgraded_under_load,
-                a_node_that_was_cut_off_during_the_rise_returns,
-                the_old_release_is_refused_exactly_if_the_level_has_risen,
-                nodes_of_both_releases_found_and_join_one_cluster,
-                commands_on_all_keys_work_between_both_releases
-                $(, $further)*
-            );
-        }
-    };
-    (@each $release:path, $($name:ident),*) => {
-        $(#[test] fn $name() { crate::rolling_upgrade::$name(&$release) })*
-    };
-}
-
-test_release!(
-    from_level_8,
-    super::RELEASE_8,
-    a_secured_cluster_is_upgraded_under_load,
-    a_whole_cluster_tries_this_release_and_returns_under_load,
-);
-
-// It uses the macro, so it must follow it.
-mod older_releases;
-
-fn start_old(old: &Release, shards: u16) -> Cluster {
+fn start_old(shards: u16) -> Cluster {
     let mut cluster = Cluster::plan(3);
     cluster.shards = shards;
-    (1..=3).for_each(|node| cluster.set_program(node, old.server()));
+    (1..=3).for_each(|node| cluster.set_program(node, old_server()));
     cluster.spawn_all();
-    if old.level > 1 {
-        (1..=3).for_each(|node| wait_for_level(&cluster, node, old.level));
-    }
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, FLOOR));
     cluster
 }
 
@@ -124,9 +83,10 @@ fn return_by_snapshot(cluster: &mut Cluster, load: &mut Load, program: &Path) {
     load.wait_for_progress();
 }
 
-fn commands_on_all_keys_work_between_both_releases(old: &Release) {
+#[test]
+fn commands_on_all_keys_work_between_both_releases() {
     // Several shards have leaders of both releases.
-    let mut cluster = start_old(old, 4);
+    let mut cluster = start_old(4);
     upgrade(&mut cluster, 3);
     for node in [3, 1] {
         let mut client = cluster.resp_client(node);
@@ -145,28 +105,28 @@ fn commands_on_all_keys_work_between_both_releases(old: &Release) {
     }
 }
 
-fn upgrade_under_load(old: &Release, shards: u16) {
-    let mut cluster = start_old(old, shards);
-    let mut load = Load::start_at_level(&cluster, old.level, "", |plain| plain);
+fn upgrade_under_load(shards: u16) {
+    let mut cluster = start_old(shards);
+    let mut load = Load::start_with_all_commands(&cluster, "", |plain| plain);
     load.wait_for_progress();
     return_by_snapshot(&mut cluster, &mut load, binary());
 
     // The way back.
     stop_safely(&mut cluster, 3);
-    start(&mut cluster, 3, binary(), &["--max-feature-level", &old.level.to_string()]);
+    start(&mut cluster, 3, binary(), &["--max-feature-level", &FLOOR.to_string()]);
     let status = quorate(&cluster, 1, &["status"]).out;
-    let expected = format!("feature level {0} (node 1: {0}, node 2: {0}, node 3: {0})\n", old.level);
+    let expected = format!("feature level {FLOOR} (node 1: {FLOOR}, node 2: {FLOOR}, node 3: {FLOOR})\n");
     // A line about the catch-up of node 3 may follow.
     assert!(status.contains(&expected), "{status}");
     stop_safely(&mut cluster, 3);
-    start(&mut cluster, 3, old.server(), &[]);
+    start(&mut cluster, 3, old_server(), &[]);
 
     for node in [1, 2] {
         load.wait_for_progress();
         upgrade(&mut cluster, node);
     }
-    return_by_snapshot(&mut cluster, &mut load, old.server());
-    (1..=3).for_each(|node| assert_eq!(levels(&cluster, node), [old.level].into(), "node {node}"));
+    return_by_snapshot(&mut cluster, &mut load, old_server());
+    (1..=3).for_each(|node| assert_eq!(levels(&cluster, node), [FLOOR].into(), "node {node}"));
 
     upgrade(&mut cluster, 3);
     (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
@@ -185,12 +145,14 @@ fn upgrade_under_load(old: &Release, shards: u16) {
     );
 }
 
-fn a_cluster_with_one_shard_is_upgraded_under_load(old: &Release) {
-    upgrade_under_load(old, 1);
+#[test]
+fn a_cluster_with_one_shard_is_upgraded_under_load() {
+    upgrade_under_load(1);
 }
 
-fn a_cluster_with_four_shards_is_upgraded_under_load(old: &Release) {
-    upgrade_under_load(old, 4);
+#[test]
+fn a_cluster_with_four_shards_is_upgraded_under_load() {
+    upgrade_under_load(4);
 }
 
 /// Restarts one node after the other with the present settings of the cluster.
@@ -204,17 +166,18 @@ fn restart_all(cluster: &mut Cluster, load: &mut Load, can_stop: &[&str]) {
     }
 }
 
-fn a_secured_cluster_is_upgraded_under_load(old: &Release) {
+#[test]
+fn a_secured_cluster_is_upgraded_under_load() {
     let mut cluster = Cluster::plan(3);
     (cluster.shards, cluster.secret) = (4, Some(SecretFile::generate_for(quorate_security::Algorithm::P256)));
-    (1..=3).for_each(|node| cluster.set_program(node, old.server()));
+    (1..=3).for_each(|node| cluster.set_program(node, old_server()));
     cluster.spawn_all();
     let add_user = format!("ACL SETUSER app on >{PASSWORD} ~app:* +@all");
     poll("the user", || (cluster.root(1).ask(&add_user) == "+OK").then_some(()));
 
     let (ca, secret) = (cluster.secret_file().ca_path(), cluster.secret_file().path());
     let mut load =
-        Load::start_at_level(&cluster, old.level, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD));
+        Load::start_with_all_commands(&cluster, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD));
     load.wait_for_progress();
     restart_all(&mut cluster, &mut load, &["--secret-file", secret.to_str().expect("text"), "can-stop"]);
     (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
@@ -224,11 +187,12 @@ fn a_secured_cluster_is_upgraded_under_load(old: &Release) {
 }
 
 /// The old program must read the logs and snapshots that new leaders have written at its level.
-fn a_whole_cluster_tries_this_release_and_returns_under_load(old: &Release) {
-    let mut cluster = start_old(old, 4);
-    let mut load = Load::start_at_level(&cluster, old.level, "", |plain| plain);
-    let limit = ["--max-feature-level", &old.level.to_string()];
-    for (program, flags) in [(binary(), &limit[..]), (old.server(), &[][..])] {
+#[test]
+fn a_whole_cluster_tries_this_release_and_returns_under_load() {
+    let mut cluster = start_old(4);
+    let mut load = Load::start_with_all_commands(&cluster, "", |plain| plain);
+    let limit = ["--max-feature-level", &FLOOR.to_string()];
+    for (program, flags) in [(binary(), &limit[..]), (old_server(), &[][..])] {
         for node in 1..=3 {
             poll("a snapshot", || (cluster.client(node).ask("SNAPSHOT") == "+OK").then_some(()));
             load.wait_for_progress();
@@ -246,8 +210,8 @@ fn write(cluster: &Cluster, node: usize, command: &str) {
 }
 
 /// Upgrades the last old node while `absent` keeps node 3 away. Node 3 has reported its level.
-fn rise_without_node_3(old: &Release, absent: impl FnOnce(&mut Cluster)) -> Cluster {
-    let mut cluster = start_old(old, 4);
+fn rise_without_node_3(absent: impl FnOnce(&mut Cluster)) -> Cluster {
+    let mut cluster = start_old(4);
     write(&cluster, 1, "SET before 1");
     upgrade(&mut cluster, 3);
     upgrade(&mut cluster, 2);
@@ -267,36 +231,32 @@ fn assert_node_3_returns(cluster: &mut Cluster) {
     assert_eq!(["GET before", "GET after"].map(|line| cluster.read_when_served(3, line)), ["1", "2"]);
 }
 
-fn a_node_that_was_cut_off_during_the_rise_returns(old: &Release) {
-    let mut cluster = rise_without_node_3(old, |cluster| cluster.signal(3, Signal::STOP));
+#[test]
+fn a_node_that_was_cut_off_during_the_rise_returns() {
+    let mut cluster = rise_without_node_3(|cluster| cluster.signal(3, Signal::STOP));
     cluster.signal(3, Signal::CONT);
     assert_node_3_returns(&mut cluster);
 }
 
-fn the_old_release_is_refused_exactly_if_the_level_has_risen(old: &Release) {
+#[test]
+fn the_old_release_is_refused_exactly_if_the_level_has_risen() {
     let sentence = format!("the cluster has feature level {NEWEST}, but the release on node");
-    let mut cluster = rise_without_node_3(old, |cluster| cluster.kill(3));
-    if old.level == NEWEST {
-        // Until the next level begins, there is no rise, and so the way back stays open.
-        start(&mut cluster, 3, old.server(), &[]);
-        return assert_node_3_returns(&mut cluster);
-    }
+    let mut cluster = rise_without_node_3(|cluster| cluster.kill(3));
 
     // The directory of node 3 does not know of the rise, so the other nodes must refuse it.
-    cluster.set_program(3, old.server());
+    cluster.set_program(3, old_server());
     cluster.spawn(3);
-    let refusal =
-        format!("{sentence} 3 supports only level {}; start node 3 with a newer release", old.level);
+    let refusal = format!("{sentence} 3 supports only level {FLOOR}; start node 3 with a newer release");
     poll("both refusals", || (cluster.log(3).matches(&refusal).count() >= 2).then_some(()));
     assert_eq!(
         [status_field(&cluster, 3, "level"), status_field(&cluster, 3, "commit")],
-        [&old.level.to_string(), "0"]
+        [&FLOOR.to_string(), "0"]
     );
     assert_eq!(cluster.stop(3), Some(0));
     start(&mut cluster, 3, binary(), &[]);
 
     let joining = cluster.plan_node();
-    cluster.set_program(joining, old.server());
+    cluster.set_program(joining, old_server());
     let output = run(&mut cluster.command(joining), "");
     assert!(output.code == Some(1) && output.err.contains(&sentence), "{output:?}");
     assert!(!cluster.data_dir(joining).exists() && !cluster.client(1).ask_all("MEMBERS").contains("node: 4"));
@@ -304,13 +264,15 @@ fn the_old_release_is_refused_exactly_if_the_level_has_risen(old: &Release) {
     let scratch = Scratch::new();
     let (backup, restored) = (scratch.path().join("backup"), scratch.path().join("restored"));
     assert_eq!(quorate(&cluster, 1, &["snapshot", "save", backup.to_str().expect("text")]).code, Some(0));
-    let output = restore_recorded(old.server(), &backup, &restored);
-    let cause = if old.level == 1 { "another release" } else { "a newer release" };
-    assert!(output.code == Some(1) && output.err.contains(cause) && !restored.exists(), "{output:?}");
+    let output = restore_recorded(old_server(), &backup, &restored);
+    assert!(
+        output.code == Some(1) && output.err.contains("a newer release") && !restored.exists(),
+        "{output:?}"
+    );
 
     assert_node_3_returns(&mut cluster);
     cluster.kill(3);
-    cluster.set_program(3, old.server());
+    cluster.set_program(3, old_server());
     let before = file_hashes(&cluster.data_dir(3));
     let output = run(cluster.command(3).arg("--end-with-stdin"), "");
     assert!(
@@ -320,9 +282,10 @@ fn the_old_release_is_refused_exactly_if_the_level_has_risen(old: &Release) {
     assert_eq!(file_hashes(&cluster.data_dir(3)), before);
 }
 
-fn nodes_of_both_releases_found_and_join_one_cluster(old: &Release) {
+#[test]
+fn nodes_of_both_releases_found_and_join_one_cluster() {
     let mut cluster = Cluster::plan(3);
-    cluster.set_program(2, old.server());
+    cluster.set_program(2, old_server());
     // Without the old node, the new one has no majority. So it must not raise the level.
     let mut without_third = cluster.command(1);
     without_third.arg("--initial-quorum=majority");
@@ -330,10 +293,10 @@ fn nodes_of_both_releases_found_and_join_one_cluster(old: &Release) {
     cluster.spawn(2);
     (1..=2).for_each(|node| cluster.wait_ready(node));
     write(&cluster, 2, "SET k v");
-    assert_eq!(levels(&cluster, 1), [old.level].into());
+    assert_eq!(levels(&cluster, 1), [FLOOR].into());
 
     // The new node joins through the old one, and the old one through the new one.
-    for (program, member) in [(binary(), 2), (old.server(), 1)] {
+    for (program, member) in [(binary(), 2), (old_server(), 1)] {
         let node = cluster.plan_node();
         let mut command = std::process::Command::new(program);
         command.args(["--node-id", &node.to_string(), "--join", &cluster.peer_address(member).to_string()]);
@@ -344,4 +307,56 @@ fn nodes_of_both_releases_found_and_join_one_cluster(old: &Release) {
         cluster.wait_ready(node);
         assert_eq!(cluster.read_when_served(node, "GET k"), "v");
     }
+}
+
+/// Starts the previous release on all nodes, and lets these hold the cluster below the floor.
+fn start_below_floor(holders: &[usize]) -> Cluster {
+    let mut cluster = Cluster::plan(3);
+    for node in 1..=3 {
+        cluster.set_program(node, old_server());
+        let mut command = cluster.command(node);
+        if holders.contains(&node) {
+            command.args(["--max-feature-level", &(FLOOR - 1).to_string()]);
+        }
+        cluster.spawn_with(node, command);
+    }
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, FLOOR - 1));
+    write(&cluster, 3, "SET before 1");
+    cluster
+}
+
+#[test]
+fn a_new_node_refuses_a_cluster_below_the_floor_and_can_go_back() {
+    // With node 2, which holds nothing back, the new node would have a majority.
+    let mut cluster = start_below_floor(&[1]);
+    stop_safely(&mut cluster, 3);
+    cluster.set_program(3, binary());
+    let mut command = cluster.command(3);
+    // The node must store this setting, so it writes its manifest.
+    command.args(["--min-election-timeout", "2s"]);
+    cluster.spawn_with(3, command);
+    let way = format!("needs level {FLOOR}; stop all nodes, and then start the new release on the same data");
+    for cause in ["node 1 runs with --max-feature-level", "node 2 runs the previous release"] {
+        let names_way = |line: &str| line.contains(cause) && line.contains(&way);
+        poll(cause, || cluster.log(3).lines().any(names_way).then_some(()));
+    }
+    write(&cluster, 1, "SET meanwhile 2");
+    assert!(cluster.client(3).ask("READY").starts_with("-LOADING"));
+    assert_eq!(cluster.stop(3), Some(0));
+
+    start(&mut cluster, 3, old_server(), &[]);
+    assert_eq!(["GET before", "GET meanwhile"].map(|line| cluster.read_when_served(3, line)), ["1", "2"]);
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, FLOOR - 1));
+}
+
+#[test]
+fn a_cluster_below_the_floor_is_upgraded_by_a_stop_of_all_nodes() {
+    let mut cluster = start_below_floor(&[1, 2, 3]);
+    for node in 1..=3 {
+        assert_eq!(cluster.stop(node), Some(0));
+        cluster.set_program(node, binary());
+    }
+    cluster.spawn_all();
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, NEWEST));
+    assert_eq!(cluster.read_when_served(1, "GET before"), "1");
 }

@@ -407,21 +407,18 @@ fn hello() -> Hello {
     }
 }
 
-fn greetings() -> [Greeting; 4] {
+fn greetings() -> [Greeting; 2] {
     let join = Join { node: NodeId(4), peer_address: "127.0.0.1:7442".into() };
-    let with_levels = Opening::JoinWithLevels((join.clone(), NodeLevels::NEWEST));
-    let hello_with_levels = Opening::HelloWithLevels((hello(), PROCESS));
-    [Opening::Hello(hello()), Opening::Join(join), hello_with_levels, with_levels]
+    [Opening::Hello((hello(), PROCESS)), Opening::Join((join, NodeLevels::NEWEST))]
         .map(|opening| Greeting { version: 1, opening })
 }
 
-fn welcomes() -> [Welcome; 6] {
+fn welcomes() -> [Welcome; 5] {
     let nodes = vec![(NodeId(1), "127.0.0.1:7412".to_owned()), (NodeId(2), "127.0.0.1:7422".to_owned())];
     let joined =
         Joined { cluster: ClusterId(1), shards: 16, founders: nodes.clone(), members: nodes, life: 2 };
     [
-        Welcome::Yes(hello()),
-        Welcome::YesWithLevels((hello(), PROCESS)),
+        Welcome::Yes((hello(), PROCESS)),
         Welcome::No("because".into()),
         Welcome::Joined(joined),
         Welcome::Later("not yet".into()),

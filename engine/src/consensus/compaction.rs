@@ -21,11 +21,6 @@ use super::raft_conversion::{raw_id, replica_of};
 const PATIENT_ROUND_TRIPS: u64 = 16;
 
 impl Consensus {
-    /// From now on, heartbeats say what replicas lack (`LevelChange::MissedLogKept`).
-    pub fn announce_laggards(&mut self) {
-        self.laggards.is_announced = true;
-    }
-
     /// The journal must keep the entries after this index. It is at most that of the snapshot.
     #[must_use]
     pub fn kept_after(&self) -> Index {

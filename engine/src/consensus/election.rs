@@ -124,7 +124,6 @@ impl ElectionTimer {
         let (raft, term) = (&raw.raft, raw.raft.term);
         let (own_log, other_log) =
             ((raft.raft_log.last_term(), raft.raft_log.last_index()), (request.log_term, request.index));
-        // An earlier release sends no rank, and never gives way.
         let is_before = (request.context.first(), request.from) < (Some(&self.announced_rank()), raft.id);
         let gives_way = match raft.state {
             StateRole::Follower => other_log >= own_log,

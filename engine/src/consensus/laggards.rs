@@ -18,19 +18,17 @@ pub(super) struct Laggards {
     pub(super) have: Index,
     /// `have` when it last covered all replicas. It stands for those that are silent in a new term.
     pub(super) had: Index,
-    /// True if the followers understand this index in a heartbeat.
-    pub(super) is_announced: bool,
 }
 
 impl Laggards {
     /// After a start, all entries in the journal may be needed, until a leader says otherwise.
     pub(super) fn unknown(kept_after: Index) -> Self {
-        Self { have: kept_after, had: kept_after, is_announced: false }
+        Self { have: kept_after, had: kept_after }
     }
 
-    /// The field `index` of a heartbeat: the first entry that a replica may lack, or 0.
+    /// The field `index` of a heartbeat: the first entry that a replica may lack.
     pub(super) fn announcement(&self) -> Index {
-        if self.is_announced { self.have.saturating_add(1) } else { 0 }
+        self.have.saturating_add(1)
     }
 
     pub(super) fn receive(&mut self, announcement: Index) {

@@ -154,9 +154,8 @@ fn describe_key_limit(id: ShardId, shard: &Shard, shard_count: u16) -> String {
     } else {
         let doubled_bytes = (2 * limit_bytes).min(STORE_MAX);
         let setting_mib = (doubled_bytes * u64::from(shard_count)).div_ceil(1 << 20);
-        let level = if doubled_bytes > shard.level().store_max_bytes() { ", at feature level 7" } else { "" };
         format!(
-            "raise the limit to {} with --store-max-memory {setting_mib}m on all nodes{level}",
+            "raise the limit to {} with --store-max-memory {setting_mib}m on all nodes",
             Size(doubled_bytes)
         )
     };

@@ -71,7 +71,7 @@ pub struct Config {
     pub zone: Option<Zone>,
     /// If set, the node answers as a Redis Sentinel.
     pub sentinel: Option<SentinelConfig>,
-    /// The highest feature level to which this node lets the cluster rise.
+    /// The highest feature level to which this node lets the cluster rise, at least the floor.
     pub max_level: FeatureLevel,
     /// Counts the bytes of snapshots and messages that `Engine::new` has loaded.
     pub load_counter: LoadCounter,

@@ -22,7 +22,6 @@ mod zone_risk;
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::health::{HealthReport, Impairment, ReplicaHealth};
 use quorate_protocol::id::{Boot, NodeId, Replica, ShardId};
 use quorate_protocol::members::MemberList;
@@ -80,7 +79,6 @@ impl Fitness {
 
 /// The parts of the engine that a check of the health reads.
 pub(super) struct Observed<'a> {
-    pub(super) level: FeatureLevel,
     pub(super) is_stopping: bool,
     pub(super) is_disk_full: bool,
     pub(super) shards: &'a LocalShards,
@@ -237,9 +235,6 @@ impl HealthWatch {
         let reports = CurrentReports(heard.filter_map(|member| Some((member, all.get(&member)?))).collect());
         let zones = ZoneCheck { members: node.members, reports: &reports, bug: self.bug };
         self.survives_zone_loss = zones.run(self.leaders.ids().map(|id| (id, self.replicas(id))));
-        if !node.level.has(LevelChange::HealthReported) {
-            return;
-        }
         self.reach.update(self.awake_us, self.me, &reports);
         self.has_reached_all = self.has_reached_all
             || self.is_caught_up
@@ -269,12 +264,10 @@ impl HealthWatch {
     }
 
     fn judge_led_shards(&mut self, now: u64, node: &Observed<'_>) -> Vec<(ShardId, Vec<ReplicaHealth>)> {
-        let expects_reports = node.level.has(LevelChange::HealthReported);
         let evidence = Evidence {
             now,
             history: &self.history,
             reports: &self.reports,
-            expects_reports,
             contacts: &self.contacts,
             peers: node.peers,
             bug: self.bug,
@@ -300,14 +293,8 @@ impl HealthWatch {
             let Some(shard) = node.shards.get(id).filter(|shard| shard.consensus().is_voter()) else {
                 return false;
             };
-            let is_confirmed = if node.level.has(LevelChange::HealthReported) {
-                self.replicas(id).iter().any(|replica| replica.node == self.me && replica.is_caught_up)
-            } else {
-                // The leader says only who must not stop, and among two voters both must not.
-                shard.applied_term() == shard.consensus().term()
-                    && (self.required(id).is_some_and(<[_]>::is_empty)
-                        || shard.consensus().conf().voters.len() < 3)
-            };
+            let is_confirmed =
+                self.replicas(id).iter().any(|replica| replica.node == self.me && replica.is_caught_up);
             is_confirmed && !self.history.is_behind(id, shard)
         };
         let list = node.members.list();

@@ -17,7 +17,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::cell::OnceCell;
 
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{Index, NodeId, ShardId};
 use quorate_protocol::members::{Member, MemberList, MemberStanding};
 use quorate_protocol::op::MemberAdd;
@@ -95,9 +94,6 @@ impl Members {
     }
 
     pub(super) fn spread_advice(&self) -> Option<String> {
-        if !self.list.level.has(LevelChange::ShardsSpread) {
-            return None;
-        }
         advice(&Vec::from_iter(self.list.active()), &self.placement.0, &self.spread_placement().0)
     }
 
@@ -140,9 +136,7 @@ impl Members {
 
     /// Returns the request for shard 0, if it must be told the zone or the settings of this node.
     pub(super) fn announcement(&self) -> Option<Work> {
-        let is_zone_outdated = self.list.level.has(LevelChange::Zones)
-            && self.list.get(self.me).is_some()
-            && self.zone_of(self.me) != self.own_zone();
+        let is_zone_outdated = self.list.get(self.me).is_some() && self.zone_of(self.me) != self.own_zone();
         let zone = is_zone_outdated.then(|| Work::SetZone((self.me, self.own_zone.clone())));
         zone.or_else(|| self.settings.announcement(&self.list))
     }
@@ -211,11 +205,11 @@ impl Members {
     }
 
     /// If this node has moved, asks shard 0 to store the new address.
-    pub(super) fn announce_move(&mut self, now: u64, level: FeatureLevel, router: &mut Router) {
+    pub(super) fn announce_move(&mut self, now: u64, router: &mut Router) {
         let Some(address) = &self.new_peer_address else { return };
         if self.list.get(self.me).is_some_and(|member| member.peer_address == *address) {
             self.new_peer_address = None;
-        } else if level.has(LevelChange::SoleMemberMoves) && router.has_no_internal_request() {
+        } else if router.has_no_internal_request() {
             let work = Work::Move(MemberAdd { node: self.me, peer_address: address.clone() });
             router.request_internally(now, ShardId::FIRST, work, InternalRequest::Move);
         }

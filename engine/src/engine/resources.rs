@@ -8,7 +8,6 @@ mod storage;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::live_messages::LiveCommand;
 use quorate_protocol::members::MemberList;
@@ -21,7 +20,6 @@ use super::config::Config;
 use super::disk_space::DiskSpace;
 use super::eviction_outlook::EvictionOutlook;
 use super::local_shards::{LocalShards, nodes_of};
-use super::peer_reports::PeerReports;
 use super::reported_memory::ReportedMemory;
 use super::shared_settings::MemberSettings;
 use super::snapshot_offers::SnapshotOffers;
@@ -227,8 +225,6 @@ impl Resources {
     pub(super) fn update(
         &mut self,
         now: u64,
-        level: FeatureLevel,
-        peers: &PeerReports,
         settings: &MemberSettings,
         shards: &mut LocalShards,
         fx: &mut Effects,
@@ -236,12 +232,12 @@ impl Resources {
         self.reports_due_us = if self.reports.values().any(|(at_us, _)| now - at_us < REPORT_VALID_US) {
             self.reports_due_us.filter(|due_us| now < *due_us)
         } else {
-            level.has(LevelChange::ResourcesReported).then_some(now + REPORTS_DUE_US)
+            Some(now + REPORTS_DUE_US)
         };
         self.disk.update(now, shards, fx);
         self.outlook.update(now, shards, settings.key_limit().evictable);
         self.offers.forget_old(now, shards);
-        self.totals = self.sum_up(level, shards);
+        self.totals = self.sum_up(shards);
         let others = self
             .reports
             .iter()
@@ -251,17 +247,16 @@ impl Resources {
             let consensus = shard.consensus();
             let replicas =
                 Replicas { shard: id, conf: consensus.conf(), leader: consensus.leader(), states: &states };
-            shard.set_resources(self.resources_of(now, level, peers, settings, shard, replicas));
+            shard.set_resources(self.resources_of(now, settings, shard, replicas));
         }
     }
 
-    fn sum_up(&self, level: FeatureLevel, shards: &LocalShards) -> Totals {
+    fn sum_up(&self, shards: &LocalShards) -> Totals {
         let mut totals =
             Totals { expected_disk_bytes: signed(self.disk.kept_log_bytes()), ..Totals::default() };
         for (id, shard) in shards.iter() {
             let has_state = shard.applied() > 0 || shard.awaits_snapshot();
-            let may_wait = level.has(LevelChange::SnapshotsAwaitRoom) && !self.offers.is_binding(id);
-            totals.shards.set(id, has_state || !may_wait);
+            totals.shards.set(id, has_state || self.offers.is_binding(id));
             totals.replicas += 1;
             let size = shard.history_size();
             totals.step_bytes += shard.step_bytes();
@@ -282,19 +277,12 @@ impl Resources {
     fn resources_of(
         &self,
         now: u64,
-        level: FeatureLevel,
-        peers: &PeerReports,
         settings: &MemberSettings,
         shard: &Shard,
         replicas: Replicas<'_>,
     ) -> ShardResources {
         let Replicas { conf, states, .. } = replicas;
-        let needs_full_replicas = if level.has(LevelChange::ResourcesReported) {
-            !replicas.has_majority_with_space()
-        } else {
-            // A leader with a full disk keeps its role only if no other node can take it.
-            replicas.leader.is_some_and(|leader| peers.avoids_leadership(leader))
-        };
+        let needs_full_replicas = !replicas.has_majority_with_space();
         let full_disk = replicas.full_disk(needs_full_replicas);
         let disk = replicas.disk_for_writes(self.disk.get(), full_disk.is_some());
         let own = self.own_state();
@@ -315,8 +303,8 @@ impl Resources {
             evictable_bytes: fullest.eviction.evictable_bytes,
             eviction_helps: replicas.eviction_helps_all(),
             wants_background_eviction: states.values().any(|it| it.eviction.wants_background_eviction),
-            key_limit: settings.key_limit().at_level(shard.level()),
-            awaits_settings: settings.are_awaited(level, &conf.voters),
+            key_limit: settings.key_limit(),
+            awaits_settings: settings.are_awaited(&conf.voters),
             step_bytes: [shard.resources().step_bytes[1], shard.step_bytes()],
             node_step_bytes: self.totals.step_bytes,
             key_bytes: [shard.resources().key_bytes[1], shard.store().bytes()],
@@ -353,30 +341,21 @@ impl Resources {
     }
 
     /// Reports the resources of this node to the nodes with which it shares a shard.
-    pub(super) fn send_report(
-        &mut self,
-        level: FeatureLevel,
-        shards: &LocalShards,
-        members: &MemberList,
-        fx: &mut Effects,
-    ) {
+    pub(super) fn send_report(&mut self, shards: &LocalShards, members: &MemberList, fx: &mut Effects) {
         let (memory, mut replica_bytes) = self.reported_memory.report(self.memory, shards);
         replica_bytes.retain(|(id, _)| self.totals.shards.contains(*id));
         self.reported = Some(self.own_state());
-        let (is_measured, disk_spare_bytes) =
-            (level.has(LevelChange::ShortagesMeasured), self.disk.get().room.spare_bytes);
+        let disk_spare_bytes = self.disk.get().room.spare_bytes;
         let report = ResourceReport {
-            eviction: Added(is_measured.then_some(self.outlook.report())),
-            has_space_for_jobs: Added(
-                is_measured.then_some(disk_spare_bytes >= -signed(self.disk.get().reserve_bytes / 2)),
-            ),
-            room: Added(level.has(LevelChange::JobsWaitForRoom).then_some(RoomReport {
+            eviction: Added(Some(self.outlook.report())),
+            has_space_for_jobs: Added(Some(disk_spare_bytes >= -signed(self.disk.get().reserve_bytes / 2))),
+            room: Added(Some(RoomReport {
                 disk_spare_bytes,
                 history_bytes: self.totals.histories.memory_bytes,
             })),
-            history_disk: Added(level.has(LevelChange::HistoryDisksReported).then(|| self.history_disk())),
+            history_disk: Added(Some(self.history_disk())),
             is_disk_full: self.disk.is_full(),
-            memory: NodeMemory { excess_bytes: Added(memory.excess_bytes.filter(|_| is_measured)), ..memory },
+            memory,
             replica_bytes,
         };
         self.reports.retain(|node, _| members.get(*node).is_some());

@@ -9,7 +9,7 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{NodeId, Replica};
 use quorate_protocol::limits::{STORE_MEMORY, STORE_MEMORY_UNLIMITED};
 use quorate_protocol::members::{MemberList, SharedSettings};
@@ -91,8 +91,7 @@ impl MemberSettings {
     /// Returns the request for shard 0, if the list lacks the present settings of this node.
     pub(super) fn announcement(&self, list: &MemberList) -> Option<Work> {
         let is_outdated = list.get(self.me).is_some() && list.settings.get(&self.me) != Some(&self.own());
-        (is_outdated && list.level.has(LevelChange::SettingsCompared))
-            .then(|| Work::SetSettings((self.me, self.own())))
+        is_outdated.then(|| Work::SetSettings((self.me, self.own())))
     }
 
     /// Returns the highest limit of any member, and the databases that no member protects.
@@ -108,9 +107,9 @@ impl MemberSettings {
 
     /// Returns true while the settings of most voters are still to come, as in a restored cluster.
     /// A majority is enough. Otherwise one founder that never starts would prevent all eviction.
-    pub(super) fn are_awaited(&self, level: FeatureLevel, voters: &[Replica]) -> bool {
+    pub(super) fn are_awaited(&self, voters: &[Replica]) -> bool {
         let known = voters.iter().filter(|voter| self.by_node.contains_key(&voter.node));
-        level.has(LevelChange::SettingsCompared) && 2 * known.count() <= voters.len()
+        2 * known.count() <= voters.len()
     }
 
     /// Returns a text for each setting that differs, with its values and their nodes.

@@ -46,16 +46,16 @@ impl Engine {
             self.check_health(now, fx);
             self.manage_replicas(now, timing, fx);
         }
-        self.members.announce_move(now, self.levels.known(), &mut self.router);
+        self.members.announce_move(now, &mut self.router);
         self.announce_level(fx);
         self.update_level_check();
-        if self.ticks.is_multiple_of(DIGEST_TICKS) && self.levels.known().has(LevelChange::DigestsCompared) {
+        if self.ticks.is_multiple_of(DIGEST_TICKS) {
             self.health.divergence.send_digests(self.meta.node, &self.shards, fx);
         }
         self.sessions.tick(now, self.wall_clocks.offset(false).unwrap_or(0), &mut self.router, fx);
         self.router.set_timing(timing);
         self.router.tick(now);
-        self.live.tick(now, self.levels.known(), &mut self.router);
+        self.live.tick(now, &mut self.router);
         self.watch_live_messages(now, fx);
     }
 
@@ -71,10 +71,8 @@ impl Engine {
         if let Some(sentinel) = &mut self.sentinel {
             self.live.publish_events(sentinel.tick(now, &around, fx));
         }
-        if around.may_report {
-            let sentinel = self.sentinel.as_ref().map(|sentinel| (sentinel.view(), around.availability()));
-            self.sentinel_reports.send(now, sentinel, self.gaps.iter().collect(), &around.other_members, fx);
-        }
+        let sentinel = self.sentinel.as_ref().map(|sentinel| (sentinel.view(), around.availability()));
+        self.sentinel_reports.send(now, sentinel, self.gaps.iter().collect(), &around.other_members, fx);
         if self.gaps.take_miss(now) {
             self.live.close_subscribers(fx);
         }
@@ -88,7 +86,6 @@ impl Engine {
                 || self.bug.is(Bug::CutOffSentinelServes),
             is_stopping: self.phase == Phase::Resigning,
             is_draining: self.standing_of(me).is_some_and(|standing| standing != MemberStanding::Active),
-            may_report: self.levels.known().has(LevelChange::SentinelReports),
             leader: self.router.leader(ShardId::FIRST),
             voters: match self.shards.get(ShardId::FIRST) {
                 Some(shard) => shard.consensus().conf().voters.iter().map(|voter| voter.node).collect(),
@@ -102,7 +99,8 @@ impl Engine {
     fn choose_timing(&mut self, now: u64, fx: &mut Effects) -> Timing {
         fx.extend(self.round_trips.tick(now).map(|line| Effect::Log(Level::Info, line)));
         let election_timeout_us = self.round_trips.election_timeout_us();
-        let promised_lockout_us = if self.levels.known().has(LevelChange::TimesFollowNetwork) {
+        // The stored manifest of a lower level has no place for a lockout.
+        let promised_lockout_us = if self.levels.observed().has(LevelChange::TimesFollowNetwork) {
             self.lockout.promise(now, election_timeout_us, &mut self.writes)
         } else {
             ELECTION_TIMEOUT
@@ -111,9 +109,9 @@ impl Engine {
     }
 
     fn watch_resources(&mut self, now: u64, fx: &mut Effects) {
-        let (level, oldest_write) = (self.levels.known(), self.writes.oldest_start());
+        let oldest_write = self.writes.oldest_start();
         self.resources.watch_catch_up(now, !self.health.is_caught_up(), &self.shards);
-        self.resources.update(now, level, &self.peer_reports, self.members.settings(), &mut self.shards, fx);
+        self.resources.update(now, self.members.settings(), &mut self.shards, fx);
         self.resources.log_memory_shortage(now, fx);
         self.resources.make_room(now, &self.meta, &mut self.shards, fx);
         let is_report_due = self.ticks.is_multiple_of(RESOURCE_REPORT_TICKS);
@@ -122,8 +120,8 @@ impl Engine {
             self.share_warnings(now, fx);
             self.resources.disk_mut().renew_credit(&self.shards, oldest_write.is_some());
         }
-        if (is_report_due || self.resources.has_news()) && level.has(LevelChange::ResourcesReported) {
-            self.resources.send_report(level, &self.shards, self.members.list(), fx);
+        if is_report_due || self.resources.has_news() {
+            self.resources.send_report(&self.shards, self.members.list(), fx);
         }
     }
 
@@ -135,9 +133,7 @@ impl Engine {
         let slow_disk =
             has_slow_disk.then(|| (WarningCause::SlowDisk, Impairment::SlowDisk.predicate().into()));
         let warnings = self.capacity_warnings.shared().chain(refusals).chain(slow_disk).collect();
-        let may_send = self.levels.known().has(LevelChange::WarningsShared);
-        let peers = self.router.linked_nodes().filter(|_| may_send);
-        self.node_warnings.update(now, self.meta.node, warnings, peers, fx);
+        self.node_warnings.update(now, self.meta.node, warnings, self.router.linked_nodes(), fx);
     }
 
     fn check_health(&mut self, now: u64, fx: &mut Effects) {
@@ -146,7 +142,6 @@ impl Engine {
             return;
         }
         let node = Observed {
-            level: self.levels.known(),
             is_stopping: self.phase == Phase::Resigning,
             is_disk_full: self.resources.disk().is_full(),
             shards: &self.shards,
@@ -155,9 +150,7 @@ impl Engine {
             peers: &self.peer_reports,
         };
         self.health.check(now, &node, fx);
-        if node.level.has(LevelChange::HealthReported) {
-            self.health.send_report(self.router.linked_nodes(), fx);
-        }
+        self.health.send_report(self.router.linked_nodes(), fx);
     }
 
     fn manage_replicas(&mut self, now: u64, timing: Timing, fx: &mut Effects) {

@@ -14,6 +14,7 @@ use super::local_shards::{incarnation_of, nodes_of};
 use super::outgoing_messages::{send_live_messages, send_raft_messages};
 use crate::collections::shard_set::ShardSet;
 use crate::consensus::{APPLY_BYTES, SNAPSHOT};
+use crate::deliberate_bugs::Bug;
 use crate::effect::{Effect, Effects, Side};
 use crate::shard::Shard;
 
@@ -44,7 +45,12 @@ impl Engine {
             fx.append(&mut self.notices);
             self.send_messages(now, fx);
             let members = self.members.take_unwritten();
-            let Some(seq) = self.writes.submit(now, self.levels.known(), members, self.bug, fx) else {
+            let level = if self.bug.is(Bug::FloorMarksManifest) {
+                self.levels.known()
+            } else {
+                self.levels.observed()
+            };
+            let Some(seq) = self.writes.submit(now, level, members, self.bug, fx) else {
                 break;
             };
             // The shards that have waited for a sync have more work in this turn.
@@ -185,7 +191,7 @@ impl Engine {
     pub(super) fn announce_level(&mut self, fx: &mut Effects) -> bool {
         let has_risen = self.levels.announce(fx);
         if has_risen {
-            self.sessions.set_levels(self.levels.reported(), self.levels.known());
+            self.sessions.set_level(self.levels.reported());
             self.update_level_check();
             self.shards.wake_all(self.shards.ids());
         }

@@ -22,8 +22,8 @@ pub struct Persist {
     pub kept_after: Vec<(ShardId, Index)>,
     /// The new log entries. The entries of each shard are in the order of its log.
     pub entries: Vec<Entry>,
-    /// The highest feature level that the node knows. The manifest gets it before any entry is
-    /// written.
+    /// The highest feature level that the node has seen in its cluster. The manifest gets it before
+    /// any entry is written.
     pub level: FeatureLevel,
     /// The vote lockout after a restart, if it has changed.
     pub lockout_us: Option<u64>,

@@ -38,11 +38,6 @@ impl ArrivedPushes {
         }
     }
 
-    /// For a message below `LevelChange::LostPushesReturned`.
-    pub(super) fn add_unnumbered(&mut self, conn: u64, shard: ShardId) {
-        self.connections.entry((conn, shard)).or_default().has_unknown_past = true;
-    }
-
     pub(super) fn is_lost(&self, conn: u64, shard: ShardId, seq: DeliverySeq) -> bool {
         let Some(arrivals) = self.connections.get(&(conn, shard)) else { return true };
         let run = arrivals.runs.range(..=seq.entry).next_back();
@@ -84,7 +79,5 @@ mod tests {
         let mut arrived = ArrivedPushes::default();
         (0..=RUNS_MAX as u64).for_each(|run| arrived.add(7, SHARD, 10 * run, seq(10 * run, 1)));
         assert_eq!([0, 5, 15].map(|entry| arrived.is_lost(7, SHARD, seq(entry, 1))), [false, false, true]);
-        arrived.add_unnumbered(8, SHARD);
-        assert!(!arrived.is_lost(8, SHARD, seq(5, 1)));
     }
 }

@@ -33,10 +33,6 @@ impl ConnectedClients {
         self.connected.distinct() == 0
     }
 
-    pub(crate) fn list(&self) -> Vec<ClientId> {
-        self.connected.values().collect()
-    }
-
     /// Called when the shard has no report of this node, so the next ones must name all clients.
     pub(crate) fn restart_reports(&mut self) {
         self.changed = self.connected.values().collect();

@@ -21,8 +21,7 @@ pub(super) struct KeyListing {
 
 impl KeyListing {
     pub(super) fn first_page(scan: &Scan, shard: ShardId) -> Work {
-        // Every release reads a cursor of the first level.
-        let cursor = Cursor { shard: shard.0, hash: 0 }.number(FeatureLevel::FIRST);
+        let cursor = Cursor { shard: shard.0, hash: 0 }.number(FeatureLevel::FLOOR);
         Work::Op(Op::Scan(Scan { cursor, ..scan.clone() }))
     }
 

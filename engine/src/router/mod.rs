@@ -47,7 +47,7 @@ use connected_clients::ConnectedClients;
 pub(crate) use connected_clients::REPORTED_CLIENTS_MAX;
 use connection::{Connection, NODE_CONNECTION};
 use context::{Context, Output};
-pub(crate) use level_check::{LevelCheck, MemberLevels, level_error};
+pub(crate) use level_check::{LevelCheck, MemberLevels};
 use pending_request::PendingRequest;
 pub use pending_request::{InternalRequest, LiveTask, Release, SnapshotTask};
 use routes::Routes;

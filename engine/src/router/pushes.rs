@@ -1,8 +1,8 @@
 //! Passes the messages that are not replies to clients.
 
 use quorate_protocol::id::ConnId;
-use quorate_protocol::op::{Group, Receipt, shard_of_topic};
-use quorate_protocol::peer::{Delivery, FullDelivery, Push};
+use quorate_protocol::op::{Group, Receipt};
+use quorate_protocol::peer::Push;
 use quorate_protocol::tracked_push::{NumberedPush, PushInDoubt, TrackedPush};
 
 use super::Router;
@@ -28,14 +28,7 @@ impl Router {
                 self.arrived.add(conn, shard, unbroken_since, seq);
                 push
             }
-            TrackedPush::Plain(push) => {
-                if let Push::Message(Delivery { topic, .. }) | Push::FullMessage(FullDelivery { topic, .. }) =
-                    &push
-                {
-                    self.arrived.add_unnumbered(conn, shard_of_topic(topic, self.ctx.shard_count));
-                }
-                push
-            }
+            TrackedPush::Plain(push) => push,
         };
         if !self.repeats_loss(conn, &push) {
             self.ctx.output.effects.push(Effect::Push { conn, push });

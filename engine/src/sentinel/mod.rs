@@ -40,8 +40,6 @@ pub(crate) struct Surroundings {
     pub(crate) is_ready: bool,
     pub(crate) is_stopping: bool,
     pub(crate) is_draining: bool,
-    /// False below the feature level of the reports.
-    pub(crate) may_report: bool,
     /// The leader and the voters of shard 0.
     pub(crate) leader: Option<NodeId>,
     pub(crate) voters: Vec<NodeId>,
@@ -121,7 +119,7 @@ impl Sentinel {
 
         let mut view =
             SentinelView { is_ready: around.is_ready, master: None, others: Vec::new(), ..self.view.clone() };
-        if around.is_ready && around.may_report {
+        if around.is_ready {
             view.master = self.next_master(now, around).cloned();
             view.others = self.reports.values().map(|report| report.sender.clone()).collect();
         }

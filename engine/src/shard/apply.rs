@@ -14,7 +14,7 @@
 //!   replica that proposed the entry sends them, so none is sent twice.
 
 use bytes::Bytes;
-use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Index, LogPos, NodeId, Term};
 use quorate_protocol::limits::REPLY_MAX;
 use quorate_protocol::peer::{Push, Response, Work};
@@ -29,7 +29,6 @@ use crate::journal::{CONFIGURATION, Entry};
 use crate::state::command_batch::{BatchReader, Logged, offsets_of};
 use crate::state::dedup::{Lookup, checked_reply};
 use crate::state::outcome::{Audience, Ctx, Outcome, Outcomes, Requester};
-use crate::state::queues::with_level_of_limit;
 use crate::state::work_budget::WorkBudget;
 
 /// The parts of a replica that an entry affects.
@@ -74,6 +73,7 @@ impl Applier<'_> {
         let stop = |why| -> ! { panic!("entry {index} of shard {} cannot be applied: {why}", shard.0) };
         let mut batch = batch.map_or_else(|| BatchReader::new(data), Ok).unwrap_or_else(|why| stop(why));
         let (time, level) = (batch.stamp, batch.level);
+        let level = if self.bug.is(Bug::OldEntriesRaised) { level.max(FeatureLevel::FLOOR) } else { level };
         assert!(time >= self.applied.time_ms, "shard time never decreases along the log");
         self.applied.time_ms = time;
         self.applied.state.begin_entry(level);
@@ -124,10 +124,6 @@ impl Applier<'_> {
     /// Like `is_proposer`, but the term may have ended.
     fn has_proposed(&self) -> bool {
         self.led_term == Some(self.applied.term)
-    }
-
-    fn tracks_pushes(&self) -> bool {
-        self.applied.state.level().has(LevelChange::LostPushesReturned)
     }
 
     fn audience(&self, answered: impl FnOnce() -> Option<Requester>) -> Audience {
@@ -216,15 +212,8 @@ impl Applier<'_> {
                     }
                 }
                 Outcome::Delivered { .. } | Outcome::InDoubt { .. } if !self.has_proposed() => {}
-                Outcome::Delivered { to, seq, push } if self.tracks_pushes() => {
-                    self.output.push_numbered(to, seq, push);
-                }
-                Outcome::Delivered { to, push, .. } => self.output.push(to, push),
-                Outcome::InDoubt { to, seq, job } => {
-                    if self.tracks_pushes() {
-                        self.output.push_in_doubt(to, seq, job);
-                    }
-                }
+                Outcome::Delivered { to, seq, push } => self.output.push_numbered(to, seq, push),
+                Outcome::InDoubt { to, seq, job } => self.output.push_in_doubt(to, seq, job),
                 Outcome::Expired(key) => {
                     if is_proposer && let Some(leader) = &mut self.leader {
                         leader.key_expired(self.now, key, self.bug);
@@ -247,15 +236,14 @@ impl Applier<'_> {
     }
 }
 
-/// Replaces a reply that no frame can carry. Transactions can have one before
-/// `LevelChange::TransactionForecast`. Also adds advice to an error whose stored text is fixed.
+/// Replaces a reply that no frame can carry. A stored log from before
+/// `LevelChange::TransactionForecast` can have a transaction with such a reply.
 fn sendable(response: Response) -> Response {
     match response {
         Response::Reply(reply) if reply.encoded_len() > REPLY_MAX => {
             let text = "the command took effect, but its reply is too long; do not repeat it, read the data";
             Response::Reply(Reply::error(Code::InDoubt, text))
         }
-        Response::Reply(reply) => Response::Reply(with_level_of_limit(reply)),
         other => other,
     }
 }

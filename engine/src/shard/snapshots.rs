@@ -126,7 +126,7 @@ impl Shard {
     ) -> (Vec<FilePart>, Option<BackupPiece>) {
         let in_messages = at.offset.checked_sub(self.newest.file_bytes());
         let (of_messages, offset) = (in_messages.is_some(), in_messages.unwrap_or(at.offset));
-        // An earlier release would not find a chunk whose checksum has changed.
+        // The previous release would not find a chunk whose checksum has changed.
         let may_blank = of_messages && self.level().has(LevelChange::BackupsBlanked);
         let piece = may_blank.then(|| self.message_files.backup_piece(offset, length)).flatten();
         let needed = piece.as_ref().map(BackupPiece::needed);
@@ -145,9 +145,6 @@ impl Shard {
         } else {
             KeptFor::Responding
         };
-        if self.level().has(LevelChange::MissedLogKept) {
-            self.consensus.announce_laggards();
-        }
         let kept_after = self.consensus.kept_after();
         self.consensus.compact(kept_for);
         if self.consensus.kept_after() != kept_after {

@@ -17,6 +17,6 @@ pub(super) struct DroppedState {
     pub(super) digest: u64,
     /// If the replica has asked for a snapshot: the time until which it waits for an offer.
     pub(super) offer_deadline_us: Option<u64>,
-    /// True if no leader gives it a snapshot, as one of an earlier release may not.
+    /// True if no leader gives it a snapshot.
     pub(super) is_stranded: bool,
 }

@@ -801,7 +801,7 @@ impl State {
             }
             Op::ReadScript(sha) => self.scripts.read(sha),
             Op::FindScripts(shas) => self.scripts.find(shas),
-            Op::Reserve(reserve) => self.keys.read(&Op::read_for_scripts(&reserve.keys, self.level), time),
+            Op::Reserve(reserve) => self.keys.read(&Op::read_for_scripts(&reserve.keys), time),
             Op::EndReservation(_) => Reply::OK,
             Op::Strict => {
                 Reply::error(Code::Err, "STRICT without MULTI; send it in each transaction, before EXEC")

@@ -304,6 +304,7 @@ impl Sessions {
             self.remove_client(client);
         } else if is_full {
             // No replica stores this reply, so its text may differ between releases.
+            // Stored logs of a lower level have this text in their replies.
             let advice = if is_raised { "" } else { ", or upgrade the cluster to feature level 4" };
             let text = format!(
                 "{limit} client sessions are open, which is the limit; retry after some have ended{advice}"

@@ -14,6 +14,7 @@ use quorate_engine::replay::Replay;
 use quorate_engine::snapshot::{Header, Writer};
 use quorate_engine::state::keys::forecast::Forecast;
 use quorate_engine::state::outcome::Requester;
+use quorate_protocol::database::split;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::id::{
     Boot, ClientId, ClientSeq, ClusterId, ConnId, Identity, NodeId, SessionId, ShardId,
@@ -60,6 +61,22 @@ pub(crate) fn run(input: &[u8], last_level: FeatureLevel, bug: ActiveBug) -> Rep
     (run.found, run.generator.accepted)
 }
 
+/// Returns true if a log of this level can have the request. Below the floor, these are only the
+/// commands on keys that all levels have.
+fn fits_level(work: &Work, level: FeatureLevel) -> bool {
+    const LAST_TAG_OF_LEVEL_1: u8 = 77;
+    let is_plain = |key: &&Bytes| key.len() <= NAME_MAX && split(key).1.len() == key.len();
+    let is_old = |op: &Op| {
+        op.to_wire()[0] <= LAST_TAG_OF_LEVEL_1 && !op.keys().is_empty() && op.keys().iter().all(is_plain)
+    };
+    match work {
+        _ if level >= FeatureLevel::FLOOR => work.level() <= level,
+        Work::Op(op) => op.commands().iter().all(is_old),
+        Work::CloseClient(_) => level.has(LevelChange::MoreClientSessions),
+        _ => true,
+    }
+}
+
 struct Shard {
     meta: Meta,
     replica: Replay,
@@ -77,7 +94,7 @@ impl Shard {
         self.header.index += 1;
         let Header { shard, index, term, time, .. } = self.header;
         let mut data = Batch::begin(self.level, time, 0);
-        if let Some(work) = work.filter(|work| work.level() <= self.level) {
+        if let Some(work) = work.filter(|work| fits_level(work, self.level)) {
             let requester = Requester { conn: self.conn, request: index, client };
             Logged { requester, principal: Principal::Anonymous, work }.put(&mut data);
             Batch::finish(&mut data, 1);
@@ -198,7 +215,7 @@ impl Run<'_> {
         let is_refused = state.level().has(LevelChange::TransactionForecast)
             && (work > MULTI_WORK_MAX || reply_bytes > VALUES_MAX);
         let work = op.weight() * 2 + if is_refused { 0 } else { work + reply_bytes };
-        if work > RUN_WORK || op.qualified_level() > state.level() {
+        if work > RUN_WORK || !fits_level(&Work::Op(op.clone()), state.level()) {
             return;
         }
         self.work += work;

@@ -252,7 +252,6 @@ pub fn no_such_database() -> Failure {
     failure(Code::Err, "DB index is out of range; use a database from 0 to 15")
 }
 
-/// The lower limit of earlier feature levels is checked later, by `Op::qualified_level`.
 pub(super) fn check_key(key: &Bytes) -> Result<(), Failure> {
     check_name(key, "key", KEY_MAX)
 }

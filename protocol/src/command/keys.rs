@@ -6,7 +6,6 @@ use bytes::Bytes;
 use super::argument_reader::{Words, failure, job_id, shown, subcommand, unknown_subcommand, with_advice};
 use super::parsed::{ConnectionCommand, Parsed, connection, op};
 use super::waiting_reads::WaitOptions;
-use crate::aliases::WRITEBACK;
 use crate::limits::{ARGS_MAX, KEYS_PER_COMMAND_MAX, NAME_MAX, SCAN_MAX, VALUE_MAX, WATCH_MAX};
 use crate::op::{
     Append, BitCount, Copy, Cursor, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV,
@@ -52,10 +51,8 @@ fn plain_set(key: Bytes, value: Bytes) -> Set {
 }
 
 pub(super) fn set(words: &mut Words<'_>) -> Parsed {
-    const OPTIONS: &[&str] = &[
-        "NX", "XX", "IFVER", "IFEQ", "IFNE", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE", "JOB",
-        WRITEBACK,
-    ];
+    const OPTIONS: &[&str] =
+        &["NX", "XX", "IFVER", "IFEQ", "IFNE", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "GET", "FENCE", "JOB"];
     let key = words.key()?;
     let mut set = plain_set(key, words.value("value")?);
     let (mut fence, mut job, mut seen) = (None, None, 0);
@@ -71,7 +68,6 @@ pub(super) fn set(words: &mut Words<'_>) -> Parsed {
             "IFVER" => set.when = When::Version(words.number("IFVER", 0, i64::MAX as u64)?),
             "IFEQ" | "IFNE" => set.when = comparison(words, option)?,
             "GET" => set.get = true,
-            WRITEBACK => {}
             "FENCE" => {
                 let lock = words.name("lock")?;
                 fence = Some(Fence { lock, token: words.number("FENCE", 1, i64::MAX as u64)? });

@@ -134,8 +134,7 @@ pub enum ConnectionCommand {
     CancelFill(Bytes),
 }
 
-/// Output that a connection gets only if it asks, because a client of an earlier release does not
-/// expect it.
+/// Output that a connection gets only if it asks, because other clients do not expect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClientSwitch {
     /// Errors have fields (`cause.rs`).

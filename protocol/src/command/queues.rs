@@ -7,7 +7,6 @@ use super::lists::{ListOptions, list_options};
 use super::parsed::{Parsed, op};
 use super::steps::Parent;
 use super::{history, jobs, tenants};
-use crate::aliases;
 use crate::limits::{
     BACKOFF_MAX, FETCH_MAX, LEASES_COUNT, LEASES_COUNT_MAX, MANY_MAX, MAX_DELIVER, PREFETCH, PREFETCH_MAX,
     PRIORITY_MAX, REASON_BYTES_MAX, TOPIC_MESSAGES_MAX, TOPICS_COUNT, TOPICS_COUNT_MAX, WORKER_NAME_MAX,
@@ -166,7 +165,9 @@ pub(super) fn nack(words: &mut Words<'_>) -> Parsed {
             words.syntax("BACKOFF chooses the delay after a failure, so it excludes DELAY, KEEP and DEAD")
         );
     }
-    op(Op::Nack(aliases::without_delay_if_dead(nack).into()))
+    // A dead letter has no delay.
+    nack.delay = nack.delay.filter(|_| !nack.dead);
+    op(Op::Nack(nack.into()))
 }
 
 pub(super) fn extend(words: &mut Words<'_>) -> Parsed {

@@ -7,7 +7,6 @@ use super::categories::check_command_rules;
 use super::parsed::Command;
 use super::redis_types;
 use super::table::{self, Spec, find};
-use crate::aliases;
 use crate::limits::REQUEST_MAX;
 use crate::op::Op;
 use crate::reply::{Code, Failure};
@@ -28,8 +27,7 @@ pub fn find_request(args: &[Bytes]) -> Result<(&'static Spec, &[Bytes]), Failure
     let Some((verb, rest)) = args.split_first() else {
         return Err(failure(Code::Err, "empty request; send HELP for a list of commands"));
     };
-    let spec = find(verb).or_else(|| find(aliases::command_name(verb)));
-    spec.map(|spec| (spec, rest)).ok_or_else(|| unknown(verb, rest))
+    find(verb).map(|spec| (spec, rest)).ok_or_else(|| unknown(verb, rest))
 }
 
 /// Parses the arguments of a known command.

@@ -234,15 +234,14 @@ const _: () = {
 pub static TABLE: &[Spec] = &[
     row!(18 "ACK" -3 WRITE, ONE, Queues, Attempt, queues::ack,
         "ACK topic id [id ...] [GROUP g] | ACK topic id RESULT value | ACK topic id [GROUP g] RESULT value HISTORY",
-        "Acknowledges messages, so they are not redelivered. RESULT (level 4) returns a child's value to its parent. HISTORY \
-        (level 6) also stores it in the job's event, if it is at most 64 KiB.",
+        "Acknowledges messages, so they are not redelivered. RESULT returns a child's value to its parent. HISTORY also stores it in the job's event, if it is at most 64 KiB.",
         "the number acknowledged, excluding stale deliveries and missing messages", "O(log n) per id"),
     row!(129 "ACL" -2 WRITE, NONE, Cluster, SoleWriter, users::acl,
         "ACL SETUSER name [rule ...] | DELUSER name [name ...] | GETUSER name | LIST | USERS | WHOAMI | CAT [category] | \
         GENPASS [bits] | LOG [count | RESET]",
         "Manages users, in a cluster with a secret. Rules: `on`, `off`, `>password`, `<password`, `#hash`, `!hash`, \
         `~pattern`, `%R~pattern`, `%W~pattern`, `&pattern`, `+command`, `-command`, `+@category`, `-@category`, `resetpass`, \
-        `resetkeys`, `resetchannels`, `reset`. Changes need feature level 2. LOG shows what this node has denied.",
+        `resetkeys`, `resetchannels`, `reset`. LOG shows what this node has denied.",
         "as in Redis; SETUSER and DELUSER reply once every node enforces the change", "O(users)"),
     row!(46 "APPEND" 3 WRITE, ONE, Keys, No, keys::append, "APPEND key value",
         "Appends to a value, creating the key if needed.", "the new length", "O(written bytes), amortized"),
@@ -257,8 +256,7 @@ pub static TABLE: &[Spec] = &[
         "O(log n)"),
     row!(134 "CANCEL" -2 FAST, NONE, Connection, Never, connection::cancel, "CANCEL id | FILL key",
         "Cancels the waiting LOCK, FETCH, GETV, HGETV, LOCKINFO or QGET with this correlation id (binary protocol). That \
-        request gets nil, or its result if it took effect first. FILL gives up the connection's turn to fill a key. Needs \
-        feature level 3.",
+        request gets nil, or its result if it took effect first. FILL gives up the connection's turn to fill a key.",
         "OK", "O(waiting requests of the connection)"),
     row!(71 "CLIENT" -2 FAST, NONE, Connection, Idempotent, connection::client,
         "CLIENT ID | GETNAME | SETNAME name | SETINFO LIB-NAME|LIB-VER value | INFO | LIST | \
@@ -266,7 +264,7 @@ pub static TABLE: &[Spec] = &[
         KILL ip:port | KILL [ID id] [ADDR ip:port] [USER name] [SKIPME yes|no] | \
         TRACKING ON|OFF [BCAST [PREFIX prefix ...]] [OPTIN] [OPTOUT] [NOLOOP] | CACHING YES|NO | TRACKINGINFO | GETREDIR",
         "Lists connections and configures this one. KILL closes connections to this node and releases their locks. CAUSES \
-        adds cause fields to errors. REMOVALS pushes `removed topic group id attempt` (level 4) when a job leased to this \
+        adds cause fields to errors. REMOVALS pushes `removed topic group id attempt` when a job leased to this \
         connection is removed. LEVEL checks that the cluster has at least this feature level. TRACKING sends \
         invalidations for client-side caching (RESP3).",
         "as in Redis; LEVEL: OK, -ERR with the nodes to upgrade, or -LOADING until the node knows the level", "O(1); LIST O(connections)"),
@@ -288,7 +286,7 @@ pub static TABLE: &[Spec] = &[
     row!(34 "DEL" -2 WRITE, ALL, Keys, SoleWriter, keys::del, "DEL key [key ...]",
         "Deletes keys; up to 16,384 atomically within each shard.", "the number deleted", "O(log n) per key"),
     row!(128 "DELEX" -2 WRITE, ONE, Keys, SoleWriter, keys::del_ex, "DELEX key [IFEQ value | IFNE value]",
-        "Deletes a key if its value matches (IFEQ) or differs (IFNE). Conditions need feature level 2.",
+        "Deletes a key if its value matches (IFEQ) or differs (IFNE).",
         "1, or 0 if the key is missing or the condition fails", "O(length)"),
     row!(84 "DISCARD" 1 FAST, NONE, Connection, Never, keys::discard, "DISCARD",
         "Cancels the transaction and stops watching keys.", "OK", "O(1)"),
@@ -325,12 +323,11 @@ pub static TABLE: &[Spec] = &[
     row!(17 "FETCH" -2 WAITS, ONE, Queues, No, queues::fetch,
         "FETCH topic [GROUP g] [COUNT n] [BLOCK ms] [LEASE ms] [DETACHED] [FULL] [WORKER text]",
         "Leases messages, hiding them from the group's other consumers until the lease expires (default 30 s) or the \
-        connection closes. DETACHED leases outlive the connection. WORKER (level 5) names the consumer for QGET and the \
+        connection closes. DETACHED leases outlive the connection. WORKER names the consumer for QGET and the \
         history.",
         "`[[id, attempt, body], ...]`, or nil if no message arrives within BLOCK (default 0); -NOGROUP for an unknown group. \
-        With FULL (level 3), each delivery is a map: id, attempt, failures, max_deliver (nil for a dead letter), first_id, \
-        age, key, headers, body; for a dead letter also topic, group, reason; with a TTL also expires_in, on_expiry (level \
-        4); salt and any name (level 5)", "O(log n) per message"),
+        With FULL, each delivery is a map: id, attempt, failures, max_deliver (nil for a dead letter), first_id, \
+        age, key, headers, body; for a dead letter also topic, group, reason; with a TTL also expires_in, on_expiry; salt and any name", "O(log n) per message"),
     row!(50 "FLUSHALL" -1 WRITE, NONE, Keys, SoleWriter, keys::flush_all, "FLUSHALL [ASYNC | SYNC]",
         "Deletes the keys of all databases, atomically within each shard. Locks and queues stay, and so do the results, progress and schedules of existing topics.", "OK", "O(topics)"),
     row!(51 "FLUSHDB" -1 WRITE, NONE, Keys, SoleWriter, keys::flush_db, "FLUSHDB [ASYNC | SYNC]",
@@ -422,7 +419,7 @@ pub static TABLE: &[Spec] = &[
         "LOCK name [SHARED | SLOTS n] [OWNER id] [TTL ms] [WAIT ms] [NOTIFY] [STANDBY] | LOCK name DOWNGRADE TOKEN n",
         "Acquires a lock. An OWNER holds it for a lease (default 30 s). Otherwise the connection holds it until it closes or \
         TTL expires. SHARED admits up to 4,096 holders, SLOTS up to n. NOTIFY pushes `lost name token` if the lock is lost. \
-        DOWNGRADE turns an exclusive lock into a shared one. STANDBY (level 3) suppresses warnings about a long wait.",
+        DOWNGRADE turns an exclusive lock into a shared one. STANDBY suppresses warnings about a long wait.",
         "the fencing token, or nil if not granted within WAIT (default 0); -DEADLOCK shows the cycle of waiting owners", "O(log n)"),
     row!(7 "LOCKFORCE" 2 WRITE, NONE, Locks, SoleWriter, locks::lock_force, "LOCKFORCE name",
         "Force-releases a lock and grants it to the next waiter. The former holders' fencing tokens become stale.",
@@ -443,15 +440,14 @@ pub static TABLE: &[Spec] = &[
         "MEMBER ADD id host:peerport | DRAIN id | REMOVE id | CANCEL id | LEAD id [SHARD n] | LEAD ZONE name | LEAD AUTO [SHARD n] | SPREAD",
         "ADD adds a node. DRAIN moves all replicas off a node; REMOVE then also removes it. CANCEL cancels either. LEAD sets \
         the preferred leader node or zone, and LEAD AUTO clears it. Without SHARD, LEAD replaces the preferences of all \
-        shards. SPREAD (level 7) rebalances replicas and leaders, and keeps them balanced.",
+        shards. SPREAD rebalances replicas and leaders, and keeps them balanced.",
         "OK once the change is committed; replicas and leaders move afterwards, see SHARDS", "O(nodes)"),
     row!(65 "MEMBERS" 1 FAST, NONE, Cluster, Read, cluster::members, "MEMBERS",
         "Lists the nodes.",
         "a map per node: node, client and peer (addresses), standing (active, draining, leaving, closing), leads and holds \
         (shard counts), reported_level (nil if unknown), contact (ok, or none if this node does not hear from it), stop (as \
         in STATUS), fault (nil, unreachable or cloned), impairment (nil, or why its replicas are unreliable, such as `has a \
-        slow disk`), zone (or nil), warnings (cause and text of each; those of other nodes from feature \
-        level 8 on)", "O(nodes × shards)"),
+        slow disk`), zone (or nil), warnings (cause and text of each)", "O(nodes × shards)"),
     row!(123 "MEMORY" -2 READ, (2, 2, 1), Keys, Read, keys::memory, "MEMORY USAGE key [SAMPLES n]",
         "Returns a key's memory usage.", "bytes, or nil for a missing key", "O(log n)"),
     row!(58 "MGET" -2 READ, ALL, Keys, Read, keys::m_get, "MGET key [key ...]",
@@ -470,10 +466,10 @@ pub static TABLE: &[Spec] = &[
         "NACK topic id [GROUP g] [DELAY ms] [KEEP] [REASON text] [FULL] | NACK topic id [GROUP g] BACKOFF [REASON text] [FULL] | \
         NACK topic id [GROUP g] DEAD [REASON text] [FULL]",
         "Returns a message for redelivery after DELAY (default: see QSET BACKOFF). This counts as a failure, except with \
-        KEEP. With BACKOFF (level 4), a topic without its own delays waits 1 s, doubling with each further failure, plus up \
-        to 25% jitter, at most 5 minutes. DEAD dead-letters the message immediately. REASON (level 3) is stored with the \
+        KEEP. With BACKOFF, a topic without its own delays waits 1 s, doubling with each further failure, plus up \
+        to 25% jitter, at most 5 minutes. DEAD dead-letters the message immediately. REASON is stored with the \
         message.",
-        "1, or 0 if the delivery is stale. With FULL (level 4), nil if stale, or a map: state (ready, delayed, dead or gone), \
+        "1, or 0 if the delivery is stale. With FULL, nil if stale, or a map: state (ready, delayed, dead or gone), \
         due_in (the delay), dropped (1 if dropped because its TTL expires before redelivery)", "O(log n)"),
     row!(124 "OBJECT" -2 READ, (2, 2, 1), Keys, Read, keys::object, "OBJECT ENCODING key",
         "Shows how Redis would encode the value.",
@@ -481,8 +477,8 @@ pub static TABLE: &[Spec] = &[
     row!(28 "PEEK" -2 READ, ONE, Queues, Read, jobs::peek,
         "PEEK topic [COUNT n] | PEEK topic CURSOR cursor [COUNT n] [STATE ready|delayed|leased|dead] [GROUP g] [MAXBODY n] \
         [TENANT name] [KEY key] [CONTAINS text]",
-        "Shows a topic's oldest unleased messages (default 1) without delivering them. CURSOR (level 3) pages through jobs in \
-        any state (default 100). TENANT, KEY and CONTAINS (level 4) filter them; CONTAINS searches the body and reason.",
+        "Shows a topic's oldest unleased messages (default 1) without delivering them. CURSOR pages through jobs in \
+        any state (default 100). TENANT, KEY and CONTAINS filter them; CONTAINS searches the body and reason.",
         "an array of maps: id, body, key, priority; for a dead letter also topic, group, failures, first_id and reason. With \
         CURSOR: `[cursor, [map, ...]]`, with the maps of QGET", "O(log n) per message"),
     row!(61 "PERSIST" 2 WRITE, ONE, Keys, SoleWriter, keys::persist, "PERSIST key",
@@ -506,8 +502,8 @@ pub static TABLE: &[Spec] = &[
         [HEADER name value] [FULL] [TENANT name] [PARENT topic id@attempt name] [NAME text]",
         "Publishes a message, and replies once a majority has stored it durably. Messages with the same KEY are delivered in \
         order. After its TTL, a message is neither delivered nor retried, but dropped or dead-lettered (QSET ONEXPIRY). \
-        HEADER (level 3) is repeatable. FULL, TENANT and PARENT need level 4. PARENT spawns a child of that job, once per \
-        name. NAME (level 5) is a deduplication ID whose DEDUP window starts when the job finishes; resend it like ID.",
+        HEADER is repeatable. PARENT spawns a child of that job, once per \
+        name. NAME is a deduplication ID whose DEDUP window starts when the job finishes; resend it like ID.",
         "the message id, or the original's id for a duplicate: a known ID or NAME, or the UNIQUE text of a message awaiting \
         its first delivery. With FULL, a map: id, duplicate (1 or 0). With PARENT, 0 if the delivery is stale", "O(log n)"),
     row!(106 "PUBLISH" 3 Flags::PUBSUB.union(FAST), NONE, LiveMessages, Never, live_messages::publish_live, "PUBLISH channel message",
@@ -524,14 +520,13 @@ pub static TABLE: &[Spec] = &[
     row!(31 "QDEL" 2 WRITE, ONE, Queues, SoleWriter, queues::queue_del, "QDEL topic",
         "Deletes a topic with its messages, settings, groups, results, progress and schedules.", "the number of deleted messages", "O(groups)"),
     row!(165 "QFIND" 3 READ, ONE, Queues, Read, history::find, "QFIND topic name",
-        "Finds a job by its NAME or deduplication ID (feature level 5).",
+        "Finds a job by its NAME or deduplication ID.",
         "the job's first id, while a PUB with this name would be a duplicate; otherwise nil", "O(log n)"),
     row!(169 "QFORGET" 4 WRITE, ONE, Queues, SoleWriter, history::forget, "QFORGET topic OLDER ms",
-        "Frees for reuse the names of jobs that finished at least ms ago, and deduplication IDs unused for that long (feature \
-        level 6). Existing jobs keep their names.",
+        "Frees for reuse the names of jobs that finished at least ms ago, and deduplication IDs unused for that long. Existing jobs keep their names.",
         "the number freed, on completion", "O(names), in small steps"),
     row!(135 "QGET" -3 READ, ONE, Queues, Read, jobs::get, "QGET topic id [MAXBODY n] [WAIT ms [RESULT key]]",
-        "Describes a job, even a dead letter (feature level 3). MAXBODY truncates the body to n bytes. WAIT (level 4) waits \
+        "Describes a job, even a dead letter. MAXBODY truncates the body to n bytes. WAIT waits \
         up to ms until the job is dead or gone. RESULT names a key that a worker sets in its ACK transaction; the first \
         group to do so also ends the wait.",
         "a map: id, first_id, state, failures, reason, reason_age, age, key, priority, headers, size, body, groups, \
@@ -540,16 +535,17 @@ pub static TABLE: &[Spec] = &[
     row!(166 "QHISTORY" -2 READ, ONE, Queues, Read, history::list,
         "QHISTORY topic [CURSOR cursor] [COUNT n] [JOB id] [NAME name] [TENANT name] [KEY key] \
         [OUTCOME failed|done|dead|removed|expired] [CONTAINS text] [MAXBODY n] [SINCE unix-ms] [UNTIL unix-ms]",
-        "Lists a topic's events that match all options, newest first, by default 100 (feature level 5). QSET HISTORY enables \
-        the history. MAXBODY truncates bodies and values. SINCE (inclusive) and UNTIL (exclusive) need level 6.",
+        "Lists a topic's events that match all options, newest first, by default 100. QSET HISTORY enables \
+        the history. MAXBODY truncates bodies and values. SINCE is inclusive, and UNTIL exclusive.",
         "`[cursor, [map, ...]]`; a page may be empty before the cursor is 0. Each map has outcome, first_id, name, tenant, \
         key, group, attempt, worker, reason, published_at, started_at, ended_at; unless the outcome is failed, also headers, \
         body, size, parent, steps, entries, dlq, and if present result, result_size, result_too_large, unread",
         "O(log n) per event with JOB or NAME; otherwise O(events), page by page"),
     row!(23 "QINFO" 2 READ, ONE, Queues, Read, queues::queue_info, "QINFO topic",
-        "Describes a topic and its groups.", "a map of counts, ages and settings; nil for an unknown topic", "O(groups)"),
+        "Describes a topic and its groups.", "a map of counts, ages and settings; its own ready, delayed, unacknowledged, subscriptions and waiting are those \
+        of the group `default`; nil for an unknown topic", "O(groups)"),
     row!(133 "QLEASES" -2 READ, ONE, Queues, Read, queues::queue_leases, "QLEASES topic [FROM id] [COUNT n]",
-        "Lists a topic's leases in id order, starting at FROM, without bodies (feature level 2).",
+        "Lists a topic's leases in id order, starting at FROM, without bodies.",
         "an array of maps: id, attempt, group, ttl (remaining lease), node, client, failures, max_deliver (nil for a dead \
         letter); at most COUNT (default 100)", "O(groups * COUNT)"),
     row!(27 "QLIST" -1 READ, NONE, Queues, Read, queues::queue_list, "QLIST [CURSOR cursor] [MATCH pattern] [COUNT n]",
@@ -557,27 +553,25 @@ pub static TABLE: &[Spec] = &[
         "an array of maps: topic, messages; at most COUNT per shard (default 100). CURSOR pages through all: `[cursor, [map, \
         ...]]`", "O(topics)"),
     row!(138 "QPAUSE" -2 WRITE, ONE, Queues, SoleWriter, jobs::pause, "QPAUSE topic [GROUP g | TENANT name]",
-        "Pauses delivery to one or all groups (feature level 3). PUB and running jobs continue. TENANT (level 4) pauses one \
+        "Pauses delivery to one or all groups. PUB and running jobs continue. TENANT pauses one \
         tenant in all groups.",
         "OK; -NOGROUP for an unknown group", "O(groups)"),
     row!(136 "QREMOVE" -3 WRITE, ONE, Queues, SoleWriter, jobs::remove, "QREMOVE topic id [id ...] [FORGET] [CHILDREN] [DEADCHILDREN]",
-        "Removes jobs in any state from all groups, with their dead letters (feature level 3). Consumers can no longer \
-        acknowledge them. FORGET (level 4) frees their ID or NAME immediately. CHILDREN (level 5) also removes open \
-        children, recursively; DEADCHILDREN (level 6) removes both open and dead ones.",
+        "Removes jobs in any state from all groups, with their dead letters. Consumers can no longer \
+        acknowledge them. FORGET frees their ID or NAME immediately. CHILDREN also removes open \
+        children, recursively; DEADCHILDREN removes both open and dead ones.",
         "the number removed, including children", "O(groups * log n) per job"),
     row!(170 "QREOPEN" 4 WRITE, ONE, Queues, No, steps::reopen, "QREOPEN topic id name",
-        "Discards the received message, or else the signal, stored under this name, so that the job waits again (feature \
-        level 7). The job must not be leased, and must have stored nothing since.",
+        "Discards the received message, or else the signal, stored under this name, so that the job waits again. The job must not be leased, and must have stored nothing since.",
         "1; 0 if the entry is already open; nil if the job is gone", "O(entries)"),
     row!(139 "QRESUME" -2 WRITE, ONE, Queues, SoleWriter, jobs::resume, "QRESUME topic [GROUP g | TENANT name]",
-        "Resumes delivery to one or all groups (feature level 3). Only TENANT (level 4) resumes a paused tenant.",
+        "Resumes delivery to one or all groups. Only TENANT resumes a paused tenant.",
         "OK; -NOGROUP for an unknown group", "O(groups)"),
     row!(137 "QRETRY" -3 WRITE, ONE, Queues, No, jobs::retry, "QRETRY topic id [id ...] [CHILDREN]",
-        "Makes delayed jobs ready, and returns dead letters to the groups where they failed (feature level 3). CHILDREN \
-        (level 5) also retries failed children, recursively.",
+        "Makes delayed jobs ready, and returns dead letters to the groups where they failed. CHILDREN also retries failed children, recursively.",
         "the number of jobs made ready, including retried children", "O(groups * log n) per job"),
     row!(171 "QSERVE" -4 WRITE, ONE, Queues, Idempotent, queues::serve, "QSERVE topic worker slots [GROUP g]",
-        "Declares this connection a worker of a topic (feature level 8), so that it is a consumer also while it is too busy to \
+        "Declares this connection a worker of a topic, so that it is a consumer also while it is too busy to \
         FETCH. It delivers nothing. The topics of one worker on one connection share its slots. It ends with the connection, or \
         with 0 slots. A rule for FETCH also covers it.",
         "OK; -NOGROUP for an unknown group", "O(log n)"),
@@ -588,48 +582,48 @@ pub static TABLE: &[Spec] = &[
         QSET topic TENANT name [RESET] [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [MAXLEN n | MAXLEN OFF]",
         "Configures a topic. LEASE is the delivery lease (default 30 s), MAXDELIVER the failures before dead-lettering (16), \
         BACKOFF the retry delays (none), DLQ the dead-letter queue (topic.dlq), DEDUP the deduplication window (2 minutes), \
-        MAXLEN the maximum message count, and KEYLIMIT the concurrency per KEY (1). RATE and MAXLEASED (level 3) limit each \
-        group's deliveries in any window of ms, and its concurrent leases. ONEXPIRY (level 4) drops (default) or \
-        dead-letters expired messages. TENANT (level 4) sets one tenant's limits, or with `*` the per-tenant defaults; RESET \
-        first clears earlier values. HISTORY (level 5) keeps the newest n job failures and final outcomes, with bodies, each \
-        for at most ms; OFF (default) deletes them. With ATLEAST (level 6), DEDUP and HISTORY's ms only increase, an \
-        existing history keeps its n, and an explicit HISTORY OFF stays. MAXCRASHES (level 8) dead-letters a message after n \
-        consumers have vanished with it, from 3 on. DEADTTL (level 8), a setting of a dead-letter queue, removes each dead \
+        MAXLEN the maximum message count, and KEYLIMIT the concurrency per KEY (1). RATE and MAXLEASED limit each \
+        group's deliveries in any window of ms, and its concurrent leases. ONEXPIRY drops (default) or \
+        dead-letters expired messages. TENANT sets one tenant's limits, or with `*` the per-tenant defaults; RESET \
+        first clears earlier values. HISTORY keeps the newest n job failures and final outcomes, with bodies, each \
+        for at most ms; OFF (default) deletes them. With ATLEAST, DEDUP and HISTORY's ms only increase, an \
+        existing history keeps its n, and an explicit HISTORY OFF stays. MAXCRASHES dead-letters a message after n \
+        consumers have vanished with it, from 3 on. DEADTTL, a setting of a dead-letter queue, removes each dead \
         letter ms after its death. Both are OFF by default.",
         "OK; -CROSSSLOT if the DLQ belongs to another shard", "O(log n)"),
     row!(161 "QSIGNAL" -5 WRITE, ONE, Queues, No, steps::signal, "QSIGNAL topic id name value [INBOX]",
-        "Signals a job, even before it waits (feature level 4). INBOX (level 6) appends a message to the job's inbox instead, \
+        "Signals a job, even before it waits. INBOX appends a message to the job's inbox instead, \
         with name as its deduplication ID.",
         "1; 0 if the signal is already set or has timed out, or the message is a duplicate; nil if the job is gone, or for a \
         new message to a closed inbox", "O(log n)"),
     row!(132 "QSTATS" -1 READ, NONE, Queues, Read, queues::queue_stats, "QSTATS [CURSOR cursor] [MATCH pattern] [COUNT n]",
-        "Shows statistics for the topics with the most messages (feature level 2).",
+        "Shows statistics for the topics with the most messages.",
         "an array of maps: topic, messages, age, published, acknowledged, redelivered, dead_letters, dead, is_dlq, groups, \
         failures, crashes; at most COUNT per shard (default 100). With CURSOR: `[cursor, [map, ...]]`, a page of all topics by name",
         "O(COUNT); with MATCH up to O(topics)"),
     row!(162 "QSTEP" 5 WRITE, ONE, Queues, Attempt, steps::step, "QSTEP topic id@attempt name value",
-        "Stores a job's step (feature level 4). Other commands in its transaction take effect exactly once.",
+        "Stores a job's step. Other commands in its transaction take effect exactly once.",
         "1; 2 if the step exists, 0 if the delivery is stale. Both abort a transaction", "O(log n)"),
     row!(163 "QSTEPS" -3 READ, ONE, Queues, Read, steps::list, "QSTEPS topic id [MAXBODY n] [KNOWN mark]",
-        "Lists a job's steps, signals and children, oldest first (feature level 4). MAXBODY truncates values. KNOWN (level 5) \
+        "Lists a job's steps, signals and children, oldest first. MAXBODY truncates values. KNOWN \
         takes 0 or an earlier reply's mark, and omits the entries that were closed then, if none has changed.",
         "an array of maps: kind, name, state, value, size, age, due_in, awaited, topic, id; nil if the job is gone. With \
         KNOWN, a map: mark, skipped (the number omitted), entries (that array)", "O(entries)"),
     row!(160 "QTENANTS" -2 READ, ONE, Queues, Read, tenants::list, "QTENANTS topic [GROUP g] [CURSOR cursor] [MATCH pattern] [COUNT n]",
-        "Lists a topic's tenants by name, with their limits and one group's job counts (feature level 4).",
+        "Lists a topic's tenants by name, with their limits and one group's job counts.",
         "an array of maps: tenant, ready, delayed, leased, age, rate, maxleased, maxlen, held_by (pause, rate, maxleased or \
         nil); at most COUNT (default 100). CURSOR pages through all: `[cursor, [map, ...]]`", "O(log n) per tenant"),
     row!(79 "QUIT" -1 FAST, NONE, Connection, Idempotent, connection::quit, "QUIT", "Closes the connection after all replies.", "OK", "O(1)"),
     row!(164 "QWAIT" -5 WRITE, ONE, Queues, Attempt, steps::wait,
         "QWAIT topic id@attempt SIGNAL name [TIMEOUT ms] | QWAIT topic id@attempt SLEEP name ms | \
         QWAIT topic id@attempt CHILDREN name [name ...] | QWAIT topic id@attempt INBOX name [TIMEOUT ms] [CLOSE]",
-        "Returns a job's named entries if none is open (feature level 4). Otherwise it suspends the job without a failure, \
-        and redelivers it when they close. The first QWAIT with a name fixes its deadline. INBOX (level 6) receives the \
-        oldest unread message, and stores it under this name. With CLOSE (level 7), a receive that would time out takes any \
+        "Returns a job's named entries if none is open. Otherwise it suspends the job without a failure, \
+        and redelivers it when they close. The first QWAIT with a name fixes its deadline. INBOX receives the \
+        oldest unread message, and stores it under this name. With CLOSE, a receive that would time out takes any \
         unread message, or else closes the inbox. It waits only with TIMEOUT.",
         "an array of QSTEPS maps; nil if the job now waits; 0 if the delivery is stale", "O(log n) per name"),
     row!(172 "QWORKERS" -1 READ, NONE, Queues, Read, queues::workers, "QWORKERS [CURSOR cursor] [MATCH pattern] [COUNT n]",
-        "Lists the connections that serve, subscribe to, wait for or hold jobs of the matching topics (feature level 8). A worker \
+        "Lists the connections that serve, subscribe to, wait for or hold jobs of the matching topics. A worker \
         appears once for each shard that has such a topic. Jobs of FETCH DETACHED belong to no connection. A rule for \
         QLEASES also covers it.",
         "`[cursor, [map, ...]]`, a page of maps: worker (or nil), node, client, slots (nil without QSERVE), leased, age (of \
@@ -638,7 +632,7 @@ pub static TABLE: &[Spec] = &[
         "Checks this node's readiness, like `/readyz`. Needs no login.", "OK, or -LOADING with the reason", "O(1)"),
     row!(29 "REDRIVE" 2 WRITE, ONE, Queues, SoleWriter, queues::redrive, "REDRIVE dlq",
         "Moves unleased dead letters back to their original topics and groups.",
-        "the number moved, on completion (at feature level 1: before moving)", "O(messages), in small steps"),
+        "the number moved, on completion", "O(messages), in small steps"),
     row!(125 "RENAME" 3 WRITE, (1, 2, 1), Keys, No, keys::rename, "RENAME key new-key",
         "Renames a key within one shard, overwriting new-key.", "OK, or an error for a missing key", "O(log n)"),
     row!(126 "RENAMENX" 3 WRITE, (1, 2, 1), Keys, No, keys::rename_nx, "RENAMENX key new-key",
@@ -676,7 +670,7 @@ pub static TABLE: &[Spec] = &[
         "SET key value [NX | XX | IFVER n | IFEQ value | IFNE value] [EX s | PX ms | EXAT unix-seconds | PXAT unix-ms | KEEPTTL] \
         [GET] [FENCE lock token] [JOB topic id]",
         "Writes a key, and replies once a majority has stored it durably. FENCE requires the lock to be held with this token. \
-        IFEQ and IFNE (level 2) compare the current value; on a missing key, IFEQ fails and IFNE writes. With JOB (level 6), \
+        IFEQ and IFNE compare the current value; on a missing key, IFEQ fails and IFNE writes. With JOB, \
         the key lives as long as that job, then for EX or PX unless its space is needed.",
         "OK, or nil if the condition fails; with GET the old value or nil; -FENCED if the token is stale", "O(log n)"),
     row!(127 "SETBIT" 4 WRITE, ONE, Keys, SoleWriter, keys::set_bit, "SETBIT key offset 0|1",
@@ -732,8 +726,7 @@ pub static TABLE: &[Spec] = &[
         "Returns a value's length.", "bytes; 0 for a missing key", "O(log n)"),
     row!(20 "SUB" -2 WRITE.union(Flags::PUBSUB), ONE, Queues, Idempotent, queues::subscribe, "SUB topic [GROUP g] [PREFETCH n] [LEASE ms] [FULL] [WORKER text]",
         "Subscribes to a topic. Messages arrive as `message topic id attempt body`, with at most PREFETCH (default 64) and \
-        about 16 MiB unacknowledged. With FULL, they arrive as `delivery topic group map`. See FETCH for the map and WORKER \
-        (level 5).",
+        about 16 MiB unacknowledged. With FULL, they arrive as `delivery topic group map`. See FETCH for the map and WORKER.",
         "OK, then the messages; -NOGROUP for an unknown group", "O(log n)"),
     row!(111 "SUBSCRIBE" -2 Flags::PUBSUB, NONE, LiveMessages, Idempotent, live_messages::subscribe_channels, "SUBSCRIBE channel [channel ...]",
         "Subscribes to channels. Messages arrive as `message channel message`.",

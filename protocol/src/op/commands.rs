@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::description::{Change, Description, Merge, Names, Place, Takes, Wait, change, read, write};
 use super::hashes::{HashChange, HashQuery, HashRead, HashWrite};
 use super::history::{FindName, ForgetNames, ListEvents};
-use super::jobs::{AwaitJob, DeadLetterRights, GetJob, JobFilter, JobIds, JobsPage, Pause};
+use super::jobs::{AwaitJob, GetJob, JobFilter, JobIds, JobsPage, Pause};
 use super::keys::{
     Append, BitCount, Copy, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
     GetEx, GetRange, Incr, IncrByFloat, JobSet, MSet, Rename, Scan, Set, SetBit, SetRange, Ttl, When,
@@ -19,18 +19,17 @@ use super::list_page::ListPage;
 use super::locks::{Downgrade, KeepAlive, ListLocks, Lock, Renew, Unlock};
 use super::members::MemberOp;
 use super::queues::{
-    Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Serve,
-    Start, Sub,
+    Ack, Extend, Fetch, Group, GroupAdd, ListLeases, ListTopics, Nack, Peek, Pub, QSet, Receipt, Serve, Sub,
 };
 use super::scripts::{Reserve, SaveScript};
-use super::steps::{AwaitEntries, Awaited, ListEntries, ListNewEntries, Reopen, SetEntry, Spawn};
+use super::steps::{AwaitEntries, ListEntries, ListNewEntries, Reopen, SetEntry, Spawn};
 use super::tenants::{ListTenants, SetTenant};
 use super::users::SetUser;
 use super::waiting_reads::WaitingRead;
 use super::write_proof::Done;
 use crate::database::Database;
-use crate::feature_level::{FeatureLevel, LevelChange};
-use crate::limits::{DURATION_MAX, NAME_MAX, USER_CHANGE_TIMEOUT, USER_PATTERN_BYTES_MAX};
+use crate::feature_level::FeatureLevel;
+use crate::limits::{NAME_MAX, USER_CHANGE_TIMEOUT, USER_PATTERN_BYTES_MAX};
 use crate::placement::LeaderChoice;
 use crate::resources::Demand::{self, Adds, Frees, Little};
 use crate::wire::{Malformed, Wire};
@@ -39,10 +38,7 @@ use Names::{AllKeys, AllLocks, AllTopics, Cluster, Key, Keys, Topic, TwoKeys};
 use Place::{Answers, BeforeAnswer, InOrder, Releases, Renews};
 use Wait::{ForChange, ForNodes, ForTurn};
 
-const FIRST: FeatureLevel = FeatureLevel::FIRST;
-const DATABASES: FeatureLevel = LevelChange::Databases.level();
-const HASHES: FeatureLevel = LevelChange::Hashes.level();
-const STEPS: FeatureLevel = LevelChange::Steps.level();
+const FLOOR: FeatureLevel = FeatureLevel::FLOOR;
 /// The tag of `Op::Multi`: the first byte of its encoding.
 const MULTI_TAG: u8 = 57;
 
@@ -80,7 +76,7 @@ macro_rules! commands {
                 match self { $($(Self::$variant { .. } => $row,)*)* }
             }
 
-            /// The first level whose replicas can execute the command with these options. A node
+            /// The level that the command needs with these options, at least the floor. A node
             /// refuses the command until the cluster has this level.
             #[must_use]
             pub fn level(&self) -> FeatureLevel {
@@ -105,270 +101,270 @@ commands! {
     /// A pattern for the commands that read keys.
     key_read {
         /// Reads a key.
-        Get(key: Bytes) = 32, "GET", FIRST, Takes::Key(key) => read(Key(key)).in_multi().large_reply(true);
+        Get(key: Bytes) = 32, "GET", FLOOR, Takes::Key(key) => read(Key(key)).in_multi().large_reply(true);
         /// Returns the value and the version of a key.
-        GetV(key: Bytes) = 58, "GETV", FIRST, Takes::Key(key) =>
+        GetV(key: Bytes) = 58, "GETV", FLOOR, Takes::Key(key) =>
             read(Key(key)).in_multi().uses_version(true).large_reply(true);
         /// GETV with FILL: if the key is missing, one client must write it, and the others wait.
-        FillV(op: FillV) = 61, "GETV", FIRST, Takes::Key(&mut op.key) =>
+        FillV(op: FillV) = 61, "GETV", FLOOR, Takes::Key(&mut op.key) =>
             read(Key(&op.key)).delays_others().needs_leader().waits(ForTurn, op.ms).large_reply(true);
         /// GETV with AFTER: waits until the key has another version.
-        GetVAfter(op: WaitingRead) = 83, "GETV", LevelChange::WaitingReads.level(), Takes::Key(&mut op.name) =>
+        GetVAfter(op: WaitingRead) = 83, "GETV", FLOOR, Takes::Key(&mut op.name) =>
             read(Key(&op.name)).needs_leader().waits(ForChange, op.wait_ms).large_reply(true);
         /// Reads keys.
-        MGet(keys: Vec<Bytes>) = 40, "MGET", FIRST, Takes::Keys(keys) =>
+        MGet(keys: Vec<Bytes>) = 40, "MGET", FLOOR, Takes::Keys(keys) =>
             read(Keys(keys, Op::MGet, Merge::ByKey)).in_multi().large_reply(true);
         /// Returns a part of a value.
-        GetRange(op: GetRange) = 47, "GETRANGE", FIRST, Takes::Key(&mut op.key) =>
+        GetRange(op: GetRange) = 47, "GETRANGE", FLOOR, Takes::Key(&mut op.key) =>
             read(Key(&op.key)).in_multi().large_reply(true);
         /// Reads a bit of a value.
-        GetBit(op: GetBit) = 74, "GETBIT", FIRST, Takes::Key(&mut op.key) => read(Key(&op.key)).in_multi();
+        GetBit(op: GetBit) = 74, "GETBIT", FLOOR, Takes::Key(&mut op.key) => read(Key(&op.key)).in_multi();
         /// Counts the bits of a value that are 1.
-        BitCount(op: BitCount) = 75, "BITCOUNT", FIRST, Takes::Key(&mut op.key) =>
+        BitCount(op: BitCount) = 75, "BITCOUNT", FLOOR, Takes::Key(&mut op.key) =>
             read(Key(&op.key)).in_multi();
         /// Returns the length of a value.
-        Strlen(key: Bytes) = 46, "STRLEN", FIRST, Takes::Key(key) => read(Key(key)).in_multi();
+        Strlen(key: Bytes) = 46, "STRLEN", FLOOR, Takes::Key(key) => read(Key(key)).in_multi();
         /// Returns the type of a key.
-        Type(key: Bytes) = 49, "TYPE", FIRST, Takes::Key(key) => read(Key(key)).in_multi();
+        Type(key: Bytes) = 49, "TYPE", FLOOR, Takes::Key(key) => read(Key(key)).in_multi();
         /// Says how Redis would store a value.
-        Encoding(key: Bytes) = 76, "OBJECT", FIRST, Takes::Key(key) => read(Key(key)).in_multi();
+        Encoding(key: Bytes) = 76, "OBJECT", FLOOR, Takes::Key(key) => read(Key(key)).in_multi();
         /// Returns the memory of a key.
-        MemoryUsage(key: Bytes) = 77, "MEMORY", FIRST, Takes::Key(key) => read(Key(key)).in_multi();
+        MemoryUsage(key: Bytes) = 77, "MEMORY", FLOOR, Takes::Key(key) => read(Key(key)).in_multi();
         /// Returns the remaining time of a key.
-        Ttl(op: Ttl) = 38, "TTL", FIRST, Takes::Key(&mut op.key) => read(Key(&op.key)).in_multi();
+        Ttl(op: Ttl) = 38, "TTL", FLOOR, Takes::Key(&mut op.key) => read(Key(&op.key)).in_multi();
         /// Returns the deadline of a key as a date.
-        ExpireTime(op: ExpireTime) = 51, "EXPIRETIME", FIRST, Takes::Key(&mut op.key) =>
+        ExpireTime(op: ExpireTime) = 51, "EXPIRETIME", FLOOR, Takes::Key(&mut op.key) =>
             read(Key(&op.key)).in_multi();
         /// Counts the keys that exist.
-        Exists(keys: Vec<Bytes>) = 35, "EXISTS", FIRST, Takes::Keys(keys) =>
+        Exists(keys: Vec<Bytes>) = 35, "EXISTS", FLOOR, Takes::Keys(keys) =>
             read(Keys(keys, Op::Exists, Merge::Sum)).in_multi();
         /// Returns the versions of keys, with which EXEC later detects changes.
-        Versions(keys: Vec<Bytes>) = 56, "WATCH", FIRST, Takes::Nothing =>
+        Versions(keys: Vec<Bytes>) = 56, "WATCH", FLOOR, Takes::Nothing =>
             read(Keys(keys, Op::Versions, Merge::ByKey));
         /// The replies to a GET of each key. Unlike MGET, it has an error for a hash.
-        Gets(keys: Vec<Bytes>) = 98, "GET", HASHES, Takes::Nothing =>
+        Gets(keys: Vec<Bytes>) = 98, "GET", FLOOR, Takes::Nothing =>
             read(Keys(keys, Op::Gets, Merge::ByKey)).large_reply(true);
         /// Returns a value of any type as it is stored, its version, and 1 if it is a hash.
-        Stored(key: Bytes) = 99, "GETV", HASHES, Takes::Nothing =>
+        Stored(key: Bytes) = 99, "GETV", FLOOR, Takes::Nothing =>
             read(Key(key)).in_multi().large_reply(true);
         /// Reads a hash.
-        HashRead(op: HashRead) = 100, "HGET", HASHES, Takes::Key(&mut op.key) =>
+        HashRead(op: HashRead) = 100, "HGET", FLOOR, Takes::Key(&mut op.key) =>
             read(Key(&op.key)).in_multi().large_reply(!op.query.is_number()).holds(query_bytes(&op.query));
         /// Returns a hash and its version.
-        HashGetV(key: Bytes) = 101, "HGETV", HASHES, Takes::Key(key) =>
+        HashGetV(key: Bytes) = 101, "HGETV", FLOOR, Takes::Key(key) =>
             read(Key(key)).in_multi().uses_version(true).large_reply(true);
         /// HGETV with AFTER: waits until the key has another version.
-        HashGetVAfter(op: WaitingRead) = 102, "HGETV", HASHES, Takes::Key(&mut op.name) =>
+        HashGetVAfter(op: WaitingRead) = 102, "HGETV", FLOOR, Takes::Key(&mut op.name) =>
             read(Key(&op.name)).needs_leader().waits(ForChange, op.wait_ms).large_reply(true);
         /// Counts the keys of database 0.
-        DbSize = 52, "DBSIZE", FIRST, Takes::Database(Op::DbSizeOf) => read(AllKeys(Merge::Sum));
+        DbSize = 52, "DBSIZE", FLOOR, Takes::Database(Op::DbSizeOf) => read(AllKeys(Merge::Sum));
         /// Counts the keys of another database.
-        DbSizeOf(database: Database) = 103, "DBSIZE", DATABASES, Takes::Nothing => read(AllKeys(Merge::Sum));
+        DbSizeOf(database: Database) = 103, "DBSIZE", FLOOR, Takes::Nothing => read(AllKeys(Merge::Sum));
         /// Lists the keys that match a pattern. The client's node reads them as pages of SCAN.
-        Keys(op: Scan) = 104, "KEYS", option_level(op.scope.is_some(), LevelChange::Databases), Takes::Scan(op) =>
+        Keys(op: Scan) = 104, "KEYS", FLOOR, Takes::Scan(op) =>
             list(AllKeys(Merge::Concatenate), op.pattern.as_ref());
         /// KEYS in one step, as nodes of earlier releases send it.
-        KeysAtOnce(pattern: Bytes) = 53, "KEYS", FIRST, Takes::Nothing =>
+        KeysAtOnce(pattern: Bytes) = 53, "KEYS", FLOOR, Takes::Nothing =>
             list(AllKeys(Merge::Concatenate), Some(pattern));
         /// Lists keys page by page.
-        Scan(op: Scan) = 54, "SCAN", option_level(op.scope.is_some(), LevelChange::Databases), Takes::Scan(op) =>
+        Scan(op: Scan) = 54, "SCAN", FLOOR, Takes::Scan(op) =>
             list(Names::KeysFrom(op.cursor), op.pattern.as_ref());
     }
 
     /// A pattern for the commands that write keys.
     key_write {
         /// Writes a key.
-        Set(op: Set) = 33, "SET", op.when.level(), Takes::Key(&mut op.key) => set(op);
+        Set(op: Set) = 33, "SET", FLOOR, Takes::Key(&mut op.key) => set(op);
         /// Writes a key only while a lock is held with a certain fencing token.
-        FencedSet(op: FencedSet) = 65, "SET", op.set.when.level(), Takes::Key(&mut op.set.key) =>
+        FencedSet(op: FencedSet) = 65, "SET", FLOOR, Takes::Key(&mut op.set.key) =>
             set(&op.set).fence(Some(&op.fence)).holds(op.fence.lock.len());
         /// Writes a key that belongs to a job.
-        JobSet(op: JobSet) = 121, "SET", LevelChange::JobKeys.level(), Takes::Key(&mut op.set.key) =>
+        JobSet(op: JobSet) = 121, "SET", FLOOR, Takes::Key(&mut op.set.key) =>
             set(&op.set).of_job_in(&op.job.topic).holds(op.job.topic.len());
         /// Writes keys.
-        MSet(op: MSet) = 41, "MSET", FIRST, Takes::Pairs(op) =>
+        MSet(op: MSet) = 41, "MSET", FLOOR, Takes::Pairs(op) =>
             write(Names::Pairs(op), Demand::Keys, InOrder)
                 .blind(true)
                 .in_multi()
                 .done(if op.absent { Done::Int(1) } else { Done::Ok });
         /// Appends to the value of a key.
-        Append(op: Append) = 42, "APPEND", FIRST, Takes::Key(&mut op.key) =>
+        Append(op: Append) = 42, "APPEND", FLOOR, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Append(&op.value)).blind(true).in_multi().done(Done::Always);
         /// Overwrites a part of a value. With an empty part it changes nothing, as in Redis.
-        SetRange(op: SetRange) = 43, "SETRANGE", FIRST, Takes::Key(&mut op.key) =>
+        SetRange(op: SetRange) = 43, "SETRANGE", FLOOR, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Overwrite(op.offset, &op.value))
                 .blind(true)
                 .in_multi()
                 .done(if op.value.is_empty() { Done::Never } else { Done::Always });
         /// Writes a bit of a value.
-        SetBit(op: SetBit) = 73, "SETBIT", FIRST, Takes::Key(&mut op.key) =>
+        SetBit(op: SetBit) = 73, "SETBIT", FLOOR, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Bit(op.offset)).in_multi().done(Done::Always);
         /// Adds to the integer at a key.
-        Incr(op: Incr) = 36, "INCRBY", FIRST, Takes::Key(&mut op.key) =>
+        Incr(op: Incr) = 36, "INCRBY", FLOOR, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Add(op.by)).in_multi().done(Done::Always);
         /// Adds to the decimal number at a key.
-        IncrByFloat(op: IncrByFloat) = 72, "INCRBYFLOAT", FIRST, Takes::Key(&mut op.key) =>
+        IncrByFloat(op: IncrByFloat) = 72, "INCRBYFLOAT", FLOOR, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::AddFloat(&op.by)).in_multi().done(Done::Always).holds(op.by.len());
         /// Renames a key.
-        Rename(op: Rename) = 70, "RENAME", FIRST, Takes::TwoKeys(&mut op.from, &mut op.to) =>
+        Rename(op: Rename) = 70, "RENAME", FLOOR, Takes::TwoKeys(&mut op.from, &mut op.to) =>
             change(TwoKeys(&op.from, &op.to), Change::MoveFrom(&op.from))
                 .blind(true)
                 .in_multi()
                 .done(if op.absent { Done::Int(1) } else { Done::Ok });
         /// Copies a key.
-        Copy(op: Copy) = 71, "COPY", FIRST, Takes::Copy(op) =>
+        Copy(op: Copy) = 71, "COPY", FLOOR, Takes::Copy(op) =>
             change(TwoKeys(&op.from, &op.to), Change::CopyFrom(&op.from)).blind(true).in_multi().done(Done::Int(1));
         /// Reads a key and changes its deadline. With PERSIST, the reply does not show whether the
         /// key had one.
-        GetEx(op: GetEx) = 45, "GETEX", FIRST, Takes::Key(&mut op.key) =>
+        GetEx(op: GetEx) = 45, "GETEX", FLOOR, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Deadline)
                 .in_multi()
                 .large_reply(true)
                 .done(if op.expiry == Expiry::Never { Done::Never } else { Done::Value });
         /// Sets the remaining time of a key.
-        Expire(op: Expire) = 37, "EXPIRE", FIRST, Takes::Key(&mut op.key) =>
+        Expire(op: Expire) = 37, "EXPIRE", FLOOR, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Deadline).blind(true).in_multi().done(Done::Int(1));
         /// Sets the deadline of a key as a date.
-        ExpireAt(op: ExpireAt) = 50, "EXPIREAT", FIRST, Takes::Key(&mut op.key) =>
+        ExpireAt(op: ExpireAt) = 50, "EXPIREAT", FLOOR, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Deadline).blind(true).in_multi().done(Done::Int(1));
         /// Removes the deadline of a key.
-        Persist(key: Bytes) = 48, "PERSIST", FIRST, Takes::Key(key) =>
+        Persist(key: Bytes) = 48, "PERSIST", FLOOR, Takes::Key(key) =>
             change(Key(key), Change::Deadline).blind(true).in_multi().done(Done::Int(1));
         /// Deletes keys.
-        Del(keys: Vec<Bytes>) = 34, "DEL", FIRST, Takes::Keys(keys) =>
+        Del(keys: Vec<Bytes>) = 34, "DEL", FLOOR, Takes::Keys(keys) =>
             change(Keys(keys, Op::Del, Merge::Sum), Change::Remove).blind(true).in_multi();
         /// Deletes a key if its value meets a condition.
-        DelEx(op: DelEx) = 78, "DELEX", LevelChange::ValueConditions.level(), Takes::Key(&mut op.key) =>
+        DelEx(op: DelEx) = 78, "DELEX", FLOOR, Takes::Key(&mut op.key) =>
             change(Key(&op.key), Change::Remove)
                 .blind(op.when.value().is_none())
                 .in_multi()
                 .done(Done::Int(1))
                 .holds(length(op.when.value()));
         /// Reads a key and deletes it.
-        GetDel(key: Bytes) = 44, "GETDEL", FIRST, Takes::Key(key) =>
+        GetDel(key: Bytes) = 44, "GETDEL", FLOOR, Takes::Key(key) =>
             change(Key(key), Change::Remove).in_multi().large_reply(true).done(Done::Value);
         /// Changes a hash.
-        HashWrite(op: HashWrite) = 105, "HSET", HASHES, Takes::Key(&mut op.key) => hash_write(op);
+        HashWrite(op: HashWrite) = 105, "HSET", FLOOR, Takes::Key(&mut op.key) => hash_write(op);
         /// Moves a key to another database.
-        Move(op: Copy) = 106, "MOVE", DATABASES, Takes::Copy(op) =>
+        Move(op: Copy) = 106, "MOVE", FLOOR, Takes::Copy(op) =>
             change(TwoKeys(&op.from, &op.to), Change::MoveFrom(&op.from)).in_multi().done(Done::Int(1));
         /// Deletes the keys of database 0.
-        FlushDb = 55, "FLUSHDB", FIRST, Takes::Database(Op::FlushDbOf) =>
+        FlushDb = 55, "FLUSHDB", FLOOR, Takes::Database(Op::FlushDbOf) =>
             change(AllKeys(Merge::AllOk), Change::Remove);
         /// Deletes the keys of another database.
-        FlushDbOf(database: Database) = 107, "FLUSHDB", DATABASES, Takes::Nothing =>
+        FlushDbOf(database: Database) = 107, "FLUSHDB", FLOOR, Takes::Nothing =>
             change(AllKeys(Merge::AllOk), Change::Remove);
         /// Deletes the keys of all databases.
-        FlushAll = 108, "FLUSHALL", DATABASES, Takes::Nothing =>
+        FlushAll = 108, "FLUSHALL", FLOOR, Takes::Nothing =>
             change(AllKeys(Merge::AllOk), Change::Remove);
     }
 
     /// A pattern for the reads that may name keys, and that only the leader can answer.
     leader_read {
         /// Shows which nodes cache a key.
-        CacheInfo(key: Bytes) = 39, "CACHEINFO", FIRST, Takes::Key(key) => read(Key(key)).needs_leader();
+        CacheInfo(key: Bytes) = 39, "CACHEINFO", FLOOR, Takes::Key(key) => read(Key(key)).needs_leader();
         /// QGET with WAIT: waits until a job is dead or gone, or has a result.
-        AwaitJob(op: Box<AwaitJob>) = 110, "QGET", LevelChange::JobsAwaited.level(), Takes::RightsAndKey(op) =>
+        AwaitJob(op: Box<AwaitJob>) = 110, "QGET", FLOOR, Takes::RightsAndKey(op) =>
             read(op.result.as_ref().map_or(Topic(&op.job.topic), |key| Names::TopicAndKey(&op.job.topic, key)))
                 .needs_leader()
                 .waits(ForChange, op.wait_ms)
                 .large_reply(true)
                 .holds(op.job.rights.bytes());
         /// Reads and reserves the keys of scripts.
-        Reserve(op: Box<Reserve>) = 89, "EVAL", LevelChange::KeyReservations.level(), Takes::Nothing =>
+        Reserve(op: Box<Reserve>) = 89, "EVAL", FLOOR, Takes::Nothing =>
             read(Names::KeysOfShard(&op.keys))
                 .delays_others()
                 .needs_leader()
                 .large_reply(true)
                 .holds(list_bytes(&op.reserved));
         /// Ends the reservation that the connection has in the shard of this key.
-        EndReservation(key: Bytes) = 90, "EVAL", LevelChange::KeyReservations.level(), Takes::Nothing =>
+        EndReservation(key: Bytes) = 90, "EVAL", FLOOR, Takes::Nothing =>
             read(Key(key)).needs_leader();
     }
 
     /// A pattern for the reads that name no key.
     other_read {
         /// Shows the holders and waiters of a lock.
-        LockInfo(name: Bytes) = 4, "LOCKINFO", FIRST, Takes::Nothing =>
+        LockInfo(name: Bytes) = 4, "LOCKINFO", FLOOR, Takes::Nothing =>
             read(Names::Lock(name)).large_reply(true);
         /// LOCKINFO with AFTER: waits until the lock has other holders.
-        LockInfoAfter(op: WaitingRead) = 84, "LOCKINFO", LevelChange::WaitingReads.level(), Takes::Nothing =>
+        LockInfoAfter(op: WaitingRead) = 84, "LOCKINFO", FLOOR, Takes::Nothing =>
             read(Names::Lock(&op.name)).needs_leader().waits(ForChange, op.wait_ms).large_reply(true);
         /// Checks whether a lock is held with a certain fencing token.
-        CheckFence(fence: Fence) = 7, "FENCE", FIRST, Takes::Nothing =>
+        CheckFence(fence: Fence) = 7, "FENCE", FLOOR, Takes::Nothing =>
             read(Names::Lock(&fence.lock)).in_multi().fence(Some(fence));
         /// Lets its transaction take effect only if no command fails.
-        Strict = 109, "STRICT", LevelChange::StrictTransactions.level(), Takes::Nothing =>
+        Strict = 109, "STRICT", FLOOR, Takes::Nothing =>
             read(Names::Transaction).for_all_users().in_multi();
         /// Lists the locks that are held.
-        ListLocks(op: ListLocks) = 8, "LOCKS", FIRST, Takes::Nothing =>
+        ListLocks(op: ListLocks) = 8, "LOCKS", FLOOR, Takes::Nothing =>
             list(AllLocks(Merge::Concatenate), op.pattern.as_ref());
         /// Lists the owners that wait for locks.
-        LockWaits = 9, "LOCKWAITS", FIRST, Takes::Nothing =>
+        LockWaits = 9, "LOCKWAITS", FLOOR, Takes::Nothing =>
             read(AllLocks(Merge::Concatenate)).large_reply(true);
         /// LOCKS with CURSOR.
-        LocksPage(op: Box<ListPage>) = 85, "LOCKS", LevelChange::ListCursors.level(), Takes::Nothing =>
+        LocksPage(op: Box<ListPage>) = 85, "LOCKS", FLOOR, Takes::Nothing =>
             page(Names::LocksFrom(op.cursor.shard), op);
         /// LOCKWAITS with CURSOR.
-        LockWaitsPage(op: Box<ListPage>) = 86, "LOCKWAITS", LevelChange::ListCursors.level(), Takes::Nothing =>
+        LockWaitsPage(op: Box<ListPage>) = 86, "LOCKWAITS", FLOOR, Takes::Nothing =>
             page(Names::LocksFrom(op.cursor.shard), op);
         /// QLIST with CURSOR.
-        TopicsPage(op: Box<ListPage>) = 87, "QLIST", LevelChange::ListCursors.level(), Takes::Nothing =>
+        TopicsPage(op: Box<ListPage>) = 87, "QLIST", FLOOR, Takes::Nothing =>
             page(Names::TopicsFrom(op.cursor.shard), op);
         /// QSTATS with CURSOR.
-        TopicStatsPage(op: Box<ListPage>) = 88, "QSTATS", LevelChange::ListCursors.level(), Takes::Nothing =>
+        TopicStatsPage(op: Box<ListPage>) = 88, "QSTATS", FLOOR, Takes::Nothing =>
             page(Names::TopicsFrom(op.cursor.shard), op);
         /// Lists the workers.
-        WorkersPage(op: Box<ListPage>) = 126, "QWORKERS", LevelChange::WorkersListed.level(), Takes::Nothing =>
+        WorkersPage(op: Box<ListPage>) = 126, "QWORKERS", FLOOR, Takes::Nothing =>
             page(Names::TopicsFrom(op.cursor.shard), op);
         /// Describes a topic.
-        QInfo(topic: Bytes) = 23, "QINFO", FIRST, Takes::Nothing => read(Topic(topic));
+        QInfo(topic: Bytes) = 23, "QINFO", FLOOR, Takes::Nothing => read(Topic(topic));
         /// Lists topics.
-        ListTopics(op: ListTopics) = 27, "QLIST", FIRST, Takes::Nothing =>
+        ListTopics(op: ListTopics) = 27, "QLIST", FLOOR, Takes::Nothing =>
             list(AllTopics(Merge::Concatenate), op.pattern.as_ref());
         /// Describes the topics with the most messages.
-        TopicStats(op: ListTopics) = 81, "QSTATS", LevelChange::QueueStatistics.level(), Takes::Nothing =>
+        TopicStats(op: ListTopics) = 81, "QSTATS", FLOOR, Takes::Nothing =>
             list(AllTopics(Merge::MostMessagesFirst), op.pattern.as_ref());
         /// Lists the leased messages of a topic, with their consumers.
-        ListLeases(op: ListLeases) = 82, "QLEASES", LevelChange::QueueStatistics.level(), Takes::Nothing =>
+        ListLeases(op: ListLeases) = 82, "QLEASES", FLOOR, Takes::Nothing =>
             read(Topic(&op.topic)).large_reply(true);
         /// Shows messages of a topic without delivering them.
-        Peek(op: Peek) = 28, "PEEK", FIRST, Takes::Nothing => read(Topic(&op.topic)).large_reply(true);
+        Peek(op: Peek) = 28, "PEEK", FLOOR, Takes::Nothing => read(Topic(&op.topic)).large_reply(true);
         /// PEEK with CURSOR.
-        JobsPage(op: Box<JobsPage>) = 92, "PEEK", page_level(op), Takes::Rights(&mut op.rights) =>
+        JobsPage(op: Box<JobsPage>) = 92, "PEEK", FLOOR, Takes::Rights(&mut op.rights) =>
             read(Topic(&op.topic))
                 .large_reply(true)
                 .holds(length(op.group.as_ref()) + op.rights.bytes() + op.filter.as_ref().map_or(0, JobFilter::bytes));
         /// Lists the tenants of a topic.
-        ListTenants(op: Box<ListTenants>) = 111, "QTENANTS", LevelChange::Tenants.level(), Takes::Nothing =>
+        ListTenants(op: Box<ListTenants>) = 111, "QTENANTS", FLOOR, Takes::Nothing =>
             read(Topic(&op.topic)).large_reply(true).holds(4 * NAME_MAX);
         /// Lists the entries of a job.
-        ListEntries(op: ListEntries) = 113, "QSTEPS", steps_level(&op.rights), Takes::Rights(&mut op.rights) =>
+        ListEntries(op: ListEntries) = 113, "QSTEPS", FLOOR, Takes::Rights(&mut op.rights) =>
             read(Topic(&op.topic)).large_reply(true).holds(op.rights.bytes());
         /// QSTEPS with KNOWN.
-        ListNewEntries(op: ListNewEntries) = 120, "QSTEPS", LevelChange::KnownEntriesSkipped.level(), Takes::Rights(&mut op.list.rights) =>
+        ListNewEntries(op: ListNewEntries) = 120, "QSTEPS", FLOOR, Takes::Rights(&mut op.list.rights) =>
             read(Topic(&op.list.topic)).large_reply(true).holds(op.list.rights.bytes());
         /// Describes a job.
-        GetJob(op: GetJob) = 93, "QGET", LevelChange::Jobs.level(), Takes::Rights(&mut op.rights) =>
+        GetJob(op: GetJob) = 93, "QGET", FLOOR, Takes::Rights(&mut op.rights) =>
             read(Topic(&op.topic)).large_reply(true).holds(op.rights.bytes());
         /// Finds a job by its name.
-        FindName(op: FindName) = 118, "QFIND", LevelChange::JobNames.level(), Takes::Nothing =>
+        FindName(op: FindName) = 118, "QFIND", FLOOR, Takes::Nothing =>
             read(Topic(&op.topic)).holds(op.name.len());
         /// Lists the events in the history of a topic.
-        ListEvents(op: Box<ListEvents>) = 119, "QHISTORY", events_level(op), Takes::Rights(&mut op.rights) =>
+        ListEvents(op: Box<ListEvents>) = 119, "QHISTORY", FLOOR, Takes::Rights(&mut op.rights) =>
             read(Topic(&op.topic)).large_reply(true).holds(op.bytes());
         /// Reads the text of a script that the client's node does not know, by its SHA-1.
-        ReadScript(sha: Bytes) = 67, "EVALSHA", FIRST, Takes::Nothing =>
+        ReadScript(sha: Bytes) = 67, "EVALSHA", FLOOR, Takes::Nothing =>
             read(Cluster).for_all_users().large_reply(true).holds(256);
         /// Says for each SHA-1 whether its script is stored.
-        FindScripts(shas: Vec<Bytes>) = 68, "SCRIPT", FIRST, Takes::Nothing =>
+        FindScripts(shas: Vec<Bytes>) = 68, "SCRIPT", FLOOR, Takes::Nothing =>
             read(Cluster).for_all_users().holds(list_bytes(shas));
     }
 
     /// A pattern for transactions, and for the commands that write anything but keys.
     other_write {
         /// Acquires a lock.
-        Lock(op: Lock) = 1, "LOCK", option_level(op.standby, LevelChange::StandbyWaits),
+        Lock(op: Lock) = 1, "LOCK", FLOOR,
             Takes::Owners(op.owner.as_mut_slice()) =>
             write(Names::Lock(&op.name), Adds, InOrder)
                 .in_multi()
@@ -376,137 +372,137 @@ commands! {
                 .waits(ForTurn, op.wait)
                 .holds(op.name.len() + length(op.owner.as_ref()));
         /// Releases a lock.
-        Unlock(op: Unlock) = 2, "UNLOCK", FIRST, Takes::Owners(op.owner.as_mut_slice()) =>
+        Unlock(op: Unlock) = 2, "UNLOCK", FLOOR, Takes::Owners(op.owner.as_mut_slice()) =>
             held_lock(&op.name, op.owner.as_ref(), op.token, Releases { passes: op.token.is_some() });
         /// Extends the lease of a lock.
-        Renew(op: Renew) = 3, "RENEW", FIRST, Takes::Owners(op.owner.as_mut_slice()) =>
+        Renew(op: Renew) = 3, "RENEW", FLOOR, Takes::Owners(op.owner.as_mut_slice()) =>
             held_lock(&op.name, op.owner.as_ref(), op.token, Renews { passes: op.token.is_some() });
         /// Makes an exclusive holder of a lock a shared one.
-        Downgrade(op: Downgrade) = 5, "LOCK", FIRST, Takes::Nothing =>
+        Downgrade(op: Downgrade) = 5, "LOCK", FLOOR, Takes::Nothing =>
             write(Names::Lock(&op.name), Frees, InOrder);
         /// Extends the leases of all locks of certain owners.
-        KeepAlive(op: KeepAlive) = 6, "KEEPALIVE", FIRST, Takes::Owners(&mut op.owners) =>
+        KeepAlive(op: KeepAlive) = 6, "KEEPALIVE", FLOOR, Takes::Owners(&mut op.owners) =>
             write(AllLocks(Merge::Sum), Frees, Renews { passes: true }).for_all_users().holds(list_bytes(&op.owners));
         /// Takes a lock away from all its holders.
-        ForceUnlock(name: Bytes) = 10, "LOCKFORCE", FIRST, Takes::Nothing =>
+        ForceUnlock(name: Bytes) = 10, "LOCKFORCE", FLOOR, Takes::Nothing =>
             write(Names::Lock(name), Frees, InOrder).forced();
 
         /// Publishes a message.
-        Pub(op: Box<Pub>) = 16, "PUB", publish_level(op), Takes::Nothing =>
+        Pub(op: Box<Pub>) = 16, "PUB", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Adds, InOrder)
                 .blind(true)
                 .in_multi()
                 .fence(op.fence.as_ref())
                 .holds(op.stored_bytes().wrapping_add(length(op.id.as_ref())));
         /// Receives messages.
-        Fetch(op: Fetch) = 17, "FETCH", consumer_level(op.full, op.worker.is_some()), Takes::Nothing =>
+        Fetch(op: Fetch) = 17, "FETCH", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Little, InOrder).in_multi().acquires().waits(ForTurn, op.block).large_reply(true);
         /// Acknowledges messages.
-        Ack(op: Ack) = 18, "ACK", ack_level(op), Takes::Nothing => ack(op);
+        Ack(op: Ack) = 18, "ACK", FLOOR, Takes::Nothing => ack(op);
         /// Stores a step of a job.
-        Step(op: Box<SetEntry>) = 114, "QSTEP", STEPS, Takes::Nothing =>
+        Step(op: Box<SetEntry>) = 114, "QSTEP", FLOOR, Takes::Nothing =>
             entry(op, BeforeAnswer(&op.topic, &op.receipt));
         /// Sends a signal to a job.
-        Signal(op: Box<SetEntry>) = 115, "QSIGNAL", steps_level(&op.rights), Takes::Rights(&mut op.rights) =>
+        Signal(op: Box<SetEntry>) = 115, "QSIGNAL", FLOOR, Takes::Rights(&mut op.rights) =>
             entry(op, InOrder).holds(op.rights.bytes());
         /// QSIGNAL with INBOX.
-        AddToInbox(op: Box<SetEntry>) = 123, "QSIGNAL", LevelChange::Inboxes.level(), Takes::Rights(&mut op.rights) =>
+        AddToInbox(op: Box<SetEntry>) = 123, "QSIGNAL", FLOOR, Takes::Rights(&mut op.rights) =>
             entry(op, InOrder).holds(op.rights.bytes());
         /// Returns entries of a job, or lets the job wait for them.
-        AwaitEntries(op: Box<AwaitEntries>) = 116, "QWAIT", wait_level(op), Takes::Nothing =>
+        AwaitEntries(op: Box<AwaitEntries>) = 116, "QWAIT", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Adds, BeforeAnswer(&op.topic, &op.receipt))
                 .large_reply(true)
                 .holds(list_bytes(op.awaited.names()));
         /// Discards the value of a receive or a signal.
-        Reopen(op: Box<Reopen>) = 124, "QREOPEN", LevelChange::WaitsReopened.level(), Takes::Rights(&mut op.rights) =>
+        Reopen(op: Box<Reopen>) = 124, "QREOPEN", FLOOR, Takes::Rights(&mut op.rights) =>
             write(Topic(&op.topic), Frees, InOrder).holds(op.name.len() + op.rights.bytes());
         /// PUB with PARENT.
-        Spawn(op: Box<Spawn>) = 117, "PUB", STEPS, Takes::Nothing =>
+        Spawn(op: Box<Spawn>) = 117, "PUB", FLOOR, Takes::Nothing =>
             write(Names::ParentAndChild(&op.topic, &op.child.topic), Adds, BeforeAnswer(&op.topic, &op.receipt))
                 .fence(op.child.fence.as_ref())
                 .holds(op.child.stored_bytes().wrapping_add(2 * op.name.len()));
         /// Returns a message to its topic, so that it is delivered again.
-        Nack(op: Box<Nack>) = 19, "NACK", nack_level(op), Takes::Nothing =>
+        Nack(op: Box<Nack>) = 19, "NACK", FLOOR, Takes::Nothing =>
             delivery(&op.topic, &op.receipt, Answers(&op.topic, op.group.as_ref(), slice::from_ref(&op.receipt)))
                 .holds(length(op.reason.as_ref()));
         /// Changes the time that a consumer has to acknowledge a message.
-        Extend(op: Extend) = 24, "EXTEND", FIRST, Takes::Nothing =>
+        Extend(op: Extend) = 24, "EXTEND", FLOOR, Takes::Nothing =>
             delivery(&op.topic, &op.receipt, Renews { passes: op.receipt.attempt.is_some() });
         /// Subscribes to a topic.
-        Sub(op: Sub) = 20, "SUB", consumer_level(op.full.is_some(), op.worker.is_some()), Takes::Nothing =>
+        Sub(op: Sub) = 20, "SUB", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Little, InOrder).acquires();
         /// Declares a worker.
-        Serve(op: Box<Serve>) = 127, "QSERVE", LevelChange::WorkersListed.level(), Takes::Nothing =>
+        Serve(op: Box<Serve>) = 127, "QSERVE", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), if op.slots == 0 { Frees } else { Little }, InOrder).acquires();
         /// Ends a subscription.
-        Unsub(op: Group) = 21, "UNSUB", FIRST, Takes::Nothing =>
+        Unsub(op: Group) = 21, "UNSUB", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Frees, InOrder).needs_session(true);
         /// Changes the settings of a topic.
-        QSet(op: Box<QSet>) = 22, "QSET", settings_level(op), Takes::Nothing =>
+        QSet(op: Box<QSet>) = 22, "QSET", FLOOR, Takes::Nothing =>
             write(op.dlq.as_ref().map_or(Topic(&op.topic), |dlq| Names::TwoTopics(&op.topic, dlq)), op.demand(), InOrder)
                 .whole_topic(op.max_deliver.is_some() || op.dlq.is_some())
                 .holds(256);
         /// QSET with TENANT.
-        SetTenant(op: Box<SetTenant>) = 112, "QSET", LevelChange::Tenants.level(), Takes::Nothing =>
+        SetTenant(op: Box<SetTenant>) = 112, "QSET", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Adds, InOrder).whole_topic(op.tenant.is_none()).holds(512);
         /// Removes jobs in any state.
-        RemoveJobs(op: JobIds) = 94, "QREMOVE", jobs_level(op), Takes::Rights(&mut op.rights) =>
+        RemoveJobs(op: JobIds) = 94, "QREMOVE", FLOOR, Takes::Rights(&mut op.rights) =>
             jobs(op, Frees);
         /// Makes delayed jobs and dead letters ready.
-        RetryJobs(op: JobIds) = 95, "QRETRY", jobs_level(op), Takes::Rights(&mut op.rights) =>
+        RetryJobs(op: JobIds) = 95, "QRETRY", FLOOR, Takes::Rights(&mut op.rights) =>
             jobs(op, Adds);
         /// Stops the deliveries of a topic or a group.
-        Pause(op: Pause) = 96, "QPAUSE", pause_level(op), Takes::Nothing =>
+        Pause(op: Pause) = 96, "QPAUSE", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Adds, InOrder).holds(256 + length(op.group.as_ref().or(op.tenant.as_ref())));
         /// Ends a pause. A full node accepts this, because consumers free its space.
-        Resume(op: Pause) = 97, "QRESUME", pause_level(op), Takes::Nothing =>
+        Resume(op: Pause) = 97, "QRESUME", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Frees, InOrder).holds(length(op.group.as_ref().or(op.tenant.as_ref())));
         /// Adds a consumer group to a topic.
-        GroupAdd(op: GroupAdd) = 25, "GROUPADD", FIRST, Takes::Nothing =>
+        GroupAdd(op: GroupAdd) = 25, "GROUPADD", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Adds, InOrder).whole_topic(op.from_start);
         /// Removes a consumer group.
-        GroupDel(op: Group) = 26, "GROUPDEL", FIRST, Takes::Nothing =>
+        GroupDel(op: Group) = 26, "GROUPDEL", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Frees, InOrder).whole_topic(true);
         /// Returns dead letters to the topics from which they came.
-        Redrive(topic: Bytes) = 29, "REDRIVE", FIRST, Takes::Nothing =>
+        Redrive(topic: Bytes) = 29, "REDRIVE", FLOOR, Takes::Nothing =>
             write(Topic(topic), Adds, InOrder).whole_topic(true);
         /// Deletes all messages of a topic.
-        Purge(topic: Bytes) = 30, "PURGE", FIRST, Takes::Nothing =>
+        Purge(topic: Bytes) = 30, "PURGE", FLOOR, Takes::Nothing =>
             write(Topic(topic), Frees, InOrder).whole_topic(true);
         /// Frees the old names and IDs of a topic.
-        ForgetNames(op: ForgetNames) = 122, "QFORGET", LevelChange::NamesHashed.level(), Takes::Nothing =>
+        ForgetNames(op: ForgetNames) = 122, "QFORGET", FLOOR, Takes::Nothing =>
             write(Topic(&op.topic), Frees, InOrder).whole_topic(true);
         /// Deletes a topic.
-        QDel(topic: Bytes) = 31, "QDEL", FIRST, Takes::Nothing =>
+        QDel(topic: Bytes) = 31, "QDEL", FLOOR, Takes::Nothing =>
             write(Topic(topic), Frees, InOrder).whole_topic(true);
 
         /// Executes a transaction. Its properties follow from those of its commands.
-        Multi(op: Box<Multi>) = 57, "EXEC", op.commands.0.iter().map(Op::level).max().unwrap_or(FIRST),
+        Multi(op: Box<Multi>) = 57, "EXEC", op.commands.0.iter().map(Op::level).max().unwrap_or(FLOOR),
             Takes::Nothing =>
             write(Names::Transaction, Frees, InOrder);
         /// Adds, drains or removes a node.
-        Member(op: MemberOp) = 64, "MEMBER", FIRST, Takes::Nothing =>
+        Member(op: MemberOp) = 64, "MEMBER", FLOOR, Takes::Nothing =>
             write(Cluster, Frees, InOrder).holds(256);
         /// MEMBER LEAD.
-        Lead(choice: LeaderChoice) = 91, "MEMBER", LevelChange::Zones.level(), Takes::Nothing =>
+        Lead(choice: LeaderChoice) = 91, "MEMBER", FLOOR, Takes::Nothing =>
             write(Cluster, Frees, InOrder).holds(256);
         /// MEMBER SPREAD.
-        Spread = 125, "MEMBER", LevelChange::ShardsSpread.level(), Takes::Nothing =>
+        Spread = 125, "MEMBER", FLOOR, Takes::Nothing =>
             write(Cluster, Frees, InOrder).holds(256);
         /// Stores the text of a script. Libraries load a script to release a lock, and all scripts
         /// together are small, so a node that is short of memory still accepts this.
-        SaveScript(op: SaveScript) = 66, "SCRIPT", FIRST, Takes::Nothing =>
+        SaveScript(op: SaveScript) = 66, "SCRIPT", FLOOR, Takes::Nothing =>
             write(Cluster, Little, InOrder).for_all_users().holds(op.sha.len() + op.text.len());
         /// Removes all scripts.
-        DeleteScripts = 69, "SCRIPT", FIRST, Takes::Nothing => write(Cluster, Frees, InOrder).holds(256);
+        DeleteScripts = 69, "SCRIPT", FLOOR, Takes::Nothing => write(Cluster, Frees, InOrder).holds(256);
         /// Creates or changes a user. A node that is short of memory accepts this too, because it
         /// may take a right away.
-        SetUser(op: SetUser) = 79, "ACL", op.level(), Takes::Nothing =>
+        SetUser(op: SetUser) = 79, "ACL", FLOOR, Takes::Nothing =>
             write(Names::Users, Frees, InOrder)
                 .holds(256 + op.rules.len() * (64 + USER_PATTERN_BYTES_MAX))
                 .waits(ForNodes, USER_CHANGE_TIMEOUT);
         /// Deletes users.
-        DeleteUsers(names: Vec<String>) = 80, "ACL", LevelChange::Users.level(), Takes::Nothing =>
+        DeleteUsers(names: Vec<String>) = 80, "ACL", FLOOR, Takes::Nothing =>
             write(Names::Users, Frees, InOrder)
                 .holds(names.iter().map(|name| 32 + name.len()).sum())
                 .waits(ForNodes, USER_CHANGE_TIMEOUT);
@@ -589,84 +585,6 @@ fn entry<'a>(op: &'a SetEntry, place: Place<'a>) -> Description<'a, Op> {
     write(Topic(&op.topic), Adds, place).in_multi().holds(op.name.len().wrapping_add(op.value.len()))
 }
 
-fn option_level(is_used: bool, change: LevelChange) -> FeatureLevel {
-    if is_used { change.level() } else { FIRST }
-}
-
-fn time_level(longest_ms: Option<u64>) -> FeatureLevel {
-    option_level(longest_ms > Some(DURATION_MAX), LevelChange::QueueLimitsRaised)
-}
-
-fn nack_level(op: &Nack) -> FeatureLevel {
-    option_level(op.reason.is_some(), LevelChange::Jobs)
-        .max(time_level(op.delay))
-        .max(option_level(op.backoff.is_some() || op.full.is_some(), LevelChange::NackOptions))
-        .max(option_level(op.returns_max.is_some(), LevelChange::FailuresSlowFullNodes))
-}
-
-fn publish_level(op: &Pub) -> FeatureLevel {
-    let delay = if let Start::After(ms) = op.start { Some(ms) } else { None };
-    option_level(op.headers.is_some(), LevelChange::Jobs)
-        .max(option_level(op.full.is_some(), LevelChange::DuplicatesShown))
-        .max(option_level(op.tenant.is_some(), LevelChange::Tenants))
-        .max(option_level(op.is_name.is_some(), LevelChange::JobNames))
-        .max(time_level(delay.max(op.ttl)))
-}
-
-fn consumer_level(is_full: bool, has_worker: bool) -> FeatureLevel {
-    option_level(is_full, LevelChange::FullDeliveries)
-        .max(option_level(has_worker, LevelChange::WorkersNamed))
-}
-
-fn page_level(op: &JobsPage) -> FeatureLevel {
-    if op.filter.is_some() { LevelChange::JobsSearched } else { LevelChange::Jobs }.level()
-}
-
-fn pause_level(op: &Pause) -> FeatureLevel {
-    if op.tenant.is_some() { LevelChange::Tenants } else { LevelChange::Throttles }.level()
-}
-
-fn settings_level(op: &QSet) -> FeatureLevel {
-    let window = op.throttle.and_then(|change| Some(change.rate??.window_ms));
-    let backoff = op.backoff.iter().flatten().copied().max();
-    option_level(op.throttle.is_some(), LevelChange::Throttles)
-        .max(option_level(op.on_expiry.is_some(), LevelChange::ExpiryShown))
-        .max(option_level(op.history.is_some(), LevelChange::History))
-        .max(option_level(op.at_least.is_some(), LevelChange::RetentionRaised))
-        .max(option_level(op.max_crashes.is_some(), LevelChange::CrashesLimited))
-        .max(option_level(op.dead_ttl.is_some(), LevelChange::DeadLettersExpire))
-        .max(time_level(op.dedup.max(window).max(backoff)))
-}
-
-fn steps_level(rights: &DeadLetterRights) -> FeatureLevel {
-    if rights.0.is_some() { LevelChange::DeadStepsNeedRights.level() } else { STEPS }
-}
-
-fn jobs_level(op: &JobIds) -> FeatureLevel {
-    LevelChange::Jobs
-        .level()
-        .max(option_level(op.forget.is_some(), LevelChange::DuplicatesShown))
-        .max(option_level(op.children, LevelChange::ChildrenIncluded))
-        .max(option_level(op.dead_children, LevelChange::DeadChildrenRemoved))
-}
-
-fn ack_level(op: &Ack) -> FeatureLevel {
-    option_level(op.result.is_some(), LevelChange::Steps)
-        .max(option_level(op.keeps_result, LevelChange::ResultsInHistory))
-}
-
-fn events_level(op: &ListEvents) -> FeatureLevel {
-    LevelChange::History.level().max(option_level(op.range.is_some(), LevelChange::ResultsInHistory))
-}
-
-fn wait_level(op: &AwaitEntries) -> FeatureLevel {
-    match op.awaited {
-        Awaited::Signal(_) | Awaited::Sleep(_) | Awaited::Children(_) => STEPS,
-        Awaited::Inbox(_) => LevelChange::Inboxes.level(),
-        Awaited::InboxOrClose(_) => LevelChange::InboxesClosed.level(),
-    }
-}
-
 fn length(bytes: Option<&Bytes>) -> usize {
     bytes.map_or(0, Bytes::len)
 }
@@ -692,12 +610,10 @@ impl Op {
     /// Reads keys at one moment. The reply has three elements for each key: the replies to
     /// `Op::Stored`, PTTL and PEXPIRETIME.
     #[must_use]
-    pub fn read_for_scripts(keys: &[Bytes], level: FeatureLevel) -> Self {
-        // For a string, both have the same reply.
-        let value = if level >= HASHES { Self::Stored } else { Self::GetV };
+    pub fn read_for_scripts(keys: &[Bytes]) -> Self {
         let reads = |key: &Bytes| {
             let ttl = Self::Ttl(Ttl { key: key.clone(), millis: true });
-            [value(key.clone()), ttl, Self::ExpireTime(ExpireTime { key: key.clone(), millis: true })]
+            [Self::Stored(key.clone()), ttl, Self::ExpireTime(ExpireTime { key: key.clone(), millis: true })]
         };
         let commands = Commands(keys.iter().flat_map(reads).collect());
         Self::Multi(Multi { watched: Vec::new(), commands }.into())

@@ -2,10 +2,7 @@
 
 use super::commands::Op;
 use super::description::{Names, Takes};
-use super::keys::KeyType;
-use crate::database::{Database, split};
-use crate::feature_level::{FeatureLevel, LevelChange};
-use crate::long_keys::is_long;
+use crate::database::Database;
 use crate::reply::{Code, Failure};
 
 impl Op {
@@ -46,32 +43,5 @@ impl Op {
     /// Returns true if the command reads or writes keys, so that its connection needs a database.
     pub(crate) fn needs_database(&self) -> bool {
         matches!(self.describe().names, Names::AllKeys(_) | Names::KeysFrom(_)) || !self.keys().is_empty()
-    }
-
-    /// Like `level`, for a command whose keys are qualified. A node of an earlier release may send
-    /// a plain name that only looks so.
-    #[must_use]
-    pub fn qualified_level(&self) -> FeatureLevel {
-        let needed = self.keys().into_iter().filter_map(|key| {
-            let has_mark = split(key).1.len() < key.len();
-            if is_long(key) {
-                Some(LevelChange::LongKeys)
-            } else {
-                has_mark.then_some(LevelChange::Databases)
-            }
-        });
-        needed.map(LevelChange::level).fold(self.level(), FeatureLevel::max)
-    }
-
-    /// Gives a command the form for a cluster that has only strings in database 0, if there is one.
-    pub fn simplify_for_one_database(&mut self) {
-        match self {
-            Self::FlushAll => *self = Self::FlushDb,
-            Self::Scan(op) => {
-                let scope = op.scope.0.take_if(|scope| scope.database == Database::FIRST);
-                op.none |= scope.is_some_and(|scope| scope.only == Some(KeyType::Hash));
-            }
-            _ => {}
-        }
     }
 }

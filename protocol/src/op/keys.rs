@@ -38,10 +38,6 @@ impl When {
     pub fn value(&self) -> Option<&Bytes> {
         if let Self::Equal(value) | Self::NotEqual(value) = self { Some(value) } else { None }
     }
-
-    pub(super) fn level(&self) -> FeatureLevel {
-        self.value().map_or(FeatureLevel::FIRST, |_| LevelChange::ValueConditions.level())
-    }
 }
 
 wire_struct! {
@@ -363,7 +359,8 @@ pub struct Cursor {
 /// The number of bits of an encoded cursor that hold the hash. The bits above them hold the shard
 /// plus one. The number stays below 2^53, so a double (JavaScript) represents it exactly.
 const SHORT_HASH_BITS: u32 = 46;
-/// The same before `LevelChange::ShortScanCursors`. Each such cursor is higher than all short ones.
+/// The same before `LevelChange::ShortScanCursors`, for a shard whose stored state is still older.
+/// Each such cursor is higher than all short ones.
 const LONG_HASH_BITS: u32 = 56;
 const _: () = assert!((SHARDS_MAX as u64 + 2) << SHORT_HASH_BITS <= 1 << 53, "a short cursor fits a double");
 

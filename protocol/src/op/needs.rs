@@ -63,17 +63,6 @@ impl Op {
         self.describe().access.unwrap_or(Access::ReadWrite)
     }
 
-    /// Gives a command its form before `LevelChange::DeadStepsNeedRights`, so that the jobs of a
-    /// limited user go on during an upgrade.
-    pub fn drop_rights_to_dead_steps(&mut self) {
-        match self {
-            Self::Signal(op) => op.rights.0 = None,
-            Self::ListEntries(op) => op.rights.0 = None,
-            Self::Multi(multi) => multi.commands.0.iter_mut().for_each(Self::drop_rights_to_dead_steps),
-            _ => {}
-        }
-    }
-
     /// Returns true if the command changes members or users, deletes all keys, or overrides other
     /// clients. A node with a secret logs who has sent it.
     #[must_use]

@@ -10,7 +10,7 @@ use quorate_protocol::reply::{Code, Reply};
 use serde_json::{Value, json};
 
 use super::content::{Content, PREVIEW_BYTES};
-use super::json::{has_level_5, has_level_6, identity, now_ms, to_json};
+use super::json::{identity, now_ms, to_json};
 use super::names::printable;
 use super::node::Node;
 use super::parameters::{name_parameter, parameter};
@@ -35,8 +35,6 @@ pub(super) async fn respond(request: &Parts, query: &Query<'_>, node: &Node) -> 
     let data = json!({
         "identity": identity(query, node),
         "has_full_access": node.has_full_access,
-        "has_level_5": has_level_5(node),
-        "has_level_6": has_level_6(node),
         "found": found,
     });
     ok("application/json", data.to_string())

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::content::{Content, PREVIEW_BYTES};
 use super::job_search::Search;
-use super::json::{has_level_5, has_level_6, identity, now_ms, to_json};
+use super::json::{identity, now_ms, to_json};
 use super::names::as_pattern;
 use super::node::Node;
 use super::open_job::OpenJob;
@@ -31,7 +31,7 @@ pub(super) async fn respond(request: &Parts, query: &Query<'_>, node: &Node) -> 
         return ok("application/json", search.ids().await.to_string());
     }
     let (content, id) = (Content { has_full_access }, parameter(request, "id"));
-    let open = OpenJob { query, topic: &topic, content, has_level_5: has_level_5(node) };
+    let open = OpenJob { query, topic: &topic, content };
     let now = now_ms();
     let lists = async {
         if request.uri.path() == "/page/job" { json!({}) } else { describe_lists(&search, content).await }
@@ -40,8 +40,6 @@ pub(super) async fn respond(request: &Parts, query: &Query<'_>, node: &Node) -> 
     data["identity"] = json!(identity(query, node));
     data["now"] = json!(now);
     data["has_full_access"] = json!(has_full_access);
-    data["has_level_5"] = json!(open.has_level_5);
-    data["has_level_6"] = json!(has_level_6(node));
     data["actions"] = json!(if has_full_access { actions::permitted(query, &topic) } else { Vec::new() });
     data["job"] = described.job;
     data["past"] = described.past;

@@ -1,6 +1,5 @@
 //! What the JSON responses for the status page have in common.
 
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::reply::Reply;
 use serde_json::{Value, json};
 
@@ -13,16 +12,6 @@ use crate::os::clock;
 pub(super) fn identity(query: &Query<'_>, node: &Node) -> String {
     let user = query.user().map(|name| format!(" · user {name}")).unwrap_or_default();
     format!("node {} · version {}{user}", node.own.0.0, env!("CARGO_PKG_VERSION"))
-}
-
-/// Returns true if the cluster has names, histories and the option CHILDREN.
-pub(super) fn has_level_5(node: &Node) -> bool {
-    node.shared.counts.lock().feature_level.has(LevelChange::History)
-}
-
-/// Returns true if the cluster has inboxes, ranges of time and the option DEADCHILDREN.
-pub(super) fn has_level_6(node: &Node) -> bool {
-    node.shared.counts.lock().feature_level.has(LevelChange::Inboxes)
 }
 
 /// The present time in milliseconds since 1970. The page derives times of day from it and an age.

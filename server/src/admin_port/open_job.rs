@@ -19,8 +19,6 @@ pub(super) struct OpenJob<'a> {
     pub(super) query: &'a Query<'a>,
     pub(super) topic: &'a [u8],
     pub(super) content: Content,
-    /// True if the cluster has histories and the option CHILDREN.
-    pub(super) has_level_5: bool,
 }
 
 /// The parts of the response with these names.
@@ -74,9 +72,6 @@ impl OpenJob<'_> {
     }
 
     async fn plan(&self, job: &Reply) -> Value {
-        if !self.has_level_5 {
-            return Value::Null;
-        }
         let plan = plan_retry(&TimedReader::new(self.query, POLLED_TIME_MAX_US), self.topic, job).await;
         let describe = |child: &FailedChild| {
             json!({
@@ -93,15 +88,11 @@ impl OpenJob<'_> {
     async fn past_and_output(&self, first_id: u64, is_gone: bool) -> Description {
         let reader = TimedReader::new(self.query, POLLED_TIME_MAX_US);
         let max_bytes = self.content.max_value(BODY_BYTES);
-        let history = match self.has_level_5 {
-            true => Some(events_of_job(&reader, self.topic, first_id, max_bytes).await),
-            false => None,
-        };
-        let events = history.as_ref().map_or(&[][..], |history| &history.events[..]);
-        let output = JobOutput::read(&reader, self.topic, first_id, events, max_bytes).await;
+        let history = events_of_job(&reader, self.topic, first_id, max_bytes).await;
+        let output = JobOutput::read(&reader, self.topic, first_id, &history.events, max_bytes).await;
         Description {
             job: Value::Null,
-            past: history.map_or(Value::Null, |history| self.past(history, is_gone)),
+            past: self.past(history, is_gone),
             output: json!({
                 "result": self.content.job_value(&output.result),
                 "progress": self.content.job_value(&output.progress),

@@ -138,12 +138,8 @@ fn owned(words: &[&[u8]]) -> Vec<Bytes> {
     words.iter().map(|word| Bytes::copy_from_slice(word)).collect()
 }
 
-/// Returns the consumers of a group in QSTATS. A leader of release 0.2.0 omits the busy ones.
 pub(super) fn consumers_of(group: &Reply) -> u64 {
-    match field(group, "consumers") {
-        Reply::Nil => number_of(field(group, "subscriptions")) + number_of(field(group, "waiting")),
-        consumers => number_of(consumers),
-    }
+    number_of(field(group, "consumers"))
 }
 
 /// Returns a field of a map, or nil.

@@ -234,7 +234,7 @@ fn dispatch(
     }
 }
 
-/// A word is a number in a frame, and clients of earlier releases could not decode a new one.
+/// A word is a number in a frame, and the protocol has none for this word.
 fn spell_out_hash_type(reply: &mut Reply) {
     let replies = if let Reply::Array(replies) = reply { replies } else { std::slice::from_mut(reply) };
     for reply in replies.iter_mut().filter(|reply| matches!(reply, Reply::Status("hash"))) {

@@ -431,9 +431,7 @@ impl<S: Session, T: Stream> Connection<S, T> {
                 return;
             }
             let (read_cache, caller) = (&self.node.shared.read_cache, self.session.login().caller());
-            let level = || self.node.shared.peers.address_book.cluster_level();
-            self.get_batch =
-                GetBatch::begin(read_cache, level, (caller, format), &self.reader, &mut self.pipeline);
+            self.get_batch = GetBatch::begin(read_cache, (caller, format), &self.reader, &mut self.pipeline);
         }
     }
 

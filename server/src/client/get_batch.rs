@@ -15,7 +15,6 @@
 use bytes::Bytes;
 use quorate_engine::effect::RequestKind;
 use quorate_protocol::database::name_of;
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{MANY_MAX, VALUE_MAX};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Reply};
@@ -44,7 +43,6 @@ impl GetBatch {
     /// Adds a batch to the empty `pipeline` if the input begins with enough GETs.
     pub(super) fn begin<C>(
         read_cache: &ReadCache,
-        level: impl FnOnce() -> FeatureLevel,
         (caller, format): (&Caller, GetFormat),
         reader: &RequestReader,
         pipeline: &mut Pipeline<C>,
@@ -54,22 +52,11 @@ impl GetBatch {
         if pipeline.reply_estimate_bytes() > REPLY_BYTES_MAX || gets().nth(KEYS_MIN - 1).is_none() {
             return None;
         }
-        let (sent_us, brings_grants) = (clock::mono(), level().has(LevelChange::BatchesGranted));
-        let buffer = &mut Vec::new();
-        // At a lower feature level, each key that the cache wants needs its own GET. The first keys
-        // are taken as a sample of all.
-        let is_wanted = |name: &&[u8]| read_cache.wants(database.key_in(name, buffer), sent_us);
-        if !brings_grants && gets().take(KEYS_MIN).filter(is_wanted).count() > KEYS_MIN / 2 {
-            return None;
-        }
+        let sent_us = clock::mono();
         let keys: Vec<Bytes> = gets().map(|name| database.key(name)).collect();
         let wanted: Vec<&Bytes> = keys.iter().filter(|key| read_cache.note_miss(key, sent_us)).collect();
-        let fills_cache = brings_grants && wanted.len() == keys.len();
-        if !brings_grants {
-            for key in wanted {
-                pipeline.push_unawaited(Op::Get(key.clone()).into(), REPLY_BYTES_MAX);
-            }
-        } else if !fills_cache && !wanted.is_empty() {
+        let fills_cache = wanted.len() == keys.len();
+        if !fills_cache && !wanted.is_empty() {
             let bytes = wanted.len() * REPLY_BYTES_MAX;
             pipeline.push_unawaited(Op::Gets(wanted.into_iter().cloned().collect()).into(), bytes);
         }

@@ -23,6 +23,7 @@ mod cached_reads;
 mod call;
 mod config_commands;
 mod connection;
+mod default_group;
 mod get_batch;
 mod hidden_errors;
 mod info;

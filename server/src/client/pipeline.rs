@@ -18,10 +18,10 @@ use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::call::Call;
+use super::default_group;
 use super::pipeline_order::PipelineOrder;
 use super::refusals::Refusals;
 use super::{keyspace_events, unix_times};
-use crate::aliases::AliasFields;
 use crate::handoff::engine_queue::EngineQueue;
 
 /// The pipeline is full while the replies to its requests together may exceed this size.
@@ -96,7 +96,7 @@ struct PendingRequest<C> {
     expected_reply_bytes: usize,
     is_blocking: bool,
     class: RequestClass,
-    alias_fields: Option<AliasFields>,
+    is_topic_info: bool,
     context: C,
     call: Option<Call>,
 }
@@ -252,14 +252,14 @@ impl<C> Pipeline<C> {
         self.totals.bytes += bytes;
         self.totals.expected_reply_bytes += expected_reply_bytes;
         self.totals.blocking_requests += usize::from(is_blocking);
-        let (class, alias_fields) = (RequestClass::of(&kind), AliasFields::of(&kind));
+        let (class, is_topic_info) = (RequestClass::of(&kind), matches!(kind.op(), Some(Op::QInfo(_))));
         let request = PendingRequest {
             id,
             bytes,
             expected_reply_bytes,
             is_blocking,
             class,
-            alias_fields,
+            is_topic_info,
             context,
             call: None,
         };
@@ -372,8 +372,8 @@ impl<C> Pipeline<C> {
         {
             self.refusals.add(id);
         }
-        if let Some(alias_fields) = request.alias_fields {
-            alias_fields.add_to(&mut reply);
+        if request.is_topic_info {
+            default_group::add_counts(&mut reply);
         }
         self.totals.bytes -= request.bytes;
         self.totals.expected_reply_bytes -= request.expected_reply_bytes;

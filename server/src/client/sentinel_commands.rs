@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering;
 use quorate_engine::effect::SentinelView;
 use quorate_protocol::acl::ROOT;
 use quorate_protocol::command::{ConnectionCommand, MasterQuery, SentinelCommand};
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::sentinel::AnnouncedNode;
 
@@ -27,9 +26,8 @@ pub(super) fn run(command: &SentinelCommand, shared: &Shared) -> Reply {
 /// Returns `None` if the connection must end instead of a reply.
 pub(super) fn run_for_redis_client(command: &SentinelCommand, shared: &Shared) -> Option<Reply> {
     let view = shared.sentinel.lock().clone();
-    let must_ask_next = view.as_ref().is_some_and(|view| {
-        view.master.is_none() && is_discovery(command, &view.master_name) && !lacks_level(view, shared)
-    });
+    let must_ask_next =
+        view.as_ref().is_some_and(|view| view.master.is_none() && is_discovery(command, &view.master_name));
     if shared.sentinel_fails_fast && must_ask_next {
         return None;
     }
@@ -46,11 +44,6 @@ fn is_discovery(command: &SentinelCommand, master_name: &str) -> bool {
     }
 }
 
-/// Only a ready node knows the level of its cluster.
-fn lacks_level(view: &SentinelView, shared: &Shared) -> bool {
-    view.is_ready && !shared.peers.address_book.cluster_level().has(LevelChange::SentinelReports)
-}
-
 fn reply(command: &SentinelCommand, view: Option<SentinelView>, shared: &Shared) -> Reply {
     let Some(view) = view else {
         // Clients look for these first words to find out whether a server is a Sentinel.
@@ -59,14 +52,6 @@ fn reply(command: &SentinelCommand, view: Option<SentinelView>, shared: &Shared)
             "unknown command '{name}', because this node is no Sentinel; start all nodes with --sentinel-master NAME"
         ));
     };
-    if lacks_level(&view, shared) {
-        let level = shared.peers.address_book.cluster_level();
-        return error(format!(
-            "this command needs feature level {}, but the cluster has level {level}; upgrade all nodes, and start \
-             them without --max-feature-level",
-            LevelChange::SentinelReports.level()
-        ));
-    }
     let replies = Replies { view, cluster_id: shared.description.cluster_id() };
     match command {
         SentinelCommand::Role => replies.role(),

@@ -1,7 +1,7 @@
 //! Checks the addresses of a node: where it listens, what it announces, and its first peers.
 //!
-//! Invariant: a malformed address that release `5ed6bab` accepts is an error for a new data
-//! directory, and a warning for one that is in use. So an upgrade never stops a node.
+//! Invariant: a malformed address is an error for a new data directory, and a warning for one that
+//! has stored it. So the directories of release `5ed6bab`, which accepted such addresses, open.
 
 use std::net::{Ipv4Addr, SocketAddr};
 

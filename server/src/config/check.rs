@@ -225,10 +225,11 @@ fn check_election_timeout(time_ms: Option<u64>) -> Result<u64, String> {
 /// Checks the value of `--max-feature-level`. A level of a later release is allowed: it limits
 /// nothing here, and the same settings then serve both releases.
 fn check_feature_level(level: u16) -> Result<FeatureLevel, String> {
-    if level < FeatureLevel::FIRST.0 {
+    let floor = FeatureLevel::FLOOR;
+    if level < floor.0 {
         return Err(format!(
-            "--max-feature-level {level} is not allowed; the first level is {}",
-            FeatureLevel::FIRST
+            "--max-feature-level {level} is too low, because this release runs a cluster only from level {floor} on; \
+             remove the setting, and upgrade a cluster of a lower level by stopping all its nodes first"
         ));
     }
     Ok(FeatureLevel(level))

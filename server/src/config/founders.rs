@@ -54,7 +54,8 @@ pub(super) fn parse_address(setting: &str, text: &str, default_port: u16) -> Res
     Ok(address)
 }
 
-/// Reads `--initial-cluster` as release `5ed6bab` does, for which any text before a port is a host.
+/// Reads `--initial-cluster` as the directories of release `5ed6bab` have stored it: any text
+/// before a port is a host.
 pub(super) fn literal_cluster(spec: &str) -> Option<Founders> {
     let founder = |part: &str| {
         let (id, address) = part.split_once('=')?;
@@ -65,7 +66,7 @@ pub(super) fn literal_cluster(spec: &str) -> Option<Founders> {
     Some(founders)
 }
 
-/// Returns `text` if release `5ed6bab` takes it as a peer address.
+/// Returns `text` if a directory of release `5ed6bab` can have stored it as a peer address.
 pub(super) fn literal_address(text: &str) -> Option<String> {
     let (host, port) = text.rsplit_once(':').filter(|_| text.len() <= ADDRESS_MAX)?;
     (!host.is_empty() && port.parse::<u16>().is_ok()).then(|| text.to_owned())

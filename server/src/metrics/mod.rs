@@ -17,7 +17,6 @@ mod node;
 
 pub use family::{Family, Value, encode};
 
-use crate::aliases;
 use crate::client::registry::ClientRegistry;
 use crate::shared_state::Shared;
 
@@ -42,8 +41,6 @@ pub fn text(shared: &Shared, client_registry: &ClientRegistry) -> String {
         data::dropped(&counts.activity),
         data::keys(&counts),
         data::cache(&shared.read_cache, &counts),
-        aliases::counters().map(|(name, help, n)| Family::counter(name, help).of(n)).into(),
-        aliases::gauges(&counts).map(|(name, help, n)| Family::gauge(name, help).of(n)).into(),
     ];
     encode(families.into_iter().flatten())
 }

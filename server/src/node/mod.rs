@@ -19,8 +19,7 @@ use quorate_engine::engine::{Config as EngineConfig, Engine};
 use quorate_engine::journal::{Journal, Meta, Recovered};
 use quorate_engine::state::membership::identities;
 use quorate_protocol::id::{ClusterId, Identity, NodeId, ShardId};
-use quorate_protocol::limits::STORE_MEMORY_UNLIMITED;
-use quorate_protocol::limits::{ENGINE_QUEUE_BYTES_MAX, TRACKED_MAX};
+use quorate_protocol::limits::{ENGINE_QUEUE_BYTES_MAX, STORE_MAX, STORE_MEMORY_UNLIMITED, TRACKED_MAX};
 use quorate_protocol::peer::Join;
 use tokio_util::task::TaskTracker;
 
@@ -76,6 +75,7 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
         shared.peers.address_book.set_members(members);
     }
     shared.peers.address_book.set_cluster_level(engine.feature_level());
+    shared.peers.address_book.set_level_below_floor(engine.level_below_floor());
     let me = local_node(config, &meta);
     let own = (meta.node, meta.boot.life());
     let client_registry = Arc::<ClientRegistry>::default();
@@ -299,13 +299,12 @@ fn shared_state(
 }
 
 fn warn_of_unusable_key_memory(config: &Config, shards: u16) {
-    let level = config.levels().allowed;
     if config.store_memory != STORE_MEMORY_UNLIMITED
-        && config.store_memory / u64::from(shards.max(1)) > level.store_max_bytes()
+        && config.store_memory / u64::from(shards.max(1)) > STORE_MAX
     {
         tracing::warn!(
-            "--store-max-memory does not take full effect: at feature level {level}, a shard holds at most {} GiB of keys",
-            level.store_max_bytes() >> 30
+            "--store-max-memory does not take full effect: a shard holds at most {} GiB of keys",
+            STORE_MAX >> 30
         );
     }
 }

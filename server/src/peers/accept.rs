@@ -112,12 +112,8 @@ impl IncomingConnection {
             admission.grant();
         }
         match opening {
-            Ok(Ok(Opening::Hello(hello))) => self.run_channel(stream, hello, None).await,
-            Ok(Ok(Opening::HelloWithLevels((hello, process)))) => {
-                self.run_channel(stream, hello, Some(process)).await
-            }
-            Ok(Ok(Opening::Join(join))) => self.join(stream, join, NodeLevels::FIRST).await,
-            Ok(Ok(Opening::JoinWithLevels((join, levels)))) => self.join(stream, join, levels).await,
+            Ok(Ok(Opening::Hello((hello, process)))) => self.run_channel(stream, hello, process).await,
+            Ok(Ok(Opening::Join((join, levels)))) => self.join(stream, join, levels).await,
             Ok(Err(GreetingError::PlainText)) => {
                 let local = self.local.meta.node.0;
                 let why = format!(
@@ -157,9 +153,9 @@ impl IncomingConnection {
         matches!(timeout(HANDSHAKE_TIMEOUT, write_frame(stream, welcome)).await, Ok(Ok(())))
     }
 
-    async fn run_channel(self, mut stream: PeerStream, hello: Hello, process: Option<NodeProcess>) {
+    async fn run_channel(self, mut stream: PeerStream, hello: Hello, process: NodeProcess) {
         let certificate = stream.certificate();
-        let remote = RemoteNode { hello, process: process.unwrap_or(NodeProcess::FIRST), certificate };
+        let remote = RemoteNode { hello, process, certificate };
         let (hello, node, peers) = (&remote.hello, remote.hello.node, &*self.peers);
         let refusal = match self.local.refusal(&remote, peers) {
             None => self.local.clone_refusal(&remote, self.from.ip(), peers).await,
@@ -178,11 +174,7 @@ impl IncomingConnection {
             return;
         }
         let own = self.local.hello(node, hello.channel);
-        let welcome = if process.is_some() {
-            Welcome::YesWithLevels((own, self.local.process(peers)))
-        } else {
-            Welcome::Yes(own)
-        };
+        let welcome = Welcome::Yes((own, self.local.process(peers)));
         if !self.respond(&mut stream, &welcome).await {
             return;
         }
@@ -207,7 +199,7 @@ impl IncomingConnection {
                 let line = format!("refused the request of node {node} at {address} to join: {why}");
                 self.peers.warn(WarningKind::Join, Some(join.node), line);
             }
-            Welcome::Yes(_) | Welcome::YesWithLevels(_) | Welcome::Joined(_) => {
+            Welcome::Yes(_) | Welcome::Joined(_) => {
                 tracing::info!("node {node} at {address} joins the cluster")
             }
         }

@@ -35,10 +35,11 @@ use quorate_protocol::members::{Member, MemberList};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+use super::levels::ClusterLevel;
+
 #[derive(Debug, Default)]
 struct Nodes {
-    /// The feature level that the release of every node must support.
-    cluster_level: FeatureLevel,
+    cluster_level: ClusterLevel,
     /// The members of the cluster.
     members: BTreeMap<NodeId, Member>,
     /// The nodes that were removed from the cluster, and the life number that each of them had: how
@@ -102,14 +103,20 @@ impl AddressBook {
 
     /// Sets the cluster's feature level. Nodes whose release does not support it are refused.
     pub fn set_cluster_level(&self, level: FeatureLevel) {
-        self.nodes.lock().cluster_level = level;
+        self.nodes.lock().cluster_level = ClusterLevel { known: level, below_floor: None };
         self.changed.notify_waiters();
+    }
+
+    /// Notes the level of this node's data, if it is below the floor. That holds until the next
+    /// `set_cluster_level`.
+    pub fn set_level_below_floor(&self, level: Option<FeatureLevel>) {
+        self.nodes.lock().cluster_level.below_floor = level;
     }
 
     /// Returns the cluster's feature level, as far as this node knows.
     #[must_use]
     pub fn cluster_level(&self) -> FeatureLevel {
-        self.nodes.lock().cluster_level
+        self.nodes.lock().cluster_level.known
     }
 
     /// Returns the ids of the data directories that present and former members are known to have.
@@ -120,17 +127,10 @@ impl AddressBook {
         present.chain(nodes.retired.iter().copied()).collect()
     }
 
-    /// Returns the reason why a node must be refused if its release does not support the cluster's
-    /// feature level.
+    /// Returns the reason why a node must be refused because of its feature levels.
     #[must_use]
     pub fn level_refusal(&self, node: NodeId, levels: NodeLevels) -> Option<String> {
-        let (id, supported, level) = (node.0, levels.supported, self.cluster_level());
-        (supported < level).then(|| {
-            format!(
-                "the cluster has feature level {level}, but the release on node {id} supports only level {supported}; \
-                 start node {id} with a newer release"
-            )
-        })
+        self.nodes.lock().cluster_level.refusal(node, levels)
     }
 
     /// Returns a future that completes at the next change of the known nodes after this call.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_engine::effect::{Input, Side};
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::PEER_OUTPUT_MAX;
 use quorate_protocol::peer::{LinkFrame, SnapshotFrame};
@@ -90,7 +89,7 @@ pub(super) async fn send_raft(
         while write_all(&mut writer, queue.take().await, &mut out).await.is_ok() {}
     };
     let receive = async {
-        if lane == RaftLane::Urgent && remote.process.levels.supported.has(LevelChange::TimesFollowNetwork) {
+        if lane == RaftLane::Urgent {
             pings::ping(node, &queue, &mut reader, &peers.engine_queue).await;
         } else {
             until_closed(&mut reader).await;

@@ -26,16 +26,7 @@ const PROBE_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 pub(super) struct ProcessMarks {
     pub(super) boot: Boot,
     pub(super) client_address: String,
-    /// 0 after a greeting of feature level 1, which a newer release may also send.
     pub(super) started_us: u64,
-}
-
-impl ProcessMarks {
-    pub(super) fn differ_from(&self, other: &Self) -> bool {
-        let are_starts_known = self.started_us > 0 && other.started_us > 0;
-        (self.boot, &self.client_address) != (other.boot, &other.client_address)
-            || are_starts_known && self.started_us != other.started_us
-    }
 }
 
 #[derive(Debug)]
@@ -69,7 +60,7 @@ impl Clones {
 
     pub(super) fn set_reached(&self, node: NodeId, process: ProcessMarks, address: String, took: Duration) {
         let probe_timeout = (took + PROBE_MARGIN).min(PROBE_TIMEOUT_MAX);
-        self.known.lock().retain(|other, clone| *other != node || clone.differ_from(&process));
+        self.known.lock().retain(|other, clone| *other != node || *clone != process);
         self.reached.lock().insert(node, Reached { process, address, probe_timeout });
     }
 
@@ -88,7 +79,7 @@ impl Clones {
         let reached = self.reached.lock();
         reached
             .get(&node)
-            .filter(|reached| reached.process.differ_from(process))
+            .filter(|reached| reached.process != *process)
             .map(|reached| (reached.address.clone(), reached.probe_timeout))
     }
 

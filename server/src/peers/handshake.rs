@@ -1,9 +1,4 @@
 //! The handshake between nodes: both sides identify themselves, then each checks the other.
-//!
-//! Subtlety: a release of feature level 1 cannot decode a greeting with levels, and closes the
-//! connection. The node then tries the greeting without levels, but only while it knows of no
-//! higher level. It always tries the greeting with levels first, because it may have missed the
-//! rise.
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -11,7 +6,7 @@ use std::time::Duration;
 
 use quorate_engine::effect::Input;
 use quorate_engine::journal::Meta;
-use quorate_protocol::feature_level::{FeatureLevel, NodeLevels};
+use quorate_protocol::feature_level::NodeLevels;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::peer::{Channel, Greeting, Hello, NodeProcess, Opening, PEER_VERSION, Welcome};
 use quorate_protocol::wire::Wire;
@@ -21,6 +16,7 @@ use tokio::time::timeout;
 use super::address_book::other_directory;
 use super::clones::{ProcessMarks, runs_twice};
 use super::framing::{ReadError, read_frame, write_frame};
+use super::levels::STOP_ALL_NODES;
 use super::peer_tls::{DialError, HANDSHAKE_TIMEOUT, PeerTls, dial_error};
 use super::resolver::Resolver;
 use super::state::Peers;
@@ -143,7 +139,7 @@ impl LocalNode {
             // A channel for snapshots replaces no other connection.
             let probe = open_channel(self, node, &address, Channel::Snapshot, peers);
             let (_, original) = timeout(probe_timeout, probe).await.ok()?.ok()?;
-            if !original.marks().differ_from(&marks) {
+            if original.marks() == marks {
                 return None;
             }
             peers.clones.set_clone(node, marks);
@@ -185,9 +181,6 @@ fn other_cluster(node: NodeId) -> String {
 
 /// Why a greeting got no response.
 pub(super) enum GreetingFailure {
-    /// The other node has closed the connection. A release of level 1 does so if it gets a greeting
-    /// with levels.
-    Closed,
     /// One node has refused the certificate of the other.
     Refused(String),
     Other(String),
@@ -205,7 +198,6 @@ impl From<DialError> for GreetingFailure {
 impl From<GreetingFailure> for String {
     fn from(failure: GreetingFailure) -> Self {
         match failure {
-            GreetingFailure::Closed => ReadError::Closed.to_string(),
             GreetingFailure::Refused(why) | GreetingFailure::Other(why) => why,
         }
     }
@@ -226,8 +218,7 @@ pub(super) async fn greet(
     let response = timeout(response_timeout, read_frame(&mut stream, response_bytes_max)).await;
     let response =
         response.map_err(|_| failed(&"no response to the greeting"))?.map_err(|error| match error {
-            // No release of level 1 has TLS.
-            ReadError::Closed if stream.certificate().is_none() => GreetingFailure::Closed,
+            ReadError::Closed => failed(&format!("{error}; if it runs an old release, {STOP_ALL_NODES}")),
             ReadError::Tls(error) => dial_error(&error).into(),
             error => failed(&error),
         })?;
@@ -246,25 +237,11 @@ pub(super) async fn open_channel(
     peers: &Peers,
 ) -> Result<(PeerStream, RemoteNode), String> {
     let dialler = (&peers.resolver, &peers.tls);
-    let greet = |opening| greet(dialler, address, opening, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX);
-    let hello = local.hello(node, channel);
-    let (stream, welcome) = match greet(Opening::HelloWithLevels((hello.clone(), local.process(peers)))).await
-    {
-        Err(GreetingFailure::Closed) => match peers.address_book.cluster_level() {
-            FeatureLevel::FIRST => greet(Opening::Hello(hello)).await?,
-            level => {
-                return Err(format!(
-                    "it has closed the connection; if its release does not support feature level {level}, start it \
-                     with a newer one"
-                ));
-            }
-        },
-        greeted => greeted?,
-    };
+    let opening = Opening::Hello((local.hello(node, channel), local.process(peers)));
+    let (stream, welcome) = greet(dialler, address, opening, HANDSHAKE_TIMEOUT, HELLO_BYTES_MAX).await?;
     let certificate = stream.certificate();
     let remote = match welcome {
-        Welcome::Yes(hello) => RemoteNode { hello, process: NodeProcess::FIRST, certificate },
-        Welcome::YesWithLevels((hello, process)) => RemoteNode { hello, process, certificate },
+        Welcome::Yes((hello, process)) => RemoteNode { hello, process, certificate },
         Welcome::No(why) if why.starts_with(&other_directory(local.meta.node)) => {
             peers.set_directory_refused(why.clone());
             return Err(why);

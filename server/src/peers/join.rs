@@ -55,13 +55,16 @@ pub async fn join_cluster(
     loop {
         let mut last_error = String::new();
         for member in members {
-            match request_join((&resolver, &tls), member, join, levels).await {
+            let opening = Opening::Join((join.clone(), levels));
+            let greeted =
+                greet((&resolver, &tls), member, opening, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX).await;
+            match greeted.map(|(_, welcome)| welcome) {
                 Ok(Welcome::Joined(joined)) => return Ok(joined),
                 Ok(Welcome::No(why) | Welcome::Removed(why)) | Err(GreetingFailure::Refused(why)) => {
                     return Err(format!("--join {member}: {why}"));
                 }
                 Ok(Welcome::Later(why)) => last_error = format!("--join {member}: {why}"),
-                Ok(Welcome::Yes(_) | Welcome::YesWithLevels(_)) => {
+                Ok(Welcome::Yes(_)) => {
                     return Err(format!(
                         "--join {member}: unexpected response; run the same release on all nodes"
                     ));
@@ -80,19 +83,6 @@ pub async fn join_cluster(
             logged = last_error;
         }
         tokio::time::sleep(RETRY_DELAY).await;
-    }
-}
-
-async fn request_join(
-    dialler: (&Resolver, &PeerTls),
-    member: &str,
-    join: &Join,
-    levels: NodeLevels,
-) -> Result<Welcome, GreetingFailure> {
-    let greet = |opening| greet(dialler, member, opening, RESPONSE_TIMEOUT, RESPONSE_BYTES_MAX);
-    match greet(Opening::JoinWithLevels((join.clone(), levels))).await {
-        Err(GreetingFailure::Closed) => Ok(greet(Opening::Join(join.clone())).await?.1),
-        greeted => Ok(greeted?.1),
     }
 }
 
@@ -125,7 +115,7 @@ pub(super) async fn handle_join(
         addresses.get(&local.meta.node).filter(|at| addresses.len() == 1 && **at != local.peer_address)
     {
         return Welcome::Later(format!(
-            "node {} has moved to {}, but is listed at {listed}; a move needs feature level 2",
+            "node {} has moved to {}, but is listed at {listed}; retry when the cluster has stored the move",
             local.meta.node.0, local.peer_address
         ));
     }

@@ -30,6 +30,7 @@ mod dial;
 mod framing;
 mod handshake;
 pub mod join;
+mod levels;
 mod link_output;
 pub mod log_throttle;
 mod peer_tls;

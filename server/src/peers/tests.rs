@@ -26,6 +26,9 @@ use super::stream::PeerStream;
 use super::*;
 use crate::handoff::engine_queue::TurnInputs;
 use crate::security::{Allow, Keys, Security};
+use quorate_protocol::peer::NodeProcess;
+
+const PROCESS: NodeProcess = NodeProcess { levels: NodeLevels::NEWEST, started_us: 1 };
 
 /// A node without an engine, and the inputs that its engine would receive.
 struct Node {
@@ -166,7 +169,10 @@ async fn an_unknown_node_is_accepted_and_dialled_until_it_is_removed() {
     let mut hello = four.local.hello(NodeId(1), Channel::Raft);
     let greet = async |hello| {
         let mut first_frame = Vec::new();
-        put_frame(&Greeting { version: PEER_VERSION, opening: Opening::Hello(hello) }, &mut first_frame);
+        put_frame(
+            &Greeting { version: PEER_VERSION, opening: Opening::Hello((hello, PROCESS)) },
+            &mut first_frame,
+        );
         response_to(&one, &first_frame).await
     };
     let assert_refused = |response: Welcome, words: &str| match response {
@@ -258,12 +264,11 @@ async fn snapshot_requests_and_pieces_are_delivered() {
 async fn accept_channel(listener: &TcpListener) -> (Channel, PeerStream) {
     let mut stream = PeerStream::new(listener.accept().await.expect("node 1 connects").0);
     let frame = read_frame(&mut stream, 4096).await.expect("node 1 sends a greeting");
-    let Ok(Greeting { opening: Opening::HelloWithLevels((hello, _)), .. }) = Greeting::from_wire(frame)
-    else {
+    let Ok(Greeting { opening: Opening::Hello((hello, _)), .. }) = Greeting::from_wire(frame) else {
         panic!("the greeting does not open a channel");
     };
     let local = Hello { node: hello.to, to: hello.node, identity: Identity(2), ..hello.clone() };
-    framing::write_frame(&mut stream, &Welcome::Yes(local)).await.expect("the connection is open");
+    framing::write_frame(&mut stream, &Welcome::Yes((local, PROCESS))).await.expect("the connection is open");
     (hello.channel, stream)
 }
 
@@ -382,7 +387,8 @@ async fn a_plain_greeting_is_not_taken_for_tls() {
     let one = Node::start_secured(1, &[], &Arc::new(Security::new(keys("a"), &[Allow::PlainPeers]))).await;
     let hello = Node::start(2, &[]).await.local.hello(NodeId(1), Channel::Snapshot);
     let first_frame = |padding| {
-        let opening = Opening::Hello(Hello { client_address: "a".repeat(padding), ..hello.clone() });
+        let opening =
+            Opening::Hello((Hello { client_address: "a".repeat(padding), ..hello.clone() }, PROCESS));
         let mut frame = Vec::new();
         put_frame(&Greeting { version: PEER_VERSION, opening }, &mut frame);
         frame

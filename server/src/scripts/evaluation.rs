@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_protocol::command::{Eval, ScriptSource};
 use quorate_protocol::database::split;
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::{MANY_MAX, RESERVATION_HOLD};
 use quorate_protocol::long_keys::{WATCHED_BYTES_MAX, name_bytes};
 use quorate_protocol::op::shard_of_key;
@@ -154,7 +154,6 @@ impl Evaluation {
         is_disturbed
             && self.reservable_keys().next().is_some()
             && self.last_work.cpu_us < RESERVATION_HOLD * 1000
-            && self.client.level.has(LevelChange::KeyReservations)
     }
 
     /// A script may delay only the writes of keys that it could also write itself.

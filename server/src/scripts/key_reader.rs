@@ -5,7 +5,6 @@
 //! causes no repetition.
 
 use bytes::Bytes;
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::{MANY_MAX, VALUE_MAX, VALUES_MAX};
 use quorate_protocol::op::Op;
 use quorate_protocol::reply::{Code, Reply};
@@ -29,13 +28,12 @@ pub(super) struct KeyReader {
     requested: Vec<Bytes>,
     kept: Vec<(Bytes, KeyValue)>,
     restarts: usize,
-    level: FeatureLevel,
 }
 
 impl KeyReader {
     /// The caller sends the first read, of all `keys`.
-    pub(super) fn new(keys: Vec<Bytes>, level: FeatureLevel) -> Self {
-        Self { requested: keys, kept: Vec::new(), restarts: 0, level }
+    pub(super) fn new(keys: Vec<Bytes>) -> Self {
+        Self { requested: keys, kept: Vec::new(), restarts: 0 }
     }
 
     pub(super) fn held_bytes(&self) -> usize {
@@ -80,7 +78,7 @@ impl KeyReader {
     }
 
     fn next_read(&self) -> Progress {
-        let mut op = Op::read_for_scripts(&self.requested, self.level);
+        let mut op = Op::read_for_scripts(&self.requested);
         if let Op::Multi(multi) = &mut op {
             multi.watched = self.kept.iter().map(|(key, read)| (key.clone(), read.version)).collect();
         }

@@ -181,9 +181,8 @@ impl Runner {
         if keys.is_empty() {
             return self.run(scripts, KeyValues::new(&keys, &[], now.wall));
         }
-        let level = scripts.iter().map(|script| script.client.level).max().unwrap_or_default();
-        let op = self.reserve(&scripts, &keys, now).unwrap_or_else(|| Op::read_for_scripts(&keys, level));
-        self.request(op, Purpose::Read(scripts, KeyReader::new(keys, level)))
+        let op = self.reserve(&scripts, &keys, now).unwrap_or_else(|| Op::read_for_scripts(&keys));
+        self.request(op, Purpose::Read(scripts, KeyReader::new(keys)))
     }
 
     /// Returns the command that reads and reserves the keys, if the batch should do so now.

@@ -34,7 +34,6 @@ pub(super) fn add(segment: &Path, number: u64) -> bool {
     let is_whole = |meta: fs::Metadata| {
         meta.len() == SEGMENT_SIZE && meta.blocks() * 512 >= meta.len() && meta.nlink() == 1
     };
-    // Earlier releases reuse only four names, but their start removes files with this ending.
     let spare = segment.with_file_name(format!("{PREFIX}{number}.next"));
     fs::metadata(segment).is_ok_and(is_whole) && fs::rename(segment, spare).is_ok()
 }

@@ -70,7 +70,7 @@ pub struct CheckFlags {
     #[arg(long, value_name = "INDEX")]
     pub explain: Option<Index>,
     /// Show only entries of this shard.
-    #[arg(long, alias = crate::aliases::SHARD_FLAG, value_name = "N", requires = "explain")]
+    #[arg(long, value_name = "N", requires = "explain")]
     pub shard: Option<u16>,
 }
 

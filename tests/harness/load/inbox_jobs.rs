@@ -1,7 +1,7 @@
 //! A part of the checked load: jobs with an inbox, whose results stay in the history.
 //!
 //! Each round begins a job, and ends that of the round before. So whenever a node restarts, a job
-//! has a received message and an unread one. From level 7 on, every second job has read both
+//! has a received message and an unread one. Every second job has read both
 //! instead, and has closed its inbox.
 
 use quorate_client::reply::Reply;
@@ -11,15 +11,14 @@ use crate::named_jobs::{elements, field, number};
 
 pub(crate) struct InboxJobs {
     client: Client,
-    level: u64,
     topic: String,
     /// The ID of the job of each round. The last one is leased.
     jobs: Vec<i64>,
 }
 
 impl InboxJobs {
-    pub(crate) async fn start(client: Client, level: u64, prefix: &str) -> Result<Self, Error> {
-        let jobs = Self { client, level, topic: format!("{prefix}inboxes"), jobs: Vec::new() };
+    pub(crate) async fn start(client: Client, prefix: &str) -> Result<Self, Error> {
+        let jobs = Self { client, topic: format!("{prefix}inboxes"), jobs: Vec::new() };
         jobs.call("QSET $ HISTORY 1000000 3600000 DEDUP 3600000 LEASE 600000").await?;
         // If this lowered the retention, `finish` would find no names and no results.
         jobs.call("QSET $ HISTORY 1 1 DEDUP 1 ATLEAST").await?;
@@ -48,7 +47,7 @@ impl InboxJobs {
     }
 
     fn last_job_closes(&self) -> bool {
-        self.level >= 7 && self.jobs.len().is_multiple_of(2)
+        self.jobs.len().is_multiple_of(2)
     }
 
     async fn receive(&self, id: i64, message: &'static str) -> Result<(), Error> {

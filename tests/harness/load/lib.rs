@@ -38,24 +38,29 @@ pub struct Load {
 impl Load {
     /// Starts clients whose names begin with `prefix`. `secure` adds their TLS and their login.
     pub fn start(cluster: &Cluster, prefix: &str, secure: impl Fn(Connector) -> Connector) -> Self {
-        Self::start_at_level(cluster, 1, prefix, secure)
+        Self::start_clients(cluster, false, prefix, secure)
     }
 
-    /// Like `start`. From level 3 on, the clients also use databases, hashes and dead letters.
-    /// From level 4 on, they have tenants, and jobs that wait in steps. From level 5 on, they have
-    /// names and a history. From level 6 on, they have inboxes, and results in the history. From
-    /// level 7 on, they close inboxes. From level 8 on, they announce workers, and their dead
-    /// letters expire.
-    pub fn start_at_level(
+    /// Like `start`. The clients also use databases, hashes, dead letters that expire, tenants,
+    /// steps, names, a history with results, and inboxes, and they announce workers.
+    pub fn start_with_all_commands(
         cluster: &Cluster,
-        level: u64,
+        prefix: &str,
+        secure: impl Fn(Connector) -> Connector,
+    ) -> Self {
+        Self::start_clients(cluster, true, prefix, secure)
+    }
+
+    fn start_clients(
+        cluster: &Cluster,
+        uses_all: bool,
         prefix: &str,
         secure: impl Fn(Connector) -> Connector,
     ) -> Self {
         let (runtime, stopping) = (Runtime::new().expect("a runtime"), Arc::default());
         let worker = |number: usize| {
             let addresses = (0..3).map(|n| cluster.address(1 + (number + n) % 3).to_string());
-            let database = if level >= 3 { [0, 1, 15][number % 3] } else { 0 };
+            let database = if uses_all { [0, 1, 15][number % 3] } else { 0 };
             let client = runtime
                 .block_on(
                     secure(Connector::new(addresses).database(database).allow_previous_level()).connect(),
@@ -65,14 +70,14 @@ impl Load {
             let pace = (number > 0).then_some(PACE);
             (
                 Arc::clone(&rounds),
-                runtime.spawn(work(client, level, prefix, pace, rounds, Arc::clone(&stopping))),
+                runtime.spawn(work(client, uses_all, prefix, pace, rounds, Arc::clone(&stopping))),
             )
         };
         Self { workers: (0..6).map(worker).collect(), runtime, stopping }
     }
 
     /// Waits until every client has completed some more rounds. The timeout applies to each round,
-    /// because a round gets more commands with each level.
+    /// because a round can have many commands.
     pub fn wait_for_progress(&mut self) {
         let counts: Vec<u64> =
             self.workers.iter().map(|(rounds, _)| rounds.load(Ordering::Relaxed)).collect();
@@ -97,7 +102,7 @@ impl Load {
 
 async fn work(
     client: Client,
-    level: u64,
+    uses_all: bool,
     prefix: String,
     pace: Option<Duration>,
     rounds: Arc<AtomicU64>,
@@ -106,13 +111,10 @@ async fn work(
     let name = |kind: &str| format!("{prefix}{kind}");
     let (mut round, mut last_token, mut last_id) = (0_u64, 0, 0);
     let mut dead_jobs = Vec::new();
-    let mut waiting =
-        if level >= 4 { Some(WaitingJobs::start(client.clone(), &prefix).await?) } else { None };
-    let mut named = if level >= 5 { Some(NamedJobs::start(client.clone(), &prefix).await?) } else { None };
-    let mut inboxes =
-        if level >= 6 { Some(InboxJobs::start(client.clone(), level, &prefix).await?) } else { None };
-    let mut limited =
-        if level >= 8 { Some(LimitedJobs::start(client.clone(), &prefix).await?) } else { None };
+    let mut waiting = if uses_all { Some(WaitingJobs::start(client.clone(), &prefix).await?) } else { None };
+    let mut named = if uses_all { Some(NamedJobs::start(client.clone(), &prefix).await?) } else { None };
+    let mut inboxes = if uses_all { Some(InboxJobs::start(client.clone(), &prefix).await?) } else { None };
+    let mut limited = if uses_all { Some(LimitedJobs::start(client.clone(), &prefix).await?) } else { None };
     while !stopping.load(Ordering::Relaxed) {
         round += 1;
         let lock = client
@@ -124,7 +126,6 @@ async fn work(
         last_id = id;
         let jobs = client.fetch(name("jobs"), Fetch::default().count(10).detached(LEASE)).await?;
         assert_eq!(jobs.iter().map(|job| (job.id, job.attempt)).collect::<Vec<_>>(), [(id, 1)]);
-        // Below level 4, a cluster refuses STRICT.
         let step =
             client.transaction().as_in_redis().ack(&jobs[0]).command(["INCR".to_owned(), name("count")]);
         let step = step.set(name(&format!("key{round}")), "v", Set::default());
@@ -133,8 +134,8 @@ async fn work(
             .await?
             .expect("nothing is watched");
         assert_eq!(client.get(name("count")).await?, Some(round.to_string().into()));
-        if level >= 3 {
-            dead_jobs.push(write_at_level_3(&client, &prefix, round).await?);
+        if uses_all {
+            dead_jobs.push(write_hash_and_dead_letter(&client, &prefix, round).await?);
         }
         if let Some(waiting) = &mut waiting {
             waiting.play_round().await?;
@@ -155,8 +156,8 @@ async fn work(
         }
     }
     check_rounds(&client, &prefix, round).await?;
-    if level >= 3 {
-        check_at_level_3(&client, &prefix, &dead_jobs).await?;
+    if uses_all {
+        check_hashes_and_dead_letters(&client, &prefix, &dead_jobs).await?;
     }
     if let Some(waiting) = waiting {
         waiting.finish().await?;
@@ -192,7 +193,7 @@ async fn check_rounds(client: &Client, prefix: &str, rounds: u64) -> Result<(), 
 }
 
 /// Lets a job with a header die with a reason, and counts it in a hash. Returns its id.
-async fn write_at_level_3(client: &Client, prefix: &str, round: u64) -> Result<u64, Error> {
+async fn write_hash_and_dead_letter(client: &Client, prefix: &str, round: u64) -> Result<u64, Error> {
     let topic = format!("{prefix}failing");
     let options = Publish::default().id(round.to_string()).ttl(LEASE).header("round", round.to_string());
     let id = client.publish(topic.clone(), "job", options).await?;
@@ -206,7 +207,11 @@ async fn write_at_level_3(client: &Client, prefix: &str, round: u64) -> Result<u
     Ok(id)
 }
 
-async fn check_at_level_3(client: &Client, prefix: &str, dead_jobs: &[u64]) -> Result<(), Error> {
+async fn check_hashes_and_dead_letters(
+    client: &Client,
+    prefix: &str,
+    dead_jobs: &[u64],
+) -> Result<(), Error> {
     let (topic, hash) = (format!("{prefix}failing"), client.get_hash(format!("{prefix}hash")).await?);
     assert_eq!(hash.len(), dead_jobs.len());
     for (round, &id) in (1_u64..).zip(dead_jobs) {

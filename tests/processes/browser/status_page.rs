@@ -56,24 +56,6 @@ fn support_sees_all_of_a_finished_job() {
 }
 
 #[test]
-fn finished_jobs_are_listed_and_opened_at_level_5() {
-    let Some(browser) = Browser::find() else { return };
-    let mut cluster = Cluster::plan(1);
-    cluster.flags = vec!["--page-access", "full", "--max-feature-level", "5"];
-    cluster.spawn_all();
-    browser.check("level 5", &describe(&cluster));
-}
-
-#[test]
-fn jobs_are_found_and_retried_at_level_4() {
-    let Some(browser) = Browser::find() else { return };
-    let mut cluster = Cluster::plan(1);
-    cluster.flags = vec!["--page-access", "full", "--max-feature-level", "4"];
-    cluster.spawn_all();
-    browser.check("level 4", &describe(&cluster));
-}
-
-#[test]
 fn a_user_logs_in_over_tls_and_sees_its_own_names() {
     let Some(browser) = Browser::find() else { return };
     let mut cluster = Cluster::plan_secured(1);

@@ -51,7 +51,7 @@ fn the_secret_is_rotated_from_p256_to_p384_under_load() {
     assert_eq!(cluster.root(1).ask(&format!("ACL SETUSER app on >{PASSWORD} ~app:* +@all")), "+OK");
     let mut loads = [
         Load::start(&cluster, "app:", |plain| plain.ca_file(&ca).login("app", PASSWORD)),
-        Load::start_at_level(&cluster, 5, "root:", |plain| plain.secret_file(&secret)),
+        Load::start_with_all_commands(&cluster, "root:", |plain| plain.secret_file(&secret)),
     ];
     let mut old_root = cluster.root(1);
     let mut application = Client::tls(cluster.address(1), cluster.secret_file());

@@ -1,5 +1,5 @@
-//! Tests that the interface of every release is still there: commands, options, reply shapes,
-//! flags, variables, settings, exit codes, JSON fields, routes and metrics.
+//! Tests that the interface of the previous release is still there: commands, options, reply
+//! shapes, flags, variables, settings, exit codes, JSON fields, routes and metrics.
 //!
 //! A *probe* is a command, a shell line or an HTTP request. Its result is reduced to *facts*, such
 //! as "the field `lease` is an integer". `tests/data/RELEASE/interface.txt` contains the probes
@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::{env, fs};
 
 use bytes::Bytes;
-use quorate_harness::releases::{FIRST, recorded};
+use quorate_harness::releases::{LEVEL_8, recorded};
 use quorate_protocol::command::TABLE;
 use quorate_protocol::reply::Code;
 use quorate_protocol::wire::Wire;
@@ -36,36 +36,23 @@ use transcript::{Channel, Scenario, probes};
 
 const RECORDING: &str = "interface.txt";
 
-/// The facts of the first release that later releases exclude: the beginning of the probe, and the
-/// beginning of the fact. docs/operating/older-releases.md explains them.
-const DIFFERENCES_OF_THE_FIRST_RELEASE: &[(&str, &str)] = &[
-    // The reply was the id, and is `[id, shards]`.
-    ("SESSION OPEN", "binary: int"),
-    // A row had a sixth element, and there were always 17 rows.
-    ("SNAPSHOT LIST", ""),
-    // A status was `OK`, and is `+OK`. The later recordings guard the other replies that are text.
-    ("", "inline: text"),
-    // The flag works, as another probe shows, but `--help` hides it.
-    ("quorate-server --help", "shell: quorate-server check --group"),
-];
+/// The recorded probes of names that the manual has not shown, and that are gone.
+const REMOVED_PROBES: &[&str] = &["WRITEBACK", "PARTITIONS", "--explain 1 --group"];
 
-/// The facts of earlier releases that were wrong results: the probe, and the fact.
-const CORRECTIONS: &[(&str, &str)] = &[
-    // A cursor had so many digits that `is_integer` takes it for text.
-    ("(lists) SCAN 0 MATCH none COUNT 100 TYPE string", "inline: n) text"),
-    // After a change of a watched key, Redis sends the nil of arrays, `*-1`.
-    ("EXEC", "resp2: nil($-1)"),
-];
-
-/// The ends of facts that describe a mechanism which is gone.
-const REMOVALS: &[&str] = &[
+/// The recorded facts that are gone on purpose: a part of the probe, and parts of its facts.
+const REMOVED_FACTS: &[(&str, &[&str])] = &[
     // No write waits for dropped events.
-    "quorate_write_waits_total{reason=\"disk\"}",
-    "quorate_write_waits_total{reason=\"history\"}",
+    ("/metrics", &["write_waits_total{reason=\"disk\"}", "write_waits_total{reason=\"history\"}"]),
+    // The manual has not shown these names.
+    ("/metrics", &["cache_absorbed", "cache_dirty_lines", "cache_write_backs", "quorate_leader_groups"]),
+    ("STATUS", &["group", "writeback", ">absorbed:", ">dirty:", ">flushed:", ">lost:"]),
+    ("SHARDS", &["partition"]),
+    ("(lists) 67", &["partition"]),
+    ("CACHEINFO", &["partition", "owned"]),
+    ("QINFO", &["leaving"]),
+    ("json status", &[".groups"]),
+    ("json snapshot", &[".groups"]),
 ];
-
-/// The probes that failed in earlier releases only because these lacked a feature.
-const NEW_FEATURES: &[&str] = &["(fails ERR) SELECT 1"];
 
 /// Sends the probes to the programs in a directory, and returns them with their facts. A scenario
 /// ends with the first probe that fails in an unexpected way.
@@ -81,7 +68,10 @@ fn observe(scenarios: &[Scenario], programs: &Path) -> Vec<Scenario> {
 
 /// Returns the facts of a release that the present programs lack, each with its probe.
 fn missing_facts(release: &str) -> Vec<(String, String)> {
-    let then = transcript::read(&recorded(release, RECORDING));
+    let mut then = transcript::read(&recorded(release, RECORDING));
+    for scenario in &mut then {
+        scenario.probes.retain(|probe| !REMOVED_PROBES.iter().any(|name| probe.line.contains(name)));
+    }
     assert!(then.len() > 20, "the recording of {release} is incomplete");
     let now = observe(&then, &present_programs());
     let mut missing = Vec::new();
@@ -94,38 +84,18 @@ fn missing_facts(release: &str) -> Vec<(String, String)> {
             missing.push((probe.line.clone(), "not sent, because the probe before it failed".to_owned()));
         }
     }
-    missing
-        .retain(|(probe, fact)| !CORRECTIONS.contains(&(probe, fact)) && !NEW_FEATURES.contains(&&**probe));
-    missing.retain(|(_, fact)| !REMOVALS.iter().any(|removed| fact.ends_with(removed)));
+    missing.retain(|(probe, fact)| {
+        let mut removed = REMOVED_FACTS.iter().filter(|(part, _)| probe.contains(part)).flat_map(|row| row.1);
+        !removed.any(|part| fact.contains(part))
+    });
     missing
 }
 
-fn assert_nothing_is_missing(release: &str, missing: &[(String, String)]) {
+#[test]
+fn the_previous_release_lacks_nothing() {
+    let missing = missing_facts(LEVEL_8);
     let lines: String = missing.iter().map(|(probe, fact)| format!("\n{probe}\n    {fact}")).collect();
-    assert!(missing.is_empty(), "programs for release {release} rely on these facts; keep them:{lines}");
-}
-
-#[test]
-fn the_first_release_lacks_only_its_known_differences() {
-    let mut missing = missing_facts(FIRST);
-    for (probe, fact) in DIFFERENCES_OF_THE_FIRST_RELEASE {
-        let before = missing.len();
-        missing.retain(|missing| !(missing.0.starts_with(probe) && missing.1.starts_with(fact)));
-        assert!(missing.len() < before, "this is no difference; remove it from the list: {probe}, {fact}");
-    }
-    assert_nothing_is_missing(FIRST, &missing);
-}
-
-#[test]
-fn later_releases_lack_nothing() {
-    let entries = fs::read_dir(recorded("", "")).expect("tests/data is readable");
-    let names = entries.map(|entry| entry.expect("an entry").file_name().to_string_lossy().into_owned());
-    let releases: Vec<String> =
-        names.filter(|name| name != FIRST && recorded(name, RECORDING).exists()).collect();
-    assert!(!releases.is_empty(), "no recording was found");
-    for release in releases {
-        assert_nothing_is_missing(&release, &missing_facts(&release));
-    }
+    assert!(missing.is_empty(), "programs for release {LEVEL_8} rely on these facts; keep them:{lines}");
 }
 
 /// This test is also the recorder: see the top of this file.

@@ -1,6 +1,5 @@
 //! Databases and hashes at the sizes that caches have.
 
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::{HASH_FIELDS_MAX, KEYS_PER_COMMAND_MAX, SCANNED_KEYS_MAX};
 use quorate_thread_cluster::{Client, Setup, ThreadCluster};
 
@@ -89,13 +88,9 @@ fn a_full_cache_costs_no_durable_key() {
 
 #[test]
 fn a_hash_is_refused_beyond_its_limits_and_stays_unchanged() {
-    check_hash_limits(FeatureLevel(3), "HSET h f1 x; ");
-    // From level 4 on, only a command on the long field takes much work.
-    check_hash_limits(FeatureLevel::NEWEST, "HSET h f1 x; HSETNX h f0 x; ");
-}
-
-fn check_hash_limits(level: FeatureLevel, heavy: &str) {
-    let mut cluster = ThreadCluster::start_with(Setup::default(), |config| config.max_level = level);
+    // Only a command on the long field takes much work.
+    let heavy = "HSET h f1 x; HSETNX h f0 x; ";
+    let mut cluster = ThreadCluster::start(Setup::default());
     let client = cluster.connect(1);
     let mut ask = |commands: &str| cluster.ask(client, commands).pop().expect("there is a reply");
     assert_eq!(ask(&format!("HSET h{}", numbered(0..HASH_FIELDS_MAX, " f# #"))), HASH_FIELDS_MAX.to_string());

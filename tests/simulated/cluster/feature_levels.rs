@@ -8,6 +8,7 @@ use quorate_thread_cluster::{Client, Setup, ThreadCluster};
 
 use crate::fields::ask_values;
 
+const FLOOR: u16 = FeatureLevel::FLOOR.0;
 const NEWEST: u16 = FeatureLevel::NEWEST.0;
 
 fn numbers(cluster: &mut ThreadCluster, node: u64, command: &str, name: &str) -> Vec<Option<u16>> {
@@ -31,7 +32,7 @@ fn wait_for_levels(cluster: &mut ThreadCluster, node: u64, level: u16, reported:
 }
 
 #[test]
-fn a_new_cluster_logs_no_command_below_level_4_although_a_founder_is_absent() {
+fn a_new_cluster_logs_no_command_below_the_newest_level_although_a_founder_is_absent() {
     let mut cluster = plan_with_late_founder(4);
     cluster.start_node(1);
     cluster.start_node(2);
@@ -58,29 +59,29 @@ fn the_level_rises_when_the_last_member_allows_it_and_never_falls() {
         cluster.start_node(1);
     };
     // Node 2 is the only other founder that runs, so the first leader learns of the limit.
-    start_first(cluster, 1);
+    start_first(cluster, FLOOR);
     cluster.start_node(2);
     cluster.wait_ready();
     cluster.start_node(3);
-    let limited = [1, NEWEST, NEWEST].map(Some);
-    wait_for_levels(cluster, 2, 1, limited);
+    let limited = [FLOOR, NEWEST, NEWEST].map(Some);
+    wait_for_levels(cluster, 2, FLOOR, limited);
 
     cluster.stop(1);
     let client = cluster.connect(2);
     assert_eq!(cluster.ask_last(client, "SET k v"), "OK");
     // The report of node 1 outlasts its session.
     cluster.run_for(15_000_000);
-    wait_for_levels(cluster, 2, 1, limited);
+    wait_for_levels(cluster, 2, FLOOR, limited);
 
     start_first(cluster, NEWEST);
     (1..=3).for_each(|node| wait_for_levels(cluster, node, NEWEST, [Some(NEWEST); 3]));
 
     cluster.stop(1);
-    start_first(cluster, 1);
+    start_first(cluster, FLOOR);
     cluster.wait_ready();
     let reported = numbers(cluster, 1, "STATUS", "reported_level");
     assert_eq!(reported, [Some(NEWEST)], "the operator must not see a way back");
-    assert!(cluster.log(1).contains("--max-feature-level 1 has no effect"));
+    assert!(cluster.log(1).contains(&format!("--max-feature-level {FLOOR} has no effect")));
     let client = cluster.connect(1);
     assert_eq!(cluster.ask_last(client, "GET k"), "v");
 }
@@ -144,20 +145,17 @@ fn a_client_can_keep_the_cursor_of_scan_in_a_double() {
 }
 
 #[test]
-fn a_founder_that_starts_late_waits_for_the_level_before_it_flushes() {
+fn a_new_node_has_the_floor_at_once_and_tells_libraries_to_wait_for_the_level() {
     let mut cluster = plan_with_late_founder(1);
-    (1..=2).for_each(|node| cluster.start_node(node));
-    cluster.wait_ready();
-    let first = cluster.connect(1);
-    assert_eq!(cluster.ask(first, "SELECT 1; SET k v"), ["OK"; 2]);
-    (1..=2).for_each(|node| cluster.freeze(node));
     cluster.start_node(3);
-    let late = cluster.connect(3);
-    let reply = cluster.ask_last(late, "HSET h f v");
-    assert!(reply.starts_with("-CLUSTERDOWN"), "the node cannot know that the level is too low: {reply}");
-    cluster.send(late, "FLUSHALL");
-    cluster.run_for(1000);
-    (1..=2).for_each(|node| cluster.thaw(node));
-    assert_eq!(cluster.read(late).text(), "OK");
-    assert_eq!(cluster.ask_last(first, "DBSIZE"), "0");
+    let early = cluster.connect(3);
+    assert_eq!(cluster.ask_last(early, &format!("CLIENT LEVEL {FLOOR}")), "OK");
+    let needs_newest = format!("CLIENT LEVEL {NEWEST}");
+    assert!(cluster.ask_last(early, &needs_newest).starts_with("-LOADING"));
+    cluster.start_node(1);
+    cluster.poll("the level", |cluster| {
+        let reply = cluster.ask_last(early, &needs_newest);
+        assert!(reply == "OK" || reply.starts_with("-LOADING"), "{reply}");
+        (reply == "OK").then_some(())
+    });
 }

@@ -57,7 +57,7 @@ fn requests_on_a_node_without_a_replica_keep_their_places_when_the_leader_change
         },
     ];
     // This also holds during an upgrade.
-    let levels = [FeatureLevel(4), FeatureLevel::NEWEST, FeatureLevel::NEWEST];
+    let levels = [FeatureLevel::FLOOR, FeatureLevel::NEWEST, FeatureLevel::NEWEST];
     for (change, level) in changes.into_iter().zip(levels) {
         let mut run = Waiting::start(level);
         change(&mut run);

@@ -1,6 +1,5 @@
 //! Tests keys of the maximum length.
 
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::KEY_MAX;
 use quorate_thread_cluster::{Client, Setup, ThreadCluster};
 
@@ -63,28 +62,4 @@ fn the_length_of_a_key_and_of_all_watched_keys_is_limited() {
         let refusal = ask(cluster, client, &lines.replace('@', &many));
         assert!(refusal.contains("4194304 bytes"), "{lines}: {refusal}");
     }
-}
-
-#[test]
-fn below_level_4_a_long_key_is_refused_with_the_level() {
-    let cluster =
-        &mut ThreadCluster::start_with(Setup::new(1, 1), |config| config.max_level = FeatureLevel(3));
-    let client = cluster.connect(1);
-    for lines in [
-        "GET A",
-        "SET a 1; RENAME a B",
-        "MULTI; SET a 2; SET A 1; EXEC",
-        "EVAL return(redis.call('INCR',KEYS[1])) 1 A",
-        "EVAL return(redis.call('INCR',ARGV[1])) 0 A",
-        "GETV A FILL 100",
-        "CACHEINFO A",
-        "WATCH A",
-    ] {
-        let refusal = ask(cluster, client, lines);
-        let expected =
-            "-TOOBIG key of 16384 bytes exceeds the limit of 1024: this command needs feature level 4";
-        assert!(refusal.starts_with(expected), "{lines}: {refusal}");
-    }
-    assert_eq!(ask(cluster, client, "GET a"), "1");
-    assert_eq!(ask(cluster, client, &format!("SELECT 1; SET {} v", "k".repeat(1024))), "OK");
 }

@@ -3,7 +3,6 @@
 use quorate_engine::engine::Config;
 use quorate_engine::sentinel::SentinelConfig;
 use quorate_harness::raw_connection::request;
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::sentinel::AnnouncedNode;
@@ -89,19 +88,6 @@ fn without_the_setting_a_cut_off_node_closes_only_its_subscribers() {
     cluster.repair();
     cluster.run_for(5_000_000);
     assert!(!cluster.is_open(returned) && cluster.is_open(elsewhere));
-}
-
-#[test]
-fn below_its_level_the_error_names_the_level() {
-    for sentinel_fails_fast in [false, true] {
-        let setup = Setup { sentinel_fails_fast, ..Setup::new(3, 1) };
-        let mut cluster = ThreadCluster::start_with(setup, |config| {
-            make_sentinel(config);
-            config.max_level = FeatureLevel(5);
-        });
-        let client = cluster.connect(1);
-        assert!(cluster.ask_last(client, ADDRESS).contains("needs feature level 6"));
-    }
 }
 
 #[test]

@@ -228,7 +228,7 @@ fn unprotected_steps_are_found() {
 
 #[test]
 fn a_limited_user_has_steps_and_signals_at_each_level() {
-    for level in [FeatureLevel(4), FeatureLevel::NEWEST] {
+    for level in [FeatureLevel::FLOOR, FeatureLevel::NEWEST] {
         let setup = Setup { has_secret: true, ..Setup::new(3, 1) };
         let mut cluster = ThreadCluster::start_with(setup, |config| config.max_level = level);
         cluster.add_user("ann", "+@all ~t ~t.dlq");

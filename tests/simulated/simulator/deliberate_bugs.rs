@@ -81,7 +81,7 @@ impl Plan {
             | Bug::KeyLimitExceeded
             | Bug::KeepCountsAsFailure
             | Bug::ExpiryIsNoFailure => self.only_profile = Some(Profile::Turns),
-            Bug::LevelIgnored | Bug::LevelRisesEarly => (self.upgrade, self.redrives) = (true, true),
+            Bug::LevelRisesEarly => (self.upgrade, self.redrives) = (true, true),
             Bug::RedriveRepliesFirst
             | Bug::GroupDelRepliesFirst
             | Bug::DeletionOvertakesRedrive
@@ -288,6 +288,8 @@ impl Plan {
             | Bug::FirstSessionRushed
             | Bug::ReportsNotAwaited
             | Bug::LevelAssumed
+            | Bug::FloorMarksManifest
+            | Bug::OldEntriesRaised
             | Bug::OwnEvictionSettingsUsed => (self.scenarios, self.clients) = (true, 0),
             _ => self.provoke_job_bug(bug),
         }

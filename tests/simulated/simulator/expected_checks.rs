@@ -8,9 +8,9 @@ use crate::progress;
 use crate::scenarios::{
     cold_messages, crashing_jobs, dated_events, downtime, ended_names, endless_tree, endless_workflow,
     failed_waits, frozen_leader, full_catch_up, full_follower, full_history, full_job, handovers, inbox,
-    job_keys, library_keys, listed_workers, mixed_files, old_dead_letters, paced_snapshots, reopened_receive,
-    returning_node, sentinels, slewed_clocks, slow_disks, small_learner, small_replica, spread, steady_locks,
-    unreached_nodes,
+    job_keys, late_founder, library_keys, listed_workers, mixed_files, old_dead_letters, paced_snapshots,
+    reopened_receive, returning_node, sentinels, slewed_clocks, slow_disks, small_learner, small_replica,
+    spread, steady_locks, unreached_nodes,
 };
 
 /// What must find a bug, and must pass without it.
@@ -69,8 +69,8 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::FullDiskRefusesDeletes | Bug::DeletedDataKept => Property("a full disk has a way out"),
         Bug::ConfigurationForgotten => Property("engine assertions hold"),
         Bug::MemberSessionEndsEarly | Bug::DoubleGrant | Bug::SlotOverbooked => Property("lock exclusion"),
-        Bug::LevelIgnored | Bug::PayloadsUnchecked => Property("equal digests"),
-        Bug::LevelRisesEarly => Property("feature levels"),
+        Bug::OldEntriesRaised | Bug::PayloadsUnchecked => Property("equal digests"),
+        Bug::LevelRisesEarly | Bug::FloorMarksManifest => Property("feature levels"),
         Bug::UserChangeUnconfirmed
         | Bug::UsersOutliveSession
         | Bug::OldUsersServed
@@ -257,7 +257,7 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::StalledLeaderAlwaysResigns | Bug::StallsForgotten => Property(slow_disks::PROPERTY),
         Bug::FirstSessionRushed => Property(slow_disks::FIRST_LOCK),
         Bug::ReportsNotAwaited => Property(full_follower::PROPERTY),
-        Bug::LevelAssumed => Property("FLUSHALL leaves no key"),
+        Bug::LevelAssumed => Property(late_founder::PROPERTY),
         Bug::NameEndsWithDeath => Property(deletions::NAMES),
         Bug::ExpiryAddsNoEvent => Property(deletions::EVENTS),
         Bug::FullHistoryDropsTwo | Bug::RemovalTakesDeadChildren => Property(deletions::PROPERTY),
@@ -324,6 +324,10 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::VoteLockoutForgotten => {
             Test("engine/tests/leader_leases.rs", "a_restarted_voter_still_respects_a_possible_lease")
         }
+        Bug::LevelIgnored => Test(
+            "tests/releases/recorded_releases.rs",
+            "the_recorded_log_shows_a_change_that_ignores_its_level",
+        ),
         Bug::ForwardedLevelIgnored => Test(
             "engine/tests/rejected_requests.rs",
             "a_forwarded_command_of_a_higher_level_gets_an_entry_of_that_level",

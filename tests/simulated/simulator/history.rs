@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_engine::command_batch::Logged;
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{ClientId, Index, LogPos, NodeId, ShardId};
 use quorate_protocol::limits::SESSION_LEASE;
 use quorate_protocol::op::{Commands, Multi, Nack, Op};
@@ -48,8 +47,6 @@ pub struct Place {
     /// The time that the leader wrote into the log entry of the command. The shard uses this time,
     /// not a clock, to decide which deadlines have passed.
     pub stamp: u64,
-    /// The feature level of the log entry.
-    pub level: FeatureLevel,
     /// The simulated time at which a replica first applied the command.
     pub time: u64,
     /// The node that has sent the command.

@@ -34,7 +34,6 @@ use std::collections::BTreeSet;
 
 use check::deletions;
 use parts::programs::Attempts;
-use quorate_protocol::feature_level::FeatureLevel;
 use world::World;
 
 /// The allocator of the server, which makes each program with the simulator quicker.
@@ -65,8 +64,8 @@ pub struct Report {
     /// 1 if a second cluster was restored from a backup at the end of the run, to check the backup.
     /// Otherwise 0.
     pub restored: u64,
-    /// The level of the old release, if the cluster has risen above it.
-    pub upgraded_from: Option<FeatureLevel>,
+    /// True if the cluster has risen above the level of the previous release.
+    pub is_upgraded: bool,
     /// How often a node went back to the old release.
     pub downgrades: u64,
     /// The number of changes of users that were acknowledged while a running node served no users.
@@ -136,7 +135,7 @@ pub fn run(seed: u64, settings: &Settings) -> Report {
         log_reads: world.checks.log_reads,
         mapped: world.checks.mapped,
         restored: world.checks.restored,
-        upgraded_from: (world.plan.upgrade && world.upgrades.has_risen).then_some(world.upgrades.old_level),
+        is_upgraded: world.plan.upgrade && world.upgrades.has_risen,
         downgrades: world.upgrades.downgrades,
         user_changes_without_node: world.admin.changes_without_node,
         observed_changes: world.observers.changes,

@@ -96,7 +96,7 @@ pub struct Plan {
     /// The time at which a backup of the cluster begins, if the run has one. At the end of the run,
     /// a second cluster is restored from this backup, to check it.
     pub backup: Option<u64>,
-    /// If true, nodes begin with a release of an earlier level, and an operator upgrades them.
+    /// If true, nodes begin with the previous release, and an operator upgrades them.
     pub upgrade: bool,
     /// If true, one more client returns dead letters (`workload/redrives.rs`).
     pub redrives: bool,

@@ -1,8 +1,7 @@
 //! Measures what finished jobs cost one node: memory, disk, the start, searches, PUB and QFORGET.
 //!
 //! Each job has a random name, a tenant, a step and a result. It sets no key for its result, so the
-//! figures are those after that key has expired. Below feature level 6, an event keeps no result,
-//! and the range of time and QFORGET are left out.
+//! figures are those after that key has expired.
 
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
@@ -75,7 +74,7 @@ pub(crate) fn measure(flags: &Flags) {
     node.time("PUB with a new name, pipelined", further, |node| {
         (jobs..jobs + further).step_by(BATCH).for_each(|first| drop(node.publish(first)));
     });
-    if has_names && node.has_level_6() {
+    if has_names {
         node.time("QFORGET of all finished jobs", 1, |node| {
             assert_eq!(node.ask("QFORGET jobs OLDER 0").text(), jobs.to_string());
         });
@@ -126,15 +125,13 @@ fn search_events(node: &mut Node, jobs: usize) {
     node.time(&format!("QHISTORY TENANT, all {} events", jobs / TENANTS), 1, |node| {
         assert_eq!(node.events("TENANT customer-7").len(), jobs / TENANTS);
     });
-    if node.has_level_6() {
-        assert!(events.iter().all(|event| field(event, "result").len() == RESULT_BYTES));
-        let [since, until] = [jobs / 2, jobs / 2 + LOOKUPS]
-            .map(|job| field(&node.events(&format!("NAME {}", name(job)))[0], "ended_at"));
-        node.time("QHISTORY SINCE UNTIL", 1, |node| {
-            events = node.events(&format!("SINCE {since} UNTIL {until}"))
-        });
-        println!("  this range in the middle of the history has {} events", events.len());
-    }
+    assert!(events.iter().all(|event| field(event, "result").len() == RESULT_BYTES));
+    let [since, until] = [jobs / 2, jobs / 2 + LOOKUPS]
+        .map(|job| field(&node.events(&format!("NAME {}", name(job)))[0], "ended_at"));
+    node.time("QHISTORY SINCE UNTIL", 1, |node| {
+        events = node.events(&format!("SINCE {since} UNTIL {until}"))
+    });
+    println!("  this range in the middle of the history has {} events", events.len());
 }
 
 fn sample(jobs: usize) -> impl Iterator<Item = usize> {
@@ -187,10 +184,6 @@ impl Node {
         let level = status_field(&cluster, 1, "reported_level").parse().expect("a level is a number");
         wait_for_level(&cluster, 1, level);
         Self { stream: connect(&cluster).expect("the node is ready"), cluster, level }
-    }
-
-    fn has_level_6(&self) -> bool {
-        self.level >= 6
     }
 
     fn restart(&mut self) {
@@ -246,7 +239,7 @@ impl Node {
 
     fn finish(&mut self, jobs: Range<usize>) {
         let step = "s".repeat(STEP_BYTES);
-        let result = "r".repeat(RESULT_BYTES) + if self.has_level_6() { " HISTORY" } else { "" };
+        let result = "r".repeat(RESULT_BYTES) + " HISTORY";
         for first in jobs.step_by(BATCH) {
             let ids = Vec::from_iter(self.publish(first).iter().map(Value::text));
             self.ask(&format!("FETCH jobs COUNT {BATCH} LEASE 3600000 WORKER worker-7.example.com:4711"));

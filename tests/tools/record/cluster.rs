@@ -15,6 +15,7 @@ use quorate_harness::releases::{outgrow_kept_log, reply_words, start_recorded_cl
 use quorate_harness::rng::Rng;
 use quorate_harness::users::PASSWORD;
 use quorate_harness::{Client, Cluster, poll};
+use quorate_protocol::feature_level::FeatureLevel;
 
 const CLIENTS: u64 = 4;
 /// The clients together complete at least so many rounds between two faults.
@@ -22,17 +23,15 @@ const PHASE_ROUNDS: u64 = 24;
 /// 30 days.
 const LEASE_MS: u64 = 2_592_000_000;
 
-pub(crate) fn record(server: &Path, level: u16, out: &Path) {
-    let (mut cluster, _ports) = start_recorded_cluster(server, level, out);
-    if level > 1 {
-        (1..=3).for_each(|node| wait_for_level(&cluster, node, level.into()));
-    }
-    let mut confirmed = kill_under_load(&mut cluster, level, 0, |cluster| cluster.kill(3));
+pub(crate) fn record(out: &Path) {
+    let (mut cluster, _ports) = start_recorded_cluster(FeatureLevel::NEWEST.0, out);
+    (1..=3).for_each(|node| wait_for_level(&cluster, node, FeatureLevel::NEWEST.0.into()));
+    let mut confirmed = kill_under_load(&mut cluster, 0, |cluster| cluster.kill(3));
     (1..=2).for_each(|node| outgrow_kept_log(&cluster, node));
     // A node keeps the log for a follower that it has heard of lately, so the first turn may be too early.
     (1..=2).for_each(|node| outgrow_kept_log(&cluster, node));
     let mut late_writers: Vec<Client> = (0..16).map(|_| cluster.root(1)).collect();
-    confirmed += &kill_under_load(&mut cluster, level, 1, |cluster| {
+    confirmed += &kill_under_load(&mut cluster, 1, |cluster| {
         cluster.kill(2);
         (0..).zip(&mut late_writers).for_each(|(n, client)| client.send(&format!("SET unconfirmed:{n} v")));
         assert!(late_writers[0].line().starts_with('-'), "one node of three confirms nothing");
@@ -42,11 +41,11 @@ pub(crate) fn record(server: &Path, level: u16, out: &Path) {
 }
 
 /// Calls `kill` while new clients of nodes 1 and 2 write. Returns what was confirmed to them.
-fn kill_under_load(cluster: &mut Cluster, level: u16, phase: u64, kill: impl FnOnce(&mut Cluster)) -> String {
+fn kill_under_load(cluster: &mut Cluster, phase: u64, kill: impl FnOnce(&mut Cluster)) -> String {
     let (rounds, last_round) = (&AtomicU64::new(0), &AtomicU64::new(u64::MAX));
     thread::scope(|scope| {
         let writers = (0..CLIENTS).zip([1, 2].into_iter().cycle()).map(|(number, node)| {
-            let mut writer = Writer::new(cluster.root(node), level, Rng::new(phase, number));
+            let mut writer = Writer::new(cluster.root(node), Rng::new(phase, number));
             scope.spawn(move || {
                 while rounds.load(Ordering::Relaxed) < last_round.load(Ordering::Relaxed)
                     && writer.play_round().is_some()
@@ -68,7 +67,6 @@ fn kill_under_load(cluster: &mut Cluster, level: u16, phase: u64, kill: impl FnO
 /// taken effect, so a line of `confirmed` follows the last command that changes its subject.
 struct Writer {
     client: Client,
-    level: u16,
     rng: Rng,
     /// The tag of its topics and counters, which puts them into one shard.
     tag: String,
@@ -76,8 +74,8 @@ struct Writer {
 }
 
 impl Writer {
-    fn new(client: Client, level: u16, mut rng: Rng) -> Self {
-        Self { client, level, tag: format!("{{{:x}}}", rng.below(1 << 24)), rng, confirmed: String::new() }
+    fn new(client: Client, mut rng: Rng) -> Self {
+        Self { client, tag: format!("{{{:x}}}", rng.below(1 << 24)), rng, confirmed: String::new() }
     }
 
     /// Returns the last word of the reply, unless the reply has an error.
@@ -98,7 +96,7 @@ impl Writer {
         self.write_keys(&name, &value)?;
         self.write_jobs(&name, &value)?;
         self.take_locks(&name)?;
-        if self.level >= 2 && self.rng.chance(300) {
+        if self.rng.chance(300) {
             self.ask(&format!("ACL SETUSER {name} on >{PASSWORD} +@all ~{name}:*"))?;
             self.expect(&format!("AUTH {name} {PASSWORD}"), "+OK");
             self.expect(&format!("EXISTS {name}:key"), "1");
@@ -113,10 +111,8 @@ impl Writer {
         self.expect(&format!("GET {name}:key"), value);
         self.ask(&format!("SET {name}:deleted v\nDEL {name}:deleted"))?;
         self.expect(&format!("EXISTS {name}:deleted"), "0");
-        if self.level >= 3 {
-            self.ask(&format!("HSET {name}:hash field {value}"))?;
-            self.expect(&format!("HGET {name}:hash field"), value);
-        }
+        self.ask(&format!("HSET {name}:hash field {value}"))?;
+        self.expect(&format!("HGET {name}:hash field"), value);
         Some(())
     }
 

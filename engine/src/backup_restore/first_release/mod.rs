@@ -21,7 +21,6 @@ mod merge;
 mod read;
 mod write;
 
-use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use bytes::Bytes;
@@ -31,8 +30,6 @@ use quorate_protocol::wire::Malformed;
 
 /// A double, the number type of JavaScript, holds all integers below this one exactly.
 const EXACT_DOUBLES_END: u64 = 1 << 53;
-/// The number of topics from which a shard of level 1 refuses further ones.
-const TOPICS_MAX: usize = 65_536;
 
 /// A converted backup.
 #[derive(Debug)]
@@ -59,13 +56,6 @@ pub fn convert(parts: &[(Part, Bytes)]) -> Result<Converted, Malformed> {
              doubles (JavaScript) must read them as text"
                 .into(),
         );
-    }
-    if shard.topics.len() >= TOPICS_MAX {
-        warnings.push(format!(
-            "the backup has {} topics, and all are restored; the new cluster creates further topics only \
-             while it has fewer than {TOPICS_MAX}, until it has feature level 4",
-            shard.topics.len()
-        ));
     }
     let snapshot = write::snapshot(&shard);
     let (index, term, time, bytes) = (shard.index, shard.term, shard.time, snapshot.len() as u64);

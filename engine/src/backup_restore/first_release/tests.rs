@@ -1,6 +1,7 @@
 //! Tests the conversion with parts that are built row by row. `tests/releases/first_release.rs`
 //! restores the backups that the first release has written.
 
+use alloc::format;
 use alloc::string::ToString;
 use alloc::vec;
 
@@ -284,11 +285,10 @@ fn data_of_many_chunks_arrives_whole() {
 }
 
 #[test]
-fn all_topics_arrive_even_if_they_exceed_the_limit_of_a_shard() {
+fn all_topics_arrive_even_if_they_exceed_the_limit_of_level_1() {
     let topic = |part: OldPart, n: u64| part.with(601, row!(text(&n.to_string()), n, Some(5u64), NONE, NONE));
     let parts = [0..40_000, 40_000..70_000].map(|numbers| numbers.fold(OldPart::at(0), topic));
     let converted = convert_parts(&[&[OldPart::of_locks()], &parts[..]].concat()).unwrap();
-    assert!(converted.warnings[0].starts_with("the backup has 70000 topics"), "{:?}", converted.warnings);
     assert_eq!(Loaded::from(&converted).unwrap().state.queues.len(), 70_000);
 }
 

@@ -6,7 +6,6 @@
 //! - A write is accepted if it fits in the worst case. It is refused, or reclaims, only if it does
 //!   not fit in the best case. In between, it waits until the writes in progress are applied.
 
-use quorate_protocol::limits::CLIENTS_MAX_AT_LEVEL_3;
 use quorate_protocol::resources::{Demand, NodeMemory, ReserveShare};
 
 use crate::capacity::reclaim::{Kind, Reclaiming};
@@ -245,9 +244,11 @@ pub(crate) fn fits_on_full_disk(disk: Room, demand: Demand, share: ReserveShare)
     verdict(disk.fill(share, 0, 0), demand, false) == Verdict::Accept
 }
 
-/// A full node still opens as many client sessions as level 3, because workers may need one.
+/// A full node still opens this many client sessions, because workers may need one.
+pub(crate) const FULL_NODE_SESSIONS_MAX: usize = 16_384;
+
 pub(crate) fn may_open_session(memory: NodeMemory, open_sessions: usize) -> bool {
-    memory.free_bytes > 0 || open_sessions < CLIENTS_MAX_AT_LEVEL_3
+    memory.free_bytes > 0 || open_sessions < FULL_NODE_SESSIONS_MAX
 }
 
 pub(crate) fn may_cache_keys(memory: NodeMemory) -> bool {

@@ -1,6 +1,5 @@
 //! Which commands a leader accepts.
 
-use quorate_protocol::limits::CLIENTS_MAX_AT_LEVEL_3;
 use quorate_protocol::resources::{Demand, ReserveShare};
 
 use super::*;
@@ -195,7 +194,7 @@ fn shortcuts_caches_and_sessions_have_their_edges() {
             [true, false]
         );
         for (spare, fewer, expected) in [(1, 0, true), (0, 1, true), (0, 0, false)] {
-            assert_eq!(may_open_session(machine.memory(spare), CLIENTS_MAX_AT_LEVEL_3 - fewer), expected);
+            assert_eq!(may_open_session(machine.memory(spare), FULL_NODE_SESSIONS_MAX - fewer), expected);
         }
     }
 }

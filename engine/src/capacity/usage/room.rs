@@ -51,7 +51,7 @@ pub(crate) struct Room {
 impl Room {
     pub(crate) fn of_memory(memory: NodeMemory) -> Self {
         let reserve_bytes = signed(memory_reserve_bytes(memory));
-        // Older nodes do not report `excess_bytes`, so assume the worst. Otherwise results could
+        // Without a measured `excess_bytes`, assume the worst. Otherwise results could
         // use the part that FETCH needs, and keys could be evicted in vain.
         let excess_bytes = match memory {
             NodeMemory { excess_bytes: Added(Some(bytes)), .. } => signed(bytes),

@@ -3,7 +3,6 @@
 use core::fmt;
 
 use quorate_protocol::database::DatabaseSet;
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::NodeId;
 use quorate_protocol::limits::STORE_MAX;
 use quorate_protocol::members::SharedSettings;
@@ -27,10 +26,6 @@ impl MemoryLimit {
     pub(crate) fn of_shard(settings: SharedSettings, shard_count: u16) -> Self {
         let max = (settings.store_max_bytes / u64::from(shard_count.max(1))).min(STORE_MAX);
         Self { max, evictable: settings.evictable }
-    }
-
-    pub(crate) fn at_level(self, level: FeatureLevel) -> Self {
-        Self { max: self.max.min(level.store_max_bytes()), ..self }
     }
 
     pub(crate) fn evicts(self) -> bool {

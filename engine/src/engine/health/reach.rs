@@ -68,7 +68,7 @@ impl CurrentReports<'_> {
 pub(super) struct ReachComparison {
     pub(super) timing: Timing,
     /// The nodes that have all contacts of this one, and since when each has further ones. `None`
-    /// at a feature level without reports.
+    /// until the first comparison.
     covering: Option<BTreeMap<NodeId, Option<u64>>>,
 }
 

@@ -71,8 +71,6 @@ pub(super) struct Evidence<'a> {
     pub(super) history: &'a CommitHistory,
     /// The reports of this node and of those with a link to it.
     pub(super) reports: &'a BTreeMap<NodeId, HealthReport>,
-    /// False at a feature level without such reports.
-    pub(super) expects_reports: bool,
     pub(super) contacts: &'a Contacts,
     pub(super) peers: &'a PeerReports,
     pub(super) bug: ActiveBug,
@@ -110,7 +108,7 @@ impl Evidence<'_> {
     fn delay(&self, id: ShardId, shard: &Shard, replica: Replica) -> Option<Impairment> {
         let (consensus, report) = (shard.consensus(), self.reports.get(&replica.node));
         let is_present = replica == consensus.me() || self.is_present(id, replica);
-        let is_known = is_present && (report.is_some() || !self.expects_reports);
+        let is_known = is_present && report.is_some();
         let matched = consensus.matched_within(self.now, replica, lag_us(shard)).filter(|_| is_known);
         let Some(matched) = matched else { return Some(Impairment::Silent) };
         if matched < self.history.due(id).unwrap_or(consensus.last_index()) {

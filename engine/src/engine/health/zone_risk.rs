@@ -4,7 +4,6 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::fmt;
 
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::health::{Impairment, ReplicaHealth};
 use quorate_protocol::id::{NodeId, ShardId};
 use quorate_protocol::placement::Zone;
@@ -16,8 +15,6 @@ use crate::engine::members::Members;
 /// Why the loss of a zone might stop a shard.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ZoneRisk {
-    /// The cluster cannot store zones yet.
-    LevelTooLow,
     NoZone(NodeId),
     NoLeader(ShardId),
     /// The reports of leaders do not say which replicas of a moving shard vote.
@@ -29,7 +26,6 @@ pub enum ZoneRisk {
 impl fmt::Display for ZoneRisk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::LevelTooLow => write!(f, "zones need feature level {}", LevelChange::Zones.level()),
             Self::NoZone(node) => write!(f, "node {} has no zone", node.0),
             Self::NoLeader(shard) => write!(f, "shard {} has no known leader", shard.0),
             Self::Moving(shard) => write!(f, "the replicas of shard {} are moving", shard.0),
@@ -60,7 +56,6 @@ impl ZoneCheck<'_> {
         }
         Some(match list.active().find(|node| self.members.zone_of(*node).is_none()) {
             _ if list.version == 0 => Err(ZoneRisk::NoLeader(ShardId::FIRST)),
-            _ if !list.level.has(LevelChange::Zones) => Err(ZoneRisk::LevelTooLow),
             Some(node) => Err(ZoneRisk::NoZone(node)),
             None => shards.try_for_each(|(id, replicas)| self.check_shard(id, replicas)),
         })

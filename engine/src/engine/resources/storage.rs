@@ -26,14 +26,11 @@ use crate::shard::Shard;
 impl Resources {
     /// On the leader: adds to the offer of a snapshot what its receiver needs.
     pub(in crate::engine) fn describe_offer(&self, shard: &Shard, offer: &mut RaftMessage) {
-        if !shard.level().has(LevelChange::SnapshotsAwaitRoom) {
-            return;
-        }
         let is_learner = shard.consensus().conf().learners.contains(&offer.to);
         let estimated_bytes = shard.footprint().memory_bytes;
         let may_wait = is_learner
             && if shard.resources().needs_learners {
-                shard.level().has(LevelChange::SmallLearnersWait) && !self.bug.is(Bug::NeededLearnerLimits)
+                !self.bug.is(Bug::NeededLearnerLimits)
             } else {
                 !self.bug.is(Bug::SmallLearnerLimits)
             };

@@ -4,7 +4,6 @@ use alloc::collections::VecDeque;
 use alloc::format;
 
 use quorate_protocol::cache::CacheClaim;
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{ClientId, ClientSeq};
 use quorate_protocol::limits::CLIENT_WINDOW;
 use quorate_protocol::live_messages::LiveCommand;
@@ -192,7 +191,7 @@ impl Connection {
 
 /// Checks that the leaders can get a request. Returns an error reply if the cluster is too old.
 fn check_cluster(request: &mut PendingRequest, ctx: &mut Context) -> Result<Option<Reply>, WaitReason> {
-    if let Some(refusal) = ctx.level_check.check(&mut request.parts)? {
+    if let Some(refusal) = ctx.level_check.check(&request.parts)? {
         return Ok(Some(refusal));
     }
     request
@@ -214,7 +213,7 @@ fn session_misuse(client: ClientSeq, request: &PendingRequest, adopted: &[Client
         );
         return Some(Reply::error(Code::CrossSlot, text));
     }
-    // A node of an earlier release could not load a snapshot after such a request.
+    // No later number could confirm this request.
     if client.seq == u64::MAX {
         let text = "the sequence number is too high; open a new client session, and begin with 1";
         return Some(Reply::error(Code::Err, text));
@@ -275,9 +274,7 @@ fn principal(conn: u64, ctx: &Context) -> Principal {
 
 /// Asks for a grant for a read that `may_cache` its value, or drops the keys of a write.
 fn claim_cache(now: u64, conn: u64, part: &Part, may_cache: bool, ctx: &mut Context) -> CacheClaim {
-    let is_batch = || {
-        matches!(part.work.op(), Some(Op::Gets(_))) && ctx.level_check.known.has(LevelChange::BatchesGranted)
-    };
+    let is_batch = || matches!(part.work.op(), Some(Op::Gets(_)));
     if may_cache && (part.work.cacheable_key().is_some() || is_batch()) {
         return CacheClaim::Lease(ctx.cache.lease_claim(now, part.shard));
     }

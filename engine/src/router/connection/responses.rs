@@ -23,7 +23,6 @@ use crate::router::granted_reply::{fill_cache, fill_cache_with_batch};
 use crate::router::pending_request::{
     Access, Kind, LiveTask, Part, PartState, Sent, ShardWait, in_doubt, session_ended,
 };
-use crate::state::dedup::checked_reply;
 
 impl Connection {
     /// Processes the response of a shard.
@@ -76,8 +75,7 @@ impl Connection {
         let refuses_later = reply.as_ref().is_some_and(Reply::never_proposed);
         let is_refusal = refuses_later || reply.as_ref().is_none_or(Reply::rejected_before_log);
         part.state = match reply {
-            // This may be the reply to an earlier page. A leader of an earlier release names no
-            // attempt, so names may then be listed twice, but none is skipped.
+            // This may be the reply to an earlier page.
             _ if is_former_attempt && matches!(request.kind, Kind::Keys(_)) => return,
             // An earlier read may have got a newer value in its second attempt.
             Some(_) if is_former_attempt && is_ordered && request.access != Access::Write && !is_blocking => {
@@ -93,10 +91,6 @@ impl Connection {
                 PartState::Done(in_doubt())
             }
             Some(mut reply) => {
-                // A leader of an earlier release sends a stored reply unchecked.
-                if request.client.is_some() && request.access.is_logged() {
-                    reply = checked_reply(reply, &part.work);
-                }
                 if let Some(grant) = grant {
                     reply = fill_cache(ctx, now, &part.work, sent.at_us, *grant, reply);
                 }

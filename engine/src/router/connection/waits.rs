@@ -79,7 +79,6 @@ impl Connection {
         ctx: &mut Context,
     ) {
         let Some((part, sent)) = self.sent_part(id, shard) else { return };
-        // A leader before 0.3.0 names no attempt. It never confirms a wait.
         if part.wait != Some(ShardWait::Checking) || (attempt > 0 && attempt != part.attempt) {
             return;
         }

@@ -17,7 +17,6 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{NodeId, Term};
 use quorate_protocol::limits::IN_FLIGHT_BYTES_MAX;
 use quorate_protocol::op::Op;
@@ -241,7 +240,6 @@ impl Admission {
             self.eviction.note_admitted(cx.me(), write.logged.requester.conn);
         }
         if matches!(write.logged.work.op(), Some(Op::Nack(nack)) if *nack.returns_max != failures_max(cx.resources))
-            && cx.applied.state.level().has(LevelChange::FailuresSlowFullNodes)
         {
             write.logged.work.change(|work| {
                 if let Work::Op(Op::Nack(nack)) = work {
@@ -483,8 +481,7 @@ fn keeps_sessions(work: &Work) -> bool {
 
 fn check_session_memory(cx: &Context<'_>, work: &Work) -> Result<(), Reply> {
     let is_refused = matches!(work, Work::OpenClient | Work::OpenUserClient(_))
-        && !may_open_session(cx.resources.memory, cx.applied.state.client_session_count())
-        && cx.applied.state.level().has(LevelChange::ClientSessionsRaised);
+        && !may_open_session(cx.resources.memory, cx.applied.state.client_session_count());
     if !is_refused {
         return Ok(());
     }

@@ -82,10 +82,7 @@ impl JobHolder {
     /// Proposes a new hold, if the present one does not suit the room any more.
     pub(super) fn update(&mut self, cx: &mut Context<'_>, is_tick: bool, proposals: &mut Proposals) {
         let state = &cx.applied.state;
-        if !(is_tick || self.shortage.is_some())
-            || !state.level().has(LevelChange::JobsWaitForRoom)
-            || cx.config.bug.is(Bug::JobsNeverHeld)
-        {
+        if !(is_tick || self.shortage.is_some()) || cx.config.bug.is(Bug::JobsNeverHeld) {
             return;
         }
         let logged = state.queues.view().job_hold.get();

@@ -6,7 +6,6 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{Boot, ConnId, NodeId, SessionId};
 use quorate_protocol::peer::Work;
 
@@ -27,8 +26,7 @@ pub(super) struct Unreached {
 impl Unreached {
     pub(super) fn update(&mut self, cx: &Context<'_>, reached: &ReachedNodes, proposals: &mut Proposals) {
         let state = &cx.applied.state;
-        if !state.level().has(LevelChange::UnreachedPassedOver) || cx.config.bug.is(Bug::UnreachedNodeServed)
-        {
+        if cx.config.bug.is(Bug::UnreachedNodeServed) {
             return;
         }
         // A node that has restarted is reached before it ends its former session, and the

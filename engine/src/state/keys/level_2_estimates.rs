@@ -1,6 +1,6 @@
 //! The estimates by which a transaction is checked before `LevelChange::TransactionForecast`.
 //!
-//! They can be far too high or too low. But they decide results of released levels, so they never
+//! They can be far too high or too low. But they decide results in stored logs, so they never
 //! change, and nothing else uses them.
 
 use alloc::collections::{BTreeMap, BTreeSet};

@@ -24,7 +24,6 @@ pub use commands::Queues;
 pub(crate) use parts::job_changes::JobChange;
 pub use parts::messages::{ChunkPlace, FileNumber, FileSlice, MappedChunk, MessageStore, blank_deleted};
 pub(crate) use views::begun_jobs::{BegunJob, FAVORED_MAX, JobActivity, UNDER_WAY_MAX};
-pub(crate) use views::checks::old_limits::with_level_of_limit;
 pub(crate) use views::checks::plan::{FetchBudget, QueuePlan};
 pub(crate) use views::checks::references::References;
 pub(crate) use views::events::EVENT_MEMORY_BYTES;

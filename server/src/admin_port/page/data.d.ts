@@ -119,7 +119,6 @@ export interface Topic {
   groups: (Group & { acknowledged: number })[];
 }
 
-/** A leader of release 0.2.0 omits the optional fields. */
 export interface Group {
   group: string;
   ready: number;
@@ -128,8 +127,8 @@ export interface Group {
   subscriptions: number;
   waiting: number;
   age: number;
-  paused?: 0 | 1;
-  consumers?: number;
+  paused: 0 | 1;
+  consumers: number;
   held_by?: string;
 }
 
@@ -151,8 +150,6 @@ export interface JobData {
   /** The time of the node, in milliseconds since 1970. */
   now: number;
   has_full_access: boolean;
-  has_level_5: boolean;
-  has_level_6: boolean;
   actions: ActionName[];
   job: OpenJob | Failure | null;
   /** The history of the open job. `ended_job` is there only if the job is gone. */
@@ -180,8 +177,6 @@ export interface TopicData extends JobData {
 export interface SearchData {
   identity: string;
   has_full_access: boolean;
-  has_level_5: boolean;
-  has_level_6: boolean;
   found: Found | Failure | null;
 }
 

@@ -91,7 +91,7 @@ function hitCells(hit) {
 }
 
 /** @type {(data: SearchData) => void} */
-export function showFound({ found, has_full_access, has_level_5, has_level_6 }) {
+export function showFound({ found, has_full_access }) {
   byId("finder-limited").hidden = has_full_access;
   for (const field of HIDDEN_FIELDS) inputOf(field).disabled = !has_full_access && !inputOf(field).value;
   if (!found) return (has_full_access ? inputOf("name") : inputOf("tenant")).focus();
@@ -101,13 +101,11 @@ export function showFound({ found, has_full_access, has_level_5, has_level_6 }) 
   const keys = found.rows.map((hit) => `${hit.first_id} ${hit.topic}`);
   const titles = ["Job", "State", "Reason, body and result", `Time (${TIME_ZONE})`];
   show("hits", table(titles, found.rows.map(hitCells), keys));
-  const next = has_level_6
-    ? link({ ...here(), cursor: found.next ?? undefined }, "Older")
-    : muted("More pages need feature level 6. Narrow the search, or use a topic’s Finished tab.");
+  const next = link({ ...here(), cursor: found.next ?? undefined }, "Older");
   const newest = link({ ...here(), cursor: undefined }, "Newest");
   show("hit-pages", ...(here().cursor ? [newest] : []), ...(found.next ? [next] : []));
   const [first] = found.without_history;
   byId("finder-history").hidden = first === undefined;
-  const advice = has_level_5 ? historyAdvice(first ?? "") : ["A history needs feature level 5."];
+  const advice = historyAdvice(first ?? "");
   show("finder-history", "Finished jobs are not kept in ", ...listed(found.without_history), ". ", ...advice);
 }

@@ -31,8 +31,8 @@ export function missingHistoryParts(past, topic) {
 }
 
 /** @type {(data: TopicData, topic: string) => void} */
-export function showHistory({ info, has_level_5, is_unknown, stats, job, past }, topic) {
-  const isKnown = has_level_5 && !is_unknown && !(info && hasFailed(info));
+export function showHistory({ info, is_unknown, stats, job, past }, topic) {
+  const isKnown = !is_unknown && !(info && hasFailed(info));
   const { history, events = 0, oldest_event_at: oldest } = info && !hasFailed(info) ? info : {};
   // An open job has the same advice.
   byId("history").hidden = !isKnown || (!history && Boolean(stats?.is_dlq || job || past));

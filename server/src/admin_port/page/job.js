@@ -104,16 +104,16 @@ function contentParts(data, { headers, parent, ...job }, publishedAt) {
 
 /** @type {(data: JobData, job: OpenJob, target: Target) => HTMLElement[]} */
 function buttons(data, job, target) {
-  const { has_level_5: children, has_level_6: deadChildren } = data;
-  const subject = `${target.subject} with its ${deadChildren ? "unfinished and dead" : "unfinished"} children`;
-  const hasInbox = data.has_level_6 && !job.inbox_closed && job.groups.some(({ group }) => group === "default");
+  const subject = `${target.subject} with its unfinished and dead children`;
+  const family = { children: true, deadChildren: true, subject };
+  const hasInbox = !job.inbox_closed && job.groups.some(({ group }) => group === "default");
   const isParentGone = Boolean(job.parent_gone);
   return [
-    ...(canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...target, children, isParentGone }) : []),
+    ...(canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...target, children: true, isParentGone }) : []),
     ...(hasInbox ? actionButton(data, "Send message", { action: "signal", ...target, isMessage: true }) : []),
     ...actionButton(data, "Remove", { action: "remove", ...target }),
-    ...(children && hasChildren(job, deadChildren ? ["open", "failed"] : ["open"])
-      ? actionButton(data, "Remove with children", { action: "remove", ...target, children, deadChildren, subject })
+    ...(hasChildren(job, ["open", "failed"])
+      ? actionButton(data, "Remove with children", { action: "remove", ...target, ...family })
       : []),
   ];
 }

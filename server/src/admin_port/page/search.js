@@ -76,13 +76,12 @@ export function showSearch(data, place) {
   const hasHits = data.page && "rows" in data.page && (data.page.rows.length > 0 || data.page.next !== null);
   const all = { topic, search: searchOf(place), subject: `all ${state} jobs${isSearch(place) ? " that match" : ""}` };
   const canRetry = hasHits && (state === "dead" || state === "delayed");
-  const children = data.has_level_5;
   const only = reason ? [muted("only the reason"), element("bdi", "preview", reason)] : [];
   show(
     "search-actions",
     line(...only, ...(isSearch(place) ? [link({ topic, state, group }, "Clear")] : [])),
     ...(tenant || key || contains ? [everywhere] : []),
-    ...(canRetry ? actionButton(data, "Retry all", { action: "retry", ...all, children }) : []),
+    ...(canRetry ? actionButton(data, "Retry all", { action: "retry", ...all, children: true }) : []),
     ...(hasHits ? actionButton(data, "Remove all", { action: "remove", ...all }) : []),
   );
   showReasons(data, place);

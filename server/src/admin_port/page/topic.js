@@ -75,7 +75,7 @@ function amounts({ info, stats }, place) {
 /** @type {(data: TopicData, place: Place) => void} */
 function showStates(data, place) {
   const [search, known, { group }] = [{ ...searchOf(place), reason: undefined }, amounts(data, place), place];
-  const tabs = ["Ready", "Leased", "Delayed", "Dead", ...(data.has_level_5 ? ["Finished"] : [])].map((label) => {
+  const tabs = ["Ready", "Leased", "Delayed", "Dead", "Finished"].map((label) => {
     const state = label.toLowerCase();
     const amount = muted(known[state] === undefined ? "" : count(known[state]));
     const tab = link(searchOf({ ...search, state }), label, " ", amount);
@@ -113,7 +113,7 @@ function jobTable(data, place, jobs) {
     );
     // The present id names only this dead letter, and not those of the other groups.
     const retry = { topic: place.topic, id: place.group ? job.id : job.first_id, subject: `job ${job.first_id}` };
-    const options = { children: data.has_level_5, isParentGone: Boolean(job.parent_gone) };
+    const options = { children: true, isParentGone: Boolean(job.parent_gone) };
     const buttons = canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...retry, ...options }) : [];
     const labels = columns.map((field) => {
       const value = job[field];

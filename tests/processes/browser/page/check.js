@@ -3,8 +3,8 @@
 
 import assert from "node:assert/strict";
 import { findProblems } from "./attention.js";
-import { readFinishedJobs, workAtLevel5 } from "./finished.js";
-import { answerQuestions, workAtLevel4 } from "./history.js";
+import { readFinishedJobs } from "./finished.js";
+import { answerQuestions } from "./history.js";
 import { steerJobs } from "./jobs.js";
 import { browser, MARKUP, open, rowOf, sees, until, visit } from "./pages.js";
 import { Client, repeat, times } from "./support.js";
@@ -193,8 +193,6 @@ try {
     jobs: steerJobs,
     history: answerQuestions,
     finished: readFinishedJobs,
-    "level 4": workAtLevel4,
-    "level 5": workAtLevel5,
   };
   await { open: openCluster, secured: securedCluster, verdicts, zones, ...ofOneNode }[scenario](nodes[0]);
   console.log("all checks passed");

@@ -161,18 +161,3 @@ export async function readFinishedJobs(node) {
   await timesAreReadAsTyped(page);
   assert.deepEqual(faults, []);
 }
-
-export async function workAtLevel5(node) {
-  const client = await Client.connect(node.client);
-  const { page, faults } = await open(`http://127.0.0.1:${node.admin}/`);
-  const [id] = await theTabHasPages(page, client);
-  await submit(page, "search", { since: "1h" });
-  await sees(page, "#jobs", "feature level 6");
-  const [, ready] = await client.ask(`SET many{many}:result:${id} json:17`, "PUB many x");
-  await visit(page, `topic=many&job=${id}`);
-  await sees(page, "#job", /Result 2 bytes17.*published.*removed/s);
-  await visit(page, `topic=many&job=${ready}`);
-  await sees(page, "#job .badge", "ready");
-  assert.deepEqual(await page.locator("#job button").allInnerTexts(), ["Remove"]);
-  assert.deepEqual(faults, []);
-}

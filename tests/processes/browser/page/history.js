@@ -122,17 +122,3 @@ export async function answerQuestions(node) {
   await aSearchSaysThatItHasStopped(page, client);
   assert.deepEqual(faults, []);
 }
-
-export async function workAtLevel4(node) {
-  const [parent] = await deadPipeline(await Client.connect(node.client), "a child has failed", "label");
-  const { page, faults } = await open(`http://127.0.0.1:${node.admin}/`);
-  await follow(page, "Find jobs");
-  await search(page, { name: "x" }, []);
-  await sees(page, "#finder-notes", "needs feature level 5");
-  await search(page, { topics: ORDERS }, ["dead"]);
-  await follow(page, `${ORDERS} ${parent}`);
-  await press(page, `Retry: job ${parent}`);
-  await sees(page, "#outcome", "is ready again");
-  assert.doesNotMatch(await page.innerText("#topic"), /history/i);
-  assert.deepEqual(faults, []);
-}

@@ -13,7 +13,7 @@ use quorate_engine::journal::Meta;
 use quorate_engine::state::State;
 use quorate_engine::state::outcome::{Ctx, Outcome, Outcomes, Requester};
 use quorate_engine::state::work_budget::WorkBudget;
-use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
+use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::{Boot, ClusterId, ConnId, Identity, LogPos, NodeId, SessionId, ShardId};
 use quorate_protocol::op::{DEAD_LETTERS, Home, Op};
 use quorate_protocol::peer::{OpenSession, Work};
@@ -63,9 +63,6 @@ fn writes<'a>(history: &'a History, records: &[&'a Record]) -> Vec<Write<'a>> {
 
 fn check_round(history: &History, topic: &[u8], records: &[&Record]) -> Verdict {
     let writes = writes(history, records);
-    if writes.iter().any(|write| !write.place.level.has(LevelChange::TopicCommandsReplyLast)) {
-        return Verdict::NotApplicable;
-    }
     // After a lost reply, a read can overlap a write. It may then see any part of the work.
     let is_alone = |read: &Record| {
         writes.iter().all(|write| write.logged.time < read.invoked || write.place.time > read.ended)

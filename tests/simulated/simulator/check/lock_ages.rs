@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use quorate_engine::state::timeline::RESOLUTION_MS;
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{Lock, Op};
 use quorate_protocol::reply::Reply;
 
@@ -49,7 +48,7 @@ fn is_right(
     places: &[&Place],
 ) -> bool {
     let (Some((place, _)), Op::Lock(op)) = (history.executions(lock).next(), &lock.op) else { return true };
-    let Some(Reply::Int(held_ms)) = held else { return !place.level.has(LevelChange::Ages) };
+    let Some(Reply::Int(held_ms)) = held else { return false };
     let held_ms = held_ms.cast_unsigned();
     // The read sees each entry that was applied before it was sent.
     let seen = places.iter().filter(|other| other.shard == place.shard && other.time < info.invoked);

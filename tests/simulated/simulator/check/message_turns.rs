@@ -12,7 +12,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{LogPos, NodeId};
 use quorate_protocol::op::{Fetch, Op, Receipt};
 use quorate_protocol::peer::Work;
@@ -197,10 +196,9 @@ impl<'a> Topic<'a> {
                 .enumerate()
                 .filter_map(|(at, message)| Some((message.leased_until?, at)));
             let Some((_, at)) = ends.min().filter(|(until, _)| *until < now.stamp) else { continue };
-            let may_be_excused = now.level.has(LevelChange::Suspects)
-                && state.messages[at]
-                    .fetched
-                    .is_some_and(|(node, since)| history.may_have_lost_session(node, since, now));
+            let may_be_excused = state.messages[at]
+                .fetched
+                .is_some_and(|(node, since)| history.may_have_lost_session(node, since, now));
             state.messages[at].possible_failures += u32::from(may_be_excused);
             state.end_lease(at, !may_be_excused);
             open.extend(state.with_dead_letters());

@@ -288,10 +288,10 @@ impl Checks {
                 verdict = deletions.check(&step, &mut self.deletion_paths);
             }
             self.turn_sizes.observe(&step);
-            let (pos, stamp, level) = (step.ctx.at, step.lease_time(), step.ctx.level);
+            let (pos, stamp) = (step.ctx.at, step.lease_time());
             if let Some(logged) = step.command {
                 let node = logged.requester.conn.node;
-                self.history.applied(logged, Place { shard, pos, stamp, level, time, node });
+                self.history.applied(logged, Place { shard, pos, stamp, time, node });
             }
             for (command, reply) in step.replies {
                 self.history.logged_replies.insert((shard, command), LoggedReply { reply, pos, time });

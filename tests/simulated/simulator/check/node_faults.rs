@@ -4,7 +4,6 @@
 //! never answers them. So each dead letter of this topic needs a connection that the client has
 //! closed.
 
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{DEAD_LETTERS, Op};
 use quorate_protocol::reply::Reply;
 
@@ -22,9 +21,6 @@ pub fn check(history: &History) -> Verdict {
     for record in history.records() {
         match (&record.op, record.reply()) {
             (Op::Fetch(op), _) if op.topic == HELD => {
-                if record.places.iter().any(|place| !place.level.has(LevelChange::ClusterFaultsNotCounted)) {
-                    return Verdict::NotApplicable;
-                }
                 if history.executions(record).any(|(_, logged)| has_many_attempts(&logged.reply)) {
                     return Verdict::Undecided;
                 }

@@ -18,7 +18,7 @@ pub enum Verdict {
     Failed(String),
     /// The check has given up on at least a part of the run.
     Undecided,
-    /// The property promises nothing in this run, for example because the level is too low.
+    /// The property promises nothing in this run.
     NotApplicable,
 }
 

@@ -1,6 +1,5 @@
 //! The releases that simulated nodes run.
 
-use quorate_engine::deliberate_bugs::{ActiveBug, Bug};
 use quorate_engine::engine::Config;
 use quorate_harness::rng::Rng;
 use quorate_protocol::feature_level::FeatureLevel;
@@ -10,7 +9,7 @@ use crate::run_plan::Plan;
 /// The program and the setting with which a node starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Release {
-    /// A release that supports only `Upgrades::old_level`.
+    /// The previous release, which supports only the floor.
     Old,
     /// This release with `--max-feature-level` set to that level.
     Limited,
@@ -21,8 +20,8 @@ pub enum Release {
 /// The releases of the nodes, and what the nodes know of each other's levels.
 #[derive(Debug)]
 pub struct Upgrades {
-    /// The highest level of the old release.
-    pub old_level: FeatureLevel,
+    /// True from the start on stored logs below the floor, until a node writes a newer entry.
+    pub has_only_old_entries: bool,
     /// The release of each node.
     pub releases: Vec<Release>,
     /// The cluster's level as the server of each node knows it.
@@ -53,10 +52,9 @@ impl Upgrades {
             (true, false) => rng.pick(&[Release::Old, Release::Limited, Release::New, Release::New]),
         };
         Self {
-            old_level: Rng::new(plan.seed, 46)
-                .pick(&Vec::from_iter((1..FeatureLevel::NEWEST.0).map(FeatureLevel))),
+            has_only_old_entries: false,
             releases: (0..nodes).map(|_| first()).collect(),
-            levels: vec![FeatureLevel::FIRST; nodes],
+            levels: vec![FeatureLevel::FLOOR; nodes],
             greetings: vec![vec![(0, 0); nodes]; nodes],
             is_old_cluster,
             finish_at: rng.below(plan.end + 1),
@@ -69,22 +67,20 @@ impl Upgrades {
     /// The highest level that a node allows.
     #[must_use]
     pub fn allowed(&self, at: usize) -> FeatureLevel {
-        if self.releases[at] == Release::New { FeatureLevel::NEWEST } else { self.old_level }
+        if self.releases[at] == Release::New { FeatureLevel::NEWEST } else { FeatureLevel::FLOOR }
     }
 
     /// Changes the configuration of a node's engine, so that it behaves as the node's release.
     #[must_use]
     pub fn configure(&self, at: usize, config: Config) -> Config {
-        // The old release does not contain the code of later levels, so it cannot have this bug.
-        let bug = config.bug.0.filter(|bug| self.releases[at] != Release::Old || *bug != Bug::LevelIgnored);
-        Config { max_level: self.allowed(at), bug: ActiveBug(bug), ..config }
+        Config { max_level: self.allowed(at), ..config }
     }
 
     /// Returns true if one of two nodes knows a level that the release of the other one lacks.
     #[must_use]
     pub fn refuse_each_other(&self, a: usize, b: usize) -> bool {
         let refuses =
-            |a: usize, b: usize| self.levels[a] > self.old_level && self.releases[b] == Release::Old;
+            |a: usize, b: usize| self.levels[a] > FeatureLevel::FLOOR && self.releases[b] == Release::Old;
         refuses(a, b) || refuses(b, a)
     }
 }

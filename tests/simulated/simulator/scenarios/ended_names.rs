@@ -7,9 +7,9 @@ use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::reply::Reply;
 
-use super::cluster::{CAPACITY_BYTES, Cluster, RECOVERY_US, REPORT_US, STEP_US};
+use super::cluster::{CAPACITY_BYTES, Cluster, RECOVERY_US, REPORT_US};
+use super::old_logs::{OldLog, wait_for_floor};
 use crate::check::violation::CheckResult;
-use crate::parts::releases::Release;
 use crate::replies::number;
 
 pub(crate) const UPGRADE: &str = "names survive their migration to hashes";
@@ -25,16 +25,20 @@ struct Name {
 }
 
 pub(super) fn migrate(cluster: &mut Cluster) -> CheckResult {
-    cluster.replace_plan(cluster.world.plan.for_catch_up());
-    cluster.world.upgrades.old_level = LAST_LEVEL_WITH_TEXTS;
-    cluster.world.upgrades.releases.fill(Release::Limited);
-    cluster.wait_for_preferred_leaders()?;
-    cluster.ask("QSET t DEDUP 3600000")?;
-    let ended = publish_and_end(cluster, 1600)?;
-    let live = publish(cluster, "NAME", 10)?;
-    expect_rows(cluster, ended.len() + live.len(), 0)?;
-    perhaps_fill_node(cluster)?;
-    upgrade(cluster)?;
+    let mut log = OldLog::begin(cluster, LAST_LEVEL_WITH_TEXTS);
+    log.ask("QSET t DEDUP 3600000");
+    let mut publish_old = |option: &str, count: usize| {
+        let texts = (0..count).map(|_| cluster.random_text());
+        Vec::from_iter(texts.map(|text| Name { job: log.ask(&format!("PUB t m {option} {text}")), text }))
+    };
+    let (mut ended, ids, live) = (publish_old("NAME", 800), publish_old("ID", 800), publish_old("NAME", 10));
+    ended.extend(ids);
+    removals(&ended).iter().for_each(|line| drop(log.ask(line)));
+    log.store(cluster);
+    if cluster.rng.chance(500) {
+        cluster.small_node = Some((cluster.any_node(), CAPACITY_BYTES));
+    }
+    wait_for_floor(cluster)?;
     if cluster.rng.chance(500) {
         let at = cluster.any_node();
         cluster.write_snapshots(at)?;
@@ -51,21 +55,6 @@ pub(super) fn migrate(cluster: &mut Cluster) -> CheckResult {
     cluster.run_for(REPORT_US)?;
     expect_replies(cluster, "PUB t again NAME", &live, |name| &name.job)?;
     expect_replies(cluster, "PUB t again ID", &ended[..10], |name| &name.job)
-}
-
-/// Returns as soon as the level has risen.
-fn upgrade(cluster: &mut Cluster) -> CheckResult {
-    for at in 0..cluster.world.nodes.len() {
-        cluster.run_for(REPORT_US / 2)?;
-        cluster.world.restart_with(at, Release::New);
-    }
-    for _ in 0..2 * RECOVERY_US / STEP_US {
-        cluster.run_for(STEP_US)?;
-        if cluster.world.checks.states().all(|state| state.level() > LAST_LEVEL_WITH_TEXTS) {
-            return Ok(());
-        }
-    }
-    Err("the level does not rise".into())
 }
 
 pub(super) fn forget(cluster: &mut Cluster) -> CheckResult {
@@ -125,9 +114,13 @@ fn publish_and_end(cluster: &mut Cluster, count: usize) -> Result<Vec<Name>, Str
     Ok(names)
 }
 
-fn end(cluster: &mut Cluster, names: &[Name]) -> CheckResult {
+fn removals(names: &[Name]) -> Vec<String> {
     let ids = Vec::from_iter(names.iter().map(|name| number(&name.job).to_string()));
-    cluster.pipeline(ids.chunks(200).map(|ids| format!("QREMOVE t {}", ids.join(" "))).collect()).map(drop)
+    ids.chunks(200).map(|ids| format!("QREMOVE t {}", ids.join(" "))).collect()
+}
+
+fn end(cluster: &mut Cluster, names: &[Name]) -> CheckResult {
+    cluster.pipeline(removals(names)).map(drop)
 }
 
 fn expect_replies(

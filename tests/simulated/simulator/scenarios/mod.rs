@@ -26,11 +26,12 @@ mod full_node;
 pub(crate) mod handovers;
 pub(crate) mod inbox;
 pub(crate) mod job_keys;
-mod late_founder;
+pub(crate) mod late_founder;
 pub(crate) mod library_keys;
 pub(crate) mod listed_workers;
 pub(crate) mod mixed_files;
 pub(crate) mod old_dead_letters;
+mod old_logs;
 pub(crate) mod paced_snapshots;
 mod raised_retention;
 pub(crate) mod reopened_receive;
@@ -57,10 +58,10 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 59] = [
+const PROPERTIES: [(&str, Scenario); 60] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
-    ("FLUSHALL leaves no key", late_founder::run),
+    (late_founder::PROPERTY, late_founder::run),
     ("workers drain a full node", full_backlog::run),
     ("a suspect can wait for another job", waiting_suspect::run),
     ("callers and workers learn of the end of a job", ended_jobs::run),
@@ -117,6 +118,7 @@ const PROPERTIES: [(&str, Scenario); 59] = [
     (downtime::COUNTS, downtime::count),
     (downtime::SPARES, downtime::spare),
     (empty_volumes::PROPERTY, empty_volumes::run),
+    (old_logs::PROPERTY, old_logs::run),
 ];
 
 #[must_use]

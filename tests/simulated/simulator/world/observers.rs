@@ -7,7 +7,6 @@
 //! - When the observers have closed their connections, no leader holds a read.
 
 use quorate_engine::effect::{Input, Request, RequestKind};
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::reply::{Code, Reply};
 
 use super::World;
@@ -73,11 +72,10 @@ impl World {
         self.send_read(subject, Seen::default(), 0);
     }
 
-    /// Sends a read to a random node whose level permits waiting reads.
+    /// Sends a read to a random node, if it runs.
     fn send_read(&mut self, subject: Subject, after: Seen, wait_us: u64) {
         let at = self.observers.rng.index(self.nodes.len());
-        let engine = self.nodes[at].engine.as_ref();
-        if !engine.is_some_and(|engine| engine.feature_level().has(LevelChange::WaitingReads)) {
+        if self.nodes[at].engine.is_none() {
             return;
         }
         let (conn, ordered) = (self.observers.next_conn, self.observers.rng.chance(500));

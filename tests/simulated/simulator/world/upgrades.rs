@@ -1,4 +1,4 @@
-//! Simulated upgrades: an operator moves the nodes from an earlier release to this one, and some
+//! Simulated upgrades: an operator moves the nodes from the previous release to this one, and some
 //! of them back, while faults happen.
 //!
 //! A node of the old release is this engine with the limit of its level. The recorded log of the
@@ -10,6 +10,7 @@
 //! - No entry contains a command of a higher level than its own.
 //! - The level does not rise while a member runs the old release.
 //! - A node writes no entry of a level that its manifest does not get first.
+//! - No manifest gets the floor while all logs are older.
 //! - When all members allow it, every replica reaches the newest level.
 
 use quorate_engine::command_batch::Batch;
@@ -48,7 +49,7 @@ impl World {
         let next = match upgrades.releases[at] {
             Release::Old | Release::New if may_go_back => Release::Limited,
             Release::Limited
-                if may_go_back && reported == Some(upgrades.old_level) && !upgrades.has_risen =>
+                if may_go_back && reported == Some(FeatureLevel::FLOOR) && !upgrades.has_risen =>
             {
                 upgrades.downgrades += 1;
                 Release::Old
@@ -87,7 +88,7 @@ impl World {
     /// Called when a node starts, and when its engine announces a higher level.
     pub fn set_known_level(&mut self, at: usize, level: FeatureLevel) {
         self.upgrades.levels[at] = level;
-        if level <= self.upgrades.old_level {
+        if level <= FeatureLevel::FLOOR {
             return;
         }
         if self.upgrades.releases[at] == Release::Old {
@@ -119,13 +120,18 @@ impl World {
     /// Checks the levels of the entries that a node is about to write.
     pub fn check_written_levels(&mut self, at: usize, batch: &Persist) {
         let commands = batch.entries.iter().filter(|entry| entry.kind == COMMANDS);
-        let old = commands.clone().filter(|entry| Batch::level_of(&entry.data) < Some(FeatureLevel::NEWEST));
+        let old = commands.clone().filter(|entry| Batch::level_of(&entry.data) == Some(FeatureLevel::FLOOR));
         for entry in old.filter_map(|entry| Batch::read(entry.data.clone()).ok()) {
             if let Some(new) = entry.commands.iter().find(|logged| logged.work.level() > entry.level) {
                 self.fail(PROPERTY, format!("an entry of level {} contains {:?}", entry.level, new.work));
             }
         }
-        if let Some(level) = commands.filter_map(|entry| Batch::level_of(&entry.data)).max()
+        let highest = commands.filter_map(|entry| Batch::level_of(&entry.data)).max();
+        self.upgrades.has_only_old_entries &= highest < Some(FeatureLevel::FLOOR);
+        if self.upgrades.has_only_old_entries && batch.level >= FeatureLevel::FLOOR {
+            self.fail(PROPERTY, format!("node {} marks its manifest before any new entry exists", at + 1));
+        }
+        if let Some(level) = highest
             && level > batch.level.min(self.upgrades.levels[at])
         {
             self.fail(

@@ -12,7 +12,6 @@
 use quorate_engine::effect::{Input, Request, RequestKind};
 use quorate_engine::state::member_list::MemberStanding;
 use quorate_protocol::acl::{User, UserRule};
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::{ClientId, ShardId};
 use quorate_protocol::op::{Op, SetUser};
 use quorate_protocol::reply::{Code, Reply};
@@ -61,10 +60,10 @@ impl World {
         self.send_as(None, change);
     }
 
-    /// Sends a request to a random node whose level permits users.
+    /// Sends a request to a random node, if it runs.
     fn send_as(&mut self, user: Option<String>, request: AdminRequest) {
         let at = self.admin.rng.index(self.nodes.len());
-        if !self.knows_users(at) {
+        if self.nodes[at].engine.is_none() {
             return self.settle_change(&request, false);
         }
         let conn = self.admin.next_conn;
@@ -92,10 +91,6 @@ impl World {
         self.admin.pending.insert(conn, request);
         let requests = vec![Request { id, kind, client: None, after: None }];
         self.post(at, Input::Requests { conn, requests });
-    }
-
-    fn knows_users(&self, at: usize) -> bool {
-        self.nodes[at].engine.as_ref().is_some_and(|engine| engine.feature_level().has(LevelChange::Users))
     }
 
     /// Processes a node's reply to the administrator.
@@ -184,7 +179,7 @@ impl World {
     /// Changes users while a node is cut off or frozen, and after its return. Returns false if a
     /// check fails.
     pub fn changes_users_without_node(&mut self) -> bool {
-        if !self.plan.users || !(0..self.nodes.len()).any(|at| self.knows_users(at)) {
+        if !self.plan.users || !(0..self.nodes.len()).any(|at| self.nodes[at].engine.is_some()) {
             return true;
         }
         let (isolated, end) = (self.admin.rng.index(self.nodes.len()), self.time + ISOLATION_US);

@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 
 use quorate_engine::consensus::Role;
 use quorate_engine::engine::{Engine, Health};
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ShardId;
 use quorate_protocol::members::MemberStanding;
 use quorate_protocol::op::Op;
@@ -31,9 +30,8 @@ impl World {
             engines().any(|engine| engine.standing_of(self.nodes[*at].id) == Some(MemberStanding::Active))
         };
         let active: Vec<usize> = (0..self.nodes.len()).filter(is_active).collect();
-        // The operator may have left an unfinished upgrade, or a member that never starts.
-        let has_level = engines().all(|engine| engine.feature_level().has(LevelChange::Zones));
-        if !has_level || active.len() < 3 || !active.iter().all(|at| self.nodes[*at].is_up()) {
+        // The operator may have left a member that never starts.
+        if active.len() < 3 || !active.iter().all(|at| self.nodes[*at].is_up()) {
             self.record_verdict(PROPERTY, Verdict::NotApplicable);
         } else if self.correct_zones(&active) && self.leaders_move(&active) && self.survives_a_zone(&active) {
             self.record_verdict(PROPERTY, Verdict::Passed);

@@ -9,7 +9,6 @@
 
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{Ack, EventOutcome};
 use quorate_protocol::peer::{JobDelivery, Push};
 
@@ -56,7 +55,7 @@ impl Queues {
             JobEnd::Dead { failures, reason } => {
                 dead_letter = Some(self.take_dead_letter(ctx, key, failures, reason));
             }
-            JobEnd::Removed(out) | JobEnd::Purged(out) => self.report_removal(ctx, key, out),
+            JobEnd::Removed(out) | JobEnd::Purged(out) => self.report_removal(key, out),
             JobEnd::Expired { .. } | JobEnd::Revived | JobEnd::Lost => {}
         }
 
@@ -153,10 +152,9 @@ impl Queues {
     }
 
     /// Tells the consumer of a job that it need not finish it.
-    fn report_removal(&self, ctx: &Ctx, key: DeliveryKey, out: &mut Outcomes) {
+    fn report_removal(&self, key: DeliveryKey, out: &mut Outcomes) {
         let DeliveryKey { group, id } = key;
-        if ctx.level.has(LevelChange::RemovalsPushed)
-            && !self.bug.is(Bug::RemovalUnreported)
+        if !self.bug.is(Bug::RemovalUnreported)
             && let Some(delivery) = self.deliveries.get(key)
             && let Some(lease) = delivery.lease()
         {

@@ -16,6 +16,7 @@ mod order;
 mod random_tenants;
 mod statistics;
 mod steps;
+mod stored_levels;
 mod subscriptions;
 mod tenants;
 mod waiting_parents;

@@ -2,7 +2,6 @@
 
 use quorate_harness::metrics::metric;
 use quorate_harness::millis;
-use quorate_harness::releases::levels;
 use quorate_harness::rng::Rng;
 
 use super::backlog::{self, MAILS, ORDERS, topic};
@@ -31,7 +30,6 @@ struct Aging {
     half_bytes: u64,
     backlog_bytes: u64,
     refusals: u32,
-    has_level_6: bool,
 }
 
 impl Aging {
@@ -48,14 +46,7 @@ impl Aging {
         let wanted = (0..plan.kinds.len()).filter(is_wanted);
         let at = wanted.min_by_key(|at| self.kind_bytes[*at] / plan.kinds[*at].1).unwrap_or(0);
         let Self { session, rng, .. } = self;
-        let writer = Writer {
-            session,
-            rng,
-            shard,
-            shards: plan.shards,
-            has_level_6: self.has_level_6,
-            batch: Batch::default(),
-        };
+        let writer = Writer { session, rng, shard, shards: plan.shards, batch: Batch::default() };
         let batch = writer.write(plan.kinds[at].0);
         self.kind_bytes[at] += batch.memory_bytes;
         if let Some(sample) = batch.sample {
@@ -90,7 +81,6 @@ pub(super) fn age(operator: &mut Operator<'_>) -> Result<(), String> {
         half_bytes,
         backlog_bytes: 0,
         refusals: 0,
-        has_level_6: has_level_6(operator),
     };
     let mut progress_at_ms = millis();
     loop {
@@ -127,10 +117,6 @@ pub(super) fn age(operator: &mut Operator<'_>) -> Result<(), String> {
     Ok(())
 }
 
-fn has_level_6(operator: &Operator<'_>) -> bool {
-    levels(&operator.soak.cluster, 1).iter().all(|level| *level >= 6)
-}
-
 /// Adds inboxes and results, which the release before an upgrade could not store.
 pub(super) fn add_new_state(operator: &mut Operator<'_>) -> Result<(), String> {
     verify(operator)?;
@@ -142,7 +128,6 @@ pub(super) fn add_new_state(operator: &mut Operator<'_>) -> Result<(), String> {
             rng: &mut rng,
             shard: 0,
             shards: operator.plan.shards,
-            has_level_6: has_level_6(operator),
             batch: Batch::default(),
         };
         operator.samples.extend(writer.write(kind).sample);

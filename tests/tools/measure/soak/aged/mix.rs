@@ -64,8 +64,6 @@ pub(super) struct Writer<'a> {
     pub(super) rng: &'a mut Rng,
     pub(super) shard: u16,
     pub(super) shards: u16,
-    /// True if names are hashed, jobs have inboxes, and events keep results.
-    pub(super) has_level_6: bool,
     pub(super) batch: Batch,
 }
 
@@ -151,8 +149,7 @@ impl Writer<'_> {
     fn names(&mut self) {
         let topic = self.topic(NAMES);
         let jobs = Vec::from_iter((0..BATCH_ITEMS).map(|_| words!["PUB", topic, "job", "NAME", self.name()]));
-        let name_bytes = if self.has_level_6 { 75 } else { 330 };
-        let first_id = self.send(&jobs, |_| name_bytes);
+        let first_id = self.send(&jobs, |_| 75);
         self.batch.sample = first_id.map(|reply| Sample { read: words!["QFIND", topic, jobs[0][4]], reply });
     }
 
@@ -187,9 +184,7 @@ impl Writer<'_> {
         let topic = self.topic(SLEEPERS);
         let mut commands = Vec::new();
         let deliveries = self.begin_jobs(&topic);
-        if self.has_level_6 {
-            self.inboxes(&topic, &deliveries[..deliveries.len() / 4]);
-        }
+        self.inboxes(&topic, &deliveries[..deliveries.len() / 4]);
         for delivery in deliveries {
             for _ in 0..self.rng.below(4) {
                 commands.push(words!["QSTEP", topic, delivery, self.name(), self.value(10)]);
@@ -237,10 +232,6 @@ impl Writer<'_> {
         let topic = self.topic(FINISHED);
         let deliveries = self.begin_jobs(&topic);
         let mut acks = Vec::from_iter(deliveries.iter().map(|delivery| words!["ACK", topic, delivery]));
-        if !self.has_level_6 {
-            self.send(&acks, |_| 110);
-            return;
-        }
         acks.iter_mut().for_each(|ack| ack.extend(words!["RESULT", self.value(8), "HISTORY"]));
         self.batch.sample =
             self.send(&acks, |_| 90).filter(|reply| *reply == Value::Int(1)).map(|_| Sample {

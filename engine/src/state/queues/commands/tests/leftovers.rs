@@ -3,7 +3,6 @@
 
 use super::*;
 use crate::state::outcome::Outcome;
-use crate::state::queues::with_level_of_limit;
 use crate::state::test_commands::text;
 
 /// More messages than one command deletes or moves.
@@ -62,11 +61,7 @@ impl Shard {
 
 fn replies(out: Outcomes) -> Vec<String> {
     let reply = |outcome| {
-        if let Outcome::Reply { reply, .. } = outcome {
-            Some(text(&with_level_of_limit(reply)))
-        } else {
-            None
-        }
+        if let Outcome::Reply { reply, .. } = outcome { Some(text(&reply)) } else { None }
     };
     out.into_iter().filter_map(reply).collect()
 }
@@ -147,10 +142,7 @@ fn purged_messages_count_towards_no_limit() {
     shard.repeat(20_100, "PUB t m PRIORITY 5");
     shard.queues.limits.items = 20_050;
     let refusal = shard.send("GROUPADD t late FROM START");
-    assert!(
-        refusal.starts_with("-ERR") && refusal.ends_with("feature level 4 raises this limit"),
-        "{refusal}"
-    );
+    assert!(refusal.starts_with("-ERR") && refusal.contains("more than 20000 messages"), "{refusal}");
     assert_eq!(shard.send("PURGE t"), "20100");
     assert!(shard.send("PUB other m").parse::<u64>().is_ok());
     assert_eq!(shard.send("GROUPADD t late FROM START"), "+OK");

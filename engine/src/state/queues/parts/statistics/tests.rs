@@ -40,6 +40,7 @@ fn the_total_and_the_order_follow_the_summaries() {
                 name: name.into(),
                 messages: ready,
                 space: crate::usage::Space::default(),
+                owed: crate::usage::Space::default(),
                 amounts,
                 ready_since_ms: Some(topic),
             },

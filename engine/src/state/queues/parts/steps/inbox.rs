@@ -38,7 +38,7 @@ impl Steps {
     }
 
     /// Checks that a job with further `entries`, of which some are `messages`, still has an entry
-    /// for the receive of each unread message, and one for a close. Only level 7 requires that.
+    /// for the receive of each unread message, and one for a close. Only logs of level 7 need it.
     pub(crate) fn check_room_for_receives(
         &self,
         level: FeatureLevel,

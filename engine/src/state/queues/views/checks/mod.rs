@@ -7,13 +7,11 @@
 //! | `transaction.rs`, `plan.rs`, `earlier_commands.rs` | the checks before EXEC |
 //! | `work.rs` | how much work and memory a command needs |
 //! | `full_node.rs` | which commands a full node still accepts |
-//! | `old_limits.rs` | advice for the refusals of earlier feature levels |
 //! | `references.rs` | whether the rows of a snapshot refer to existing topics and groups |
 
 mod duplicates;
 mod earlier_commands;
 mod full_node;
-pub(crate) mod old_limits;
 pub(crate) mod plan;
 pub(crate) mod references;
 mod room;

@@ -49,7 +49,7 @@ impl View<'_> {
         ))
     }
 
-    /// The field `age` for these groups: 0 if no message is ready, and nil at feature level 1.
+    /// The field `age` for these groups: 0 if no message is ready, and nil in a log of level 1.
     pub(crate) fn age(&self, cx: &ReadContext<'_>, groups: &[GroupNumber]) -> Reply {
         let has_ready = groups.iter().any(|group| self.ready(*group) > 0);
         let has_tenants = groups.iter().any(|group| self.deliveries.of(*group).has_tenants());

@@ -97,7 +97,7 @@ impl View<'_> {
         .chain(self.tenants_with_rate(topic))
     }
 
-    /// A field of QINFO, if the topic has tenants. Older nodes never show it, so 0 is not left out.
+    /// A field of QINFO, if the topic has tenants. Stored replies have it even if it is 0.
     fn tenants_with_rate(&self, topic: TopicNumber) -> Option<Field> {
         let counts = self.tenants.counts(self.topics.get(topic).tenant_scope());
         (counts.all > 0).then(|| ("tenants_with_rate", count(counts.with_rate)))

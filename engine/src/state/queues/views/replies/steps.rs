@@ -40,7 +40,6 @@ pub(super) fn describe_cut_entry(
     max_body: u64,
 ) -> Reply {
     let ((kind, name), details) = (kind_and_name(label), entry.details.as_deref());
-    // The Python library 0.5.0 takes an entry of an unknown kind for the signal with its `name`.
     let is_of_inbox = matches!(kind, StepEntryKind::Message | StepEntryKind::Receive);
     let kind = match kind {
         StepEntryKind::Step => "step",

@@ -1,0 +1,43 @@
+//! Tests rules that only stored logs still use, where the recorded logs do not reach their limits.
+
+use quorate_protocol::feature_level::FeatureLevel;
+
+use super::*;
+
+/// Returns a shard at this level, and a leased job with so many steps.
+fn job_with_steps(level: u16, steps: usize) -> (Script<Queues>, String) {
+    let mut q = queues();
+    q.ctx.level = FeatureLevel(level);
+    let job = q.send(1, "PUB t job");
+    q.send(1, "FETCH t LEASE 3600000 DETACHED");
+    (0..steps).for_each(|n| assert_eq!(q.send_unchecked(1, &format!("QSTEP t {job}@1 s{n} v")), "1"));
+    (q, job)
+}
+
+fn receives(q: &mut Script<Queues>, job: &str, name: &str) -> bool {
+    q.send(1, &format!("QWAIT t {job}@1 INBOX {name}")).contains("value: v")
+}
+
+#[test]
+fn at_level_7_a_send_leaves_room_for_the_receives_and_a_close_which_no_limit_refuses_later() {
+    let (mut q, job) = job_with_steps(7, 9994);
+    let sent = ["m1", "m2", "m3"].map(|name| q.send(1, &format!("QSIGNAL t {job} {name} v INBOX")));
+    assert_eq!(sent[..2], ["1", "1"]);
+    assert!(sent[2].contains("no room to receive another message"), "{}", sent[2]);
+    let stored = (0..5).filter(|n| q.send(1, &format!("QSTEP t {job}@1 more{n} v")) == "1").count();
+    assert_eq!(stored, 4);
+    assert!(receives(&mut q, &job, "r1") && receives(&mut q, &job, "r2"));
+    assert!(q.send(1, &format!("QWAIT t {job}@1 INBOX r3")).starts_with("-TOOBIG"));
+    assert!(q.send(1, &format!("QWAIT t {job}@1 INBOX r3 CLOSE")).contains("closed: 1"));
+}
+
+#[test]
+fn the_messages_that_level_6_has_accepted_without_room_can_be_received_after_the_rise() {
+    let (mut q, job) = job_with_steps(6, 9998);
+    for name in ["m1", "m2"] {
+        assert_eq!(q.send(1, &format!("QSIGNAL t {job} {name} v INBOX")), "1");
+    }
+    assert!(q.send(1, &format!("QWAIT t {job}@1 INBOX r1")).starts_with("-TOOBIG"));
+    q.ctx.level = FeatureLevel::FLOOR;
+    assert!(receives(&mut q, &job, "r1") && receives(&mut q, &job, "r2"));
+}
