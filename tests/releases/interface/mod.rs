@@ -41,6 +41,12 @@ const REMOVED_PROBES: &[&str] = &["WRITEBACK", "PARTITIONS", "--explain 1 --grou
 
 /// The recorded facts that are gone on purpose: a part of the probe, and parts of its facts.
 const REMOVED_FACTS: &[(&str, &[&str])] = &[
+    // The changelog has the steps for these changed defaults.
+    (
+        "--help",
+        &["--initial-quorum defaults", "--sentinel-fail-fast defaults", "--store-max-memory defaults"],
+    ),
+    ("--print-config", &["initial-quorum =", "store-max-memory ="]),
     // No write waits for dropped events.
     ("/metrics", &["write_waits_total{reason=\"disk\"}", "write_waits_total{reason=\"history\"}"]),
     // The manual has not shown these names.
