@@ -301,6 +301,9 @@ impl Run<'_> {
         let (file, _) = write_and_load(snapshot, replica.state(), meta, self.bug)?;
         let (first, state) = back_up_and_restore(header, &file, meta)?;
         (*replica, *header) = (Replay::resume(&first, state, meta), first);
+        // A restore raises the level.
+        self.shard.level = self.shard.level.max(self.shard.replica.state().level());
+        self.last_level = self.last_level.max(self.shard.level);
         self.shard.wait(0);
         self.open_sessions();
         Ok(())
