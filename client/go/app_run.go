@@ -146,8 +146,7 @@ func (r *appRun) setUp(setUpTopic func(*workerContext) error) error {
 func (r *appRun) setUpWithRetries(w *workerContext) error {
 	for hasWarned := false; ; hasWarned = true {
 		err := w.task.ensure(r.ctx)
-		mayPass := isTransient(err) || hasCause(err, CauseNeedsLevel)
-		if !mayPass || lacksRoom(err) || r.ctx.Err() != nil {
+		if !isTransient(err) || lacksRoom(err) || r.ctx.Err() != nil {
 			return err
 		}
 		fault := fmt.Sprintf("the topic of the task %q is not set up yet: %s", w.topic, detail(err))

@@ -80,7 +80,7 @@ func TestAnAppRefusesBadInputAtItsStart(t *testing.T) {
 	is(t, quorate.AddHandler(nil, mails, repeatX, nil), quorate.ErrInvalid, "NewApp")
 }
 
-func TestAnAppRunsOnceAtATimeAndAgainWithAnotherClientAtLevel6(t *testing.T) {
+func TestAnAppRunsOnceAtATimeAndAgainWithAnotherClient(t *testing.T) {
 	q, log := onSharedNode(t)
 	task := quorate.DefineTask[int, string](newTopic(t), forADay)
 	app := appOf(func(_ context.Context, job intJob) (string, error) { return job.Client().String(), nil }, task)
@@ -97,7 +97,7 @@ func TestAnAppRunsOnceAtATimeAndAgainWithAnotherClientAtLevel6(t *testing.T) {
 	equal(t, log.count("cannot add to an app"), 2)
 }
 
-func TestRunUntilEmptyReturnsTheErrorOfAJobAtLevel6(t *testing.T) {
+func TestRunUntilEmptyReturnsTheErrorOfAJob(t *testing.T) {
 	q, _ := onSharedNode(t)
 	for name, handler := range deaths {
 		task := quorate.DefineTask[int, any](newTopic(t), forADay)
@@ -117,7 +117,7 @@ func TestRunUntilEmptyReturnsTheErrorOfAJobAtLevel6(t *testing.T) {
 	}
 }
 
-func TestRunUntilEmptyForgetsARepairedFailureAndReportsACancellationAtLevel6(t *testing.T) {
+func TestRunUntilEmptyForgetsARepairedFailureAndReportsACancellation(t *testing.T) {
 	q := client(t)
 	running, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -139,18 +139,7 @@ func TestRunUntilEmptyForgetsARepairedFailureAndReportsACancellationAtLevel6(t *
 	is(t, app.RunUntilEmpty(running, q, nil), context.Canceled)
 }
 
-func TestAnAppNamesTheLevelThatItNeedsAtLevel5(t *testing.T) {
-	t.Parallel()
-	q := connect(t, quoratetest.Start(t, "--max-feature-level=5"), nil)
-	app := appOf(repeatX, orders)
-	equal(t, strings.Contains(fmt.Sprint(app.RunUntilEmpty(ctx, q, nil)), "level 6"), true)
-	stop := background(t, func(ctx context.Context) error { return app.Run(ctx, q, nil) })
-	eventually(t, func() bool { return strings.Contains(app.Health(ctx).Reason, "level 6") })
-	equal(t, app.Health(ctx).Alive, true)
-	is(t, stop(), nil)
-}
-
-func TestASlowListenerOfAPendingResultDelaysNoOtherJobButTheStopAtLevel6(t *testing.T) {
+func TestASlowListenerOfAPendingResultDelaysNoOtherJobButTheStop(t *testing.T) {
 	q := client(t)
 	var outcomes atomic.Int64
 	held, release := context.WithCancel(ctx)
@@ -171,7 +160,7 @@ func TestASlowListenerOfAPendingResultDelaysNoOtherJobButTheStopAtLevel6(t *test
 	equal(t, outcomes.Load(), 3)
 }
 
-func TestAnAppCancelsARemovedJobAndAcknowledgesOneThatAHookSkipsAtLevel6(t *testing.T) {
+func TestAnAppCancelsARemovedJobAndAcknowledgesOneThatAHookSkips(t *testing.T) {
 	t.Parallel()
 	skipping := quorate.Hook{Handle: func(ctx context.Context, job *quorate.Delivery, next func(context.Context) error) error {
 		if job.Name == "skipped" {
@@ -196,7 +185,7 @@ func TestAnAppCancelsARemovedJobAndAcknowledgesOneThatAHookSkipsAtLevel6(t *test
 	equal(t, field(q, "QINFO", task.Topic(), "messages"), 0)
 }
 
-func TestTheJobsOfAnAppCommitOnceThroughLostConnectionsAtLevel6(t *testing.T) {
+func TestTheJobsOfAnAppCommitOnceThroughLostConnections(t *testing.T) {
 	q, direct, p := withProxy(t, nil)
 	const jobs = 600
 	var tasks []quorate.TaskDefinition[int, int]
@@ -223,7 +212,7 @@ func TestTheJobsOfAnAppCommitOnceThroughLostConnectionsAtLevel6(t *testing.T) {
 }
 
 // It is not parallel, because it looks at all goroutines.
-func TestAnAppLeavesNoGoroutineAndNoPortAtLevel6(t *testing.T) {
+func TestAnAppLeavesNoGoroutineAndNoPort(t *testing.T) {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))
 	address := listener.Addr().String()
 	listener.Close()

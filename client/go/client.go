@@ -2,8 +2,8 @@
 //
 // A [Client] changes to another node when its node fails, and each write still takes effect once.
 // It has keys, hashes, transactions ([Tx]), locks ([Lock]) and elections. A [Topic] has typed jobs,
-// and a [Task] also has their results. An [App] runs the handlers of many tasks. The cluster needs
-// feature level 3. Calls and options that need a higher level say so.
+// and a [Task] also has their results. An [App] runs the handlers of many tasks. The cluster must run
+// Quorate 0.9.0 or later.
 //
 // Each pointer to options may be nil, and a zero field selects its default. Later versions add
 // fields to structs, so name the fields that you set.
@@ -41,8 +41,7 @@ type Options struct {
 	Logger *slog.Logger
 	// Hooks surround the publishing and handling of jobs. The first one is the outermost.
 	Hooks []Hook
-	// Strict matters only below feature level 9. There, it makes the job of a plain topic fail and
-	// commit nothing if one of its commands fails. All other transactions do nothing then anyway.
+	// Strict asks that a job commit nothing if one of its commands fails. That also holds without it.
 	Strict bool
 	// ExactValues refuses a body, result, progress, signal or value of a step that would not come back
 	// equal from its JSON, such as a struct with data in an unexported field, or a string that is no
@@ -72,14 +71,10 @@ type Client struct {
 	brake          brake // For waiting requests. The places of a link limit the others.
 	sessions       sessions
 	locks          lockTable
-	level4         level
-	level5         level
-	level6         level
 	removals       removals
-	resultWaiters  atomic.Int64 // The callers that poll for the result of a job.
-	warnedOfValues sync.Map     // The keys are a use and a fault.
-	setups         sync.Map     // From the declaration of a task to its *topicSetup.
-	runNames       sync.Map     // The keys are the names of the running workers and apps in QSERVE.
+	warnedOfValues sync.Map // The keys are a use and a fault.
+	setups         sync.Map // From the declaration of a task to its *topicSetup.
+	runNames       sync.Map // The keys are the names of the running workers and apps in QSERVE.
 
 	progressWarnedAt atomic.Pointer[time.Time]
 }

@@ -42,7 +42,7 @@ func TestAnUnreachableClusterNamesTheCause(t *testing.T) {
 	silent := must(net.Listen("tcp", "127.0.0.1:0"))
 	url := "quorate://" + silent.Addr().String()
 	_, err := quorate.Connect(within(t, time.Second), url, nil)
-	is(t, err, quorate.ErrUnavailable, silent.Addr().String(), "is not responding", "does not answer")
+	is(t, err, quorate.ErrUnavailable, silent.Addr().String(), "is not responding")
 	is(t, err, context.DeadlineExceeded)
 	silent.Close()
 	const advice = "; check that the nodes are running, and that the URL has their client addresses"
@@ -53,6 +53,34 @@ func TestAnUnreachableClusterNamesTheCause(t *testing.T) {
 	connect(t, url+","+node, nil)
 	is(t, errOf(quorate.Connect(ctx, "quorate://u:p@"+node, nil)), quorate.ErrAuth)
 	is(t, errOf(quorate.Connect(ctx, "quorates://"+node, nil)), quorate.ErrUnavailable, "quorate://")
+}
+
+func TestAClusterOfThePreviousLevelIsRefusedButANewOneIsNot(t *testing.T) {
+	t.Parallel()
+	held := quoratetest.Start(t, "--max-feature-level=8")
+	_, err := quorate.Connect(ctx, held, nil)
+	says(t, err, "this library needs a cluster of Quorate 0.9.0 or later; upgrade the servers first")
+	says(t, err, "--max-feature-level")
+	var refusal *quorate.ServerError
+	equal(t, errors.As(err, &refusal) && refusal.Cause == quorate.CauseNeedsLevel, true)
+	lazy := must(quorate.New(held, nil))
+	defer lazy.Close()
+	says(t, quorate.NewTopic[int](lazy, "jobs").Work(ctx, pass, nil), "upgrade the servers first")
+	connect(t, held+","+strings.TrimPrefix(quoratetest.Start(t), "quorate://"), nil)
+}
+
+// It is not parallel, because another test could get the free port.
+func TestAClientWaitsForTheLevelOfANodeThatHasJustStarted(t *testing.T) {
+	free := must(net.Listen("tcp", "127.0.0.1:0"))
+	free.Close()
+	node := exec.Command(os.Getenv("QUORATE_SERVER_BINARY"), "--data-dir="+filepath.Join(t.TempDir(), "data"),
+		"--listen="+free.Addr().String(), "--peer-listen=127.0.0.1:0", "--admin-listen=127.0.0.1:0", "--shards=4")
+	node.Env = []string{}
+	is(t, node.Start(), nil)
+	defer func() { node.Process.Kill(); node.Wait() }()
+	q := must(quorate.New("quorate://"+free.Addr().String(), nil))
+	defer q.Close()
+	is(t, q.Set(ctx, "k", nil, nil), nil)
 }
 
 func TestThePortOfAnotherProtocolIsNamedAsSuch(t *testing.T) {

@@ -11,7 +11,7 @@ import (
 	"github.com/quorate/quorate/client/go/quoratetest"
 )
 
-func TestNoMessageMeansAClosedInboxAtLevel7(t *testing.T) {
+func TestNoMessageMeansAClosedInbox(t *testing.T) {
 	q, _ := onSharedNode(t)
 	topic := newTopic(t)
 	task := quorate.DefineTask[int, []string](topic, forADay).On(q)
@@ -50,7 +50,7 @@ func TestNoMessageMeansAClosedInboxAtLevel7(t *testing.T) {
 	equal(t, strings.Contains(must(handle.Info(ctx)).Reason, advice), true)
 }
 
-func TestACommitWarnsOfEachMessageThatNobodyGetsAtLevel6(t *testing.T) {
+func TestACommitWarnsOfEachMessageThatNobodyGets(t *testing.T) {
 	log := logOf(t, quoratetest.Start(t), "senders", func(ctx context.Context, task *chain, job intJob) error {
 		waiting := must(task.Submit(ctx, 0, &quorate.PublishOptions{Delay: day}))
 		is(t, task.SendTx(job.Tx(), waiting.ID(), "kept", nil), nil)

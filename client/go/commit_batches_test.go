@@ -8,7 +8,7 @@ import (
 	quorate "github.com/quorate/quorate/client/go"
 )
 
-func TestJobsThatEndTogetherShareACommitButNoErrorAtLevel6(t *testing.T) {
+func TestJobsThatEndTogetherShareACommitButNoError(t *testing.T) {
 	const jobs, removed = 6, 2
 	for trouble, wantExecs := range map[string]int{"none": 1, "a removed job": 1 + jobs, "a lost reply": 2 + jobs} {
 		t.Run(trouble, func(t *testing.T) {

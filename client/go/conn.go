@@ -70,9 +70,6 @@ func startConn(l *link, node int, socket *net.TCPConn, stream net.Conn) *conn {
 	cn.wake, cn.pending = make(chan struct{}, 1), map[uint64]*exchange{}
 	cn.check.pausedUntil = map[int]time.Time{}
 	cn.ctx, cn.cancel = context.WithCancelCause(context.Background())
-	// An older node refuses these, which does no harm. So nothing waits for their replies.
-	cn.command("CLIENT", "CAUSES", "ON")
-	cn.command("CLIENT", "REMOVALS", "ON")
 	for _, loop := range []func() error{cn.readFrames, cn.writeFrames, cn.watch} {
 		l.client.io.start(func() { cn.end(loop()) })
 	}

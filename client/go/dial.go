@@ -11,15 +11,18 @@ import (
 	"io"
 	"net"
 	"os"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
+const needsUpgrade = "this library needs a cluster of Quorate 0.9.0 or later; upgrade the servers first"
+
 var (
-	errSilent = errors.New("the node is not responding (it does not answer)")
-	// A new cluster needs a moment to reach its level, so this counts as a node that is starting.
-	errOldLevel = errors.New("this client needs feature level 3; upgrade the cluster")
+	errSilent  = errors.New("the node is not responding")
+	checkLevel = []string{"CLIENT", "LEVEL", "9"}
 )
 
 // refusedLogin is a failure to connect that only a person can repair.
@@ -111,24 +114,30 @@ func (c *Client) greet(stream net.Conn) error {
 	if c.target.password != "" {
 		greeting = append(greeting, []string{"AUTH", c.target.user, c.target.password})
 	}
-	// CLIENT shows a missing login, and CANCEL a level below 3.
-	greeting = append(greeting, []string{"CLIENT", "SETINFO", "LIB-NAME", "quorate-go"}, []string{"CANCEL", "9"})
+	// Unlike PING, CLIENT needs a login. So a missing one is noticed at once.
+	greeting = append(greeting, checkLevel, []string{"CLIENT", "SETINFO", "LIB-NAME", "quorate-go"},
+		[]string{"CLIENT", "CAUSES", "ON"}, []string{"CLIENT", "REMOVALS", "ON"})
 	if c.target.database != 0 {
 		greeting = append(greeting, []string{"SELECT", decimal(c.target.database)})
 	}
+	var out []byte
+	for i, words := range greeting {
+		out = (&wire.Request{ID: uint64(i), Words: words}).Append(out)
+	}
+	if _, err := stream.Write(out); err != nil {
+		return err
+	}
 	in := bufio.NewReader(stream)
-	for _, words := range greeting {
-		if _, err := stream.Write((&wire.Request{Words: words}).Append(nil)); err != nil {
-			return err
-		}
+	for range greeting {
 		frame, err := wire.Read(in)
-		switch err = cmp.Or(err, errorIn(frame.Reply)); {
+		words := greeting[frame.ID%uint64(len(greeting))]
+		switch err = cmp.Or(err, errorOf(frame)); {
 		case codeOf(err) == "ERR" && words[0] == "AUTH":
 			return refusedLogin{err}
 		case codeOf(err) == "NOAUTH" && c.target.password == "":
 			return refusedLogin{errors.New("NOAUTH the node needs a login; write quorates://user:password@host")}
-		case codeOf(err) == "ERR" && words[0] == "CANCEL":
-			return errOldLevel
+		case codeOf(err) == "ERR" && slices.Equal(words, checkLevel) && frame.Kind != wire.KindGoodbye:
+			return &ServerError{Code: "ERR", Message: strings.TrimPrefix(detail(err), "ERR "), Cause: CauseNeedsLevel}
 		case err == io.EOF:
 			return errors.New("the connection was closed; is this the client port of a node?")
 		case err != nil:

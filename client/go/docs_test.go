@@ -59,7 +59,7 @@ func TestTheCodeOfTheReadmeComesFromTheExamples(t *testing.T) {
 }
 
 // It is not parallel, because the compiler would slow the nodes of other tests down.
-func TestAProgramOutsideGetsTheModuleFromGitAndRunsTheFirstExampleAtLevel6(t *testing.T) {
+func TestAProgramOutsideGetsTheModuleFromGitAndRunsTheFirstExample(t *testing.T) {
 	const repository = "github.com/quorate/quorate"
 	clone, program := t.TempDir(), t.TempDir()
 	run := func(directory, line string) {
@@ -80,8 +80,6 @@ func TestAProgramOutsideGetsTheModuleFromGitAndRunsTheFirstExampleAtLevel6(t *te
 
 	url := quoratetest.Start(t, "--shards=4")
 	q := connect(t, url, nil)
-	// Each shard reaches the level on its own.
-	eventually(t, func() bool { return errOf(q.Do(ctx, "QSET", "{images}", "DEDUP", 1, "ATLEAST")) == nil })
 	shop := exec.Command(filepath.Join(program, "shop"))
 	shop.Env, shop.Stderr = []string{"QUORATE_URL=" + url}, os.Stderr
 	is(t, shop.Start(), nil)

@@ -54,8 +54,8 @@ func reasonsOfTheDead(topic *quorate.Topic[int]) []string {
 	return collect(topic.Jobs(ctx, quorate.JobDead), func(info quorate.JobInfo) string { return info.Reason })
 }
 
-func TestWaitsThatOverlapMakeADeadLetterAtLevel4(t *testing.T) {
-	q, log := clientWithLog(t, false)
+func TestWaitsThatOverlapMakeADeadLetter(t *testing.T) {
+	q, log := clientWithLog(t)
 	const jobs = 40
 	for name, race := range map[string]func(approval, deadline func() error) error{
 		"first of": func(approval, deadline func() error) error { return <-start(approval, deadline) },
@@ -96,7 +96,7 @@ func TestWaitsThatOverlapMakeADeadLetterAtLevel4(t *testing.T) {
 	}
 }
 
-func TestAJobDoesNotWaitIfItsMistakeCameAfterTheWaitWasSentAtLevel4(t *testing.T) {
+func TestAJobDoesNotWaitIfItsMistakeCameAfterTheWaitWasSent(t *testing.T) {
 	q, direct, p := withProxy(t, nil)
 	topic := quorate.NewTopic[int](direct, "jobs")
 	id := must(topic.Publish(ctx, 1, nil))
@@ -122,8 +122,8 @@ func TestAJobDoesNotWaitIfItsMistakeCameAfterTheWaitWasSentAtLevel4(t *testing.T
 	says(t, errors.New(must(topic.Job(ctx, id)).Reason), "timeout")
 }
 
-func TestALoopThatIgnoresErrorsAffectsOnlyItsJobAtLevel4(t *testing.T) {
-	q, log := clientWithLog(t, false)
+func TestALoopThatIgnoresErrorsAffectsOnlyItsJob(t *testing.T) {
+	q, log := clientWithLog(t)
 	loops := map[string]func(context.Context, *job, string){
 		"delayed 0": func(ctx context.Context, j *job, name string) { _ = j.Sleep(ctx, name, time.Hour) },
 		"delayed 1": func(ctx context.Context, j *job, name string) {
@@ -160,8 +160,8 @@ func TestALoopThatIgnoresErrorsAffectsOnlyItsJobAtLevel4(t *testing.T) {
 	equal(t, log.count("a job has failed"), 2*jobs)
 }
 
-func TestTheTimeLimitDoesNotChangeADecidedEndAtLevel4(t *testing.T) {
-	q, log := clientWithLog(t, false)
+func TestTheTimeLimitDoesNotChangeADecidedEnd(t *testing.T) {
+	q, log := clientWithLog(t)
 	topic := quorate.NewTopic[int](q, "jobs")
 	id := must(topic.Publish(ctx, 1, nil))
 	is(t, topic.Work(ctx, func(ctx context.Context, j *job) error {
@@ -173,7 +173,7 @@ func TestTheTimeLimitDoesNotChangeADecidedEndAtLevel4(t *testing.T) {
 	equal(t, []int{log.count("a name must have"), log.count("time limit")}, []int{1, 0})
 }
 
-func TestEachEndOfAStepInTheLastAttemptLetsTheHandlerUndoAtLevel4(t *testing.T) {
+func TestEachEndOfAStepInTheLastAttemptLetsTheHandlerUndo(t *testing.T) {
 	q := client(t)
 	limited := func(ctx context.Context) context.Context {
 		ctx, cancel := context.WithTimeout(ctx, 50*time.Millisecond)
@@ -213,7 +213,7 @@ func TestEachEndOfAStepInTheLastAttemptLetsTheHandlerUndoAtLevel4(t *testing.T) 
 	}
 }
 
-func TestTheReasonSaysWhyAnUndoHasNotRunAtLevel4(t *testing.T) {
+func TestTheReasonSaysWhyAnUndoHasNotRun(t *testing.T) {
 	task := quorate.NewTask[int, any](client(t), "trips")
 	is(t, task.Configure(ctx, quorate.TopicSettings{MaxFailures: 1}), nil)
 	handle := must(task.Submit(ctx, 1, nil))
@@ -230,7 +230,7 @@ func TestTheReasonSaysWhyAnUndoHasNotRunAtLevel4(t *testing.T) {
 		`"cancel flight" has failed: context deadline exceeded`, "Give an undo the handler's own context")
 }
 
-func TestARemovedJobLeavesTheLineOfItsLockAtLevel4(t *testing.T) {
+func TestARemovedJobLeavesTheLineOfItsLock(t *testing.T) {
 	q := client(t)
 	topic := quorate.NewTopic[int](q, "jobs")
 	id := must(topic.Publish(ctx, 1, nil))
@@ -248,7 +248,7 @@ func TestARemovedJobLeavesTheLineOfItsLockAtLevel4(t *testing.T) {
 	is(t, <-errs, quorate.ErrJobLost)
 }
 
-func TestTheErrorThatHasCancelledAStepEndsTheJobAtLevel4(t *testing.T) {
+func TestTheErrorThatHasCancelledAStepEndsTheJob(t *testing.T) {
 	topic := quorate.NewTopic[int](client(t), "jobs")
 	for own, want := range map[error]string{nil: "delayed 1 context canceled", io.EOF: "delayed 1 EOF", quorate.Reject(io.EOF): "dead 1 EOF"} {
 		is(t, topic.Configure(ctx, quorate.TopicSettings{Backoff: []time.Duration{time.Hour}}), nil)
@@ -263,7 +263,7 @@ func TestTheErrorThatHasCancelledAStepEndsTheJobAtLevel4(t *testing.T) {
 	}
 }
 
-func TestAStepThatEndsAfterItsContextKeepsItsValueAtLevel4(t *testing.T) {
+func TestAStepThatEndsAfterItsContextKeepsItsValue(t *testing.T) {
 	task := quorate.NewTask[int, int](client(t), "jobs")
 	handle := must(task.Submit(ctx, 1, nil))
 	background(t, func(ctx context.Context) error {
@@ -276,7 +276,7 @@ func TestAStepThatEndsAfterItsContextKeepsItsValueAtLevel4(t *testing.T) {
 	equal(t, must(handle.Result(within(t, patience))), 7)
 }
 
-func TestACallWithAnEndedContextDoesNothingAtLevel4(t *testing.T) {
+func TestACallWithAnEndedContextDoesNothing(t *testing.T) {
 	q := client(t)
 	task, children := quorate.NewTask[int, any](q, "jobs"), quorate.NewTask[int, any](q, "children")
 	id := must(task.Publish(ctx, 1, nil))
@@ -294,7 +294,7 @@ func TestACallWithAnEndedContextDoesNothingAtLevel4(t *testing.T) {
 	equal(t, entriesOf(q, "jobs", id), []string{"first", "second"})
 }
 
-func TestACancelledCallReturnsAlthoughTheNodeIsSilentAtLevel4(t *testing.T) {
+func TestACancelledCallReturnsAlthoughTheNodeIsSilent(t *testing.T) {
 	for name, c := range map[string]struct {
 		call    func(context.Context, *quorate.Client, *job) error
 		entries []string
@@ -342,7 +342,7 @@ func TestACancelledCallReturnsAlthoughTheNodeIsSilentAtLevel4(t *testing.T) {
 	}
 }
 
-func TestACallWithoutRoomOrBehindALockReturnsAtItsDeadlineAtLevel4(t *testing.T) {
+func TestACallWithoutRoomOrBehindALockReturnsAtItsDeadline(t *testing.T) {
 	q := client(t)
 	topic, full := quorate.NewTopic[int](q, "jobs"), quorate.NewTopic[int](q, "full")
 	is(t, full.Configure(ctx, quorate.TopicSettings{MaxLength: 1}), nil)
@@ -366,7 +366,7 @@ func TestACallWithoutRoomOrBehindALockReturnsAtItsDeadlineAtLevel4(t *testing.T)
 	is(t, <-errs, context.DeadlineExceeded)
 }
 
-func TestResultsMayBeReadAtOnceAndADeadChildCanStillBeRetriedAtLevel4(t *testing.T) {
+func TestResultsMayBeReadAtOnceAndADeadChildCanStillBeRetried(t *testing.T) {
 	q := client(t)
 	parents, children := quorate.NewTask[int, int64](q, "parents"), quorate.NewTask[int, int](q, "children")
 	handle := must(parents.Submit(ctx, 20, nil))
@@ -413,7 +413,7 @@ func TestResultsMayBeReadAtOnceAndADeadChildCanStillBeRetriedAtLevel4(t *testing
 	equal(t, must(handle.Result(ctx)), 195)
 }
 
-func TestEachMistakeHasAReasonThatNamesItAtLevel4(t *testing.T) {
+func TestEachMistakeHasAReasonThatNamesIt(t *testing.T) {
 	q := client(t)
 	children := quorate.NewTask[int, any](q, "children")
 	during := func(j *job, other func() error) error {
@@ -455,7 +455,7 @@ func TestEachMistakeHasAReasonThatNamesItAtLevel4(t *testing.T) {
 	}
 }
 
-func TestTheSuspensionOfAnotherJobIsAFailureAtLevel4(t *testing.T) {
+func TestTheSuspensionOfAnotherJobIsAFailure(t *testing.T) {
 	q := client(t)
 	topic := quorate.NewTopic[int](q, "jobs")
 	is(t, topic.Configure(ctx, quorate.TopicSettings{MaxFailures: 1}), nil)
@@ -471,7 +471,7 @@ func TestTheSuspensionOfAnotherJobIsAFailureAtLevel4(t *testing.T) {
 }
 
 func TestAWriteAfterTheHandlerHasReturnedIsLogged(t *testing.T) {
-	q, log := clientWithLog(t, false)
+	q, log := clientWithLog(t)
 	topic := quorate.NewTopic[int](q, "jobs")
 	must(topic.Publish(ctx, 1, nil))
 	var kept *job

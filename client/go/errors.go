@@ -5,9 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"regexp"
-	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/quorate/quorate/client/go/internal/wire"
@@ -74,7 +71,7 @@ func (e *ServerError) Error() string { return "quorate: " + e.Code + " " + e.Mes
 func (e *ServerError) Is(target error) bool {
 	cause := e.Cause
 	if cause == "" {
-		cause = refusal(e.Code, e.Message).Cause // A program may have built the error.
+		cause = causesOfCodes[e.Code] // A program may have built the error.
 	}
 	switch target {
 	case ErrAuth:
@@ -86,61 +83,23 @@ func (e *ServerError) Is(target error) bool {
 	case ErrTooLarge:
 		return cause == CauseTooLarge
 	case ErrFull:
-		return cause == CauseTopicFull || cause == CauseTenantFull || cause == CauseShardFull || cause == CauseMemoryFull
+		return e.Code == "QFULL" || cause == CauseTopicFull || cause == CauseTenantFull || cause == CauseShardFull || cause == CauseMemoryFull
 	}
 	return false
 }
 
-type causeRule struct {
-	cause   Cause
-	codes   string
-	pattern *regexp.Regexp
-}
-
-type levelRule struct {
-	level   int
-	pattern *regexp.Regexp
-}
-
-// refusal explains an error without fields.
-func refusal(code, text string) *ServerError {
-	e, rest := &ServerError{Code: code, Message: text}, text
-	if abort := abortPrefix.FindStringSubmatch(text); abort != nil {
-		rest = text[len(abort[0]):]
-		e.Command, _ = strconv.Atoi(abort[1])
-	}
-	if e.explainOldNode(0) {
-		return e
-	}
-	for _, rule := range causeRules {
-		if slices.Contains(strings.Fields(rule.codes), code) && rule.pattern.MatchString(rest) {
-			e.Cause = rule.cause
-			break
-		}
-	}
-	return e
-}
-
-// explainOldNode reports whether a node with at least this level has refused what a later one adds.
-func (e *ServerError) explainOldNode(level int) bool {
-	if e.Code != "ERR" && e.Code != "EXECABORT" {
-		return false
-	}
-	rest := e.Message[len(abortPrefix.FindString(e.Message)):]
-	for _, rule := range unknownToOldNodes {
-		if rule.level > level && rule.pattern.MatchString(rest) {
-			e.Message += fmt.Sprintf("; this command needs feature level %d, so upgrade all nodes", rule.level)
-			e.Cause = CauseNeedsLevel
-			return true
-		}
-	}
-	return false
+// causesOfCodes explains an error without fields, as inside the reply to EXEC or a script.
+var causesOfCodes = map[string]Cause{
+	"TOOBIG":   CauseTooLarge,
+	"OOM":      CauseMemoryFull,
+	"FENCED":   CauseStaleToken,
+	"NOTOWNER": CauseLockNotHeld,
 }
 
 // errorIn returns nil unless the reply is an error.
 func errorIn(reply any) error {
 	if e, ok := reply.(wire.Error); ok {
-		return refusal(e.Code, e.Message)
+		return &ServerError{Code: e.Code, Message: e.Message, Cause: causesOfCodes[e.Code]}
 	}
 	return nil
 }
@@ -151,15 +110,12 @@ func errorOf(frame wire.Frame) error {
 		return errorIn(frame.Reply)
 	}
 	fields := wire.As[wire.Map](frame.Reply)
-	e := &ServerError{
+	return &ServerError{
 		Code:    cmp.Or(fields.Text("code"), "ERR"),
 		Message: fields.Text("text"),
 		Cause:   Cause(fields.Text("cause")),
 		Command: int(fields.Int("command")),
 	}
-	// Nodes explain errors from level 4 on, but take a command of a later level for bad syntax.
-	e.explainOldNode(4)
-	return e
 }
 
 // causeOf also returns the number of the command.
@@ -196,9 +152,9 @@ func isTransient(err error) bool { return errors.Is(err, ErrUnavailable) || erro
 
 func lacksRoom(err error) bool { return errors.Is(err, ErrFull) || hasCause(err, CauseDiskFull) }
 
-func lackingLevel(feature string, level int) error {
-	text := fmt.Sprintf("%s needs feature level %d, so upgrade all nodes", feature, level)
-	return &ServerError{Code: "ERR", Message: text, Cause: CauseNeedsLevel}
+// isRefusedClient reports whether a node has refused the login, or is too old. Only a person can help.
+func isRefusedClient(err error) bool {
+	return errors.Is(err, ErrAuth) || hasCause(err, CauseNeedsLevel)
 }
 
 func invalid(format string, args ...any) error {

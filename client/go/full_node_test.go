@@ -10,7 +10,7 @@ import (
 	"github.com/quorate/quorate/client/go/quoratetest"
 )
 
-func TestAFullNodeStillReportsADuplicateAndStartsAWorkerAtLevel6(t *testing.T) {
+func TestAFullNodeStillReportsADuplicateAndStartsAWorker(t *testing.T) {
 	t.Parallel()
 	q := connect(t, quoratetest.Start(t, "--max-memory=128m"), nil)
 	task := quorate.NewTask[[]byte, any](q, "orders")

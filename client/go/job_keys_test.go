@@ -49,7 +49,7 @@ func runFamilies(t *testing.T, q *quorate.Client, count, length int, inChild fun
 	return <-children
 }
 
-func TestEachEndOfAJobGivesItsProgressTheLifetimeOfTheResultAtLevel6(t *testing.T) {
+func TestEachEndOfAJobGivesItsProgressTheLifetimeOfTheResult(t *testing.T) {
 	t.Parallel()
 	url := quoratetest.Start(t)
 	q := connect(t, url, nil)
@@ -74,7 +74,7 @@ func TestEachEndOfAJobGivesItsProgressTheLifetimeOfTheResultAtLevel6(t *testing.
 	}
 }
 
-func TestTheLongResultOfAChildLastsAnHourAtLevel6(t *testing.T) {
+func TestTheLongResultOfAChildLastsAnHour(t *testing.T) {
 	t.Parallel()
 	url := quoratetest.Start(t)
 	q := connect(t, url, nil)
@@ -85,7 +85,7 @@ func TestTheLongResultOfAChildLastsAnHourAtLevel6(t *testing.T) {
 	}
 }
 
-func TestACommitThatIsTooLargeWithTheCopyGoesWithoutAtLevel5(t *testing.T) {
+func TestACommitThatIsTooLargeWithTheCopyGoesWithout(t *testing.T) {
 	q := client(t)
 	id := runFamilies(t, q, 1, 1_000_000, func(_ context.Context, j *job) error {
 		j.Tx().Set("large", make([]byte, 7_000_000), nil)
@@ -94,7 +94,7 @@ func TestACommitThatIsTooLargeWithTheCopyGoesWithoutAtLevel5(t *testing.T) {
 	equal(t, hoursLeft(q, "result", id), -2)
 }
 
-func TestAChildNeedsNoRightToTheCopyAtLevel6(t *testing.T) {
+func TestAChildNeedsNoRightToTheCopy(t *testing.T) {
 	t.Parallel()
 	_, url, trusting := startSecureNode(t)
 	ops := connect(t, url, trusting)
@@ -111,21 +111,9 @@ func TestAChildNeedsNoRightToTheCopyAtLevel6(t *testing.T) {
 	}
 }
 
-func TestABacklogDrainsAlthoughItsCopiesDoNotFitAtLevel5(t *testing.T) {
+func TestABacklogDrainsAlthoughItsCopiesDoNotFit(t *testing.T) {
 	t.Parallel()
 	q := connect(t, quoratetest.Start(t, "--store-max-memory=1m"), nil)
 	runFamilies(t, q, 30, 100_000, pass)
 	is(t, q.Set(ctx, "large", make([]byte, 500_000), nil), nil)
-}
-
-func TestNoKeyIsBoundAtLevel5(t *testing.T) {
-	t.Parallel()
-	url := quoratetest.Start(t, "--max-feature-level=5")
-	q := connect(t, url, &quorate.Options{Strict: true})
-	equal(t, hoursLeft(q, "result", runFamilies(t, q, 1, 2000, pass)), -2)
-	// A new client does not know the level yet.
-	task := quorate.NewTask[int, any](connect(t, url, nil), "jobs")
-	handle := must(task.Submit(ctx, 1, nil))
-	is(t, task.Work(ctx, dieWithProgress, untilEmpty), nil)
-	equal(t, hoursLeft(q, "progress", handle.ID()), 400*24)
 }

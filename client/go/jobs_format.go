@@ -36,7 +36,7 @@ func beside(topic, kind, name string) string {
 // checkBeside refuses a name that could not commit with the jobs of its topic.
 func checkBeside(topic, name string) error {
 	if wire.Tag(name) != wire.Tag(wire.TopicName(topic)) {
-		return invalid("a topic with results or schedules needs a valid {tag}, or a name without braces; a proper {tag} looks like {shop}")
+		return invalid("a topic with results or schedules needs a tag such as {shop}, or a name without braces")
 	}
 	if len(name) > keyBytesMax {
 		return fmt.Errorf("%w: the name %.40q… has %d bytes; shorten the topic or schedule", ErrTooLarge, name, len(name))

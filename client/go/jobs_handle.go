@@ -11,12 +11,7 @@ import (
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
-const (
-	resultWaitMax = 30 * time.Second
-	// Below feature level 4, all callers of a client together check this often whether their jobs have
-	// failed, and ten times less while replies are slow. Otherwise the checks would crowd out the workers.
-	checkEvery = time.Second / 200
-)
+const resultWaitMax = 30 * time.Second
 
 // Task is a [Topic] whose jobs have results of the type R. Results are encoded like bodies.
 type Task[T, R any] struct{ Topic[T] }
@@ -31,18 +26,9 @@ func (t *Task[T, R]) Submit(ctx context.Context, body T, options *PublishOptions
 	o := t.withResult(orZero(options))
 	h := t.Handle(0)
 	err := t.publish(ctx, body, o, func(ctx context.Context, words []string) error {
-		withFull := func() error {
-			p, err := t.sendFull(ctx, words, o)
-			h.id, h.isDuplicate, h.isDuplicateKnown = p.ID, p.Duplicate, err == nil
-			return err
-		}
-		if t.task != nil || o.ID == "" && o.Unique == "" {
-			return withFull()
-		}
-		return t.client.level4.choose(withFull, func() (err error) {
-			h.id, err = call[int64](ctx, t.client, write(words...))
-			return err
-		})
+		p, err := t.sendFull(ctx, words, o)
+		h.id, h.isDuplicate, h.isDuplicateKnown = p.ID, p.Duplicate, err == nil
+		return err
 	})
 	if err != nil {
 		return nil, err
@@ -68,9 +54,9 @@ type Handle[R any] struct {
 // ID names the job for life.
 func (h *Handle[R]) ID() int64 { return h.id }
 
-// Duplicate reports whether [Task.Submit] has stored nothing, because of the option Name, ID or
-// Unique. The handle then follows the earlier job, which may be done or removed. This is not known
-// with these options below feature level 4, nor for a handle from [Task.Handle] or [Task.Find].
+// Duplicate reports whether [Task.Submit] has stored nothing, because of the option Name, ID or Unique.
+// The handle then follows the earlier job, which may be done or removed. This is not known for a handle
+// from [Task.Handle] or [Task.Find].
 func (h *Handle[R]) Duplicate() (isDuplicate, isKnown bool) { return h.isDuplicate, h.isDuplicateKnown }
 
 // Result waits for the value that the handler has returned, also through retries and outages. If
@@ -78,16 +64,10 @@ func (h *Handle[R]) Duplicate() (isDuplicate, isKnown bool) { return h.isDuplica
 // "quorate show problems".
 //
 // It returns [ErrJobFailed] for a dead letter, and [ErrNotFound] if the job was removed or its
-// result has expired. With a history, its text says which it was, and when. Below feature level 4,
-// these errors take about 1 s for each 200 callers.
+// result has expired. With a history, its text says which it was, and when.
 func (h *Handle[R]) Result(ctx context.Context) (R, error) {
-	pace := pollPace{step: 100 * time.Millisecond}
 	for {
-		var seen sight
-		err := h.client.level4.choose(
-			func() error { return h.wait(ctx, &seen) },
-			func() error { return h.poll(ctx, &pace, &seen) },
-		)
+		seen, err := h.wait(ctx)
 		if err == nil && seen.result == nil && seen.job.State == "" {
 			seen.result, err = h.resultInHistory(ctx)
 		}
@@ -109,33 +89,10 @@ type sight struct {
 	job    JobInfo
 }
 
-func (h *Handle[R]) wait(ctx context.Context, seen *sight) error {
+func (h *Handle[R]) wait(ctx context.Context) (sight, error) {
 	words := append(h.getWithoutBody(), "RESULT", h.key("result"), "WAIT", millis(resultWaitMax))
 	reply, err := h.client.send(ctx, read(words...).shared().waiting())
-	*seen = sight{wire.As[[]byte](wire.At(reply, 0)), jobInfo(wire.At(reply, 1))}
-	return err
-}
-
-type pollPace struct{ step, lag time.Duration }
-
-func (h *Handle[R]) poll(ctx context.Context, pace *pollPace, seen *sight) error {
-	c := h.client
-	turn := time.Duration(c.resultWaiters.Add(1)) * checkEvery
-	defer c.resultWaiters.Add(-1)
-	wait, begunAt := max(pace.step, turn, min(30*pace.lag, 10*turn)), time.Now()
-	defer func() { *pace = pollPace{min(2*pace.step, time.Second), time.Since(begunAt) - wait} }()
-	reply, err := c.send(ctx, read("GETV", h.key("result"), "AFTER", "0", "WAIT", millis(wait)).shared().waiting())
-	if seen.result = keyState(reply).Value; err != nil || seen.result != nil {
-		return err
-	}
-	if seen.job, err = h.info(ctx); err != nil || seen.job.State != "" && seen.job.State != JobDead {
-		return err
-	}
-	// The job may have committed between the two reads.
-	if seen.result, err = c.value(ctx, read("GET", h.key("result")).shared()); err != ErrNotFound {
-		return err
-	}
-	return nil
+	return sight{wire.As[[]byte](wire.At(reply, 0)), jobInfo(wire.At(reply, 1))}, err
 }
 
 // Info is like [Topic.Job].

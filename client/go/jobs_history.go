@@ -75,7 +75,7 @@ type JobEntry struct {
 	Size  int       // Of the whole value.
 	Topic string    // Of a child.
 	ID    int64     // Of a child.
-	At    time.Time // When it got its state. It needs feature level 6.
+	At    time.Time // When it got its state.
 
 	InboxClosed bool // A receive has closed the inbox, or has found it closed.
 }
@@ -87,12 +87,12 @@ type HistoryFilter struct {
 	Outcome           Outcome
 	// Contains is a text in the body, the reason or the result. The case of ASCII letters does not matter.
 	Contains string
-	// An event matches if its EndedAt is at or after Since, and before Until. They need feature level 6.
+	// An event matches if its EndedAt is at or after Since, and before Until.
 	Since, Until time.Time
 }
 
 // History yields the events that match, the newest first. An error is the last element. A topic has
-// events only while [TopicSettings.History] is set. It needs feature level 5.
+// events only while [TopicSettings.History] is set.
 func (t *Topic[T]) History(ctx context.Context, f HistoryFilter) iter.Seq2[JobEvent, error] {
 	options := with(nil, f.Job != 0, "JOB", decimal(f.Job))
 	options = with(options, f.Name != "", "NAME", f.Name)
@@ -114,7 +114,7 @@ func (h *Handle[R]) History(ctx context.Context) iter.Seq2[JobEvent, error] {
 }
 
 // Find returns the handle of the job that holds a [PublishOptions.Name], or else of the newest one
-// with this name in the history. If there is none, it returns [ErrNotFound]. It needs feature level 5.
+// with this name in the history. If there is none, it returns [ErrNotFound].
 func (t *Task[T, R]) Find(ctx context.Context, name string) (*Handle[R], error) {
 	if name == "" {
 		return nil, invalid("the name of the job is empty")
@@ -181,12 +181,9 @@ func (h *Handle[R]) gone(ctx context.Context, guess, ifDone string) error {
 	return fmt.Errorf("%w: job %d of %q %s", ErrNotFound, h.id, h.topic, why)
 }
 
-// newestEvent finds none below feature level 5, and for a user who may not read the history.
+// newestEvent finds none for a user who may not read the history.
 func (h *Handle[R]) newestEvent(ctx context.Context, options ...string) (event JobEvent, err error) {
-	err = h.client.level5.choose(func() (err error) {
-		event, err = h.client.newestEvent(ctx, h.topic, append(options, "JOB", decimal(h.id))...)
-		return err
-	}, func() error { return nil })
+	event, err = h.client.newestEvent(ctx, h.topic, append(options, "JOB", decimal(h.id))...)
 	if h.mayLackHistory(err) {
 		return JobEvent{}, nil
 	}

@@ -34,11 +34,10 @@ type JobInfo struct {
 	Headers  map[string]string
 	Body     []byte // Not decoded, because a wrong body may be why the job is dead.
 	Tenant   string
-	WaitsFor string // Why a ready or delayed job does not run, such as "key". It needs feature level 4.
+	WaitsFor string // Why a ready or delayed job does not run, such as "key".
 	Name     string
-	Worker   string // The host and process that have a leased job, as host:pid. It needs feature level 5.
+	Worker   string // The host and process that have a leased job, as host:pid.
 
-	// These need feature level 6.
 	PublishedAt time.Time
 	ParentGone  bool // The job is a child whose parent has ended or was removed.
 	Unread      int  // The messages in its inbox.
@@ -85,7 +84,7 @@ func (t *Topic[T]) Jobs(ctx context.Context, state JobState) iter.Seq2[JobInfo, 
 	return t.Search(ctx, JobFilter{State: state})
 }
 
-// JobFilter selects jobs. An empty field selects all. The last three need feature level 4.
+// JobFilter selects jobs. An empty field selects all.
 type JobFilter struct {
 	State  JobState // Only JobDead finds the jobs in the topic for dead letters.
 	Group  string

@@ -107,7 +107,7 @@ func TestOptionsOfJobsAndTopics(t *testing.T) {
 	equal(t, seen, "21k")
 	equal(t, topic.Work(ctx, note, &quorate.WorkOptions{Group: "none"}).(*quorate.ServerError).Code, "NOGROUP")
 	is(t, topic.Work(ctx, note, &quorate.WorkOptions{Lease: 30}), quorate.ErrInvalid)
-	is(t, errOf(quorate.NewTask[int, int](q, "a{}").Submit(ctx, 1, nil)), quorate.ErrInvalid, "{tag}")
+	is(t, errOf(quorate.NewTask[int, int](q, "a{}").Submit(ctx, 1, nil)), quorate.ErrInvalid, "needs a tag")
 }
 
 func TestALostJobIsToldAndCannotCommit(t *testing.T) {

@@ -70,10 +70,7 @@ func TestTransactions(t *testing.T) {
 	tx.Watch("k", 0)
 	tx.Set("k", []byte("text"), nil)
 	tx.Increment("n", 2)
-	tx.Increment("k", 1)
-	replies := must(q.Commit(ctx, &tx))
-	equal(t, replies[:2], []any{"OK", int64(2)})
-	equal(t, replies[2].(*quorate.ServerError).Code, "ERR")
+	equal(t, must(q.Commit(ctx, &tx)), []any{"OK", int64(2)})
 	is(t, errOf(q.Commit(ctx, &tx)), quorate.ErrConflict)
 	wrong.Delete("k")
 	wrong.Do("SET", "k", nil)
@@ -119,7 +116,7 @@ func TestARunningComputationCannotUndoAnInvalidation(t *testing.T) {
 	}
 }
 
-func TestAKeyWithoutAMarkerIsComputedButNotInvalidatedAtLevel4(t *testing.T) {
+func TestAKeyWithoutAMarkerIsComputedButNotInvalidated(t *testing.T) {
 	q := connect(t, quoratetest.Start(t, "--shards=4")+"/1", nil)
 	fresh := func(context.Context) ([]byte, error) { return []byte("new"), nil }
 	for _, withoutMarker := range []string{"a{}", strings.Repeat("long", 3000)} {

@@ -70,7 +70,7 @@ func (l *lease) renew() {
 		case isHeld:
 			l.keep(r.sentAt, r.sentAt.Add(l.trusted))
 		case err == nil:
-			l.lose("its lease expired, or another client released it, so its lease has ended")
+			l.lose("its lease expired, or another client released it")
 		case sleep(ctx, tick):
 			continue
 		default:

@@ -10,7 +10,7 @@ import (
 	quorate "github.com/quorate/quorate/client/go"
 )
 
-func TestARunningAppKeepsNoDataOfFinishedJobsAtLevel6(t *testing.T) {
+func TestARunningAppKeepsNoDataOfFinishedJobs(t *testing.T) {
 	q, app := client(t), quorate.NewApp()
 	definition := quorate.DefineTask[int, any](newTopic(t), forADay)
 	var freed atomic.Int32
@@ -38,7 +38,7 @@ func TestARunningAppKeepsNoDataOfFinishedJobsAtLevel6(t *testing.T) {
 	is(t, stop(), nil)
 }
 
-func TestAWorkerSpendsNoGraceOnAJobThatOnlyWaitsForALockAtLevel6(t *testing.T) {
+func TestAWorkerSpendsNoGraceOnAJobThatOnlyWaitsForALock(t *testing.T) {
 	q, name := client(t), newTopic(t)
 	must(q.Lock(ctx, name, nil))
 	task := quorate.DefineTask[int, any](name, forADay).On(q)

@@ -113,7 +113,7 @@ func (l *Lock) release(ctx context.Context) error {
 			if wasHeld || r.mayHaveRun {
 				return nil
 			}
-			return fmt.Errorf("%w: its lease expired, or another client released it, so its lease has ended", ErrLockLost)
+			return fmt.Errorf("%w: its lease expired, or another client released it", ErrLockLost)
 		}
 	}
 	// Leases stand still in an outage, so the cluster may also still have a lost lock.

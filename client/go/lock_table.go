@@ -48,7 +48,7 @@ func (t *lockTable) onPush(push any) {
 	l := t.held[grant{wire.Text(wire.At(push, 1)), wire.As[int64](wire.At(push, 2))}]
 	t.mu.Unlock()
 	if l != nil && wire.Text(wire.At(push, 0)) == "lost" {
-		l.lease.lose("its lease expired, or another client released it, so its lease has ended")
+		l.lease.lose("its lease expired, or another client released it")
 	}
 }
 

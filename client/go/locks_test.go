@@ -145,7 +145,7 @@ func TestElectionsAndMembers(t *testing.T) {
 	equal(t, members()[0].Address, "b")
 }
 
-func TestAFencedWriteAfterTheLossOfAJobsLockIsNoFailureAtLevel4(t *testing.T) {
+func TestAFencedWriteAfterTheLossOfAJobsLockIsNoFailure(t *testing.T) {
 	q := client(t)
 	for _, place := range []string{"handler", "step"} {
 		task := quorate.NewTask[int, any](q, place)

@@ -63,7 +63,7 @@ func manySteps(ctx context.Context, job *quorate.Job[any]) (values [][]byte) {
 	return values
 }
 
-func TestAHandlerCannotChangeWhatALaterDeliveryGetsAtLevel5(t *testing.T) {
+func TestAHandlerCannotChangeWhatALaterDeliveryGets(t *testing.T) {
 	l := newLongJobs(t)
 	handle := must(l.Submit(ctx, nil, nil))
 	must(handle.Signal(ctx, "early", []byte{1}))
@@ -81,7 +81,7 @@ func TestAHandlerCannotChangeWhatALaterDeliveryGetsAtLevel5(t *testing.T) {
 	equal(t, l.hits(), []bool{false, true, true})
 }
 
-func TestANameThatIsReplayedTwiceMakesADeadLetterAtLevel4(t *testing.T) {
+func TestANameThatIsReplayedTwiceMakesADeadLetter(t *testing.T) {
 	l := newLongJobs(t)
 	l.start(func(ctx context.Context, job *quorate.Job[any]) (string, error) {
 		if manySteps(ctx, job); job.Attempt == 1 {
@@ -92,7 +92,7 @@ func TestANameThatIsReplayedTwiceMakesADeadLetterAtLevel4(t *testing.T) {
 	is(t, errOf(must(l.Submit(ctx, nil, nil)).Result(within(t, patience))), quorate.ErrJobFailed, "used twice")
 }
 
-func TestAChildThatWasKnownToHaveFailedIsRetriedAtLevel5(t *testing.T) {
+func TestAChildThatWasKnownToHaveFailedIsRetried(t *testing.T) {
 	l := newLongJobs(t)
 	children := quorate.NewTask[any, string](l.q, "children")
 	runChild := func(result string, err error) {
@@ -123,7 +123,7 @@ func TestAChildThatWasKnownToHaveFailedIsRetriedAtLevel5(t *testing.T) {
 	equal(t, l.hits(), []bool{false, true, true})
 }
 
-func TestAKnownTimeoutIsOpenedAgainAtLevel5(t *testing.T) {
+func TestAKnownTimeoutIsOpenedAgain(t *testing.T) {
 	l := newLongJobs(t)
 	var timeouts atomic.Int64
 	l.start(func(ctx context.Context, job *quorate.Job[any]) (string, error) {
@@ -147,7 +147,7 @@ func TestAKnownTimeoutIsOpenedAgainAtLevel5(t *testing.T) {
 	equal(t, timeouts.Load(), 2)
 }
 
-func TestTwoWorkersTakeTurnsAtLevel5(t *testing.T) {
+func TestTwoWorkersTakeTurns(t *testing.T) {
 	l := newLongJobs(t)
 	var runs atomic.Int64
 	handlerOf := func(me int64) func(context.Context, *quorate.Job[any]) (string, error) {
@@ -175,7 +175,7 @@ func TestTwoWorkersTakeTurnsAtLevel5(t *testing.T) {
 	equal(t, l.hits(), []bool{false, true, true})
 }
 
-func TestTheLeastRecentlyUsedJobMakesRoomAndSoDoesOneThatEndsAtLevel5(t *testing.T) {
+func TestTheLeastRecentlyUsedJobMakesRoomAndSoDoesOneThatEnds(t *testing.T) {
 	l := newLongJobs(t)
 	l.start(func(ctx context.Context, job *quorate.Job[any]) (string, error) {
 		job.LimitCache(60_000) // Two jobs fit.
@@ -207,7 +207,7 @@ func TestTheLeastRecentlyUsedJobMakesRoomAndSoDoesOneThatEndsAtLevel5(t *testing
 	equal(t, l.hits()[6:], []bool{true, false, true})
 }
 
-func TestSpawnManyCompletesWhatSingleSpawnsHaveBegunAtLevel4(t *testing.T) {
+func TestSpawnManyCompletesWhatSingleSpawnsHaveBegun(t *testing.T) {
 	task := quorate.NewTask[string, string](client(t), "family")
 	handle := must(task.Submit(ctx, "parent", &quorate.PublishOptions{Tenant: "acme"}))
 	background(t, func(ctx context.Context) error {
@@ -234,7 +234,7 @@ func TestSpawnManyCompletesWhatSingleSpawnsHaveBegunAtLevel4(t *testing.T) {
 	equal(t, must(handle.Result(within(t, patience))), "x/acme/b single/acme/ z/acme/b ")
 }
 
-func TestSeveralBatchesPassTheHooksAndOutlastALostConnectionAtLevel4(t *testing.T) {
+func TestSeveralBatchesPassTheHooksAndOutlastALostConnection(t *testing.T) {
 	var hooked atomic.Int64
 	var p *proxy
 	q, direct, p := withProxy(t, &quorate.Options{Hooks: []quorate.Hook{{
@@ -268,7 +268,7 @@ func TestSeveralBatchesPassTheHooksAndOutlastALostConnectionAtLevel4(t *testing.
 	}
 }
 
-func TestAFaultOfSpawnManyEndsOnlyItsJobAtLevel4(t *testing.T) {
+func TestAFaultOfSpawnManyEndsOnlyItsJob(t *testing.T) {
 	t.Parallel()
 	q := connect(t, quoratetest.Start(t), &quorate.Options{Hooks: []quorate.Hook{{
 		Publish: func(ctx context.Context, topic string, _ map[string]string, next func(context.Context) error) error {

@@ -8,7 +8,7 @@ import (
 	quorate "github.com/quorate/quorate/client/go"
 )
 
-func TestAfterALostReplyOnlyACommittedJobSucceedsAtLevel6(t *testing.T) {
+func TestAfterALostReplyOnlyACommittedJobSucceeds(t *testing.T) {
 	const topic = "doubles"
 	redeliver := func(q *quorate.Client, id string) {
 		must(q.Do(ctx, "NACK", topic, id+"@1", "KEEP", "DELAY", 0))

@@ -127,7 +127,7 @@ func whyUnserved(ask asker, shard int) error {
 			return err
 		}
 	}
-	return nil // The shard is full, or the node is too old for the command.
+	return nil // The shard is full.
 }
 
 func (cn *conn) ask(words ...string) (any, error) {

@@ -46,7 +46,7 @@ var deaths = map[string]func(context.Context, intJob) (any, error){
 	},
 }
 
-func TestAJobThatDiesOfAnErrorIsLoggedOnceInTheContextOfItsHooksAtLevel6(t *testing.T) {
+func TestAJobThatDiesOfAnErrorIsLoggedOnceInTheContextOfItsHooks(t *testing.T) {
 	t.Parallel()
 	tagging := quorate.Hook{Handle: func(ctx context.Context, _ *quorate.Delivery, next func(context.Context) error) error {
 		return next(context.WithValue(ctx, tagKey{}, "of-the-job"))

@@ -133,7 +133,7 @@ func (l *link) connect() *round {
 	if last := l.round; last != nil {
 		// Each refused login costs the node a handshake and a line in its log.
 		if !isClosed(last.done) || l.conn.Load().isAlive() ||
-			errors.Is(last.err, ErrAuth) && time.Since(last.endedAt) < patience {
+			isRefusedClient(last.err) && time.Since(last.endedAt) < patience {
 			return last
 		}
 		pause = backoff(l.failures) - time.Since(last.endedAt)
@@ -158,7 +158,7 @@ func (l *link) connect() *round {
 }
 
 func (l *link) tryNodes() (isStarting bool, err error) {
-	c, isRefused := l.client, false
+	c, isRefused, isTooOld := l.client, false, false
 	if c.target.prefersLeader {
 		l.note(c.target.addresses[c.pool.node.Load()], nil)
 		c.chooseNode(l.rounds)
@@ -179,11 +179,16 @@ func (l *link) tryNodes() (isStarting bool, err error) {
 		}
 		l.note(address, err)
 		isRefused = isRefused || errors.Is(err, ErrAuth)
-		isStarting = isStarting || isPassing(codeOf(err)) || err == errOldLevel || err == errSilent && l.failures == 0
+		isTooOld = isTooOld || hasCause(err, CauseNeedsLevel)
+		isStarting = isStarting || isPassing(codeOf(err)) || err == errSilent && l.failures == 0
 	}
 	// One node alone may have a wrong setting, so it does not decide while another one starts.
 	if isRefused && !isStarting {
 		return false, fmt.Errorf("%w: %w", ErrAuth, l.trouble())
+	}
+	if isTooOld && !isStarting {
+		text := fmt.Sprintf("%s (%s)", needsUpgrade, l.trouble())
+		return false, &ServerError{Code: "ERR", Message: text, Cause: CauseNeedsLevel}
 	}
 	return isStarting, l.trouble()
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // tests/libraries/apps has the scenarios for apps.
-func TestTwoWorkersOfAClientHaveTheirOwnSlotsAtLevel8(t *testing.T) {
+func TestTwoWorkersOfAClientHaveTheirOwnSlots(t *testing.T) {
 	q := client(t)
 	me := fmt.Sprintf("%s:%d", must(os.Hostname()), os.Getpid())
 	untilSlots := func(expected map[string]int64) {

@@ -225,7 +225,7 @@ func (c *Client) connection(ctx context.Context, r *request, l *link) (*conn, er
 		switch stop := c.interruption(ctx, r); {
 		case !hasEnded, stop != nil:
 			return nil, r.failure(stop, l.trouble())
-		case errors.Is(round.err, ErrAuth):
+		case isRefusedClient(round.err):
 			return nil, r.failure(round.err, nil)
 		case round.err != nil && r.isProbe && !round.isStarting:
 			return nil, r.failure(nil, round.err)

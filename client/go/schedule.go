@@ -94,8 +94,7 @@ func (c *Client) readSchedule(ctx context.Context, key string) (s storedSchedule
 	reply, err := c.send(ctx, read("GETV", key).shared())
 	state := keyState(reply)
 	if state.Version != 0 && (json.Unmarshal(state.Value, &s) != nil || s.Next == 0) {
-		err = invalid("the key %q holds something other than a schedule; delete it. "+
-			"Until then the worker has no schedule; delete it with DEL", key)
+		err = invalid("the key %q holds something other than a schedule; delete it", key)
 	}
 	return s, state.Version, err
 }

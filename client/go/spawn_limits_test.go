@@ -12,7 +12,7 @@ import (
 	"github.com/quorate/quorate/client/go/quoratetest"
 )
 
-func TestNoChildIsPublishedUnlessAllFitAtLevel5(t *testing.T) {
+func TestNoChildIsPublishedUnlessAllFit(t *testing.T) {
 	t.Parallel()
 	errFits := errors.New("the children fit")
 	// This hook stands in for 10,000 publications.

@@ -14,7 +14,7 @@ import (
 	"github.com/quorate/quorate/client/go/quoratetest"
 )
 
-func TestACancellationCanTakeTheChildrenAlongAtLevel4(t *testing.T) {
+func TestACancellationCanTakeTheChildrenAlong(t *testing.T) {
 	q := client(t)
 	tree := quorate.NewTask[int, any](q, "tree")
 	handle := must(tree.Submit(ctx, 2, &quorate.PublishOptions{Tenant: "acme"}))
@@ -35,27 +35,7 @@ func TestACancellationCanTakeTheChildrenAlongAtLevel4(t *testing.T) {
 	is(t, errOf(handle.Signal(ctx, "never", nil)), quorate.ErrNotFound)
 }
 
-func TestALongResultOfAChildEndsWithItsParentAtLevel4(t *testing.T) {
-	t.Parallel()
-	q := connect(t, quoratetest.Start(t, "--max-feature-level=4"), nil)
-	task := quorate.NewTask[int, string](q, "lengths")
-	handle := must(task.Submit(ctx, 0, nil))
-	is(t, task.Work(ctx, func(ctx context.Context, job *quorate.Job[int]) (string, error) {
-		if job.Body > 0 {
-			return strings.Repeat("x", job.Body), nil
-		}
-		short := must(task.Spawn(ctx, job.Delivery, "short", 10, nil))
-		long := must(task.Spawn(ctx, job.Delivery, "long", 2000, nil))
-		if err := job.Join(ctx, short, long); err != nil {
-			return "", err
-		}
-		return fmt.Sprint(len(must(short.Result(ctx))), len(must(long.Result(ctx)))), nil
-	}, untilEmpty), nil)
-	equal(t, must(handle.Result(ctx)), "10 2000")
-	equal(t, len(must(q.Do(ctx, "KEYS", "*lengths*:result:*")).([]any)), 2)
-}
-
-func TestATestEndsAWaitAsATimeoutAtLevel4(t *testing.T) {
+func TestATestEndsAWaitAsATimeout(t *testing.T) {
 	task := quorate.NewTask[any, string](client(t), "expenses")
 	handler := func(ctx context.Context, job *quorate.Job[any]) (string, error) {
 		answer, err := quorate.WaitFor[string](ctx, job.Delivery, "approval", 24*time.Hour)
@@ -75,7 +55,7 @@ func TestATestEndsAWaitAsATimeoutAtLevel4(t *testing.T) {
 	equal(t, results, []string{"late", "late", "timeout:"})
 }
 
-func TestHooksSeeEachStepOnceAndNoFailureInAWaitAtLevel4(t *testing.T) {
+func TestHooksSeeEachStepOnceAndNoFailureInAWait(t *testing.T) {
 	t.Parallel()
 	var seen []any
 	note := func(what any, err error) error {
@@ -109,7 +89,7 @@ func TestHooksSeeEachStepOnceAndNoFailureInAWaitAtLevel4(t *testing.T) {
 	equal(t, seen, []any{"pay", nil, "job", nil, "job", nil})
 }
 
-func TestAPanicInAStepFailsTheJobAlsoIfItIsRecoveredAtLevel4(t *testing.T) {
+func TestAPanicInAStepFailsTheJobAlsoIfItIsRecovered(t *testing.T) {
 	topic := quorate.NewTopic[any](client(t), "jobs")
 	id := must(topic.Publish(ctx, nil, nil))
 	is(t, topic.Work(ctx, func(ctx context.Context, job *quorate.Job[any]) error {
@@ -119,7 +99,7 @@ func TestAPanicInAStepFailsTheJobAlsoIfItIsRecoveredAtLevel4(t *testing.T) {
 	equal(t, must(topic.Job(ctx, id)).Reason, "a step has panicked")
 }
 
-func TestATimeThatHasPassedMeansNowAtLevel4(t *testing.T) {
+func TestATimeThatHasPassedMeansNow(t *testing.T) {
 	task := quorate.NewTask[any, bool](client(t), "jobs")
 	handle := must(task.Submit(ctx, nil, nil))
 	background(t, func(ctx context.Context) error {
@@ -139,7 +119,7 @@ func TestATimeThatHasPassedMeansNowAtLevel4(t *testing.T) {
 	equal(t, must(handle.Result(within(t, patience))), true)
 }
 
-func TestARepeatedDeathSaysThatTheFailureIsStoredAtLevel4(t *testing.T) {
+func TestARepeatedDeathSaysThatTheFailureIsStored(t *testing.T) {
 	task := quorate.NewTask[string, int](client(t), "jobs")
 	handler := func(ctx context.Context, job *quorate.Job[string]) (int, error) {
 		defer func() { must(quorate.Step(ctx, job.Delivery, "audit", one)) }()

@@ -21,7 +21,7 @@ const (
 
 // Receive takes the oldest unread message of the job's inbox, or returns [ErrSuspended] until one has
 // come. After the timeout, which is like that of [WaitFor], ok is false, and a later message goes to the
-// next Receive. Each later delivery gets the same under this name. It needs feature level 6.
+// next Receive. Each later delivery gets the same under this name.
 func Receive[M any](ctx context.Context, job *Delivery, name string, timeout time.Duration) (message M, ok bool, err error) {
 	message, found, err := receive[M](ctx, job, receiveCall, name, timeout)
 	return message, err == nil && found.hasMessage(), err
@@ -29,7 +29,7 @@ func Receive[M any](ctx context.Context, job *Delivery, name string, timeout tim
 
 // ReceiveOrClose is like [Receive], but does not wait if the timeout is 0. After the timeout, it takes any
 // unread message, or else closes the inbox, and ok is false. So no accepted message is left, and senders
-// then get [ErrNotFound]. It needs feature level 7.
+// then get [ErrNotFound].
 func ReceiveOrClose[M any](ctx context.Context, job *Delivery, name string, timeout time.Duration) (message M, ok bool, err error) {
 	message, found, err := receive[M](ctx, job, closeCall, name, timeout)
 	// TimeOutReceive ends the wait, but leaves the inbox open.
@@ -71,7 +71,7 @@ type SendOptions struct {
 
 // Send appends a message to the job's inbox, for [Receive], also before the job begins. The message is
 // stored as JSON, and must not be null. Send returns false if the job has had this ID, [ErrNotFound] if
-// it is done or gone or has closed its inbox, and [ErrTooLarge] if that is full. It needs feature level 6.
+// it is done or gone or has closed its inbox, and [ErrTooLarge] if that is full.
 func (h *Handle[R]) Send(ctx context.Context, message any, options *SendOptions) (bool, error) {
 	stored, err := h.storedMessage(message)
 	if err != nil {
@@ -87,11 +87,7 @@ func (h *Handle[R]) TimeOutReceive(ctx context.Context) error {
 }
 
 func (h *Handle[R]) toInbox(ctx context.Context, stored string, options *SendOptions) (bool, error) {
-	isNew, err := h.signal(ctx, messageID(options), stored, "INBOX")
-	if codeOf(err) == "ERR" && strings.Contains(err.Error(), "wrong number of arguments") {
-		err = lackingLevel("an inbox", 6)
-	}
-	return isNew, err
+	return h.signal(ctx, messageID(options), stored, "INBOX")
 }
 
 // SendTx is like [Handle.Send]. Its reply is 1, 0 for a repeated ID, or nil if the job is gone. An error
@@ -103,7 +99,7 @@ func (t *Task[T, R]) SendTx(tx *Tx, jobID int64, message any, options *SendOptio
 	stored, err := t.Handle(jobID).storedMessage(message)
 	if tx.fail(err); err == nil {
 		words := []string{"QSIGNAL", t.name, decimal(jobID), messageID(options), stored, "INBOX"}
-		tx.addCommand(txCommand{words: words, isOfTask: t.task != nil})
+		tx.addCommand(txCommand{words: words})
 	}
 	return err
 }

@@ -128,10 +128,7 @@ func (s *topicSetup) set(ctx context.Context) error {
 	r := read(append([]string{"QSET", s.topic}, options...)...)
 	r.reportsFullDisk = true
 	_, err := s.client.send(ctx, r)
-	switch {
-	case hasCause(err, CauseNeedsLevel):
-		return lackingLevel("a task", 6)
-	case codeOf(err) == "NOPERM":
+	if codeOf(err) == "NOPERM" {
 		const advice = "%w; to set up the task's topic, ask an admin to run: quorate QSET '%s' %s"
 		return fmt.Errorf(advice, err, strings.ReplaceAll(s.topic, "'", `'\''`), strings.Join(options, " "))
 	}
@@ -206,7 +203,7 @@ func (s *topicSetup) ensureFor(ctx context.Context, job *Delivery, hasTTL bool) 
 	default:
 		err = s.ensureOnce(ctx)
 	}
-	if job != nil && ctx.Err() == nil && (isTransient(err) || mayCommitLater(err, true)) {
+	if job != nil && ctx.Err() == nil && (isTransient(err) || lacksRoom(err)) {
 		return job.guard.decide(withoutRoom(err))
 	}
 	return err

@@ -29,10 +29,10 @@ type TaskDefinition[T, R any] struct {
 	options TaskOptions
 }
 
-// DefineTask declares a task with bodies of the type T, and results of the type R. It needs feature
-// level 6. Unlike one from [NewTask], it is safe whatever the client's options are:
+// DefineTask declares a task with bodies of the type T, and results of the type R.
+// Unlike one from [NewTask], it is safe whatever the client's options are:
 //   - It sets its topic up for [TaskOptions.Keep], and a job that expires becomes a dead letter.
-//   - Its commits are strict. All its values are exact and JSON, also a []byte. Each job has a result.
+//   - All its values are exact and JSON, also a []byte. Each job has a result.
 //   - A stored value that a worker cannot read fails the delivery, because a deploy may be under way.
 //   - The idempotency keys of a child follow from its parent and its name, so they survive a restore.
 //   - [Handle.Cancel] and [Handle.Retry] include the children, also the dead ones.
@@ -77,7 +77,7 @@ func (d declaration) check() error {
 
 func (d declaration) publishOptions(o PublishOptions) (PublishOptions, error) {
 	if o.ID != "" || o.ResultTTL != 0 {
-		return o, invalid("a job of the task %q cannot have an ID or ResultTTL; use Name and TaskOptions.Keep, because such a job can have no ID", d.topic)
+		return o, invalid("a job of the task %q cannot have an ID or ResultTTL; use Name and TaskOptions.Keep", d.topic)
 	}
 	o.ResultTTL = d.keep // For workers that do not know the task.
 	return o, d.check()
@@ -85,16 +85,15 @@ func (d declaration) publishOptions(o PublishOptions) (PublishOptions, error) {
 
 func (d declaration) workOptions(o WorkOptions) (WorkOptions, error) {
 	if o.Group != "" {
-		return o, invalid("a worker of the task %q cannot have a Group; use NewTopic for additional groups, because a task can have no Group", d.topic)
+		return o, invalid("a worker of the task %q cannot have a Group; use NewTopic for additional groups", d.topic)
 	}
 	o.Grace = cmp.Or(o.Grace, taskGrace)
 	o.ResultsInHistory = d.hasHistory
 	return o, cmp.Or(d.check(), checkResults(d.topic))
 }
 
-// SubmitTx is like [Topic.PublishTx], for a job whose result is stored. A task of [DefineTask] makes the
-// transaction strict. It sets its topic up now if this is its first use or the job has a TTL, and otherwise
-// during the commit.
+// SubmitTx is like [Topic.PublishTx], for a job whose result is stored. A task of [DefineTask] sets its
+// topic up now if this is its first use or the job has a TTL, and otherwise during the commit.
 func (t *Task[T, R]) SubmitTx(ctx context.Context, tx *Tx, body T, options *PublishOptions) error {
 	o := t.withResult(orZero(options))
 	return t.PublishTx(ctx, tx, body, &o)

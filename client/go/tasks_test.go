@@ -45,7 +45,7 @@ func inJob(t *testing.T, q *quorate.Client, name string, handler func(context.Co
 	is(t, topic.Work(ctx, handler, untilEmpty), nil)
 }
 
-func TestEachWayToAJobSetsTheTopicUpAlsoAfterItsDeletionAtLevel6(t *testing.T) {
+func TestEachWayToAJobSetsTheTopicUpAlsoAfterItsDeletion(t *testing.T) {
 	q, _ := onSharedNode(t)
 	type task = *quorate.Task[int, string]
 	for name, way := range map[string]func(*testing.T, task, string){
@@ -95,7 +95,7 @@ func TestEachWayToAJobSetsTheTopicUpAlsoAfterItsDeletionAtLevel6(t *testing.T) {
 	}
 }
 
-func TestATaskSetsUpOnceAndRespectsTheOperatorAtLevel6(t *testing.T) {
+func TestATaskSetsUpOnceAndRespectsTheOperator(t *testing.T) {
 	log := new(output)
 	q, direct, p := withProxy(t, &quorate.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
 	must(direct.Do(ctx, "QSET", "few", "DEDUP", 2*day.Milliseconds(), "HISTORY", 5, 1000))
@@ -109,7 +109,7 @@ func TestATaskSetsUpOnceAndRespectsTheOperatorAtLevel6(t *testing.T) {
 	equal(t, []int{log.count("only 5 events"), log.count("switched it off"), log.count("has NoHistory")}, []int{1, 1, 1})
 }
 
-func TestATaskRefusesWrongOptionsAndValuesAtLevel6(t *testing.T) {
+func TestATaskRefusesWrongOptionsAndValues(t *testing.T) {
 	q, _ := onSharedNode(t)
 	withoutKeep := quorate.DefineTask[int, string](newTopic(t), quorate.TaskOptions{}).On(q)
 	is(t, errOf(withoutKeep.Submit(ctx, 1, nil)), quorate.ErrInvalid, "Keep")
@@ -126,7 +126,7 @@ func TestATaskRefusesWrongOptionsAndValuesAtLevel6(t *testing.T) {
 	is(t, errOf(parcels.Submit(ctx, parcel{Inner: &parcel{Text: "\xff"}}, nil)), quorate.ErrInvalid, "at .Inner.Text")
 }
 
-func TestAResultLiesInItsEventOrKeepsItsKeyAtLevel6(t *testing.T) {
+func TestAResultLiesInItsEventOrKeepsItsKey(t *testing.T) {
 	q, log := onSharedNode(t)
 	const fitting = 65536 - len(`json:""`)
 	for _, c := range []struct {
@@ -162,7 +162,7 @@ func TestAResultLiesInItsEventOrKeepsItsKeyAtLevel6(t *testing.T) {
 	equal(t, log.count("too large for the history"), 1)
 }
 
-func TestAnInboxKeepsItsOrderAndItsTimeoutsAtLevel6(t *testing.T) {
+func TestAnInboxKeepsItsOrderAndItsTimeouts(t *testing.T) {
 	q, _ := onSharedNode(t)
 	task := quorate.DefineTask[int, []string](newTopic(t), forADay).On(q)
 	handle := must(task.Submit(ctx, 0, nil))
@@ -209,7 +209,7 @@ func TestAnInboxKeepsItsOrderAndItsTimeoutsAtLevel6(t *testing.T) {
 	}
 }
 
-func TestAValueThatCannotBeReadFailsOnlyTheDeliveryAtLevel6(t *testing.T) {
+func TestAValueThatCannotBeReadFailsOnlyTheDelivery(t *testing.T) {
 	q, _ := onSharedNode(t)
 	for _, value := range []string{"body", "step", "message"} {
 		topic := newTopic(t)
@@ -236,7 +236,7 @@ func TestAValueThatCannotBeReadFailsOnlyTheDeliveryAtLevel6(t *testing.T) {
 	}
 }
 
-func TestTheCommitsOfATaskAreStrictAndNeedOneShardAtLevel6(t *testing.T) {
+func TestTheCommitsOfATaskAreStrictAndNeedOneShard(t *testing.T) {
 	t.Parallel()
 	q := connect(t, quoratetest.Start(t, "--shards=4"), nil)
 	task := quorate.DefineTask[string, any]("{a}jobs", forADay).On(q)
@@ -259,9 +259,6 @@ func TestTheCommitsOfATaskAreStrictAndNeedOneShardAtLevel6(t *testing.T) {
 		}
 		return nil, nil
 	}
-	for _, topic := range []string{"{a}jobs", "{b}jobs"} { // Each shard reaches the level on its own.
-		eventually(t, func() bool { return errOf(q.Do(ctx, "QSET", topic, "DEDUP", 1, "ATLEAST")) == nil })
-	}
 	failing := must(task.Submit(ctx, "a command fails", nil))
 	for _, place := range []string{"commit", "step", "lock", "spawn"} {
 		handle := must(task.Submit(ctx, place, nil))
@@ -276,7 +273,7 @@ func TestTheCommitsOfATaskAreStrictAndNeedOneShardAtLevel6(t *testing.T) {
 	equal(t, []any{errOf(q.Commit(ctx, &tx)) != nil, field(q, "QINFO", "{a}jobs", "messages")}, []any{true, int64(1)})
 }
 
-func TestProgressNeverGoesBackInAReplayAtLevel6(t *testing.T) {
+func TestProgressNeverGoesBackInAReplay(t *testing.T) {
 	q, _ := onSharedNode(t)
 	for _, waitsFor := range []string{"message", "child"} {
 		task := quorate.DefineTask[int, any](newTopic(t), forADay).On(q)
@@ -319,7 +316,7 @@ func TestProgressNeverGoesBackInAReplayAtLevel6(t *testing.T) {
 	}
 }
 
-func TestAChildKeepsItsKeyAndEndsWithItsParentAtLevel6(t *testing.T) {
+func TestAChildKeepsItsKeyAndEndsWithItsParent(t *testing.T) {
 	q, _ := onSharedNode(t)
 	task := quorate.DefineTask[int, any](newTopic(t), forADay).On(q)
 	var keys []string
@@ -367,7 +364,7 @@ func TestTheIdentitiesOfChildrenAreThoseOfAllLibraries(t *testing.T) {
 	}
 }
 
-func TestAScheduleOfATaskHasAResultAtLevel6(t *testing.T) {
+func TestAScheduleOfATaskHasAResult(t *testing.T) {
 	q, _ := onSharedNode(t)
 	task := quorate.DefineTask[int, string](newTopic(t), forADay).On(q)
 	options := &quorate.WorkOptions{Schedules: []quorate.Schedule{{Name: "often", Every: 200 * time.Millisecond, Body: 2}}}
@@ -378,26 +375,7 @@ func TestAScheduleOfATaskHasAResultAtLevel6(t *testing.T) {
 	})
 }
 
-func TestTasksNameTheLevelThatTheyNeedAtLevel5(t *testing.T) {
-	t.Parallel()
-	q := connect(t, quoratetest.Start(t, "--max-feature-level=5"), nil)
-	task := quorate.DefineTask[int, string]("jobs", forADay).On(q)
-	plain := quorate.NewTask[int, string](q, "jobs")
-	handle := must(plain.Submit(ctx, 1, nil))
-	is(t, plain.Work(ctx, repeatX, &quorate.WorkOptions{UntilEmpty: true, ResultsInHistory: true}), nil)
-	info := must(handle.Info(ctx))
-	equal(t, info.Failures, 0)
-	for at, refusal := range []any{
-		info.Reason, errOf(task.Submit(ctx, 1, nil)), task.Work(ctx, repeatX, untilEmpty), errOf(handle.Send(ctx, 1, nil)),
-		errOf(handle.Cancel(ctx, &quorate.RemoveOptions{DeadChildren: true})),
-	} {
-		if !strings.Contains(fmt.Sprint(refusal), "level 6") {
-			t.Errorf("refusal %d is %v", at, refusal)
-		}
-	}
-}
-
-func TestAUserWithoutQSETGetsTheCommandForAnAdminAtLevel6(t *testing.T) {
+func TestAUserWithoutQSETGetsTheCommandForAnAdmin(t *testing.T) {
 	t.Parallel()
 	_, url, trusting := startSecureNode(t)
 	ops := connect(t, url, trusting)
@@ -412,7 +390,7 @@ func TestAUserWithoutQSETGetsTheCommandForAnAdminAtLevel6(t *testing.T) {
 	handle := must(task.Submit(ctx, 1, nil))
 	is(t, task.Work(ctx, repeatX, untilEmpty), nil)
 	equal(t, must(handle.Result(ctx)), "x")
-	must(ops.Do(ctx, "FLUSHDB"))
+	must(ops.Do(ctx, "DEL", fmt.Sprint("jobs{jobs}:result:", handle.ID())))
 	must(ops.Do(ctx, "ACL", "SETUSER", "shop", "-qhistory"))
 	is(t, errOf(handle.Result(ctx)), quorate.ErrAuth, "qhistory")
 
@@ -427,7 +405,7 @@ func TestAUserWithoutQSETGetsTheCommandForAnAdminAtLevel6(t *testing.T) {
 	equal(t, must(handle.Info(ctx)).Failures, 1)
 }
 
-func TestASenderThatCannotReadGetsTheCommandForAnAdminAtLevel6(t *testing.T) {
+func TestASenderThatCannotReadGetsTheCommandForAnAdmin(t *testing.T) {
 	t.Parallel()
 	_, url, trusting := startSecureNode(t)
 	must(connect(t, url, trusting).Do(ctx, "ACL", "SETUSER", "shop", "on", ">a-long-password-too", "%W~jobs*", "+@all", "-qset"))
@@ -435,7 +413,7 @@ func TestASenderThatCannotReadGetsTheCommandForAnAdminAtLevel6(t *testing.T) {
 	is(t, errOf(quorate.DefineTask[int, string]("jobs", forADay).On(q).Submit(ctx, 1, nil)), quorate.ErrAuth, "quorate QSET")
 }
 
-func TestCopiedHeadersDoNotGiveTwoJobsOneKeyAtLevel6(t *testing.T) {
+func TestCopiedHeadersDoNotGiveTwoJobsOneKey(t *testing.T) {
 	q, _ := onSharedNode(t)
 	task := quorate.DefineTask[int, string](newTopic(t), forADay).On(q)
 	copied := &quorate.PublishOptions{Headers: map[string]string{"quorate-identity": "copied"}}
@@ -444,7 +422,7 @@ func TestCopiedHeadersDoNotGiveTwoJobsOneKeyAtLevel6(t *testing.T) {
 	equal(t, must(first.Result(ctx)) == must(second.Result(ctx)), false)
 }
 
-func TestAnOpenChildDoesNotHoldProgressBackAtLevel6(t *testing.T) {
+func TestAnOpenChildDoesNotHoldProgressBack(t *testing.T) {
 	q, _ := onSharedNode(t)
 	topic := newTopic(t)
 	task := quorate.DefineTask[int, int](topic, forADay).On(q)
@@ -461,7 +439,7 @@ func TestAnOpenChildDoesNotHoldProgressBackAtLevel6(t *testing.T) {
 	equal(t, must(handle.Result(ctx)), 7)
 }
 
-func TestUniqueMergesTheJobsOfATaskThatHaveNotStartedAtLevel6(t *testing.T) {
+func TestUniqueMergesTheJobsOfATaskThatHaveNotStarted(t *testing.T) {
 	q, _ := onSharedNode(t)
 	topic := newTopic(t)
 	task := quorate.DefineTask[int, string](topic, forADay).On(q)
@@ -485,7 +463,7 @@ func TestUniqueMergesTheJobsOfATaskThatHaveNotStartedAtLevel6(t *testing.T) {
 	is(t, refusal, quorate.ErrInvalid, "use SubmitTx")
 }
 
-func TestAJobHasItsClientAndItsScheduledTimeAtLevel6(t *testing.T) {
+func TestAJobHasItsClientAndItsScheduledTime(t *testing.T) {
 	q, _ := onSharedNode(t)
 	topic := newTopic(t)
 	task := quorate.DefineTask[int, any](topic, forADay).On(q)
@@ -506,7 +484,7 @@ func TestAJobHasItsClientAndItsScheduledTimeAtLevel6(t *testing.T) {
 	equal(t, []any{planned.UnixMilli() % 200, time.Since(planned).Abs() < patience}, []any{int64(0), true})
 }
 
-func TestATransactionAndASpawnWaitForNoReplyBeforeTheirWriteAtLevel6(t *testing.T) {
+func TestATransactionAndASpawnWaitForNoReplyBeforeTheirWrite(t *testing.T) {
 	q, direct, p := withProxy(t, nil)
 	task := quorate.DefineTask[int, string]("jobs", forADay).On(q)
 	must(task.Submit(ctx, 1, nil))
@@ -532,7 +510,7 @@ func TestATransactionAndASpawnWaitForNoReplyBeforeTheirWriteAtLevel6(t *testing.
 	})
 }
 
-func TestACommitOnlyWarnsIfItCannotRepairItsTopicAtLevel6(t *testing.T) {
+func TestACommitOnlyWarnsIfItCannotRepairItsTopic(t *testing.T) {
 	t.Parallel()
 	_, url, options := startSecureNode(t)
 	ops, log := connect(t, url, options), new(output)

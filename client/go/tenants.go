@@ -24,7 +24,7 @@ type TenantSettings struct {
 }
 
 // ConfigureTenant changes the limits of a tenant. The tenant "*" stands for the defaults, which
-// apply to each tenant separately. Like all calls that name a tenant, it needs feature level 4.
+// apply to each tenant separately.
 func (t *Topic[T]) ConfigureTenant(ctx context.Context, tenant string, s TenantSettings) error {
 	words, err := throttleWords(s.Rate, s.RatePer, s.MaxLeased)
 	words = with(words, s.MaxLength == -1, "MAXLEN", "OFF")

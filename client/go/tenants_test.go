@@ -18,7 +18,7 @@ func collect[T, U any](items iter.Seq2[T, error], pick func(T) U) (picked []U) {
 	return picked
 }
 
-func TestLimitsAndPausesShowInTheListOfTenantsAtLevel4(t *testing.T) {
+func TestLimitsAndPausesShowInTheListOfTenants(t *testing.T) {
 	topic := quorate.NewTopic[int](client(t), "jobs")
 	list := func() []string {
 		return collect(topic.Tenants(ctx, ""), func(it quorate.TenantInfo) string {
@@ -41,7 +41,7 @@ func TestLimitsAndPausesShowInTheListOfTenantsAtLevel4(t *testing.T) {
 	equal(t, list(), []string{"a: 1 100 1m0s 5 1"})
 }
 
-func TestJobsAreFoundAtLevel4(t *testing.T) {
+func TestJobsAreFound(t *testing.T) {
 	topic := quorate.NewTopic[int](client(t), "jobs")
 	for order := range 300 {
 		options := &quorate.PublishOptions{Tenant: fmt.Sprint(order % 3), Key: fmt.Sprint("o", order%100)}
@@ -56,7 +56,7 @@ func TestJobsAreFoundAtLevel4(t *testing.T) {
 	}
 }
 
-func TestHangingJobsKeepOnlyTheirShareOfTheHandlersAtLevel4(t *testing.T) {
+func TestHangingJobsKeepOnlyTheirShareOfTheHandlers(t *testing.T) {
 	topic := quorate.NewTopic[int](client(t), "jobs")
 	for at := range 320 {
 		must(topic.Publish(ctx, at, &quorate.PublishOptions{Tenant: fmt.Sprint("slow=", at < 20)}))
@@ -105,7 +105,7 @@ func jobsAhead(t *testing.T, q *quorate.Client) (ahead int64) {
 	return ahead
 }
 
-func TestQuickJobsOfTenantsAreFetchedAheadAndGoBackBehindASlowOneAtLevel5(t *testing.T) {
+func TestQuickJobsOfTenantsAreFetchedAheadAndGoBackBehindASlowOne(t *testing.T) {
 	q := client(t)
 	topic := quorate.NewTopic[int](q, "jobs")
 	is(t, topic.ConfigureTenant(ctx, "idle", quorate.TenantSettings{MaxLeased: 1}), nil)
@@ -115,7 +115,7 @@ func TestQuickJobsOfTenantsAreFetchedAheadAndGoBackBehindASlowOneAtLevel5(t *tes
 	eventually(t, func() bool { return jobsAhead(t, q) > 0 })
 }
 
-func TestNoPrefetchUnderTheLimitOfATenantAtLevel4(t *testing.T) {
+func TestNoPrefetchUnderTheLimitOfATenant(t *testing.T) {
 	q := client(t)
 	topic := quorate.NewTopic[int](q, "jobs")
 	for tenant, limit := range map[string]quorate.TenantSettings{"idle": {Rate: 1000, RatePer: time.Minute}, "0": {MaxLeased: 50}} {
@@ -125,7 +125,7 @@ func TestNoPrefetchUnderTheLimitOfATenantAtLevel4(t *testing.T) {
 	}
 }
 
-func TestKeysKeepTheirOrderAmongTenantsAtLevel4(t *testing.T) {
+func TestKeysKeepTheirOrderAmongTenants(t *testing.T) {
 	topic := publishEach(client(t), 200, func(i int) quorate.PublishOptions {
 		return quorate.PublishOptions{Tenant: fmt.Sprint(i % 2), Key: fmt.Sprint("k", i%20)}
 	})
@@ -138,7 +138,7 @@ func TestKeysKeepTheirOrderAmongTenantsAtLevel4(t *testing.T) {
 	}, &quorate.WorkOptions{Concurrency: 4, UntilEmpty: true}), nil)
 }
 
-func TestHangingJobsOfANewcomerDoNotTakeAllHandlersAtLevel4(t *testing.T) {
+func TestHangingJobsOfANewcomerDoNotTakeAllHandlers(t *testing.T) {
 	topic := publishEach(client(t), 400, func(int) quorate.PublishOptions { return quorate.PublishOptions{Tenant: "quick"} })
 	var quick atomic.Int64
 	handler := func(ctx context.Context, j *job) error {

@@ -31,7 +31,7 @@ func NewTopic[T any](client *Client, name string) *Topic[T] {
 type PublishOptions struct {
 	// Name makes a repetition return the first job and store nothing: for as long as that job exists,
 	// also as a dead letter, and then for the topic's Dedup time. [Task.Find] finds the job by it. It
-	// has up to 1 KiB, excludes ID and Unique, and needs feature level 5.
+	// has up to 1 KiB, and excludes ID and Unique.
 	Name string
 	// ID is like Name, but its Dedup time begins at once, and so can end while the job still exists.
 	// For both, [Topic.PublishFull] and [Handle.Duplicate] tell the caller of a repetition.
@@ -41,7 +41,7 @@ type PublishOptions struct {
 	// Key makes jobs with the same key run one at a time, in their order.
 	Key string
 	// Tenant says whose job it is. Tenants share the handlers fairly, and can have limits of their
-	// own. A Key orders the jobs of one tenant. It needs feature level 4.
+	// own. A Key orders the jobs of one tenant.
 	Tenant string
 	// Priority is from 0 to 9, and higher ones come first. The default is 4.
 	Priority *int
@@ -79,8 +79,7 @@ type Publication struct {
 	Duplicate bool
 }
 
-// PublishFull is like [Topic.Publish], and also tells whether the job was a duplicate. With ID or
-// Unique, it needs feature level 4.
+// PublishFull is like [Topic.Publish], and also tells whether the job was a duplicate.
 func (t *Topic[T]) PublishFull(ctx context.Context, body T, options *PublishOptions) (p Publication, err error) {
 	o := orZero(options)
 	err = t.publish(ctx, body, o, func(ctx context.Context, words []string) (err error) {
@@ -126,7 +125,7 @@ func (t *Topic[T]) PublishTx(ctx context.Context, tx *Tx, body T, options *Publi
 		return errNilTx
 	}
 	err := t.publish(ctx, body, orZero(options), func(ctx context.Context, words []string) error {
-		command := txCommand{words: words, isOfTask: t.task != nil}
+		command := txCommand{words: words}
 		checksNow := orZero(options).TTL != 0 && tx.noteTask(t.task)
 		if !checksNow {
 			command.toCheck = t.task
@@ -224,21 +223,18 @@ type TopicSettings struct {
 	RatePer time.Duration
 	// MaxLeased limits the jobs that the workers of each group have together. -1 ends that.
 	MaxLeased int
-	// OnExpiry says what happens to a job at the end of its TTL. The default is [OnExpiryDrop]. It
-	// needs feature level 4.
+	// OnExpiry says what happens to a job at the end of its TTL. The default is [OnExpiryDrop].
 	OnExpiry OnExpiry
 	// History keeps this many of the newest events for [Topic.History], each for at most HistoryFor. Set
 	// both, to at most 67,108,864 and 400 days. It is off by default, because events have the bodies and
-	// steps of jobs that have ended. A History of -1 deletes all events and turns it off. It needs
-	// feature level 5.
+	// steps of jobs that have ended. A History of -1 deletes all events and turns it off.
 	History    int
 	HistoryFor time.Duration
 	// MaxCrashes makes a job a dead letter when so many workers have vanished with it, from 3 to 1000. By
-	// default, and after -1, only MaxFailures limits that. It needs feature level 8.
+	// default, and after -1, only MaxFailures limits that.
 	MaxCrashes int
 	// DeadTTL is a setting of a dead-letter queue, such as NewTopic[any](client, task.Topic()+".dlq"). It
-	// deletes each dead letter this long after its death. By default, and after -1, they stay. It needs
-	// feature level 8.
+	// deletes each dead letter this long after its death. By default, and after -1, they stay.
 	DeadTTL time.Duration
 }
 
@@ -313,14 +309,13 @@ func (t *Topic[T]) Remove(ctx context.Context, ids ...int64) (int, error) {
 // RemoveOptions are the options of [Topic.RemoveWith].
 type RemoveOptions struct {
 	// ForgetID frees the [PublishOptions.Name] or ID of each removed job, so that the next job with it
-	// is stored. It needs feature level 4.
+	// is stored.
 	ForgetID bool
 	// Children also removes the children that have not ended, and theirs. They do not count as found.
-	// It needs feature level 4. Below level 5, or beyond about 40,000 jobs, it takes several requests,
-	// and misses a child that is spawned meanwhile.
+	// Beyond about 40,000 jobs, it takes several requests, and misses a child that is spawned meanwhile.
 	Children bool
 	// DeadChildren is like Children, and also removes the children that are dead letters, and theirs.
-	// Otherwise a retry of dead letters would still run them. It needs feature level 6.
+	// Otherwise a retry of dead letters would still run them.
 	DeadChildren bool
 }
 
@@ -334,27 +329,14 @@ func (t *Topic[T]) RemoveWith(ctx context.Context, options *RemoveOptions, ids .
 
 // removeWithChildren returns how many of the ids it has found. Their children do not count.
 func (t *Topic[T]) removeWithChildren(ctx context.Context, o RemoveOptions, ids []int64) (count int, err error) {
-	walk := func() (err error) {
-		count, err = t.removeOneByOne(ctx, o, ids)
-		return err
-	}
-	atOnce := func() (err error) {
-		if count, err = t.removeAtOnce(ctx, o, ids); errors.Is(err, ErrTooLarge) {
-			return walk()
-		}
-		return err
-	}
-	if o.DeadChildren {
-		err = atOnce()
-	} else {
-		err = t.client.level5.choose(atOnce, walk)
+	if count, err = t.removeAtOnce(ctx, o, ids); errors.Is(err, ErrTooLarge) {
+		return t.removeOneByOne(ctx, o, ids)
 	}
 	return count, err
 }
 
 // removeAtOnce needs one command for each job, because a reply also counts the children.
 func (t *Topic[T]) removeAtOnce(ctx context.Context, o RemoveOptions, ids []int64) (int, error) {
-	// Before FORGET, CHILDREN is the word that an older node refuses.
 	options := []string{"CHILDREN"}
 	if o.DeadChildren {
 		options[0] = "DEADCHILDREN"
@@ -412,7 +394,7 @@ func (t *Topic[T]) Retry(ctx context.Context, ids ...int64) (int, error) {
 type RetryOptions struct {
 	// Children also revives each failed child, and theirs, unless its parent has dealt with the error. A
 	// dead letter returns with its steps, and a child that is gone is spawned again. Without it, a job
-	// that has died of a child's failure dies again. It needs feature level 5.
+	// that has died of a child's failure dies again.
 	Children bool
 }
 

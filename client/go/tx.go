@@ -36,10 +36,9 @@ func (tx *Tx) noteTask(task *topicSetup) bool {
 }
 
 type txCommand struct {
-	words    []string
-	signal   *signalValue // If it is set, it follows the words.
-	isOfTask bool
-	toCheck  *topicSetup // If it is set, the commit checks the settings of this topic.
+	words   []string
+	signal  *signalValue // If it is set, it follows the words.
+	toCheck *topicSetup  // If it is set, the commit checks the settings of this topic.
 }
 
 func (tx *Tx) topicsToCheck() (tasks []*topicSetup) {
@@ -161,14 +160,6 @@ func (tx *Tx) commandCount() int {
 	return len(tx.commands)
 }
 
-// isStrict says whether a worker sends STRICT. From level 9 on, its ACK is enough.
-func (tx *Tx) isStrict(c *Client) bool {
-	tx.mu.Lock()
-	defer tx.mu.Unlock()
-	isOfTask := func(command txCommand) bool { return command.isOfTask }
-	return c.options.Strict || tx.job != nil && tx.job.lease.task != nil || slices.ContainsFunc(tx.commands, isOfTask)
-}
-
 // firstRecipient returns the topic of the first job or signal that the transaction sends, or "".
 func (tx *Tx) firstRecipient() string {
 	tx.mu.Lock()
@@ -249,15 +240,10 @@ func (c *Client) commit(ctx context.Context, tx *Tx, isStrict bool) ([]any, erro
 		r.resend = never
 	}
 	defer checkDuringWrite(ctx, tx.topicsToCheck()...)()
-	return c.execForProgram(ctx, r, isStrict)
-}
-
-// execForProgram puts STRICT last, so that errors have the numbers of the
-// program's commands.
-func (c *Client) execForProgram(ctx context.Context, r *request, isStrict bool) ([]any, error) {
 	if !isStrict {
 		return c.exec(ctx, r)
 	}
+	// STRICT comes last, so that errors have the numbers of the program's commands.
 	r.words = append(r.words, "1", "STRICT")
 	replies, err := c.exec(ctx, r)
 	return replies[:max(len(replies)-1, 0)], err

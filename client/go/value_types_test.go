@@ -42,7 +42,7 @@ func runWithType[R any](t *testing.T, wantRuns int, text string) {
 	equal(t, runs, wantRuns)
 }
 
-func TestATypeIsCheckedBeforeItsFunctionRunsAtLevel6(t *testing.T) {
+func TestATypeIsCheckedBeforeItsFunctionRuns(t *testing.T) {
 	t.Parallel()
 	type sound struct {
 		sync.Mutex

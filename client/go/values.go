@@ -126,10 +126,10 @@ func decodeResult[R any](c codec, stored []byte) (result R, err error) {
 		return raw, nil
 	}
 	if string(kind) != "json" {
-		return result, invalid("cannot read a result of the kind %.20q as %T: the result is of the kind %.20[1]q, not JSON", kind, result)
+		return result, invalid("cannot read a result of the kind %.20q as %T", kind, result)
 	}
 	if err := decodeBody(c, rest, &result); err != nil {
-		return result, invalid("cannot read the result as %T: %w, so the result is no %[1]T", result, err)
+		return result, invalid("cannot read the result as %T: %w", result, err)
 	}
 	return result, nil
 }

@@ -107,7 +107,7 @@ func travel(q *quorate.Client, topic string, sent parcel) (back map[string]parce
 	return back, errs
 }
 
-func TestEachValueComesBackEqualOrIsReportedAtLevel4(t *testing.T) {
+func TestEachValueComesBackEqualOrIsReported(t *testing.T) {
 	t.Parallel()
 	url, lost := quoratetest.Start(t), 0
 	exact := connect(t, url, &quorate.Options{ExactValues: true})
@@ -143,7 +143,7 @@ func TestEachValueComesBackEqualOrIsReportedAtLevel4(t *testing.T) {
 }
 
 func TestAClientWarnsOnceOfEachKindOfLoss(t *testing.T) {
-	q, log := clientWithLog(t, false)
+	q, log := clientWithLog(t)
 	for i := range 3 {
 		topic := quorate.NewTopic[parcel](q, fmt.Sprint(i))
 		must(topic.Publish(ctx, parcel{Text: fmt.Sprint("password\xff", i)}, nil))

@@ -29,7 +29,7 @@ func logOf(t *testing.T, url, topic string, handler func(context.Context, *chain
 	return log
 }
 
-func TestAWaitWithAnUnsentMessageWarnsOnceAtLevel5(t *testing.T) {
+func TestAWaitWithAnUnsentMessageWarnsOnce(t *testing.T) {
 	t.Parallel()
 	url := quoratetest.Start(t)
 	mails := quorate.NewTopic[int](connect(t, url, nil), "mails")
@@ -55,7 +55,7 @@ func TestAWaitWithAnUnsentMessageWarnsOnceAtLevel5(t *testing.T) {
 	equal(t, field(connect(t, url, nil), "QINFO", "mails", "messages"), 2)
 }
 
-func TestASuccessorWithTheNameOfItsJobWarnsOnceAtLevel5(t *testing.T) {
+func TestASuccessorWithTheNameOfItsJobWarnsOnce(t *testing.T) {
 	t.Parallel()
 	url := quoratetest.Start(t)
 	others := quorate.NewTopic[int](connect(t, url, nil), "others")
@@ -82,7 +82,7 @@ func TestASuccessorWithTheNameOfItsJobWarnsOnceAtLevel5(t *testing.T) {
 	}
 }
 
-func TestProgressThatDoesNotFitWarnsOnceAtLevel6(t *testing.T) {
+func TestProgressThatDoesNotFitWarnsOnce(t *testing.T) {
 	t.Parallel()
 	url := quoratetest.Start(t, "--store-max-memory=1m")
 	log := logOf(t, url, "copies", func(ctx context.Context, _ *chain, job *quorate.Job[int]) error {
@@ -92,14 +92,4 @@ func TestProgressThatDoesNotFitWarnsOnceAtLevel6(t *testing.T) {
 		return nil
 	})
 	equal(t, log.count("the progress of a job is not stored"), 1)
-}
-
-func TestTheWorkerOfATaskWarnsUntilTheClusterIsAtLevel6(t *testing.T) {
-	q, log := clientWithLog(t, false, "--max-feature-level=5")
-	running, stop := context.WithCancel(ctx)
-	defer stop()
-	handler := func(context.Context, *quorate.Job[int]) (any, error) { return nil, nil }
-	go quorate.DefineTask[int, any]("jobs", forADay).On(q).Work(running, handler, nil)
-	eventually(t, func() bool { return log.count("the worker of a task cannot take jobs yet") == 1 })
-	equal(t, log.count("takes no job yet"), 1)
 }

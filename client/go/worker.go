@@ -30,14 +30,13 @@ type WorkOptions struct {
 	// a newer worker can take it during a deploy. By default, it becomes a dead letter at once.
 	RetryWrongShape bool
 	// ResultsInHistory also puts the result of each job into its event, if the topic has a history. There it
-	// takes no memory, and [Handle.Result] finds it after its ResultTTL. An event holds up to 64 KiB. Below
-	// feature level 6, no job commits, and each runs again later without a failure.
+	// takes no memory, and [Handle.Result] finds it after its ResultTTL. An event holds up to 64 KiB.
 	ResultsInHistory bool
 	// Schedules publish jobs to the topic.
 	Schedules []Schedule
 	// UntilEmpty is for tests: the worker stops when its group has no ready or leased job. It runs
 	// no schedule, and waits neither for a pause nor for delayed jobs, such as one that has just
-	// failed. No commit waits for room. Below feature level 4, a strict worker returns an error.
+	// failed. No commit waits for room.
 	UntilEmpty bool
 }
 
@@ -50,8 +49,7 @@ type WorkOptions struct {
 // outcomes. A body that is no T makes the job a dead letter at once; see [WorkOptions.RetryWrongShape].
 //
 // If a topic, the memory or a disk is full, the worker repeats the commit for up to a lease. Then
-// the job runs again after a growing delay, without a failure. Below feature level 4, a strict
-// worker logs a warning, and takes no job until the upgrade.
+// the job runs again after a growing delay, without a failure.
 //
 // The handler's context has the values of ctx. It ends with the cause [ErrJobLost] if the job can
 // no longer commit: it was removed, or its lease, connection, lock, time limit or grace has ended.
@@ -108,7 +106,7 @@ func (t *Task[T, R]) newWorker(handler func(context.Context, *Job[T]) (R, error)
 		}
 		job := &Job[T]{Delivery: d}
 		if err := decodeBody(t.codec(), body, &job.Body); err != nil {
-			err = fmt.Errorf("the body is not JSON that fits %T: %w, so the body is not JSON of a %[1]T", job.Body, err)
+			err = fmt.Errorf("the body is not JSON that fits %T: %w", job.Body, err)
 			if t.task != nil || o.RetryWrongShape && json.Valid(body) {
 				return "", err
 			}

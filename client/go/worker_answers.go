@@ -2,7 +2,6 @@ package quorate
 
 import (
 	"context"
-	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -10,10 +9,7 @@ import (
 	"github.com/quorate/quorate/client/go/internal/wire"
 )
 
-const (
-	delayMax       = 400 * 24 * time.Hour
-	level3DelayMax = 30 * 24 * time.Hour
-)
+const delayMax = 400 * 24 * time.Hour
 
 // answers acknowledges jobs in batches. The jobs that end during one ACK form the next batch.
 type answers struct {
@@ -55,7 +51,7 @@ func nackWords(to source, row any, n rules.Nack) []string {
 	return with(with(words, n.Reason != "", "REASON", n.Reason), n.Backoff, "BACKOFF")
 }
 
-// nack returns a fetched message to its topic, with the options that the cluster's level has.
+// nack returns a fetched message to its topic.
 func (c *Client) nack(to source, row any, n rules.Nack) error {
 	ctx, full := context.Background(), wire.As[wire.Map](row)
 	warn := func(text string) { c.log().Warn("quorate: "+text, "topic", to.topic, "job", full.Int("first_id")) }
@@ -63,31 +59,10 @@ func (c *Client) nack(to source, row any, n rules.Nack) error {
 		warn("a job is delayed by only 400 days")
 		n.Delay = delayMax
 	}
-	atLevel4 := func() error {
-		reply, err := call[wire.Map](ctx, c, cleanup(append(nackWords(to, row, n), "FULL")...))
-		if reply.Int("dropped") == 1 {
-			warn("a job will be dropped, because its TTL expires before it can run again; " +
-				"to keep such jobs as dead letters, set TopicSettings.OnExpiry to OnExpiryDead")
-		}
-		return err
+	reply, err := call[wire.Map](ctx, c, cleanup(append(nackWords(to, row, n), "FULL")...))
+	if reply.Int("dropped") == 1 {
+		warn("a job will be dropped, because its TTL expires before it can run again; " +
+			"to keep such jobs as dead letters, set TopicSettings.OnExpiry to OnExpiryDead")
 	}
-	// Level 3 has no BACKOFF, and shorter delays.
-	atLevel3 := func() error {
-		if n.Backoff {
-			n.Backoff = false
-			info, _ := call[wire.Map](ctx, c, cleanup("QINFO", to.topic))
-			if len(wire.As[[]any](info.Get("backoff"))) == 0 {
-				n.HasDelay, n.Delay = true, rules.DoubledDelay(int(full.Int("failures")), rand.Float64())
-			}
-		} else if n.Delay > level3DelayMax {
-			warn("a job is delayed by only 30 days; a longer delay needs feature level 4")
-			n.Delay = level3DelayMax
-		}
-		_, err := c.send(ctx, cleanup(nackWords(to, row, n)...))
-		return err
-	}
-	if n.Backoff || n.Delay > level3DelayMax || full.Get("expires_in") != nil {
-		return c.level4.choose(atLevel4, atLevel3)
-	}
-	return atLevel3()
+	return err
 }

@@ -21,7 +21,7 @@ const (
 )
 
 // commitBatches sends the commits of jobs that end together as one transaction, which costs the
-// cluster less. The jobs must have one topic, and be all strict or not.
+// cluster less. The jobs must have one topic.
 type commitBatches struct {
 	mu   sync.Mutex
 	open *commitBatch
@@ -41,11 +41,11 @@ type commitBatch struct {
 }
 
 // exec has the effect and the replies of sending own, which is an EXEC of count commands without watched keys.
-func (b *commitBatches) exec(ctx context.Context, c *Client, own *request, count int, isStrict bool) ([]any, error) {
+func (b *commitBatches) exec(ctx context.Context, c *Client, own *request, count int) ([]any, error) {
 	batch, first := b.join(own, count)
 	if first == 0 {
 		b.gather(batch)
-		batch.replies, batch.err = c.execForProgram(ctx, &batch.request, isStrict)
+		batch.replies, batch.err = c.exec(ctx, &batch.request)
 		close(batch.done)
 	}
 	<-batch.done
@@ -54,7 +54,7 @@ func (b *commitBatches) exec(ctx context.Context, c *Client, own *request, count
 	case err == nil:
 		return batch.replies[first : first+count], nil
 	case batch.jobs > 1 && (lacksRoom(err) || codeOf(err) != "" && !isTransient(err)):
-		return c.execForProgram(ctx, own, isStrict)
+		return c.exec(ctx, own)
 	default:
 		return nil, err
 	}

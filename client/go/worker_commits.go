@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/quorate/quorate/client/go/internal/rules"
@@ -26,11 +25,10 @@ type committer struct {
 	batches          commitBatches
 	mu               sync.Mutex
 	room             rules.RoomWait
-	hasLevel4        atomic.Bool // The cluster has accepted a command of steps.
 }
 
-// commit needs no session, because the ACK aborts a repetition. The lease is renewed meanwhile.
-// If the job keeps its slot, pending is nil.
+// commit needs no session, because the ACK aborts a repetition. The ACK also makes it strict.
+// The lease is renewed meanwhile. If the job keeps its slot, pending is nil.
 func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress bool, pending *pendingResult) error {
 	var setCopy []string
 	further := [][]string{c.ackWith(l, result)}
@@ -44,6 +42,7 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		} else {
 			setCopy = l.boundToJob(set...)
 		}
+		// This also serves stored data: libraries up to 0.5.0 gave the progress of a waiting job 400 days.
 		if expiresProgress {
 			further = append(further, []string{"PEXPIRE", l.key("progress"), decimal(l.keyLifetimeMs(0))})
 		}
@@ -53,8 +52,6 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		return err
 	}
 	defer checkDuringWrite(context.Background(), tx.topicsToCheck()...)()
-	isStrict := tx.isStrict(c.client)
-	needsLevel := isStrict || c.resultsInHistory
 	if pending != nil {
 		r.onQueued = pending.freeSlot
 	}
@@ -63,16 +60,16 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		var replies []any
 		if mayShare {
 			mayShare = false // A repetition goes alone.
-			replies, err = c.batches.exec(ctx, c.client, r, len(further), isStrict)
+			replies, err = c.batches.exec(ctx, c.client, r, len(further))
 		} else {
-			replies, err = c.withCopy(ctx, r, setCopy, isStrict)
+			replies, err = c.withCopy(ctx, r, setCopy)
 		}
-		if pending != nil && mayCommitLater(err, needsLevel) {
+		if pending != nil && lacksRoom(err) {
 			pending.noteRefusal()
 		}
 		return replies, err
 	}
-	replies, err := c.untilRoom(context.Background(), l, r, needsLevel, l.ctx.Err, exec)
+	replies, err := c.untilRoom(context.Background(), l, r, l.ctx.Err, exec)
 	switch cause, command := causeOf(err); {
 	case l.rejectionForShards(err) != nil:
 		return l.rejectionForShards(err)
@@ -89,27 +86,21 @@ func (c *committer) commit(l *jobLease, tx *Tx, result string, expiresProgress b
 		return notCommitted(errDeliveryEnded)
 	case errors.Is(err, ErrTooLarge) && result != "":
 		return rejection(fmt.Errorf("the result and the job's transaction are too large: %w", err))
-	case mayCommitLater(err, needsLevel) && l.ctx.Err() != nil:
+	case lacksRoom(err) && l.ctx.Err() != nil:
 		return notCommitted(context.Cause(l.ctx))
-	case mayCommitLater(err, needsLevel):
+	case lacksRoom(err):
 		return withoutRoom(err)
 	case isTransient(err), err == ErrClosed:
 		return &rules.Outcome{Kind: rules.Postponed, Err: err, Delay: time.Second, Warning: "a job may run again"}
 	}
 	tx.checkPublished(replies)
-	for _, reply := range wire.As[[]any](replies) {
-		if failure, ok := reply.(error); ok {
-			l.log().ErrorContext(l.logContext(), "quorate: a job is committed, but one of its commands has failed; "+
-				"set Options.Strict, so that such a job fails and commits nothing", "error", failure)
-		}
-	}
 	return err
 }
 
 // mayHaveCommitted returns false if the cluster still has the job, or if its history shows another end.
 // Errors decide nothing, because a cluster may have no history, and a user may lack the right to read.
 func (c *committer) mayHaveCommitted(l *jobLease) bool {
-	if l.row.Get("first_id") == nil || l.isDeadLetter() {
+	if l.isDeadLetter() {
 		return true
 	}
 	ctx, id := context.Background(), decimal(l.row.Int("first_id"))
@@ -142,17 +133,17 @@ func (c *committer) ackWith(l *jobLease, result string) []string {
 }
 
 // withCopy adds the SET for the copy of a result, and commits without it if that may be what the cluster refuses.
-func (c *committer) withCopy(ctx context.Context, r *request, set []string, isStrict bool) ([]any, error) {
-	if set != nil && c.client.level6.mayBeReached() {
+func (c *committer) withCopy(ctx context.Context, r *request, set []string) ([]any, error) {
+	if set != nil {
 		attempt := *r
 		attempt.words = slices.Concat(r.words, []string{decimal(len(set))}, set)
-		replies, err := c.client.execForProgram(ctx, &attempt, isStrict)
+		replies, err := c.client.exec(ctx, &attempt)
 		r.mayHaveRun = attempt.mayHaveRun
-		if !c.client.level6.isRefused(err) && !mayRefuseCopy(err) {
+		if !mayRefuseCopy(err) {
 			return replies, err
 		}
 	}
-	return c.client.execForProgram(ctx, r, isStrict)
+	return c.client.exec(ctx, r)
 }
 
 func mayRefuseCopy(err error) bool {
@@ -167,7 +158,7 @@ func mayRefuseCopy(err error) bool {
 
 // untilRoom repeats a request of a job while it finds no room, and while ended returns nil.
 func (c *committer) untilRoom(
-	ctx context.Context, l *jobLease, r *request, needsLevel bool, ended func() error,
+	ctx context.Context, l *jobLease, r *request, ended func() error,
 	send func(context.Context, *request) (any, error),
 ) (any, error) {
 	r.lane, r.isCleanup, r.reportsFullDisk = jobLane, true, true
@@ -184,7 +175,7 @@ func (c *committer) untilRoom(
 			c.room.NoteSuccess()
 			c.mu.Unlock()
 		}
-		if err == nil || !mayCommitLater(err, needsLevel) || !c.mayWait(err, refusedSince) {
+		if err == nil || !lacksRoom(err) || !c.mayWait(err, refusedSince) {
 			return reply, err
 		}
 		select {
@@ -204,9 +195,4 @@ func (c *committer) mayWait(refusal error, since time.Time) bool {
 	defer c.mu.Unlock()
 	cause, _ := causeOf(refusal)
 	return !isClosed(c.stopping) && c.room.MayWait(string(cause), since, time.Now())
-}
-
-func mayCommitLater(err error, needsLevel bool) bool {
-	// After a failover, the next node may not know the new level yet.
-	return lacksRoom(err) || needsLevel && hasCause(err, CauseNeedsLevel)
 }

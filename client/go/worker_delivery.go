@@ -199,13 +199,11 @@ func (d *Delivery) finish(o rules.Outcome) {
 		l.log().WarnContext(l.logContext(), "quorate: "+o.Warning, "error", o.Err)
 	}
 	if nack := rules.NackFor(o, d.Attempt, o.IsFailure() && l.isAmongDeadLetters(), rand.Float64()); nack != nil {
-		d.progress.keep(context.Background())
 		if err := l.client.nack(l.source, l.row, *nack); err != nil {
 			l.log().WarnContext(l.logContext(), "quorate: cannot return a job, so it waits until its lease expires", "error", err)
 		}
 	}
 	l.end(nil)
-	d.progress.stopTimer()
 	if d.stopWatching != nil {
 		d.stopWatching()
 	}

@@ -19,9 +19,9 @@ type postponement struct{ error }
 
 func (postponement) Is(target error) bool { return target == ErrPostponed }
 
-// Postpone returns an error for a handler: the job runs again after the delay, without a failure.
-// A delay counts as at most 400 days, or 30 days below feature level 4, with a warning. A negative
-// one means now. The same holds for [RetryAfter].
+// Postpone returns an error for a handler: the job runs again after the delay, without a failure. A
+// delay counts as at most 400 days, with a warning. A negative one means now. The same holds for
+// [RetryAfter].
 func Postpone(delay time.Duration) error {
 	err := postponement{fmt.Errorf("the job is postponed by %v", delay)}
 	return &rules.Outcome{Kind: rules.Postponed, Err: err, Delay: delay}

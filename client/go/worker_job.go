@@ -69,8 +69,7 @@ type jobKey struct{}
 
 func jobIn(ctx context.Context) *Delivery { return wire.As[*Delivery](ctx.Value(jobKey{})) }
 
-var errNoWorker = invalid("the job was not delivered by a worker; in a test, use quoratetest and WorkOptions.UntilEmpty, " +
-	"because a job that you construct comes from no worker")
+var errNoWorker = invalid("the job was not delivered by a worker; in a test, use quoratetest and WorkOptions.UntilEmpty")
 
 // Client returns the client that runs the job, so that a handler needs no global one.
 func (d *Delivery) Client() *Client { return d.lease.client }
@@ -140,8 +139,7 @@ func (d *Delivery) lock(ctx context.Context, q lockRequest) (*Lock, error) {
 // SetProgress stores a value as JSON, for [Handle.Progress]. It returns [ErrJobLost] if the job was
 // removed. An outage or a full cluster does not fail the job. The client logs it, at most once a minute.
 //
-// The value lasts as long as the job, and then for its [PublishOptions.ResultTTL]. Below feature
-// level 6, that of a job without a result lasts only up to 1 hour beyond this delivery.
+// The value lasts as long as the job, and then for its [PublishOptions.ResultTTL].
 //
 // While the handler of a task repeats stored calls, only its last report is written.
 func (d *Delivery) SetProgress(ctx context.Context, value any) error {
@@ -167,18 +165,9 @@ func (d *Delivery) SetProgress(ctx context.Context, value any) error {
 //
 // A job that this one spawns or publishes can be a new job after a restore. So make its key here, and
 // pass that in its body. The child of a task of [DefineTask] does not need that.
-//
-// It needs feature level 5. Below it, the handler gets an error to return, and the job waits for the
-// upgrade without a failure.
 func (d *Delivery) IdempotencyKey(label string) (string, error) {
 	if d == nil || d.worker == nil {
 		return "", errNoWorker
 	}
-	if parts := d.lease.identityParts(); parts != nil {
-		return idempotencyKey(append(parts, label)...), nil
-	}
-	if err := d.admit(); err != nil {
-		return "", err
-	}
-	return "", d.guard.decide(withoutRoom(lackingLevel("an idempotency key", 5)))
+	return idempotencyKey(append(d.lease.identityParts(), label)...), nil
 }

@@ -26,15 +26,12 @@ type jobLease struct {
 
 func (l *jobLease) codec() codec { return codec{l.client, l.task != nil} }
 
-// identityParts name the job among those of all clusters. They are nil below feature level 5.
+// identityParts name the job among those of all clusters.
 func (l *jobLease) identityParts() []string {
 	if l.identity != "" {
 		return []string{l.identity, l.topic, l.groupName()}
 	}
-	if salt, ok := l.row.Get("salt").(int64); ok {
-		return []string{decimal(salt), l.topic, l.groupName(), decimal(l.row.Int("first_id"))}
-	}
-	return nil
+	return []string{decimal(l.row.Int("salt")), l.topic, l.groupName(), decimal(l.row.Int("first_id"))}
 }
 
 func (l *jobLease) childIdentity(name string) string {
@@ -81,7 +78,7 @@ func (l *jobLease) key(kind string) string {
 	return beside(l.topic, kind, decimal(l.row.Int("first_id")))
 }
 
-// boundToJob returns a SET that also binds its key to the job. It needs feature level 6.
+// boundToJob returns a SET that also binds its key to the job.
 func (l *jobLease) boundToJob(set ...string) []string {
 	return append(set, "JOB", l.topic, decimal(l.presentID()))
 }

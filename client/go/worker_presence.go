@@ -97,7 +97,7 @@ func (p *presence) send(from source, slots int) *exchange {
 	return p.conn.command(from.command("QSERVE", p.name, decimal(slots))...)
 }
 
-// refusalWillLast is true for a missing level, command or right.
+// refusalWillLast is true for a refusal that no repetition ends, such as that of a missing right.
 func refusalWillLast(err error) bool {
 	return slices.Contains([]string{"ERR", "NOPERM"}, codeOf(err)) && !hasCause(err, CauseNodeSessionEnded)
 }

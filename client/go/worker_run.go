@@ -69,7 +69,7 @@ func (w *workerRun) untilStopped(ctx context.Context) error {
 				w.requests.start(func() { w.stop(ticker.run(ctx, w.requests)) })
 			}
 		}
-		if err := w.waitForLevel(ctx); err != nil {
+		if err := w.setUpTask(ctx); err != nil {
 			w.stop(err)
 		} else if w.UntilEmpty {
 			w.requests.start(func() { w.stop(w.waitUntilEmpty(ctx)) })
@@ -196,35 +196,25 @@ func (w *workerRun) note(event slotEvent, now time.Time) {
 	delete(w.running, d)
 }
 
-// waitForLevel keeps a strict worker from running handlers whose commits the cluster would refuse.
-// For a task, it sets the topic up.
-func (w *workerRun) waitForLevel(ctx context.Context) error {
-	c := w.client
-	if !c.options.Strict && w.task == nil {
+// setUpTask waits until the topic of a task is set up.
+func (w *workerRun) setUpTask(ctx context.Context) error {
+	if w.task == nil {
 		return nil
 	}
 	var warnedAt time.Time
 	for {
-		probe := read("EXEC", "0", "1", "STRICT")
-		var err error
-		level := &c.level4
-		if w.task == nil {
-			_, err = c.send(ctx, probe)
-		} else if level, err = &c.level6, w.task.ensure(ctx); lacksRoom(err) {
+		err := w.task.ensure(ctx)
+		if lacksRoom(err) {
 			return nil // Only workers can drain a full node. Each delivery tries the set-up again.
 		}
-		if w.UntilEmpty || ctx.Err() != nil || !level.isRefused(err) && !isTransient(err) {
+		if w.UntilEmpty || ctx.Err() != nil || !isTransient(err) {
 			return err
 		}
 		if time.Since(warnedAt) > time.Minute {
 			warnedAt = time.Now()
-			text := "quorate: a strict worker cannot take jobs yet: it keeps trying, but takes no job yet"
-			if w.task != nil {
-				text = "quorate: the worker of a task cannot take jobs yet: it keeps trying, but takes no job yet"
-			}
-			c.log().Warn(text, "topic", w.topic, "error", err)
+			w.client.log().Warn("quorate: the worker of a task cannot take jobs yet", "topic", w.topic, "error", err)
 		}
-		c.wait(ctx, probe, nil, time.After(time.Second))
+		sleep(ctx, time.Second)
 	}
 }
 

@@ -23,10 +23,10 @@ import (
 // function returns a value after that end, the commit still gets 1 s. An undo with this context
 // would not run, so pass the handler's own, and call [context.WithTimeout] inside the function.
 //
-// Steps, waits and children need feature level 4, and each needs a name of its own. They run one at
-// a time; only spawns, and calls whose values are stored, may overlap. A handler returns each of
-// their errors that it does not know, such as [ErrSuspended]. If it goes on calling instead, the
-// worker answers without it at the 10th call, and ends its goroutine at the 10,000th.
+// Each step, wait and child needs a name of its own. They run one at a time; only spawns, and calls
+// whose values are stored, may overlap. A handler returns each of their errors that it does not know,
+// such as [ErrSuspended]. If it goes on calling instead, the worker answers without it at the 10th
+// call, and ends its goroutine at the 10,000th.
 func Step[R any](ctx context.Context, job *Delivery, name string, work func(context.Context) (R, error)) (R, error) {
 	if stored := job.replayStep(name, work != nil); stored != nil {
 		return decodeEntry[R](job, name, stored, false)
@@ -118,9 +118,6 @@ func (t *Task[T, R]) spawn(ctx context.Context, parent *Delivery, names []string
 			message, err := t.outgoing(bodies[at], o)
 			if err != nil || parent.lease.task == nil {
 				return message, err
-			}
-			if parent.lease.identityParts() == nil { // Without its salt, the parent would name the children of all jobs alike.
-				return message, s.guard.decide(withoutRoom(lackingLevel("a task", 6)))
 			}
 			message.headers[identityHeader] = parent.lease.childIdentity(names[at])
 			return message, nil
@@ -229,7 +226,7 @@ func valueOf[R any](
 
 // Signal gives a value to the job's [WaitFor] with this name, or ends such a [Delivery.Sleep], also in
 // advance. It returns false if the name has a value already or its time is over, and [ErrNotFound] if
-// the job is done or gone. It needs feature level 4.
+// the job is done or gone.
 func (h *Handle[R]) Signal(ctx context.Context, name string, value any) (bool, error) {
 	encoded, err := encodeSignal(name, value)
 	if err != nil {

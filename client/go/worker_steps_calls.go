@@ -224,7 +224,6 @@ func (s *stepCalls) wait(ctx context.Context, kind rules.CallKind, awaited ...st
 	default:
 		sleep(ctx, holdOfWait)
 	}
-	s.job.progress.keep(ctx)
 	return s.store.wait(ctx, awaited)
 }
 

@@ -100,8 +100,7 @@ func (s *stepStore) unstoredFailures() []failure {
 // load reads the entries of the job, once.
 func (s *stepStore) load(ctx context.Context) error {
 	count := s.lease.row.Int("steps")
-	// Without entries, QSTEPS only makes sure that no function runs below feature level 4.
-	if s.isLoaded.Load() || count == 0 && (s.committer.hasLevel4.Load() || ctx.Err() != nil) {
+	if s.isLoaded.Load() || count == 0 {
 		return nil
 	}
 	if err := s.preparing.take(ctx); err != nil {
@@ -111,12 +110,10 @@ func (s *stepStore) load(ctx context.Context) error {
 	if s.isLoaded.Load() {
 		return nil
 	}
-	// A delivery has a salt from feature level 5 on, which KNOWN needs.
-	if err := s.readEntries(ctx, s.lease.row.Get("salt") != nil && count >= cachedEntriesMin); err != nil {
+	if err := s.readEntries(ctx, count >= cachedEntriesMin); err != nil {
 		return err
 	}
 	s.isLoaded.Store(true)
-	s.committer.hasLevel4.Store(true)
 	return nil
 }
 
@@ -205,7 +202,8 @@ func (s *stepStore) commit(ctx context.Context, tx *Tx, name, stored string) err
 	if tx.length() == 0 {
 		return s.store(ctx, late, name, stored)
 	}
-	r, err := tx.request(s.lease.client, []string{"QSTEP", s.lease.topic, s.lease.receipt, name, stored}, []string{"STRICT"})
+	// QSTEP makes the transaction strict.
+	r, err := tx.request(s.lease.client, []string{"QSTEP", s.lease.topic, s.lease.receipt, name, stored})
 	if err != nil {
 		return err
 	}
@@ -292,7 +290,7 @@ func (s *stepStore) spawn(ctx context.Context, c *Client, child pendingSpawn) er
 	})
 }
 
-// readResultKey serves a child whose worker is from before feature level 4, and has only set a key. That
+// readResultKey reads stored data: workers up to 0.3.0 put the result of a child only into a key. That
 // key expires, so its value is stored as a step.
 func (s *stepStore) readResultKey(ctx context.Context, child *JobEntry) error {
 	reply, err := s.write(ctx, nil, read("GET", beside(child.Topic, "result", decimal(child.ID))).shared())
@@ -356,7 +354,7 @@ func (s *stepStore) write(ctx context.Context, late lateHandler, r *request) (an
 	if err := s.guard.beginRequest(); err != nil {
 		return nil, err
 	}
-	reply, err := s.committer.untilRoom(ctx, s.lease, r, true, s.guard.checkOpen, s.lease.client.send)
+	reply, err := s.committer.untilRoom(ctx, s.lease, r, s.guard.checkOpen, s.lease.client.send)
 	if isCancellation(ctx, err) && (r.abandoned != nil || r.mayHaveRun) {
 		s.finishLater(r, late)
 		return nil, fmt.Errorf("%w: %w", ErrInDoubt, contextError(ctx))
@@ -364,7 +362,7 @@ func (s *stepStore) write(ctx context.Context, late lateHandler, r *request) (an
 	defer s.guard.requests.Done()
 	switch {
 	case err == nil, isCancellation(ctx, err):
-	case mayCommitLater(err, true):
+	case lacksRoom(err):
 		err = s.guard.decide(withoutRoom(err))
 	case errors.Is(err, ErrTooLarge):
 		err = s.guard.reject("%w", err)

@@ -154,17 +154,8 @@ var workerName = sync.OnceValue(func() string {
 })
 
 func (s *supply) fetchMessages(ctx context.Context, words []string, forFreeSlots int) []message {
-	var r *request
-	var reply any
-	send := func(words []string) (err error) {
-		r = &request{words: words, lane: jobLane, waits: true}
-		reply, err = s.client.send(ctx, r)
-		return err
-	}
-	err := s.client.level5.choose(
-		func() error { return send(append(words, "WORKER", workerName())) },
-		func() error { return send(words) },
-	)
+	r := &request{words: append(words, "WORKER", workerName()), lane: jobLane, waits: true}
+	reply, err := s.client.send(ctx, r)
 	if err != nil && !s.client.outlast(ctx, err, "fetch jobs", s.topic) && ctx.Err() == nil {
 		s.stop(err)
 	}

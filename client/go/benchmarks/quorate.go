@@ -32,10 +32,6 @@ func startQuorate(s *servers) (q *quorate.Client, stop func()) {
 		node.Close()
 	}
 	q = must(quorate.Connect(ctx, "quorate://"+strings.Join(a[:3], ","), nil))
-	waitUntil(func() bool { // A new cluster needs a moment to reach the feature level of tasks.
-		_, err := q.Do(ctx, "QSET", task.Topic(), "DEDUP", 1, "ATLEAST")
-		return err == nil
-	})
 	if *profile != "" {
 		check(pprof.StartCPUProfile(must(os.Create(*profile))))
 	}

@@ -25,7 +25,7 @@ var started = regexp.MustCompile(`(?s)clients (127\.0\.0\.1:\d+).*the cluster ha
 const guard = `exec 3<&0; "$@" & node=$!; (read -r line <&3; kill -9 $node) & wait $node; kill $! 2>/dev/null; wait`
 
 // Client starts an empty node, and returns a client for it. Both end with the test. For a client
-// with options, such as Strict, connect to the URL of [Start].
+// with options, such as ExactValues, connect to the URL of [Start].
 func Client(t testing.TB) *quorate.Client {
 	t.Helper()
 	client, err := quorate.Connect(context.Background(), Start(t), nil)
@@ -74,7 +74,7 @@ func Start(t testing.TB, flags ...string) string {
 		isOver := running.Err() != nil || time.Now().After(deadline)
 		text, _ := os.ReadFile(log.Name())
 		if isOver {
-			t.Fatalf("%[1]s failed to start: see why %[1]s has not started:\n%[2]s", program, text)
+			t.Fatalf("%s failed to start:\n%s", program, text)
 		}
 		if match := started.FindSubmatch(text); match != nil {
 			return "quorate://" + string(match[1])

@@ -30,7 +30,6 @@ def started(server: str, *flags: str) -> Iterator[tuple[Cluster, quorate.Client]
     """Yields three nodes, and a client of their leader."""
     with contextlib.ExitStack() as stack:
         cluster = servers.start_cluster(stack, server, 3, "--min-election-timeout=3s", *flags)
-        cluster.wait_for_tasks()
         yield cluster, stack.enter_context(quorate.connect(f"quorate://{cluster.leader().address}"))
 
 

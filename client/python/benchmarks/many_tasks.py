@@ -137,7 +137,6 @@ def main() -> None:
     tasks = [quorate.Task(f"task{number}", float, float, keep=3600) for number in range(options.tasks)]
     with contextlib.ExitStack() as stack:
         cluster = servers.start_cluster(stack, options.server, 3, "--min-election-timeout=3s")
-        cluster.wait_for_tasks()
         q = stack.enter_context(quorate.connect(f"quorate://{cluster.leader().address}"))
         measure_idle(q, tasks, options.processes)
         measure_load(q, tasks, options.processes, options.job_ms / 1000)

@@ -10,9 +10,6 @@
 as text, bytes or numbers, and are read as bytes. The package logs to the logger `quorate`.
 """
 
-import sys as _sys
-
-from . import _jobs, _worker
 from ._app.app import App, AsyncApp
 from ._app.health import Health
 from ._arguments import Duration, Fence, Name, Value
@@ -140,9 +137,3 @@ for _error in (
     Suspended,
 ):
     _error.__module__ = __name__
-
-# Pickles name the other types by the private modules that they had in 0.5.0.
-for _released, _present in {"_history": "history", "_job_handles": "handle", "_job_info": "info"}.items():
-    _sys.modules[f"{__name__}.{_released}"] = getattr(_jobs, _present)
-vars(_jobs).update(Child=Child, Job=Job)
-vars(_worker).update(AsyncWorker=AsyncWorker)

@@ -146,7 +146,6 @@ def rate_option(rate: tuple[int, Duration] | Literal[False] | None) -> list[byte
 
 
 def job_flags(*, children: bool, forget_id: bool = False, dead_children: bool = False) -> list[bytes]:
-    """An old node names the first flag that it lacks, so the newest comes first."""
     family = [b"DEADCHILDREN"] if dead_children else [b"CHILDREN"] * children
     return family + [b"FORGET"] * forget_id
 

@@ -39,7 +39,6 @@ from ._errors import (
     RefusedError,
     UnavailableError,
     UsageError,
-    has_cause,
     lacks_room,
 )
 from ._hooks import Hook, publish_with_hooks, published_id, published_name
@@ -100,9 +99,8 @@ class AsyncClient:
 
     `timeout` limits each call, with all its retries. If a call has a `wait`, that is added.
 
-    A transaction or a job commits nothing if one of its commands fails. `strict=True` extends that
-    to the jobs of plain topics below feature level 9. With `strict=False`, a transaction that has
-    only commands of Redis behaves as in Redis: the other commands take effect.
+    A transaction or a job commits nothing if one of its commands fails. With `strict=False`, a
+    transaction that has only commands of Redis behaves as in Redis: the other commands take effect.
 
     JSON changes some values: a tuple comes back as a list, and the key 7 as "7". The client warns
     once of such a body, step, signal, result or progress. With `exact_values`, it refuses them.
@@ -297,7 +295,7 @@ class AsyncClient:
         return reply
 
     def _pass_turn(self, key: Name) -> None:
-        """The next caller need not wait. Below level 3 this is refused, and the turn runs out."""
+        """The next caller need not wait."""
         self._core.transport.clean_up(Request([b"CANCEL", b"FILL", word(key)], Resend.READ), self._timeout)
 
     async def set(
@@ -382,7 +380,7 @@ class AsyncClient:
     async def set_fields(self, key: Name, fields: Mapping[AnyStr, Value]) -> int:
         """Writes fields of a hash atomically, and keeps its others. Returns how many are new.
 
-        A hash has at most 16,384 fields and 8 MiB. Hashes need feature level 3.
+        A hash has at most 16,384 fields and 8 MiB.
         """
         words = pair_words("fields", fields)
         return int(await self.call("HSET", key, *words)) if words else 0
@@ -490,15 +488,15 @@ class AsyncClient:
         """Publishes a message, and returns its id when a majority has stored it.
 
         - `json`: encodes the body as JSON. Otherwise it is text, bytes or a number.
-        - `headers`: at most 32, with 8 KiB together. They need feature level 3.
+        - `headers`: at most 32, with 8 KiB together.
         - `name`: a further message with this name is dropped while this one exists, also as a dead
           letter, and for `dedup` of `configure_topic` after its end. Make that as long as the
-          sender retries. See `publish_full` and `find_job`. It needs feature level 5.
+          sender retries. See `publish_full` and `find_job`.
         - `id`: like `name`, but `dedup` counts from its last use, also if the message still waits.
         - `unique`: only one message with this text waits for its first delivery.
         - `key`: messages with the same key are delivered in order, one at a time.
         - `tenant`: whose job it is. Tenants share the handlers fairly, and can have limits of their
-          own. A `key` orders the jobs of one tenant. It needs feature level 4.
+          own. A `key` orders the jobs of one tenant.
         - `priority`: from 0 to 9, by default 4. Higher ones come first.
         - `delay` or `at`: when the message becomes ready.
         - `ttl`: after this time it is dropped, unless a consumer has it. If it then fails or is
@@ -522,7 +520,7 @@ class AsyncClient:
         )
         words = only_command(single) + fence_option(fence)
         if self._core.hooks or name is not None or id is not None:
-            return int(published_id(await self._publish(words, self._write_each)))
+            return int(published_id(await self._publish(words)))
         return int(await self._send(routing.request_for(words)))
 
     async def publish_full(
@@ -543,10 +541,7 @@ class AsyncClient:
         ttl: Duration | None = None,
         fence: Fence | None = None,
     ) -> Published:
-        """Like `publish`, but also tells whether the message was a duplicate.
-
-        With `id` or `unique`, it needs feature level 4, and with `name` level 5.
-        """
+        """Like `publish`, but also tells whether the message was a duplicate."""
         single = transaction_with(self._core.values).publish(
             topic,
             body,
@@ -562,12 +557,7 @@ class AsyncClient:
             at=at,
             ttl=ttl,
         )
-        is_full = name is not None or id is not None or unique is not None
-        words = only_command(single) + fence_option(fence) + [b"FULL"] * is_full
-        reply = await self._publish(words, self._write_each)
-        if is_full:
-            return Published(id=reply["id"], duplicate=bool(reply["duplicate"]))
-        return Published(id=reply, duplicate=False)
+        return await self._publish_full(single, fence, any(it is not None for it in (name, id, unique)))
 
     async def submit(
         self,
@@ -591,7 +581,7 @@ class AsyncClient:
         """Publishes a job whose result is kept, with the options of `publish`. Returns its handle.
 
         The handler returns a JSON value or bytes. This result commits with the job, and expires
-        after `result_ttl`. It needs feature level 3. With `name`, `id` or `unique`, look at the
+        after `result_ttl`. With `name`, `id` or `unique`, look at the
         handle's `duplicate`.
         """
         check_topic(word(topic))
@@ -610,21 +600,15 @@ class AsyncClient:
             at=at,
             ttl=ttl,
         )
-        is_full = name is None and (id is not None or unique is not None)
-        send = self._publish_full_if_known if is_full else self._write_each
-        words = only_command(single) + fence_option(fence) + [b"FULL"] * (name is not None)
-        reply = await self._publish(words, send)
-        duplicate = None if is_full else False
-        if isinstance(reply, dict):
-            reply, duplicate = reply["id"], bool(reply["duplicate"])
-        return AsyncJobHandle(self._core, self._timeout, word(topic), reply, duplicate)
+        published = await self._publish_full(single, fence, any(it is not None for it in (name, id, unique)))
+        return AsyncJobHandle(self._core, self._timeout, word(topic), published.id, published.duplicate)
 
     def job(self, topic: Name, id: int | str) -> AsyncJobHandle:
         """Returns the handle for an id from `submit` or `publish`. It sends nothing."""
         return AsyncJobHandle(self._core, self._timeout, word(topic), job_id(id))
 
     async def find_job(self, topic: Name, name: Value) -> AsyncJobHandle | None:
-        """Returns the handle of the newest job with this `name`, or None. It needs feature level 5.
+        """Returns the handle of the newest job with this `name`, or None.
 
         It finds a job for as long as the name makes a duplicate, and then in the topic's history.
         """
@@ -647,8 +631,8 @@ class AsyncClient:
     ) -> AsyncIterator[JobEvent]:
         """Yields the failures and ends of a topic's jobs that match all options, the newest first.
 
-        A topic has none without `history` of `configure_topic`. `contains` is that of `jobs`. It
-        needs feature level 5. The range `since <= ended_at < until` needs level 6.
+        A topic has none without `history` of `configure_topic`. `contains` is that of `jobs`. The
+        range of time is `since <= ended_at < until`.
         """
         options = option(b"NAME", name) + option(b"TENANT", tenant) + option(b"KEY", key)
         options += option(b"OUTCOME", outcome) + option(b"CONTAINS", contains)
@@ -666,11 +650,11 @@ class AsyncClient:
         key: Value | None = None,
         contains: Value | None = None,
     ) -> AsyncIterator[JobInfo]:
-        """Yields the jobs of a topic, the oldest first. It needs feature level 3.
+        """Yields the jobs of a topic, the oldest first.
 
         Its dead letters are in another topic, so only `state="dead"` yields them.
 
-        `tenant`, `key` and `contains` search, and need feature level 4. `contains` is a text in the
+        `tenant`, `key` and `contains` search. `contains` is a text in the
         body or the reason, in which the case of ASCII letters does not matter.
         """
         options = option(b"STATE", state) + option(b"GROUP", group) + option(b"TENANT", tenant)
@@ -679,7 +663,7 @@ class AsyncClient:
             yield job_info(row)
 
     async def tenants(self, topic: Name, *, group: Name | None = None) -> AsyncIterator[TenantInfo]:
-        """Yields the tenants that have jobs, limits or a pause, by name. It needs level 4."""
+        """Yields the tenants that have jobs, limits or a pause, by name."""
         async for row in self._rows(b"QTENANTS", topic, option(b"GROUP", group)):
             yield tenant_info(row)
 
@@ -691,17 +675,17 @@ class AsyncClient:
         children: bool = False,
         dead_children: bool = False,
     ) -> int:
-        """Removes jobs in any state, and returns their number. It needs feature level 3.
+        """Removes jobs in any state, and returns their number.
 
-        With `forget_id`, the `name` or `id` of each can be used again at once. That needs level 4.
-        With `children` (level 5), it also removes and counts their children that have not ended.
-        `dead_children` (level 6) does that too, and includes those that are dead letters.
+        With `forget_id`, the `name` or `id` of each can be used again at once.
+        With `children`, it also removes and counts their children that have not ended.
+        `dead_children` does that too, and includes those that are dead letters.
         """
         flags = job_flags(children=children, forget_id=forget_id, dead_children=dead_children)
         return await self._change_jobs(b"QREMOVE", topic, ids, *flags)
 
     async def retry_jobs(self, topic: Name, *ids: int | str, children: bool = False) -> int:
-        """Makes delayed and dead jobs ready, and returns their number. It needs feature level 3.
+        """Makes delayed and dead jobs ready, and returns their number.
 
         `children` is that of a handle's `retry`. The children that will run again count too.
         """
@@ -710,10 +694,7 @@ class AsyncClient:
     async def pause_topic(
         self, topic: Name, *, group: Name | None = None, tenant: Value | None = None
     ) -> None:
-        """Stops the deliveries to one group or all, or those of one tenant.
-
-        It needs feature level 3, and level 4 for a tenant.
-        """
+        """Stops the deliveries to one group or all, or those of one tenant."""
         await self.call("QPAUSE", topic, *option(b"GROUP", group), *option(b"TENANT", tenant))
 
     async def resume_topic(
@@ -764,15 +745,13 @@ class AsyncClient:
         - `rate`: with `(10, 60)`, each group gets at most 10 deliveries in any 60 s.
         - `max_leased`: each group has at most so many deliveries at a time.
         - `on_expiry`: with `"dead"`, a message whose `ttl` is over becomes a dead letter. The
-          default is `"drop"`. It needs feature level 4.
+          default is `"drop"`.
         - `history`: with `(1000, 3600)`, the newest 1,000 failures and ends of jobs are kept for an
-          hour, with bodies and step values. False, the default, deletes them. It needs level 5.
+          hour, with bodies and step values. False, the default, deletes them.
         - `max_crashes`: a job becomes a dead letter when so many workers have vanished with it,
           from 3 to 1000. By default, only `max_failures` limits that.
         - `dead_ttl`: a setting of a dead-letter queue, such as `TOPIC.dlq`. It deletes each dead
           letter this long after its death. By default, they stay.
-
-        `rate` and `max_leased` need feature level 3, and `max_crashes` and `dead_ttl` level 8.
         False switches each of them off.
         """
         if on_expiry not in (None, "drop", "dead"):
@@ -800,7 +779,7 @@ class AsyncClient:
         max_length: int | Literal[False] | None = None,
         reset: bool = False,
     ) -> None:
-        """Changes the given limits of a tenant. It needs feature level 4.
+        """Changes the given limits of a tenant.
 
         The tenant `"*"` stands for the defaults, which apply to each tenant separately. The limits
         are those of `configure_topic`. Each replaces its default, also False, which means no limit.
@@ -833,8 +812,7 @@ class AsyncClient:
 
         With `json`, `job.data` is the parsed body, and a job with another body is rejected. For a
         job from `submit`, the value that the handler returns is the result. With
-        `results_in_history`, the topic's history keeps this value for each job, up to 64 KiB. Below
-        feature level 6, such jobs cannot commit, and run again without a failure.
+        `results_in_history`, the topic's history keeps this value for each job, up to 64 KiB.
 
         After `time_limit`, a job has failed: `job.lost` is true, and an async handler is cancelled.
 
@@ -936,23 +914,11 @@ class AsyncClient:
         """Returns a message to its topic. Returns False if the delivery has ended before.
 
         It is ready again after `delay`, or after the topic's backoff. That counts as a failure,
-        except with `keep`. With `dead`, it becomes a dead letter at once. From feature level 3 on,
-        `reason` stays with the message.
+        except with `keep`. With `dead`, it becomes a dead letter at once. `reason` stays with the
+        message.
         """
-
-        def send(reason: str | None = None) -> Awaitable[Any]:
-            words = nack_words(message, delay=delay, keep=keep, dead=dead, reason=reason)
-            return self._send(routing.request_for(words))
-
-        if not reason:
-            return bool(await send())
-        try:
-            return bool(await send(reason))
-        except RefusedError as error:
-            # The refusal may also concern a long delay, so it says nothing about level 3.
-            if not has_cause(error, "needs_level"):
-                raise
-        return bool(await send())
+        words = nack_words(message, delay=delay, keep=keep, dead=dead, reason=reason)
+        return bool(await self._send(routing.request_for(words)))
 
     async def extend(self, message: Message, lease: Duration) -> bool:
         """Gives a delivery a new lease, from now. Returns False if it has ended before."""
@@ -967,15 +933,13 @@ class AsyncClient:
     def _rows(self, command: bytes, topic: Name, options: list[bytes]) -> AsyncIterator[Any]:
         return rows(lambda words: self._send(Request(words, Resend.READ)), command, word(topic), options)
 
-    async def _publish(
-        self, words: list[bytes], send: Callable[[list[list[bytes]]], Awaitable[list[Any]]]
-    ) -> Any:
+    async def _publish(self, words: list[bytes]) -> Any:
         """A full node also refuses a duplicate. Its caller must still learn that the job exists."""
 
         async def send_or_find(commands: list[list[bytes]]) -> list[Any]:
             until = clock() + self._timeout
             try:
-                return await send(commands)
+                return await self._write_each(commands)
             except RefusedError as error:
                 if lacks_room(error) and (name := published_name(words)) is not None:
                     with contextlib.suppress(Error):
@@ -989,14 +953,12 @@ class AsyncClient:
             job.check_replies([words], [reply])
         return reply
 
-    async def _publish_full_if_known(self, commands: list[list[bytes]]) -> list[Any]:
-        """Sends one PUB with FULL or, below feature level 4, without it."""
-        (words,), until, transport = commands, clock() + self._timeout, self._core.transport
-
-        def send(*options: bytes) -> Awaitable[Any]:
-            return transport.send(routing.request_for([*words, *options]), until - clock())
-
-        return [await transport.level.choose(4, lambda: send(b"FULL"), send)]
+    async def _publish_full(
+        self, single: Transaction, fence: Fence | None, may_be_duplicate: bool
+    ) -> Published:
+        words = only_command(single) + fence_option(fence) + [b"FULL"] * may_be_duplicate
+        reply = await self._publish(words)
+        return Published(id=published_id(reply), duplicate=may_be_duplicate and bool(reply["duplicate"]))
 
     async def _change_jobs(self, command: bytes, topic: Name, ids: Iterable[int | str], *flags: bytes) -> int:
         words = [word(job_id(id)) for id in ids]

@@ -183,7 +183,7 @@ class JobHandle:
     def duplicate(self) -> bool | None:
         """True if this is an earlier job with the same `name`, `id` or `unique`.
 
-        It is None if that is unknown: for a handle that is not from `submit`, and below level 4.
+        It is None for a handle that is not from `submit`.
         """
         return self._inner.duplicate
 
@@ -501,9 +501,8 @@ def connect(
 
     `timeout` limits each call, with all its retries. If a call has a `wait`, that is added.
 
-    A transaction or a job commits nothing if one of its commands fails. `strict=True` extends that
-    to the jobs of plain topics below feature level 9. With `strict=False`, a transaction that has
-    only commands of Redis behaves as in Redis: the other commands take effect.
+    A transaction or a job commits nothing if one of its commands fails. With `strict=False`, a
+    transaction that has only commands of Redis behaves as in Redis: the other commands take effect.
 
     JSON changes some values: a tuple comes back as a list, and the key 7 as "7". The client warns
     once of such a body, step, signal, result or progress. With `exact_values`, it refuses them.

@@ -44,8 +44,6 @@ class Core:
             raise TypeError(f"strict must be True or False, not {strict!r}")
         if not isinstance(exact_values, bool):
             raise TypeError(f"exact_values must be True or False, not {exact_values!r}")
-        self.is_strict = strict is True
-        """Whether the workers of plain topics send STRICT. From level 9 on, their ACK is enough."""
         self.allows_partial_commits = strict is False
         self.values = ValuePolicy(refuses=exact_values)
         if url is None:

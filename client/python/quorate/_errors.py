@@ -1,9 +1,8 @@
 """The exceptions of this package. The type of each says what the caller may do next."""
 
-import re
 from typing import Any
 
-from ._causes import ABORT, RULES, UNKNOWN_TO_OLD_NODES, Cause
+from ._causes import Cause
 
 
 class Error(Exception):
@@ -105,6 +104,12 @@ _TYPES: dict[str | None, type[RefusedError]] = {
     "too_large": TooLargeError,
     "stale_token": FencedError,
 }
+_CAUSES_OF_CODES: dict[str, Cause] = {
+    "TOOBIG": "too_large",
+    "OOM": "memory_full",
+    "FENCED": "stale_token",
+    "NOTOWNER": "lock_not_held",
+}
 
 
 def has_cause(error: object, *causes: Cause) -> bool:
@@ -120,40 +125,15 @@ def lacks_room(error: object) -> bool:
     return has_cause(error, "topic_full", "tenant_full", "shard_full", "memory_full", "disk_full")
 
 
-def lacking_level(call: str, level: int) -> RefusedError:
-    return _new("ERR", f"{call} needs feature level {level}, so upgrade the cluster", "needs_level", None)
-
-
 def refusal_of_fields(fields: dict[str, Any]) -> RefusedError:
     """Returns the exception for an error that the node has explained (CLIENT CAUSES)."""
     code, text = fields["code"].decode(), fields["text"].decode(errors="replace")
-    # A node cannot explain that a command is newer than itself.
-    return _of_old_node(code, text) or _new(
-        code, text, fields["cause"] and fields["cause"].decode(), fields["command"]
-    )
+    return _new(code, text, fields["cause"] and fields["cause"].decode(), fields["command"])
 
 
 def refusal(code: str, text: str) -> RefusedError:
-    """Returns the exception for an error without fields."""
-    rest, command = _without_abort(text)
-    causes = (cause for cause, codes, pattern in RULES if code in codes.split() and re.match(pattern, rest))
-    return _of_old_node(code, text) or _new(code, text, next(causes, None), command)
-
-
-def _of_old_node(code: str, text: str) -> RefusedError | None:
-    """Returns the exception for a command or an option that the node does not know yet."""
-    rest, command = _without_abort(text)
-    for level, pattern in UNKNOWN_TO_OLD_NODES if code in ("ERR", "EXECABORT") else ():
-        if re.match(pattern, rest):
-            advice = f"this call needs feature level {level}, so upgrade the cluster"
-            return _new(code, f"{text.rstrip()}; {advice}", "needs_level", command)
-    return None
-
-
-def _without_abort(text: str) -> tuple[str, int | None]:
-    """Returns the error that has aborted a transaction, and the number of its command."""
-    abort = re.match(ABORT, text)
-    return (text[abort.end() :], int(abort[1] or 0) or None) if abort else (text, None)
+    """Returns the exception for an error without fields, as inside the reply to EXEC."""
+    return _new(code, text, _CAUSES_OF_CODES.get(code), None)
 
 
 def _new(code: str, text: str, cause: str | None, command: int | None) -> RefusedError:

@@ -23,7 +23,7 @@ class Publication:
     body: bytes
     headers: dict[str, Value]
     optional_headers: dict[str, Value] = field(default_factory=dict)
-    """They are left out if they are too large, or the cluster is below feature level 3."""
+    """They are left out if they are too large."""
     id: int | None = None
     """It is set when the message is stored."""
 
@@ -100,7 +100,7 @@ async def publish_with_hooks(
         try:
             replies = await send(complete)
         except RefusedError as error:
-            if complete == required or not has_cause(error, "too_large", "needs_level"):
+            if complete == required or not has_cause(error, "too_large"):
                 raise
             replies = await send(required)
         for at, (_, message) in parsed.items():

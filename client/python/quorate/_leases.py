@@ -37,7 +37,6 @@ class Lease:
     """A weak reference to the object without which nobody will end the lease."""
     waits: tuple[Request, ...] = ()
     """The requests for locks that end with it."""
-    on_renewed: Callable[[], None] | None = None
 
     def __init__(self, keeper: "LeaseKeeper", renewal: list[bytes], ttl: float, begun_at: float) -> None:
         self.keeper = keeper
@@ -164,7 +163,7 @@ class LeaseKeeper:
             self.transport.clean_up(request, timeout, finish)
 
     def withdraw(self, claim: Claim, timeout: float) -> None:
-        # CANCEL reaches no attempt of an earlier connection, and needs level 3. A newer request of
+        # CANCEL reaches no attempt of an earlier connection. A newer request of
         # the same owner replaces each, and returns the token if the lock was granted meanwhile.
         self.give_back(claim.name, claim.owner, [*claim.words, b"WAIT", b"1"], timeout)
 
@@ -227,10 +226,8 @@ class LeaseKeeper:
             lease.renew_at = clock() + lease.ttl / 12 + _RETRY_PAUSE
         elif request.reply:
             lease.restart(request.sent_at)
-            if lease.on_renewed:
-                lease.on_renewed()
         else:
-            self.lose(lease, "its lease expired, or another client released it, so its lease has ended")
+            self.lose(lease, "its lease expired, or another client released it")
             return
         self._alarm.set(lease.renew_at)
 
@@ -238,7 +235,7 @@ class LeaseKeeper:
         if isinstance(push, list) and push[:1] == [b"lost"]:
             for lease in self.locks():
                 if [lease.name, lease.token] == push[1:3]:
-                    self.lose(lease, "its lease expired, or LOCKFORCE released it, so its lease has ended")
+                    self.lose(lease, "its lease expired, or LOCKFORCE released it")
 
     def _on_disconnect(self) -> None:
         # The cluster reports a loss to the connection that has renewed the lock last.

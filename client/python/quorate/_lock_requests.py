@@ -113,9 +113,7 @@ class LockRequester:
     async def _attempt(self, wait: float) -> bool:
         if self._terms.role is not Role.CANDIDATE or not wait:
             return await self._request(wait)
-        return await self._transport.level.choose(
-            3, lambda: self._request(wait, b"STANDBY"), lambda: self._request(wait)
-        )
+        return await self._request(wait, b"STANDBY")
 
     async def _request(self, wait: float, *options: bytes) -> bool:
         claim, keeper = self._terms.new_claim(), self._keeper

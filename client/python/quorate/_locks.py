@@ -241,7 +241,7 @@ class AsyncLock:
         # If an earlier attempt has released the lock, the last one does not find it.
         if was_held or request.maybe_applied:
             return None
-        return "its lease expired, or another client released it, so its lease has ended"
+        return "its lease expired, or another client released it"
 
     def _end_turn(self, lease: LockLease, unlock: Request) -> None:
         with lease.keeper.transport.runtime.mutex:

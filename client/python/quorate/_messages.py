@@ -6,7 +6,7 @@ import time
 from dataclasses import dataclass
 from typing import Any
 
-from ._arguments import Duration, millis, option, time_option, word
+from ._arguments import Duration, millis, time_option, word
 from ._io.transport import Transport
 from ._jobs.reasons import fitted
 from ._protocol.request import Request, Resend, waiting
@@ -101,13 +101,15 @@ class Source:
         wait: float,
         timeout: float,
         *,
-        full: bool = False,
         worker: bytes | None = None,
     ) -> Request:
-        """Returns a request that gives its messages back if the caller has left."""
+        """Returns a request that gives its messages back if the caller has left.
+
+        With the name of a `worker`, each row of the reply is a map with all details.
+        """
         words = [b"FETCH", self.topic, *_group(self.group), b"COUNT", word(count)]
         words += time_option(b"LEASE", "lease", self.lease) + [b"DETACHED"] * self.detached
-        request = waiting(words + [b"FULL"] * full + option(b"WORKER", worker), b"BLOCK", wait)
+        request = waiting(words + ([b"FULL", b"WORKER", worker] if worker else []), b"BLOCK", wait)
 
         def give_back(reply: list[Any] | None) -> None:
             for message in self.messages(reply):

@@ -13,7 +13,6 @@ from ._protocol.request import Request, Resend, waiting
 T = TypeVar("T")
 
 WAIT_MAX = 30.0
-"""Below feature level 3 nothing cancels a wait, so an abandoned one should end soon by itself."""
 
 log = logging.getLogger("quorate")
 
@@ -65,11 +64,11 @@ def _holders(reply: Any, mode: bytes) -> list[Member]:
 
 
 def leader_state(reply: Any) -> tuple[Member | None, int]:
-    return next(iter(_holders(reply, b"exclusive")), None), reply.get("revision", 0)
+    return next(iter(_holders(reply, b"exclusive")), None), reply["revision"]
 
 
 def members_state(reply: Any) -> tuple[list[Member], int]:
-    return _holders(reply, b"shared"), reply.get("revision", 0)
+    return _holders(reply, b"shared"), reply["revision"]
 
 
 async def changes(

@@ -121,7 +121,7 @@ def next_time(rule: Rule, after_ms: int) -> int:
                 return time_ms
     except CronSimError as error:
         raise UsageError(f"the cron expression {rule['cron']!r} is invalid: {error}") from None
-    raise UsageError(f"the cron expression {rule['cron']!r} has no next run, because it has no further time")
+    raise UsageError(f"the cron expression {rule['cron']!r} has no next run")
 
 
 def _times(cron: str, after: datetime) -> Iterator[datetime]:
@@ -203,10 +203,7 @@ class Plan:
 
     def __post_init__(self) -> None:
         if {tag_of(self.key), tag_of(topic_name(self.ticks))} != {tag_of(topic_name(self.topic))}:
-            raise UsageError(
-                "a topic with a schedule needs a valid {tag}, or a name without braces; "
-                "a proper {tag} looks like {shop}"
-            )
+            raise UsageError("a topic with a schedule needs a tag such as {shop}, or a name without braces")
         # The key is three bytes longer, and may be four.
         if (excess := len(self.ticks) - _TOPIC_BYTES_MAX) > 0:
             raise TooLargeError(f"TOOBIG shorten the schedule's name or topic by {excess} bytes", "TOOBIG")
@@ -370,7 +367,4 @@ def _parse(value: bytes | None) -> tuple[Rule | None, int]:
             raise ValueError
         return rule, int(state["next"])
     except (ValueError, TypeError, KeyError):
-        raise UsageError(
-            "the key of the schedule holds something other than a schedule; delete it, "
-            "because it has a value of another kind"
-        ) from None
+        raise UsageError("the key of the schedule holds something other than a schedule; delete it") from None

@@ -45,7 +45,7 @@ class Transaction:
 
     _is_sealed = False
     _tasks: frozenset[Retention] = frozenset()
-    """Their topics must be set up before the commit, which is then strict."""
+    """Their topics must be set up before the commit."""
     _values: ValuePolicy | None = None
     _changes: tuple[tuple[Use, Change], ...] = ()
     """Without `_values`: what JSON changes in its values, for the client that commits it."""
@@ -253,7 +253,7 @@ def only_command(transaction: Transaction) -> list[bytes]:
 
 
 def switch_to_database_0(transaction: Transaction, database: int) -> list[list[bytes]]:
-    """Returns SELECT 0 only if the next command needs it, because an older cluster refuses it."""
+    """Returns SELECT 0 only if the next command needs it."""
     is_needed = database or any(words[0].upper() == b"SELECT" for words in transaction._commands)
     return [[b"SELECT", b"0"]] if is_needed else []
 
@@ -276,12 +276,7 @@ def exec_request(
     return Request(words, resend, watched[0] if watched else next(filter(None, map(name_in, commands)), b""))
 
 
-def strict_probe() -> Request:
-    """Returns a read that the cluster refuses unless it has strict transactions."""
-    return exec_request(Transaction(), Resend.READ, strict=True)
-
-
-def exec_replies(reply: list[Any] | None, *, strict: bool) -> list[Any]:
+def exec_replies(reply: list[Any] | None, *, strict: bool = False) -> list[Any]:
     if reply is None:
         raise ConflictError("nothing was done: a watched key has changed", "CONFLICT")
     return reply[:-1] if strict else reply

@@ -21,7 +21,6 @@ except ImportError as error:
 from ._arguments import shown
 from ._async_client import AsyncClient
 from ._blocking import Client, inner_of
-from ._errors import UsageError
 from ._hooks import Hook, Publication
 from ._jobs.reasons import message_of
 from ._version import __version__
@@ -66,7 +65,7 @@ class _Tracing(Hook):
         token = context.attach(propagate.extract(headers, context.Context()))
         try:
             span = self._start("process", trace.SpanKind.CONSUMER, job)
-            span.set_attribute("messaging.message.id", str(_first_id(job)))
+            span.set_attribute("messaging.message.id", str(job.first_id))
             span.set_attribute("messaging.consumer.group.name", shown(job.group or b"default"))
             # The span includes the commit, which can still fail.
             job.on_outcome(lambda error: _end(span, error))
@@ -96,13 +95,6 @@ class _Tracing(Hook):
             "messaging.message.body.size": len(message.body),
         }
         return self._tracer.start_span(f"{operation} {topic}", kind=kind, attributes=attributes)
-
-
-def _first_id(job: Job) -> int:
-    try:
-        return job.first_id
-    except UsageError:
-        return job.id  # The cluster is below feature level 3.
 
 
 def _current(span: trace.Span) -> AbstractContextManager[object]:

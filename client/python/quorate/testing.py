@@ -96,7 +96,7 @@ def _wait_for_start(program: str, guard: "subprocess.Popen[bytes]", log: TextIO)
     while not (started := _STARTED.search(text := text + log.read())):
         if guard.poll() is not None or time.monotonic() > until:
             lines = (text + log.read())[-2000:]
-            raise UnavailableError(f"{program} failed to start: see why {program} has not started:\n{lines}")
+            raise UnavailableError(f"{program} failed to start:\n{lines}")
         time.sleep(0.005)
     return started[1]
 

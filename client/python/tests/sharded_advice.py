@@ -28,7 +28,7 @@ from unittest import mock
 from fastapi.testclient import TestClient
 
 import quorate
-from nodes import PATIENCE, Cluster, ReplyError, at_once, clean_environment, fields, poll
+from nodes import PATIENCE, Cluster, at_once, clean_environment, fields, poll
 
 from . import test_manual
 from .manual import ROOT, PageTest
@@ -44,16 +44,7 @@ def shared_cluster():
     # With the longest timeout, a busy machine causes no election.
     cluster = Cluster(server(), "--min-election-timeout=3s", size=5, shards=4)
     atexit.register(cluster.close)
-    for tag in TAGS:
-        poll(f"the shard of {tag} has the level of steps", functools.partial(has_steps, cluster, tag))
     return cluster
-
-
-def has_steps(cluster, tag):
-    try:
-        return cluster.call("QSIGNAL", tag, 1, "probe", "") is None
-    except ReplyError:
-        return False
 
 
 class Bank:

@@ -1,5 +1,6 @@
 """Sessions and retries against a scripted node, for replies that a real one rarely gives."""
 
+import re
 import struct
 import unittest
 from collections.abc import Callable
@@ -8,6 +9,7 @@ from unittest import mock
 from zlib import crc32
 
 import quorate
+from proxy import error_fields
 from quorate._protocol import frames
 from quorate._protocol.brake import Brake
 from quorate._protocol.channel import Channel
@@ -35,14 +37,16 @@ def encoded(reply: int | list[int] | str) -> bytes:
 
 
 def frame_of(correlation: int, reply: int | list[int] | str) -> bytes:
-    body = encoded(reply)
-    header = struct.pack("<BBBBIQ4x", 0xB5, 1, 2, 0, len(body), correlation)
+    """An error such as "ERR cause=sessions_full text" gets a frame with fields."""
+    explained = re.fullmatch(r"(\w+) cause=(\w+) (.*)", str(reply))
+    kind, body = (5, error_fields(*explained.groups())) if explained else (2, encoded(reply))
+    header = struct.pack("<BBBBIQ4x", 0xB5, 1, kind, 0, len(body), correlation)
     return header + struct.pack("<I", crc32(header + bytes(4) + body)) + body
 
 
-CUT_OFF = "LOADING not ready: this node reaches no leader of shard 0"
+CUT_OFF = "LOADING cause=no_leader not ready: this node reaches no leader of shard 0"
 NO_SESSION = "LOADING not ready: this node has no session in shard 0"
-LOST = "CLUSTERDOWN shard 3 has no leader"
+LOST = "CLUSTERDOWN cause=no_leader shard 3 has no leader"
 
 
 class Probe:
@@ -143,7 +147,7 @@ class ChannelTest(unittest.TestCase):
 
     def accept(self) -> None:
         self.receiver.wire_opened()
-        for start in ("CLIENT SETINFO", "CLIENT CAUSES ON", "CLIENT REMOVALS ON"):
+        for start in ("CLIENT LEVEL 9", "CLIENT SETINFO", "CLIENT CAUSES ON", "CLIENT REMOVALS ON"):
             self.answer(start, 1)
 
     def advance(self, seconds: float) -> None:
@@ -169,7 +173,10 @@ class ChannelTest(unittest.TestCase):
 
     def test_a_wait_goes_on_after_the_session_of_its_node_has_ended(self) -> None:
         (request,) = self.start_waits(1)
-        self.answer("LOCK", "ERR the session of this connection's node has ended; reconnect and retry")
+        self.answer(
+            "LOCK",
+            "ERR cause=node_session_ended the session of this connection's node has ended",
+        )
         self.advance(0.5)
         self.answer("LOCK", 7)
         self.assertEqual(request.result(), 7)
@@ -194,7 +201,7 @@ class ChannelTest(unittest.TestCase):
         commit = self.submit("SET k v")
         commit.reports_full_disk = True
         for command in ("INCR", "SET"):
-            self.answer(command, "BUSY shard 0 rejects writes: the disk of node 1 is full")
+            self.answer(command, "BUSY cause=disk_full shard 0 rejects writes: the disk of node 1 is full")
         self.assertEqual((self.first.is_done, commit.error.code), (False, "BUSY"))
 
     def test_after_the_end_of_a_session_only_sent_writes_are_in_doubt(self) -> None:
@@ -226,7 +233,9 @@ class ChannelTest(unittest.TestCase):
         self.answer("SESSION RESUME 64", "ERR")
         impatient, patient = self.submit("INCR a"), self.submit("INCR b")
         for _ in range(10):
-            self.answer("SESSION OPEN 0", "ERR 16384 client sessions are open, which is the limit")
+            self.answer(
+                "SESSION OPEN 0", "ERR cause=sessions_full 16384 client sessions are open, which is the limit"
+            )
             self.assertEqual(self.sent, [])
             self.advance(0.5)
         self.channel.expire(impatient)

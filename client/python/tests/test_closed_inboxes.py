@@ -6,7 +6,6 @@ import shlex
 
 import quorate
 from nodes import PATIENCE, poll
-from proxy import RefusingProxy
 
 from . import test_tasks
 
@@ -67,17 +66,6 @@ class ClosedInboxTest(test_tasks.TaskTest):
         handle.send("only")
         self.start_worker(self.connect(url).task(self.task).worker()(handler))
         self.assertEqual((handle.result(PATIENCE), proxy.replies_to_drop), (["only", None], 0))
-
-    def test_the_job_waits_for_the_upgrade_of_an_older_node(self) -> None:
-        refusal = "syntax error: unknown option 'CLOSE'; usage: QWAIT topic"
-        jobs = self.through(RefusingProxy(self.cluster.nodes[0].port, "the last", "ERR", refusal))
-        handle = self.jobs.submit(1)
-        with (
-            self.assertLogs("quorate"),
-            jobs.worker()(lambda job: job.receive("the last", or_close=True)).running(),
-        ):
-            self.assertIn("level 7", poll("the refusal", lambda: handle.info().reason))
-        self.assertEqual(handle.info().failures, 0)
 
     def test_the_reason_says_how_to_discard_a_wrong_message(self) -> None:
         self.q.configure_topic(self.task.topic, max_failures=1)

@@ -20,7 +20,7 @@ class UnreachableTest(unittest.TestCase):
         a, b = (f"127.0.0.1:{free_port()}" for _ in range(2))
         with self.assertRaisesRegex(quorate.UnavailableError, f"{a}: Connection refused; {b}: Connection"):
             quorate.connect(f"quorate://{a},{b}", timeout=1000)
-        with self.assertRaisesRegex(quorate.UnavailableError, f"time limit was reached.*{a}.*limit is over"):
+        with self.assertRaisesRegex(quorate.UnavailableError, f"time limit was reached.*{a}"):
             quorate.Client(f"quorate://{a}", timeout=0.1).set("key", "was never sent")
 
     def test_a_refused_connection_gets_advice(self) -> None:
@@ -28,7 +28,7 @@ class UnreachableTest(unittest.TestCase):
         advice = "Connection refused.*; check that the nodes are running, and that the URL has"
         with self.assertRaisesRegex(quorate.UnavailableError, advice):
             quorate.connect(url)
-        with self.assertRaisesRegex(quorate.UnavailableError, "limit is over.; check that the nodes"):
+        with self.assertRaisesRegex(quorate.UnavailableError, "limit was reached.*; check that the nodes"):
             quorate.Client(url, timeout=0.1).get("key")
 
     def test_the_admin_port_is_named_as_such(self) -> None:

@@ -4,7 +4,6 @@ from datetime import datetime, timedelta, timezone
 
 import quorate
 from nodes import PATIENCE, poll
-from proxy import RefusingProxy
 
 from .support import NodeTest
 
@@ -38,16 +37,6 @@ class FinishedJobTest(NodeTest):
         self.assertRaises(quorate.JobGoneError, run().result, PATIENCE)
         kept = run(results_in_history=True)
         self.assertEqual((kept.result(PATIENCE), kept.history()[0].result), ("declined", b'json:"declined"'))
-
-    def test_below_level_6_a_job_waits_without_a_failure(self) -> None:
-        proxy = RefusingProxy(
-            self.cluster.nodes[0].port, "HISTORY", "ERR", "this command needs feature level 6"
-        )
-        self.addCleanup(proxy.close)
-        handle, q = self.q.submit(self.name, ""), self.connect(f"quorate://{proxy.address}")
-        q.worker(self.name, results_in_history=True)(lambda job: 1).run_until_empty()
-        self.assertEqual(handle.info().failures, 0)
-        self.assertIn("level 6", handle.info().reason)
 
     def test_times_are_in_order_and_select_events(self) -> None:
         handle = self.q.submit(self.name, "")

@@ -3,9 +3,7 @@
 import asyncio
 import json
 import os
-import signal
 import socket
-import time
 from datetime import datetime, timedelta, timezone
 from unittest import mock
 
@@ -274,97 +272,3 @@ class ChildrenTest(JobTest):
         with mock.patch.object(quorate.AsyncJobHandle, "_send", send):
             self.assertTrue(parent.cancel(children=True))
         self.assertEqual(self.stored_messages(self.name), 0)
-
-
-class ProgressTest(JobTest):
-    """Below level 6, the worker keeps the key. test_job_keys.py has the later levels."""
-
-    def setUp(self):
-        self.name = self.id()
-        self.use_level(5)
-
-    def ttl(self, handle):
-        return self.q.ttl(f"{self.name}{{{self.name}}}:progress:{handle.id}")
-
-    def test_it_lasts_as_long_as_its_job_and_then_as_the_result(self):
-        def handler(job):
-            job.set_progress(1)
-            if job.body == b"waits":
-                job.wait_for("go")
-            if job.body == b"is late":
-                poll("the time limit", lambda: job.lost)
-            raise quorate.Reject("no") if job.body == b"dies" else quorate.Retry(DAY)
-
-        self.q.configure_topic(self.name, backoff=[DAY])
-        jobs = [self.q.submit(self.name, body, result_ttl=900) for body in ("waits", "dies", "fails", "")]
-        plain = self.q.job(self.name, self.q.publish(self.name, ""))
-        self.work(handler)
-        jobs.insert(0, self.q.submit(self.name, "is late", result_ttl=900))
-        self.work(handler, time_limit=1)
-        self.assertEqual([self.ttl(job) > 399 * DAY for job in [*jobs, plain]], [True] * 5 + [False])
-        cancelled = jobs.pop()
-        self.assertEqual((cancelled.cancel(), cancelled.progress()), (True, None))
-        self.q.retry_jobs(self.name, *[job.id for job in jobs])
-        self.work(lambda job: None)
-        self.assertEqual([(job.progress(), 600 < self.ttl(job) <= 900) for job in jobs], [(1, True)] * 4)
-
-    def test_a_running_job_renews_it(self):
-        def handler(job):
-            job.set_progress(1)
-            first_end = time.monotonic() + self.ttl(handle)
-            poll("a renewal", lambda: time.monotonic() + self.ttl(handle) > first_end + 1)
-            seen.append(handle.progress())
-
-        seen, handle = [], self.q.submit(self.name, "", result_ttl=0.001)
-        self.work(handler, lease=4)
-        self.assertEqual(seen, [1])
-        poll("the end of the progress", lambda: handle.progress() is None)
-
-
-class Level4Calls:
-    """level_4_server.py also runs this with a released node."""
-
-    def test_old_calls_work_and_new_ones_name_the_level(self):
-        q, parent = self.q, self.q.submit(self.name, "")
-        self.work(lambda job: job.spawn("child", self.name, "", delay=DAY).result())
-        for call in (
-            lambda: q.submit(self.name, "", name="a"),
-            lambda: q.publish_full(self.name, "", name="a"),
-            lambda: q.commit(quorate.Transaction().publish(self.name, "", name="a")),
-            lambda: q.find_job(self.name, "a"),
-            lambda: q.configure_topic(self.name, history=(1, 1)),
-            lambda: q.remove_jobs(self.name, parent.id, children=True, forget_id=True),
-            lambda: list(q.history(self.name)),
-            lambda: parent.retry(children=True),
-            parent.history,
-        ):
-            self.assertRaisesRegex(quorate.RefusedError, "needs feature level 5", call)
-        self.assertTrue(parent.cancel(children=True))
-        self.assertEqual((self.stored_messages(self.name), parent.state()), (0, "gone"))
-        self.assertRaises(quorate.JobGoneError, parent.result)
-
-
-class Level4Test(Level4Calls, JobTest):
-    def setUp(self):
-        self.name = self.id()
-        self.use_cluster("--max-feature-level=4")
-        (self.node,) = self.cluster.nodes
-        poll("level 4", lambda: "the cluster has feature level 4" in self.node.log.read_text())
-
-    def test_safety_of_an_idempotency_key_during_the_upgrade(self):
-        def handler(job):
-            try:
-                return job.step("charge", lambda: job.idempotency_key("charge"))
-            except quorate.Error:
-                return "the handler has gone on without a key"
-
-        self.q.configure_topic(self.name, max_failures=1)
-        handle = self.q.submit(self.name, "")
-        self.work(handler)
-        self.assertEqual(handle.info().failures, 0)
-        self.assertIn("idempotency_key needs feature level 5", handle.info().reason)
-        self.node.signal(signal.SIGKILL)
-        self.node.command.remove("--max-feature-level=4")
-        self.node.start()
-        self.start_worker(self.q.worker(self.name)(handler))
-        self.assertRegex(handle.result(PATIENCE), "^[0-9a-f-]{36}$")

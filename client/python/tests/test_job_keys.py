@@ -1,7 +1,6 @@
 """The keys that belong to a job: its progress, and the copy of a child's long result."""
 
 import asyncio
-import signal
 
 import quorate
 from nodes import PATIENCE, poll
@@ -42,7 +41,7 @@ class KeysTest(JobTest):
         return int(child_id)
 
 
-class Level6Test(KeysTest):
+class JobKeysTest(KeysTest):
     def test_many_refused_reports_of_progress_give_one_warning(self) -> None:
         self.use_cluster("--store-max-memory=1m")
         jobs = [self.q.submit(self.name, "") for _ in range(3)]
@@ -65,6 +64,13 @@ class Level6Test(KeysTest):
             end(job)
             poll("the lifetime", lambda job=job: self.minutes_left("progress", job.id) == 600)
             self.assertEqual(job.progress(), "half")
+
+    def test_a_commit_ends_the_400_days_that_an_old_worker_gave_to_progress(self) -> None:
+        job = self.q.submit(self.name, "", result_ttl=36_000)
+        self.q.nack(*self.q.fetch(self.name), keep=True)
+        self.q.set(f"{self.name}{{{self.name}}}:progress:{job.id}", "json:1", ttl=400 * 86_400)
+        self.work(lambda _: None)
+        self.assertEqual((job.progress(), self.minutes_left("progress", job.id)), (1, 600))
 
     def test_the_long_result_of_a_child_lasts_an_hour(self) -> None:
         for q in self.q, self.connect(self.url + "/1", strict=True):
@@ -110,12 +116,6 @@ class Level6Test(KeysTest):
         self.assertEqual({parent.result(PATIENCE)[1] for parent in parents}, {100_000})
         self.assertTrue(self.q.set(self.name, bytes(500_000)))
 
-
-class Level5Test(KeysTest):
-    def setUp(self) -> None:
-        self.name = self.id()
-        self.use_level(5)
-
     def test_progress_that_nothing_awaits_is_stored(self) -> None:
         async def work() -> None:
             async with quorate.AsyncClient(f"quorate://{self.cluster.nodes[0].address}") as q:
@@ -131,20 +131,3 @@ class Level5Test(KeysTest):
         job = self.q.submit(self.name, "")
         asyncio.run(work())
         self.assertEqual(job.progress(), 4)
-
-    def test_a_client_binds_keys_when_the_level_has_risen(self) -> None:
-        def has_copy() -> bool:
-            return self.minutes_left("result", self.run_family(self.q.worker(self.name)(family))) > 0
-
-        self.assertFalse(has_copy())
-        job = self.q.submit(self.name, "")
-        self.work(die)
-        self.assertGreater(self.minutes_left("progress", job.id), 399 * 24 * 60)
-        (node,) = self.cluster.nodes
-        node.signal(signal.SIGKILL)
-        node.command.remove("--max-feature-level=5")
-        node.start()
-        poll("a copy", has_copy)
-        job.retry()
-        self.work(die)
-        self.assertEqual(self.minutes_left("progress", job.id), -1)

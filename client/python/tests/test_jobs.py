@@ -29,11 +29,6 @@ class JobTest(NodeTest):
         self.addCleanup(self.cluster.close)
         self.q = self.connect(f"quorate://{self.cluster.nodes[0].address}")
 
-    def use_level(self, level: int) -> None:
-        self.use_cluster(f"--max-feature-level={level}")
-        log = self.cluster.nodes[0].log
-        poll(f"level {level}", lambda: f"the cluster has feature level {level}" in log.read_text())
-
 
 class ResultsTest(JobTest):
     def test_the_transfer_of_a_result_may_outlast_the_timeout_of_the_client(self):
@@ -166,18 +161,6 @@ class ResultsTest(JobTest):
         self.start_worker(worker)
         self.assertEqual(waiting.result(PATIENCE), 7)
 
-    def test_a_worker_from_before_an_upgrade_stores_the_first_result(self):
-        self.use_cluster("--max-feature-level=2")
-        self.q.publish(self.name, "old")
-        self.start_worker(self.q.worker(self.name)(lambda job: job.body))
-        poll("the old job is done", lambda: not self.stored_messages(self.name))
-        node = self.cluster.nodes[0]
-        node.signal(signal.SIGKILL)
-        node.command = [word for word in node.command if word != "--max-feature-level=2"]
-        node.start()
-        poll("the upgrade", lambda: "the cluster has feature level 9" in node.log.read_text())
-        self.assertEqual(self.q.submit(self.name, "new").result(PATIENCE), b"new")
-
     def test_more_callers_wait_than_a_connection_allows(self):
         async def main():
             async with quorate.AsyncClient(self.url) as q:
@@ -309,23 +292,3 @@ class HooksTest(JobTest):
         handle = self.q.submit(self.name, "no JSON")
         self.work(print, json=True)
         self.assertEqual(handle.state(), "dead")
-
-    def test_level_2_has_json_and_hooks_and_names_what_it_lacks(self):
-        self.use_cluster("--max-feature-level=2")
-        self.q.add_hook(Stamping())
-        self.q.publish(self.name, [1], json=True)
-        self.assertTrue(self.q.nack(*self.q.fetch(self.name), keep=True, reason="why"))
-        self.q.publish(self.name, "no JSON")
-        self.work(lambda job: job.transaction.publish("out", [job.data, job.headers], json=True), json=True)
-        self.assertEqual(
-            (self.q.fetch("out")[0].body, self.stored_messages(self.name + ".dlq")), (b"[[1],{}]", 1)
-        )
-        for call in (
-            lambda: self.q.submit(self.name, ""),
-            lambda: self.q.job(self.name, 1).result(),
-            lambda: self.q.remove_jobs(self.name, 1),
-            lambda: list(self.q.jobs(self.name)),
-            lambda: self.q.pause_topic(self.name),
-            lambda: self.q.configure_topic(self.name, rate=(1, 1)),
-        ):
-            self.assertRaisesRegex(quorate.RefusedError, "needs feature level 3", call)

@@ -17,8 +17,8 @@ def text(word):
     return struct.pack("<BI", 3, len(word)) + word.encode()
 
 
-def frame(body):
-    header = struct.pack("<BBBBI12x", 0xB5, 1, 2, 0, len(body))
+def frame(correlation, body):
+    header = struct.pack("<BBBBIQ4x", 0xB5, 1, 2, 0, len(body), correlation)
     return header + struct.pack("<I", crc32(header + bytes(4) + body)) + body
 
 
@@ -45,7 +45,11 @@ class Wire:
             body = struct.pack("<BBI", 4, 14, 0)
         elif b"STATUS" in data:
             body = struct.pack("<BI", 6, 1) + text("role") + text(self.role)
-        self.later(lambda: self.receiver.wire_received(frame(body)))
+        replies = b""
+        while data:
+            length, correlation = struct.unpack_from("<4xIQ", data)
+            replies, data = replies + frame(correlation, body), data[24 + length :]
+        self.later(lambda: self.receiver.wire_received(replies))
 
     def close(self):
         self.is_closed = True

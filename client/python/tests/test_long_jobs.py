@@ -2,15 +2,14 @@
 
 import asyncio
 import contextlib
-import signal
 from unittest import mock
 
 import quorate
-from nodes import PATIENCE, Cluster, poll
+from nodes import PATIENCE, poll
 from proxy import RecordingProxy, RefusingProxy
 from quorate._worker.steps import cache
 
-from .support import NodeTest, server, shared_node
+from .support import NodeTest, shared_node
 
 
 def many_steps(job: quorate.Job) -> list[object]:
@@ -111,35 +110,6 @@ class KnownEntriesTest(NodeTest):
         self.until_waiting(handle, "approval")
         handle.signal("approval", "yes")
         self.assertEqual((handle.result(PATIENCE), len(timeouts)), ("yes", 2))
-
-    def test_a_worker_begins_to_keep_entries_when_its_cluster_is_upgraded(self) -> None:
-        def handler(job: quorate.Job) -> object:
-            values = many_steps(job)
-            job.spawn_many("child", f"{self.name}:children", ["a", "b"])
-            for name in "abc":
-                job.wait_for(name)
-            return values
-
-        self.cluster = Cluster(server(), "--max-feature-level=4", size=1)
-        self.addCleanup(self.cluster.close)
-        (node,) = self.cluster.nodes
-        poll("level 4", lambda: "the cluster has feature level 4" in node.log.read_text())
-        self.q = self.connect(f"quorate://{node.address}")
-        self.record()
-        self.start(handler)
-        handle = self.q.submit(self.name, "")
-        self.until_waiting(handle, "a")
-        handle.signal("a")
-        self.until_waiting(handle, "b")
-        self.assertEqual(self.hits(), [])
-        node.signal(signal.SIGKILL)
-        node.command = [word for word in node.command if word != "--max-feature-level=4"]
-        node.start()
-        poll("the upgrade", lambda: "the cluster has feature level 9" in node.log.read_text())
-        handle.signal("b")
-        self.until_waiting(handle, "c")
-        handle.signal("c")
-        self.assertEqual((handle.result(PATIENCE), self.hits()), ([{"runs": [1]}] * 16, [False, True]))
 
     def test_two_workers_take_turns(self) -> None:
         def handler(me: int, job: quorate.Job) -> object:

@@ -8,7 +8,6 @@ import unittest
 from typing import Any
 
 import quorate
-from quorate._errors import refusal
 from quorate._protocol import frames, routing
 from quorate._protocol.request import Resend
 from quorate._protocol.url import parse_url
@@ -43,14 +42,6 @@ def encoded(value: Any) -> bytes:
         return struct.pack("<BI", 5, len(value)) + b"".join(map(encoded, value))
     pairs = (encoded(name.encode()) + encoded(field) for name, field in value.items())
     return struct.pack("<BI", 6, len(value)) + b"".join(pairs)
-
-
-class CausesTest(unittest.TestCase):
-    def test_the_errors_of_older_nodes_have_their_causes(self) -> None:
-        for line in re.findall("(?m)^[^#\n].*", (REPOSITORY / "tests/data/causes.txt").read_text()):
-            cause, command, code, text = line.split(" ", 3)
-            error = refusal(code, text)
-            self.assertEqual((error.cause or "-", str(error.command or "-")), (cause, command), text)
 
 
 class FramesTest(unittest.TestCase):

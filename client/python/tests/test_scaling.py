@@ -138,8 +138,6 @@ class SecondClusterTest(unittest.TestCase):
         self.definitions = exports + definitions
         for id in (1, 2, 3):
             self.start_node(f"quorate-server --config old/node{id}.toml --data-dir old/data{id}")
-        # A new cluster rises to the feature level of tasks by itself.
-        self.shell("until old quorate QSET probe DEDUP 1 ATLEAST; do sleep 0.2; done; old quorate QDEL probe")
         for user in ("shop", "mail"):
             added = self.shell(f"old quorate user add {user} --prefix '{{{user}}}'")
             self.passwords[user] = re.findall(r"(?m)^password +(\w+)", added)[0]

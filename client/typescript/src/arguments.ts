@@ -63,7 +63,7 @@ export function checkFunction(what: string, value: unknown): void {
 
 export function count(what: string, value: number): number {
   if (Number.isSafeInteger(value) && value >= 1) return value;
-  throw new UsageError(`${what} must be a positive integer, not ${value}; give a whole number from 1 on`);
+  throw new UsageError(`${what} must be a positive integer, not ${value}`);
 }
 
 /** Like each id in a reply, the result is a `bigint` if a number cannot hold it. */

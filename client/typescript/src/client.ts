@@ -121,9 +121,7 @@ import {
 import { Values } from "./values.js";
 import { type Handler, settingsOf, Worker } from "./worker/worker.js";
 
-/** When a PUB gets the option FULL, which a cluster knows from feature level 4 on. */
 type Parser<T> = (item: RawReply) => T;
-type Full = "always" | "if known" | "never";
 
 // This member is declared here, so that imports run one way.
 declare module "./tasks/job.js" {
@@ -231,7 +229,7 @@ export class Client {
     checkClient(options);
     const { ca, database = parsed.database, timeout = 30_000, onWarning = warnOnConsole } = options;
     checkFunction("onWarning", onWarning);
-    const isStrict = flag("strict", options.strict);
+    flag("strict", options.strict);
     const isExact = flag("exactValues", options.exactValues);
     if (!Number.isInteger(database) || database < 0 || database >= DATABASES) {
       throw new UsageError("database must be an integer from 0 to 15");
@@ -253,7 +251,6 @@ export class Client {
       values,
       setups,
       hooks: new Hooks(),
-      isStrict,
       allowsPartialCommits: options.strict === false,
       workers: new Set(),
     };
@@ -355,11 +352,10 @@ export class Client {
   }
 
   /**
-   * Returns the value of a key. If it is missing, one caller in the cluster computes it, and the
-   * others wait for that. The first result is stored. If `compute` throws, the next caller computes
-   * at once. Below feature level 3, one of another client does so only after `wait`. A computation
-   * during which `invalidate` was called stores nothing. Nor does one that finds the cluster full.
-   * Both still return their value.
+   * Returns the value of a key. If it is missing, one caller in the cluster computes it, and the others
+   * wait for that. The first result is stored. If `compute` throws, the next caller computes at once. A
+   * computation during which `invalidate` was called stores nothing. Nor does one that finds the
+   * cluster full. Both still return their value.
    */
   async getOrCompute<Binary extends boolean = false>(
     key: Key,
@@ -508,7 +504,7 @@ export class Client {
 
   /**
    * Writes fields of a hash atomically, and keeps its others. Returns how many are new. A hash has
-   * at most 16,384 fields and 8 MiB. Hashes need feature level 3.
+   * at most 16,384 fields and 8 MiB.
    */
   async setFields(key: Key, fields: Entries, options: CallOptions = {}): Promise<number> {
     checkCall(options);
@@ -648,7 +644,7 @@ export class Client {
     if (!this.#tasks.has(task)) {
       const client = new TaskClient(this.#core, task, {
         client: this,
-        publish: (message, options) => this.#publish(message, options, "always"),
+        publish: (message, options) => this.#publish(message, options, true),
         findJob: (name, options) => this.findJob(task.topic, name, options),
       });
       this.#tasks.set(task, client);
@@ -672,15 +668,12 @@ export class Client {
 
   /** Like `publish` with `json`, but it also tells whether the message was a duplicate. */
   publishFull<Body>(topic: string, body: Body, options: PublishOptions & { json: true }): Promise<Published>;
-  /**
-   * Like `publish`, but it also tells whether the message was a duplicate. With `id` or `unique`,
-   * it needs feature level 4.
-   */
+  /** Like `publish`, but it also tells whether the message was a duplicate. */
   publishFull(topic: string, body: Value, options?: PublishOptions): Promise<Published>;
   async publishFull(topic: string, body: unknown, options: PublishOptions = {}): Promise<Published> {
     checkPublish(options);
-    const full = mayBeDuplicate(options) ? "always" : "never";
-    const { id, duplicate } = await this.#publish(this.#publication(topic, body, options), options, full);
+    const message = this.#publication(topic, body, options);
+    const { id, duplicate } = await this.#publish(message, options, mayBeDuplicate(options));
     return { id, duplicate: duplicate ?? false };
   }
 
@@ -690,7 +683,7 @@ export class Client {
     body: unknown,
     options: SubmitOptions & { json: true },
   ): Promise<JobHandle<Result, Progress>>;
-  /** Like `publish`, but the worker stores what its handler returns. It needs feature level 3. */
+  /** Like `publish`, but the worker stores what its handler returns. */
   submit<Result = unknown, Progress = unknown>(
     topic: string,
     body: Value,
@@ -707,10 +700,8 @@ export class Client {
       options = { ...options, headers: { ...options.headers, [RESULT_HEADER]: lifetime } };
     }
     const message = withResult(this.#publication(topic, body, options), options, lifetime);
-    // The refusal of a name must not count as one of FULL, which has a lower level.
-    const full = options.name !== undefined ? "always" : mayBeDuplicate(options) ? "if known" : "never";
-    const { id, duplicate } = await this.#publish(message, options, full);
-    return new JobHandle(this.#core, topic, id, full === "never" ? false : duplicate);
+    const { id, duplicate } = await this.#publish(message, options, mayBeDuplicate(options));
+    return new JobHandle(this.#core, topic, id, duplicate ?? false);
   }
 
   /** Returns the handle for the id from `submit` or `publish`. It sends nothing. */
@@ -720,7 +711,7 @@ export class Client {
 
   /**
    * Returns the handle of the newest job with this `name`, or null. It finds a job that exists, for
-   * `dedup` after its end, and while the topic's history has it. It needs feature level 5.
+   * `dedup` after its end, and while the topic's history has it.
    */
   async findJob<Result = unknown, Progress = unknown>(
     topic: string,
@@ -736,7 +727,7 @@ export class Client {
 
   /**
    * Yields the failures and ends of a topic's jobs, the newest first. There are none until
-   * `configureTopic` gets the option `history`. It needs feature level 5.
+   * `configureTopic` gets the option `history`.
    */
   async *history(topic: string, options: HistoryOptions = {}): AsyncGenerator<JobEvent, void, undefined> {
     checkHistory(options);
@@ -761,7 +752,7 @@ export class Client {
     yield* this.#list(["PEEK", text("topic", topic), "CURSOR"], filter, jobInfo, options);
   }
 
-  /** Yields the tenants that have jobs, limits or a pause, by name. It needs feature level 4. */
+  /** Yields the tenants that have jobs, limits or a pause, by name. */
   async *tenants(topic: string, options: GroupOptions = {}): AsyncGenerator<TenantInfo, void, undefined> {
     checkGroup(options);
     const filter: Word[] = [];
@@ -837,7 +828,7 @@ export class Client {
 
   /**
    * Changes limits of a tenant. The tenant `"*"` stands for the defaults, which apply to each tenant
-   * separately. It needs feature level 4.
+   * separately.
    */
   async configureTenant(topic: string, tenant: Value, options: TenantOptions): Promise<void> {
     checkTenant(options);
@@ -988,13 +979,15 @@ export class Client {
     return publication(topic, this.#core.values.body(body, options.json), options);
   }
 
-  #publish(message: Publication, options: PublishOptions, full: Full = "never"): Promise<PublishReply> {
+  #publish(message: Publication, options: PublishOptions, isFull = false): Promise<PublishReply> {
     const name = options.name ?? options.id;
     const find = name === undefined ? undefined : ["QFIND", message.words[1]!, word(name)];
     return this.#aroundPublish([message], options, async (rewrite) => {
       const send = find && this.#senderToDatabase0(options);
       try {
-        return published(await this.#sendMessage(rewrite?.(message.words) ?? message.words, full, options));
+        const words = rewrite?.(message.words) ?? message.words;
+        const request = new Request(isFull ? [...words, "FULL"] : words, "session", topicName(words[1]!));
+        return published(await this.#send(request, options));
       } catch (error) {
         if (!send || !lacksRoom(error)) throw error;
         // A full node refuses a duplicate too, although the job exists and will run.
@@ -1014,19 +1007,6 @@ export class Client {
   ): Promise<T> {
     if (!this.#core.hooks.publish) return send();
     return unlessAborted(() => this.#core.hooks.around(publications, send), signal);
-  }
-
-  #sendMessage(words: Word[], full: Full, options: CallOptions): Promise<RawReply> {
-    if (full === "if known") {
-      const until = now() + (options.timeout ?? this.#transport.timeout);
-      return this.#transport.level.choose(
-        4,
-        () => this.#sendMessage(words, "always", options),
-        () => this.#sendMessage(words, "never", { ...options, timeout: until - now() }),
-      );
-    }
-    const all = full === "never" ? words : [...words, "FULL"];
-    return this.#send(new Request(all, "session", topicName(words[1]!)), options);
   }
 
   async #changeJobs(

@@ -14,8 +14,6 @@ export interface Core {
   readonly values: Values;
   readonly hooks: Hooks;
   readonly setups: TopicSetups;
-  /** Whether workers send STRICT. From level 9 on, their ACK is enough. */
-  readonly isStrict: boolean;
   readonly allowsPartialCommits: boolean;
   /** The runs that the client stops when it closes. */
   readonly workers: Set<{ stop(): Promise<void> }>;

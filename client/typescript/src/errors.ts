@@ -1,6 +1,6 @@
 // The errors of this package. The class of each says what the caller may do next.
 
-import { ABORT, type Cause, RULES, UNKNOWN_TO_OLD_NODES } from "./causes.js";
+import type { Cause } from "./causes.js";
 
 /** The base of all errors of this package. */
 export class QuorateError extends Error {
@@ -128,30 +128,22 @@ const CLASSES = new Map<string | undefined, typeof RefusedError>([
   ["stale_token", FencedError],
 ]);
 
+const CAUSES_OF_CODES = new Map<string, Cause>([
+  ["TOOBIG", "too_large"],
+  ["OOM", "memory_full"],
+  ["FENCED", "stale_token"],
+  ["NOTOWNER", "lock_not_held"],
+]);
+
 /** Returns the error for an error that the node has explained (CLIENT CAUSES). */
 export function refusalWith(code: string, text: string, cause?: string, command?: number): RefusedError {
-  const level = levelUnknownToNode(code, text);
-  if (level) {
-    text = `${text.trimEnd()}; this call needs feature level ${level}, so upgrade the cluster`;
-    cause = "needs_level";
-  }
   const Class = CLASSES.get(code) ?? CLASSES.get(cause) ?? RefusedError;
   return Object.assign(new Class(`${code} ${text}`, code), cause && { cause }, command && { command });
 }
 
-/** Returns the error for an error without fields, from its text. */
+/** Returns the error for an error without fields, as inside the reply to EXEC or a script. */
 export function refusal(code: string, text: string): RefusedError {
-  const [abort = "", digits] = ABORT.exec(text) ?? [];
-  const rest = text.slice(abort.length);
-  const rule = RULES.find(([, codes, pattern]) => codes.split(" ").includes(code) && pattern.test(rest));
-  return refusalWith(code, text, rule?.[0], Number(digits));
-}
-
-/** An old node takes what a later level adds for a mistake, also if it explains its errors. */
-function levelUnknownToNode(code: string, text: string): number | undefined {
-  if (code !== "ERR" && code !== "EXECABORT") return undefined;
-  const rest = text.replace(ABORT, "");
-  return UNKNOWN_TO_OLD_NODES.find(([, pattern]) => pattern.test(rest))?.[0];
+  return refusalWith(code, text, CAUSES_OF_CODES.get(code));
 }
 
 export function hasCause(error: unknown, ...causes: Cause[]): boolean {

@@ -1,13 +1,12 @@
 // Lets one caller in the cluster compute a missing key, with GETV FILL.
 //
 // The cluster gives the *turn* to one waiting request after the other. When the last caller leaves,
-// the client cancels its request and returns its turn. Below feature level 3 it can do neither, and
-// keeps both for its next caller.
+// the client cancels its request and returns its turn.
 //
 // Invariant: a client has at most one such request for each key. A turn belongs to the client, and
 // goes to any of its callers who is there.
 
-import { copyOf, hasCode, UnavailableError } from "./errors.js";
+import { copyOf, UnavailableError } from "./errors.js";
 import { after, Bell, now, TimerAlarm, unlessAborted } from "./io/time.js";
 import type { Transport } from "./io/transport.js";
 import type { CallOptions } from "./options.js";
@@ -80,7 +79,7 @@ export class Fills {
       if (
         !(await bell.until(() => Boolean((turn = this.#takeTurn(id))) || request.isDone, deadline, signal))
       ) {
-        const causes = "other callers have the turn to compute it, or no node is responding";
+        const causes = "other callers are computing it, or no node is responding";
         throw new UnavailableError(`the key got no value within ${wait + timeout} ms: ${causes}`);
       }
       if (request.error && !turn) throw copyOf(request.error);
@@ -119,9 +118,6 @@ export class Fills {
     // A repetition might return a later turn.
     const request = new Request(["CANCEL", "FILL", key], "never");
     request.deadline = turn.endsAt;
-    request.onDone = () => {
-      if (hasCode(request.error, "ERR")) this.#offerTurn(id, turn);
-    };
     turn.channel.submit(request);
   }
 

@@ -13,7 +13,7 @@ export interface OutgoingMessage {
   readonly topic: string;
   /** Its body, after the option `json` was applied. */
   readonly body: string | Uint8Array;
-  /** A hook may change them before it calls `next`. Headers need feature level 3. */
+  /** A hook may change them before it calls `next`. */
   headers: Record<string, Value>;
   /**
    * Further headers, which are left out if the cluster refuses them.
@@ -119,7 +119,7 @@ async function sendMessages<T>(
   try {
     return await attempt(true);
   } catch (error) {
-    const mayBeHeaders = hasCause(error, "too_large", "needs_level");
+    const mayBeHeaders = hasCause(error, "too_large");
     if (!mayBeHeaders || ![...messages.values()].some(([, each]) => each.optionalHeaders)) throw error;
     return await attempt(false);
   }

@@ -12,7 +12,7 @@ import { Request } from "./protocol/request.js";
 const RETRY_PAUSE_MS = 200;
 
 export const NOT_RENEWED = "it could not be renewed in time";
-export const ENDED = "its lease expired, or another client released it, so its lease has ended";
+export const ENDED = "its lease expired, or another client released it";
 
 export abstract class Lease {
   readonly ttl: number;

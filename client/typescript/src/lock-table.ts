@@ -147,12 +147,8 @@ export class LockTable {
     try {
       if (claim.owner !== undefined) await this.#reserveOwner(claim);
       for (let wait = claim.wait; ; wait = until - now()) {
-        const attempt = (...options: string[]): Promise<LockLease | undefined> =>
-          this.#attempt(claim, options, Math.min(wait, WAIT_MAX_MS), deadline);
-        const isStandby = claim.purpose === "election" && claim.wait > 0;
-        const lease = await (isStandby
-          ? this.#transport.level.choose(3, () => attempt("STANDBY"), attempt)
-          : attempt());
+        const options = claim.purpose === "election" && claim.wait > 0 ? ["STANDBY"] : [];
+        const lease = await this.#attempt(claim, options, Math.min(wait, WAIT_MAX_MS), deadline);
         if (lease || now() >= until) return lease;
       }
     } finally {
@@ -307,8 +303,8 @@ export class LockTable {
 
   async #withdraw(holder: Holder, words: Word[], request: Request): Promise<void> {
     const entry = this.#beginReturn(holder);
-    // CANCEL reaches no earlier attempt, and needs feature level 3. But a newer request of the same
-    // owner replaces a wait, and returns the token if the lock was granted meanwhile.
+    // CANCEL reaches no earlier attempt. But a newer request of the same owner replaces a wait, and
+    // returns the token if the lock was granted meanwhile.
     if (!(await request.settled) || request.maybeApplied)
       this.#giveBack(holder, [...words, "WAIT", "1"], request.undo);
     this.#endReturn(entry);

@@ -57,7 +57,7 @@ export class Message implements Delivery {
   readonly body: Buffer;
 
   /** @internal */
-  constructor(source: Pick<Source, "topic" | "group">, row: Row) {
+  constructor(source: Pick<Source, "topic" | "group">, row: Pick<Row, "id" | "attempt" | "body">) {
     this.topic = source.topic;
     this.group = source.group;
     this.id = row.id;
@@ -79,26 +79,25 @@ export interface Published {
   readonly duplicate: boolean;
 }
 
-/** A message in the reply to FETCH. Only with FULL does it have all fields. */
+/** A message in the reply to FETCH FULL. */
 export interface Row {
   id: number;
   attempt: number;
   body: Buffer;
-  failures?: number;
-  max_deliver?: number | null;
-  first_id?: number;
-  age?: number | null;
-  key?: Buffer | null;
-  headers?: Record<string, Buffer>;
+  failures: number;
+  max_deliver: number | null;
+  first_id: number;
+  age: number | null;
+  key: Buffer | null;
+  headers: Record<string, Buffer>;
   tenant?: Buffer;
-  /** Only a message with a TTL has it, from feature level 4 on. */
+  /** Only a message with a TTL has it. */
   expires_in?: number;
   /** The number of its entries, if it has any. */
   steps?: number;
   parent?: unknown;
   name?: Buffer;
-  /** Each job has it from feature level 5 on. */
-  salt?: number;
+  salt: number;
   /** In the topic of a task: the times of its DEDUP and of its history, or 0. */
   retention?: number[];
   /** Only a dead letter has these three. */
@@ -108,8 +107,7 @@ export interface Row {
 }
 
 export function rowsOf(reply: RawReply): Row[] {
-  const rows = (reply ?? []) as (Row | [number, number, Buffer])[];
-  return rows.map((row) => (Array.isArray(row) ? { id: row[0], attempt: row[1], body: row[2] } : row));
+  return (reply ?? []) as unknown as Row[];
 }
 
 export function textsOf(headers: Record<string, Buffer> = {}): Record<string, string> {
@@ -189,7 +187,6 @@ export function childrenFlag({ children }: RetryOptions | RemoveOptions): string
   return flag("children", children) ? ["CHILDREN"] : [];
 }
 
-/** CHILDREN comes first, so that an old node names it in its refusal. */
 export function removalFlags(options: RemoveOptions): string[] {
   const children = childrenFlag(options);
   const family = flag("deadChildren", options.deadChildren) ? ["DEADCHILDREN"] : children;
@@ -284,6 +281,7 @@ export class Source {
   }
 
   messages(reply: RawReply): Message[] {
-    return rowsOf(reply).map((row) => new Message(this, row));
+    const rows = (reply ?? []) as [id: number, attempt: number, body: Buffer][];
+    return rows.map(([id, attempt, body]) => new Message(this, { id, attempt, body }));
   }
 }

@@ -7,7 +7,6 @@ import type { RawReply, Word } from "./protocol/frames.js";
 import { Request } from "./protocol/request.js";
 import { dataOrNull, fieldsOf } from "./replies.js";
 
-/** Below feature level 3, a cancelled wait stays in the cluster for this time. */
 export const WAIT_MAX_MS = 30_000;
 
 /** The state of a key. */

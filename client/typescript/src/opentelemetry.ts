@@ -17,9 +17,8 @@ const HEADER_LENGTH_MAX = 4096;
 const instrumented = new WeakSet<Client>();
 
 /**
- * Gives each message of a client the span `send TOPIC`, each job the child `process TOPIC`, and
- * each step `step NAME`. Below feature level 3, the first two are not connected. Returns the client;
- * a second call does nothing.
+ * Gives each message of a client the span `send TOPIC`, each job the child `process TOPIC`, and each
+ * step `step NAME`. Returns the client; a second call does nothing.
  */
 export function instrument(
   client: Client,
@@ -45,7 +44,7 @@ export function instrument(
     handle(job, next) {
       const attributes = {
         ...attributesOf("process", job.topic),
-        "messaging.message.id": String(job.assumedFirstId),
+        "messaging.message.id": String(job.firstId),
         "messaging.consumer.group.name": job.group ?? "default",
       };
       const parent = propagation.extract(ROOT_CONTEXT, job.headers);

@@ -41,9 +41,8 @@ export interface ClientOptions {
    */
   database?: number | undefined;
   /**
-   * A transaction or a job commits nothing if one of its commands fails. `true` extends that to the
-   * jobs of plain topics below feature level 9. With `false`, a transaction that has only commands
-   * of Redis behaves as in Redis: the other commands take effect.
+   * A transaction or a job commits nothing if one of its commands fails. With `false`, a transaction
+   * that has only commands of Redis behaves as in Redis: the other commands take effect.
    */
   strict?: boolean | undefined;
   /**
@@ -147,7 +146,7 @@ export interface MessageOptions {
   /**
    * Names the job, for `findJob`. A further message with this name is dropped while the job exists,
    * also as a dead letter, and for `dedup` of `configureTopic` after its end. A name has 1 to 1,024
-   * bytes, and covers all tenants of its topic. It excludes `id` and `unique`, and needs feature level 5.
+   * bytes, and covers all tenants of its topic. It excludes `id` and `unique`.
    */
   name?: Value | undefined;
   /**
@@ -162,7 +161,7 @@ export interface MessageOptions {
   key?: Value | undefined;
   /**
    * Whose job it is. Tenants share the handlers fairly, and can have limits of their own. A `key`
-   * orders the jobs of one tenant. It needs feature level 4.
+   * orders the jobs of one tenant.
    */
   tenant?: Value | undefined;
   /** From 0 to 9, by default 4. Higher ones come first. */
@@ -178,7 +177,7 @@ export interface MessageOptions {
   ttl?: number | undefined;
   /** The body is any value, and is stored as JSON. */
   json?: boolean | undefined;
-  /** At most 32, with 8 KiB together. They need feature level 3. */
+  /** At most 32, with 8 KiB together. */
   headers?: Readonly<Record<string, Value>> | undefined;
 }
 
@@ -207,7 +206,7 @@ export interface WaitOptions {
 export interface ReceiveOptions extends WaitOptions {
   /**
    * Waits only for a `timeout`. Then takes any unread message, or else closes the inbox and returns null.
-   * So no accepted message is left. It needs feature level 7.
+   * So no accepted message is left.
    */
   orClose?: boolean | undefined;
 }
@@ -215,8 +214,8 @@ export interface ReceiveOptions extends WaitOptions {
 /** The options of `JobHandle.cancel`. */
 export interface CancelOptions extends RemoveOptions {
   /**
-   * Also removes the children that have not ended, and theirs, all at one moment. At feature level 4,
-   * and for more than about 40,000, they go one by one, and one that is spawned meanwhile can stay.
+   * Also removes the children that have not ended, and theirs, all at one moment. If they are more
+   * than about 40,000, they go one by one, and one that is spawned meanwhile can stay.
    */
   children?: boolean | undefined;
 }
@@ -225,20 +224,20 @@ export interface CancelOptions extends RemoveOptions {
 export interface RetryOptions extends CallOptions {
   /**
    * Also revives each failed child whose error the job has not caught, and theirs. A child that is
-   * gone is spawned again. It needs feature level 5.
+   * gone is spawned again.
    */
   children?: boolean | undefined;
 }
 
 /** The options of `removeJobs`. */
 export interface RemoveOptions extends CallOptions {
-  /** The `name` or `id` of a removed job can be used again at once. It needs feature level 4. */
+  /** The `name` or `id` of a removed job can be used again at once. */
   forgetId?: boolean | undefined;
-  /** Also removes the children that have not ended, and theirs. It needs feature level 5. */
+  /** Also removes the children that have not ended, and theirs. */
   children?: boolean | undefined;
   /**
    * Like `children`, and also removes dead children, and theirs. Otherwise a later retry of such a
-   * dead letter would run it without its parent. It needs feature level 6.
+   * dead letter would run it without its parent.
    */
   deadChildren?: boolean | undefined;
 }
@@ -257,11 +256,11 @@ export interface GroupOptions extends CallOptions {
 
 /** The options of `pauseTopic` and `resumeTopic`. */
 export interface PauseOptions extends GroupOptions {
-  /** Only the jobs of this tenant, in all groups. It needs feature level 4. */
+  /** Only the jobs of this tenant, in all groups. */
   tenant?: Value | undefined;
 }
 
-/** The options of `jobs`. `tenant`, `key` and `contains` need feature level 4. */
+/** The options of `jobs`. */
 export interface JobsOptions extends JobInfoOptions, GroupOptions {
   /** Only jobs in this state. Without it, those in the dead-letter topic are left out. */
   state?: JobState | undefined;
@@ -273,7 +272,7 @@ export interface JobsOptions extends JobInfoOptions, GroupOptions {
   contains?: Value | undefined;
 }
 
-/** The options of `JobHandle.history`. A range of time needs feature level 6. */
+/** The options of `JobHandle.history`. */
 export interface JobHistoryOptions extends JobInfoOptions {
   /** Only events at or after this time. */
   since?: Date | undefined;
@@ -319,7 +318,7 @@ export interface TopicOptions extends CallOptions {
   dedup?: number | undefined;
   /**
    * Keeps the newest events of jobs, each for at most so many milliseconds. They include bodies and
-   * the values of steps, so it is off by default. False deletes them. It needs feature level 5.
+   * the values of steps, so it is off by default. False deletes them.
    */
   history?: readonly [events: number, milliseconds: number] | false | undefined;
   /** The default lease of `fetch`, in milliseconds. The default is 30 s. */
@@ -329,18 +328,17 @@ export interface TopicOptions extends CallOptions {
   /** Each group runs at most so many jobs at a time, over all workers. False ends the limit. */
   maxLeased?: number | false | undefined;
   /**
-   * With `"dead"`, a message whose `ttl` is over becomes a dead letter. The default is `"drop"`. It
-   * needs feature level 4.
+   * With `"dead"`, a message whose `ttl` is over becomes a dead letter. The default is `"drop"`.
    */
   onExpiry?: "drop" | "dead" | undefined;
   /**
    * A job becomes a dead letter when so many workers have vanished with it, from 3 to 1000. With false,
-   * the default, only `maxFailures` limits that. It needs feature level 8.
+   * the default, only `maxFailures` limits that.
    */
   maxCrashes?: number | false | undefined;
   /**
    * A setting of a dead-letter queue, such as `TOPIC.dlq`. It deletes each dead letter so many
-   * milliseconds after its death. With false, the default, they stay. It needs feature level 8.
+   * milliseconds after its death. With false, the default, they stay.
    */
   deadTtl?: number | false | undefined;
 }
@@ -389,7 +387,7 @@ export interface NackOptions extends CallOptions {
   keep?: boolean | undefined;
   /** The message becomes a dead letter at once. */
   dead?: boolean | undefined;
-  /** Stays with the message, up to 4 KiB. Begin with a summary line. It needs feature level 3. */
+  /** Stays with the message, up to 4 KiB. Begin with a summary line. */
   reason?: string | undefined;
 }
 
@@ -411,7 +409,7 @@ export interface WorkerOptions extends ConsumerOptions {
   json?: boolean | undefined;
   /**
    * Also puts each result of up to 64 KiB into the topic's history, where a handle finds it after
-   * `resultTtl`. Below feature level 6, the worker warns, and takes no job until the upgrade.
+   * `resultTtl`.
    */
   resultsInHistory?: boolean | undefined;
 }

@@ -141,7 +141,7 @@ function matcher(cron: string): (after: number) => number {
     return (after) => {
       if (after >= found.after && after < found.match) return found.match;
       const match = pattern.nextRun(new Date(after))?.getTime();
-      if (match === undefined) throw invalid(cron, "it has no next run, because it has no further time");
+      if (match === undefined) throw invalid(cron, "it has no next run");
       found = { after, match };
       return match;
     };

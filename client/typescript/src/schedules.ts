@@ -137,9 +137,7 @@ export class Ticker {
     this.#ticks = new Source(ticks, { lease: TICK_LEASE_MS });
     const tag = tagOf(topicName(topic));
     if (!tag.equals(tagOf(this.#key)) || !tag.equals(tagOf(topicName(this.#ticks.topic)))) {
-      throw new UsageError(
-        "a topic with a schedule needs a valid {tag}, or a name without braces; a proper {tag} looks like {shop}",
-      );
+      throw new UsageError("a topic with a schedule needs a tag such as {shop}, or a name without braces");
     }
   }
 
@@ -268,7 +266,5 @@ function parseState(value: string): State {
   } catch {
     // The advice is below.
   }
-  throw new UsageError(
-    "the key of the schedule holds something other than a schedule; delete it, because it has a value of another kind",
-  );
+  throw new UsageError("the key of the schedule holds something other than a schedule; delete it");
 }

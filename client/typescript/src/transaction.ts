@@ -89,7 +89,7 @@ export class Transaction {
   /** @internal */
   publications: Publication[] = [];
   /**
-   * The commit sets their topics up, and is strict if there is one.
+   * The commit sets their topics up.
    * @internal
    */
   tasks: TaskUse[] = [];
@@ -271,7 +271,7 @@ export class Transaction {
   }
 
   /**
-   * Returns SELECT 0 only if the next command needs it, because an older cluster refuses it.
+   * Returns SELECT 0 only if the next command needs it.
    * @internal
    */
   switchToDatabase0(database: number): Word[][] {
@@ -406,7 +406,7 @@ export function entryWords(call: string, entries: Entries): Word[] {
   return words;
 }
 
-export function execReplies(reply: RawReply, isStrict: boolean): RawReply[] {
+export function execReplies(reply: RawReply, isStrict = false): RawReply[] {
   if (reply === null) throw new ConflictError("nothing was done: a watched key has changed", "CONFLICT");
   const replies = reply as RawReply[];
   return isStrict ? replies.slice(0, -1) : replies;

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { AsyncLocalStorage } from "node:async_hooks";
 import { App, defineTask } from "quorate";
 import { freePort, poll } from "./nodes.mjs";
-import { aborted, level5Url, nodeTest } from "./support.mjs";
+import { aborted, nodeTest } from "./support.mjs";
 
 const keep = 60_000;
 const pass = () => {};
@@ -152,14 +152,4 @@ nodeTest("200 tasks give no warning, and the process exits after a stop", async 
     await app.run(q, { concurrency: 8, healthAddress: "127.0.0.1:0", signal: controller.signal });
     console.log(JSON.stringify(warnings));`);
   assert.deepEqual([await child.line(), await child.ended], ["[]", [0, null]]);
-});
-
-nodeTest("below feature level 6, an app is not ready and takes no job", async ({ name, open }) => {
-  const q = await open(await level5Url());
-  const app = new App().handler(defineTask(name, { keep }), pass);
-  await q.publish(name, 1);
-  await assert.rejects(app.runUntilEmpty(q), { cause: "needs_level" });
-  void app.run(q);
-  await poll("the reason", async () => /not set up yet: .*level 6/.test((await app.health()).reason));
-  assert.equal((await q.fetch(name))[0].attempt, 1);
 });

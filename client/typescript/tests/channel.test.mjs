@@ -2,10 +2,10 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { crc32 } from "node:zlib";
 import { UnavailableError } from "quorate";
 import { Brake } from "../dist/protocol/brake.js";
 import { Channel } from "../dist/protocol/channel.js";
-import { crc32 } from "../dist/protocol/checksums.js";
 import { CODES } from "../dist/protocol/frames.js";
 import { Request } from "../dist/protocol/request.js";
 import { requestFor } from "../dist/protocol/routing.js";
@@ -23,16 +23,30 @@ function encoded(reply) {
   return Buffer.concat([Buffer.of(4, CODES.indexOf(code)), u32(text.length), Buffer.from(text)]);
 }
 
+function errorFields(fields) {
+  const texts = Object.entries(fields).flat();
+  const encode = (text) => [Buffer.of(3), u32(text.length), Buffer.from(text)];
+  return Buffer.concat([Buffer.of(6), u32(texts.length / 2), ...texts.flatMap(encode)]);
+}
+
+/** An error such as "ERR cause=sessions_full text" gets a frame with fields. */
 function frameOf(id, reply) {
-  const body = encoded(reply);
-  const frame = Buffer.concat([Buffer.of(0xb5, 1, 2, 0), u32(body.length), u32(id), Buffer.alloc(12), body]);
-  frame.writeUInt32LE(crc32(frame, 0, frame.length), 20);
+  const fields = /^(?<code>\w+) cause=(?<cause>\w+) (?<text>.*)/.exec(reply)?.groups;
+  const [kind, body] = fields ? [5, errorFields(fields)] : [2, encoded(reply)];
+  const frame = Buffer.concat([
+    Buffer.of(0xb5, 1, kind, 0),
+    u32(body.length),
+    u32(id),
+    Buffer.alloc(12),
+    body,
+  ]);
+  frame.writeUInt32LE(crc32(frame), 20);
   return frame;
 }
 
-const CUT_OFF = "LOADING not ready: this node reaches no leader of shard 0";
+const CUT_OFF = "LOADING cause=no_leader not ready: this node reaches no leader of shard 0";
 const NO_SESSION = "LOADING not ready: this node has no session in shard 0";
-const LOST = "CLUSTERDOWN shard 3 has no leader";
+const LOST = "CLUSTERDOWN cause=no_leader shard 3 has no leader";
 
 /** The host, the wire and the clock of a channel that has sent one write in session 64. */
 class Script {
@@ -142,7 +156,8 @@ class Script {
 
   accept() {
     this.receiver.wireOpened();
-    for (const start of ["CLIENT SETINFO", "CLIENT CAUSES ON", "CLIENT REMOVALS ON"]) this.answer(start, 1);
+    for (const start of ["CLIENT LEVEL 9", "CLIENT SETINFO", "CLIENT CAUSES ON", "CLIENT REMOVALS ON"])
+      this.answer(start, 1);
   }
 
   advance(duration) {
@@ -204,7 +219,10 @@ scripted("writes wait for a place in a full shard", (node) => {
   node.answer("SESSION RESUME 64", "ERR");
   const [impatient, patient] = [node.submit("INCR a", 4000), node.submit("INCR b")];
   for (let round = 0; round < 10; round++) {
-    node.answer("SESSION OPEN 0", "ERR 16384 client sessions are open, which is the limit");
+    node.answer(
+      "SESSION OPEN 0",
+      "ERR cause=sessions_full 16384 client sessions are open, which is the limit",
+    );
     assert.deepEqual(node.sent, []);
     node.advance(500);
   }
@@ -375,7 +393,10 @@ function startWait(script, name) {
 test("a wait goes on after the session of its node has ended", () => {
   const script = new Script();
   const request = startWait(script, "a");
-  script.answer("LOCK", "ERR the session of this connection's node has ended; reconnect and retry");
+  script.answer(
+    "LOCK",
+    "ERR cause=node_session_ended the session of this connection's node has ended; reconnect and retry",
+  );
   script.advance(500);
   script.answer("LOCK", 7);
   assert.equal(request.reply, 7);
@@ -404,6 +425,6 @@ test("a full disk ends only a request that asks for it", () => {
   const script = new Script();
   const commit = Object.assign(script.submit("SET k v"), { reportsFullDisk: true });
   for (const command of ["INCR", "SET"])
-    script.answer(command, "BUSY shard 0 rejects writes: the disk of node 1 is full");
+    script.answer(command, "BUSY cause=disk_full shard 0 rejects writes: the disk of node 1 is full");
   assert.deepEqual([script.first.isDone, commit.error.code], [false, "BUSY"]);
 });

@@ -1,9 +1,8 @@
-// What stays of a finished job from feature level 6 on: results in the history, dates, and dead children.
+// What stays of a finished job: results in the history, dates, and dead children.
 
 import assert from "node:assert/strict";
 import { Reject, Transaction } from "quorate";
-import { poll } from "./nodes.mjs";
-import { level5Url, nodeTest } from "./support.mjs";
+import { nodeTest } from "./support.mjs";
 
 const history = [1000, 3_600_000];
 
@@ -23,15 +22,6 @@ nodeTest("the history keeps a result of up to 64 KiB", async ({ q, name, warning
   }
   assert.equal(warnings.length, 1);
   assert.match(warnings[0][0], /too large for the history/);
-});
-
-nodeTest("resultsInHistory waits for level 6", async ({ name, open, warnings }) => {
-  const q = await open(await level5Url());
-  const handle = await q.submit(name, "");
-  void q.worker(name, () => 1, { resultsInHistory: true }).run();
-  assert.match((await poll("the warning", () => warnings[0]))[0], /cannot take jobs yet.* level 6/);
-  const { state, failures } = await handle.info();
-  assert.deepEqual([state, failures], ["ready", 0]);
 });
 
 nodeTest("a job has dates, and a history has a range of time", async ({ q, name }) => {

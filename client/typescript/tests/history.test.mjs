@@ -6,8 +6,8 @@ import { hostname } from "node:os";
 import { test } from "node:test";
 import { Reject, Retry, Transaction } from "quorate";
 import { idempotencyKey } from "../dist/idempotency-key.js";
-import { poll, startCluster } from "./nodes.mjs";
-import { nodeTest, PACKAGE, server } from "./support.mjs";
+import { poll } from "./nodes.mjs";
+import { nodeTest, PACKAGE } from "./support.mjs";
 
 const history = [10_000, 3_600_000];
 const WORKER = `${hostname()}:${process.pid}`;
@@ -311,60 +311,4 @@ nodeTest("no child stays if its parent is cancelled while it spawns", async ({ q
     [await stored(), await stored(parts), await handle.cancel({ children: true })],
     [0, 0, false],
   );
-});
-
-nodeTest("at level 4, each new call names level 5, and jobs go on", async ({ open, name, warnings }) => {
-  const released = process.env.QUORATE_RELEASED_SERVER;
-  const cluster = await startCluster(released ?? server(), { settings: ["--max-feature-level=4"] });
-  const q = await open(cluster.url);
-  await poll("level 4", () =>
-    q.call("QTENANTS", [name]).then(
-      () => true,
-      () => false,
-    ),
-  );
-  const parent = await q.submit(name, "parent");
-  for (const call of [
-    () => q.submit(name, "", { name: "a" }),
-    () => q.commit(new Transaction().publish(name, "", { name: "a" })),
-    () => q.configureTopic(name, { history }),
-    () => q.findJob(name, "a"),
-    () => q.history(name).next(),
-    () => parent.history(),
-    () => parent.retry({ children: true }),
-    () => q.retryJobs(name, parent.id, { children: true }),
-    () => q.removeJobs(name, parent.id, { children: true, forgetId: true }),
-    () => q.commit(new Transaction().retryJobs(name, parent.id, { children: true })),
-    () => q.commit(new Transaction().removeJobs(name, parent.id, { children: true })),
-  ]) {
-    await assert.rejects(call, { cause: "needs_level", message: /needs feature level 5/ });
-  }
-  const wide = await q.submit(`${name}-wide`, "");
-  const spawner = q.worker(`${name}-wide`, async (job) => {
-    const children = await job.spawnMany("child", `${name}-idle`, Array(16).fill(""));
-    return [children.length, await job.waitFor("go")];
-  });
-  await spawner.runUntilEmpty();
-  await wide.signal("go", 1);
-  await spawner.runUntilEmpty();
-  assert.deepEqual(await wide.result(), [16, 1]);
-  const payment = await q.submit(name, "payment", { id: "payment" });
-  assert.equal(payment.duplicate, false);
-  const worker = q.worker(name, async (job) => {
-    if (job.text() === "parent") return await job.join([await job.spawn("child", `${name}-parts`, "")]);
-    try {
-      return await job.step("charge", () => job.idempotencyKey("charge"));
-    } catch {
-      return "caught";
-    }
-  });
-  await worker.runUntilEmpty();
-  const { failures, reason } = await payment.info();
-  assert.deepEqual([failures, /idempotencyKey needs feature level 5/.test(reason + warnings)], [0, true]);
-  assert(await parent.cancel({ children: true }));
-  assert.deepEqual([await parent.state(), await all(q.jobs(`${name}-parts`))], ["gone", []]);
-  if (released) return;
-  worker.run();
-  await cluster.restart();
-  assert.match(await payment.result(), /^[\da-f-]{36}$/);
 });

@@ -6,8 +6,7 @@ import { context, propagation, SpanKind, SpanStatusCode } from "@opentelemetry/a
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
 import { Reject, Transaction } from "quorate";
 import { instrument } from "quorate/opentelemetry";
-import { startCluster } from "./nodes.mjs";
-import { nodeTest, server } from "./support.mjs";
+import { nodeTest } from "./support.mjs";
 
 const exporter = new InMemorySpanExporter();
 new NodeTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] }).register();
@@ -100,13 +99,4 @@ nodeTest("a trace gives way to the limit of headers", async ({ q, name }) => {
   const full = { own: "x".repeat(8150) };
   assert.deepEqual(await names(full), ["own"]);
   await q.commit(new Transaction().publish(name, "", { headers: full }));
-});
-
-nodeTest("tracing works at feature level 2", async ({ name, open, warnings }) => {
-  const q = instrument(
-    await open((await startCluster(server(), { settings: ["--max-feature-level=2"] })).url),
-  );
-  await q.publish(name, "first");
-  await q.worker(name, (job) => job.text() && job.transaction.publish(name, "")).runUntilEmpty();
-  assert.deepEqual([spans(`send ${name}`).length, spans(`process ${name}`).length, warnings], [2, 2, []]);
 });

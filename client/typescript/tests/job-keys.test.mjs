@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { Postpone, Reject } from "quorate";
 import { poll, startCluster } from "./nodes.mjs";
-import { level5Url, nodeTest, server } from "./support.mjs";
+import { nodeTest, server } from "./support.mjs";
 
 const HOUR_MS = 3_600_000;
 
@@ -115,20 +115,13 @@ nodeTest("many refused reports of progress give one warning", async ({ name, ope
   assert.match(warnings.join(), /the progress of job .* is not stored: OOM/);
 });
 
-nodeTest("at level 5, a child commits without the copy", async ({ name, open, warnings }) => {
-  const q = await open(await level5Url(), { strict: true });
-  assert.deepEqual([await hoursLeft(q, name, "result", await runFamily(q, name)), warnings], [-2, []]);
-});
-
-nodeTest("at level 5, progress that nothing awaits is stored", async ({ name, open }) => {
+nodeTest("progress that nothing awaits is stored", async ({ q, name }) => {
   const report = (job) => ["begun", "half"].forEach((value) => job.setProgress(value));
   for (const [send, handler, hours] of [
     ["submit", report, 1],
     ["publishFull", report, 1],
-    ["submit", die, 9600],
+    ["submit", (job) => (report(job), Promise.reject(new Reject())), -1],
   ]) {
-    // A new client does not know the level yet.
-    const q = await open(await level5Url());
     const { id } = await q[send](name, "");
     await q.worker(name, handler).runUntilEmpty();
     assert.deepEqual(

@@ -174,33 +174,6 @@ nodeTest("an idle worker cancels its only request", async ({ q, name, open, prox
   );
 });
 
-nodeTest("at feature level 2, only the counts of failures are missing", async ({ name, open }) => {
-  const q = await open((await startCluster(server(), { settings: ["--max-feature-level=2"] })).url);
-  const leader = await q.campaign(name, "first");
-  const controller = new AbortController();
-  const untilWaiting = (count) =>
-    poll(`${count} waiters`, async () => (await q.call("LOCKINFO", [name])).waiting === count);
-  const waiter = q.lock(name, { wait: Infinity, signal: controller.signal });
-  await untilWaiting(1);
-  controller.abort();
-  await assert.rejects(waiter, { name: "AbortError" });
-  await untilWaiting(0);
-  await leader.release();
-
-  await assert.rejects(q.getOrCompute("key", assert.fail, { wait: 600_000 }));
-  assert.equal(await q.getOrCompute("key", () => "up", { wait: 600_000 }), "up");
-
-  let last;
-  await q.publish(name, "m");
-  q.worker(name, async (job) => {
-    await (last = job).lock(name);
-    if (job.attempt === 1) throw new Postpone(0);
-    job.transaction.set(name, job.attempt);
-  }).run();
-  assert.equal(await poll("the commit", () => q.get(name)), "2");
-  assert.throws(() => last.isLastAttempt, /need feature level 3/);
-});
-
 nodeTest("the wait for a dead holder does not count for the time limit", async ({ q, name, stored }) => {
   await q.configureTopic(name, { maxFailures: 1 });
   await q.publishMany(name, [1, 2, 3]);

@@ -127,7 +127,7 @@ nodeTest("callers who have left do not keep a key empty", async ({ name, open, p
 nodeTest("the wait for a computation ends, and lets the process end", async ({ q, name, open, program }) => {
   await q.call("GETV", [name, "FILL", 600_000]);
   const child = program(`
-    const isWaiting = (error) => /have the turn/.test(error.message);
+    const isWaiting = (error) => /are computing it/.test(error.message);
     const compute = () => process.exit(1);
     const attempt = (timeout) => q.getOrCompute(name, compute, { wait: 1, timeout }).catch(isWaiting);
     for (let timeout = 50; !(await attempt(timeout)); ) timeout *= 2;`);
@@ -139,9 +139,10 @@ nodeTest("the wait for a computation ends, and lets the process end", async ({ q
 });
 
 nodeTest("a transaction commits all or nothing", async ({ q, name, stored }) => {
-  const build = () => new Transaction().watch(name, 0).set(name, "v").increment(name).publish(name, "m");
-  const [status, failed, id] = await q.commit(build());
-  assert.deepEqual([status, failed.name, typeof id], ["OK", "RefusedError", "number"]);
+  const build = () => new Transaction().watch(name, 0).set(name, "v").publish(name, "m");
+  await assert.rejects(q.commit(build().increment(name)), { cause: "command_failed", command: 3 });
+  const [status, id] = await q.commit(build());
+  assert.deepEqual([status, typeof id], ["OK", "number"]);
   await assert.rejects(q.commit(build()), { name: "ConflictError" });
   await assert.rejects(q.commit(new Transaction().fence({ name, token: 1 }).delete(name)), {
     name: "FencedError",
@@ -207,7 +208,7 @@ nodeTest("a refused connection gets advice", async () => {
   });
   await assert.rejects(new Client(url, { timeout: 100 }).get("key"), {
     name: "UnavailableError",
-    message: /limit is over\); check that the nodes/,
+    message: /limit was reached.*; check that the nodes/,
   });
 });
 

@@ -133,7 +133,6 @@ export async function startCluster(server, { size = 1, shards = 1, isSecure = fa
   const kill = (index) => nodes[index].child.kill("SIGKILL");
   if (!isSecure)
     return { ports, restart, kill, url: `quorate://${ports.map((port) => `127.0.0.1:${port}`)}` };
-  // Users need the feature level to which a new cluster rises by itself.
   const words = [`--server=127.0.0.1:${ports[0]}`, secret, "user", "add", "ops", "--admin"];
   const add = () => run(join(dirname(server), "quorate"), words).catch(() => ({ stdout: "" }));
   const [login] = await poll("a user", async () => /ops:[^@]+@/.exec((await add()).stdout));

@@ -1,9 +1,9 @@
-// The progress of a job lasts as long as the job, also at level 5. job-keys.test.mjs has level 6.
+// The progress of a job lasts as long as the job.
 
 import assert from "node:assert/strict";
 import { Postpone, Reject } from "quorate";
 import { poll, startCluster } from "./nodes.mjs";
-import { level5Url, nodeTest, server } from "./support.mjs";
+import { nodeTest, server } from "./support.mjs";
 
 const HOUR_MS = 3_600_000;
 
@@ -16,16 +16,15 @@ for (const [way, leave] of Object.entries({
   "is postponed": () => Promise.reject(new Postpone(100 * HOUR_MS)),
   "is dead": () => Promise.reject(new Reject()),
 })) {
-  nodeTest(`progress stays while its job ${way}`, async ({ name, open, warnings }) => {
-    const url = await level5Url();
-    const q = await open(url);
+  nodeTest(`progress stays while its job ${way}`, async ({ q, url, name, open, warnings }) => {
     const [finished, cancelled] = [
       await q.submit(name, "", { resultTtl: 2 * HOUR_MS }),
       await q.submit(name, ""),
     ];
     const other = await open(`${url}/1`, { strict: true });
     await other.worker(name, (job) => job.setProgress(1).then(() => leave(job))).runUntilEmpty();
-    assert.deepEqual([await hoursLeft(q, finished), await hoursLeft(q, cancelled)], [9600, 9600]);
+    const key = `${name}{${name}}:progress:${finished.id}`;
+    assert.equal(await q.call("PTTL", [key]), -1);
     assert.deepEqual(
       [await other.job(name, cancelled.id).cancel(), await cancelled.progress()],
       [true, null],
@@ -36,20 +35,6 @@ for (const [way, leave] of Object.entries({
     assert.deepEqual([await finished.progress(), await hoursLeft(q, finished), warnings], [1, 2, []]);
   });
 }
-
-nodeTest("progress stays while its handler runs, and expires with the result", async ({ name, open }) => {
-  const q = await open(await level5Url());
-  const handle = await q.submit(name, "", { resultTtl: 3000 });
-  const handler = async (job) => {
-    // On a busy machine, the key can expire before its renewal.
-    await poll("a renewal", async () => {
-      if ((await handle.progress()) === null) await job.setProgress(1);
-      return (await hoursLeft(q, handle)) > 0;
-    });
-  };
-  await q.worker(name, handler).runUntilEmpty();
-  assert.deepEqual([await handle.info(), await hoursLeft(q, handle)], [null, 0]);
-});
 
 nodeTest("a job that was only published leaves no lasting progress", async ({ q, name }) => {
   const handle = q.job(name, await q.publish(name, ""));

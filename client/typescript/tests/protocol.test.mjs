@@ -6,7 +6,6 @@ import { dirname, join } from "node:path";
 import { test } from "node:test";
 import { inspect } from "node:util";
 import { Client, RefusedError, VERSION } from "quorate";
-import { refusal } from "../dist/errors.js";
 import * as frames from "../dist/protocol/frames.js";
 import * as routing from "../dist/protocol/routing.js";
 import { parseUrl } from "../dist/protocol/url.js";
@@ -205,15 +204,6 @@ test("imports run one way, also those of types", () => {
   const files = readdirSync(new URL("../src", import.meta.url), { recursive: true });
   for (const file of files.filter((name) => name.endsWith(".ts"))) visit(file, []);
   assert.ok(done.has(join("worker", "worker.ts")));
-});
-
-test("the errors of older nodes have their causes", () => {
-  const examples = [...read("tests/data/causes.txt").matchAll(/^([^#\s]+) (\S+) (\S+) (.*)/gm)];
-  assert(examples.length > 0);
-  for (const [, cause, command, code, text] of examples) {
-    const error = refusal(code, text);
-    assert.deepEqual([error.cause ?? "-", String(error.command ?? "-")], [cause, command], text);
-  }
 });
 
 // A client connects only at its first call.

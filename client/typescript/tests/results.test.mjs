@@ -53,12 +53,6 @@ nodeTest("results are JSON or bytes, with several shards", async ({ open }) => {
   const q = await open((await startCluster(server(), { shards: 4 })).url);
   const values = [undefined, 0, "", "bytes:", Buffer.from([255, 0]), { a: [null, {}] }];
   for (const topic of ["a", "b", "c{tag}"]) {
-    await poll("level 3", () =>
-      q
-        .job(topic, 1)
-        .state()
-        .catch(() => false),
-    );
     q.worker(topic, (job) => values[job.data], { json: true, timeLimit: 60_000 }).run();
     for (const [index, value] of values.entries()) {
       assert.deepEqual(await (await q.submit(topic, index)).result(), value ?? null);
@@ -253,23 +247,10 @@ nodeTest("wrong arguments for jobs change nothing", async ({ q, name, stored }) 
   await assert.rejects(q.submit(name, "", { headers: new Map() }), TypeError);
   await assert.rejects(q.submit(name, "", { headers: { a: "x".repeat(9000) } }), { name: "TooLargeError" });
   await assert.rejects(q.submit(name, "", { resultTtl: 0 }), /resultTtl/);
-  await assert.rejects(q.submit("a{}", ""), /valid \{tag\}/);
+  await assert.rejects(q.submit("a{}", ""), /needs a tag/);
   for (const rate of [5, [0, 1], [1, 0], null])
     await assert.rejects(q.configureTopic(name, { rate }), /rate must/);
   assert.equal(await stored(), 0);
-});
-
-nodeTest("a job that is submitted just after an upgrade gets its result", async ({ name, open }) => {
-  const cluster = await startCluster(server(), { settings: ["--max-feature-level=2"] });
-  const q = await open(cluster.url);
-  await assert.rejects(q.submit(name, ""), /level 3/);
-  await assert.rejects(q.job(name, 1).result(), /level 3/);
-  q.worker(name, (job) => job.data, json).run();
-  await q.publish(name, "{");
-  assert.equal((await q.fetch(`${name}.dlq`, { wait: 60_000 })).length, 1);
-  await cluster.restart();
-  const handle = await poll("level 3", () => q.submit(name, 7).catch(() => false));
-  assert.equal(await handle.result(), 7);
 });
 
 nodeTest("runUntilEmpty does not wait for the end of a pause", async ({ q, name }) => {

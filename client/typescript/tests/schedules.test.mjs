@@ -47,7 +47,7 @@ nodeTest("a foreign value in the key is named", async ({ q, name }) => {
     await q.set(keyOf(name, "schedule"), value);
     await assert.rejects(startWorker(q, name, 1000, []).ended, /delete it/);
   }
-  assert.throws(() => q.worker("a}b", () => {}).schedule("s", { every: 1 }), /valid \{tag\}/);
+  assert.throws(() => q.worker("a}b", () => {}).schedule("s", { every: 1 }), /needs a tag/);
 });
 
 test("cron expressions and zones follow the table of all libraries", () => {

@@ -7,7 +7,7 @@ import * as net from "node:net";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 import { connect } from "quorate";
-import { ask, environment, poll, start, startCluster } from "./nodes.mjs";
+import { environment, poll, start, startCluster } from "./nodes.mjs";
 
 export const PACKAGE = fileURLToPath(new URL("..", import.meta.url));
 
@@ -25,14 +25,6 @@ export function examples(language) {
 }
 
 let shared;
-let atLevel5;
-
-/** Returns the URL of a node that stays at feature level 5. */
-export async function level5Url() {
-  const { url, ports } = await (atLevel5 ??= startCluster(server(), { settings: ["--max-feature-level=5"] }));
-  await poll("level 5", async () => /^[^-]/.test(await ask(ports[0], "QFIND topic name")));
-  return url;
-}
 
 /** The body gets a client `q`, a `name` of its own, and helpers that end with the test. */
 export function nodeTest(title, body) {

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { defineTask, Transaction } from "quorate";
 import { poll, startCluster } from "./nodes.mjs";
-import { level5Url, nodeTest, server } from "./support.mjs";
+import { nodeTest, server } from "./support.mjs";
 
 const keep = 86_400_000;
 const SET_UP = { dedup: keep, history: [67_108_864, keep], on_expiry: "dead" };
@@ -142,19 +142,4 @@ nodeTest("a user without QSET gets the command to run", async ({ open, warnings 
   await ops.call("ACL", ["SETUSER", "sender", "on", `>${password}`, "%W~{shop}*", "+@write", "-qset"]);
   const sender = await open(url.replace(/ops:[^@]+/, `sender:${password}`), { caFile });
   await assert.rejects(sender.task(defineTask("{shop}orders", { keep })).submit(1), advice);
-});
-
-nodeTest("tasks name feature level 6", async ({ name, open, warnings }) => {
-  const q = await open(await level5Url());
-  const task = defineTask(name, { keep });
-  const send = () => q.task(task).job(1).send(1);
-  for (const call of [WAYS.submit, WAYS.transaction, WAYS.delivery, send])
-    await assert.rejects(call(q, task), { cause: "needs_level", message: /level 6/ });
-  warnings.length = 0;
-  void q
-    .task(task)
-    .worker(() => {})
-    .run();
-  assert.match((await poll("the warning", () => warnings[0]))[0], /cannot take jobs yet.* level 6/);
-  assert.match(warnings[0][0], /takes no job yet.* level 6/);
 });

@@ -346,7 +346,7 @@ const vectors = JSON.parse(
 
 test("the identities of the shared vectors", () => {
   for (const vector of vectors.cases) {
-    const { identity } = new JobLease(vector, vector, 1000, 0);
+    const { identity } = new JobLease(vector, { ...vector, headers: {} }, 1000, 0);
     assert.equal(identity, vector.root_identity);
     assert.equal(
       vector.names.reduce((parent, name) => idempotencyKey(["child", parent, name]), identity),

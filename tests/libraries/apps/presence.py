@@ -4,13 +4,11 @@ import os
 import socket
 from typing import Any
 
-from nodes import ReplyError, fields, poll
+from nodes import fields, poll
 from proxy import RecordingProxy, RefusingProxy
 
 from .process import AppProcess
 from .stage import Stage
-
-_LACKS_LEVEL = "this command needs feature level 8"
 
 
 class Presence(Stage):
@@ -101,28 +99,22 @@ class Presence(Stage):
         self.until_served(*topics)
         self.assertEqual(app.events("log"), [])
 
-    def test_many_tasks_are_announced_once_or_not_at_all(self) -> None:
-        """It also runs with released nodes, which do not know QSERVE below level 8."""
-        try:
-            is_known = self.rows() == []
-        except ReplyError:
-            is_known = False
+    def test_many_tasks_are_announced_once(self) -> None:
         proxy, topics = self.use_proxy(RecordingProxy), self.topics(200)
         app = self.start_idle(*topics)
         self.until_done_with_a_job(topics[-1])
-        if is_known:
-            self.until_served(*topics)
+        self.until_served(*topics)
         app.process.terminate()
         self.assertEqual((app.exit_error(), app.events("log")), (None, []))
         announced = [it[1] for it in proxy.requests if it[:1] == ["QSERVE"] and it[3] != "0"]
-        self.assertEqual(sorted(announced), sorted(topics) if is_known else topics[:1])
+        self.assertEqual(sorted(announced), sorted(topics))
 
     def until_done_with_a_job(self, topic: str) -> None:
         self.submit(topic, "pass")
         self.until_done(topic)
 
     def test_a_lasting_refusal_is_tried_once_on_each_connection(self) -> None:
-        proxy, topics = self.use_proxy(RefusingProxy, "QSERVE", "ERR", _LACKS_LEVEL), self.topics(5)
+        proxy, topics = self.use_proxy(RefusingProxy, "QSERVE", "ERR", "a refusal that lasts"), self.topics(5)
         app = self.start_idle(*topics)
         self.until_done_with_a_job(topics[0])
         self.let_time_pass(1500)
@@ -131,8 +123,8 @@ class Presence(Stage):
         self.cluster.call("CLIENT", "KILL", "USER", self.user)
         self.until_served(*topics)
 
-    def check_passing_refusal(self, code: str, text: str) -> None:
-        proxy, topics = self.use_proxy(RefusingProxy, "QSERVE", code, text), self.topics(3)
+    def check_passing_refusal(self, code: str, text: str, cause: str) -> None:
+        proxy, topics = self.use_proxy(RefusingProxy, "QSERVE", code, text, cause), self.topics(3)
         app = self.start_idle(*topics, concurrency=2)
         self.submit(topics[0], "gate go")
         self.until_done_with_a_job(topics[1])
@@ -148,7 +140,7 @@ class Presence(Stage):
         self.assertEqual((len(app.events("began")), app.events("log")), (2, []))
 
     def test_a_shard_without_a_leader_delays_only_the_announcement(self) -> None:
-        self.check_passing_refusal("CLUSTERDOWN", "shard 1 has no leader")
+        self.check_passing_refusal("CLUSTERDOWN", "shard 1 has no leader", "no_leader")
 
     def test_a_full_node_delays_only_the_announcement(self) -> None:
-        self.check_passing_refusal("OOM", "the memory of this node is full")
+        self.check_passing_refusal("OOM", "the memory of this node is full", "memory_full")

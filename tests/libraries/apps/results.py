@@ -102,7 +102,6 @@ class Results(Stage):
     def test_a_full_node_drains(self) -> None:
         self.cluster = Cluster(os.environ["QUORATE_SERVER"], "--max-memory=64m", size=1)
         self.addCleanup(self.cluster.close)
-        self.cluster.wait_for_tasks()
         (node,) = self.cluster.nodes
         self.login, self.address = "", node.address
         *topics, new = self.topics(4)

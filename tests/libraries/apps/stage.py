@@ -21,7 +21,6 @@ class Stage(unittest.TestCase):
         cls.addClassCleanup(release_ports)
         cls.cluster = Cluster(os.environ["QUORATE_SERVER"], size=1, shards=4, is_secure=True)
         cls.addClassCleanup(cls.cluster.close)
-        cls.cluster.wait_for_tasks()
 
     def setUp(self) -> None:
         self.user = os.urandom(6).hex()

@@ -21,7 +21,6 @@ from nodes import (
     PATIENCE,
     Cluster,
     Node,
-    ReplyError,
     clean_environment,
     fields,
     free_port,
@@ -154,17 +153,10 @@ class Stage(unittest.TestCase):
         flags = ["--min-election-timeout=1s"] if size > 1 else []
         self.cluster = Cluster(self._server, *flags, size=size, shards=SHARDS)
         self.addCleanup(self.cluster.close)
-        poll("the newest feature level", self._has_newest_level)
         self._nodes = list(self.cluster.nodes)
         self._health_address = f"127.0.0.1:{free_port()}"
         self.q = quorate.connect(self._url(), strict=True)
         self.addCleanup(self.q.close)
-
-    def _has_newest_level(self) -> bool:
-        try:
-            return all(self.cluster.call("QFORGET", tag, "OLDER", 0) == 0 for tag in _TAG_OF_EACH_SHARD)
-        except ReplyError:
-            return False
 
     def _url(self) -> str:
         return "quorate://" + ",".join(node.address for node in self._nodes)

@@ -35,12 +35,10 @@ def programs(built):
 
 
 def wait_for_writes(nodes):
-    """Also waits for the feature level of hashes, to which a new cluster rises by itself."""
-
     def can_write(node):
         with contextlib.suppress(ReplyError):
             # These names reach all shards.
-            return node.call("HDEL", "none", "none") == node.call("DEL", *range(1000)) == 0
+            return node.call("DEL", *range(1000)) == 0
         return False
 
     poll("the nodes accept writes", lambda: all(map(can_write, nodes)))

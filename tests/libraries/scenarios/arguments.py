@@ -57,7 +57,7 @@ NUMBERS = {
 }
 CASES = {(call, value): verdict for call in TIMES for value, verdict in MILLISECONDS.items()}
 CASES |= {(call, value): verdict for call in COUNTS for value, verdict in NUMBERS.items()}
-# Released behaviour that the documentation of a library states.
+# Behaviour that the documentation of a library states.
 DOCUMENTED = {
     ("go", "delay", "-90000"): "a time in the past, as from time.Until, means now",
     ("go", "expire", "-90000"): "the same, so the key is deleted",
@@ -120,17 +120,15 @@ def arguments(stage: Stage) -> list[str]:
 @for_each_client
 def long_delays(stage: Stage, client: str) -> str:
     """A delay above the limit gives the job an error as its reason, or the log a warning."""
-    limits = {6: "400 days"} if client == RUST_TASKS else {4: "400 days", 3: "30 days"}
-    for level, limit in limits.items():
-        for step in ("retry", "postpone"):
-            own = stage.with_own_node(f"--max-feature-level={level}")
-            call, driver, topic = own.cluster.call, own.connect(client), own.name(client, step)
-            id = call("PUB", topic, body_for(client, f"{step}-{500 if level > 3 else 50}"), "ID", 1)
-            driver.send("obey", topic, 30_000, 0)
+    for step in ("retry", "postpone"):
+        own = stage.with_own_node()
+        call, driver, topic = own.cluster.call, own.connect(client), own.name(client, step)
+        id = call("PUB", topic, body_for(client, f"{step}-500"), "ID", 1)
+        driver.send("obey", topic, 30_000, 0)
 
-            def is_told(call=call, driver=driver, topic=topic, id=id, limit=limit) -> bool:
-                return limit in driver.log.read_text() + (fields(call("QGET", topic, id))["reason"] or "")
+        def is_told(call=call, driver=driver, topic=topic, id=id) -> bool:
+            return "400 days" in driver.log.read_text() + (fields(call("QGET", topic, id))["reason"] or "")
 
-            poll(f"a word about the limit of {topic} at level {level}", is_told)
-            driver.stop("obey")
-    return f"{2 * len(limits)} delays"
+        poll(f"a word about the limit of {topic}", is_told)
+        driver.stop("obey")
+    return "2 delays"

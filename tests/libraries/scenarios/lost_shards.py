@@ -150,7 +150,9 @@ def unreached_shard(stage: Stage) -> list[str]:
 
     def put(client: str) -> str:
         # The proxy refuses SESSION OPEN, which the first write to each shard needs.
-        proxy = stage.refusing_proxy("OPEN", "CLUSTERDOWN", "shard 3 has no leader with a majority")
+        proxy = stage.refusing_proxy(
+            "OPEN", "CLUSTERDOWN", "shard 3 has no leader with a majority", "no_leader"
+        )
         proxy.is_refusing = False
         driver = stage.connect(client, [proxy, stage.leader])
         for shard in (0, 3):

@@ -235,7 +235,6 @@ class Cluster:
         self.wait_until_ready()
         if self.ca_file:
             tool = [str(Path(server).with_name("quorate")), f"--server={self.nodes[0].address}", secret]
-            # Users need the feature level to which a new cluster rises by itself.
             added = poll("a user", lambda: re.search("ops:([^@]+)@", _output([*tool, *_ADD_ADMIN], False)))
             for node in self.nodes:
                 node.login = ["AUTH", "ops", added[1]]
@@ -250,17 +249,6 @@ class Cluster:
 
     def wait_until_ready(self) -> None:
         poll("all nodes are ready", lambda: all(node.is_ready() for node in self.nodes))
-
-    def wait_for_tasks(self) -> None:
-        """A new cluster rises by itself to the feature level that tasks need."""
-
-        def has_tasks() -> bool:
-            try:
-                return bool(self.call("QSET", "{shop}probe", "DEDUP", 1, "ATLEAST"))
-            except ReplyError:
-                return False
-
-        poll("feature level 6", has_tasks)
 
     def call(self, *words: object) -> Any:
         """Sends a command that may be repeated, until a node gives a final reply."""

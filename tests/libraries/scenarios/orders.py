@@ -17,10 +17,12 @@ from stage import Stage
 _ROOT = Path(__file__).resolve().parents[3]
 _ORDERS = 1000
 _PYTHON = [sys.executable, "-Bu", "-c"]
-# Release 0.6.0 has no apps. Its example runs the same orders with a worker for each task.
-_UNPACK_OLD = 'source .ci/releases && unpack_release "$level_6" "$0" client/python/quorate examples/orders'
-_OLD = "import runpy; runpy.run_module('pipeline', run_name='__main__')"
-_NEW = """
+# The old version is the shop of the previous release, with the library of that release.
+_UNPACK_OLD = (
+    'source .ci/releases && unpack_release "$newest_release" "$0" client/python/quorate examples/shop'
+)
+_OLD, _NEW = "old", "new"
+_WORKER = """
 import quorate
 from shop import app, tasks
 app.run(quorate.Client(), concurrency=16, only=[tasks.orders, tasks.prices])
@@ -48,12 +50,13 @@ def _edit(file: Path, old: str, new: str) -> None:
 
 
 def _copy_both_versions(directory: Path) -> None:
-    subprocess.run(["bash", "-c", _UNPACK_OLD, directory], cwd=_ROOT, check=True)
-    shutil.copytree(_ROOT / "examples" / "shop" / "shop", directory / "shop")
-    old, new = directory / "examples" / "orders" / "pipeline.py", directory / "shop" / "orders.py"
+    subprocess.run(["bash", "-c", _UNPACK_OLD, directory / _OLD], cwd=_ROOT, check=True)
+    for part in "client/python/quorate", "examples/shop/shop":
+        shutil.copytree(_ROOT / part, directory / _NEW / part)
+    old, new = (directory / version / "examples" / "shop" / "shop" / "orders.py" for version in (_OLD, _NEW))
     # In the totals, a lost step could hide a doubled one.
-    _edit(old, '"{shop}totals"', '"{shop}order:" + str(job.data["number"])')
-    _edit(new, '"{shop}totals"', '"{shop}order:" + str(job.data.number)')
+    for file in old, new:
+        _edit(file, '"{shop}totals"', '"{shop}order:" + str(job.data.number)')
     _edit(new, _APPROVAL, f'        job.step("screen", lambda: book(job, "screens"))\n{_APPROVAL}')
 
 
@@ -64,21 +67,21 @@ class Shop:
         self._directory = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         _copy_both_versions(self._directory)
         self._bank = cleanup.enter_context((self._directory / "bank").open("ab"))
-        self._web = self._start(*_PYTHON, _SHOP)
+        self._web = self._start(_NEW, *_PYTHON, _SHOP)
         # In this order, each language gets both signals, and an old Python runs beside a new one.
         self._rust_drivers = itertools.cycle([rust_driver, None, None, rust_driver])
         self.workers = [self._start_worker(_OLD), self._start_worker(_OLD)]
 
-    def _start_worker(self, source: str) -> "subprocess.Popen[bytes]":
+    def _start_worker(self, version: str) -> "subprocess.Popen[bytes]":
         if driver := next(self._rust_drivers):
-            return self._start(driver, "orders", "old" if source == _OLD else "new")
-        return self._start(*_PYTHON, source)
+            return self._start(version, driver, "orders", version)
+        return self._start(version, *_PYTHON, _WORKER)
 
-    def _start(self, *command: str) -> "subprocess.Popen[bytes]":
-        library = (self._directory if _OLD in command else _ROOT) / "client" / "python"
+    def _start(self, version: str, *command: str) -> "subprocess.Popen[bytes]":
+        tree = self._directory / version
         settings = {
             "QUORATE_URL": "quorate://" + ",".join(node.address for node in self._cluster.nodes),
-            "PYTHONPATH": f"{library}:{self._directory}:{self._directory / 'examples' / 'orders'}",
+            "PYTHONPATH": f"{tree}/client/python:{tree}/examples/shop",
         }
         with (self._cluster.directory / "shop.log").open("ab") as log:
             process = subprocess.Popen(
@@ -109,8 +112,8 @@ class Shop:
         assert self._web.stdout
         assert self._web.stdout.readline(), "the shop has ended"
 
-    def replace_worker(self, source: str, how: signal.Signals) -> None:
-        old, *self.workers = [*self.workers, self._start_worker(source)]
+    def replace_worker(self, version: str, how: signal.Signals) -> None:
+        old, *self.workers = [*self.workers, self._start_worker(version)]
         old.send_signal(how)
 
     def until_booked(self, number: int) -> None:

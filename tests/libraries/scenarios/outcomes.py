@@ -66,8 +66,6 @@ TABLE: list[tuple[str, str, Outcome]] = [
     ("write+forward", "full_topic", Outcome("soon", 0, "the topic holds")),
     ("write", "full_memory", Outcome("soon", 0, "OOM")),
     ("write+headers", "no_caller", Outcome("after the backoff", 1, "32 headers")),
-]
-TABLE_OF_LEVEL_4: list[tuple[str, str, Outcome]] = [
     ("write+share", "plain", DONE),
     ("write+share", "full_tenant", Outcome("soon", 0, "the tenant 'acme'")),
 ]
@@ -91,12 +89,12 @@ class StalledError(AssertionError):
 class Job:
     """One row of the table, in a topic of its own. Each circumstance is a method."""
 
-    def __init__(self, cluster: Cluster, driver: Driver, topic: str, steps: str, level: int) -> None:
+    def __init__(self, cluster: Cluster, driver: Driver, topic: str, steps: str) -> None:
         self._call, self._driver, self._steps = cluster.call, driver, steps
         self.topic = self._source = topic
         self._id = 0
-        self._has_caller = level > 3 or driver.client != "rust"
-        self._lease_ms = _LONG_LEASE_MS if level > 3 else 3000
+        self._has_caller = True
+        self._lease_ms = _LONG_LEASE_MS
         self._limit_ms = 0
         self._is_removed = False
         # There is one delivery, so the job stays as that has left it.
@@ -236,16 +234,15 @@ def _state(job: dict[str, Any]) -> str:
     return "dead" if job["state"] == "dead" else ("soon", "in an hour", "after the backoff")[hours]
 
 
-def _play(stage: Stage, client: str, level: int) -> str:
-    stage = (
-        stage.with_own_node() if client == RUST_TASKS else stage.with_own_node(f"--max-feature-level={level}")
-    )
+@for_each_client
+def outcomes(stage: Stage, client: str) -> str:
+    stage = stage.with_own_node()
     driver = stage.connect(client, [stage.refusing_proxy("full_memory:done", "OOM", "the memory is full")])
 
     def play_row(row: tuple[str, str, Outcome], repeats: int = 0) -> str | None:
         steps, circumstance, expected = row
         topic = stage.name(client, f"{repeats or ''}{steps}/{circumstance}")
-        job = Job(stage.cluster, driver, topic, steps, level)
+        job = Job(stage.cluster, driver, topic, steps)
         try:
             getattr(job, circumstance)()
             job.check(expected)
@@ -256,7 +253,7 @@ def _play(stage: Stage, client: str, level: int) -> str:
             return str(error)
         return None
 
-    rows = TABLE + TABLE_OF_LEVEL_4 * (level > 3) + TABLE_OF_RESULTS * (client != "rust")
+    rows = TABLE + TABLE_OF_RESULTS * (client != "rust")
     if client == RUST_TASKS:
         rows = [row for row in rows if row[1] not in ONLY_FOR_PLAIN_TOPICS] + TABLE_OF_TASKS
     # Encoding a large value blocks a driver with one thread, which would stall the other rows.
@@ -268,13 +265,3 @@ def _play(stage: Stage, client: str, level: int) -> str:
     assert not wrong, "\n".join(wrong)
     driver.stop("obey")
     return f"{len(rows)} outcomes"
-
-
-@for_each_client
-def outcomes(stage: Stage, client: str) -> str:
-    return _play(stage, client, 4)
-
-
-@for_each_client
-def outcomes_at_level_3(stage: Stage, client: str) -> str:
-    return _play(stage, client, 3)

@@ -116,6 +116,13 @@ def _name_of_opcode(frame: bytes) -> list[str]:
     return [*_NAMES_OF_OPCODES.get(int.from_bytes(frame[16:18], "little"), [])]
 
 
+def error_fields(code: str, cause: str, text: str) -> bytes:
+    """Returns the body of the frame with which a node explains an error after CLIENT CAUSES ON."""
+    words = "code", code, "text", text, "cause", cause, "command"
+    strings = b"".join(struct.pack("<BI", 3, len(word)) + word.encode() for word in words)
+    return struct.pack("<BI", 6, 4) + strings + b"\0"
+
+
 class _FrameProxy(Proxy):
     """Looks at each binary request."""
 
@@ -141,20 +148,25 @@ class _FrameProxy(Proxy):
 class RefusingProxy(_FrameProxy):
     """Answers the binary requests that contain `marker` with an error that is hard to provoke."""
 
-    def __init__(self, node_port: int, marker: str, code: str, text: str) -> None:
+    def __init__(self, node_port: int, marker: str, code: str, text: str, cause: str = "") -> None:
         self.is_refusing = True
         self.refusals = 0
         self._marker = marker.encode()
         self._error = struct.pack("<BBI", 4, _ERROR_CODES[code], len(text)) + text.encode()
+        self._fields = error_fields(code, cause, text) if cause else None
+        self._with_causes: set[socket.socket] = set()
         super().__init__(node_port)
 
     def _passes(self, client: socket.socket, frame: bytes) -> bool:
+        if b"CAUSES" in frame:
+            self._with_causes.add(client)
         is_marked = self._marker in frame or _name_of_opcode(frame) == [self._marker.decode()]
         if not (self.is_refusing and is_marked):
             return True
-        header = struct.pack("<BBBBI8s4x", 0xB5, 1, 2, 0, len(self._error), frame[8:16])
-        checksum = zlib.crc32(header + bytes(4) + self._error)
-        client.sendall(header + struct.pack("<I", checksum) + self._error)
+        kind, body = (5, self._fields) if self._fields and client in self._with_causes else (2, self._error)
+        header = struct.pack("<BBBBI8s4x", 0xB5, 1, kind, 0, len(body), frame[8:16])
+        checksum = zlib.crc32(header + bytes(4) + body)
+        client.sendall(header + struct.pack("<I", checksum) + body)
         self.refusals += 1
         return False
 

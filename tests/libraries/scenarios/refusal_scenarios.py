@@ -1,7 +1,6 @@
 """The cluster refuses requests for a while. Work must go on afterwards, without being repeated."""
 
 import re
-import signal
 from typing import Any
 
 from job_scenarios import Jobs
@@ -69,7 +68,10 @@ def full_memory(stage: Stage, client: str) -> str:
 
 @for_each_client
 def full_disk(stage: Stage, client: str) -> str:
-    jobs, proxy = Jobs(stage, client, max_deliver=1), stage.refusing_proxy(":done:", "BUSY", _FULL_DISK)
+    jobs, proxy = (
+        Jobs(stage, client, max_deliver=1),
+        stage.refusing_proxy(":done:", "BUSY", _FULL_DISK, "disk_full"),
+    )
     jobs.publish("pass")
     driver = jobs.handle(stage.connect(client, [proxy]), 1, lease_ms=3000)
     driver.wait_for("began", jobs.topic, 2)
@@ -81,16 +83,16 @@ def full_disk(stage: Stage, client: str) -> str:
 
 @for_each_client
 def refused_lock(stage: Stage, client: str) -> str:
-    def refuse(code: str, text: str) -> None:
-        jobs, proxy = Jobs(stage, client, 1, code), stage.refusing_proxy(":lock", code, text)
+    def refuse(code: str, text: str, cause: str) -> None:
+        jobs, proxy = Jobs(stage, client, 1, code), stage.refusing_proxy(":lock", code, text, cause)
         jobs.publish("add")
         driver = jobs.handle(stage.connect(client, [proxy]), 1, lease_ms=3000)
         poll(f"two refusals for {jobs.topic}", lambda: proxy.refusals >= 2)
         proxy.is_refusing = False
         jobs.finish(driver)
 
-    refuse("OOM", "the memory of node 1 is full")
-    refuse("BUSY", _FULL_DISK)
+    refuse("OOM", "the memory of node 1 is full", "memory_full")
+    refuse("BUSY", _FULL_DISK, "disk_full")
     return "2 jobs, 0 dead"
 
 
@@ -108,22 +110,6 @@ def behind_full_topic(stage: Stage, client: str) -> str:
 
 
 @for_each_client
-def strict_at_level_3(stage: Stage, client: str) -> str:
-    stage = stage.with_own_node(limit := "--max-feature-level=3")
-    jobs, node = Jobs(stage, client, max_deliver=1), stage.leader
-    jobs.publish("pass")
-    driver = jobs.handle(stage.connect(client, is_strict=True), 1)
-    _wait_for_errors(stage.cluster, "ERR", 4)
-    assert not jobs.runs(driver, "pass-1"), f"{client} has taken a job"
-    node.signal(signal.SIGTERM)
-    node.command.remove(limit)
-    node.start()
-    count = jobs.finish(driver)
-    assert jobs.runs(driver, "pass-1") == [(1, 0, 1)], f"{client} has fetched the job too early"
-    return count
-
-
-@for_each_client
 def ended_node_session(stage: Stage, client: str) -> str:
     text = "the session of this connection's node has ended; reconnect and retry"
     for command, arguments, event in (
@@ -133,7 +119,7 @@ def ended_node_session(stage: Stage, client: str) -> str:
     ):
         name = stage.name(client, command)
         stage.cluster.call("PUB", name, 1, "ID", 1)
-        proxy = stage.refusing_proxy(name, "ERR", text)
+        proxy = stage.refusing_proxy(name, "ERR", text, "node_session_ended")
         driver = stage.connect(client, [proxy])
         driver.send(command, name, *arguments)
         poll(f"{name} is repeated", lambda p=proxy, d=driver, n=name: d.events("failed", n) or p.refusals > 3)
@@ -146,7 +132,7 @@ def ended_node_session(stage: Stage, client: str) -> str:
 @for_each_client
 def refused_crowd(stage: Stage, client: str) -> str:
     lock, topic, calls = stage.name(client, "lock"), stage.name(client, "topic"), 600
-    proxy = stage.refusing_proxy(topic, "BUSY", _FULL_DISK)
+    proxy = stage.refusing_proxy(topic, "BUSY", _FULL_DISK, "disk_full")
     driver = stage.connect(client, [proxy])
     driver.send("campaign", lock, "here", 5000)
     driver.wait_for("leads", lock)
@@ -166,7 +152,6 @@ ALL: list[Scenario] = [
     full_disk,
     refused_lock,
     behind_full_topic,
-    strict_at_level_3,
     ended_node_session,
     refused_crowd,
 ]

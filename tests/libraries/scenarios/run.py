@@ -80,8 +80,6 @@ def play(cluster: Cluster, clients: dict[str, list[str]], scenario: Scenario) ->
     try:
         with ExitStack() as cleanup:
             cluster.wait_until_ready()
-            if RUST_TASKS in clients:
-                cluster.wait_for_tasks()
             stage = Stage(cluster, clients, scenario.__name__, cleanup)
             counts = scenario(stage)
             at_once(Driver.finish, stage.drivers)

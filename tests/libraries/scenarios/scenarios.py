@@ -14,7 +14,7 @@ from lost_shards import lost_first_shard, lost_shard, unreached_shard
 from named_jobs import named_jobs
 from nodes import Node, at_once, fields, poll
 from orders import orders
-from outcomes import outcomes, outcomes_at_level_3
+from outcomes import outcomes
 from prefer_leader import prefer_leader
 from stage import Scenario, Stage, for_each_client
 from step_outcomes import step_outcomes
@@ -190,7 +190,6 @@ NEED_AN_IDLE_MACHINE: list[Scenario] = [prefer_leader]
 FOR_THE_EXTRA_CLUSTER: list[Scenario] = [
     *refusal_scenarios.ALL,
     outcomes,
-    outcomes_at_level_3,
     step_outcomes,
     orders,
     arguments,
@@ -206,9 +205,8 @@ FOR_THE_IDLE_CLUSTER: list[Scenario] = [frozen_client]
 """This only waits."""
 LEFT_OUT: dict[str, list[Scenario]] = {
     "rust": [named_jobs, step_outcomes],
-    # Tasks need level 6. The other scenarios test the connection, which `rust` has too.
+    # These scenarios test the connection, which `rust` has too.
     RUST_TASKS: [
-        outcomes_at_level_3,
         holder_cut_off,
         frozen_client,
         silent_first_node,

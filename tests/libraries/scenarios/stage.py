@@ -36,8 +36,8 @@ class Stage:
         self._cleanup.callback(proxy.close)
         return proxy
 
-    def refusing_proxy(self, marker: str, code: str, text: str) -> RefusingProxy:
-        proxy = RefusingProxy(self.leader.port, marker, code, text)
+    def refusing_proxy(self, marker: str, code: str, text: str, cause: str = "") -> RefusingProxy:
+        proxy = RefusingProxy(self.leader.port, marker, code, text, cause)
         self._cleanup.callback(proxy.close)
         return proxy
 
@@ -53,8 +53,6 @@ class Stage:
     def with_own_cluster(self, *flags: str, size: int, shards: int) -> "Stage":
         cluster = Cluster(self.leader.command[0], *flags, size=size, shards=shards)
         self._cleanup.callback(cluster.close)
-        if not any(flag.startswith("--max-feature-level") for flag in flags):
-            cluster.wait_for_tasks()
         stage = Stage(cluster, self.clients, self._name, self._cleanup)
         stage.drivers = self.drivers
         return stage

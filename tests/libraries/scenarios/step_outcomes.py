@@ -92,7 +92,7 @@ TABLE = {
 }
 # The compiler of Rust refuses a durable call inside a step.
 TABLE_OF_RUST = {name: row for name, row in TABLE.items() if not name.startswith("nested_")}
-# Its released error names this limit in bytes.
+# Its error names this limit in bytes.
 TABLE_OF_RUST["large_value"] = replace(TABLE["large_value"], end="a value may have 8388608")
 
 
@@ -135,6 +135,7 @@ class Flow:
         self.plain()
 
     def released_worker(self) -> None:
+        """Stored data: workers up to 0.3.0 put the result of a child only into a key."""
         self.plain()
         ((id, attempt, _),) = poll("the child", lambda: self._call("FETCH", self._children, "DETACHED"))
         self._call("SET", f"{self._children}:result:{id}", "json:7")

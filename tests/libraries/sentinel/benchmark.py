@@ -40,7 +40,6 @@ Rows = dict[str, Callable[[], contextlib.AbstractContextManager[Servers]]]
 
 def _choose_leader(cluster: Cluster, node: Node) -> None:
     def choose() -> bool:
-        # The command needs the feature level to which a new cluster rises by itself.
         with contextlib.suppress(ReplyError):
             return cluster.call("MEMBER", "LEAD", node.number) == "OK"
         return False

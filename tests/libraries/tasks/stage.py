@@ -65,7 +65,6 @@ class Stage(unittest.TestCase):
         self.server = os.environ["QUORATE_SERVER"]
         self.cluster = Cluster(self.server, *flags, size=size, shards=SHARDS, is_secure=is_secure)
         self.addCleanup(self.cluster.close)
-        self.cluster.wait_for_tasks()
         self.login = self.cluster.add_user("shop", "{shop}") if is_secure else ""
         self.bank = Bank()
         in_thread(lambda: self.bank.serve_forever(0.02))

@@ -56,8 +56,7 @@ func LimitsIn(info wire.Map, group string) *Limits {
 	if info.Int("tenants") == 0 {
 		return &Limits{HasLimit: hasLimit}
 	}
-	// A node before release 0.5 lacks this field, so any of its tenants may have a limit.
-	if !isSet("tenants_with_rate") || info.Int("tenants_with_rate") > 0 {
+	if info.Int("tenants_with_rate") > 0 {
 		hasLimit = true
 	}
 	for _, row := range wire.As[[]any](info.Get("groups")) {

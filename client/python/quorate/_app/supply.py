@@ -38,7 +38,6 @@ class TaskSupply(Supply):
         self._number = number
         self._host = host
         self._turns = host.turns
-        self._awaits_strict = False
         self._rate_interval = 0.0
         self._fetched_at = 0.0
         self._is_withdrawn = False
@@ -98,7 +97,7 @@ class TaskSupply(Supply):
             super()._on_fetch_error(error)
 
     def _admit(self, rows: list[Any], received_at: float) -> None:
-        age = rows[0]["age"] / 1000 if rows and isinstance(rows[0], dict) else None
+        age = rows[0]["age"] / 1000 if rows else None
         self._turns.note_reply(self._number, age, received_at)
         if rows:
             self._fetched_at = received_at

@@ -8,7 +8,6 @@ from typing import Any
 from .._errors import ClosedError, Error, UnavailableError
 from .._protocol.brake import Brake
 from .._protocol.channel import WAITS_MAX, Channel
-from .._protocol.level import Level
 from .._protocol.ports import clock
 from .._protocol.request import Request
 from .._protocol.url import Url
@@ -26,7 +25,6 @@ class Transport:
         self.database = url.database
         self.is_closed = False
         """It needs the mutex, because only then is it true in a forked child."""
-        self.level = Level()
         self.on_push: list[Callable[[Any], None]] = []
         self.on_disconnect: list[Callable[[], None]] = []
         self.run_numbers: set[int] = set()
@@ -45,10 +43,6 @@ class Transport:
     def shards(self) -> int:
         """The number of shards; 1 before the first write."""
         return self._channels[0].shards if self._channels else 1
-
-    @property
-    def wait_count(self) -> int:
-        return sum(len(channel.waits) for channel in self._channels)
 
     def has(self, request: Request) -> bool:
         """True while it is under way. A signal handler that raises can cut its `on_done` short."""

@@ -111,10 +111,7 @@ def check_topic(topic: bytes) -> None:
     """Refuses a topic whose jobs could not commit their results."""
     key = progress_key(topic, _ID_MAX)
     if tag_of(key) != tag_of(topic_name(topic)):
-        raise UsageError(
-            "a topic with results needs a valid {tag}, or a name without braces; "
-            "a proper {tag} looks like {shop}"
-        )
+        raise UsageError("a topic with results needs a tag such as {shop}, or a name without braces")
     if len(key) > _KEY_BYTES_MAX:
         raise TooLargeError("TOOBIG the keys of the results would be too long; shorten the topic", "TOOBIG")
 

@@ -14,7 +14,6 @@ from .._errors import (
     Error,
     JobFailedError,
     JobGoneError,
-    RefusedError,
     TooLargeError,
     UnavailableError,
 )
@@ -46,27 +45,6 @@ class _Sight(NamedTuple):
     job: Any = None
 
 
-class _Pace:
-    """Below feature level 4, a caller asks again and again whether its job is dead or gone.
-
-    With more callers and with slow replies, each asks less often. Otherwise these questions would
-    crowd out the workers of the client. A result still arrives at once.
-    """
-
-    _STEP_MAX = 1.0
-    _CHECKS_PER_SECOND, _CHECKS_PER_SECOND_MIN = 200, 20
-    _WAIT_PER_LAG = 30
-
-    step = 0.1
-    lag = 0.0
-
-    def next_wait(self, callers: int) -> float:
-        relief = min(self.lag * self._WAIT_PER_LAG, callers / self._CHECKS_PER_SECOND_MIN)
-        wait = max(self.step, callers / self._CHECKS_PER_SECOND, relief)
-        self.step = min(2 * self.step, self._STEP_MAX)
-        return wait
-
-
 class AsyncJobHandle:
     """A job as its caller sees it, from `submit`, `job` or `find_job` of an `AsyncClient`."""
 
@@ -96,7 +74,7 @@ class AsyncJobHandle:
     def duplicate(self) -> bool | None:
         """True if this is an earlier job with the same `name`, `id` or `unique`.
 
-        It is None if that is unknown: for a handle that is not from `submit`, and below level 4.
+        It is None for a handle that is not from `submit`.
         """
         return self._duplicate
 
@@ -134,9 +112,9 @@ class AsyncJobHandle:
     async def history(
         self, *, since: datetime | None = None, until: datetime | None = None
     ) -> list[JobEvent]:
-        """Returns the failures and the end of the job, the newest first. It needs feature level 5.
+        """Returns the failures and the end of the job, the newest first.
 
-        There are none without `history` of `configure_topic`. `since` and `until` need level 6.
+        There are none without `history` of `configure_topic`.
         """
         options = [b"JOB", word(self._id), *date_option(b"SINCE", since), *date_option(b"UNTIL", until)]
         events = rows(self._send, b"QHISTORY", self._topic, options)
@@ -148,26 +126,18 @@ class AsyncJobHandle:
         """Removes the job, so that no handler can commit it. Returns False if it is not there.
 
         With `forget_id`, its `name` or `id` can be used again at once. With `children`, the
-        children that have not ended are removed too, and theirs. Both need feature level 4. Below
-        level 5, or with more than about 40,000 of them, a child that is spawned meanwhile can stay.
+        children that have not ended are removed too, and theirs. With more than about 40,000 of
+        them, a child that is spawned meanwhile can stay.
 
         `dead_children` is like `children`, and also removes those that are dead letters. Otherwise
-        a later retry would run them for a job that was cancelled. It needs feature level 6.
+        a later retry would run them for a job that was cancelled.
         """
-        if dead_children:
-            try:
-                count = await self._remove(dead_children=True, forget_id=forget_id)
-            except TooLargeError:
-                count = await self._remove_one_by_one(forget_id, dead_children=True)
-        elif children:
-            at_once = functools.partial(self._remove, children=True, forget_id=forget_id)
-            one_by_one = functools.partial(self._remove_one_by_one, forget_id)
-            try:
-                count = await self._core.transport.level.choose(5, at_once, one_by_one)
-            except TooLargeError:
-                count = await one_by_one()
-        else:
-            count = await self._remove(forget_id=forget_id)
+        try:
+            count = await self._remove(children=children, dead_children=dead_children, forget_id=forget_id)
+        except TooLargeError:
+            if not (children or dead_children):
+                raise
+            count = await self._remove_one_by_one(forget_id, dead_children=dead_children)
         if count:
             # The job is removed, also if its progress has to expire by itself.
             with contextlib.suppress(Error):
@@ -178,7 +148,7 @@ class AsyncJobHandle:
         """Gives a value to the `wait_for` with this name, or ends such a `sleep`, also in advance.
 
         Returns False if the name has a value already, or its time is over. Raises `JobGoneError` if
-        the job is done or gone. It needs feature level 4.
+        the job is done or gone.
         """
         stored = encode_value(value)
         self._core.values.check("signal", value)
@@ -192,7 +162,7 @@ class AsyncJobHandle:
         """Makes a delayed job or a dead letter ready now. Returns False if nothing will run again.
 
         With `children`, its failed children run again too, and theirs, unless their parent has
-        caught the failure. No finished child is repeated. That needs feature level 5.
+        caught the failure. No finished child is repeated.
         """
         return bool(await self._send([b"QRETRY", self._topic, word(self._id), *job_flags(children=children)]))
 
@@ -200,7 +170,8 @@ class AsyncJobHandle:
         flags = job_flags(children=children, forget_id=forget_id, dead_children=dead_children)
         return int(await self._send([b"QREMOVE", self._topic, word(self._id), *flags]))
 
-    async def _remove_one_by_one(self, forget_id: bool, *, dead_children: bool = False) -> int:
+    async def _remove_one_by_one(self, forget_id: bool, *, dead_children: bool) -> int:
+        """Removes a family that is too large for one command."""
         entries = await self._send([b"QSTEPS", self._topic, word(self._id), b"MAXBODY", b"0"])
         count = await self._remove(forget_id=forget_id)
         states = (b"open", b"failed") if dead_children else (b"open",)
@@ -222,11 +193,10 @@ class AsyncJobHandle:
 
     async def _stored_result(self, timeout: Duration | None) -> bytes:
         until = clock() + (math.inf if timeout is None else seconds("timeout", timeout))
-        wait, poll = functools.partial(self._wait, until), functools.partial(self._poll, until, _Pace())
         while True:
             outage = None
             try:
-                sight = await self._core.transport.level.choose(4, wait, poll)
+                sight = await self._wait(until)
                 if sight.result is not None:
                     return sight.result
                 if sight.job is None and (stored := await self._result_in_history(until)):
@@ -237,8 +207,7 @@ class AsyncJobHandle:
                 outage = error
             if clock() >= until:
                 raise TimeoutError(
-                    f"timed out waiting for the result of {self._label()}: "
-                    "no result of this job has arrived in time; "
+                    f"timed out waiting for the result of {self._label()}; "
                     "check that a worker runs (`quorate show problems`)"
                 ) from outage
 
@@ -248,31 +217,22 @@ class AsyncJobHandle:
 
     async def _wait(self, until: float) -> _Sight:
         words = [*self._get_without_body(), b"RESULT", result_key(self._topic, self._id)]
-        return _Sight(*await self._send_waiting(words, WAIT_MAX, until))
-
-    async def _poll(self, until: float, pace: _Pace) -> _Sight:
-        key, begun_at = result_key(self._topic, self._id), clock()
-        wait = pace.next_wait(self._core.transport.wait_count)
-        if (stored := (await self._send_waiting([b"GETV", key, b"AFTER", b"0"], wait, until))[0]) is not None:
-            return _Sight(stored)
-        row = await self._send(self._get_without_body(), until)
-        pace.lag = clock() - begun_at - wait
-        # The job may have committed between the two reads.
-        return _Sight(await self._send([b"GET", key], until) if _has_ended(row) else None, row)
+        wait = min(WAIT_MAX, max(until - clock(), 0.001))
+        # With the client's timeout, a large result on a slow link would be requested for ever.
+        limit = max(until - wait - clock(), self._limit(until - wait))
+        return _Sight(*await self._core.transport.send(waiting(words, b"WAIT", wait).in_database_0(), limit))
 
     async def _newest_event(self, until: float, *options: bytes, bytes_max: int = 0) -> JobEvent | None:
-        """Returns None also if the cluster or the user's rights are from before histories."""
-        level, send = self._core.transport.level, functools.partial(self._send, until=until)
+        """Returns None also for a user who may not read the history, unless the job needs it."""
+        send = functools.partial(self._send, until=until)
         try:
-            if level.may_reach(5):
-                return await newest_event(
-                    send, self._topic, b"JOB", word(self._id), *options, bytes_max=bytes_max
-                )
-        except RefusedError as error:
-            is_optional = isinstance(error, AuthError) and not self._needs_history()
-            if not level.is_refused(5, error) and not is_optional:
+            return await newest_event(
+                send, self._topic, b"JOB", word(self._id), *options, bytes_max=bytes_max
+            )
+        except AuthError:
+            if self._needs_history():
                 raise
-        return None
+            return None
 
     def _needs_history(self) -> bool:
         """Whether a job that is done would look gone without its events."""
@@ -294,18 +254,12 @@ class AsyncJobHandle:
     async def _raise_if_ended(self, row: Any, until: float) -> None:
         if row is None:
             raise await self._gone(_GONE, until, ", but its result has expired or was never stored")
-        if _has_ended(row):
+        if row["state"] == b"dead":
             reason = job_info(row).reason or "no reason is stored"
             raise JobFailedError(f"{self._label()} has failed: {reason}", reason)
 
     def _get_without_body(self) -> list[bytes]:
         return [b"QGET", self._topic, word(self._id), b"MAXBODY", b"0"]
-
-    async def _send_waiting(self, words: list[bytes], wait_max: float, until: float) -> Any:
-        wait = min(wait_max, max(until - clock(), 0.001))
-        # With the client's timeout, a large result on a slow link would be requested for ever.
-        limit = max(until - wait - clock(), self._limit(until - wait))
-        return await self._core.transport.send(waiting(words, b"WAIT", wait).in_database_0(), limit)
 
     async def _send(self, words: list[bytes], until: float = math.inf) -> Any:
         return await self._core.transport.send(request_for(words).in_database_0(), self._limit(until))
@@ -315,7 +269,3 @@ class AsyncJobHandle:
 
     def _label(self) -> str:
         return f"job {self._id} of {shown(self._topic)!r}"
-
-
-def _has_ended(row: Any) -> bool:
-    return row is None or bool(row["state"] == b"dead")

@@ -15,7 +15,6 @@ Send: TypeAlias = Callable[[list[bytes]], Awaitable[Any]]
 class JobParent:
     """The job that has spawned another one."""
 
-    __module__ = "quorate._history"  # For pickles.
     topic: bytes
     id: int
     name: bytes
@@ -26,7 +25,6 @@ class JobParent:
 class JobEntry:
     """A step, wait, child or message of a job, as it was when the job left its group."""
 
-    __module__ = "quorate._history"  # For pickles.
     kind: Literal["step", "signal", "sleep", "child", "message", "receive"]
     name: bytes
     state: Literal["open", "done", "failed", "timeout"]
@@ -40,7 +38,7 @@ class JobEntry:
     """With `id`, it names a child."""
     id: int | None
     at: datetime | None = None
-    """When the entry got this state. It needs feature level 6."""
+    """When the entry got this state."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -50,7 +48,6 @@ class JobEvent:
     An event `failed` has nothing from `headers` on.
     """
 
-    __module__ = "quorate._history"  # For pickles.
     outcome: EventOutcome
     first_id: int
     name: bytes | None

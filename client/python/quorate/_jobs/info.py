@@ -17,7 +17,6 @@ _TEXTS = {"state", "reason", "waits_for", "held_by", "worker", "outcome", "kind"
 class JobGroupInfo:
     """A job in one consumer group. Times are seconds, and what does not apply is None."""
 
-    __module__ = "quorate._job_info"  # For pickles.
     group: bytes
     id: int
     state: StoredState
@@ -40,7 +39,6 @@ class JobGroupInfo:
 class JobInfo:
     """A job that the cluster stores. Times are seconds, and what does not apply is None."""
 
-    __module__ = "quorate._job_info"  # For pickles.
     id: int
     """It changes when the job dies, and when a dead letter is retried."""
     first_id: int
@@ -61,12 +59,11 @@ class JobInfo:
     """The groups that have not settled the job."""
     tenant: bytes | None = None
     waits_for: str | None = None
-    """Why a ready or delayed job does not run, such as `"key"`. It needs feature level 4."""
+    """Why a ready or delayed job does not run, such as `"key"`."""
     name: bytes | None = None
     worker: str | None = None
-    """The host and the process that have the job now. It needs feature level 5."""
+    """The host and the process that have the job now."""
     published_at: datetime | None = None
-    """This field and the next two need feature level 6."""
     parent_gone: bool = False
     """True for a child whose parent no longer exists, for example because it was cancelled."""
     unread: int = 0

@@ -126,7 +126,7 @@ class Channel:
             why = f"{self._connection.address}: {request.last_refusal or self._last_refusal or 'no reply'}"
         if request.wait and request.is_sent:
             self.end_wait(request)
-        text = f"the time limit was reached; {why} (the time limit is over)"
+        text = f"the time limit was reached; {why}"
         if not self._connection.is_ready:
             text = f"{text}; {_UNREACHABLE_ADVICE}"
         self._fail(request, error or UnavailableError(text))
@@ -134,7 +134,7 @@ class Channel:
         self.flush()
 
     def end_wait(self, request: Request) -> None:
-        """Makes a waiting request get its reply now. An older node lets it wait on."""
+        """Makes a waiting request get its reply now."""
         request.wait_until, request.is_probe = clock(), True
         for correlation in [number for number, sent in self._sent.items() if sent is request]:
             self._correlation += 1
@@ -145,7 +145,7 @@ class Channel:
     def close_sessions(self) -> None:
         """Frees the places of idle sessions, and waits for no reply. A later write opens a new one.
 
-        If this fails, as with a node that is too old for it, a session ends after its timeout.
+        If this fails, a session ends after its timeout.
         """
         for shard, session in list(self._sessions.items()):
             if session.is_idle and self._connection.is_ready:
@@ -315,7 +315,6 @@ class Channel:
             self.patience = _CONSUMER_PATIENCE
         if request.wait_max < math.inf:
             self._alarm.set(now + request.wait_max * _REPEAT_AFTER_PART)
-        # Only a node that has accepted SELECT is certain to know this field.
         database = 0 if self._database and request.uses_database_0 else None
         return frames.encode(self._correlation, request.words, stamp, 0, database)
 

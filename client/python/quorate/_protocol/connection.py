@@ -1,6 +1,6 @@
 """The connection to one node at a time: the login, the check for silence, and the next node.
 
-Invariant: nothing but the greeting is sent before the node has accepted the login and the database.
+Invariant: nothing but the greeting is sent before the node has accepted all of it.
 """
 
 import logging
@@ -26,10 +26,10 @@ _DIAL_WITHIN = 10.0
 _BACKLOG_BYTES_MAX = 256 << 10
 # Each refused login costs the node a handshake and a log line, and only a person can repair it.
 _REFUSED_PAUSE = 3.0
-# The correlation id of the greeting and of PING. Those of requests are higher.
+# The correlation id of PING. Those of requests are higher.
 _OWN = 0
-# An older node refuses these, which does no harm. So nothing waits for their replies.
-_SWITCHES = b"".join(frames.encode(_OWN, [b"CLIENT", name, b"ON"]) for name in (b"CAUSES", b"REMOVALS"))
+_CHECK_LEVEL = [b"CLIENT", b"LEVEL", b"9"]
+_NEEDS_UPGRADE = "this library needs a cluster of Quorate 0.9.0 or later; upgrade the servers first"
 
 log = logging.getLogger("quorate")
 
@@ -39,8 +39,13 @@ def backoff(failures: int) -> float:
     return min(0.02 * 2.0 ** min(failures, 6), 0.5) * random.SystemRandom().uniform(0.5, 1)
 
 
-class _NoDatabasesError(RefusedError):
-    """The node is of a release that has only database 0."""
+def _greeting_error(command: list[bytes], refusal: RefusedError) -> RefusedError:
+    # A node without users refuses AUTH with ERR.
+    if command[:1] == [b"AUTH"] and refusal.code not in NOT_EXECUTED:
+        return AuthError(str(refusal), refusal.code)
+    if command == _CHECK_LEVEL and refusal.code == "ERR":
+        refusal.cause = "needs_level"
+    return refusal
 
 
 class User(Protocol):
@@ -79,7 +84,8 @@ class Connection:
         self._alarm = host.alarm(self._check)
         self._wire: Wire | None = None
         self._input = bytearray()
-        self._greeting: list[list[bytes]] = []
+        self._greeting: dict[int, list[bytes]] = {}
+        """The commands that have no reply yet, by their correlation ids."""
         self._turn = 0
         self._heard_at = self._stale_until = 0.0
         self._answer_by = math.inf
@@ -165,13 +171,19 @@ class Connection:
             wire.close()
 
     def wire_opened(self) -> None:
+        commands = [[b"AUTH", *self._url.login]] if self._url.login else []
         # Unlike PING, CLIENT needs a login. So a missing one is noticed at once.
-        self._greeting = [[b"CLIENT", b"SETINFO", b"LIB-NAME", b"quorate-python-" + __version__.encode()]]
+        commands += (
+            _CHECK_LEVEL,
+            [b"CLIENT", b"SETINFO", b"LIB-NAME", b"quorate-python-" + __version__.encode()],
+            [b"CLIENT", b"CAUSES", b"ON"],
+            [b"CLIENT", b"REMOVALS", b"ON"],
+        )
         if self._url.database:
-            self._greeting.insert(0, [b"SELECT", b"%d" % self._url.database])
-        if self._url.login:
-            self._greeting.append([b"AUTH", *self._url.login])
-        self._greet()
+            commands.append([b"SELECT", b"%d" % self._url.database])
+        self._greeting = dict(enumerate(commands))
+        self.write(b"".join(frames.encode(number, words) for number, words in self._greeting.items()))
+        self._expect_answer(_PING_AFTER + _ANSWER_WITHIN)
 
     def wire_received(self, data: bytes) -> None:
         self._note_life()
@@ -181,8 +193,10 @@ class Connection:
             while self._wire is wire and self._input and (frame := frames.take_frame(self._input)):
                 if frame.kind == frames.GOODBYE:
                     self._on_refusal(frame.reply)
+                elif frame.kind == frames.REPLY and not self.is_ready:
+                    self._on_greeting_reply(frame)
                 elif frame.kind == frames.REPLY and frame.correlation == _OWN:
-                    self._on_own_reply(frame.reply)
+                    self._on_ping_reply(frame.reply)
                 else:
                     self._failures = 0
                     self._user.on_frame(frame)
@@ -242,47 +256,32 @@ class Connection:
         self._refusal = None
         if refusals and not is_starting:
             self._refusal = AuthError(f"cannot log in: {self.trouble()}", refusals[0].code)
-        elif not is_starting and any(isinstance(error, _NoDatabasesError) for error in errors):
-            fault = f"database {self._url.database} needs feature level 3"
-            advice = "upgrade the cluster, or use database 0"
-            self._refusal = RefusedError(f"{fault}; {advice} ({self.trouble()})")
+        elif not is_starting and any(has_cause(error, "needs_level") for error in errors):
+            self._refusal = RefusedError(f"{_NEEDS_UPGRADE} ({self.trouble()})")
             self._refusal.cause = "needs_level"
         if self._refusal:
             self._dial_at = clock() + _REFUSED_PAUSE
         if self._refusal or not is_starting:
             self._user.on_no_node(self._refusal)
 
-    def _greet(self) -> None:
-        self.write(frames.encode(_OWN, self._greeting[-1]))
-        self._expect_answer(_PING_AFTER + _ANSWER_WITHIN)
+    def _on_ping_reply(self, reply: Any) -> None:
+        self._is_pinging = False
+        is_leaderless = has_cause(reply, "no_leader")
+        self._leaderless_pings = self._leaderless_pings + 1 if is_leaderless else 0
+        if is_leaderless:
+            self._user.on_not_ready(reply, self._leaderless_pings * _PING_AFTER)
 
-    def _on_own_reply(self, reply: Any) -> None:
-        if self.is_ready:
-            self._is_pinging = False
-            is_leaderless = has_cause(reply, "no_leader")
-            self._leaderless_pings = self._leaderless_pings + 1 if is_leaderless else 0
-            if is_leaderless:
-                self._user.on_not_ready(reply, self._leaderless_pings * _PING_AFTER)
-        elif isinstance(reply, RefusedError):
-            self._on_refusal(self._greeting_error(reply))
-        elif len(self._greeting) > 1:
-            self._greeting.pop()
-            self._greet()
-        else:
-            self.write(_SWITCHES)
+    def _on_greeting_reply(self, frame: frames.Frame) -> None:
+        command = self._greeting.pop(frame.correlation, [])
+        if isinstance(frame.reply, RefusedError):
+            self.wire_failed(_greeting_error(command, frame.reply))
+        elif not self._greeting:
             self.is_ready, self._refusal = True, None
             self._round.clear()
             self._heard_at, self._stale_until = clock(), 0.0
             self._troubles.clear()
             self._note_life()
             self._alarm.set(clock() + _PING_AFTER)
-
-    def _greeting_error(self, refusal: RefusedError) -> RefusedError:
-        command = self._greeting[-1][0]
-        # A node without users refuses AUTH with ERR.
-        if command == b"AUTH" and refusal.code not in NOT_EXECUTED:
-            return AuthError(str(refusal), refusal.code)
-        return _NoDatabasesError(str(refusal)) if (command, refusal.code) == (b"SELECT", "ERR") else refusal
 
     def _on_refusal(self, reply: Any) -> None:
         self.wire_failed(
@@ -304,7 +303,7 @@ class Connection:
             if self._user.needs_node():
                 self.open()
         elif now >= self._answer_by:
-            self.wire_failed(UnavailableError("the node is not responding (it does not answer)"))
+            self.wire_failed(UnavailableError("the node is not responding"))
         elif self._answer_by < math.inf:
             self._alarm.set(min(self._answer_by, now + _PING_AFTER))
         elif now < self._heard_at + _PING_AFTER:

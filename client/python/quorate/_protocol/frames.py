@@ -30,7 +30,7 @@ _DELIVERY_PARTS = (
     b"\3\3\0\0\0age\2",
     b"\3\3\0\0\0key\0\3\7\0\0\0headers\6\0\0\0\0\3\4\0\0\0body\3",
 )
-# From feature level 5 on, each delivery ends with this field.
+# Each delivery ends with this field.
 _SALT = b"\3\4\0\0\0salt\2"
 _ZERO_CRC = bytes(4)
 _STATUSES = ("OK", "PONG", "QUEUED", "RESET", "string", "none")

@@ -32,7 +32,7 @@ class OwnNode(Protocol):
 
 
 def _is_served(reply: Any) -> bool:
-    """Other errors come from a full shard, or from a node that is too old for the command."""
+    """Other errors come from a full shard."""
     if not isinstance(reply, RefusedError) or reply.code not in _NOT_SERVED:
         return True
     return _LACKS_SESSION in str(reply)

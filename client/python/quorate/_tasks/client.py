@@ -43,7 +43,7 @@ class AsyncTaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
         if not setup.is_done:
             await setup.ensure(self._timeout)
         sent_at = clock()
-        reply = await self._client._publish(words, self._client._write_each)
+        reply = await self._client._publish(words)
         if not setup.is_current(reply.get("retention")):
             try:
                 await setup.ensure(self._timeout, sent_at)
@@ -74,7 +74,7 @@ class AsyncTaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
     ]:
         """Returns a decorator that makes a worker, with these options of the client's `worker`.
 
-        Its commits are strict and its values exact, whatever the options of the client are.
+        Its values are exact, whatever the options of the client are.
         """
         plain = self._client.worker(
             self._task.topic,

@@ -4,7 +4,6 @@ from typing import Any, Generic
 
 from .._arguments import Duration, Name
 from .._core import Core
-from .._errors import RefusedError, lacking_level
 from .._jobs.format import TIMED_OUT
 from .._jobs.handle import AsyncJobHandle
 from .task import Inbox, OptionalInbox, Result, Task
@@ -62,10 +61,4 @@ class AsyncTaskHandle(OptionalInbox, AsyncJobHandle, Generic[Result, Inbox]):
         return await super().retry(children=children)
 
     async def _to_inbox(self, stored: bytes, id: str | None) -> bool:
-        try:
-            return await self._send_signal(self._task._send_words(self._id, stored, id))
-        except RefusedError as error:
-            # A node of release 0.5 takes no option behind the value.
-            if "wrong number of arguments" in str(error):
-                raise lacking_level("send", 6) from error
-            raise
+        return await self._send_signal(self._task._send_words(self._id, stored, id))

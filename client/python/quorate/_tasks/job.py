@@ -286,7 +286,7 @@ class TaskJob(TaskJobBase[Body, Inbox]):
         same for this name.
 
         With `or_close`, it waits only for a `timeout`. It then takes any unread message, or else
-        closes the inbox and returns None. So no accepted message is left. That needs level 7.
+        closes the inbox and returns None. So no accepted message is left.
         """
         return cast("Inbox | None", self._receive(name, timeout, or_close))
 

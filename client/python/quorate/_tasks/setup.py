@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from .._arguments import shown, word
-from .._errors import AuthError, Error, RefusedError, UnavailableError, has_cause, lacking_level, lacks_room
+from .._errors import AuthError, Error, RefusedError, UnavailableError, lacks_room
 from .._io.runtime import Event
 from .._io.transport import Transport
 from .._protocol.ports import clock
@@ -111,8 +111,6 @@ class TopicSetup:
         try:
             await self._transport.send(setting, until - clock())
         except RefusedError as error:
-            if has_cause(error, "needs_level"):
-                raise lacking_level("a task", 6) from error
             if error.code != "NOPERM" and not lacks_room(error):
                 raise
             refusal = error

@@ -57,7 +57,7 @@ class Retention(NamedTuple):
 
 
 class Task(OptionalInbox, Generic[Body, Result, Inbox]):
-    """A kind of job, declared once for its senders and its workers. It needs feature level 6.
+    """A kind of job, declared once for its senders and its workers.
 
         orders = quorate.Task("{shop}orders", Order, Receipt, keep=timedelta(days=7))
         handle = q.task(orders).submit(order, name="order:7")

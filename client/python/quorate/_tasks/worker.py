@@ -110,7 +110,7 @@ class AsyncTaskWorker(Generic[Body, T]):
 
     async def _handle(self, job: Job) -> object:
         delivery, lease, setup = cast(Delivery, job._calls), job._lease, self._setup()
-        if not setup.is_current(lease.row and lease.row.get("retention")):
+        if not setup.is_current(lease.row.get("retention")):
             # If the job ended now, its name would be forgotten too early.
             try:
                 with delivery.without_time_limit():

@@ -1,23 +1,20 @@
-"""Sends the answers of a worker: ACKs in batches, and NACKs in the form that the cluster knows.
+"""Sends the answers of a worker: ACKs in batches, and NACKs one by one.
 
 An answer names its delivery, so a repetition changes nothing and needs no session. All methods need
 the mutex, and none waits.
 """
 
 import logging
-import random
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
 
-from .._arguments import seconds, shown
+from .._arguments import shown
 from .._errors import ClosedError
 from .._io.transport import Transport
 from .._messages import ACK_IDS_MAX, Message, ack_words, nack_words
 from .._protocol.request import Request, Resend
-from .rules.outcome import Nack, doubled_delay
+from .rules.outcome import Nack
 
-_LEVEL_3_DELAY_MAX = 30 * 86_400
 _SMALL_BODY = 1024
 
 log = logging.getLogger("quorate")
@@ -43,47 +40,19 @@ class Answers:
         if is_urgent or not self._unanswered_acks:
             self.send_acks()
 
-    def nack(self, delivery: Message, row: Any, nack: Nack) -> None:
-        """`row` is the job in the reply to FETCH, which is a map from feature level 3 on."""
-        is_full, level = isinstance(row, dict), self._transport.level
-        nack = nack if is_full else nack._replace(reason=None)
-        failures = row["failures"] if is_full else delivery.attempt - 1
-
+    def nack(self, delivery: Message, nack: Nack) -> None:
         def on_reply(request: Request) -> None:
-            if level.is_refused(4, request.error):
-                self._nack_at_level_3(delivery, failures, nack)
-            elif request.reply and request.reply["dropped"]:
+            if request.reply and request.reply["dropped"]:
                 log.warning(
                     "job %d of %r will be dropped, because its ttl expires before it can run again; "
                     "configure_topic with on_expiry='dead' keeps such jobs as dead letters",
                     delivery.id,
                     shown(self._topic),
                 )
-            else:
-                self._warn_of_error(request)
+            self._warn_of_error(request)
 
-        needs_level_4 = nack.backoff or _has_long_delay(nack) or (is_full and "expires_in" in row)
-        if needs_level_4 and level.may_reach(4):
-            self._send([*_words(nack, delivery), b"FULL"], on_reply)
-        else:
-            self._nack_at_level_3(delivery, failures, nack)
-
-    def _nack_at_level_3(self, delivery: Message, failures: int, nack: Nack) -> None:
-        """Level 3 has no BACKOFF, and shorter delays."""
-
-        def on_info(info: Request) -> None:
-            jitter = random.SystemRandom().random()
-            delay = None if info.reply and info.reply["backoff"] else doubled_delay(failures, jitter)
-            self._send(_words(nack._replace(backoff=False, delay=delay), delivery), self._warn_of_error)
-
-        if nack.backoff:
-            self._send([b"QINFO", self._topic], on_info)
-            return
-        if _has_long_delay(nack):
-            text = "a job of %r is delayed by only 30 days; a longer delay needs feature level 4"
-            log.warning(text, shown(self._topic))
-            nack = nack._replace(delay=_LEVEL_3_DELAY_MAX)
-        self._send(_words(nack, delivery), self._warn_of_error)
+        words = nack_words(delivery, delay=nack.delay, keep=nack.keep, dead=nack.dead, reason=nack.reason)
+        self._send([*words, *[b"BACKOFF"] * nack.backoff, b"FULL"], on_reply)
 
     def send_acks(self) -> None:
         """Sends the next batch now, if there is one."""
@@ -116,12 +85,3 @@ class Answers:
     def _warn_of_error(self, request: Request) -> None:
         if request.error and not isinstance(request.error, ClosedError):
             log.warning("jobs of %r may run again: %s", shown(self._topic), request.error)
-
-
-def _words(nack: Nack, delivery: Message) -> list[bytes]:
-    words = nack_words(delivery, delay=nack.delay, keep=nack.keep, dead=nack.dead, reason=nack.reason)
-    return words + [b"BACKOFF"] * nack.backoff
-
-
-def _has_long_delay(nack: Nack) -> bool:
-    return seconds("delay", nack.delay or 0) > _LEVEL_3_DELAY_MAX

@@ -1,6 +1,5 @@
 """Commits the transaction and the result of a job, together with its ACK."""
 
-import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
@@ -31,8 +30,6 @@ from .progress import expiry_after_commit
 from .results import Result
 from .rules.outcome import Outcome
 from .rules.room import RoomWait
-
-log = logging.getLogger("quorate")
 
 # The key for a longer result of a child is only a copy, which a full node drops. As ordinary keys,
 # those of a backlog would fill the node.
@@ -75,7 +72,7 @@ class Committer:
 
         `variables` are those of the hooks.
         """
-        message, strict = lease.message, self._core.is_strict or self._is_task or bool(transaction._tasks)
+        message = lease.message
         commands, copy, expiry = list(transaction._commands), None, None
         if result and (lifetime := result.key_lifetime_ms):
             commands += switch_to_database_0(transaction, self._transport.database)
@@ -88,21 +85,25 @@ class Committer:
             if expires_progress and (expiry := expiry_after_commit(lease, lifetime)):
                 commands.append(expiry)
         commands.append(ack_words([message]) + (result.ack_options() if result else []))
-        is_for_history = result is not None and result.is_for_history
-        if result and is_for_history and not self._is_task and len(result.stored) > EVENT_RESULT_BYTES_MAX:
+        if (
+            result
+            and result.is_for_history
+            and not self._is_task
+            and len(result.stored) > EVENT_RESULT_BYTES_MAX
+        ):
             self._mistakes.warn_of_large_result(lease, len(result.stored))
         attempts: list[Request] = []
 
         async def send(final: list[list[bytes]]) -> list[Any]:
             def attempt(*further: list[bytes]) -> Awaitable[Any]:
-                # The ACK aborts a repetition, so this needs no session.
-                attempts.append(exec_request(transaction, Resend.REPEAT, [*final, *further], strict=strict))
+                # The ACK aborts a repetition, so this needs no session. It also makes it strict.
+                attempts.append(exec_request(transaction, Resend.REPEAT, [*final, *further]))
                 return self._send(attempts[-1])
 
             reply = await self._until_room(
                 lease, lambda: self._with_copy(attempt, copy) if copy else attempt()
             )
-            return exec_replies(reply, strict=strict)[: len(final)]
+            return exec_replies(reply)[: len(final)]
 
         try:
             checks = await self.set_up(transaction._tasks, commands) if transaction._tasks else None
@@ -115,7 +116,7 @@ class Committer:
         except ConflictError as error:
             return outcome_for("returned", lease, error)
         except RefusedError as error:
-            if _may_commit_later(error, strict or is_for_history):
+            if lacks_room(error):
                 return lost(lease, lease.loss) if lease.loss else outcome_for("no_room", lease, error)
             if rejection := self.rejection_for_shards(lease, error):
                 return rejection
@@ -141,17 +142,13 @@ class Committer:
         if checks:
             await checks.finish()
         self._mistakes.check_replies(lease, transaction._commands, replies)
-        for reply in replies:
-            if isinstance(reply, RefusedError):
-                advice = "connect with strict=True, so that such a job commits nothing and fails"
-                log.error("%s is committed, but one command failed: %s; %s", lease.label, reply, advice)
         return Outcome("committed")
 
     async def set_up(self, tasks: Iterable[Retention], commands: Iterable[list[bytes]]) -> TopicChecks:
         return await self._core.setups.before_write(tasks, commands, self._timeout)
 
     def rejection_for_shards(self, lease: JobLease, error: Error) -> Outcome | None:
-        """No retry helps a commit across shards. A plain worker still retries it, as released."""
+        """No retry helps a commit across shards. The worker of a plain topic still retries it."""
         if not (self._is_task and isinstance(error, RefusedError) and error.code == "CROSSSLOT"):
             return None
         tag = shown(tag_of(topic_name(lease.message.topic)))
@@ -184,7 +181,7 @@ class Committer:
 
     async def _may_have_committed(self, lease: JobLease) -> bool:
         """Returns False if the cluster still has the job, or if its history shows another end."""
-        if lease.row is None or lease.is_dead_letter():
+        if lease.is_dead_letter():
             return True
         message, first_id = lease.message, word(lease.row["first_id"])
         group = message.group or b"default"
@@ -204,13 +201,11 @@ class Committer:
 
     async def _with_copy(self, attempt: Callable[..., Awaitable[Any]], copy: list[bytes]) -> Any:
         """Commits without the copy of a result if that may be what the cluster refuses."""
-        if self._transport.level.may_reach(6):
-            try:
-                return await attempt(copy)
-            except RefusedError as error:
-                if has_cause(error, "delivery_ended", "topic_full", "tenant_full"):
-                    raise
-                self._transport.level.is_refused(6, error)
+        try:
+            return await attempt(copy)
+        except RefusedError as error:
+            if has_cause(error, "delivery_ended", "topic_full", "tenant_full"):
+                raise
         return await attempt()
 
     async def _until_room(
@@ -223,7 +218,7 @@ class Committer:
             except RefusedError as error:
                 refused_since, refusals = min(refused_since, clock()), refusals + 1
                 is_over = self._is_stopping() or lease.reason_of_loss()
-                if is_over or not _may_commit_later(error, check_open is not None or self._core.is_strict):
+                if is_over or not lacks_room(error):
                     raise
                 if not self._room.may_wait(error.cause, refused_since, clock()):
                     raise
@@ -239,8 +234,3 @@ class Committer:
 def repeatable(words: list[bytes]) -> Request:
     """The name of an entry makes a repetition harmless, so this needs no session."""
     return Request(words, Resend.REPEAT, topic_name(words[1]))
-
-
-def _may_commit_later(error: RefusedError, needs_new_level: bool) -> bool:
-    # After a failover, the next node may not know the new level yet.
-    return lacks_room(error) or (needs_new_level and has_cause(error, "needs_level"))

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import Any
 
 from .._arguments import Name, shown, word
-from .._errors import Error, JobGoneError, UsageError, lacking_level
+from .._errors import Error, JobGoneError, UsageError
 from .._hooks import around_handle
 from .._io.runtime import is_cancellation
 from .._jobs.format import IDENTITY_HEADER, from_json, idempotency_key, to_json, uuid_of
@@ -140,7 +140,8 @@ class Delivery:
                 handler.is_json
                 or handler.task
                 or handler.results_in_history
-                or (row and (row["headers"] or "parent" in row))
+                or row["headers"]
+                or "parent" in row
             ):
                 await self._call_with_values(job)
             else:
@@ -176,8 +177,6 @@ class Delivery:
                 return
             else:
                 outcome = await self._commit()
-            if self._progress and outcome.error:
-                await self._progress.keep()
         finally:
             if not is_pending:
                 self._finish(outcome)
@@ -191,8 +190,6 @@ class Delivery:
             self._decision.close()
             self.lease.keeper.end(self.lease, why)
             decided = self._decision.standing(has_cause=outcome is not None)
-        if self._progress:
-            self._progress.keep_in_background()
         self._finish(decided or outcome or taken_away(self.lease, why))
 
     # For the job
@@ -210,7 +207,7 @@ class Delivery:
     def report_progress(self, job: Job, stored: bytes) -> object:
         """Like `set_progress`, for a task."""
         write = functools.partial(self._write_progress, stored)
-        may_replay = self.lease.has_detail("steps")
+        may_replay = "steps" in self.lease.row
         return self._worker.handler.present(self.steps_of(job).report(write) if may_replay else write())
 
     def fail_worker(self, error: BaseException) -> None:
@@ -221,9 +218,6 @@ class Delivery:
 
     def idempotency_key(self, label: bytes) -> str:
         lease, message = self.lease, self.lease.message
-        if not lease.has_detail("salt"):
-            # Any other key would change with the upgrade, and the effect would be repeated.
-            raise self.decide(outcome_for("no_room", lease, lacking_level("idempotency_key", 5)))
         group = message.group or b"default"
         if identity := lease.row["headers"].get(IDENTITY_HEADER):
             return uuid_of(identity, message.topic, group, label)
@@ -320,9 +314,9 @@ class Delivery:
     def give_up_loop(self) -> None:
         self._worker.give_up(self.lease)
 
-    async def keep_progress(self) -> None:
+    async def settle_progress(self) -> None:
         if self._progress:
-            await self._progress.keep()
+            await self._progress.settle()
 
     async def outcome_of(self, error: BaseException) -> Outcome:
         """Says what an error of the handler, of a step or of the commit means for the job."""
@@ -411,8 +405,6 @@ class Delivery:
         except Exception as error:
             outcome = outcome_for(kind_of(error), self.lease, error)
         finally:
-            if self._progress and outcome.error:
-                self._progress.keep_in_background()
             self._finish(outcome)
 
     async def _commit(self) -> Outcome:

@@ -75,7 +75,7 @@ def dies_of_error(outcome: Outcome, lease: JobLease) -> bool:
     """True if the job becomes a dead letter, and the application has not asked for that."""
     if isinstance(outcome.error, Reject) and not outcome.error._is_from_library:
         return False
-    return outcome.fails_for_good(lease.row is not None and lease.is_last_attempt())
+    return outcome.fails_for_good(lease.is_last_attempt())
 
 
 def in_doubt(lease: JobLease, error: BaseException) -> Outcome:

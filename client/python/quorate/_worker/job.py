@@ -69,12 +69,12 @@ class Job(Message):
 
     @property
     def failures(self) -> int:
-        """The number of earlier attempts that have failed. It needs feature level 3."""
-        return int(self._lease.detail("failures"))
+        """The number of earlier attempts that have failed."""
+        return int(self._lease.row["failures"])
 
     @property
     def is_last_attempt(self) -> bool:
-        """True if a failure now makes the job a dead letter. It needs feature level 3."""
+        """True if a failure now makes the job a dead letter."""
         return self._lease.is_last_attempt()
 
     @property
@@ -86,23 +86,24 @@ class Job(Message):
 
     @property
     def first_id(self) -> int:
-        """The id that the publisher got. A dead letter keeps it. It needs feature level 3.
+        """The id that the publisher got. A dead letter keeps it.
 
         Jobs of two topics can have the same id. So in the name of a key or lock, add `topic`, and
         `group` if there are several. For other systems, use `idempotency_key`.
         """
-        return int(self._lease.detail("first_id"))
+        return int(self._lease.row["first_id"])
 
     @property
     def key(self) -> bytes | None:
-        """The `key` of `publish`. It needs feature level 3."""
-        key: bytes | None = self._lease.detail("key")
+        """The `key` of `publish`."""
+        key: bytes | None = self._lease.row["key"]
         return key
 
     @property
     def name(self) -> bytes | None:
         """The `name` of `publish`."""
-        return self._lease.row.get("name") if self._lease.row else None
+        name: bytes | None = self._lease.row.get("name")
+        return name
 
     @property
     def tenant(self) -> bytes | None:
@@ -111,23 +112,23 @@ class Job(Message):
 
     @property
     def age(self) -> float | None:
-        """The seconds from the publication to this delivery, if known. It needs feature level 3."""
-        age_ms = self._lease.detail("age")
+        """The seconds from the publication to this delivery, if known."""
+        age_ms = self._lease.row["age"]
         return None if age_ms is None else age_ms / 1000
 
     @property
     def headers(self) -> dict[str, bytes]:
         """The headers from the publisher and its hooks."""
-        headers: dict[str, bytes] = self._lease.row["headers"] if self._lease.row else {}
+        headers: dict[str, bytes] = self._lease.row["headers"]
         if not OWN_HEADERS.isdisjoint(headers):
             return {name: value for name, value in headers.items() if name not in OWN_HEADERS}
         return headers
 
     @property
     def dead_letter(self) -> DeadLetter | None:
-        """Where and why the job has died, if it is a dead letter. It needs feature level 3."""
+        """Where and why the job has died, if it is a dead letter."""
         row = self._lease.row
-        if self._lease.detail("max_deliver") is not None or "topic" not in row:
+        if row["max_deliver"] is not None or "topic" not in row:
             return None
         return DeadLetter(
             topic=row["topic"], group=row["group"], reason=row["reason"] and shown(row["reason"])
@@ -142,8 +143,6 @@ class Job(Message):
 
         A job that this one spawns or publishes can be a new job after a restore. So make its key
         here, and pass that in its body.
-
-        Below feature level 5, this ends the delivery, and the job waits for the upgrade.
         """
         return self._calls.idempotency_key(word(label))
 
@@ -162,7 +161,7 @@ class Job(Message):
         For a job from `submit` or `spawn`, it lasts as long as the job, and then as its result.
 
         If the job was removed or lost, nothing is stored, and `lost` is true afterwards. An outage
-        is only logged. It needs feature level 3.
+        is only logged.
         """
         return self._calls.set_progress(value)
 
@@ -194,7 +193,7 @@ class Job(Message):
         catches it. After `Reject`, and in the last attempt, this raises `StepFailedError` instead.
         A step that is cancelled, as by a timeout around it, has failed in the same way.
 
-        An async handler awaits this call and the five below. They need feature level 4, and each
+        An async handler awaits this call and the five below. Each
         needs a name of its own.
         """
         if not callable(function):

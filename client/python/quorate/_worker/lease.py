@@ -3,7 +3,7 @@
 from typing import Any
 
 from .._arguments import shown, word
-from .._errors import JobGoneError, UsageError
+from .._errors import JobGoneError
 from .._jobs.format import IDENTITY_HEADER, RESULT_HEADER, uuid_of
 from .._leases import Lease
 from .._messages import Message, extend_words, receipt
@@ -14,8 +14,8 @@ from .rules.outcome import Nack
 class JobLease(Lease):
     message: Message
     """A later delivery replaces it if the job comes to this worker again while it still runs."""
-    row: Any = None
-    """The map of FETCH FULL, or None below feature level 3."""
+    row: dict[str, Any]
+    """The map of FETCH FULL."""
     tenant: bytes | None = None
     received_at: float
     begun_at: float
@@ -46,18 +46,9 @@ class JobLease(Lease):
     def loss_error(self, why: str) -> JobGoneError:
         return JobGoneError(f"the worker no longer has {self.label}: {why}", why)
 
-    def detail(self, name: str) -> Any:
-        if self.row is None:
-            names = "failures, is_last_attempt, first_id, key, age and set_progress"
-            raise UsageError(f"{names} need feature level 3; upgrade the cluster")
-        return self.row[name]
-
-    def has_detail(self, name: str) -> bool:
-        return self.row is not None and name in self.row
-
     def has_result(self) -> bool:
         """Returns whether anybody has asked for the value of the handler."""
-        is_asked_for = self.row is not None and (RESULT_HEADER in self.row["headers"] or "parent" in self.row)
+        is_asked_for = RESULT_HEADER in self.row["headers"] or "parent" in self.row
         return is_asked_for and not self.is_dead_letter()
 
     def identity(self) -> bytes:
@@ -67,10 +58,10 @@ class JobLease(Lease):
         return row["headers"].get(IDENTITY_HEADER) or uuid_of(*own).encode()
 
     def is_dead_letter(self) -> bool:
-        return self.row is not None and self.row["max_deliver"] is None
+        return self.row["max_deliver"] is None
 
     def is_last_attempt(self) -> bool:
-        return bool(self.detail("failures") + 1 >= (self.row["max_deliver"] or 0) > 0)
+        return bool(self.row["failures"] + 1 >= (self.row["max_deliver"] or 0) > 0)
 
     def forget_failures(self) -> None:
         """Follows the cluster, which resets the count of failures when a job stores a step."""
@@ -85,7 +76,7 @@ class JobLease(Lease):
         return [self.message.topic, receipt(self.message)]
 
     def job_option(self) -> list[bytes]:
-        """Returns the option with which SET binds a key to this job. It needs feature level 6."""
+        """Returns the option with which SET binds a key to this job."""
         return [b"JOB", self.message.topic, word(self.message.id)]
 
     def renewal_words(self) -> list[bytes]:

@@ -1,4 +1,4 @@
-"""Warns of likely mistakes in a handler. Released programs may do the same on purpose."""
+"""Warns of likely mistakes in a handler. A program may do the same on purpose."""
 
 import logging
 from typing import Any
@@ -57,8 +57,8 @@ class Mistakes:
 
     def check_replies(self, lease: JobLease, commands: list[list[bytes]], replies: list[Any]) -> None:
         """Finds a successor that is a duplicate of the running job, and dropped messages."""
-        row = lease.row or {}
-        first_id = row.get("first_id", lease.message.id)
+        row = lease.row
+        first_id = row["first_id"]
         # A dead letter holds its name in the topic in which it has died.
         topic = row.get("topic") or lease.message.topic
         for words, reply in zip(commands, replies, strict=False):

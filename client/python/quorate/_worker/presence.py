@@ -115,7 +115,7 @@ class Presence:
 
 
 def _will_last(error: Error | None) -> bool:
-    """True for a missing level, command or right."""
+    """True for a refusal that no repetition ends, such as that of a missing right."""
     if not isinstance(error, RefusedError) or has_cause(error, "node_session_ended"):
         return False
     return error.code in ("ERR", "NOPERM")

@@ -43,7 +43,7 @@ def result_of(lease: JobLease, value: object, handler: Handler, values: ValuePol
         raise library_rejection(str(error)) from None
     except Exception as error:
         raise library_rejection(f"the result is neither JSON nor bytes: {message_of(error)}") from None
-    is_for_parent = lease.has_detail("parent") and not lease.is_dead_letter()
+    is_for_parent = "parent" in lease.row and not lease.is_dead_letter()
     if is_for_parent and len(stored) > _CHILD_RESULT_BYTES_MAX:
         raise library_rejection(
             f"the result has {len(stored)} bytes, but that of a child may have only 1 MiB"

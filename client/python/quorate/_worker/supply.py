@@ -4,8 +4,6 @@ A worker fetches one job for each idle handler, and as many ahead as `Prefetch` 
 then finds no handler goes back to the topic, so that it does not wait behind a slow one while other
 workers are idle.
 
-A strict worker fetches nothing until the cluster accepts STRICT, because no job could commit.
-
 All methods need the mutex, and none waits.
 """
 
@@ -21,7 +19,6 @@ from .._leases import LeaseKeeper
 from .._messages import ACK_IDS_MAX, Message, idle_block, worker_name
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
-from .._transaction import strict_probe
 from .answers import Answers
 from .lease import JobLease
 from .rules.outcome import Nack
@@ -30,12 +27,9 @@ from .settings import WorkerSettings
 
 _PREFETCH_BYTES_MAX = 16 << 20
 _UNSTARTED_FOR = 1.0
-# Below level 3, a stop has to wait for the last FETCH.
-_BLOCK_WITHOUT_CANCEL = 2.0
 # A FETCH for jobs ahead ends soon, because later jobs may be slow, or their tenant may get a limit.
 _BLOCK_AHEAD_AMONG_TENANTS = 1.0
 _ERROR_PAUSE = 1.0
-_WARN_OF_LEVEL_AFTER = 60.0
 
 log = logging.getLogger("quorate")
 
@@ -75,11 +69,7 @@ class Supply:
         self._fetch_at = 0.0
         self._fetch_for_idle = 0
         """How many jobs of the last FETCH are for idle handlers. The others are fetched ahead."""
-        self._fetch_level = 0
-        """The feature level that the options of the last FETCH need, or 0."""
         self._worker_name = worker_name()
-        self._awaits_strict = settings.core.is_strict
-        self._warn_of_level_at = 0.0
         self._answers = Answers(self._transport, self._source.topic, self._timeout, self._after_reply)
 
     @property
@@ -135,7 +125,7 @@ class Supply:
             return
         self._keeper.end(lease, "the job has ended")
         if nack:
-            self._answers.nack(lease.message, lease.row, nack)
+            self._answers.nack(lease.message, nack)
         elif ack:
             # If the lease may be over, a FETCH before the ACK would deliver the job again.
             self._answers.ack(lease.message, now > lease.renew_at)
@@ -145,9 +135,7 @@ class Supply:
 
     def stop(self) -> None:
         self.is_stopping = True
-        if self._fetch and self._awaits_strict:
-            self._transport.abandon(self._fetch)
-        elif self._fetch:
+        if self._fetch:
             self._transport.end_wait(self._fetch)
         self._return_unstarted()
         while self._idle:
@@ -178,8 +166,7 @@ class Supply:
         self._ready_bytes -= len(message.body)
         lease = JobLease(self._keeper, [], self._lease, received_at)
         lease.message, lease.received_at, lease.begun_at = message, received_at, now
-        if isinstance(row, dict):
-            lease.row, lease.tenant = row, row.get("tenant")
+        lease.row, lease.tenant = row, row.get("tenant")
         self._running[lease] = None
         self._keeper.keep(lease)
         return lease
@@ -198,7 +185,7 @@ class Supply:
             row, _, is_ahead = self._ready[0]
             if not (is_ahead and self._prefetch.has_tenants):
                 return True
-            held_until = self._prefetch.held_until(_tenant_of(row), now, self._running)
+            held_until = self._prefetch.held_until(row.get("tenant"), now, self._running)
             if held_until is None:
                 return True
             if now < held_until:
@@ -206,7 +193,7 @@ class Supply:
                 self._alarm.set(held_until)
                 return False
             self._ready.popleft()
-            self._ready_bytes -= len(self._source.message(row).body)
+            self._ready_bytes -= len(row["body"])
             self._give_back(row)
         return False
 
@@ -219,10 +206,6 @@ class Supply:
     def _fill(self) -> None:
         now = clock()
         if not self._may_fetch(now):
-            return
-        if self._awaits_strict:
-            self._fetch = strict_probe()
-            self._transport.start(self._fetch, self._timeout, self._on_strict_probe)
             return
         ahead = self._count_ahead(now)
         block = _BLOCK_AHEAD_AMONG_TENANTS if ahead and self._prefetch.has_tenants else idle_block()
@@ -247,10 +230,7 @@ class Supply:
         if not count or self._ready_bytes >= _PREFETCH_BYTES_MAX or unanswered >= ACK_IDS_MAX:
             return None
         self._fetch_for_idle = max(free - len(self._ready), 0)
-        self._fetch_level = next(filter(self._transport.level.may_reach, (5, 3)), 0)
-        full, name = self._fetch_level >= 3, self._worker_name if self._fetch_level >= 5 else None
-        block = block if full else min(block, _BLOCK_WITHOUT_CANCEL)
-        return self._source.fetch(self._transport, count, block, self._timeout, full=full, worker=name)
+        return self._source.fetch(self._transport, count, block, self._timeout, worker=self._worker_name)
 
     def _start_fetch(self, request: Request) -> None:
         self._fetch = request
@@ -267,56 +247,20 @@ class Supply:
         limits = limits_in(info.reply or {}, self._source.group or b"default")
         self._prefetch.note_limits(None if info.error and is_transient(info.error) else limits, clock())
 
-    def _on_strict_probe(self, probe: Request) -> None:
-        self._fetch, now = None, clock()
-        if not probe.error:
-            self._awaits_strict = False
-        elif self._transport.level.is_refused(4, probe.error):
-            self._fetch_at = now + _ERROR_PAUSE
-            if now >= self._warn_of_level_at:
-                self._warn_of_level_at = now + _WARN_OF_LEVEL_AFTER
-                log.warning(
-                    "the strict worker of %r cannot take jobs yet: it keeps trying, but takes no job yet: %s",
-                    shown(self._source.topic),
-                    probe.error,
-                )
-        elif not self.is_stopping:
-            self._on_fetch_error(probe.error)
-        self._after_reply()
-
     def _on_fetched(self, request: Request) -> None:
-        self._fetch, now = None, clock()
-        # A FETCH without FULL lacks a level only because of its database, which is a real error.
-        lacks_level = self._fetch_level and self._transport.level.is_refused(self._fetch_level, request.error)
-        if request.error and not (lacks_level or self.is_stopping):
-            self._on_fetch_error(request.error)
-        rows = request.reply or []
-        if rows and not isinstance(rows[0], dict) and not self.is_stopping:
-            # After an upgrade, these jobs may have headers, such as the request for a result.
-            self._fetch = Request([b"QGET", self._source.topic, b"1", b"MAXBODY", b"0"], Resend.READ)
-            self._transport.start(self._fetch, self._timeout, lambda probe: self._on_level(probe, rows, now))
-        else:
-            self._admit(rows, now)
-
-    def _on_level(self, probe: Request, rows: list[Any], received_at: float) -> None:
-        """Gives jobs without details back, unless the same connection still finds level 1 or 2."""
         self._fetch = None
-        if probe.maybe_applied or not self._transport.level.is_refused(3, probe.error):
-            self._transport.level.forget()
-            for row in rows:
-                self._give_back(row)
-            rows = []
-        self._admit(rows, received_at)
+        if request.error and not self.is_stopping:
+            self._on_fetch_error(request.error)
+        self._admit(request.reply or [], clock())
 
     def _admit(self, rows: list[Any], received_at: float) -> None:
-        attempt, body = ("attempt", "body") if rows and isinstance(rows[0], dict) else (1, 2)
-        if any(map(_tenant_of, rows)):
+        if any(row.get("tenant") for row in rows):
             self._prefetch.note_tenant()
         for index, row in enumerate(rows):
-            if row[attempt] > 1 and self._adopt(self._source.message(row)):
+            if row["attempt"] > 1 and self._adopt(self._source.message(row)):
                 continue
             self._ready.append((row, received_at, index >= self._fetch_for_idle))
-            self._ready_bytes += len(row[body])
+            self._ready_bytes += len(row["body"])
             if self._idle:
                 self._idle.popitem()[0].set()
         if self.is_stopping:
@@ -359,7 +303,7 @@ class Supply:
             self._give_back(row)
 
     def _give_back(self, row: Any) -> None:
-        self._answers.nack(self._source.message(row), row, Nack(keep=True))
+        self._answers.nack(self._source.message(row), Nack(keep=True))
 
     def _after_reply(self) -> None:
         self._fill()
@@ -371,11 +315,7 @@ class Supply:
             return
         for lease in [lease for lease in self.leases() if lease.message.id == push[3]]:
             self._keeper.lose(lease, "it was removed")
-        for entry in [entry for entry in self._ready if source.message(entry[0]).id == push[3]]:
+        for entry in [entry for entry in self._ready if entry[0]["id"] == push[3]]:
             self._ready.remove(entry)
-            self._ready_bytes -= len(source.message(entry[0]).body)
+            self._ready_bytes -= len(entry[0]["body"])
             self._fill()
-
-
-def _tenant_of(row: Any) -> bytes | None:
-    return row.get("tenant") if isinstance(row, dict) else None

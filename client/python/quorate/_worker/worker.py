@@ -12,7 +12,6 @@ from .._jobs.format import to_json
 from .._messages import Source, is_drained
 from .._protocol.ports import clock
 from .._schedules import Plan, Ticker, make_rule
-from .._transaction import strict_probe
 from .job import Job
 from .run import ASK_EMPTY_AFTER, Run
 from .settings import Handler, WorkerSettings, check_concurrency
@@ -134,8 +133,6 @@ class AsyncWorker:
         In the main thread, SIGTERM and Ctrl-C stop all workers of the process, unless another
         handler is set for the signal. A cancellation returns the running jobs at once, without a
         failure. An error that needs a person, such as `AuthError`, stops the worker and is raised.
-
-        Below feature level 4, a strict worker logs a warning, and takes no job until the upgrade.
         """
         with self._new_run() as run, stopping_on_signals(self.stop):
             await run.until_stopped()
@@ -144,11 +141,8 @@ class AsyncWorker:
         """Handles jobs until the worker's group has none that is ready or leased. It is for tests.
 
         It runs no schedule. It does not wait for delayed jobs, such as one that has just failed,
-        nor for room or the end of a pause. It raises `UnavailableError` after an outage, and with
-        `strict`, `RefusedError` below feature level 4.
+        nor for room or the end of a pause. It raises `UnavailableError` after an outage.
         """
-        if self._settings.core.is_strict:
-            await self._settings.core.transport.send(strict_probe(), self._settings.timeout)
         with self._new_run(until_empty=True) as run:
             await run.until_stopped()
 
@@ -166,7 +160,7 @@ class AsyncWorker:
     @contextlib.contextmanager
     def _new_run(self, *, until_empty: bool = False) -> Iterator[WorkerRun]:
         if self._run:
-            raise UsageError("the worker is already running; a worker that runs already must stop first")
+            raise UsageError("the worker is already running; stop it first")
         plans = () if until_empty else self._schedules.values()
         self._run = WorkerRun(self._settings, plans, lambda: self._is_stop_requested, until_empty=until_empty)
         try:

@@ -127,7 +127,6 @@ class Backend(KeyValueStoreBackend):
         try:
             return super().prepare_compression(compression)
         except exceptions.ImproperlyConfigured:
-            # Earlier releases have ignored the setting, so programs with a wrong value must go on.
             warn_once("result_compression names an unknown method, so results are not compressed")
             return None
 

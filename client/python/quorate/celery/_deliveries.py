@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from .._arguments import shown
-from .._errors import ClosedError, has_cause, is_transient
+from .._errors import ClosedError, is_transient
 from .._io.threads import run
 from .._leases import Lease
 from .._messages import ACK_IDS_MAX, Message, Source, ack_words, extend_words, idle_block, nack_words
@@ -32,10 +32,7 @@ from ._envelope import Envelope, decode, delay_of, priority_of
 from ._inbox import Inbox
 
 _FETCH_COUNT_MAX = 256
-# With a node that lacks CANCEL, closing waits for the last FETCH. So there the wait begins short,
-# and grows while the queue is empty.
-_BLOCK_MIN, _BLOCK_MAX = 0.25, 4.0
-_CLOSE_WITHIN = _BLOCK_MAX + 2
+_CLOSE_WITHIN = 6.0
 _ERROR_PAUSE = 1.0
 _UNTAKEN_FOR = 1.0
 # A queue that waits behind others is asked so often whether it has a more urgent message.
@@ -79,7 +76,6 @@ class _Consumer:
     promised: int = 0
     """The part of the prefetch count that its FETCH will probably use."""
     fetch_at: float = 0.0
-    block: float = _BLOCK_MIN
 
     @property
     def rank(self) -> tuple[int, bytes | int]:
@@ -214,14 +210,14 @@ class Deliveries:
         if waits:
             consumer.is_busy, consumer.priority = False, None
         transport, timeout = self._inbox.transport, self._settings.timeout
-        block = idle_block() if self._inbox.can_cancel() else consumer.block
-        consumer.fetch = request = consumer.source.fetch(transport, count, block if waits else 0, timeout)
+        consumer.fetch = request = consumer.source.fetch(
+            transport, count, idle_block() if waits else 0, timeout
+        )
         transport.clean_up(request, timeout, functools.partial(self._on_fetched, consumer, count))
 
     def _on_fetched(self, consumer: _Consumer, count: int, request: Request) -> None:
         messages, now, error = consumer.source.messages(request.reply), clock(), request.error
         consumer.fetch, consumer.promised, consumer.is_busy = None, 0, len(messages) == count
-        consumer.block = _BLOCK_MIN if messages else min(2 * consumer.block, _BLOCK_MAX)
         consumer.priority, consumer.probe_at = None, now + _PROBE_INTERVAL
         self._admit(consumer, messages, now)
         if consumer not in self._consumers.values():
@@ -335,9 +331,7 @@ class Deliveries:
 
     def _on_answered(self, request: Request) -> None:
         command, topic = request.words[:2]
-        if has_cause(request.error, "needs_level") and request.words[-2] == b"REASON":
-            self._answer(request.words[:-2])
-        elif request.error and not isinstance(request.error, ClosedError):
+        if request.error and not isinstance(request.error, ClosedError):
             log.warning("tasks of %r may run again: %s", shown(topic), request.error)
         if command == b"ACK" and (batch := self._acks.pop(topic)):
             self._acks[topic] = batch[ACK_IDS_MAX:]

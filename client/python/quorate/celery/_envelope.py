@@ -7,7 +7,7 @@ from kombu.utils import json
 
 Envelope = dict[str, Any]
 
-_DELAY_MAX = 30 * 86_400
+_DELAY_MAX = 400 * 86_400
 
 
 def encode(envelope: Envelope) -> str:
@@ -33,7 +33,7 @@ def priority_of(envelope: Envelope) -> int:
 
 
 def delay_of(envelope: Envelope) -> float:
-    """Returns the seconds until the task's ETA, but at most a delay that every level accepts."""
+    """Returns the seconds until the task's ETA, but at most the longest delay of a message."""
     eta = envelope["headers"].get("eta")
     if not isinstance(eta, str):
         return 0

@@ -14,10 +14,7 @@ from typing import Protocol
 from .._errors import Error
 from .._io.green import native_socketpair
 from .._protocol.ports import clock
-from .._protocol.request import Request, Resend
 from ._settings import Settings
-
-_ASK_AGAIN_AFTER = 60.0
 
 
 class Source(Protocol):
@@ -43,8 +40,6 @@ class Inbox:
         self.transport = self._client._inner._core.transport
         self.transport.runtime.background_users += 1
         self.keeper = self._client._inner._core.keeper
-        self._cancel_probe: Request | None = None
-        self.transport.on_disconnect.append(self._forget_node)
         self._error: Error | None = None
         self._is_awake = False
         self._reader, self._writer = native_socketpair()
@@ -61,18 +56,6 @@ class Inbox:
 
     def fileno(self) -> int:
         return self._reader.fileno()
-
-    def can_cancel(self) -> bool:
-        """True if the node is known to have CANCEL. It needs the mutex."""
-        probe = self._cancel_probe
-        if probe is None or (probe.error and clock() > probe.sent_at + _ASK_AGAIN_AFTER):
-            # No waiting request has this id.
-            self._cancel_probe = probe = Request([b"CANCEL", b"0"], Resend.READ)
-            self.transport.start(probe, self.settings.timeout, lambda _: None)
-        return probe.is_done and not probe.error
-
-    def _forget_node(self) -> None:
-        self._cancel_probe = None
 
     def wake(self) -> None:
         """Wakes the consumers' thread. It needs the mutex."""

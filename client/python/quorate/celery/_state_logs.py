@@ -7,8 +7,7 @@ subscription before each `delay()`, because a task can report before its caller 
 When a task stops running, its log is *released*: it stays for late readers, but a node that needs
 the space evicts it before any other data.
 
-Invariant: the key of a result is complete without the log. Older libraries neither write nor read
-logs, and the cluster may refuse or evict them.
+Invariant: the key of a result is complete without the log. The cluster may refuse or evict a log.
 """
 
 import functools
@@ -19,7 +18,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from .._arguments import millis
-from .._errors import AuthError, ConflictError, Error, RefusedError, has_cause
+from .._errors import AuthError, ConflictError, Error, RefusedError
 from .._protocol.ports import clock
 from .._protocol.routing import tag_of
 from .._transaction import Transaction
@@ -145,11 +144,11 @@ class StateLogs:
             except RefusedError as error:
                 if error.code == "OOM":
                     self._client.delete(name)
-                elif isinstance(error, AuthError) or has_cause(error, "needs_level"):
+                elif isinstance(error, AuthError):
                     self._release_refused_until = clock() + _ASK_AGAIN_AFTER
                     warn_once(
-                        "the states of finished tasks can fill a small node: to evict them, the cluster "
-                        f"needs feature level 6, and the user GETV and SET on {self._prefix.decode()}*"
+                        "the states of finished tasks can fill a small node: to evict them, "
+                        f"the user needs GETV and SET on {self._prefix.decode()}*"
                     )
 
     def _rewrite_as_job_key(self, name: bytes, log_ttl: float) -> None:

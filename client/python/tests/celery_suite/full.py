@@ -186,7 +186,6 @@ class FinishedStatesTest(SiteTest):
 
     def test_they_give_way_if_a_task_stores_no_result(self) -> None:
         cluster = self.cluster()
-        cluster.wait_for_tasks()
         site = self.site(f"quorate://{cluster.nodes[0].address}")
 
         @site.app.task(bind=True, shared=False)
@@ -213,14 +212,6 @@ class FinishedStatesTest(SiteTest):
             backend.mark_as_failure("task", ValueError())
         backend.mark_as_done("task", "done")
         self.assertEqual(self.states_of(site.app.AsyncResult("task")), [*self.STATES, "again", "done"])
-
-    def test_they_stay_readable_below_level_6(self) -> None:
-        site = self.secure_site("+@all", flags=("--max-feature-level=5",))
-        with self.assertLogs("quorate", "WARNING") as logs:
-            for _ in range(2):
-                self.assertEqual(self.states_of(self.run_task(site)), [*self.STATES, "done"])
-        (warning,) = logs.output
-        self.assertIn("feature level 6", warning)
 
     def test_a_worker_that_may_not_read_them_still_stores_them(self) -> None:
         site = self.secure_site("+@all", "-getv")

@@ -224,8 +224,7 @@ export class AppRun implements AppContext {
         await unlessAborted(() => setup!.ensure(), this.#stopSignal);
         break;
       } catch (error) {
-        const mayPass = isTransient(error) || this.#core.transport.level.isRefused(6, error);
-        if (!lacksRoom(error) && (this.#untilEmpty || !mayPass)) throw error;
+        if (!lacksRoom(error) && (this.#untilEmpty || !isTransient(error))) throw error;
         if (attempt === 1) setup!.warnOfFailure(error);
         // A deploy must go on, because its jobs may drain the node. Each delivery tries again.
         if (lacksRoom(error)) break;

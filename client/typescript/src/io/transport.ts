@@ -9,7 +9,6 @@ import { Brake } from "../protocol/brake.js";
 import { Channel, type Listener } from "../protocol/channel.js";
 import type { RawReply } from "../protocol/frames.js";
 import { LeaderWatch } from "../protocol/leader-watch.js";
-import { Level } from "../protocol/level.js";
 import type { Host } from "../protocol/ports.js";
 import type { Request } from "../protocol/request.js";
 import type { Url } from "../protocol/url.js";
@@ -40,7 +39,6 @@ export class Transport {
   /** From now on, only requests that return a lock or a message are sent. */
   isClosing = false;
   readonly listeners = new Set<Partial<Listener>>();
-  readonly level = new Level(now);
   /** The default time limit of a request. */
   readonly timeout: number;
   readonly #url: Url;

@@ -34,9 +34,7 @@ export function baseOf(topic: string): string {
 
 export function checkBase(topic: string): void {
   if (/[{}]/.test(topic) && !tagOf(topicName(topic)).equals(tagOf(baseOf(topic)))) {
-    throw new UsageError(
-      "a topic with results needs a valid {tag}, or a name without braces; a proper {tag} looks like {shop}",
-    );
+    throw new UsageError("a topic with results needs a tag such as {shop}, or a name without braces");
   }
 }
 

@@ -3,16 +3,8 @@
 import { addOption, CALL, checkCall, flag, jobId, optionsCheck, text } from "../arguments.js";
 import type { Core } from "../core.js";
 import { itemsOf } from "../cursor.js";
-import {
-  AuthError,
-  hasCause,
-  JobFailedError,
-  JobGoneError,
-  TooLargeError,
-  UnavailableError,
-} from "../errors.js";
+import { AuthError, JobFailedError, JobGoneError, TooLargeError, UnavailableError } from "../errors.js";
 import { now, TIMER_MAX_MS } from "../io/time.js";
-import type { Transport } from "../io/transport.js";
 import { childrenFlag, removalFlags } from "../messages.js";
 import { WAIT_MAX_MS } from "../observers.js";
 import type {
@@ -34,13 +26,6 @@ import { EVENT_RESULT_BYTES_MAX, keyOf, labelOf, PROGRESS_TIMEOUT_MS, TIMED_OUT 
 import { historyFilter, jobEvent, type JobEvent, newestEvent } from "./history.js";
 import { jobInfo, type JobInfo } from "./info.js";
 
-// Below feature level 4, a caller asks again and again whether its job is dead or gone. A result
-// still ends the wait at once.
-const FIRST_STEP_MS = 100;
-const STEP_MAX_MS = 1000;
-const CHECKS_PER_SECOND = 200;
-const CHECKS_PER_SECOND_MIN = 20;
-const GAP_PER_LAG = 30;
 const EXPLAIN_WITHIN_MS = 3000;
 const GONE = "it was removed, has expired or never existed, or its result has expired or was not stored";
 
@@ -52,15 +37,6 @@ const checkInfo = optionsCheck<JobInfoOptions>("maxBody", ...CALL);
 /** The stored result, and the reply to QGET. */
 type Sight = [result: Buffer | null, job: RawReply];
 
-/** The calls of `result` that poll in each client. */
-const waitingOf = new WeakMap<Transport, { count: number }>();
-
-/** Grows with the callers and with slow replies, or the checks would crowd out all other calls. */
-function gapBetweenChecks(callers: number, lag: number): number {
-  const at = (rate: number): number => (1000 * callers) / rate;
-  return Math.max(at(CHECKS_PER_SECOND), Math.min(lag * GAP_PER_LAG, at(CHECKS_PER_SECOND_MIN)));
-}
-
 function endOf({ outcome, endedAt, resultTooLarge }: JobEvent): string | undefined {
   const at = endedAt.toISOString();
   if (resultTooLarge) {
@@ -69,7 +45,7 @@ function endOf({ outcome, endedAt, resultTooLarge }: JobEvent): string | undefin
   }
   return {
     done: `it was done at ${at}; a result is stored only after submit, and only for its resultTtl`,
-    dead: `it became a dead letter at ${at}, which is no longer there: it died, and its dead letter is gone`,
+    dead: `it became a dead letter at ${at}, which is no longer there`,
     removed: `it was removed at ${at}`,
     expired: `it expired at ${at}`,
     // A purge has ended it later, and has left no event.
@@ -81,7 +57,7 @@ function restOf(until: number): number {
   return Math.max(Math.min(until - now(), TIMER_MAX_MS), 1);
 }
 
-/** A job that `submit`, `job` or `findJob` of a client has returned. It needs feature level 3. */
+/** A job that `submit`, `job` or `findJob` of a client has returned. */
 export class JobHandle<Result = unknown, Progress = unknown> {
   /** The topic to which the job was submitted. */
   readonly topic: string;
@@ -100,7 +76,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
 
   /**
    * True if `submit` stored nothing because of `name`, `id` or `unique`: this is the earlier job.
-   * It is null if that is unknown: for a handle from another call, and below feature level 4.
+   * It is null for a handle from another call.
    */
   get duplicate(): boolean | null {
     return this.#duplicate;
@@ -119,14 +95,9 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     const key = keyOf(this.topic, "result", this.id);
     const until = now() + timeout;
     let cause: unknown;
-    const pace = { step: FIRST_STEP_MS, lag: 0 };
-    const wait = async (): Promise<Sight> =>
-      (await this.#wait([...this.#getWithoutBody(), "RESULT", key], WAIT_MAX_MS, until, signal)) as Sight;
     while (now() < until) {
       try {
-        const [stored, job] = await this.#core.transport.level.choose(4, wait, () =>
-          this.#poll(key, pace, until, signal),
-        );
+        const [stored, job] = await this.#wait(key, until, signal);
         if (stored) return this.#core.values.decode(key, stored) as Result;
         if (job === null)
           return this.#core.values.decode(key, await this.#resultInHistory(until, signal)) as Result;
@@ -173,7 +144,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
 
   /**
    * Returns the job's failures and ends, the newest first. There are none until `configureTopic`
-   * gets the option `history`. It needs feature level 5.
+   * gets the option `history`.
    */
   async history(options: JobHistoryOptions = {}): Promise<JobEvent[]> {
     checkHistory(options);
@@ -188,19 +159,16 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     checkRemove(options);
     const withDead = flag("deadChildren", options.deadChildren);
     if (!flag("children", options.children) && !withDead) return await this.#remove(options);
-    const oneByOne = (): Promise<boolean> => this.#removeOneByOne(options);
-    const atOnce = (): Promise<boolean> =>
-      this.#remove(options).catch((error) => {
-        if (!(error instanceof TooLargeError)) throw error;
-        return oneByOne();
-      });
-    return await (withDead ? atOnce() : this.#core.transport.level.choose(5, atOnce, oneByOne));
+    return await this.#remove(options).catch((error) => {
+      if (!(error instanceof TooLargeError)) throw error;
+      return this.#removeOneByOne(options);
+    });
   }
 
   /**
    * Gives a value to the job's `waitFor` with this name, or ends such a `sleep`, also in advance.
    * Returns false if the name has a value already, or its time is over. It throws `JobGoneError` if
-   * the job is done or gone, and needs feature level 4.
+   * the job is done or gone.
    */
   async signal(name: string, value?: unknown, options: CallOptions = {}): Promise<boolean> {
     return await this.#signal(name, this.#core.values.encode("signal", value), options);
@@ -233,8 +201,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
       return events.findLast(({ result }) => result) ?? events[0];
     } catch (error) {
       // A user may have the rights to single commands, and none to QHISTORY.
-      const isOptional = error instanceof AuthError && !this.needsHistory;
-      if (!hasCause(error, "needs_level") && !isOptional) throw error;
+      if (!(error instanceof AuthError) || this.needsHistory) throw error;
       return undefined;
     }
   }
@@ -263,6 +230,7 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     return true;
   }
 
+  /** Removes a family that is too large for one command. */
   async #removeOneByOne(options: CancelOptions): Promise<boolean> {
     const { timeout, signal, deadChildren } = options;
     const states = deadChildren ? ["open", "failed"] : ["open"];
@@ -291,31 +259,6 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     throw await this.#goneError(guess, now() + (options.timeout ?? Infinity), options.signal);
   }
 
-  async #poll(
-    key: string,
-    pace: { step: number; lag: number },
-    until: number,
-    signal?: AbortSignal,
-  ): Promise<Sight> {
-    const waiting = waitingOf.get(this.#core.transport) ?? { count: 0 };
-    waitingOf.set(this.#core.transport, waiting);
-    const [start, { step }] = [now(), pace];
-    const [left, gap] = [until - start, gapBetweenChecks(++waiting.count, pace.lag)];
-    // A short time limit must leave time for the question whether the job is dead.
-    const wait = step === FIRST_STEP_MS || left > gap ? Math.min(Math.max(step, gap), left / 2) : left;
-    try {
-      const [value] = (await this.#wait(["GETV", key, "AFTER", "0"], wait, until, signal)) as Sight;
-      if (value) return [value, null];
-      const job = await this.#send(this.#getWithoutBody(), { timeout: restOf(until), signal });
-      if (job && jobInfo(job).state !== "dead") return [null, job];
-      // The job may have committed since the wait has ended.
-      return [(await this.#send(["GET", key], { timeout: restOf(until), signal })) as Buffer | null, job];
-    } finally {
-      waiting.count--;
-      [pace.step, pace.lag] = [Math.min(2 * step, STEP_MAX_MS), now() - start - wait];
-    }
-  }
-
   /** The job is gone in any case. The history may only say it better than `guess`. */
   async #goneError(guess: string, until: number, signal?: AbortSignal): Promise<JobGoneError> {
     const send = (words: Word[]): Promise<RawReply> =>
@@ -336,18 +279,12 @@ export class JobHandle<Result = unknown, Progress = unknown> {
     throw new JobFailedError(`${labelOf(this)} has failed: ${reason.split("\n", 1)[0]}`, reason);
   }
 
-  #getWithoutBody(): Word[] {
-    return ["QGET", this.topic, String(this.id), "MAXBODY", "0"];
-  }
-
-  #wait(words: Word[], waitMax: number, until: number, signal?: AbortSignal): Promise<RawReply> {
-    const wait = Math.min(waitMax, restOf(until));
+  async #wait(key: string, until: number, signal?: AbortSignal): Promise<Sight> {
+    const words = ["QGET", this.topic, String(this.id), "MAXBODY", "0", "RESULT", key];
+    const wait = Math.min(WAIT_MAX_MS, restOf(until));
+    const request = Request.waiting(words, "WAIT", wait).inDatabase0();
     // With the client's timeout, a large result on a slow link would be requested again for ever.
-    return this.#core.transport.send(
-      Request.waiting(words, "WAIT", wait).inDatabase0(),
-      restOf(until) - wait,
-      signal,
-    );
+    return (await this.#core.transport.send(request, restOf(until) - wait, signal)) as Sight;
   }
 
   #send(words: Word[], { timeout, signal }: CallOptions): Promise<RawReply> {

@@ -73,7 +73,7 @@ export interface JobEntry {
   value: Buffer | null;
   /** The length of the whole value, in bytes. */
   size: number | null;
-  /** When it got this state. It needs feature level 6. */
+  /** When it got this state. */
   at?: Date | null;
   /** For how many milliseconds it had been in this state. */
   age: number | null;

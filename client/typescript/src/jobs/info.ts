@@ -30,7 +30,7 @@ export interface JobGroupInfo {
   client: number | null;
   /** The topic that holds the dead letter. */
   dlq: string | null;
-  /** Why a ready or delayed job does not run, such as `"key"`. It needs feature level 4. */
+  /** Why a ready or delayed job does not run, such as `"key"`. */
   waitsFor?: string | null;
   /** The worker that has it, as `host:pid`. It is missing unless one has named itself. */
   worker?: string;
@@ -63,7 +63,7 @@ export interface JobInfo extends Pick<
   body: Buffer;
   /** The groups that have not finished it. */
   groups: JobGroupInfo[];
-  /** When it was published, if that is known. It needs feature level 6. */
+  /** When it was published, if that is known. */
   publishedAt?: Date | null;
   /** True for a child whose parent no longer exists. It is missing otherwise. */
   parentGone?: boolean;

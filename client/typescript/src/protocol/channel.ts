@@ -69,8 +69,6 @@ export class Channel implements User, OwnNode {
   readonly #paused = new Map<Request, number>();
   readonly #sent = new Map<number, Request>();
   readonly #sessions = new Map<number, Session>();
-  /** The request that each unanswered CANCEL names. */
-  readonly #cancels = new Map<number, Request>();
   #correlation = 0;
   #patience = PATIENCE_MS;
   /** The time of the first CLUSTERDOWN after the last success. */
@@ -105,7 +103,6 @@ export class Channel implements User, OwnNode {
   /** Makes the next request go to this address. The channel must be idle. */
   moveTo(index: number): void {
     for (const session of this.#sessions.values()) session.isOpen = false;
-    this.#cancels.clear();
     this.#endCheck();
     this.#connection.moveTo(index);
   }
@@ -130,8 +127,7 @@ export class Channel implements User, OwnNode {
   /** Asks the node to end a wait. The reply is then nil, unless the request took effect first. */
   cancel(request: Request): void {
     if (!request.wait || this.#sent.get(request.correlation) !== request) return;
-    this.#cancels.set(++this.#correlation, request);
-    this.#writer.add(this.#correlation, ["CANCEL", String(request.correlation)]);
+    this.#writer.add(++this.#correlation, ["CANCEL", String(request.correlation)]);
     this.#connection.write(this.#writer.take());
   }
 
@@ -140,8 +136,8 @@ export class Channel implements User, OwnNode {
   }
 
   /**
-   * Frees the places of idle sessions, and waits for no reply. A later write opens a new one. If
-   * this fails, as with a node that is too old for it, a session ends after its timeout.
+   * Frees the places of idle sessions, and waits for no reply. A later write opens a new one. If this
+   * fails, a session ends after its timeout.
    */
   closeSessions(): void {
     for (const [shard, session] of this.#sessions) {
@@ -208,9 +204,6 @@ export class Channel implements User, OwnNode {
     if (kind === PUSH) return this.#listener.onPush(reply);
     const request = this.#sent.get(correlation);
     if (!request) {
-      // Below feature level 3, the wait goes on.
-      if (reply instanceof RefusedError) this.#cancels.get(correlation)?.onSettled?.(false);
-      this.#cancels.delete(correlation);
       const onReply = this.#questions.get(correlation);
       this.#questions.delete(correlation);
       return onReply?.(reply);
@@ -248,7 +241,6 @@ export class Channel implements User, OwnNode {
     this.#endCheck();
     this.#leaderless.clear();
     this.#sent.clear();
-    this.#cancels.clear();
     this.#patience = PATIENCE_MS;
     this.#paused.clear();
     this.#waits.clear();
@@ -336,7 +328,6 @@ export class Channel implements User, OwnNode {
     if (request.wait) this.#alarm.set(request.replaceAt);
     if (request.words[0] === "FETCH") this.#patience = CONSUMER_PATIENCE_MS;
     if (request.isUrgent) this.#alarm.set(request.firstSentAt + PATIENCE_MS - CHECK_EARLY_BY_MS);
-    // Only a node that has accepted SELECT is certain to know this field.
     const database = this.#database && request.usesDatabase0 ? 0 : undefined;
     this.#writer.add(this.#correlation, request.words, stamp, 0, database);
   }
@@ -502,7 +493,7 @@ export class Channel implements User, OwnNode {
       const quietSince = Math.max(request.firstSentAt, this.#connection.transferredAt);
       let checkAt = request.isUrgent && request.isSent ? quietSince + patience - CHECK_EARLY_BY_MS : Infinity;
       if (now >= request.deadline) {
-        const why = `the time limit was reached; ${this.#trouble(request)} (the time limit is over)`;
+        const why = `the time limit was reached; ${this.#trouble(request)}`;
         this.#fail(request, this.#unavailable(why));
         continue;
       }

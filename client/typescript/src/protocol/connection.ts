@@ -1,8 +1,8 @@
 // The connection to one node at a time: the login, the check for silence, and the next node.
 //
-// Invariant: nothing but the greeting is sent until the node has accepted login and database.
+// Invariant: nothing but the greeting is sent until the node has accepted all of it.
 
-import { AuthError, keepNames, QuorateError, RefusedError, UnavailableError } from "../errors.js";
+import { AuthError, hasCause, QuorateError, RefusedError, UnavailableError } from "../errors.js";
 import { VERSION } from "../version.js";
 import { FrameError, FrameReader, FrameWriter, GOODBYE, REPLY } from "./frames.js";
 import type { Frame, RawReply, Word } from "./frames.js";
@@ -20,8 +20,10 @@ const DIAL_WITHIN_MS = 10_000;
 const BACKLOG_BYTES_MAX = 256 << 10;
 // Each refused login costs the node a handshake and a log line, and only a person can repair it.
 const REFUSED_PAUSE_MS = 3000;
-// The correlation id of the greeting and of PING. Those of requests are higher.
+// The correlation id of PING. Those of requests are higher.
 const OWN = 0;
+const CHECK_LEVEL = ["CLIENT", "LEVEL", "9"];
+const NEEDS_UPGRADE = "this library needs a cluster of Quorate 0.9.0 or later; upgrade the servers first";
 const NOT_EXECUTED = new Set(["CLUSTERDOWN", "TRYAGAIN", "BUSY", "LOADING"]);
 
 /** Returns whether the same request may succeed later. */
@@ -33,9 +35,15 @@ export function backoff(failures: number): number {
   return Math.min(20 * 2 ** failures, 500) * (0.5 + Math.random() / 2);
 }
 
-/** The node is of a release that has only database 0. */
-class NoDatabasesError extends RefusedError {}
-keepNames({ NoDatabasesError });
+function needingLevel(error: RefusedError): RefusedError {
+  return Object.assign(error, { cause: "needs_level" as const });
+}
+
+function greetingError(command: Word[] | undefined, refusal: RefusedError): RefusedError {
+  // A node without users refuses AUTH with ERR.
+  if (command?.[0] === "AUTH" && !isNotExecuted(refusal)) return new AuthError(refusal.message, refusal.code);
+  return command === CHECK_LEVEL && refusal.code === "ERR" ? needingLevel(refusal) : refusal;
+}
 
 /** The sender of requests. */
 export interface User {
@@ -68,7 +76,8 @@ export class Connection implements Receiver {
   readonly #writer = new FrameWriter();
   #wire: Wire | undefined;
   #reader = new FrameReader();
-  #greeting: Word[][] = [];
+  /** The commands that have no reply yet, by their correlation ids. */
+  #greeting = new Map<number, Word[]>();
   #turn = 0;
   #heardAt = 0;
   #notReadySince = Infinity;
@@ -168,11 +177,20 @@ export class Connection implements Receiver {
   }
 
   wireOpened(): void {
+    const { login, database } = this.#url;
     // Unlike PING, CLIENT needs a login. So a missing one is noticed at once.
-    this.#greeting = [["CLIENT", "SETINFO", "LIB-NAME", `quorate-typescript-${VERSION}`]];
-    if (this.#url.database) this.#greeting.unshift(["SELECT", String(this.#url.database)]);
-    if (this.#url.login) this.#greeting.push(["AUTH", ...this.#url.login]);
-    this.#greet();
+    const commands: Word[][] = [
+      CHECK_LEVEL,
+      ["CLIENT", "SETINFO", "LIB-NAME", `quorate-typescript-${VERSION}`],
+      ["CLIENT", "CAUSES", "ON"],
+      ["CLIENT", "REMOVALS", "ON"],
+    ];
+    if (login) commands.unshift(["AUTH", ...login]);
+    if (database) commands.push(["SELECT", String(database)]);
+    this.#greeting = new Map(commands.entries());
+    for (const [correlation, words] of this.#greeting) this.#writer.add(correlation, words);
+    this.write(this.#writer.take());
+    this.#expectAnswer(PING_AFTER_MS + ANSWER_WITHIN_MS);
   }
 
   wireReceived(data: Buffer): void {
@@ -190,8 +208,10 @@ export class Connection implements Receiver {
               ? reply
               : new UnavailableError("the node is closing the connection"),
           );
+        } else if (frame.kind === REPLY && !this.isReady) {
+          this.#onGreetingReply(frame);
         } else if (frame.kind === REPLY && frame.correlation === OWN) {
-          this.#onOwnReply(frame.reply);
+          this.#onPingReply(frame.reply);
         } else {
           this.#failures = 0;
           if (!(frame.reply instanceof RefusedError)) this.#notReadySince = Infinity;
@@ -253,58 +273,40 @@ export class Connection implements Receiver {
     const refusal = errors.find((error) => error instanceof AuthError);
     if (refusal) {
       this.#refusal = new AuthError(`cannot log in: ${this.trouble()}`, refusal.code);
-    } else if (errors.some((error) => error instanceof NoDatabasesError)) {
-      const fault = `database ${this.#url.database} needs feature level 3`;
-      const advice = "upgrade the cluster, or use database 0";
-      this.#refusal = Object.assign(new RefusedError(`${fault}; ${advice} (${this.trouble()})`), {
-        cause: "needs_level" as const,
-      });
+    } else if (errors.some((error) => hasCause(error, "needs_level"))) {
+      this.#refusal = needingLevel(new RefusedError(`${NEEDS_UPGRADE} (${this.trouble()})`));
     }
     if (this.#refusal) this.#dialAt = this.#host.now() + REFUSED_PAUSE_MS;
     this.#user.onNoNode(this.#refusal);
   }
 
-  #sendOwn(...commands: Word[][]): void {
-    for (const words of commands) this.#writer.add(OWN, words);
+  #ping(): void {
+    this.#writer.add(OWN, [this.#user.hasWaits() ? "READY" : "PING"]);
     this.write(this.#writer.take());
   }
 
-  #greet(): void {
-    this.#sendOwn(this.#greeting.at(-1)!);
-    this.#expectAnswer(PING_AFTER_MS + ANSWER_WITHIN_MS);
+  #onPingReply(reply: RawReply): void {
+    this.#isPinging = false;
+    if (reply instanceof RefusedError && isNotExecuted(reply)) {
+      this.#notReadySince = Math.min(this.#notReadySince, this.#heardAt - PING_AFTER_MS);
+      this.#user.onNotReady(reply, this.#heardAt - this.#notReadySince);
+    } else {
+      this.#notReadySince = Infinity;
+    }
   }
 
-  #onOwnReply(reply: RawReply): void {
-    if (this.isReady) {
-      this.#isPinging = false;
-      if (reply instanceof RefusedError && isNotExecuted(reply)) {
-        this.#notReadySince = Math.min(this.#notReadySince, this.#heardAt - PING_AFTER_MS);
-        this.#user.onNotReady(reply, this.#heardAt - this.#notReadySince);
-      } else {
-        this.#notReadySince = Infinity;
-      }
-    } else if (reply instanceof RefusedError) {
-      this.wireFailed(this.#greetingError(reply));
-    } else if (this.#greeting.length > 1) {
-      this.#greeting.pop();
-      this.#greet();
-    } else {
-      // An older node refuses these, which does no harm. So nothing waits for their replies.
-      this.#sendOwn(["CLIENT", "CAUSES", "ON"], ["CLIENT", "REMOVALS", "ON"]);
+  #onGreetingReply({ correlation, reply }: Frame): void {
+    const command = this.#greeting.get(correlation);
+    this.#greeting.delete(correlation);
+    if (reply instanceof RefusedError) {
+      this.wireFailed(greetingError(command, reply));
+    } else if (this.#greeting.size === 0) {
       this.isReady = true;
       this.#refusal = undefined;
       this.#round = [];
       this.#troubles.clear();
       this.#noteLife();
     }
-  }
-
-  #greetingError(refusal: RefusedError): RefusedError {
-    const command = this.#greeting.at(-1)?.[0];
-    const { message, code } = refusal;
-    // A node without users refuses AUTH with ERR.
-    if (command === "AUTH" && !isNotExecuted(refusal)) return new AuthError(message, code);
-    return command === "SELECT" && code === "ERR" ? new NoDatabasesError(message, code) : refusal;
   }
 
   #noteLife(): void {
@@ -336,13 +338,13 @@ export class Connection implements Receiver {
     if (!this.#wire) {
       if (this.#user.needsNode()) this.open();
     } else if (now >= this.#answerBy) {
-      this.wireFailed(new UnavailableError("the node is not responding (it does not answer)"));
+      this.wireFailed(new UnavailableError("the node is not responding"));
     } else if (this.#answerBy < Infinity) {
       this.#checkAgain(Math.min(this.#answerBy, now + PING_AFTER_MS));
     } else if (now < this.#heardAt + PING_AFTER_MS) {
       this.#checkAgain(this.#heardAt + PING_AFTER_MS);
     } else {
-      if (!this.#isPinging) this.#sendOwn([this.#user.hasWaits() ? "READY" : "PING"]);
+      if (!this.#isPinging) this.#ping();
       this.#isPinging = true;
       this.#expectAnswer(ANSWER_WITHIN_MS + this.#user.uploadTime());
     }

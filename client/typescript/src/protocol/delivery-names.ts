@@ -39,5 +39,5 @@ export const NAMES = {
 /** Each delivery begins with these fields. Others may follow. */
 export const DELIVERY_FIELDS = Object.keys(NAMES).length;
 
-/** From feature level 5 on, each delivery ends with it. */
+/** Each delivery ends with it. */
 export const SALT = new EncodedName("salt");

@@ -1,7 +1,7 @@
 // Encodes requests and decodes replies. docs/protocol.md describes the format.
 
+import { crc32 } from "node:zlib";
 import { refusal, type RefusedError, refusalWith } from "../errors.js";
-import { crc32 } from "./checksums.js";
 import { DELIVERY_FIELDS, type EncodedName, NAMES, SALT } from "./delivery-names.js";
 
 /** An argument of a command. Text is sent as UTF-8. */
@@ -80,7 +80,7 @@ export class FrameWriter {
       at = put32(slab, at, length) + length;
     }
     put32(slab, start + 4, at - start - HEADER_BYTES);
-    put32(slab, start + CRC_AT, crc32(slab, start, at));
+    put32(slab, start + CRC_AT, crc32(slab.subarray(start, at)));
     this.#end = at;
   }
 
@@ -183,7 +183,8 @@ export class FrameReader {
     }
     const crc = bytes.readUInt32LE(start + CRC_AT);
     put32(bytes, start + CRC_AT, 0);
-    if (crc !== crc32(bytes, start, end)) throw new FrameError("the checksum of a frame does not match");
+    if (crc !== crc32(bytes.subarray(start, end)))
+      throw new FrameError("the checksum of a frame does not match");
     this.#at = start + HEADER_BYTES;
     this.#frameEnd = end;
     const reply = this.#reply(0);

@@ -13,7 +13,7 @@ import type { Url } from "./url.js";
 const CONFIRM_AFTER_MS = 1000;
 const PROBE_WITHIN_MS = 3000;
 const PAUSE_MS = 2000;
-// Other errors come from a full shard, or from a node that is too old for the command.
+// Other errors come from a full shard.
 const NOT_SERVED = new Set(["CLUSTERDOWN", "TRYAGAIN", "LOADING", "INDOUBT"]);
 // Each node that has used a lost shard answers READY so, although it serves the other shards.
 const LACKS_SESSION = "not ready: this node has no session";

@@ -101,9 +101,9 @@ export class Request {
     return this.correlation === 0 && !this.isDone;
   }
 
-  /** Adds words before the last `kept` ones. The request must be untried, and far below its limits. */
-  insert(words: Word[], kept: number): void {
-    this.words.splice(this.words.length - kept, 0, ...words);
+  /** The request must be untried, and far below its limits. */
+  append(words: Word[]): void {
+    this.words.push(...words);
     this.size += checkedSize(words);
   }
 

@@ -50,7 +50,7 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
   /** @internal */
   constructor(core: Core, task: Task, calls: TopicCalls) {
     checkTask(task);
-    this.#core = { ...core, isStrict: true, values: core.values.ofTasks };
+    this.#core = { ...core, values: core.values.ofTasks };
     this.#task = task;
     this.#calls = calls;
     this.#setup = core.setups.of(task);
@@ -92,8 +92,8 @@ export class TaskClient<Body = unknown, Result = unknown, Message = unknown> {
   }
 
   /**
-   * Returns a worker, which `run` starts. Its commits are strict and its values exact, whatever the
-   * options of the client. Each of its schedules needs a `body`. Prefer an `App`, which runs many tasks.
+   * Returns a worker, which `run` starts. Its values are exact, whatever the options of the client.
+   * Each of its schedules needs a `body`. Prefer an `App`, which runs many tasks.
    */
   worker(
     handler: (job: TaskJob<Output<Body>, Output<Message>>) => Input<Result> | PromiseLike<Input<Result>>,

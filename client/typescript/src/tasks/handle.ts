@@ -2,7 +2,6 @@
 
 import { CALL, checkCall, optionsCheck } from "../arguments.js";
 import type { Core } from "../core.js";
-import { messageOf, refusalWith } from "../errors.js";
 import { TIMED_OUT } from "../jobs/format.js";
 import { checkRetry, JobHandle } from "../jobs/handle.js";
 import type { CallOptions, CancelOptions, JobId, RetryOptions } from "../options.js";
@@ -63,12 +62,6 @@ export class TaskHandle<Result = unknown, Message = unknown> extends JobHandle<R
   }
 
   async #toInbox(stored: Word, options: SendOptions & CallOptions): Promise<boolean> {
-    try {
-      return await this.sendSignal(sendWords(this.topic, this.id, stored, options.id), options);
-    } catch (error) {
-      // A node of release 0.5 takes INBOX for a surplus argument.
-      if (!messageOf(error).includes("wrong number of arguments")) throw error;
-      throw refusalWith("ERR", "send needs feature level 6, so upgrade the cluster", "needs_level");
-    }
+    return await this.sendSignal(sendWords(this.topic, this.id, stored, options.id), options);
   }
 }

@@ -94,7 +94,7 @@ export class TypedJob extends Job {
   }
 
   get scheduledAt(): Date | null {
-    return scheduledTimeOf(this.#lease.row.headers?.[SCHEDULED_HEADER]);
+    return scheduledTimeOf(this.#lease.row.headers[SCHEDULED_HEADER]);
   }
 
   set scheduledAt(value: Date | null) {

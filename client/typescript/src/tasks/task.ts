@@ -65,7 +65,7 @@ export interface SendOptions {
 
 /**
  * Declares a kind of job for its senders and its workers. It needs no connection. Give either schemas,
- * or plain types, as in `defineTask<Order, Receipt>(…)`. Tasks need feature level 6.
+ * or plain types, as in `defineTask<Order, Receipt>(…)`.
  */
 export function defineTask<Body = unknown, Result = unknown, Message = unknown>(
   topic: string,

@@ -1,4 +1,4 @@
-// Sends the answers of a worker: ACKs in batches, and NACKs in the form that the cluster knows.
+// Sends the answers of a worker: ACKs in batches, and NACKs one by one.
 
 import { ClosedError, messageOf } from "../errors.js";
 import type { Transport } from "../io/transport.js";
@@ -7,9 +7,7 @@ import type { Word } from "../protocol/frames.js";
 import { Request } from "../protocol/request.js";
 import { TOO_LATE } from "./errors.js";
 import type { JobLease } from "./lease.js";
-import { doubledDelay, type Nack } from "./rules/outcome.js";
-
-const LEVEL_3_DELAY_MS_MAX = 30 * 86_400_000;
+import type { Nack } from "./rules/outcome.js";
 
 export class Answers {
   /** Whether the ACK of an overdue job has no reply yet. */
@@ -39,7 +37,7 @@ export class Answers {
   }
 
   /** The NACK waits for `earlier`, a request that needs the lease. */
-  nack(lease: JobLease, nack: Nack, earlier?: Promise<void>): void {
+  nack(lease: JobLease, nack: Nack, earlier?: Promise<unknown>): void {
     const send = (): Promise<void> => this.#sendNack(lease, nack);
     void this.#track(earlier ? earlier.then(send) : send());
   }
@@ -66,13 +64,8 @@ export class Answers {
   }
 
   async #sendNack(lease: JobLease, nack: Nack): Promise<void> {
-    // Below feature level 3, a job has no first id, and NACK no reason.
-    if (lease.row.first_id === undefined) nack = { ...nack, reason: undefined };
-    const needsLevel4 = nack.backoff || hasLongDelay(nack) || lease.row.expires_in !== undefined;
     const options = nack.backoff ? ["BACKOFF", "FULL"] : ["FULL"];
-    const newer = (): Promise<Request> => this.#send([...nackWords(lease, nack), ...options]);
-    const older = (): Promise<Request> => this.#nackAtLevel3(lease, nack);
-    const request = await (needsLevel4 ? this.#transport.level.choose(4, newer, older) : older());
+    const request = await this.#send([...nackWords(lease, nack), ...options]);
     if ((request.reply as { dropped?: number } | null)?.dropped) {
       lease.log(
         this.#transport,
@@ -83,23 +76,6 @@ export class Answers {
     // The cluster does not count the failure of a delivery that had ended, although the log has named it.
     const wasStale = !request.reply && !request.maybeApplied;
     if (wasStale && !nack.keep) lease.log(this.#transport, `${lease.label} ${TOO_LATE}`);
-  }
-
-  /** Level 3 has no BACKOFF, and shorter delays. */
-  async #nackAtLevel3(lease: JobLease, nack: Nack): Promise<Request> {
-    let { delay } = nack;
-    if (nack.backoff) {
-      const info = await this.#send(["QINFO", lease.topic]).catch(() => null);
-      const hasBackoff = (info?.reply as { backoff?: number[] } | null)?.backoff?.length;
-      if (!hasBackoff) delay = doubledDelay(lease.row.failures ?? lease.attempt - 1, Math.random());
-    } else if (hasLongDelay(nack)) {
-      lease.log(
-        this.#transport,
-        `${lease.label} is delayed by only 30 days; a longer delay needs feature level 4`,
-      );
-      delay = LEVEL_3_DELAY_MS_MAX;
-    }
-    return await this.#send(nackWords(lease, { ...nack, delay }));
   }
 
   /** An answer names its delivery, so a repetition changes nothing and needs no session. */
@@ -123,8 +99,4 @@ export class Answers {
   #warn(jobs: string, trouble: string): void {
     this.#transport.warn(`${jobs} of ${JSON.stringify(this.#source.topic)} ${trouble}`);
   }
-}
-
-function hasLongDelay({ delay = 0 }: Nack): boolean {
-  return delay > LEVEL_3_DELAY_MS_MAX;
 }

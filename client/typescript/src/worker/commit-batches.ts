@@ -24,12 +24,10 @@ interface Batch {
 /** The jobs must have one topic, so that all commands belong to one shard. */
 export class CommitBatches {
   readonly #send: (request: Request) => Promise<RawReply>;
-  readonly #isStrict: boolean;
   #open: Batch | undefined;
 
-  constructor(send: (request: Request) => Promise<RawReply>, isStrict: boolean) {
+  constructor(send: (request: Request) => Promise<RawReply>) {
     this.#send = send;
-    this.#isStrict = isStrict;
   }
 
   /** Has the effect and the reply of sending `own`, which is an EXEC of only these commands. */
@@ -40,8 +38,7 @@ export class CommitBatches {
     batch.jobs++;
     try {
       const replies = (await batch.reply) as RawReply[];
-      const ownReplies = replies.slice(first, first + commands.length);
-      return this.#isStrict ? [...ownReplies, "OK"] : ownReplies;
+      return replies.slice(first, first + commands.length);
     } catch (error) {
       own.maybeApplied = batch.request.maybeApplied;
       if (batch.jobs === 1 || !(error instanceof RefusedError)) throw error;
@@ -54,8 +51,7 @@ export class CommitBatches {
     if (!batch || batch.jobs === JOBS_MAX || !batch.request.isUntried) return undefined;
     const words: Word[] = [];
     for (const command of commands) words.push(String(command.length), ...command);
-    // The two words of STRICT stay at the end.
-    batch.request.insert(words, this.#isStrict ? 2 : 0);
+    batch.request.append(words);
     return batch;
   }
 

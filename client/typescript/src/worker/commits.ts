@@ -42,37 +42,27 @@ export interface Commit {
 
 export class Committer {
   readonly #core: Core;
-  readonly #needsLevel: boolean;
   readonly #room: RoomWait;
   readonly #stop: AbortSignal;
   readonly #pending: PendingResults | undefined;
   readonly #batches: CommitBatches;
 
   /** After `stop`, nothing waits for room. */
-  constructor(
-    core: Core,
-    room: RoomWait,
-    stop: AbortSignal,
-    resultsInHistory: boolean,
-    pending?: PendingResults,
-  ) {
-    this.#needsLevel = core.isStrict || resultsInHistory;
+  constructor(core: Core, room: RoomWait, stop: AbortSignal, pending?: PendingResults) {
     this.#core = core;
     this.#room = room;
     this.#stop = stop;
     this.#pending = pending;
-    this.#batches = new CommitBatches((request) => this.#send(request), core.isStrict);
+    this.#batches = new CommitBatches((request) => this.#send(request));
   }
 
   /** Throws the errors that are failures of the job. A NACK after a commit changes nothing. */
   async commit(lease: JobLease, { transaction, locks, result, hasProgress }: Commit): Promise<Outcome> {
     const { transport, hooks, setups } = this.#core;
-    const isStrict = this.#core.isStrict || transaction.tasks.length > 0;
     const checks = setups.check(transaction.tasks);
     try {
       if (checks.before) await checks.before;
     } catch (error) {
-      if (hasCause(error, "needs_level")) return deferred("no_room", lease, error);
       return await this.#afterRefusal(lease, error, 0, false);
     }
     const ofLocks = locks?.commands() ?? [];
@@ -89,8 +79,8 @@ export class Committer {
     try {
       const replies = await hooks.around(transaction.publications, async (rewrite) => {
         const attempt = (commands: Word[][]): Promise<RawReply> => {
-          // The ACK aborts a repetition, so this needs no session.
-          const request = transaction.request("repeat", commands, rewrite, isStrict);
+          // The ACK aborts a repetition, so this needs no session. It also makes the commit strict.
+          const request = transaction.request("repeat", commands, rewrite);
           attempts.push(request);
           if (mayShare && attempts.length === 1) return this.#batches.send(request, commands);
           return this.#send(request);
@@ -103,19 +93,10 @@ export class Committer {
           if (expiry.length === 0 || !(error instanceof AuthError)) throw error;
           return sendWith(last);
         });
-        return execReplies(reply, isStrict);
+        return execReplies(reply);
       });
       locks?.onCommit(ofLocks.length);
       warnOfDroppedMessages(transport, lease, transaction, replies);
-      for (const reply of replies) {
-        if (reply instanceof RefusedError) {
-          const advice = "connect with { strict: true }, so that such a job commits nothing and fails";
-          lease.log(
-            transport,
-            `${lease.label} is committed, but one command failed: ${reply.message}; ${advice}`,
-          );
-        }
-      }
       if (checks.beside) await checks.beside;
       return { kind: "committed" };
     } catch (error) {
@@ -130,7 +111,7 @@ export class Committer {
 
   /** Sends a request of a step, and repeats it while it finds no room. */
   write(lease: JobLease, nextRequest: () => Request): Promise<RawReply> {
-    return this.#untilRoom(lease, () => this.#send(nextRequest()), true);
+    return this.#untilRoom(lease, () => this.#send(nextRequest()));
   }
 
   #send(request: Request): Promise<RawReply> {
@@ -144,18 +125,16 @@ export class Committer {
     commands: Word[][],
     copy: Word[],
   ): Promise<RawReply> {
-    const { level } = this.#core.transport;
     try {
-      if (level.mayReach(6)) return await attempt([...commands, copy]);
+      return await attempt([...commands, copy]);
     } catch (error) {
       if (!(error instanceof RefusedError)) throw error;
       if (hasCause(error, "delivery_ended", "topic_full", "tenant_full")) throw error;
-      level.isRefused(6, error);
     }
     return await attempt(commands);
   }
 
-  async #untilRoom(lease: JobLease, send: () => Promise<RawReply>, isStep = false): Promise<RawReply> {
+  async #untilRoom(lease: JobLease, send: () => Promise<RawReply>): Promise<RawReply> {
     let refusedSince: number | undefined;
     for (let refusals = 0; ; refusals++) {
       // What `send` throws at once is no refusal of the cluster, and must not be repeated.
@@ -165,8 +144,7 @@ export class Committer {
         if (refusals > 0) this.#room.noteSuccess();
         return reply;
       } catch (error) {
-        if (!this.#mayCommitLater(error, isStep) || this.#stop.aborted || lease.loss !== undefined)
-          throw error;
+        if (!lacksRoom(error) || this.#stop.aborted || lease.loss !== undefined) throw error;
         this.#pending?.noteRefusal(lease);
         if (!this.#room.mayWait((error as RefusedError).cause, (refusedSince ??= now()), now())) throw error;
       }
@@ -182,7 +160,7 @@ export class Committer {
     maybeApplied: boolean,
   ): Promise<Outcome> {
     if (error instanceof ConflictError) return outcomeFor("returned", lease, error);
-    if (this.#mayCommitLater(error)) {
+    if (lacksRoom(error)) {
       if (lease.loss !== undefined) throw lease.error(lease.loss);
       return deferred("no_room", lease, error);
     }
@@ -206,7 +184,7 @@ export class Committer {
     row,
     isDeadLetter,
   }: JobLease): Promise<boolean> {
-    if (row.first_id === undefined || isDeadLetter) return true;
+    if (isDeadLetter) return true;
     const id = String(row.first_id);
     const read = (words: Word[]): Promise<RawReply> => this.#send(new Request(words, "read"));
     try {
@@ -220,10 +198,5 @@ export class Committer {
       // A cluster may have no history, and a user may lack the right to read.
     }
     return true;
-  }
-
-  #mayCommitLater(error: unknown, isStep = false): boolean {
-    // After a failover, the next node may not know the new level yet.
-    return lacksRoom(error) || ((isStep || this.#needsLevel) && hasCause(error, "needs_level"));
   }
 }

@@ -56,6 +56,4 @@ export interface WorkerContext extends Core, Settings {
   readonly shardCheck: ShardCheck;
   readonly entryCache: EntryCache;
   readonly mistakes: Mistakes;
-  /** Whether a command of steps has succeeded. */
-  hasLevel4: boolean;
 }

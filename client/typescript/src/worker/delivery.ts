@@ -479,10 +479,9 @@ export class Delivery implements Holder, JobDelivery, StepDelivery, GuardedDeliv
       entryCache.take(this.#lease.jobKey);
     this.#worker.app?.noteOutcome(this.#lease, outcome);
     if (this.#listeners) this.#callListeners(outcome);
-    this.progress?.stop();
     this.locks?.endWaits(this.#lease.error("it has ended"));
     this.locks?.release();
-    supply.finish(this.#lease, outcome, outcome.nack && this.progress?.keep(), time);
+    supply.finish(this.#lease, outcome, this.progress?.writing, time);
   }
 
   #callListeners(outcome: Outcome): void {

@@ -10,7 +10,7 @@ import {
   text,
   timeLeft,
 } from "../arguments.js";
-import { refusalWith, UsageError } from "../errors.js";
+import { UsageError } from "../errors.js";
 import { idempotencyKey } from "../idempotency-key.js";
 import { IDENTITY_HEADER, LIFETIME_MS, SCHEDULED_HEADER } from "../jobs/format.js";
 import { Message, publication, type Publication, textsOf, withResult } from "../messages.js";
@@ -20,7 +20,6 @@ import { isFromLoop, refuseSurplusName } from "../surplus-names.js";
 import type { TaskUse } from "../tasks/setup.js";
 import type { Transaction } from "../transaction.js";
 import type { Values } from "../values.js";
-import { deferred } from "./errors.js";
 import type { CallGuard } from "./guard.js";
 import type { JobLease } from "./lease.js";
 import type { Outcome } from "./rules/outcome.js";
@@ -112,11 +111,6 @@ export function numbered(name: string, bodies: Iterable<unknown>): [string, unkn
   return Array.from(bodies, (body, number) => [`${name} ${number}`, body]);
 }
 
-function known<T>(name: string, value: T | undefined): T {
-  if (value === undefined) throw new UsageError(`job.${name} needs feature level 3; upgrade the cluster`);
-  return value;
-}
-
 /** A message that a worker has given to its handler. */
 export class Job<Body = unknown> extends Message {
   readonly #lease: JobLease;
@@ -151,13 +145,13 @@ export class Job<Body = unknown> extends Message {
   }
 
   /**
-   * The id from `publish` or `submit`, also after a retry of its dead letter. Needs level 3.
+   * The id from `publish` or `submit`, also after a retry of its dead letter.
    *
    * Jobs of two topics can have the same id. So in the name of a key or a lock, add `topic`, and
    * `group` if there are several. For another system, use `idempotencyKey`.
    */
   get firstId(): number {
-    return known("firstId", this.#lease.row.first_id);
+    return this.#lease.row.first_id;
   }
 
   /** The option `name` of the message, or null. */
@@ -171,8 +165,6 @@ export class Job<Body = unknown> extends Message {
    *
    * A job that this one spawns or publishes can be a new job after a restore. So make its key here,
    * and pass that in its body. The children of a task's job do not need that.
-   *
-   * Below feature level 5 it throws, and the job waits for the upgrade without a failure.
    */
   idempotencyKey(label: string): string;
   idempotencyKey(label: string, ...surplus: unknown[]): string {
@@ -181,18 +173,14 @@ export class Job<Body = unknown> extends Message {
       throw new TypeError("job.idempotencyKey takes at most 1 argument; put all parts into one label");
     text("the label", label);
     const { row } = this.#lease;
-    const identity = row.headers?.[IDENTITY_HEADER];
+    const identity = row.headers[IDENTITY_HEADER];
     if (identity) return idempotencyKey([String(identity), this.topic, this.group ?? "default", label]);
-    if (row.salt === undefined) {
-      const why = "job.idempotencyKey needs feature level 5, so upgrade the cluster";
-      throw this.#delivery.decide(deferred("no_room", this.#lease, refusalWith("ERR", why, "needs_level")));
-    }
     return idempotencyKey([row.salt, this.topic, this.group ?? "default", this.firstId, label]);
   }
 
-  /** The option `key` of the message, or null. It needs feature level 3. */
+  /** The option `key` of the message, or null. */
   get key(): string | null {
-    return known("key", this.#lease.row.key)?.toString() ?? null;
+    return this.#lease.row.key?.toString() ?? null;
   }
 
   /** The option `tenant` of the message, or null. */
@@ -200,15 +188,14 @@ export class Job<Body = unknown> extends Message {
     return this.#lease.row.tenant?.toString() ?? null;
   }
 
-  /** The milliseconds from `publish` to this delivery, if known. It needs feature level 3. */
+  /** The milliseconds from `publish` to this delivery, if known. */
   get age(): number | null {
-    return known("age", this.#lease.row.age);
+    return this.#lease.row.age;
   }
 
-  /** Where and why the job has died, if it is a dead letter. It needs feature level 3. */
+  /** Where and why the job has died, if it is a dead letter. */
   get deadLetter(): DeadLetter | null {
-    const { first_id, topic, group, reason } = this.#lease.row;
-    known("deadLetter", first_id);
+    const { topic, group, reason } = this.#lease.row;
     return topic ? { topic: String(topic), group: String(group), reason: reason?.toString() ?? null } : null;
   }
 
@@ -227,11 +214,6 @@ export class Job<Body = unknown> extends Message {
     this.#delivery.onOutcome(listener);
   }
 
-  /** @internal */
-  get assumedFirstId(): number {
-    return this.#lease.row.first_id ?? this.id;
-  }
-
   /**
    * Stores a JSON value for `JobHandle.progress`. It throws `JobLostError` if the job was removed
    * or lost. During an outage, it drops the value after 3 s, with a warning.
@@ -248,17 +230,14 @@ export class Job<Body = unknown> extends Message {
     return written;
   }
 
-  /** How often the job has failed before. It throws `UsageError` below feature level 3. */
+  /** How often the job has failed before. */
   get failures(): number {
-    if (this.#lease.row.failures !== undefined) return this.#lease.row.failures;
-    throw new UsageError(
-      "job.failures and job.isLastAttempt need feature level 3; upgrade the cluster, or use job.attempt",
-    );
+    return this.#lease.row.failures;
   }
 
-  /** Whether a failure makes the job a dead letter. Like `failures`, it needs feature level 3. */
+  /** Whether a failure makes the job a dead letter. */
   get isLastAttempt(): boolean {
-    return this.failures + 1 >= (this.#lease.row.max_deliver || Infinity);
+    return this.#lease.isLastAttempt;
   }
 
   /**
@@ -283,7 +262,7 @@ export class Job<Body = unknown> extends Message {
    * The function itself may run again. Its error fails the delivery, even if the handler catches
    * it. After `Reject`, and in the last attempt, this throws `StepFailedError` instead.
    *
-   * This call and the five below need feature level 4, and each needs a name of its own.
+   * This call and the five below each need a name of their own.
    */
   step<T>(name: string, work: () => T | PromiseLike<T>): Promise<T> {
     if (arguments.length > 2) this.warnOfStepArguments();

@@ -73,32 +73,31 @@ export class JobLease extends Lease {
     return this.row.topic !== undefined;
   }
 
-  /** It is false if the cluster does not tell, as below feature level 3. */
   get isLastAttempt(): boolean {
-    const { failures = 0, max_deliver } = this.row;
+    const { failures, max_deliver } = this.row;
     return failures + 1 >= (max_deliver || Infinity);
   }
 
   /** A dead letter keeps the header, but what its handler returns is not the result of the job. */
   get hasResult(): boolean {
     return (
-      (this.keep ?? this.row.headers?.[RESULT_HEADER] ?? this.row.parent) !== undefined && !this.isDeadLetter
+      (this.keep ?? this.row.headers[RESULT_HEADER] ?? this.row.parent) !== undefined && !this.isDeadLetter
     );
   }
 
-  /** The identities of the job's children are derived from this. It needs feature level 5. */
+  /** The identities of the job's children are derived from this. */
   get identity(): string {
     const { headers, salt, first_id } = this.row;
     return (
-      headers?.[IDENTITY_HEADER]?.toString() ??
-      idempotencyKey([salt!, this.topic, this.group ?? "default", first_id!])
+      headers[IDENTITY_HEADER]?.toString() ??
+      idempotencyKey([salt, this.topic, this.group ?? "default", first_id])
     );
   }
 
   /** The lifetime of the job's keys after its end. */
   get resultTtl(): number {
     if (this.keep !== undefined) return Math.min(this.keep, LIFETIME_MS);
-    return lifetimeOf(this.row.headers?.[RESULT_HEADER]);
+    return lifetimeOf(this.row.headers[RESULT_HEADER]);
   }
 
   /** The cluster counts failures from 0 again when a job stores a step or a child. */
@@ -114,10 +113,10 @@ export class JobLease extends Lease {
   }
 
   key(kind: "result" | "progress"): string {
-    return keyOf(this.topic, kind, this.row.first_id ?? this.id);
+    return keyOf(this.topic, kind, this.row.first_id);
   }
 
-  /** Returns a SET that also binds its key to the job. It needs feature level 6. */
+  /** Returns a SET that also binds its key to the job. */
   boundToJob(set: Word[]): Word[] {
     return [...set, "JOB", this.topic, String(this.id)];
   }

@@ -26,7 +26,7 @@ function takeName(transport: Transport): string {
   return name;
 }
 
-/** Returns true for a missing level, command or right. */
+/** Returns true for a refusal that no repetition ends, such as that of a missing right. */
 function willLast(error: unknown): boolean {
   return (hasCode(error, "ERR") || hasCode(error, "NOPERM")) && !hasCause(error, "node_session_ended");
 }

@@ -1,15 +1,10 @@
 // Keeps the progress of a job for as long as the job exists.
 //
-// Progress is a key. From feature level 6 on, a write binds it to its job, and the cluster does the rest.
-//
-// Below that level, a write gives it the lifetime of the result. If a submitted job may outlast that,
-// because it runs on or its delivery ends without an ACK, the key gets 400 days. The commit gives it
-// the lifetime of the result again. A job that was only published has a plain ACK, which could not do
-// that, so its progress is only renewed while its handler runs.
+// Progress is a key. A write binds it to its job, and the cluster does the rest.
 
 import type { Core } from "../core.js";
-import { AuthError, hasCause, lacksRoom, messageOf, UnavailableError } from "../errors.js";
-import { now, TimerAlarm } from "../io/time.js";
+import { hasCause, lacksRoom, messageOf, UnavailableError } from "../errors.js";
+import { now } from "../io/time.js";
 import { PROGRESS_TIMEOUT_MS } from "../jobs/format.js";
 import { ENDED } from "../leases.js";
 import type { Word } from "../protocol/frames.js";
@@ -18,40 +13,36 @@ import { Transaction } from "../transaction.js";
 import type { JobLease } from "./lease.js";
 import type { Decision } from "./rules/decision.js";
 
-const KEPT_MS = 400 * 86_400_000;
-const RENEWAL_PAUSE_MS = 1000;
 // A full node refuses every report of every job, so a warning for each would flood the log.
 const WARNING_INTERVAL_MS = 60_000;
 const nextWarningAt = new WeakMap<Core, number>();
 
-/** Returns the commands for the commit of a submitted job, if any delivery may have written progress. */
+/**
+ * Returns the commands for the commit of a submitted job, if any delivery may have written progress.
+ * This also serves stored data: libraries up to 0.5.0 gave the progress of a waiting job 400 days.
+ */
 export function progressExpiry(lease: JobLease, hasWritten: boolean): Word[][] {
   // A dead letter returns with a new id, and begins again with attempt 1.
-  const isFirst = lease.row.attempt === 1 && lease.id === (lease.row.first_id ?? lease.id);
+  const isFirst = lease.row.attempt === 1 && lease.id === lease.row.first_id;
   return isFirst && !hasWritten ? [] : [["PEXPIRE", lease.key("progress"), String(lease.resultTtl)]];
 }
 
 /** The progress that one delivery has written. */
 export class Progress {
-  /** The last write, until it has ended. It may send a second request, so the answer waits for it. */
-  writing: Promise<void> | undefined;
+  /** The last write, until it has ended. It needs the lease, so the answer waits for it. */
+  writing: Promise<unknown> | undefined;
   readonly #lease: JobLease;
   readonly #core: Core;
   readonly #decision: Decision;
   readonly #timeout: number;
-  readonly #alarm = new TimerAlarm(() => void this.keep());
   /** The last report that was made while the handler replayed its stored calls. */
   held: Word | undefined;
-  #latest: Word[] = [];
-  #needsRenewal = false;
-  #isStopped: boolean;
 
   constructor(lease: JobLease, core: Core, decision: Decision) {
     this.#lease = lease;
     this.#core = core;
     this.#decision = decision;
     this.#timeout = Math.min(PROGRESS_TIMEOUT_MS, core.transport.timeout);
-    this.#isStopped = decision.isClosed;
   }
 
   /** A replay repeats old reports. Written at once, they would make the progress go backwards. */
@@ -64,11 +55,11 @@ export class Progress {
   async flush(): Promise<void> {
     const lease = this.#lease;
     if (this.held === undefined) return;
-    this.#latest = ["SET", lease.key("progress"), this.held, "PX", String(lease.resultTtl)];
+    const set = ["SET", lease.key("progress"), this.held, "PX", String(lease.resultTtl)];
     this.held = undefined;
     // An overdue job may still commit. Its renewal decides whether it is lost.
     const wasOverdue = lease.isOverdue(now());
-    const written = this.#write();
+    const written = this.#core.transport.send(this.#whileLeased(lease.boundToJob(set)), this.#timeout);
     const ended = (this.writing = written.catch(() => undefined));
     try {
       await written;
@@ -87,26 +78,6 @@ export class Progress {
     }
   }
 
-  /** Extends the lifetime of the key. That needs the lease, so it precedes NACK and QWAIT. Never throws. */
-  async keep(): Promise<void> {
-    if (this.writing) await this.writing;
-    if (!this.#needsRenewal) return;
-    const lease = this.#lease;
-    const ttl = Math.max(lease.resultTtl, lease.hasResult ? KEPT_MS : 0);
-    try {
-      const request = this.#whileLeased(["PEXPIRE", lease.key("progress"), String(ttl)]);
-      await this.#core.transport.cleanUp(request, this.#timeout);
-      this.#renewAfter(ttl / 3);
-    } catch {
-      if (lease.loss === undefined) this.#renewAfter(Math.max(lease.resultTtl / 12, RENEWAL_PAUSE_MS));
-    }
-  }
-
-  stop(): void {
-    this.#isStopped = true;
-    this.#alarm.clear();
-  }
-
   /** A refused value also gets a warning, because often nothing awaits `Job.setProgress`. */
   #encode(value: unknown): Word {
     const { values } = this.#core;
@@ -118,32 +89,9 @@ export class Progress {
     }
   }
 
-  async #write(): Promise<void> {
-    const { transport } = this.#core;
-    const send = (set: Word[]): Promise<unknown> => transport.send(this.#whileLeased(set), this.#timeout);
-    if (transport.level.mayReach(6)) {
-      try {
-        await send(this.#lease.boundToJob(this.#latest));
-        this.#needsRenewal = false;
-        return;
-      } catch (error) {
-        const lacksLevel = transport.level.isRefused(6, error) || hasCause(error, "bad_syntax");
-        if (!lacksLevel && !(error instanceof AuthError)) throw error;
-      }
-    }
-    this.#needsRenewal = true;
-    this.#renewAfter(this.#lease.resultTtl / 3);
-    // A later call may have passed the refused one, and must not be overwritten.
-    await send(this.#latest);
-  }
-
   #whileLeased(command: Word[]): Request {
     const request = new Transaction().request("read", [this.#lease.renewal(), command]);
     request.reportsFullDisk = true;
     return request.inDatabase0();
-  }
-
-  #renewAfter(duration: number): void {
-    if (!this.#isStopped) this.#alarm.set(now() + duration);
   }
 }

@@ -6,8 +6,6 @@ import { ClosedError, isTransient, lacksRoom, messageOf } from "../errors.js";
 import { after, Bell, now, onAbort, pause, unlessAborted } from "../io/time.js";
 import { SETTLE_WITHIN_MS } from "../io/transport.js";
 import { isDrained } from "../messages.js";
-import type { Word } from "../protocol/frames.js";
-import { Request } from "../protocol/request.js";
 import type { Ticker } from "../schedules.js";
 import type { TopicSetup } from "../tasks/setup.js";
 import { Committer } from "./commits.js";
@@ -22,7 +20,7 @@ import { EntryCache } from "./steps/cache.js";
 import { Supply } from "./supply.js";
 
 const REFUSED_PAUSE_MS = 1000;
-const LEVEL_WARNING_PAUSE_MS = 60_000;
+const SET_UP_WARNING_PAUSE_MS = 60_000;
 export const EMPTY_CHECK_MS = 20;
 
 type RunParts = Pick<WorkerContext, "supply" | "stopSignal" | "app"> & { room: RoomWait };
@@ -33,11 +31,10 @@ export function newContext(core: Core, settings: Settings, { room, ...parts }: R
     ...settings,
     ...parts,
     scope: new AsyncResource(JOB_SCOPE),
-    committer: new Committer(core, room, parts.stopSignal, settings.resultsInHistory, parts.app?.pending),
+    committer: new Committer(core, room, parts.stopSignal, parts.app?.pending),
     shardCheck: new ShardCheck(core.transport, settings.source.topic),
     entryCache: parts.app?.entryCache ?? new EntryCache(),
     mistakes: new Mistakes(core.transport),
-    hasLevel4: false,
   };
 }
 
@@ -85,7 +82,7 @@ export class WorkerRun {
   async stopWhenEmpty(signal: AbortSignal): Promise<void> {
     const { topic, group } = this.#settings.source;
     try {
-      await this.#probeLevel();
+      if (this.#settings.setup) await this.#setUpTopic(this.#settings.setup);
       while (!signal.aborted && !(await isDrained(this.#core.transport, topic, group, this.stopSignal)))
         await pause(EMPTY_CHECK_MS, this.stopSignal);
       void this.stop();
@@ -96,7 +93,7 @@ export class WorkerRun {
 
   async #work(supply: Supply, tickers: Ticker[]): Promise<void> {
     const ticking = tickers.map((ticker) => ticker.run().catch((error) => this.#fail(error)));
-    if (this.#core.isStrict || this.#settings.resultsInHistory) await this.#waitForLevel();
+    if (this.#settings.setup) await this.#setUpWithRetries(this.#settings.setup);
     supply.start();
     const { source, concurrency } = this.#settings;
     if (!this.stopSignal.aborted) this.#presence = new Presence(this.#core.transport, [source], concurrency);
@@ -123,16 +120,6 @@ export class WorkerRun {
     void this.stop();
   }
 
-  /** Sends a request that the cluster refuses if it would refuse the commits of this worker. */
-  async #probeLevel(): Promise<void> {
-    const { source, resultsInHistory, setup } = this.#settings;
-    const read = (...words: Word[]): Promise<unknown> =>
-      this.#core.transport.send(new Request(words, "read"), undefined, this.stopSignal);
-    if (setup) await this.#setUpTopic(setup);
-    else if (resultsInHistory) await read("QHISTORY", source.topic, "UNTIL", "1");
-    else if (this.#core.isStrict) await read("EXEC", "0", "1", "STRICT");
-  }
-
   /** On a full node the worker starts anyway, because its jobs free room. Each delivery tries again. */
   async #setUpTopic(setup: TopicSetup): Promise<void> {
     try {
@@ -142,23 +129,18 @@ export class WorkerRun {
     }
   }
 
-  /** Waits until the cluster has the level, or the worker stops. No job could commit before. */
-  async #waitForLevel(): Promise<void> {
-    const { transport } = this.#core;
-    const { source, resultsInHistory, task } = this.#settings;
-    const level = resultsInHistory || task ? 6 : 4;
-    const worker = `${level === 6 ? "" : "strict "}worker of ${JSON.stringify(source.topic)}`;
+  /** Waits until the topic of a task is set up, or the worker stops. */
+  async #setUpWithRetries(setup: TopicSetup): Promise<void> {
+    const topic = JSON.stringify(this.#settings.source.topic);
     for (let warnAt = 0; !this.stopSignal.aborted; await pause(REFUSED_PAUSE_MS, this.stopSignal)) {
       try {
-        return await this.#probeLevel();
+        return await this.#setUpTopic(setup);
       } catch (error) {
         if (this.stopSignal.aborted) return;
-        if (!transport.level.isRefused(level, error) && !isTransient(error)) return this.#fail(error);
+        if (!isTransient(error)) return this.#fail(error);
         if (now() < warnAt) continue;
-        warnAt = now() + LEVEL_WARNING_PAUSE_MS;
-        transport.warn(
-          `the ${worker} cannot take jobs yet: it keeps trying, but takes no job yet: ${messageOf(error)}`,
-        );
+        warnAt = now() + SET_UP_WARNING_PAUSE_MS;
+        this.#core.transport.warn(`the worker of ${topic} cannot take jobs yet: ${messageOf(error)}`);
       }
     }
   }

@@ -27,8 +27,6 @@ const UNSTARTED_FOR_MS = 1000;
 // whole minute, where those of all workers share these writes.
 const BLOCK_MAX_MS = 600_000;
 const MINUTE_MS = 60_000;
-// Below feature level 3 there is neither FULL nor CANCEL, so a stop waits for the last FETCH.
-const OLD_BLOCK_MS = 2000;
 // A FETCH for jobs ahead waits briefly, because later jobs may be slow, or their tenant may get a limit.
 const BLOCK_AHEAD_AMONG_TENANTS_MS = 1000;
 const OVERDUE_PAUSE_MS = 100;
@@ -81,7 +79,6 @@ export class Supply {
   #isStopping = false;
   #fetch: Request | undefined;
   #fetchAt = 0;
-  #isFetchFull = false;
 
   constructor(transport: Transport, keeper: LeaseKeeper, consumer: Consumer) {
     this.#answers = new Answers(transport, consumer.source, () => this.#advance());
@@ -128,7 +125,7 @@ export class Supply {
   }
 
   /** Frees the slot of a job, and answers. A NACK waits for `earlier`. */
-  finish(lease: JobLease, { kind, nack }: Outcome, earlier?: Promise<void>, time = now()): void {
+  finish(lease: JobLease, { kind, nack }: Outcome, earlier?: Promise<unknown>, time = now()): void {
     if (this.#running.delete(lease)) this.onFreeSlot(lease, time);
     this.#committing.delete(lease);
     this.#keeper.drop(lease);
@@ -266,15 +263,12 @@ export class Supply {
 
   /** `forIdle` is negative if more jobs are ready than handlers are idle. */
   async #fetchJobs(count: number, forIdle: number, blockMs: number | undefined): Promise<void> {
-    const { level } = this.#transport;
-    const isFull = (this.#isFetchFull = level.mayReach(3));
-    const isNamed = isFull && level.mayReach(5);
-    const idleBlock = isFull ? BLOCK_MAX_MS - (Date.now() % MINUTE_MS) : OLD_BLOCK_MS;
+    const idleBlock = BLOCK_MAX_MS - (Date.now() % MINUTE_MS);
     const request = this.#consumer.source.fetch(
       this.#transport,
       count,
       blockMs ?? (count > forIdle && this.#prefetch.hasTenants ? BLOCK_AHEAD_AMONG_TENANTS_MS : idleBlock),
-      isNamed ? ["FULL", "WORKER", this.#name] : isFull ? ["FULL"] : [],
+      ["FULL", "WORKER", this.#name],
     );
     let rows: Row[] = [];
     request.undo = (reply) => {
@@ -285,33 +279,14 @@ export class Supply {
     this.#fetch = request;
     try {
       rows = rowsOf(await this.#transport.send(request));
-      if (!isFull && rows.length > 0) await this.#complete(rows);
       this.#admit(rows, forIdle);
     } catch (error) {
-      // Without FULL, it is the connection's database that needs the level.
-      const isExpected = (isFull && level.isRefused(isNamed ? 5 : 3, error)) || this.#isStopping;
-      if (!isExpected && messageOf(error) !== WITHDRAWN) this.#onFetchError(error);
+      if (!this.#isStopping && messageOf(error) !== WITHDRAWN) this.#onFetchError(error);
       await request.settled;
     }
     this.#fetch = undefined;
     this.onFetchEnd?.(rows[0]);
     this.#advance();
-  }
-
-  /** The level may have risen since FULL was refused, and a submitted job must get its result. */
-  async #complete(rows: Row[]): Promise<void> {
-    const { source, lease } = this.#consumer;
-    const complete = async (row: Row): Promise<void> => {
-      const request = new Request(["QGET", source.topic, String(row.id), "MAXBODY", "0"], "read");
-      const found = await this.#transport.send(request, Math.min(OLD_BLOCK_MS, lease / 6));
-      const { first_id, age, key, headers, state } = (found ?? {}) as Partial<Row> & { state?: Buffer };
-      Object.assign(row, { first_id, age, key, headers }, String(state) === "dead" && { topic: null });
-      this.#transport.level.forget();
-    };
-    await complete(rows[0]!).then(
-      () => Promise.allSettled(rows.slice(1).map(complete)),
-      () => undefined,
-    );
   }
 
   #admit(rows: Row[], forIdle: number): void {
@@ -355,8 +330,7 @@ export class Supply {
   /** After a lost connection or at the stop, no job that waits here may begin. */
   #interrupt(): void {
     this.giveBack();
-    if (!this.#isStopping || !this.#fetch) return;
-    if (this.#isFetchFull || !this.#fetch.isSent) this.#transport.abandon(this.#fetch);
+    if (this.#isStopping && this.#fetch) this.#transport.abandon(this.#fetch);
   }
 
   protected endWaitForSlot(): void {

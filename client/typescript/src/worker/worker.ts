@@ -97,21 +97,18 @@ export class Worker<Body = Value> {
    *
    * It resolves when the worker has stopped: after `stop`, after `signal` has aborted, or when the
    * client closes. An error that needs a person, such as `AuthError`, stops the worker and is
-   * thrown. Below feature level 4, a strict worker warns, and takes no job until the upgrade.
+   * thrown.
    */
   async run(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {
     checkRun(options);
-    if (this.#run.ended)
-      throw new UsageError(
-        "the worker was already started; create a new one, because one that was started before cannot run again",
-      );
+    if (this.#run.ended) throw new UsageError("the worker was already started; create a new one");
     await this.#run.untilStopped([...this.#tickers.values()], this.#settings.lease, options.signal);
   }
 
   /**
    * For tests: handles jobs until its group has none that is ready or leased. Delayed jobs stay,
    * also those that wait after a failure, and so do those of a paused group or tenant.
-   * Schedules do not run. No commit waits for room. Below feature level 4, a strict worker throws `RefusedError`.
+   * Schedules do not run. No commit waits for room.
    * It can be called again.
    */
   async runUntilEmpty(options: { signal?: AbortSignal | undefined } = {}): Promise<void> {

@@ -42,8 +42,7 @@ def limits_in(info: dict[str, Any], group: bytes) -> Limits:
     """Reads the reply to QINFO."""
     has_limit = any(map(info.get, _TOPIC_LIMITS))
     if has_tenants := bool(info.get("tenants")):
-        # A node before release 0.5 lacks this field, so any of its tenants may have a limit.
-        has_limit |= info.get("tenants_with_rate") != 0
+        has_limit |= bool(info.get("tenants_with_rate"))
         has_limit |= any(it["group"] == group and it.get("tenants_with_maxleased") for it in info["groups"])
     return Limits(has_tenants, has_limit)
 

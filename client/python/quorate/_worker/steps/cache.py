@@ -78,8 +78,6 @@ class EntryCache:
     """What a worker or an app knows of its jobs that wait. All methods need the mutex."""
 
     def __init__(self) -> None:
-        self.has_level_4 = False
-        """Whether QSTEPS has succeeded once. Until then, it also runs for jobs without entries."""
         self._jobs: OrderedDict[JobKey, KnownEntries] = OrderedDict()
         """The least recently used comes first."""
         self._size_bytes = 0

@@ -71,7 +71,7 @@ class StepHost(StoreHost, Protocol):
 
     def give_up_loop(self) -> None: ...
 
-    async def keep_progress(self) -> None: ...
+    async def settle_progress(self) -> None: ...
 
     async def outcome_of(self, error: BaseException) -> Outcome: ...
 
@@ -464,7 +464,7 @@ class StepCalls:
             await self._runtime.pause()
         else:
             await self._runtime.event().wait(clock() + _SIBLINGS_BEGIN_WITHIN)
-        await self._host.keep_progress()
+        await self._host.settle_progress()
         await self._store.wait(awaited)
 
     def _has_ended(self, child: bytes) -> bool:
@@ -476,7 +476,7 @@ class StepCalls:
             await self._wait([b"CHILDREN", *names[at : at + _JOINED_MAX]])
 
     async def _copy_result_key(self, name: bytes) -> None:
-        """Stores a child's result that a worker from before level 4 has put only into a key."""
+        """Reads stored data: workers up to 0.3.0 put the result of a child only into a key."""
         stored = await self._store.read_result_key(name)
         if stored is None:
             why = "its worker has stored no result, or that has expired"

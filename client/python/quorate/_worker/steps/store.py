@@ -58,7 +58,7 @@ class StepStore(Entries):
         self, lease: JobLease, delivery: StoreHost, committer: Committer, cache: EntryCache, runtime: Runtime
     ) -> None:
         super().__init__()
-        self.is_loaded = cache.has_level_4 and not lease.has_detail("steps")
+        self.is_loaded = "steps" not in lease.row
         self.unanswered_wait: list[bytes] | None = None
         self._lease = lease
         self._delivery = delivery
@@ -69,13 +69,11 @@ class StepStore(Entries):
         """The children that this delivery has published, or is publishing."""
 
     async def load(self) -> None:
-        row = self._lease.row or {}
-        # A delivery has a salt from feature level 5 on, which KNOWN needs.
-        if "salt" in row and row.get("steps", 0) >= _CACHED_ENTRIES_MIN:
+        if self._lease.row.get("steps", 0) >= _CACHED_ENTRIES_MIN:
             await self._load_with_cache()
         else:
             self.add_rows(await self._list_entries())
-        self.is_loaded = self._cache.has_level_4 = True
+        self.is_loaded = True
 
     async def _load_with_cache(self) -> None:
         id, cache, mutex = self._lease.job_key, self._cache, self._runtime.mutex
@@ -105,8 +103,8 @@ class StepStore(Entries):
         commands = [*transaction._commands, [b"QSTEP", *self._lease.delivery_words(), name, stored]]
 
         async def send(final: list[list[bytes]]) -> list[Any]:
-            reply = await self._write(lambda: exec_request(transaction, Resend.REPEAT, final, strict=True))
-            return exec_replies(reply, strict=True)
+            # QSTEP makes the transaction strict.
+            return exec_replies(await self._write(lambda: exec_request(transaction, Resend.REPEAT, final)))
 
         checks = None
         try:
@@ -235,7 +233,7 @@ class StepStore(Entries):
             return outcome_for("returned", self._lease, error)
         if isinstance(error, UnavailableError | InDoubtError | ClosedError):
             return in_doubt(self._lease, error)
-        if lacks_room(error) or has_cause(error, "needs_level"):
+        if lacks_room(error):
             return outcome_for("no_room", self._lease, error)
         if has_cause(error, "too_large"):
             return outcome_for("rejected", self._lease, library_rejection(str(error)))

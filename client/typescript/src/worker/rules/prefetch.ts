@@ -113,7 +113,6 @@ export function limitsIn(info: TopicInfo, group: string): Limits {
 function hasLimit(info: TopicInfo, group: string): boolean {
   if (TOPIC_LIMITS.some((name) => info[name])) return true;
   if (!info.tenants) return false;
-  // A node before release 0.5 lacks this field, so any of its tenants may have a limit.
-  if (info.tenants_with_rate !== 0) return true;
+  if (info.tenants_with_rate) return true;
   return Boolean(info.groups?.find((each) => String(each.group) === group)?.tenants_with_maxleased);
 }

@@ -351,7 +351,7 @@ export class StepCalls implements Steps {
     // QWAIT can end the delivery, and a misuse could then no longer make a dead letter. So the other
     // side of a race must begin first, also if it is inside an async function.
     await nextTurn();
-    if (this.#delivery.progress) await this.#delivery.progress.keep();
+    if (this.#delivery.progress?.writing) await this.#delivery.progress.writing;
     this.#checkMayGoOn();
     this.mayHaveWaited = true;
     await this.#store.wait(awaited);

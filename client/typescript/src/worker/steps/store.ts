@@ -47,8 +47,7 @@ const STORED_BEFORE = 2;
 // A stale delivery still gets a NACK, because its handler may have taken over the next one meanwhile.
 const STALE = "this delivery has ended";
 
-export type StepWorker = Core &
-  Pick<WorkerContext, "stopSignal" | "entryCache" | "hasLevel4" | "mistakes" | "task">;
+export type StepWorker = Core & Pick<WorkerContext, "stopSignal" | "entryCache" | "mistakes" | "task">;
 
 /** Says whether a reply has ended the delivery. */
 export type EndOf = (reply: RawReply) => Outcome | undefined;
@@ -102,7 +101,7 @@ export class StepStore {
     this.#lease = lease;
     this.#worker = worker;
     this.#delivery = delivery;
-    this.isLoaded = worker.hasLevel4 && !lease.row.steps;
+    this.isLoaded = !lease.row.steps;
   }
 
   step(name: string): Stored | undefined {
@@ -144,11 +143,9 @@ export class StepStore {
   }
 
   async load(): Promise<void> {
-    const { salt, steps = 0 } = this.#lease.row;
-    // A delivery has a salt from feature level 5 on, which KNOWN needs.
-    if (salt !== undefined && steps >= CACHED_ENTRIES_MIN) await this.#loadWithCache();
+    if ((this.#lease.row.steps ?? 0) >= CACHED_ENTRIES_MIN) await this.#loadWithCache();
     else this.#note(await this.#listEntries());
-    this.isLoaded = this.#worker.hasLevel4 = true;
+    this.isLoaded = true;
   }
 
   async store(name: string, stored: Word): Promise<void> {
@@ -208,7 +205,7 @@ export class StepStore {
     this.#note(await this.#send(["QWAIT", ...this.#deliveryWords(), ...awaited], endOf));
   }
 
-  /** A worker from before feature level 4 puts a result only into a key. That expires, so it is copied. */
+  /** Reads stored data: workers up to 0.3.0 put a result only into a key. That expires, so it is copied. */
   async readResultKey(name: string, { topic, id }: Entry): Promise<void> {
     const read = (): Request => new Request(["GET", keyOf(topic!, "result", id!)], "read").inDatabase0();
     const stored = await this.#delivery.write(read).catch((error) => this.#throwRefusal(error));
@@ -266,8 +263,7 @@ export class StepStore {
 
   /** Ends the delivery after an error that any command can get. Returns after other errors. */
   #endUnlessRefused(error: unknown): void {
-    if (lacksRoom(error) || hasCause(error, "needs_level"))
-      throw this.#delivery.decide(deferred("no_room", this.#lease, error));
+    if (lacksRoom(error)) throw this.#delivery.decide(deferred("no_room", this.#lease, error));
     if (error instanceof TooLargeError) throw this.#delivery.fail(libraryReject(messageOf(error)));
     if ([ConflictError, UnavailableError, InDoubtError, ClosedError].some((type) => error instanceof type))
       throw this.#delivery.decide(outcomeFor("returned", this.#lease, error));

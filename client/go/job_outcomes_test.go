@@ -1,7 +1,6 @@
 package quorate_test
 
-// .ci/released-clients also runs the tests of this package with the server of version 0.3, except
-// those with AtLevel4 in their names.
+// Strict commits, duplicates, and the TTL and delays of jobs.
 
 import (
 	"context"
@@ -16,10 +15,10 @@ import (
 	"github.com/quorate/quorate/client/go/quoratetest"
 )
 
-func clientWithLog(t *testing.T, isStrict bool, flags ...string) (*quorate.Client, *output) {
+func clientWithLog(t *testing.T, flags ...string) (*quorate.Client, *output) {
 	t.Parallel()
 	log := new(output)
-	options := &quorate.Options{Strict: isStrict, Logger: slog.New(slog.NewTextHandler(log, nil))}
+	options := &quorate.Options{Logger: slog.New(slog.NewTextHandler(log, nil))}
 	return connect(t, quoratetest.Start(t, flags...), options), log
 }
 
@@ -41,8 +40,8 @@ func pay(_ context.Context, j *job) error {
 	return nil
 }
 
-func TestAStrictTransactionCommitsWholeAtLevel4(t *testing.T) {
-	q, _ := clientWithLog(t, false)
+func TestAStrictTransactionCommitsWhole(t *testing.T) {
+	q, _ := clientWithLog(t)
 	is(t, q.Set(ctx, "balance", []byte("10.50"), nil), nil)
 	says(t, errOf(q.Commit(ctx, addPayment(new(quorate.Tx)))), "nothing was done: command 2 (INCRBY): ERR ")
 	equal(t, field(q, "QINFO", "receipts", "messages"), 0)
@@ -60,8 +59,8 @@ func TestAStrictTransactionCommitsWholeAtLevel4(t *testing.T) {
 	is(t, errOf(q.Commit(ctx, &tx)), quorate.ErrConflict)
 }
 
-func TestAJobFailsWithItsCommandAtLevel9(t *testing.T) {
-	q, _ := clientWithLog(t, false)
+func TestAJobFailsWithItsCommand(t *testing.T) {
+	q, _ := clientWithLog(t)
 	task := quorate.NewTask[int, any](q, "jobs")
 	is(t, task.Configure(ctx, quorate.TopicSettings{MaxFailures: 2, Backoff: []time.Duration{time.Hour}}), nil)
 	is(t, q.Set(ctx, "balance", []byte("10.50"), nil), nil)
@@ -82,17 +81,7 @@ func TestAJobFailsWithItsCommandAtLevel9(t *testing.T) {
 	equal(t, field(q, "QINFO", "receipts", "messages"), 1)
 }
 
-func TestAWorkerWithoutStrictAdvisesItAtLevel8(t *testing.T) {
-	q, log := clientWithLog(t, false, "--max-feature-level=8")
-	topic := quorate.NewTopic[int](q, "jobs")
-	is(t, q.Set(ctx, "balance", []byte("10.50"), nil), nil)
-	must(topic.Publish(ctx, 1, nil))
-	is(t, topic.Work(ctx, pay, untilEmpty), nil)
-	equal(t, field(q, "QINFO", "receipts", "messages"), 1)
-	equal(t, log.count("set Options.Strict"), 1)
-}
-
-func TestADuplicateIsReportedUntilItsIDIsForgottenAtLevel4(t *testing.T) {
+func TestADuplicateIsReportedUntilItsIDIsForgotten(t *testing.T) {
 	task := quorate.NewTask[int, int](client(t), "jobs")
 	for _, forgets := range []bool{false, true} {
 		options := &quorate.PublishOptions{ID: fmt.Sprint(forgets)}
@@ -109,8 +98,8 @@ func TestADuplicateIsReportedUntilItsIDIsForgottenAtLevel4(t *testing.T) {
 	equal(t, fmt.Sprint(task.Handle(id).Duplicate()), "false false")
 }
 
-func TestAWorkerWarnsOnlyOfJobsThatTheirTTLDropsAtLevel4(t *testing.T) {
-	q, log := clientWithLog(t, false)
+func TestAWorkerWarnsOnlyOfJobsThatTheirTTLDrops(t *testing.T) {
+	q, log := clientWithLog(t)
 	const late = 2 * time.Hour
 	for name, c := range map[string]struct {
 		settings quorate.TopicSettings
@@ -135,8 +124,8 @@ func TestAWorkerWarnsOnlyOfJobsThatTheirTTLDropsAtLevel4(t *testing.T) {
 	is(t, quorate.NewTopic[int](q, "jobs").Configure(ctx, quorate.TopicSettings{OnExpiry: "keep"}), quorate.ErrInvalid)
 }
 
-func TestAJobThatAStopReturnsAfterItsTTLIsLoggedOrKeptAtLevel4(t *testing.T) {
-	q, log := clientWithLog(t, false)
+func TestAJobThatAStopReturnsAfterItsTTLIsLoggedOrKept(t *testing.T) {
+	q, log := clientWithLog(t)
 	const ttl = 2 * time.Second
 	returnLate := func(action quorate.OnExpiry) (quorate.JobInfo, error) {
 		topic := quorate.NewTopic[int](q, string(action))
@@ -156,30 +145,7 @@ func TestAJobThatAStopReturnsAfterItsTTLIsLoggedOrKeptAtLevel4(t *testing.T) {
 	equal(t, log.count("will be dropped"), 1)
 }
 
-func TestAtLevel3NewCallsNameTheLevelAndNoJobDies(t *testing.T) {
-	q, log := clientWithLog(t, true, "--max-feature-level=3")
-	const level = "needs feature level 4"
-	task, options := quorate.NewTask[int, any](q, "jobs"), &quorate.PublishOptions{ID: "a"}
-	is(t, task.Configure(ctx, quorate.TopicSettings{MaxFailures: 1}), nil)
-	handle := must(task.Submit(ctx, 1, options))
-	equal(t, fmt.Sprint(handle.Duplicate()), "false false")
-	equal(t, must(task.Submit(ctx, 1, options)).ID(), handle.ID())
-
-	says(t, errOf(q.Commit(ctx, addPayment(new(quorate.Tx)))), level)
-	says(t, errOf(task.PublishFull(ctx, 1, options)), level)
-	says(t, errOf(task.RemoveWith(ctx, &quorate.RemoveOptions{ForgetID: true}, handle.ID())), level)
-	says(t, task.Configure(ctx, quorate.TopicSettings{OnExpiry: quorate.OnExpiryDead}), level)
-
-	says(t, task.Topic.Work(ctx, pass, untilEmpty), level)
-	stop := background(t, func(ctx context.Context) error { return task.Topic.Work(ctx, pass, nil) })
-	eventually(t, func() bool { return log.count(level) > 0 })
-	is(t, stop(), nil)
-	equal(t, stateOf(&task.Topic, handle.ID()), "ready 0")
-	equal(t, must(q.Exists(ctx, "balance")), false)
-	is(t, errOf(task.PublishFull(ctx, 1, nil)), nil)
-}
-
-func TestAHandlerDelaysItsJobBy400DaysAtLevel4(t *testing.T) {
+func TestAHandlerDelaysItsJobBy400Days(t *testing.T) {
 	const long = 400 * 24 * time.Hour
 	q := client(t)
 	topic := quorate.NewTopic[int](q, "jobs")

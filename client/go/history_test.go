@@ -1,6 +1,6 @@
 package quorate_test
 
-// Names, history, idempotency keys, the option Children, and the lifetime of progress.
+// Names, history, idempotency keys, and the option Children.
 
 import (
 	"context"
@@ -16,7 +16,6 @@ import (
 	"time"
 
 	quorate "github.com/quorate/quorate/client/go"
-	"github.com/quorate/quorate/client/go/quoratetest"
 )
 
 var removeChildren, retryChildren = &quorate.RemoveOptions{Children: true}, &quorate.RetryOptions{Children: true}
@@ -34,7 +33,7 @@ func lastError(events iter.Seq2[quorate.JobEvent, error]) (last error) {
 	return last
 }
 
-func TestANameLastsAsLongAsItsJobAtLevel5(t *testing.T) {
+func TestANameLastsAsLongAsItsJob(t *testing.T) {
 	q := client(t)
 	task := quorate.NewTask[int, int](q, "jobs")
 	is(t, task.Configure(ctx, quorate.TopicSettings{Dedup: time.Millisecond}), nil)
@@ -64,7 +63,7 @@ func TestANameLastsAsLongAsItsJobAtLevel5(t *testing.T) {
 	equal(t, must(task.PublishFull(ctx, 3, named("größe"))).Duplicate, false)
 }
 
-func TestTheHistoryKnowsAJobAfterItsEndAtLevel5(t *testing.T) {
+func TestTheHistoryKnowsAJobAfterItsEnd(t *testing.T) {
 	q := client(t)
 	task := quorate.NewTask[string, int](q, "jobs")
 	is(t, task.Configure(ctx, quorate.TopicSettings{Dedup: time.Millisecond, History: 10, HistoryFor: time.Hour}), nil)
@@ -99,7 +98,7 @@ func TestTheHistoryKnowsAJobAfterItsEndAtLevel5(t *testing.T) {
 	done.Outcome, done.Attempt, done.Reason, done.Headers = quorate.OutcomeDone, 2, "", options.Headers
 	done.Body, done.Size, done.Steps = events[0].Body, len(events[0].Body), 1
 	done.Entries = []quorate.JobEntry{{Kind: "step", Name: "pay", State: "done", Value: []byte("json:1"), Size: 6}}
-	done.Entries[0].At = events[0].Entries[0].At // It depends on the level.
+	done.Entries[0].At = events[0].Entries[0].At
 	equal(t, events, []quorate.JobEvent{done, failed})
 	var body string
 	is(t, json.Unmarshal(done.Body, &body), nil)
@@ -125,7 +124,7 @@ func TestTheHistoryKnowsAJobAfterItsEndAtLevel5(t *testing.T) {
 	is(t, errOf(task.Find(ctx, "order")), quorate.ErrNotFound)
 }
 
-func TestTheErrorOfAGoneJobSaysHowItEndedAtLevel5(t *testing.T) {
+func TestTheErrorOfAGoneJobSaysHowItEnded(t *testing.T) {
 	q := client(t)
 	task := quorate.NewTask[string, int](q, "jobs")
 	is(t, task.Configure(ctx, quorate.TopicSettings{History: 10, HistoryFor: time.Hour}), nil)
@@ -150,7 +149,7 @@ func TestTheErrorOfAGoneJobSaysHowItEndedAtLevel5(t *testing.T) {
 	}
 }
 
-func TestAHistoryHasManyPagesAtLevel5(t *testing.T) {
+func TestAHistoryHasManyPages(t *testing.T) {
 	q := client(t)
 	topic := quorate.NewTopic[int](q, "jobs")
 	is(t, topic.Configure(ctx, quorate.TopicSettings{History: 1000, HistoryFor: time.Hour}), nil)
@@ -162,7 +161,7 @@ func TestAHistoryHasManyPagesAtLevel5(t *testing.T) {
 	}
 }
 
-func TestABadNameOrHistoryChangesNothingAtLevel5(t *testing.T) {
+func TestABadNameOrHistoryChangesNothing(t *testing.T) {
 	q := client(t)
 	task := quorate.NewTask[int, any](q, "jobs")
 	is(t, errOf(task.Submit(ctx, 1, &quorate.PublishOptions{Name: "a", ID: "b"})), quorate.ErrInvalid, "Name excludes")
@@ -197,7 +196,7 @@ func TestIdempotencyKeysAreThoseOfAllLibraries(t *testing.T) {
 	is(t, errOf(new(quorate.Delivery).IdempotencyKey("")), quorate.ErrInvalid)
 }
 
-func TestAJobKeepsItsIdempotencyKeyAtLevel5(t *testing.T) {
+func TestAJobKeepsItsIdempotencyKey(t *testing.T) {
 	q := client(t)
 	topic := quorate.NewTopic[int](q, "jobs")
 	must(q.Do(ctx, "GROUPADD", "jobs", "default"))
@@ -221,7 +220,7 @@ func TestAJobKeepsItsIdempotencyKeyAtLevel5(t *testing.T) {
 	equal(t, keys, map[string]int{keyIn("default"): 4, keyIn("audit"): 2})
 }
 
-func TestOneRetryRevivesAPipelineAtLevel5(t *testing.T) {
+func TestOneRetryRevivesAPipeline(t *testing.T) {
 	task := quorate.NewTask[string, int](client(t), "jobs")
 	is(t, task.Configure(ctx, quorate.TopicSettings{History: 100, HistoryFor: time.Hour}), nil)
 	isBroken, runs, ids := true, map[string]int{}, map[string]int64{}
@@ -261,7 +260,7 @@ func TestOneRetryRevivesAPipelineAtLevel5(t *testing.T) {
 	equal(t, must(parent.RetryWith(ctx, retryChildren)), false)
 }
 
-func TestNoChildStaysIfItsParentIsCancelledWhileItSpawnsAtLevel5(t *testing.T) {
+func TestNoChildStaysIfItsParentIsCancelledWhileItSpawns(t *testing.T) {
 	q := client(t)
 	parents, children := quorate.NewTask[int, any](q, "parents"), quorate.NewTask[int, any](q, "children")
 	parent := must(parents.Submit(ctx, 1, nil))
@@ -281,99 +280,21 @@ func TestNoChildStaysIfItsParentIsCancelledWhileItSpawnsAtLevel5(t *testing.T) {
 	equal(t, field(q, "QINFO", "children", "messages"), 0)
 }
 
-func TestARemovalDoesNotCountTheChildrenAtLevel4(t *testing.T) {
-	for _, flags := range [][]string{nil, {"--max-feature-level=4"}} {
-		t.Run(fmt.Sprint(flags), func(t *testing.T) {
-			t.Parallel()
-			url := quoratetest.Start(t, flags...)
-			q := connect(t, url, nil)
-			parents, children := quorate.NewTask[int, any](q, "parents"), quorate.NewTask[int, any](q, "children")
-			publishMany(q, &parents.Topic, 3)
-			ids := collect(parents.Jobs(ctx, ""), func(info quorate.JobInfo) int64 { return info.ID })
-			is(t, parents.Work(ctx, func(ctx context.Context, j *job) (any, error) {
-				return must(children.Spawn(ctx, j.Delivery, "child", 1, nil)).Result(ctx)
-			}, untilEmpty), nil)
-			for want, some := range [][]int64{nil, ids[:1], ids} {
-				// A new client does not know the level yet.
-				topic := quorate.NewTopic[int](connect(t, url, nil), "parents")
-				equal(t, must(topic.RemoveWith(ctx, removeChildren, some...)), want)
-				equal(t, field(q, "QINFO", "children", "messages"), int64(3-len(some)))
-			}
-		})
-	}
-}
-
-func TestNewCallsNameLevel5AndNoJobDiesAtLevel4(t *testing.T) {
-	q, log := clientWithLog(t, false, "--max-feature-level=4")
-	const level = "needs feature level 5"
-	task := quorate.NewTask[int, string](q, "jobs")
-	is(t, task.Configure(ctx, quorate.TopicSettings{MaxFailures: 1}), nil)
-	handle := must(task.Submit(ctx, 1, nil))
-	var tx quorate.Tx
-	is(t, task.PublishTx(ctx, &tx, 1, named("a")), nil)
-	says(t, errOf(q.Commit(ctx, &tx)), level)
-	says(t, errOf(task.Submit(ctx, 1, named("a"))), level)
-	says(t, errOf(task.Find(ctx, "a")), level)
-	says(t, errOf(handle.RetryWith(ctx, retryChildren)), level)
-	says(t, task.Configure(ctx, quorate.TopicSettings{History: 1, HistoryFor: time.Hour}), level)
-	says(t, lastError(handle.History(ctx)), level)
-	equal(t, must(task.Handle(1).State(ctx)), quorate.JobGone)
-
-	is(t, task.Work(ctx, func(ctx context.Context, j *job) (string, error) {
-		return quorate.Step(ctx, j.Delivery, "pay", func(context.Context) (string, error) { return j.IdempotencyKey("pay") })
+func TestARemovalDoesNotCountTheChildren(t *testing.T) {
+	q := client(t)
+	parents, children := quorate.NewTask[int, any](q, "parents"), quorate.NewTask[int, any](q, "children")
+	publishMany(q, &parents.Topic, 3)
+	ids := collect(parents.Jobs(ctx, ""), func(info quorate.JobInfo) int64 { return info.ID })
+	is(t, parents.Work(ctx, func(ctx context.Context, j *job) (any, error) {
+		return must(children.Spawn(ctx, j.Delivery, "child", 1, nil)).Result(ctx)
 	}, untilEmpty), nil)
-	info := must(handle.Info(ctx))
-	equal(t, []any{info.State == quorate.JobDead, info.Failures, log.count(level) > 0}, []any{false, 0, true})
+	for want, some := range [][]int64{nil, ids[:1], ids} {
+		equal(t, must(parents.RemoveWith(ctx, removeChildren, some...)), want)
+		equal(t, field(q, "QINFO", "children", "messages"), int64(3-len(some)))
+	}
 }
 
-func TestProgressLastsAsLongAsItsJobAtLevel4(t *testing.T) {
-	t.Parallel()
-	q := connect(t, quoratetest.Start(t, "--max-feature-level=4"), nil)
-	task := quorate.NewTask[string, any](q, "jobs")
-	lifetime := func(id int64) time.Duration {
-		return time.Duration(must(q.Do(ctx, "PTTL", fmt.Sprint("jobs{jobs}:progress:", id))).(int64)) * time.Millisecond
-	}
-	isLong := func(id int64) bool { return lifetime(id) > 399*24*time.Hour }
-	isRepaired, wasKept := false, false
-	handler := func(ctx context.Context, j *quorate.Job[string]) (any, error) {
-		if isRepaired {
-			return nil, nil
-		}
-		if err := j.SetProgress(ctx, "half"); err != nil {
-			return nil, err
-		}
-		switch j.Body {
-		case "waits":
-			return nil, j.Sleep(ctx, "nap", time.Hour)
-		case "fails":
-			return nil, quorate.RetryAfter(time.Hour, nil)
-		case "runs":
-			eventually(t, func() bool { return isLong(j.ID) || lifetime(j.ID) < 0 })
-			wasKept = isLong(j.ID)
-			return nil, nil
-		}
-		return nil, quorate.Reject(nil)
-	}
-	for _, end := range []string{"waits", "fails", "dies"} {
-		handle, cancelled := must(task.Submit(ctx, end, nil)), must(task.Submit(ctx, end, nil))
-		isRepaired = false
-		is(t, task.Work(ctx, handler, untilEmpty), nil)
-		equal(t, isLong(handle.ID()), true)
-		must(cancelled.Cancel(ctx, nil))
-		is(t, cancelled.Progress(ctx, new(any)), quorate.ErrNotFound)
-		isRepaired = true
-		equal(t, must(handle.Retry(ctx)), true)
-		is(t, task.Work(ctx, handler, untilEmpty), nil)
-		equal(t, lifetime(handle.ID()).Round(time.Hour), time.Hour)
-	}
-	isRepaired = false
-	handle := must(task.Submit(ctx, "runs", &quorate.PublishOptions{ResultTTL: time.Second}))
-	is(t, task.Work(ctx, handler, untilEmpty), nil)
-	equal(t, wasKept, true)
-	equal(t, isLong(handle.ID()), false)
-}
-
-func TestAPipelineThatIsTooLargeForOneCommandIsCancelledInPartsAtLevel5(t *testing.T) {
+func TestAPipelineThatIsTooLargeForOneCommandIsCancelledInParts(t *testing.T) {
 	q := client(t)
 	task, leaves := quorate.NewTask[int, any](q, "jobs"), quorate.NewTask[[]byte, any](q, "leaves")
 	// Each group gets an event with the large body, which adds to the work of the removal.
