@@ -24,13 +24,11 @@ _DELIVERIES_MAX = 100
 _numbers = itertools.count(1)
 
 
-def run_programs(
-    cluster: Cluster, command: list[str], programs: Mapping[str, Program], kind: type[Case] = Case
-) -> Iterator[Case]:
+def run_programs(cluster: Cluster, command: list[str], programs: Mapping[str, Program]) -> Iterator[Case]:
     """Yields one case for each program. After a fault of a process, the others get a new one."""
     waiting = list(programs)
     while waiting:
-        batch = _Batch(cluster, [kind(name, programs[name]) for name in waiting[:_PROGRAMS_PER_PROCESS]])
+        batch = _Batch(cluster, [Case(name, programs[name]) for name in waiting[:_PROGRAMS_PER_PROCESS]])
         fault = batch.run(command)
         ended = _trace(fault, batch, cluster, command) if fault else batch.cases
         waiting = [name for name in waiting if all(case.handler != name for case in ended)]
@@ -60,7 +58,7 @@ def _trace(fault: Fault, batch: "_Batch", cluster: Cluster, command: list[str]) 
     again = [
         case
         for half in halves
-        for case in run_programs(cluster, command, {it.handler: it.program for it in half}, type(half[0]))
+        for case in run_programs(cluster, command, {it.handler: it.program for it in half})
     ]
     if not any(case.fault and case.fault.kind == fault.kind for case in again):
         names = ", ".join(case.handler for case in begun)

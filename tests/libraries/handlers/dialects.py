@@ -40,4 +40,4 @@ DIALECTS = {
     ),
 }
 WITH_PLAIN_STEPS = ("python", "asyncio", "typescript", "go")
-"""These have steps also without tasks, and so in the releases that compare.py runs."""
+"""These have steps also without tasks."""

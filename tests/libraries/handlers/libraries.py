@@ -1,6 +1,5 @@
 """Turns programs into a worker process of each library."""
 
-import json
 import shutil
 import subprocess
 import sys
@@ -47,10 +46,6 @@ class Library:
         return next(map(str, absent), None)
 
 
-def has_tasks(checkout: Path) -> bool:
-    return (checkout / "client" / "typescript" / "src" / "tasks").is_dir()
-
-
 def rust_library(worker: Path) -> Library:
     """Its worker is built beforehand, because compiling the handlers would take too long."""
 
@@ -87,12 +82,9 @@ def libraries_of(checkout: Path) -> dict[str, Library]:
         (directory / "programs.go").write_text(text)
         go = ["go", "-C", str(directory)]
         subprocess.run([*go, "mod", "edit", f"-replace={_GO_PACKAGE}={clients / 'go'}"], check=True)
-        version = json.loads((clients / "typescript" / "package.json").read_text())["version"]
         # The flags save time. They concern only the handlers, and not the library.
         flags = ["-buildvcs=false", "-gcflags=-N -l", "-ldflags=-s -w"]
-        tags = f"v{version}" if has_tasks(checkout) else f"v{version},without_tasks"
-        tags += "" if (clients / "python" / "quorate" / "_app").is_dir() else ",without_apps"
-        subprocess.run([*go, "build", *flags, f"-tags={tags}", "."], check=True)
+        subprocess.run([*go, "build", *flags, "."], check=True)
         return [str(directory / "handlers")]
 
     npm = "run npm ci && npm run build in client/typescript"

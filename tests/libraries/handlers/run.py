@@ -24,7 +24,7 @@ from checks import faults_of, prediction_for
 from dialects import DIALECTS, WITH_PLAIN_STEPS
 from generate import generate
 from known import known_programs
-from libraries import Library, has_tasks, libraries_of, rust_library
+from libraries import Library, libraries_of, rust_library
 from nodes import Cluster
 from ownership import compiles
 from program import Program
@@ -182,8 +182,6 @@ def main() -> int:
             return 0 if check_bugs(cluster, libraries["asyncio"]) else 1
     for library in map(libraries.__getitem__, options.client or libraries):
         programs = programs_for(library, options.seeds)
-        if not has_tasks(options.checkout):
-            programs = {name: program for name, program in programs.items() if not program.is_task}
         if options.print:
             print("\n".join(library.render(name, program) for name, program in programs.items()))
         elif missing := library.missing():

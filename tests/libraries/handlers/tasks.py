@@ -1,4 +1,4 @@
-"""Programs for the worker of a task. No release before 0.6 has tasks, so compare.py runs none."""
+"""Programs for the worker of a task."""
 
 import random
 from dataclasses import replace

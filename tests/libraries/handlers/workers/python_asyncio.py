@@ -12,13 +12,10 @@ from python_common import (
     in_thread,
     is_next,
     load,
-    note_answer,
-    note_child,
     note_delivery,
     note_end_of_stall,
     note_finding,
     report,
-    result_of,
     workers_of,
 )
 
@@ -72,35 +69,11 @@ async def handle(handler: Callable[[quorate.Job], Awaitable[object]], job: quora
     return "done"
 
 
-async def child(job: quorate.Job) -> str:
-    name = note_child(job)
-    await job.set_progress(name)
-    if name.startswith("bad"):
-        raise quorate.Reject(name)
-    if name.startswith("endless"):
-        await job.wait_for("never")
-    return result_of(name)
-
-
-async def ask(q: quorate.AsyncClient, verb: str, topic: str, id: str) -> object:
-    try:
-        if verb == "remove":
-            return await q.remove_jobs(topic, id)
-        if verb == "cancel":
-            return await q.job(topic, id).cancel(children=True)
-        return await getattr(q.job(topic, id), verb)()
-    except Exception as error:
-        return error
-
-
 async def tick_or_steer(q: quorate.AsyncClient, job: quorate.Job) -> None:
     if not job.body:
         report("tick")
         return
-    verb, topic, *ids = job.body.decode().split()
-    if ids:
-        note_answer(await ask(q, verb, topic, ids[0]))
-        return
+    verb, topic = job.body.decode().split()
     if not (handle := await q.find_job(topic, "program")):
         return
     note_finding(handle, await handle.state(), await handle.history())
@@ -111,13 +84,10 @@ async def tick_or_steer(q: quorate.AsyncClient, job: quorate.Job) -> None:
 
 
 async def main() -> None:
-    helpers: list[Callable[..., Any]] = [first_of, through_thread, child, stall, hang, cancel_after_delivery]
+    helpers: list[Callable[..., Any]] = [first_of, through_thread, stall, hang, cancel_after_delivery]
     plans = load({"asyncio": asyncio} | {helper.__name__: helper for helper in helpers})
     async with quorate.AsyncClient(strict=True) as q:
-        plans = [
-            (child if handler is child else functools.partial(handle, handler), topic, options)
-            for handler, topic, options in plans
-        ]
+        plans = [(functools.partial(handle, handler), topic, options) for handler, topic, options in plans]
         workers = workers_of(q, plans)
         workers.append(q.worker(sys.argv[2])(functools.partial(tick_or_steer, q)))
         await asyncio.gather(*(worker.run() for worker in workers))

@@ -14,13 +14,10 @@ from python_common import (
     in_thread,
     is_next,
     load,
-    note_answer,
-    note_child,
     note_delivery,
     note_end_of_stall,
     note_finding,
     report,
-    result_of,
     workers_of,
 )
 
@@ -67,35 +64,11 @@ def handle(handler: Callable[[quorate.Job], object], job: quorate.Job) -> str:
     return "done"
 
 
-def child(job: quorate.Job) -> str:
-    name = note_child(job)
-    job.set_progress(name)
-    if name.startswith("bad"):
-        raise quorate.Reject(name)
-    if name.startswith("endless"):
-        job.wait_for("never")
-    return result_of(name)
-
-
-def ask(q: quorate.Client, verb: str, topic: str, id: str) -> object:
-    try:
-        if verb == "remove":
-            return q.remove_jobs(topic, id)
-        if verb == "cancel":
-            return q.job(topic, id).cancel(children=True)
-        return getattr(q.job(topic, id), verb)()
-    except Exception as error:
-        return error
-
-
 def tick_or_steer(q: quorate.Client, job: quorate.Job) -> None:
     if not job.body:
         report("tick")
         return
-    verb, topic, *ids = job.body.decode().split()
-    if ids:
-        note_answer(ask(q, verb, topic, ids[0]))
-        return
+    verb, topic = job.body.decode().split()
     if not (handle := q.find_job(topic, "program")):
         return
     note_finding(handle, handle.state(), handle.history())
@@ -106,13 +79,10 @@ def tick_or_steer(q: quorate.Client, job: quorate.Job) -> None:
 
 
 def main() -> None:
-    helpers: list[Callable[..., Any]] = [in_thread, all_of, first_of, group_of, child, stall, hang]
+    helpers: list[Callable[..., Any]] = [in_thread, all_of, first_of, group_of, stall, hang]
     plans = load({"time": time} | {helper.__name__: helper for helper in helpers})
     with quorate.connect(strict=True) as q:
-        plans = [
-            (child if handler is child else functools.partial(handle, handler), topic, options)
-            for handler, topic, options in plans
-        ]
+        plans = [(functools.partial(handle, handler), topic, options) for handler, topic, options in plans]
         workers = workers_of(q, plans)
         runs = [in_thread(worker.run) for worker in workers]
         q.worker(sys.argv[2])(functools.partial(tick_or_steer, q)).run()

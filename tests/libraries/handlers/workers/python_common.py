@@ -113,8 +113,7 @@ def note_delivery(job: quorate.Job) -> None:
         _ended.add((job.topic, job.attempt))
         report("outcome", job, "" if error is None else repr(error))
 
-    has_names = quorate.__version__ != "0.4.0"
-    identity = f"{_text(job.name or b'')} {job.idempotency_key('began')}" if has_names else ""
+    identity = f"{_text(job.name or b'')} {job.idempotency_key('began')}"
     report("began", job, identity, failures=job.failures)
     job.on_outcome(note_outcome)
 
@@ -124,19 +123,6 @@ def note_finding(
 ) -> None:
     words = [str(handle.id), state, *(event.outcome for event in events)]
     report("found", text=" ".join(words), topic=handle.topic.decode())
-
-
-def note_child(job: quorate.Job) -> str:
-    """Returns the name of the child."""
-    name = job.body.decode()
-    report("child", text=f"{job.first_id} {name}", topic=job.topic.decode().removesuffix(":children"))
-    return name
-
-
-def note_answer(answer: object) -> None:
-    text = type(answer).__name__ if isinstance(answer, Exception) else str(answer)
-    report("answer", text=f"{text.rstrip('_')} in {len(text)} bytes" if text.endswith("_") else text)
-    report("tick")
 
 
 def result_of(child: str) -> str:

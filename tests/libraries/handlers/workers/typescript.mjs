@@ -80,8 +80,7 @@ async function handle(handler, job, body) {
     await job.lock(job.topic);
     return "done";
   }
-  // Version 0.4.0 has no idempotency keys.
-  report("began", job, `${job.name} ${job.idempotencyKey?.("began")}`, { failures: job.failures });
+  report("began", job, `${job.name} ${job.idempotencyKey("began")}`, { failures: job.failures });
   job.onOutcome((error) => {
     ended.add(job);
     report("outcome", job, error === undefined ? "" : String(error));
@@ -90,30 +89,9 @@ async function handle(handler, job, body) {
   return "done";
 }
 
-async function child(job) {
-  const name = job.text();
-  report("child", { topic: job.topic.replace(":children", "") }, `${job.firstId} ${name}`);
-  await job.setProgress(name);
-  if (name.startsWith("bad")) throw new quorate.Reject(name);
-  if (name.startsWith("endless")) await job.waitFor("never");
-  return resultOf(name);
-}
-
-async function ask(verb, topic, id) {
-  if (verb === "remove") return q.removeJobs(topic, id);
-  if (verb === "cancel") return q.job(topic, id).cancel({ children: true });
-  return q.job(topic, id)[verb]();
-}
-
-function reportAnswer(text) {
-  report("answer", null, text.replace(/_+$/, ` in ${text.length} bytes`));
-  report("tick");
-}
-
 async function tickOrSteer(job) {
-  const [verb, topic, id] = job.text().split(" ");
+  const [verb, topic] = job.text().split(" ");
   if (!verb) return report("tick");
-  if (id) return reportAnswer(await ask(verb, topic, id).then(String, (error) => error.name));
   const found = await q.findJob(topic, "program");
   if (!found) return;
   const outcomes = (await found.history()).map((event) => event.outcome);
@@ -127,7 +105,6 @@ async function tickOrSteer(job) {
 const handlers = await import(pathToFileURL(programs));
 const q = await quorate.connect(undefined, { strict: true, onWarning: (text) => report("log", null, text) });
 const workers = [];
-// Released libraries have no apps.
 let app;
 let slots = 0;
 for (const { handler, topic, concurrency, time_limit_ms, is_task, in_app } of JSON.parse(plans)) {
@@ -140,7 +117,7 @@ for (const { handler, topic, concurrency, time_limit_ms, is_task, in_app } of JS
   } else if (is_task) {
     workers.push(q.task(taskOf(topic)).worker(run, options));
   } else {
-    workers.push(q.worker(topic, handler === "child" ? child : run, options));
+    workers.push(q.worker(topic, run, options));
   }
 }
 const stop = new AbortController();

@@ -1,5 +1,3 @@
-//go:build !without_apps
-
 package main
 
 import (

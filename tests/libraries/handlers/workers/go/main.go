@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -70,9 +69,6 @@ func check(err error) {
 }
 
 func (p plan) handle(ctx context.Context, job *quorate.Job[[]byte]) (string, error) {
-	if p.Handler == "child" {
-		return child(ctx, job)
-	}
 	return p.run(ctx, job.Delivery, string(job.Body))
 }
 
@@ -98,17 +94,10 @@ func (p plan) run(ctx context.Context, job *quorate.Delivery, body string) (stri
 }
 
 func tickOrSteer(ctx context.Context, job *quorate.Job[[]byte]) error {
-	words := strings.Fields(string(job.Body))
-	switch len(words) {
-	case 0:
-		event{Event: "tick"}.report()
-	case 2:
-		return steer(ctx, words[0], words[1])
-	default:
-		id, err := strconv.ParseInt(words[2], 10, 64)
-		check(err)
-		reportAnswer(ask(ctx, words[0], words[1], id))
+	if verb, topic, ok := strings.Cut(string(job.Body), " "); ok {
+		return steer(ctx, verb, topic)
 	}
+	event{Event: "tick"}.report()
 	return nil
 }
 

@@ -1,5 +1,3 @@
-//go:build !v0.4.0
-
 package main
 
 // The calls that need names and histories.

@@ -1,5 +1,3 @@
-//go:build !without_tasks
-
 package main
 
 // The calls that need tasks.
