@@ -1,4 +1,4 @@
-"""Compares the public API with that of a release. `.ci/client-apis` passes the two directories."""
+"""Prints `ITEM: what` for each break of the API. `.ci/client-apis` passes two directories."""
 
 import sys
 
@@ -25,11 +25,13 @@ def concerns_programs(breakage):
     is_for_celery = path[-2] in ("Transport", "Backend")
     # griffe takes the expression that initializes an attribute for its value.
     is_value = breakage.kind is griffe.BreakageKind.ATTRIBUTE_CHANGED_VALUE
-    # Without this option, a transaction is now strict. Programs that pass it get what they got.
-    is_strict = (
-        breakage.kind is griffe.BreakageKind.PARAMETER_CHANGED_DEFAULT and breakage.old_value.name == "strict"
-    )
-    return not (is_for_celery or is_value or is_strict or ".".join(path[-2:]) in INTERNAL)
+    return not (is_for_celery or is_value or ".".join(path[-2:]) in INTERNAL)
+
+
+def line_for(breakage):
+    parameters = (it for it in (breakage.old_value, breakage.new_value) if isinstance(it, griffe.Parameter))
+    item = ".".join([breakage.obj.path, *{it.name for it in parameters}])
+    return f"{item}: {breakage.kind.value}"
 
 
 def ancestors(cls):
@@ -44,19 +46,20 @@ def further_breaks(old, new):
     """Yields what griffe does not look for."""
     for name in map(str, old.exports):
         if name not in map(str, new.exports) or name not in new.members:
-            yield f"{name} is no longer exported"
+            yield f"{name}: it is no longer exported"
         elif old[name].is_class and new[name].is_class:
             for base in ancestors(old[name]) - ancestors(new[name]):
-                yield f"{name} is no longer a subclass of {base}"
+                yield f"{name}: it is no longer a subclass of {base}"
             if "NamedTuple" in ancestors(old[name]) and fields(old[name]) != fields(new[name]):
-                yield f"the tuple {name} has other fields"
+                yield f"{name}: the tuple has other fields"
             for member in old[name].members.values():
                 present = new[name].all_members.get(member.name, member)
                 if member.is_public and "async" in member.labels ^ present.labels:
-                    yield f"{name}.{member.name} has changed between def and async def"
+                    yield f"{name}.{member.name}: it has changed between def and async def"
 
 
 if __name__ == "__main__":
     old, new = map(load, sys.argv[1:])
-    breaks = [one.explain() for one in griffe.find_breaking_changes(old, new) if concerns_programs(one)]
-    sys.exit("\n".join([*breaks, *further_breaks(old, new)]) or 0)
+    breaks = [line_for(one) for one in griffe.find_breaking_changes(old, new) if concerns_programs(one)]
+    for line in *breaks, *further_breaks(old, new):
+        print(line)

@@ -1,5 +1,6 @@
 // Writes a program that uses each export, member, parameter and option of a release, and compiles it with
 // the present declarations. `.ci/client-apis` passes a directory that has both, in released/ and present/.
+// It prints a line `ITEM: what` for each break.
 //
 // To assign the new types to the old ones would not do: that accepts a removed option and a narrower
 // parameter, and refuses each class with private fields.
@@ -76,7 +77,9 @@ function* usesOfClass(name, node, isValue) {
       owner + (ts.isComputedPropertyName(member.name) ? nameOf(member) : field(member.name.text));
     const type = text(member.type).replace(/^this$/, instance) + (member.questionToken ? " | undefined" : "");
     const uses = ts.isMethodDeclaration(member) ? calls(access, member, type) : [`(): ${type} => ${access}`];
-    yield* uses.map((use) => `${generics(node, text)}(it: ${instance}) => ${use}`);
+    yield* uses.map(
+      (use) => `/*@${name}.${nameOf(member)}*/ ${generics(node, text)}(it: ${instance}) => ${use}`,
+    );
   }
 }
 
@@ -89,7 +92,7 @@ function* usesOfType(name, node) {
     yield RESULTS.has(name) ? `(it: ${type}): Released${type} => it` : `(it: Released${type}): ${type} => it`;
   }
   if (ts.isInterfaceDeclaration(node))
-    yield* fieldsOf(node).map((one) => `(it: ${name}) => it${field(one.name)}`);
+    yield* fieldsOf(node).map((one) => `/*@${name}.${one.name}*/ (it: ${name}) => it${field(one.name)}`);
 }
 
 function* uses() {
@@ -97,7 +100,7 @@ function* uses() {
   for (const symbol of checker.getExportsOfModule(module)) {
     const { name } = symbol;
     const isValue = !symbol.declarations.some(ts.isTypeOnlyImportOrExportDeclaration);
-    yield `import { ${name} } from "./present/index.js"`;
+    yield `/*@${name}*/ import { ${name} } from "./present/index.js"`;
     if (isValue) yield `void ${name}`;
     for (const node of checker.getAliasedSymbol(symbol).declarations) {
       if (ts.isClassDeclaration(node)) yield* usesOfClass(name, node, isValue);
@@ -110,7 +113,7 @@ function* uses() {
 const program = join(directory, "program.ts");
 writeFileSync(program, [...uses()].join(";\n"));
 for (const { file, start, messageText } of ts.getPreEmitDiagnostics(compile(program))) {
-  const line = file?.text.split("\n")[file.getLineAndCharacterOfPosition(start).line];
-  console.error(`${ts.flattenDiagnosticMessageText(messageText, "\n")}\n    in: ${line}`);
-  process.exitCode = 1;
+  // The last mark before the fault names the item.
+  const item = [...(file?.text.slice(0, start) ?? "").matchAll(/\/\*@(.*?)\*\//g)].at(-1)?.[1];
+  console.log(`${item}: ${ts.flattenDiagnosticMessageText(messageText, " ")}`);
 }
