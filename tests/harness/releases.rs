@@ -29,12 +29,8 @@ pub const FIRST: &str = "04eefe0";
 pub const LEVEL_1: &str = "5ed6bab";
 /// The release with feature level 2.
 pub const LEVEL_2: &str = "0.2.0";
-/// The commit of that release. A clone may lack the tags.
-pub const LEVEL_2_COMMIT: &str = "caae45e";
 /// The release with feature level 3.
 pub const LEVEL_3: &str = "0.3.0";
-/// The commit of that release.
-pub const LEVEL_3_COMMIT: &str = "4163ea6a";
 /// The release with feature level 4.
 pub const LEVEL_4: &str = "0.4.0";
 /// The release with feature level 5.
@@ -45,7 +41,7 @@ pub const LEVEL_6: &str = "0.6.0";
 pub const LEVEL_7: &str = "0.7.0";
 /// The release with feature level 8.
 pub const LEVEL_8: &str = "0.8.0";
-/// The commit of that release.
+/// The commit of that release. A clone may lack the tags.
 pub const LEVEL_8_COMMIT: &str = "7559e6e9";
 /// The lowest feature level at which the present programs run a cluster.
 pub const FLOOR: u64 = FeatureLevel::FLOOR.0 as u64;

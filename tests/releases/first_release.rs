@@ -24,6 +24,8 @@ fn restore(file: &Path, cluster: &Cluster, id: usize) -> RunOutput {
     let mut command = Command::new(cli());
     let directory = binary().parent().expect("the server is in a directory");
     command.env("PATH", directory).args(["snapshot", "restore"]).arg(file);
+    // The recorded delays and TTLs have ended long ago.
+    command.args(["--elapsed-time", "ignore"]);
     command.arg("--data-dir").arg(cluster.data_dir(id));
     run(command.args(["--node-id", &id.to_string(), "--initial-cluster", &cluster.founders()]), "")
 }

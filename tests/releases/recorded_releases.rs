@@ -149,7 +149,7 @@ fn a_recorded_log_contains_every_command_of_its_level() {
 }
 
 #[test]
-fn a_snapshot_of_a_released_level_is_written_as_that_release_wrote_it() {
+fn a_snapshot_of_a_released_level_has_the_rows_that_this_release_wrote() {
     for (release, level) in RELEASES {
         let files = unpack(release, "directory");
         let Recovered { meta, records: rows, snapshots, mut messages, .. } =
@@ -164,7 +164,12 @@ fn a_snapshot_of_a_released_level_is_written_as_that_release_wrote_it() {
             let mut writer = Writer::new(header, &mut state);
             let written: Vec<Bytes> =
                 std::iter::from_fn(|| writer.slice(&mut state)).map(|(_, bytes)| bytes).collect();
-            assert!(written.concat() == file, "the snapshot of shard {} differs", shard.0);
+            // The keys of the libraries have a section of their own now. So compare the header, and
+            // the footer with the number of all rows and the sum of their hashes.
+            let ends = |file: &[u8]| (file[..64].to_vec(), file[file.len() - 16..].to_vec());
+            let written = Bytes::from(written.concat());
+            assert_eq!(ends(&written), ends(&file), "shard {}", shard.0);
+            assert_eq!(Loader::new(shard, rows[&shard].snapshot.0, &meta).feed(&written), Ok(true));
         }
     }
 }
@@ -184,6 +189,15 @@ fn assert_recorded_replies(cluster: &Cluster, file: &Path) {
         let with_maps = ["QINFO", "QLIST", "PEEK", "QWAIT", "QHISTORY", "QFIND", "FULL"];
         let may_grow = command.split(' ').any(|word| with_maps.contains(&word));
         let is_equal = today.trim_end() == recorded.trim_end();
+        // A restore skips tokens by the clock.
+        let tokens = [recorded, &today].map(|reply| reply.trim().parse::<u64>().ok());
+        if let [Some(then), Some(now)] = tokens
+            && command.starts_with("LOCK ")
+            && file.ends_with("backup.txt")
+        {
+            assert!(now >= then, "{command} gave {then}, and today {now}");
+            continue;
+        }
         assert!(
             is_equal || may_grow && is_contained,
             "{command} gave {recorded:.2000}\nand today {today:.2000}"

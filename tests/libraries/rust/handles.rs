@@ -43,7 +43,9 @@ async fn a_result_comes_from_its_key_and_then_from_the_history() -> Result<()> {
     let ttl = call(&client, &format!("TTL texts{{texts}}:result:{}", large.id())).await?;
     assert!(matches!(ttl, Reply::Int(80_000..)), "{ttl:?}");
 
-    call(&client, "FLUSHDB").await?;
+    for id in [small.id(), large.id()] {
+        call(&client, &format!("DEL texts{{texts}}:result:{id}")).await?;
+    }
     assert_eq!(small.result().await?, "xxx");
     assert_eq!(small.info().await?, None);
     assert_eq!(large.state().await?, JobState::Done);

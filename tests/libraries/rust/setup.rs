@@ -103,7 +103,7 @@ async fn a_user_without_rights_learns_what_is_missing() -> Result<()> {
     let job = texts.submit(&1, Submit::default()).await?;
     work(&shop, &TEXTS).await?;
     assert_eq!(job.result().await?, "x");
-    call(&admin, "FLUSHDB").await?;
+    call(&admin, &format!("DEL texts{{texts}}:result:{}", job.id())).await?;
     assert_error(job.result().await, "qhistory");
     let without_history = shop.task(&TEXTS.clone().without_history());
     assert_eq!(without_history.job(job.id()).state().await?, JobState::Gone);

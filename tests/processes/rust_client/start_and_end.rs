@@ -104,13 +104,9 @@ async fn the_library_refuses_a_cluster_that_is_held_at_the_previous_level() {
     check_that_only_the_tools_connect(held.spawned(), "upgrade node 1").await;
 }
 
-mod older_releases {
-    use super::*;
-
-    #[tokio::test]
-    async fn the_library_refuses_a_node_of_the_previous_release() {
-        let mut old = Cluster::plan(1);
-        old.set_program(1, &programs(LEVEL_8_COMMIT).join("quorate-server"));
-        check_that_only_the_tools_connect(old.spawned(), "LEVEL").await;
-    }
+#[tokio::test]
+async fn the_library_refuses_a_node_of_the_previous_release() {
+    let mut old = Cluster::plan(1);
+    old.set_program(1, &programs(LEVEL_8_COMMIT).join("quorate-server"));
+    check_that_only_the_tools_connect(old.spawned(), "LEVEL").await;
 }
