@@ -30,7 +30,9 @@ pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| match std::env::var_os("QUORATE_SERVER") {
         Some(other) => other.into(),
-        None => directory().join("quorate-server"),
+        None if IS_WORKSPACE_BUILD => directory().join("quorate-server"),
+        // The suites of the README need no other program.
+        None => provide(&["quorate-server"]).join("quorate-server"),
     })
 }
 
@@ -55,15 +57,19 @@ pub fn bench_client() -> &'static Path {
 /// Cargo runs only once, because it waits for other builds, and a test with running nodes cannot.
 fn directory() -> &'static Path {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
-    DIRECTORY.get_or_init(|| std::env::var_os("QUORATE_TEST_PROGRAMS").map_or_else(build, PathBuf::from))
+    DIRECTORY.get_or_init(|| provide(&["quorate-server", "quorate", "bench-client"]))
 }
 
-fn build() -> PathBuf {
+/// Returns the directory that has these programs.
+fn provide(programs: &[&str]) -> PathBuf {
+    if let Some(directory) = std::env::var_os("QUORATE_TEST_PROGRAMS") {
+        return directory.into();
+    }
     let this = std::env::current_exe().expect("the path of this program");
     let directory = this.parent().expect("the directory of this program");
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut build = Command::new(cargo);
-    build.args(["build", "--quiet", "--bin", "quorate-server", "--bin", "quorate", "--bin", "bench-client"]);
+    build.args(["build", "--quiet"]).args(programs.iter().flat_map(|program| ["--bin", program]));
     build.args(IS_WORKSPACE_BUILD.then_some("--workspace")).current_dir(repository());
     // `cargo build` writes the programs to target/PROFILE/. This program is also there, or it is a
     // test program, target/PROFILE/deps/TEST-HASH.
