@@ -5,6 +5,7 @@
 //! Invariant: a shard with work is in `ready`, `deferred` or `in_background`. So a caller that
 //! gives a shard work gets it with `wake`, not with `get_mut`.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -24,7 +25,8 @@ pub(super) struct StoppedReplica {
 }
 
 pub(super) struct LocalShards {
-    running: BTreeMap<ShardId, Shard>,
+    /// A shard is large. Without the box, an insertion overflows the stack of a debug build.
+    running: BTreeMap<ShardId, Box<Shard>>,
     /// Shards that still have work in this turn.
     ready: ShardSet,
     /// Shards whose remaining work does not fit into this turn. The next turn starts at once.
@@ -44,7 +46,7 @@ pub(super) struct LocalShards {
 }
 
 impl LocalShards {
-    pub(super) fn new(running: BTreeMap<ShardId, Shard>, shard_count: u16) -> Self {
+    pub(super) fn new(running: BTreeMap<ShardId, Box<Shard>>, shard_count: u16) -> Self {
         let all = (0..shard_count).map(ShardId).collect();
         Self {
             running,
@@ -60,23 +62,23 @@ impl LocalShards {
     }
 
     pub(super) fn get(&self, id: ShardId) -> Option<&Shard> {
-        self.running.get(&id)
+        self.running.get(&id).map(Box::as_ref)
     }
 
     pub(super) fn get_mut(&mut self, id: ShardId) -> Option<&mut Shard> {
-        self.running.get_mut(&id)
+        self.running.get_mut(&id).map(Box::as_mut)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (ShardId, &Shard)> {
-        self.running.iter().map(|(&id, shard)| (id, shard))
+        self.running.iter().map(|(&id, shard)| (id, &**shard))
     }
 
     pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = (ShardId, &mut Shard)> {
-        self.running.iter_mut().map(|(&id, shard)| (id, shard))
+        self.running.iter_mut().map(|(&id, shard)| (id, &mut **shard))
     }
 
     pub(super) fn values(&self) -> impl Iterator<Item = &Shard> {
-        self.running.values()
+        self.running.values().map(Box::as_ref)
     }
 
     pub(super) fn ids(&self) -> ShardSet {
@@ -84,7 +86,7 @@ impl LocalShards {
     }
 
     pub(super) fn insert(&mut self, id: ShardId, shard: Shard) {
-        self.running.insert(id, shard);
+        self.running.insert(id, Box::new(shard));
     }
 
     pub(super) fn remove(&mut self, id: ShardId) -> Option<StoppedReplica> {
@@ -97,13 +99,13 @@ impl LocalShards {
 
     /// Returns a shard for an input that gives it work.
     pub(super) fn wake(&mut self, id: ShardId) -> Option<&mut Shard> {
-        self.running.get_mut(&id).inspect(|_| self.ready.insert(id))
+        self.running.get_mut(&id).map(Box::as_mut).inspect(|_| self.ready.insert(id))
     }
 
     /// Like `wake`, for the result of a disk operation. The replica that began the operation may
     /// have been replaced since.
     pub(super) fn wake_replica(&mut self, id: ShardId, incarnation: u32) -> Option<&mut Shard> {
-        let shard = self.running.get_mut(&id);
+        let shard = self.running.get_mut(&id).map(Box::as_mut);
         shard.filter(|shard| incarnation_of(shard) == incarnation).inspect(|_| self.ready.insert(id))
     }
 
@@ -154,7 +156,7 @@ impl LocalShards {
 
     /// Takes the outputs of stopped replicas, and then those of the shards `ids`.
     pub(super) fn take_outputs(&mut self, ids: ShardSet) -> impl Iterator<Item = ShardOutput> {
-        let of_running = ids.iter().filter_map(|id| self.running.get_mut(&id).map(Shard::take_outputs));
+        let of_running = ids.iter().filter_map(|id| self.running.get_mut(&id).map(|it| it.take_outputs()));
         self.final_outputs.drain(..).chain(of_running.flatten())
     }
 

@@ -109,7 +109,7 @@ impl ReplicaManager {
                     self.restart(now, config, loaded, log)
                 }
             };
-            running.extend(started.map(|shard| (id, shard)));
+            running.extend(started.map(|shard| (id, shard.into())));
         }
         LocalShards::new(running, self.meta.shards)
     }
