@@ -132,8 +132,8 @@ pub(crate) struct LoadOptions {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "TLS and login")]
 pub(crate) struct LoginOptions {
-    /// Nodes and login: quorates://USER:PASSWORD@HOST:PORT,… or quorate://… without TLS. The user needs
-    /// the prefix `bench:` [env: QUORATE_URL]
+    /// Nodes and login: quorates://USER:PASSWORD@HOST:PORT,… or quorate://… without TLS. The user
+    /// needs the prefix `bench:` [env: QUORATE_URL]
     #[arg(long)]
     url: Option<UrlText>,
     /// Use TLS, and trust the CAs in this file instead of those of the system

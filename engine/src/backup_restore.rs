@@ -17,8 +17,9 @@
 //! - The old cluster may continue to run after the snapshot. The new cluster issues no token, id or
 //!   version that the old cluster has issued. This holds until the old cluster has written
 //!   `SKIPPED_INDEXES` more entries to a shard.
-//! - The first leader skips further, by the wall clock (`state/restore_skip.rs`). So the new cluster
-//!   also repeats no number of an earlier restore. Generation N skips N times as far before that.
+//! - The first leader skips further, by the wall clock (`state/restore_skip.rs`). So the new
+//!   cluster also repeats no number of an earlier restore. Generation N skips N times as far before
+//!   that.
 //! - No other data of the old cluster gets into the new one: each `restored` function starts with
 //!   an empty state, and copies only the items that are kept or advanced.
 //! - The time since the snapshot is a downtime like any other (`state/downtime.rs`), unless
@@ -63,8 +64,8 @@ pub fn restore_shard(
 }
 
 /// Lets the time since the snapshot count as a downtime, which the first leader measures. No clock
-/// is read, because the nodes are restored at different times and must get equal states. Returns the
-/// Unix time of the snapshot.
+/// is read, because the nodes are restored at different times and must get equal states. Returns
+/// the Unix time of the snapshot.
 ///
 /// `saved_ms` is the time in the head of the backup. It counts only if the shard has logged no wall
 /// clock, because it comes from an unchecked clock, and a salvage happens long after its states.

@@ -1,9 +1,9 @@
 //! Shard time: the clock for all deadlines of a shard.
 //!
 //! Every log entry carries a stamp of shard time. A new leader continues from the highest stamp in
-//! its log, adds the downtime by the voters' wall clocks (`shard/leader/downtime.rs`), and from then
-//! on the time that passes on its own monotonic clock. So stamps never fall. Leases do not count
-//! the downtime (`state/downtime.rs`).
+//! its log, adds the downtime by the voters' wall clocks (`shard/leader/downtime.rs`), and from
+//! then on the time that passes on its own monotonic clock. So stamps never fall. Leases do not
+//! count the downtime (`state/downtime.rs`).
 //!
 //! A deadline takes effect with the first log entry whose stamp is later than the deadline. So on
 //! all replicas, a key or a lease ends at the same entry. A deadline never takes effect early, but

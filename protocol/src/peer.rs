@@ -34,6 +34,7 @@ use crate::live_messages::LiveRequest;
 use crate::members::MemberList;
 pub use crate::push::{Delivery, EndedSubscription, FullDelivery, JobDelivery, LostLock, Push};
 use crate::reply::Reply;
+pub use crate::resources::HistorySize;
 use crate::resources::ResourceReport;
 use crate::sentinel::SentinelReport;
 pub use crate::shared_work::SharedWork;
@@ -41,8 +42,8 @@ pub use crate::snapshot_messages::{SnapshotAt, SnapshotFrame, SnapshotPiece};
 use crate::tracked_push::TrackedPush;
 use crate::wire::{Malformed, Wire};
 pub use crate::work::{
-    CancelledRequest, ClientReport, CountedDowntime, HistorySize, OpenSession, Renewal, UsersConfirmation,
-    UsersPage, WithdrawnRequest, Work,
+    CancelledRequest, ClientReport, CountedDowntime, OpenSession, Renewal, UsersConfirmation, UsersPage,
+    WithdrawnRequest, Work,
 };
 use crate::{wire_enum, wire_struct};
 

@@ -6,9 +6,19 @@
 use bytes::Bytes;
 
 use crate::id::{DeliveryKey, ShardId};
-use crate::peer::HistorySize;
 use crate::wire::Added;
 use crate::wire_struct;
+
+wire_struct! {
+    /// The approximate room that events need on each replica.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+    pub struct HistorySize {
+        /// Their indexes.
+        pub memory_bytes: u64,
+        /// Their contents, which are in message files or will move there.
+        pub disk_bytes: u64,
+    }
+}
 
 wire_struct! {
     /// The memory of a node, without the reserve that it keeps for work in progress.

@@ -10,7 +10,7 @@ use crate::limits::MESSAGE_OVERHEAD_BYTES;
 use crate::members::SharedSettings;
 use crate::op::{MemberAdd, Op};
 use crate::placement::Zone;
-use crate::resources::{Demand, JobHold};
+use crate::resources::{Demand, HistorySize, JobHold};
 use crate::spread::Spread;
 use crate::{wire_enum, wire_struct};
 
@@ -173,7 +173,8 @@ wire_enum! {
         /// Begins or ends a time in which histories get only the events with a result. Returns OK.
         PauseEvents(is_paused: bool) = 32,
         /// Like `SetClock`. The second number is the highest value that the first can have by the
-        /// clocks of the voters, if enough are known. The next leader measures its downtime from it.
+        /// clocks of the voters, if enough are known. The next leader measures its downtime from
+        /// it.
         SetClocks(unix_ms: (i64, Option<i64>)) = 33,
         /// The only command of a leader's first entry. Returns OK.
         CountDowntime(counted: CountedDowntime) = 34,
@@ -188,17 +189,6 @@ wire_struct! {
         pub length_ms: u64,
         /// The wall clock at its end, in milliseconds since 1970; 0 if it is unknown.
         pub unix_ms: u64,
-    }
-}
-
-wire_struct! {
-    /// The approximate room that events need on each replica.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-    pub struct HistorySize {
-        /// Their indexes.
-        pub memory_bytes: u64,
-        /// Their contents, which are in message files or will move there.
-        pub disk_bytes: u64,
     }
 }
 

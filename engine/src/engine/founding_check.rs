@@ -83,8 +83,9 @@ impl FoundingCheck {
         }
     }
 
-    /// Notes that a node has the member list of a running cluster. Such a founder has met all others,
-    /// so it accepts only the directory that this node had then. The others may have been removed.
+    /// Notes that a node has the member list of a running cluster. Such a founder has met all
+    /// others, so it accepts only the directory that this node had then. The others may have been
+    /// removed.
     pub(super) fn found_running(&mut self, node: NodeId) {
         if self.accepting.contains(&node) {
             self.awaited.clear();

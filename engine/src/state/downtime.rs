@@ -3,7 +3,7 @@
 //! | clock | during a downtime | measures |
 //! |---|---|---|
 //! | shard time | runs | TTLs, delays, histories, lifetimes of dead letters, rates, ages of jobs |
-//! | lease time | stands still | leases, sessions, waits for locks, the windows of publishers' IDs |
+//! | lease time | stands still | leases, sessions, waits for locks, windows of publishers' IDs |
 //!
 //! A client could neither renew nor retry while the shard had no leader, so lease time pauses.
 //! Locks and sessions know only lease time: they get a `Ctx` from `Downtime::for_leases`.

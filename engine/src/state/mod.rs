@@ -613,15 +613,14 @@ impl State {
 
     /// Applies a command. The caller has already checked the node's session and the fencing tokens.
     pub(crate) fn apply_command(&mut self, ctx: &Ctx, requester: &Requester, op: Op, out: &mut Outcomes) {
+        let leases = &self.for_leases(ctx);
         match op {
-            Op::Lock(op) => self.locks.lock(&self.for_leases(ctx), requester, op, out),
-            Op::Unlock(op) => self.locks.unlock(&self.for_leases(ctx), requester, op, out),
-            Op::Renew(op) => self.locks.renew(&self.for_leases(ctx), requester, op, out),
-            Op::Downgrade(op) => self.locks.downgrade(&self.for_leases(ctx), requester, op, out),
-            Op::KeepAlive(op) => {
-                push_reply(out, *requester, self.locks.keep_alive(&self.for_leases(ctx), &op))
-            }
-            Op::ForceUnlock(name) => self.locks.force_unlock(&self.for_leases(ctx), requester, &name, out),
+            Op::Lock(op) => self.locks.lock(leases, requester, op, out),
+            Op::Unlock(op) => self.locks.unlock(leases, requester, op, out),
+            Op::Renew(op) => self.locks.renew(leases, requester, op, out),
+            Op::Downgrade(op) => self.locks.downgrade(leases, requester, op, out),
+            Op::KeepAlive(op) => push_reply(out, *requester, self.locks.keep_alive(leases, &op)),
+            Op::ForceUnlock(name) => self.locks.force_unlock(leases, requester, &name, out),
             // The caller has checked the fencing token, so the reply is always 1.
             Op::CheckFence(_) => push_reply(out, *requester, Reply::Int(1)),
             Op::Pub(op) => self.queues.publish(ctx, requester, *op, self.keys.clock(), out),

@@ -82,11 +82,7 @@ fn check(flags: &NodeFlags, settings_file: Option<&Path>) -> Result<Config, Sett
     let allowed = security.allowed()?;
     let security = security.check()?;
     let node = check_node_id(flags.node_id.unwrap_or(1))?;
-    let typed_dir = flags.data_dir.as_deref().unwrap_or("quorate-data".as_ref());
-    let DataPlace { dir: data_dir, alternative } = data_place::find(typed_dir, settings_file, &mut warnings)?;
-    if flags.data_dir.is_none() && input::is_blank_variable("QUORATE_DATA_DIR") {
-        warnings.push(format!("QUORATE_DATA_DIR is empty, so the data directory is {}", data_dir.display()));
-    }
+    let DataPlace { dir: data_dir, alternative } = find_data(flags, settings_file, &mut warnings)?;
     let stored = founding_meta(&data_dir).ok().flatten().map(|meta| meta.founders);
     let addresses = AddressCheck { flags, node, stored, warnings: &mut warnings }.run()?;
     let announced = addresses.sentinel_advertise.as_ref().unwrap_or(&addresses.advertise);
@@ -130,10 +126,7 @@ fn check(flags: &NodeFlags, settings_file: Option<&Path>) -> Result<Config, Sett
             CLIENT_LIMIT_MAX,
         )?,
         client_threads,
-        store_memory: flags.store_max_memory.unwrap_or(match flags.store_eviction {
-            Some(Eviction::Lru) => STORE_MEMORY,
-            _ => STORE_MEMORY_UNLIMITED,
-        }),
+        store_memory: flags.store_max_memory.unwrap_or(default_store_memory(flags.store_eviction)),
         store_eviction: flags.store_eviction.unwrap_or_default(),
         store_evict_databases: evictable_databases(flags, &mut warnings),
         initial_quorum: match flags.initial_quorum {
@@ -152,6 +145,23 @@ fn check(flags: &NodeFlags, settings_file: Option<&Path>) -> Result<Config, Sett
         end_with_stdin: flags.end_with_stdin,
         warnings,
     })
+}
+
+fn find_data(
+    flags: &NodeFlags,
+    settings_file: Option<&Path>,
+    warnings: &mut Vec<String>,
+) -> Result<DataPlace, String> {
+    let typed_dir = flags.data_dir.as_deref().unwrap_or("quorate-data".as_ref());
+    let place = data_place::find(typed_dir, settings_file, warnings)?;
+    if flags.data_dir.is_none() && input::is_blank_variable("QUORATE_DATA_DIR") {
+        warnings.push(format!("QUORATE_DATA_DIR is empty, so the data directory is {}", place.dir.display()));
+    }
+    Ok(place)
+}
+
+fn default_store_memory(eviction: Option<Eviction>) -> u64 {
+    if eviction == Some(Eviction::Lru) { STORE_MEMORY } else { STORE_MEMORY_UNLIMITED }
 }
 
 fn security_flags(flags: &NodeFlags) -> SecurityFlags {

@@ -71,11 +71,7 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     let shared = shared_state(config, description, meta.shards, security);
     refusal_file::restore(&config.data_dir, &shared.peers);
     shared.peers.address_book.begin(meta.founders.iter().cloned().chain(joined_members), identities);
-    if let Some(members) = members {
-        shared.peers.address_book.set_members(members);
-    }
-    shared.peers.address_book.set_cluster_level(engine.feature_level());
-    shared.peers.address_book.set_level_below_floor(engine.level_below_floor());
+    share_stored_cluster(&shared, members, &engine);
     let me = local_node(config, &meta);
     let own = (meta.node, meta.boot.life());
     let client_registry = Arc::<ClientRegistry>::default();
@@ -132,6 +128,16 @@ pub fn run(config: &Config, stop: &StopRequest) -> Result<(), String> {
     let _ = runtime.block_on(engine);
     runtime.shutdown_background();
     Ok(())
+}
+
+/// Tells the connections to other nodes what the data directory knows of the cluster.
+fn share_stored_cluster(shared: &Shared, members: Option<MemberList>, engine: &Engine) {
+    let address_book = &shared.peers.address_book;
+    if let Some(members) = members {
+        address_book.set_members(members);
+    }
+    address_book.set_cluster_level(engine.feature_level());
+    address_book.set_level_below_floor(engine.level_below_floor());
 }
 
 /// Performs `--create-cluster`, and returns what the operator must do next.

@@ -221,6 +221,7 @@ impl Plan {
     }
 
     /// Like `provoke`, for the bugs that a scenario finds.
+    #[allow(clippy::too_many_lines, reason = "it is one list")]
     fn provoke_by_scenario(&mut self, bug: Bug) {
         match bug {
             Bug::FutileEviction

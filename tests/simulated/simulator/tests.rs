@@ -4,7 +4,6 @@
 use std::io::Write;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_protocol::feature_level::FeatureLevel;
 use quorate_sim::check::deletions::Path;
 use quorate_sim::expected_checks::{ExpectedCheck, expected_check};
 use quorate_sim::progress::{self, Sight};

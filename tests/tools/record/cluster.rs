@@ -3,9 +3,9 @@
 //! Node 3 dies first, and the others drop the log that it needs. Node 2 dies next, so the log of
 //! node 1 ends in entries that no other node has.
 //!
-//! Each line of `confirmed.txt` is `COMMAND => WORDS`: a command, and the words of the reply that it
-//! must get later. `*` stands for any word, and `>N` for a number above N. Nothing in it expires,
-//! because leases pause while a cluster is down.
+//! Each line of `confirmed.txt` is `COMMAND => WORDS`: a command, and the words of the reply that
+//! it must get later. `*` stands for any word, and `>N` for a number above N. Nothing in it
+//! expires, because leases pause while a cluster is down.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,7 +28,8 @@ pub(crate) fn record(out: &Path) {
     (1..=3).for_each(|node| wait_for_level(&cluster, node, FeatureLevel::NEWEST.0.into()));
     let mut confirmed = kill_under_load(&mut cluster, 0, |cluster| cluster.kill(3));
     (1..=2).for_each(|node| outgrow_kept_log(&cluster, node));
-    // A node keeps the log for a follower that it has heard of lately, so the first turn may be too early.
+    // A node keeps the log for a follower that it has heard of lately, so the first turn may be too
+    // early.
     (1..=2).for_each(|node| outgrow_kept_log(&cluster, node));
     let mut late_writers: Vec<Client> = (0..16).map(|_| cluster.root(1)).collect();
     confirmed += &kill_under_load(&mut cluster, 1, |cluster| {

@@ -49,12 +49,8 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
             None if offset + FOOTER_BYTES == file.len() => break,
             None => {
                 has_sessions &= !state.keys.is_empty() || !state.queues.is_empty();
-                let begins_with_keys = |at: &usize| {
-                    let number = file[at + FRAME..].first_chunk().copied().map(u64::from_le_bytes);
-                    number.and_then(TableId::from_number).and_then(TableId::database).is_some()
-                        && chunk(*at).is_some()
-                };
-                let next = (offset..file.len().saturating_sub(FRAME)).find(begins_with_keys);
+                let next = (offset..file.len().saturating_sub(FRAME))
+                    .find(|&at| begins_with_keys(&file[at + FRAME..]) && chunk(at).is_some());
                 has_keys &= !state.queues.is_empty();
                 let Some(next) = next else {
                     has_queues = false;
@@ -104,6 +100,11 @@ pub(super) fn load(header: &Header, file: &Bytes, meta: &Meta) -> Result<Option<
     state.share_downtime();
     state.begin_entry(header.level());
     Ok(Some((state, losses)))
+}
+
+fn begins_with_keys(payload: &[u8]) -> bool {
+    let number = payload.first_chunk().copied().map(u64::from_le_bytes);
+    number.and_then(TableId::from_number).and_then(TableId::database).is_some()
 }
 
 /// Keeps only the keys, the topics and the users of a state whose sessions are lost.

@@ -123,7 +123,8 @@ fn by_nodes(usage: &ShardUsage<'_>, need: &Need, reclaiming: &Reclaiming, bug: A
         return Decision::Wait(WaitsFor::EvictedMemory);
     }
     let is_evicting = need.place == Place::First && reclaiming.keys.has_lowered_limit();
-    // The buffers of a small node can exhaust it for a moment, and steady locks add nothing to that.
+    // The buffers of a small node can exhaust it for a moment, and steady locks add nothing to
+    // that.
     if spare_bytes > need.bound_bytes || is_evicting || need.share == ReserveShare::SteadyLock {
         return Decision::Accept;
     }

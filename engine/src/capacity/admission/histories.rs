@@ -4,7 +4,7 @@
 //! | a growing history has | then |
 //! |---|---|
 //! | less room than a margin and a part of its size, after all queued jobs | it refuses new jobs |
-//! | half of the node's data, and half a margin left | its results, children and follow-up jobs wait |
+//! | half of the node's data, and half a margin left | its results and further jobs wait |
 //! | an exhausted node | events without a result are not written |
 //!
 //! The size of a topic counts, so the largest one stops first, and the others go on.

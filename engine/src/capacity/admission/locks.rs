@@ -15,7 +15,8 @@ pub(crate) fn share_of_lock(nodes: &ShardResources, lock_bytes: u64, hold: Optio
     let is_steady = growth_bytes.saturating_mul(nodes.node_replicas) < few_bytes;
     match hold {
         _ if is_steady && nodes.full_disk.is_none() => ReserveShare::SteadyLock,
-        // A leader cannot tell for which job a lock is, so it assumes the one that may use the most.
+        // A leader cannot tell for which job a lock is, so it assumes the one that may use the
+        // most.
         Some(hold) if is_steady && hold.is_oldest_refused.is_some() => ReserveShare::Bystander,
         Some(_) if lock_bytes < few_bytes => ReserveShare::OldestJob,
         _ if is_steady => ReserveShare::SteadyLock,

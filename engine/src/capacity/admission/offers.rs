@@ -3,8 +3,8 @@
 //! Each snapshot must fit on the disk. A learner must also have as much room as the fullest voter,
 //! or else cost its shard little:
 //! - If the shard can do without it, the node must keep its margins with all the data.
-//! - If the shard needs it, the data that does not give way must fit before the reserves. Otherwise the shard would
-//!   refuse writes for it, which frees nothing.
+//! - If the shard needs it, the data that does not give way must fit before the reserves. Otherwise
+//!   the shard would refuse writes for it, which frees nothing.
 
 use quorate_protocol::peer::HistorySize;
 use quorate_protocol::resources::{SnapshotNeeds, VoterRoom};
@@ -116,7 +116,8 @@ pub(crate) fn lack_for(needs: SnapshotNeeds, node: &Receiver) -> Option<Lack> {
 
 /// What the operator should add for the `waiting` replicas, once for each resource that one lacks.
 /// Each lack is that of one replica alone. With just that much, the node would take this replica,
-/// and then be so full that it stops new jobs. So the advice has room for all, and for their growth.
+/// and then be so full that it stops new jobs. So the advice has room for all, and for their
+/// growth.
 pub(crate) fn advice(waiting: &[(SnapshotNeeds, Lack)]) -> impl Iterator<Item = Lack> {
     let total = |size: fn(&SnapshotNeeds) -> u64, missing: fn(Lack) -> Option<u64>| {
         let all_bytes = waiting.iter().fold(0, |sum, (needs, _)| size(needs).saturating_add(sum));

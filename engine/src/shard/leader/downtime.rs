@@ -2,7 +2,8 @@
 //!
 //! The *origin* is the Unix time at which shard time was 0. Each leader logs the latest origin that
 //! the clocks of the voters permit. The next leader takes the earliest one that they permit then,
-//! and the difference is the downtime. A clock that is set while a leader runs only moves the origin.
+//! and the difference is the downtime. A clock that is set while a leader runs only moves the
+//! origin.
 //!
 //! Invariants:
 //! - The downtime is never too long while a majority of the voters has right clocks.
@@ -96,7 +97,8 @@ impl DowntimeMeter {
         Some(shard_ms.saturating_sub(applied.time_ms).saturating_sub(LATEST_TOLERANCE_MS + ROUNDING_MS))
     }
 
-    /// `logged_ms` is the latest origin of the former leader, as an offset to the time of this node.
+    /// `logged_ms` is the latest origin of the former leader, as an offset to the time of this
+    /// node.
     pub(super) fn note_counted(&mut self, index: Index, logged_ms: Option<i64>) {
         (self.counted_index, self.highest_ms, self.ticks) = (Some(index), [logged_ms, None], 0);
         self.note_range();

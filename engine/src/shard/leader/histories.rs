@@ -1,4 +1,5 @@
-//! Keeps the histories of a shard within their room. `capacity/admission/histories.rs` has the rules.
+//! Keeps the histories of a shard within their room. `capacity/admission/histories.rs` has the
+//! rules.
 
 use alloc::format;
 use alloc::string::String;

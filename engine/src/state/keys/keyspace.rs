@@ -83,6 +83,11 @@ impl Keyspace {
         self.ordinary.bytes + self.library_bytes()
     }
 
+    #[cfg(test)]
+    pub(super) fn pretend_bytes(&mut self, bytes: u64) {
+        self.ordinary.bytes = bytes;
+    }
+
     pub(super) fn library_bytes(&self) -> u64 {
         self.of_libraries.bytes
     }

@@ -52,7 +52,8 @@ impl Keys {
         self.spaces[Database::FIRST].library_bytes()
     }
 
-    /// Returns the parts of a qualified key, if it has the name and the database of a library's key.
+    /// Returns the parts of a qualified key, if it has the name and the database of a library's
+    /// key.
     pub(crate) fn as_library_key<'a>(&self, key: &'a [u8]) -> Option<LibraryKey<'a>> {
         let (database, name) = self.split(key);
         LibraryKey::parse(name).filter(|_| database == Database::FIRST)

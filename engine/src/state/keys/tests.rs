@@ -101,7 +101,7 @@ fn a_full_shard_takes_a_set_that_needs_no_more_memory() {
     let mut s = Script::new();
     s.put("k", "1");
     let max_bytes = s.store.level.store_max_bytes();
-    s.store.spaces.change(Database::FIRST, |space| space.bytes = max_bytes);
+    s.store.spaces.change(Database::FIRST, |space| space.pretend_bytes(max_bytes));
     s.put("k", "2");
     assert!(s.set("k", "33", When::Always, Expiry::Never, false).failure().is_some());
     assert_eq!(s.get("k").as_deref(), Some("2"));
@@ -113,7 +113,7 @@ fn the_keys_exceed_16_gib_from_level_7_on() {
         [(6, 15, true), (6, 16, false), (7, 16, true), (7, 1023, true), (7, 1024, false)]
     {
         let mut keys = Keys { level: FeatureLevel(level), ..Keys::default() };
-        keys.spaces.change(Database::FIRST, |space| space.bytes = gib << 30);
+        keys.spaces.change(Database::FIRST, |space| space.pretend_bytes(gib << 30));
         assert_eq!(keys.check_capacity(1).is_ok(), fits, "{gib} GiB at level {level}");
     }
 }

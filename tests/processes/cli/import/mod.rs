@@ -157,7 +157,8 @@ fn keys_that_the_source_has_lost_fail_the_next_import_and_are_deleted_only_on_re
     let mut target = cluster.resp_client(1);
     ask(&mut source, "MSET session:ann 1 session:bob 1; SELECT 3; HSET cart a 1; EXPIRE cart 5000");
     ends(&mut import(&cluster, &url, ""), 0, "\n3 copied");
-    // The source cannot have had these: a result of the cluster's own job, and a key in a further database.
+    // The source cannot have had these: a result of the cluster's own job, and a key in a further
+    // database.
     ask(&mut target, "SET mail{mail}:result:7 json:1; SELECT 9; SET own 1; SELECT 0");
     ends(&mut import(&cluster, &url, ""), 0, " 3 equal");
 

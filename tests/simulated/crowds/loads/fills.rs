@@ -118,6 +118,7 @@ pub(super) fn growth(table: TableId) -> Growth {
         }
         T::WallClock | T::QueueCounters | T::JobHold | T::TokenTimes | T::MessageTimes | T::Scripts => Little,
         T::ClockChanges | T::EventPause | T::Spread => Little,
+        T::Downtime | T::RestoreSkip | T::LastVersion => Little,
         // Unfinished work.
         T::LockDisconnects | T::UnfinishedGrants | T::QueueDisconnects | T::AbortedConnections => Little,
         T::AnsweredRedrives | T::Sweeps | T::TopicCommands | T::PublisherIdSweeps | T::Backfills => Little,

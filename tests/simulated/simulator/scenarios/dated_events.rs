@@ -1,6 +1,6 @@
-//! Jobs run before, across and after two outages. Before the second, all wall clocks jump. Each event
-//! must have its result and the right times, and SINCE and UNTIL must select what a filter on the
-//! whole history does.
+//! Jobs run before, across and after two outages. Before the second, all wall clocks jump. Each
+//! event must have its result and the right times, and SINCE and UNTIL must select what a filter on
+//! the whole history does.
 
 use quorate_harness::rng::Rng;
 use quorate_protocol::limits::EVENT_RESULT_BYTES_MAX;

@@ -1,5 +1,5 @@
-//! A history has a retention that is too long for the memory or the disks. Its topic must refuse new
-//! jobs while everything else goes on. No event may go, whatever fills the node afterwards.
+//! A history has a retention that is too long for the memory or the disks. Its topic must refuse
+//! new jobs while everything else goes on. No event may go, whatever fills the node afterwards.
 
 use quorate_protocol::id::ShardId;
 use quorate_protocol::reply::{Code, Reply};

@@ -1,6 +1,6 @@
 //! A cache shares database 0 with the results, progress and schedules of a topic. Neither eviction
-//! nor a flush may take these, and neither may leave any other key. QDEL removes them, also from the
-//! caches of the nodes.
+//! nor a flush may take these, and neither may leave any other key. QDEL removes them, also from
+//! the caches of the nodes.
 
 use quorate_protocol::op::shard_of;
 use quorate_protocol::reply::Reply;

@@ -74,7 +74,8 @@ impl World {
                     self.fault_rng.pick(&[5_000..80_000, 5_000..500_000].each_ref()).clone();
             }
             14 if self.plan.disconnects => self.disconnect_random_client(),
-            // If most clocks jump during a downtime, keys may expire early (`scenarios/downtime.rs`).
+            // If most clocks jump during a downtime, keys may expire early
+            // (`scenarios/downtime.rs`).
             15 if self.plan.nodes >= 3 => {
                 if let Some(wrong) = self.plan.wrong_clock {
                     self.nodes[wrong].clock.jump(&mut self.fault_rng);

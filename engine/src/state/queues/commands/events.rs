@@ -102,7 +102,8 @@ impl Queues {
         self.history.set_paused(is_paused);
     }
 
-    /// Applies `Work::DropEvents`, which logs below `LevelChange::EventsKept` have, and returns the number of dropped events.
+    /// Applies `Work::DropEvents`, which logs below `LevelChange::EventsKept` have, and returns the
+    /// number of dropped events.
     pub(crate) fn drop_events(&mut self, ctx: &Ctx, kept: HistorySize, out: &mut Outcomes) -> u64 {
         let mut dropped = 0;
         while let Some(history) = self.history.longest().filter(|_| dropped < DROPPED_AT_ONCE_MAX) {

@@ -68,7 +68,8 @@ pub(crate) struct Statistics {
     summaries: TopicSummaries,
     throughput: Throughput,
     counters: ActivityCounter,
-    /// The number of events that were not kept for lack of room and are not logged, and the last topic.
+    /// The number of events that were not kept for lack of room and are not logged, and the last
+    /// topic.
     dropped_events: Option<(u64, Bytes)>,
     /// The shard time from which the next line about them may be logged.
     next_drop_line_ms: u64,

@@ -1,6 +1,7 @@
 //! Lets a history take most of the smallest disk and renew itself, and then stops another node.
 //!
-//! A few reminders and dead letters lie between the events, so no file becomes empty when old ones go.
+//! A few reminders and dead letters lie between the events, so no file becomes empty when old ones
+//! go.
 
 use quorate_harness::metrics::metric;
 use quorate_harness::millis;
@@ -78,7 +79,8 @@ fn fill_and_stop(operator: &mut Operator<'_>, jobs: &mut Jobs) -> Result<(), Str
     operator.check_terms(true)
 }
 
-/// Gives the history a count that fits. Finishes as many jobs, and then at least half as many again.
+/// Gives the history a count that fits. Finishes as many jobs, and then at least half as many
+/// again.
 fn fill(operator: &mut Operator<'_>, jobs: &mut Jobs) -> Result<(), String> {
     let node = operator.plan.smallest_node;
     let machine = operator.machines.of(node);
