@@ -87,7 +87,7 @@ impl Screen {
     pub(crate) fn make_private(&self) {
         let Ok(file) = io::stdout().as_fd().try_clone_to_owned().map(File::from) else { return };
         let Some(found) = file.metadata().ok().filter(Metadata::is_file) else { return };
-        // Somebody has prepared such a file for a service, as with `install -m 640 -g quorate`.
+        // The operator has prepared such a file for a service, as with `install -m 640 -g quorate`.
         let is_for_group = found.mode() & 0o007 == 0 && found.gid() != getegid().as_raw();
         if found.mode() & 0o077 != 0
             && !is_for_group

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `rows.rs` | a message and its options |
 //! | `store.rs` | the messages, in memory and in message files |
+//! | `blanks.rs` | copies of these files without the deleted messages, for backups |
 //! | `pages.rs` | which parts of these files are in the page cache |
 //! | `backlogs.rs` | the index by topic, so that commands need not read a message file |
 //! | `ttls.rs` | the ends of the TTLs that have started |
@@ -15,6 +16,7 @@
 //! - A message lives as long as each PUB that it stands for has asked (`extend_ttl`).
 
 mod backlogs;
+mod blanks;
 mod pages;
 mod rows;
 mod store;
@@ -38,9 +40,10 @@ use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 use crate::state::timeline::Timeline;
 use backlogs::{Backlog, Backlogs, IndexedOptions};
+pub use blanks::blank_deleted;
 pub use pages::{FileNumber, FileSlice};
 pub(crate) use rows::{JobDetails, Message, MessageOptions, Origin};
-pub use store::{ChunkPlace, MappedChunk, MessageStore, blank_deleted};
+pub use store::{ChunkPlace, MappedChunk, MessageStore};
 use ttls::{LongerTtl, MessageTtl, Ttls};
 
 /// What other parts must know of a message that was loaded from a snapshot.

@@ -21,10 +21,7 @@
 //!   is wrong, then `take_damage` reports it, and the engine stops without sending the results of
 //!   the present `Engine::step`.
 
-mod blanks;
 mod reads;
-
-pub use blanks::blank_deleted;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};

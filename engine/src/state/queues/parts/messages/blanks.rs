@@ -9,7 +9,7 @@ use quorate_protocol::id::ShardId;
 use quorate_protocol::snapshot_chunks::{self, FRAME, MESSAGES, has_sound_messages};
 use quorate_protocol::wire::Wire;
 
-use super::Message;
+use super::rows::Message;
 use crate::state::ordered_table::take_row;
 
 /// Returns `chunk`, which begins with its frame, without the rows for which `deleted` is true.
