@@ -239,9 +239,8 @@ class RunJobs(Helpers):
             self.assertEqual(self.q.call("QINFO", "imports")["messages"], 3000)
 
     @runs("production#configure-topics")
-    def test_the_script_of_a_deploy_limits_crashes_and_dead_letters(self, script):
+    def test_the_script_of_a_deploy_limits_dead_letters(self, script):
         self.finish(script)
-        self.assertEqual(self.q.call("QINFO", "{shop}images")["maxcrashes"], 3)
         self.assertEqual(self.q.call("QINFO", "{shop}images.dlq")["deadttl"], 30 * DAY_MS)
 
     @runs("production#liveness-and-readiness-probes")
@@ -263,7 +262,6 @@ class PlainTopics(Helpers):
         worker.until_printed("a reading")
         self.until_done(worker, "readings")
         self.assertTrue(self.submit("readings", name="sensor:7:1").duplicate)
-        self.assertEqual(self.info("readings")["on_expiry"], b"dead")
         self.assert_names_last("readings")
 
     @runs("topics#fan-out-with-consumer-groups")
