@@ -10,7 +10,7 @@ fn a_command_whose_condition_does_not_hold_exits_with_73() {
     let not_done = "LOCK x OWNER me;LOCK x OWNER me WAIT 1;UNLOCK free OWNER me;RENEW free OWNER me;\
         FENCE x 99;KEEPALIVE 600000 me;SET k 2 NX;SET k 2 NX GET;SET none 2 XX;SET k 2 IFVER 1;SET k 2 IFEQ w GET;\
         SET k 2 IFNE v GET;SETNX k 2;MSETNX k 2;HSETNX h f 2;DELEX k IFEQ w;EXPIRE none 5;RENAMENX k other;\
-        COPY k other;MOVE none 1;ACK jobs 5@1;NACK jobs 5@1;EXTEND jobs 5@1 1000;QRETRY jobs 5;QSIGNAL jobs 5 go 1";
+        COPY k other;MOVE none 1;ACK jobs 5@1;NACK jobs 5@1;EXTEND jobs 5@1 LEASE 1000;QRETRY jobs 5;QSIGNAL jobs 5 go 1";
     let done = "GET none;HGET h none;EXISTS none;FETCH empty;DEL none;HSET h f 1;SET k v IFEQ v GET;SET k v GET;\
         GETSET k v;SET k v XX;MSET k v;EXPIRE k 5000;FENCE x 1;LOCK x OWNER ann;KEEPALIVE 600000 ann;PUBLISH news 1";
     for (lines, code) in [(not_done, 73), (done, 0)] {
