@@ -14,20 +14,24 @@ fn write(writer: &mut RespClient, command: &str) -> String {
     writer.ask(command.split(' ').chain(["v".repeat(1 << 20).as_str()])).to_string()
 }
 
-/// Writes until the cluster has refused for a second.
-fn fill(cluster: &Cluster, command: impl Fn(usize) -> String) {
+/// Writes until the cluster has refused for a second, and returns the `status` that tells why.
+fn fill(cluster: &Cluster, command: impl Fn(usize) -> String) -> String {
     let mut writer = cluster.resp_client(1);
     let (mut count, mut accepted_at) = (0, millis());
-    poll("refused writes", || {
+    let status = poll("refused writes", || {
         loop {
             let reply = write(&mut writer, &command(count));
             if reply.starts_with('-') {
-                return (reply.starts_with("-BUSY") && millis() > accepted_at + 1000).then_some(());
+                // A slow snapshot can free space after that second, and the filling then goes on.
+                let is_refused = reply.starts_with("-BUSY") && millis() > accepted_at + 1000;
+                let status = is_refused.then(|| quorate(cluster, 1, &["status"]).out);
+                return status.filter(|status| status.contains("disk full"));
             }
             (count, accepted_at) = (count + 1, millis());
         }
     });
     assert!(count > 50, "only {count} MiB are accepted");
+    status
 }
 
 fn quorate_output(cluster: &Cluster, arguments: &[&str]) -> String {
@@ -54,12 +58,8 @@ fn consumers_and_purge_empty_a_disk_that_messages_have_filled() {
     let Some(_disk) = move_to_small_disk(&mut cluster, 1) else { return };
     let mut client = cluster.client(1);
     let (token, id) = (client.ask("LOCK held OWNER me TTL 600000"), client.ask("PUB small job"));
-    fill(&cluster, |_| "PUB jobs".into());
-    let status = quorate_output(&cluster, &["status"]);
-    assert!(
-        status.contains("disk full") && status.contains("refuses writes: the disk of node 1 is full"),
-        "{status}"
-    );
+    let status = fill(&cluster, |_| "PUB jobs".into());
+    assert!(status.contains("refuses writes: the disk of node 1 is full"), "{status}");
     assert!(client.ask_all("FETCH small").contains(&id));
     assert_eq!(client.ask(&format!("ACK small {id}")), "1");
     assert_eq!(client.ask("RENEW held OWNER me"), "30000");
