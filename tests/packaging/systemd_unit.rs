@@ -114,7 +114,8 @@ fn the_unit_runs_a_secure_node_with_the_files_of_init() {
     let (variable, secret) = setting(&unit, "Environment").split_once('=').unwrap();
     let start = || {
         let mut command = command_of(&unit);
-        command.current_dir(setting(&unit, "WorkingDirectory"));
+        let home = setting(&unit, "WorkingDirectory");
+        command.current_dir(home).env("STATE_DIRECTORY", home);
         command
     };
 

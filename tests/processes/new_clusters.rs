@@ -46,7 +46,10 @@ impl Machine {
     }
 
     fn create(&self, node: usize, folder: &str) {
-        let output = run(self.command(node, folder).arg("--create-cluster"), "");
+        let output = run(
+            self.command(node, folder).arg("--create-cluster").arg(format!("--data-dir=node{node}-data")),
+            "",
+        );
         assert!(output.code == Some(0) && output.out.contains("of a new cluster"), "{output:?}");
     }
 
@@ -79,6 +82,10 @@ fn text(path: &Path) -> &str {
 fn a_single_founder_that_has_lost_its_disk_founds_nothing_and_can_join_again() {
     let mut machine = Machine::init(1);
     machine.assert_refused(&mut machine.command(1, "etc"), &["once with --create-cluster"]);
+    machine.assert_refused(
+        machine.command(1, "first").arg("--create-cluster"),
+        &["folder of the settings file"],
+    );
     machine.create(1, "etc");
     machine.assert_refused(machine.command(1, "etc").arg("--create-cluster"), &["holds data"]);
     machine.start(1, "etc");

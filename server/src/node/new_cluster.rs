@@ -21,15 +21,9 @@ pub(super) fn check_start(config: &Config) -> Result<(), String> {
     if holds_data(&config.data_dir) {
         return Ok(());
     }
+    check_place(config)?;
     let dir = absolute(&config.data_dir);
     let dir = dir.display();
-    if let Some(alternative) = &config.data_dir_alternative {
-        return Err(format!(
-            "neither {dir} nor {} holds data; name the directory of this node with --data-dir. For a new cluster \
-             in the first of them, run this command once with --create-cluster",
-            absolute(alternative).display()
-        ));
-    }
     let may_have_members = !is_for_development(config) || growth_note(&config.data_dir).exists();
     if founders.len() == 1 && config.initial_quorum == InitialQuorum::All && may_have_members {
         return Err(format!(
@@ -38,6 +32,18 @@ pub(super) fn check_start(config: &Config) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+/// A directory that only this working directory leads to would let another one found a second
+/// cluster.
+fn check_place(config: &Config) -> Result<(), String> {
+    let Some(alternative) = &config.data_dir_alternative else { return Ok(()) };
+    Err(format!(
+        "neither {} nor {} holds data; name the directory of this node with --data-dir. For a new cluster, run \
+         this command in the folder of the settings file",
+        absolute(&config.data_dir).display(),
+        absolute(alternative).display()
+    ))
 }
 
 /// Returns true if no node can find this one again, or if it is open and only for this machine.
@@ -89,6 +95,7 @@ pub(super) fn create(config: &Config) -> Result<(DataDir, String), String> {
             "data directory {dir} holds data, and nothing was changed; start the node without --create-cluster"
         ));
     }
+    check_place(config)?;
     let (created, ..) =
         DataDir::open(&config.data_dir, &config.founding(founders)).map_err(|error| error.to_string())?;
     // The error is ignored: usually there is no note.
