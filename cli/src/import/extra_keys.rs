@@ -9,7 +9,7 @@ use quorate_client::{Client, Code, Error};
 use tokio::task::JoinSet;
 
 use super::key::DEADLINE_TOLERANCE_MS;
-use super::library_keys::has_library_name;
+use super::library_keys::{VALUE_START_BYTES, has_library_name, has_library_value};
 use super::pipeline::Answer;
 use super::source::{Source, refusal};
 use crate::error::CliError;
@@ -43,12 +43,12 @@ impl<'a> ExtraKeys<'a> {
             return Ok(None);
         }
         names.iter().for_each(|name| source.push(&[b"EXISTS", name]));
-        let mut ttls = JoinSet::new();
+        let mut checks = JoinSet::new();
         for (name, answer) in names.into_iter().zip(source.exchange().await?) {
             match answer {
                 Answer::Int(0) => {
                     let client = self.client.clone();
-                    ttls.spawn(async move { (client.call(["PTTL".into(), name.clone()]).await, name) });
+                    checks.spawn(async move { (is_extra(&client, &name).await, name) });
                 }
                 Answer::Int(_) => {}
                 // The key belongs to another user, or to another node of a Redis Cluster.
@@ -57,9 +57,8 @@ impl<'a> ExtraKeys<'a> {
             }
         }
         let mut extra = Vec::new();
-        for (ttl, name) in ttls.join_all().await {
-            // A copy may expire a moment after its original.
-            if matches!(ttl?, Reply::Int(ms) if ms == -1 || ms > DEADLINE_TOLERANCE_MS.cast_signed()) {
+        for (is_extra, name) in checks.join_all().await {
+            if is_extra? {
                 extra.push(name);
             }
         }
@@ -86,8 +85,25 @@ impl<'a> ExtraKeys<'a> {
         };
         self.cursor = Some(next.clone()).filter(|next| next != "0");
         let name = |name: &Reply| if let Reply::Bulk(name) = name { Some(name.clone()) } else { None };
-        Ok(Some(names.iter().filter_map(name).filter(|name| !has_library_name(name)).collect()))
+        Ok(Some(names.iter().filter_map(name).collect()))
     }
+}
+
+/// Decides about a key that the source lacks.
+async fn is_extra(client: &Client, name: &Bytes) -> Result<bool, Error> {
+    if has_library_name(name) {
+        match client
+            .call(["GETRANGE".into(), name.clone(), "0".into(), VALUE_START_BYTES.to_string().into()])
+            .await
+        {
+            Ok(Reply::Bulk(start)) if has_library_value(name, &start) => return Ok(false),
+            Err(error) if error.code() != Some(Code::WrongType) => return Err(error),
+            _ => {}
+        }
+    }
+    // A copy may expire a moment after its original.
+    let ttl = client.call(["PTTL".into(), name.clone()]).await?;
+    Ok(matches!(ttl, Reply::Int(ms) if ms == -1 || ms > DEADLINE_TOLERANCE_MS.cast_signed()))
 }
 
 fn is_for_others(error: &str) -> bool {

@@ -8,6 +8,9 @@ use quorate_protocol::library_keys::LibraryKey;
 
 use super::key::{Key, Value};
 
+/// The key of a schedule is shorter.
+pub(super) const VALUE_START_BYTES: usize = 1024;
+
 /// Returns the parts of a name from the end of its `{tag}` on.
 fn after_tag(name: &[u8]) -> Option<Vec<&[u8]>> {
     let open = name.iter().position(|&byte| byte == b'{')?;
@@ -25,14 +28,18 @@ pub(super) fn has_library_name(name: &[u8]) -> bool {
 
 /// An application may use such a name too, so the value must also have the libraries' format.
 pub(super) fn is_library_key(key: &Key) -> bool {
-    let Value::String(value) = &key.value else { return false };
-    match LibraryKey::parse(&key.name) {
+    matches!(&key.value, Value::String(value) if has_library_value(&key.name, value))
+}
+
+/// `value` may be cut after `VALUE_START_BYTES`.
+pub(super) fn has_library_value(name: &[u8], value: &[u8]) -> bool {
+    match LibraryKey::parse(name) {
         Some(LibraryKey { schedule: None, .. }) => {
             value.starts_with(b"json:") || value.starts_with(b"bytes:")
         }
         Some(_) => serde_json::from_slice::<serde_json::Value>(value)
             .is_ok_and(|schedule| schedule["rule"].is_object() && schedule["next"].is_number()),
-        None => value.is_empty() && is_invalidation_marker(&key.name),
+        None => value.is_empty() && is_invalidation_marker(name),
     }
 }
 

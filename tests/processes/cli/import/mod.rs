@@ -176,4 +176,8 @@ fn keys_that_the_source_has_lost_fail_the_next_import_and_are_deleted_only_on_re
     ends(&mut import(&cluster, &url, "--extra-keys delete"), 0, "\n2 extra, deleted");
     assert_eq!(ask(&mut target, "MGET session:ann session:bob mail{mail}:result:7"), "1 nil json:1");
     assert_eq!(["SELECT 3; DBSIZE", "SELECT 9; DBSIZE"].map(|read| ask(&mut target, read)), ["0", "1"]);
+
+    // An application's keys can have the names of a library's.
+    ask(&mut target, "SELECT 0; SET {exam}:result:17 pass; HSET {ann}:progress:7 done 50");
+    ends(&mut import(&cluster, &url, ""), 1, "\n2 extra, kept");
 }
