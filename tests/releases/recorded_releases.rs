@@ -205,15 +205,15 @@ fn assert_recorded_replies(cluster: &Cluster, file: &Path) {
     }
 }
 
-/// Checks the data at the floor, and in a second copy after the rise to the newest
-/// level, a snapshot and a restart. `prepare` creates the data directory from the unpacked files.
-fn assert_data_is_whole(replies: &str, prepare: impl Fn(&Path) -> std::path::PathBuf) {
+/// Checks the data at the lowest level that it can have, and in a second copy after the rise to the
+/// newest level, a snapshot and a restart. `prepare` creates the data directory from the files.
+fn assert_data_is_whole(replies: &str, lowest: u64, prepare: impl Fn(&Path) -> std::path::PathBuf) {
     for (release, _) in RELEASES {
         let files = unpack(release, "directory");
-        let flags = ["--max-feature-level", &FLOOR.to_string()];
+        let flags = ["--max-feature-level", &lowest.to_string()];
         let cluster = start_recorded(binary(), &prepare(files.path()), &flags);
         assert_recorded_replies(&cluster, &files.path().join(replies));
-        wait_for_level(&cluster, 1, FLOOR);
+        wait_for_level(&cluster, 1, lowest);
 
         let files = unpack(release, "directory");
         let directory = prepare(files.path());
@@ -227,12 +227,12 @@ fn assert_data_is_whole(replies: &str, prepare: impl Fn(&Path) -> std::path::Pat
 
 #[test]
 fn a_recorded_data_directory_opens_whole() {
-    assert_data_is_whole("directory.txt", |files| files.join("directory"));
+    assert_data_is_whole("directory.txt", FLOOR, |files| files.join("directory"));
 }
 
 #[test]
 fn a_recorded_backup_is_restored_whole() {
-    assert_data_is_whole("backup.txt", |files| {
+    assert_data_is_whole("backup.txt", FeatureLevel::NEWEST.0.into(), |files| {
         let output = restore_recorded(binary(), &files.join("backup"), &files.join("restored"));
         assert_eq!(output.code, Some(0), "{output:?}");
         files.join("restored")
