@@ -109,7 +109,7 @@ impl Args {
 const AFTER_HELP: &str = "\
 Any other COMMAND is sent to the cluster unchanged. `quorate -- STATUS` sends a command whose name is listed above.
 Exit codes: 0 success, 1 rejected by the cluster, 2 usage error, 3 in doubt, 66 no such job, 69 no node responds, \
-73 the lock was not granted in time, 75 the lock was lost, 130 interrupted.";
+73 a lock was not granted or a condition does not hold, 75 the lock was lost, 130 interrupted.";
 
 /// The output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]

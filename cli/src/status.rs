@@ -230,7 +230,9 @@ pub(crate) async fn status(cluster: &mut Cluster, screen: &Screen) -> Result<Exi
     let withheld_advice = spread::withhold_advice(&mut view, &survey);
     let Survey { reports, exposures, .. } = &survey;
     let shards = shards(&view.shards, &survey);
-    let level = reports.values().filter_map(|report| report.cluster).max();
+    // A node without a session may know only the lowest level of its own release.
+    let known = reports.values().filter_map(|report| Some((report.own.is_some(), report.cluster?)));
+    let level = known.max().map(|(_, level)| level);
     let differing_settings: BTreeSet<_> =
         reports.values().flat_map(|report| &report.differing_settings).collect();
     let or_dash = |level: Option<u64>| level.map_or_else(|| "-".to_owned(), |level| level.to_string());

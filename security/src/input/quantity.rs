@@ -53,7 +53,7 @@ pub fn duration(text: &str, unit: Duration) -> Result<Duration, Error> {
         with_units(&text.to_lowercase())
     };
     parsed.ok_or_else(|| {
-        Error(format!("{} is not a duration; write it as in 500ms, 30s, 1.5h or 2m30s", quoted(text)))
+        Error(format!("{} is not a duration; write it as in 500ms, 30s, 2m30s or 36h", quoted(text)))
     })
 }
 
