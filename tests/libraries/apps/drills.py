@@ -28,60 +28,56 @@ class Drills(Stage):
         self.assertEqual(problem["topics"][0], topic, problem)
         return problem
 
-    def restart_until_empty(self, *topics: str, **plan: Any) -> int:
-        """Returns how many processes have died."""
-        apps: list[AppProcess] = [self.start(*topics, **plan)]
-
-        def is_empty() -> bool:
-            if apps[-1].process.poll() is not None:
-                self.assertEqual(apps[-1].process.returncode, 9, apps[-1].all_events[-1:])
-                apps.append(self.start(*topics, **plan))
-            return not any(map(self.count, topics))
-
-        poll("the end of all jobs", is_empty)
-        return len(apps) - 1
-
     def test_drill_a_handler_hangs_with_a_lock(self) -> None:
+        # This app has a long line that moves. It runs beside the drill, as both take over 10 s.
+        orders, idle, mails, stock = self.topics(4, "{two}")
+        self.submit(orders, f"client {mails} ; hold {stock} nap 1600", count=9)
+        self.start(orders, idle, concurrency=8)
+
         sick, healthy, lock = self.topics(3, "{one}")
-        self.cluster.call("QSET", sick, "MAXDELIVER", 1)
-        app = self.start(sick, healthy, defaults={"lock_wait_ms": 500}, concurrency=3)
+        app = self.start(sick, healthy, concurrency=3)
         job = self.submit(sick, f"hold {lock} gate go")
         (holder,) = poll("a holder", lambda: fields(self.cluster.call("LOCKINFO", lock))["holders"])
         self.submit(sick, f"lock {lock}", count=30)
-        app.wait_for("began", 3)
+        self.until_lock(lock, "waiting", 2)
         self.check_goes_on(healthy)
         self.assertRegex(fields(holder)["owner"], f"^{self.user}/job-{job}-[0-9a-f]{{32}}$")
-
-        poll("a reason for each waiter", lambda: sum(lock in (it or "") for it in self.reasons(sick)) == 30)
-        # Only a job that has used its whole wait is logged.
-        self.assertLess(len(app.events("log")), 15)
-        self.assertIn(lock, app.wait_for("log", level="warning")[0]["text"])
-        self.assertEqual(self.failures(sick), [0] * 31)
+        self.assertEqual((len(app.events("began", topic=sick)), self.failures(sick)), (3, [0] * 31))
         problem = self.first_problem("stuck_lock", sick)
         self.assertEqual(problem["job"], {"topic": sick, "id": job})
         self.assertRegex(problem["text"], f"the lock .{re.escape(lock)}.*{_name_of(app)}")
-        app.send("open go")
-        self.until_done(sick)
 
-    def test_drill_one_job_crashes_its_process(self) -> None:
-        sick, healthy = self.topics(2, "{one}")
+        # The lent slots stay busy, so all waiters must pass through the slot of the holder.
+        self.submit(healthy, "gate never", count=2)
+        app.wait_for("began", 2, body="gate never")
+        app.send("open go")
+        self.until_done(sick, orders)
+        self.assertEqual((len(app.wait_for("began", 31, topic=sick)), app.events("log")), (31, []))
+        self.assertEqual(self.cluster.call("GET", mails), "9")
+
+    def check_one_job_crashes(self, sick: str, slow: str, *quick: str) -> None:
         job = self.submit(sick, "crash")
-        self.submit(healthy, "nap 150", count=4)
-        self.assertLessEqual(self.restart_until_empty(sick, healthy, max_crashes=3, concurrency=3), 4)
+        self.submit(slow, "nap 2000")
+        for topic in quick:
+            self.submit(topic, "nap 150", count=2)
+        self.assertLessEqual(self.restart_until_empty(sick, slow, *quick, concurrency=4), 4)
         self.assertEqual(self.cluster.bodies(f"{sick}.dlq"), ['"crash"'])
-        self.until_done(healthy)
+        self.until_done(slow, *quick)
         self.assertEqual(self.first_problem("crashes", sick)["job"], {"topic": sick, "id": job})
 
+    def test_drill_one_job_crashes_its_process_with_one_shard(self) -> None:
+        self.check_one_job_crashes(*self.topics(3, "{one}"))
+
+    def test_drill_one_job_crashes_its_process_with_several_shards(self) -> None:
+        self.check_one_job_crashes(*self.topics_in_different_shards(3))
+
     def test_drill_each_job_of_one_task_crashes_its_process(self) -> None:
-        sick, healthy = topics = self.topics(2, "{one}")
-        for topic in topics:
-            self.cluster.call("QSET", topic, "MAXDELIVER", 3)
-        self.submit(sick, "crash", count=4)
-        self.submit(healthy, "nap 150", count=3)
-        self.restart_until_empty(sick, healthy, max_crashes=3, concurrency=2)
-        self.assertEqual(self.count(f"{sick}.dlq"), 4)
+        sick, healthy = self.topics_in_different_shards(2)
+        self.submit(sick, "crash", count=200)
+        self.submit(healthy, "nap 150", count=5)
+        self.assertLessEqual(self.restart_until_empty(healthy, others=[sick], concurrency=4), 10)
         self.until_done(healthy)
-        self.assertIn("Pause this topic", self.first_problem("crashes", sick)["advice"])
+        self.first_problem("crashes", sick)
 
     def test_drill_half_the_jobs_of_one_task_raise_an_error(self) -> None:
         sick, healthy = self.topics(2)

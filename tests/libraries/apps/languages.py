@@ -1,8 +1,18 @@
 """All scenarios, for each library."""
 
-from . import drills, life, locks, presence, results, slots
+from . import crashes, drills, life, locks, mistakes, plain, presence, results, slots
 
-_SCENARIOS = slots.Slots, life.Life, results.Results, locks.Locks, drills.Drills, presence.Presence
+_SCENARIOS = (
+    slots.Slots,
+    life.Life,
+    plain.Plain,
+    mistakes.Mistakes,
+    results.Results,
+    locks.Locks,
+    crashes.Crashes,
+    drills.Drills,
+    presence.Presence,
+)
 
 
 class Python(*_SCENARIOS):

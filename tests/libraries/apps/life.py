@@ -97,24 +97,6 @@ class Life(Stage):
         app.send("open go")
         app.until_health(alive=True, ready=True)
 
-    def test_only_the_job_that_crashes_the_process_dies(self) -> None:
-        guilty, *others = topics = self.topics(5, "{one}")
-        self.submit(guilty, "crash")
-        for topic in topics:
-            self.cluster.call("QSET", topic, "MAXDELIVER", 3)
-            self.submit(topic, "nap 150")
-            self.submit(topic, "pass")
-        apps = [self.start(*topics, concurrency=3)]
-
-        def restart_until_done() -> bool:
-            if apps[-1].process.poll() is not None:
-                apps.append(self.start(*topics, concurrency=3))
-            return not any(map(self.count, topics))
-
-        poll("the end of all jobs", restart_until_done)
-        self.assertEqual(self.cluster.bodies(f"{guilty}.dlq"), ['"crash"'])
-        self.until_done(*others)
-
     def test_a_deploy_sets_and_removes_the_limits_of_crashes_and_dead_letters(self) -> None:
         topics = self.topics(2)
 

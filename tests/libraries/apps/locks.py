@@ -1,17 +1,11 @@
 """Waiting for a lock, and the defaults of handlers."""
 
-from nodes import fields, poll
+from nodes import poll
 
 from .stage import Stage
 
 
 class Locks(Stage):
-    def hold(self, lock: str, owner: str = "other") -> None:
-        self.cluster.call("LOCK", lock, "OWNER", owner, "TTL", 600_000)
-
-    def until_lock(self, lock: str, field: str, count: int) -> None:
-        poll(f"{count} are {field}", lambda: fields(self.cluster.call("LOCKINFO", lock))[field] == count)
-
     def test_a_wrong_lock_wait_fails_at_the_start_with_the_name_of_the_task(self) -> None:
         good, bad = self.topics(2)
         # In Go, 0 means the default. In Rust, a time cannot be negative.
@@ -63,15 +57,29 @@ class Locks(Stage):
             began = [it["body"] for it in app.events("began") if it["body"] in bodies[key]]
             self.assertEqual((began, self.cluster.call("GET", key)), (sorted(began), "3"))
 
-    def test_a_job_gets_a_lock_that_others_always_hold_for_longer_than_lock_wait(self) -> None:
+    def test_lock_wait_counts_only_the_time_under_one_holder(self) -> None:
         topic, rivals, lock = self.topics(3, "{one}")
-        self.submit(rivals, f"hold {lock} nap 150", count=600)
-        self.start(rivals, concurrency=4).wait_for("ended")
-        self.submit(topic, f"lock {lock}")
-        app = self.start(topic, defaults={"lock_wait_ms": 20})
+        self.submit(rivals, f"hold {lock} nap 200", count=600)
+        self.start(rivals, concurrency=13)
+        self.until_lock(lock, "waiting", 12)
+        self.submit(topic, f"lock {lock}", count=2)
+        app = self.start(topic, defaults={"lock_wait_ms": 1500}, concurrency=2)
         self.until_done(topic)
         self.assertGreater(self.count(rivals), 0)
-        self.assertGreater(len(app.events("began")), 1)
+        self.assertEqual((len(app.events("began")), app.events("log")), (2, []))
+
+    def test_the_waiters_of_lock_wait_make_room_and_name_the_lock(self) -> None:
+        sick, healthy, lock = self.topics(3, "{one}")
+        self.cluster.call("QSET", sick, "MAXDELIVER", 1)
+        self.hold(lock)
+        self.submit(sick, f"lock {lock}", count=6)
+        self.start(sick, healthy, defaults={"lock_wait_ms": 200}, concurrency=3).wait_for("began", 3)
+        self.submit(healthy, "pass", count=5)
+        self.until_done(healthy)
+        poll("a reason for each waiter", lambda: sum(lock in (it or "") for it in self.reasons(sick)) == 6)
+        self.assertEqual(self.failures(sick), [0] * 6)
+        self.cluster.call("UNLOCK", lock, "OWNER", "other")
+        self.until_done(sick)
 
     def test_a_stop_ends_the_wait_for_a_lock_but_not_the_job_that_holds_it(self) -> None:
         topic, lock = self.topics(2, "{one}")
@@ -123,19 +131,3 @@ class Locks(Stage):
         app.process.terminate()
         self.assertIsNone(app.exit_error())
         self.assertEqual(self.count(topic), 0)
-
-    def test_an_app_without_lock_wait_says_why_it_stands_still(self) -> None:
-        topic, other, lock = self.topics(3, "{one}")
-        self.submit(topic, f"hold {lock} gate go")
-        full = self.start(topic, concurrency=3)
-        self.until_lock(lock, "holding", 1)
-        self.submit(other, f"lock {lock}")
-        with_room = self.start(other, concurrency=2)
-        with_room.wait_for("began")
-        self.submit(topic, f"lock {lock}", count=2)
-        (warning,) = full.wait_for("log", level="warning")
-        self.assertIn(lock, warning["text"])
-        self.assertRegex(warning["text"], "(?i)set lock_?wait")
-        full.send("open go")
-        self.until_done(topic, other)
-        self.assertEqual((len(full.events("began")), with_room.events("log")), (3, []))

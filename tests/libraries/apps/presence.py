@@ -2,7 +2,6 @@
 
 import os
 import socket
-from typing import Any
 
 from nodes import fields, poll
 from proxy import RecordingProxy, RefusingProxy
@@ -12,20 +11,6 @@ from .stage import Stage
 
 
 class Presence(Stage):
-    def rows(self) -> list[dict[str, Any]]:
-        """A worker has a row for each shard with its topics."""
-        rows, cursor = [], 0
-        while cursor != "0":
-            cursor, page = self.cluster.call("QWORKERS", "CURSOR", cursor, "MATCH", f"{self.user}:*")
-            rows += map(fields, page)
-        return rows
-
-    def served(self) -> list[str]:
-        return sorted(topic for row in self.rows() if row["slots"] for topic in row["topics"])
-
-    def until_served(self, *topics: str) -> None:
-        poll(f"a worker serves {len(topics)} topics", lambda: self.served() == sorted(topics))
-
     def start_full(self, busy: str, *others: str, **plan: object) -> AppProcess:
         """Both slots run jobs of `busy`, and no FETCH waits."""
         app = self.start_idle(busy, *others, concurrency=2, **plan)

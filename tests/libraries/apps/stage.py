@@ -1,8 +1,10 @@
 """What a scenario has: a node with four shards, a user with a prefix, and its programs."""
 
+import binascii
 import json
 import os
 import unittest
+from collections.abc import Sequence
 from typing import Any, TypeVar
 
 from nodes import Cluster, fields, poll, release_ports
@@ -31,6 +33,13 @@ class Stage(unittest.TestCase):
         """Without a tag, they lie in several shards."""
         return [f"{self.user}:{tag}{os.urandom(4).hex()}" for _ in range(count)]
 
+    def topics_in_different_shards(self, count: int) -> list[str]:
+        def shard_of(topic: str) -> int:
+            return binascii.crc_hqx(topic.encode(), 0) % 16384 * self.cluster.shards // 16384
+
+        by_shard = {shard_of(topic): topic for topic in self.topics(100)}
+        return list(by_shard.values())[:count]
+
     def use_proxy(self, kind: type[P], *arguments: str) -> P:
         """The programs that start from now on connect through it."""
         proxy = kind(self.cluster.nodes[0].port, *arguments)
@@ -52,6 +61,19 @@ class Stage(unittest.TestCase):
         for task in tasks:
             self.until(task if isinstance(task, str) else task["topic"], waiting=1)
         return app
+
+    def restart_until_empty(self, *topics: str, others: Sequence[str] = (), **plan: Any) -> int:
+        """Returns how many processes have died. The app also serves the other topics."""
+        apps = [self.start(*others, *topics, **plan)]
+
+        def is_empty() -> bool:
+            if apps[-1].process.poll() is not None:
+                self.assertEqual(apps[-1].process.returncode, 9, apps[-1].all_events[-1:])
+                apps.append(self.start(*others, *topics, **plan))
+            return not any(map(self.count, topics))
+
+        poll("the end of all jobs", is_empty)
+        return len(apps) - 1
 
     def submit(self, topic: str, body: str, *options: object, count: int = 1) -> int:
         """Returns the id of the last job."""
@@ -75,6 +97,34 @@ class Stage(unittest.TestCase):
 
     def reasons(self, topic: str) -> list[str | None]:
         return [fields(job)["reason"] for job in self.cluster.call("PEEK", topic, "CURSOR", 0)[1]]
+
+    def result(self, topic: str, job: int) -> str:
+        """Waits until the job is done."""
+        (event,) = poll(
+            f"the end of job {job}",
+            lambda: self.cluster.call("QHISTORY", topic, "JOB", job, "OUTCOME", "done")[1],
+        )
+        return json.loads(fields(event)["result"].removeprefix("json:"))
+
+    def rows(self) -> list[dict[str, Any]]:
+        """A worker has a row for each shard with its topics."""
+        rows, cursor = [], 0
+        while cursor != "0":
+            cursor, page = self.cluster.call("QWORKERS", "CURSOR", cursor, "MATCH", f"{self.user}:*")
+            rows += map(fields, page)
+        return rows
+
+    def served(self) -> list[str]:
+        return sorted(topic for row in self.rows() if row["slots"] for topic in row["topics"])
+
+    def until_served(self, *topics: str) -> None:
+        poll(f"a worker serves {len(topics)} topics", lambda: self.served() == sorted(topics))
+
+    def hold(self, lock: str, owner: str = "other") -> None:
+        self.cluster.call("LOCK", lock, "OWNER", owner, "TTL", 600_000)
+
+    def until_lock(self, lock: str, field: str, count: int) -> None:
+        poll(f"{count} are {field}", lambda: fields(self.cluster.call("LOCKINFO", lock))[field] == count)
 
     def let_time_pass(self, milliseconds: int) -> None:
         """Only for a scenario in which something must not happen when a timer ends."""

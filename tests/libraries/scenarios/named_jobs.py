@@ -27,9 +27,12 @@ def salt_beside(cluster: Cluster, topic: str) -> int:
     return int(fields(delivery)["salt"])
 
 
+def uuid_of(*parts: object) -> str:
+    return str(uuid.uuid5(_KEY_NAMESPACE, "".join(f"{len(it.encode())}:{it}" for it in map(str, parts))))
+
+
 def idempotency_key(salt: int, topic: str, first_id: int, label: str) -> str:
-    parts = map(str, (salt, topic, "default", first_id, label))
-    return str(uuid.uuid5(_KEY_NAMESPACE, "".join(f"{len(it.encode())}:{it}" for it in parts)))
+    return uuid_of(salt, topic, "default", first_id, label)
 
 
 class _Shop:
