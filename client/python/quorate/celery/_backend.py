@@ -1,6 +1,6 @@
 """The result backend. A result is a key that expires, and a caller waits for its next version."""
 
-import itertools
+import functools
 import logging
 import math
 import random
@@ -60,6 +60,14 @@ def _get_many(client: Client, keys: Sequence[Name], step: int = 1) -> list[bytes
     return _get_many(client, keys[:half], step) + _get_many(client, keys[half:], step)
 
 
+def _check_redis_settings(conf: Any, url: UrlParts, settings: Settings) -> None:
+    """Refuses the settings without which results would be shared, or travel in plain text."""
+    if conf.get("redis_backend_use_ssl") and not (url.scheme == "quorates" or settings.ca_file):
+        raise UsageError("redis_backend_use_ssl has no effect; for TLS, write quorates://host?ca_file=ca.pem")
+    if conf.get("redis_db") not in (None, 0, "0") and not (url.path.strip("/") or settings.prefix):
+        raise UsageError("redis_db has no effect; write the database in the URL, as in quorate://host/1")
+
+
 @dataclass
 class _Seen:
     """What one wait has read of one task."""
@@ -99,9 +107,12 @@ class Backend(KeyValueStoreBackend):
             # Celery would not find such a password, and show it in `report` and `inspect conf`.
             raise UsageError("in the password of the result backend, write / as %2F, ? as %3F and # as %23")
         self._settings = Settings.of(parts, default_prefix)
+        _check_redis_settings(app.conf, parts, self._settings)
         self._client = shared_client(self._settings)
         self._callbacks = Callbacks(self)
         super().__init__(app=app, url=url, **options)
+        # Celery's own `always_retry` would also make a web server wait in `result.state`.
+        self._retries_writes = self.always_retry or not app.conf.value_set_for("result_backend_always_retry")
         self.task_keyprefix = f"{self._settings.prefix}celery-task-meta-".encode()
         self.group_keyprefix = f"{self._settings.prefix}celery-taskset-meta-".encode()
         self._state_logs = shared_logs(self._settings)
@@ -120,6 +131,25 @@ class Backend(KeyValueStoreBackend):
 
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, InDoubtError) or (isinstance(exc, Error) and is_transient(exc))
+
+    def _retrying(self, what: str, write: Callable[[], Any]) -> Any:
+        """Outlasts an outage or a full cluster, in which Celery would fail a task that has run."""
+        retries = 0
+        while True:
+            try:
+                return write()
+            except Error as error:
+                may_retry = self._retries_writes and self.exception_safe_to_retry(error)
+                if not may_retry or retries >= self.max_retries:
+                    raise
+                retries += 1
+                log.warning("cannot %s, and will try again: %s", what, error)
+                time.sleep(_ERROR_PAUSE)
+
+    def _store_result(self, task_id: str, *arguments: Any, **options: Any) -> Any:
+        store = functools.partial(super()._store_result, task_id, *arguments, **options)
+        # With `always_retry`, Celery repeats this call.
+        return store() if self.always_retry else self._retrying(f"store the state of task {task_id}", store)
 
     # Settings
 
@@ -188,14 +218,14 @@ class Backend(KeyValueStoreBackend):
             except AuthError as error:
                 if error.code != "NOPERM":
                     raise
-                warn_once(
-                    "the state RETRY can replace the result of a quick next attempt; allow the user GETV"
-                )
-                self._set_unfinished(key, value)
-                return
+                stored, version = self._client.get(key), None
             if stored and self.decode(stored)["status"] == states.SUCCESS:
                 return
-            if self._set_with_log(key, value, version) or self._set(key, value, self.expires, version):
+            if version is None:
+                condition: dict[str, Any] = {"if_absent": True} if stored is None else {"if_value": stored}
+                if self._client.set(key, value, ttl=self.expires or None, **condition):
+                    return
+            elif self._set_with_log(key, value, version) or self._set(key, value, self.expires, version):
                 return
 
     def _set_with_log(self, key: bytes, value: bytes | str, version: int | None = None) -> bool:
@@ -390,18 +420,7 @@ class Backend(KeyValueStoreBackend):
         if not (request.group and request.id):
             return
         outcome = self.encode({"status": state, "result": self.encode_result(result, state)})
-        for retries in itertools.count():
-            try:
-                self._count_part(request, outcome)
-                return
-            except Error as error:
-                if (
-                    not (self.always_retry and self.exception_safe_to_retry(error))
-                    or retries >= self.max_retries
-                ):
-                    raise
-                log.warning("cannot count a part of chord %s, and will try again: %s", request.group, error)
-                time.sleep(_ERROR_PAUSE)
+        self._retrying(f"count a part of chord {request.group}", lambda: self._count_part(request, outcome))
 
     def _count_part(self, request: Any, outcome: bytes | str) -> None:
         chord = self._chord(request.group)

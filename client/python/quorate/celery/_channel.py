@@ -73,6 +73,11 @@ class Channel(virtual.Channel):
         message["properties"]["delivery_info"].update(exchange=exchange, routing_key=routing_key)
         with self._time_limit() as limit:
             queues = self._route(limit, exchange, routing_key or "") if exchange else {routing_key}
+        if queues is not None and not queues:
+            unbound = f"{exchange!r} has no queue for the key {routing_key!r}"
+            if "task" in (message.get("headers") or {}):
+                raise OperationalError(f"the task is not sent, because {unbound}; declare its queue")
+            log.warning("a message is dropped, because %s", unbound)
         # As on Redis, 0 comes first.
         body, priority = encode(message), self._get_message_priority(message, reverse=True)
         reached = []
@@ -104,10 +109,7 @@ class Channel(virtual.Channel):
             return None
         rules = self.exchange_types[kind]
         table = [rules.prepare_bind(queue, exchange, key, None) for key, queue in bindings]
-        queues = set(rules.lookup(table, exchange, routing_key, None))
-        if not queues:
-            log.warning("a message is dropped, because %r has no queue for the key %r", exchange, routing_key)
-        return queues
+        return set(rules.lookup(table, exchange, routing_key, None))
 
     def _is_live(self, exchange: str) -> bool:
         return exchange.endswith(".pidbox") or self.typeof(exchange).type == "fanout"

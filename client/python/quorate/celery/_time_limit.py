@@ -1,5 +1,6 @@
 """Keeps the time limits of several calls, and kombu's repetitions of them, from adding up."""
 
+from celery._state import get_current_worker_task
 from kombu.exceptions import OperationalError
 
 from .._blocking import Client
@@ -9,6 +10,16 @@ from ._settings import Settings, shared_client
 
 # A limit that is almost over still gives a call this time.
 _CALL_WITHIN_MIN = 0.5
+_TIMEOUT_IN_TASK = 7 * 86_400
+
+
+def is_in_worker_task() -> bool:
+    """Such a task outlasts an outage when it sends another one.
+
+    Celery sends retries, callbacks and the rest of a chain as a task ends. An error loses them.
+    """
+    task = get_current_worker_task()
+    return task is not None and not task.request.is_eager
 
 
 class OutageError(OperationalError):
@@ -20,7 +31,7 @@ class TimeLimit:
 
     def __init__(self, settings: Settings, spent: float = 0) -> None:
         self._client = shared_client(settings)
-        self._until = clock() + settings.timeout - spent
+        self._until = clock() + (_TIMEOUT_IN_TASK if is_in_worker_task() else settings.timeout - spent)
 
     @property
     def client(self) -> Client:

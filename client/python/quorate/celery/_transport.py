@@ -4,8 +4,7 @@ The client changes its node by itself, and consumers wait until an outage is ove
 not restart its consumer, and running tasks keep their messages.
 """
 
-import functools
-import logging
+import math
 import time
 from typing import Any
 from urllib.parse import quote, unquote
@@ -20,14 +19,12 @@ from ._broadcasts import Subscriptions
 from ._channel import Channel
 from ._inbox import Inbox
 from ._settings import Settings, UrlParts, masked
-from ._time_limit import OutageError, TimeLimit
+from ._time_limit import OutageError, TimeLimit, is_in_worker_task
 from ._warnings import check_broker
 
 _CONNECT_PAUSE = 0.25
 # For kombu, a time of 0 means no limit.
 _NO_REPETITION = 1e-6
-
-log = logging.getLogger("quorate")
 
 
 def _take_url(connection: Any) -> UrlParts:
@@ -52,20 +49,18 @@ def _take_url(connection: Any) -> UrlParts:
     )
 
 
-def _broker_settings(url: UrlParts, default_prefix: str) -> Settings:
+def _broker_settings(url: UrlParts, connection: Any) -> Settings:
     """Queues belong to no database, so their bindings are always in database 0."""
+    default_prefix = connection.transport_options.get("global_keyprefix", "")
     settings = Settings.of(url, default_prefix)
-    if not (database := parse_url(settings.url).database):
-        return settings
-    if not settings.prefix:
-        _warn_once_of_shared_queues(database)
-    return Settings.of(url._replace(path=""), default_prefix)
-
-
-@functools.cache
-def _warn_once_of_shared_queues(database: int) -> None:
-    advice = "to keep applications apart, write ?prefix=NAME:"
-    log.warning("/%d in the broker's URL has no effect: all databases share the queues; %s", database, advice)
+    database = parse_url(settings.url).database
+    if not settings.prefix and (database or connection.virtual_host not in (None, "", "/", "0", 0)):
+        cause = f"/{database} in the broker's URL" if database else "broker_vhost"
+        raise UsageError(
+            f"{cause} does not keep applications apart, because all databases share the queues; "
+            "write ?prefix=NAME: in the URL, or remove it to go on with the queues that have no prefix"
+        )
+    return Settings.of(url._replace(path=""), default_prefix) if database else settings
 
 
 class Transport(virtual.Transport):
@@ -86,7 +81,7 @@ class Transport(virtual.Transport):
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
         self._url = _take_url(client)
-        self.settings = _broker_settings(self._url, client.transport_options.get("global_keyprefix", ""))
+        self.settings = _broker_settings(self._url, client)
         if client.ssl and not (self._url.scheme == "quorates" or self.settings.ca_file):
             raise UsageError("broker_use_ssl has no effect; for TLS, write quorates://host?ca_file=ca.pem")
         check_broker(client)
@@ -135,7 +130,9 @@ class Transport(virtual.Transport):
     def establish_connection(self) -> Any:
         began, limit = clock(), TimeLimit(self.settings)
         patience = min(self.client.connect_timeout or self.settings.timeout, self.settings.timeout)
-        if self.client.transport_options.get("max_retries") == 0:
+        if is_in_worker_task():
+            patience = math.inf
+        elif self.client.transport_options.get("max_retries") == 0:
             patience = 0
         while True:
             try:

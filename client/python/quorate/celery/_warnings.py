@@ -32,10 +32,10 @@ _REDIS_SETTINGS = {
     "redis_username": _IN_URL,
 }
 _OPTION_ADVICE = {
-    "deadletter_queue": "a message that matches no queue is dropped with a warning",
+    "deadletter_queue": "a task that matches no queue is refused, and another message is dropped",
     "priority_steps": "each priority from 0 to 9 is a step",
     "result_chord_ordered": "a callback always gets the results in the order of the header",
-    "retry_policy": f"{_TIMEOUT}, or set result_backend_always_retry",
+    "retry_policy": _TIMEOUT,
     "socket_connect_timeout": _TIMEOUT,
     "socket_timeout": _TIMEOUT,
     "visibility_timeout": "workers renew their leases, whose length is ?lease=SECONDS in the URL",

@@ -1,6 +1,6 @@
 """Results are in the database of the backend's URL. The broker has no database."""
 
-from celery import chord
+from celery import Celery, chord
 from kombu import Connection
 
 import quorate
@@ -40,10 +40,18 @@ class DatabaseTest(SiteTest):
             site.app.backend.mark_as_done("sent", 3)
             self.assertEqual(self.databases_with(f"{site.prefix}*"), [1])
 
-    def test_a_broker_without_a_prefix_warns_once_that_queues_are_shared(self):
-        with self.assertLogs("quorate", "WARNING") as logs:
-            for rest in ("/0", "/4?prefix=shop:", "/5", "/5"):
-                with Connection(self.url + rest) as connection:
+    def test_a_broker_with_a_database_or_a_virtual_host_needs_a_prefix(self):
+        for rest, options in ("/5", {}), ("", {"virtual_host": "staging"}):
+            with self.assertRaisesRegex(quorate.UsageError, "share the queues.*prefix="):
+                Connection(self.url + rest, **options).connect()
+        with self.assertNoLogs("quorate", "WARNING"):
+            for rest, options in ("/0", {}), ("/4?prefix=shop:", {}), ("/4", {"global_keyprefix": "shop:"}):
+                with Connection(self.url + rest, transport_options=options) as connection:
                     connection.connect()
-        (line,) = logs.output
-        self.assertRegex(line, "/5 .* share the queues.*prefix=")
+
+    def test_a_backend_refuses_to_drop_the_database_or_the_tls_of_redis(self):
+        for name, value in ("redis_db", 2), ("redis_backend_use_ssl", {"ssl_cert_reqs": "required"}):
+            app = Celery(backend=self.url, set_as_current=False)
+            app.conf[name] = value
+            with self.assertRaisesRegex(quorate.UsageError, name):
+                app.backend.get_state("task")

@@ -308,7 +308,7 @@ class StateTest(SiteTest):
                 self.assertEqual(self.unread(result), expected)
                 result.forget()
 
-    def test_a_user_without_getv_stores_a_retry(self):
+    def test_a_user_without_getv_stores_a_retry_but_not_over_a_result(self):
         cluster, password = shared_node(is_secure=True), os.urandom(16).hex()
         url = f"quorates://no-getv:{password}@localhost:{cluster.nodes[0].port}"
         cluster.call("ACL", "SETUSER", "no-getv", "on", f">{password}", "~*", "+@all", "-getv")
@@ -317,6 +317,15 @@ class StateTest(SiteTest):
             with mock.patch.object(backend, "_state_log_ttl", log_ttl):
                 backend.mark_as_retry(f"task{log_ttl}", ValueError())
             self.assertEqual(backend.get_state(f"task{log_ttl}"), "RETRY")
+
+        def finish_after_the_read(key, read=backend._client.get):
+            stored = read(key)
+            backend.set(key, backend.encode({"status": "SUCCESS", "result": 1}))
+            return stored
+
+        with mock.patch.object(backend._client, "get", finish_after_the_read):
+            backend._set_unless_succeeded(backend.get_key_for_task("task0"), b"a late retry")
+        self.assertEqual(backend.get_state("task0"), "SUCCESS")
 
     def test_a_log_is_cut_expires_and_is_forgotten(self):
         site = self.site()

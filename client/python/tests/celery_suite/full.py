@@ -48,7 +48,7 @@ class FullTest(SiteTest):
         return request
 
     def test_a_worker_waits_for_room_to_start_and_to_store_results(self):
-        site = self.site(self.url, result_backend_always_retry=True)
+        site = self.site(self.url)
         make_room = self.fill(site)
         worker = site.start_worker("full", "--concurrency=1", "--without-mingle")
         worker.wait_for_log("OOM")
@@ -79,6 +79,11 @@ class FullTest(SiteTest):
         with mock.patch.object(site.app.backend, "_sleep", side_effect=lambda _: make_room()) as pause:
             site.app.backend.mark_as_done("task", 3)
         self.assertEqual((pause.call_count, site.app.AsyncResult("task").result), (1, 3))
+
+    def test_a_result_does_not_wait_if_the_application_forbids_retries(self):
+        site = self.site(self.url, result_backend_always_retry=False)
+        self.fill(site)
+        self.assertRaisesRegex(quorate.RefusedError, "OOM", site.app.backend.mark_as_done, "task", 3)
 
     def test_a_callback_is_sent_once_if_the_cluster_becomes_full_just_then(self):
         site = self.site(self.url)

@@ -1,7 +1,9 @@
 """What an application sees while the cluster is away, and after its keys are deleted."""
 
 import contextlib
+import fcntl
 import signal
+import tempfile
 import threading
 from unittest import mock
 
@@ -57,6 +59,28 @@ class TimeLimitTest(SiteTest):
         self.check(lambda nodes: [node.signal(signal.SIGSTOP) for node in nodes])
 
 
+class EndOfTaskTest(SiteTest):
+    def test_results_and_chains_outlast_an_outage_but_a_reader_does_not_wait(self):
+        cluster = Cluster(server(), size=1)
+        self.addCleanup(cluster.close)
+        (node,) = cluster.nodes
+        site = self.site(f"quorate://{node.address}", "&timeout=1")
+        worker = site.start_worker("patient", "--concurrency=2", "--without-mingle")
+        with tempfile.NamedTemporaryFile() as gate:
+            fcntl.flock(gate, fcntl.LOCK_EX)
+            single = site.task("block", gate.name).delay()
+            chained = (site.task("block", gate.name) | site.task("echo")).delay()
+            site.wait_for_runs("block", 2)
+            site.wait_for_count("messages", 0)
+            node.signal(signal.SIGKILL)
+            fcntl.flock(gate, fcntl.LOCK_UN)
+            poll("three attempts to store", lambda: worker.log().count("cannot store the state") >= 3)
+            self.assertRaises(quorate.UnavailableError, lambda: single.state)
+            node.start()
+            self.assertEqual((single.get(PATIENCE), chained.get(PATIENCE)), (None, None))
+        self.assertEqual(len(site.runs("block")), 2)
+
+
 class LostBindingsTest(SiteTest):
     def setUp(self):
         self.here = self.site()
@@ -74,6 +98,10 @@ class LostBindingsTest(SiteTest):
             self.here.task("echo", 1).apply_async(queue="feeds", routing_key="feed.x")
             self.here.client.call("FLUSHALL")
         self.assertEqual(self.here.count("ready", "feeds"), 2)
+
+    def test_a_task_that_reaches_no_queue_is_refused(self):
+        with self.assertRaisesRegex(OperationalError, "'nowhere' has no queue"):
+            self.here.task("echo", 1).apply_async(exchange="nowhere", routing_key="key", declare=[])
 
     def test_a_publisher_completes_what_another_has_stored_anew(self):
         self.publish(self.first, self.a)
