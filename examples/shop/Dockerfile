@@ -1,4 +1,4 @@
-# One image for the worker, the web server and the set-up. Build it in the root of the repository, which has the library:
+# One image for the worker and the web server. Build it in the root of the repository, which has the library:
 #
 #   docker build --file examples/shop/Dockerfile --tag shop:1 .
 #

@@ -1,4 +1,4 @@
-# The shop: its workers, its web server, and the set-up of its topics. Build the image from the Dockerfile, and replace
+# The shop: its workers and its web server. Build the image from the Dockerfile, and replace
 # `shop:1` with its name in your registry. Create the Secret `shop` with QUORATE_URL, `ca.pem` and, if you use Sentry,
 # SENTRY_DSN. Then run `kubectl apply --filename kubernetes.yaml` for each deploy.
 apiVersion: apps/v1
@@ -13,7 +13,7 @@ spec:
     metadata:
       labels: {app: shop-worker}
     spec:
-      # Above the app's grace of 20 s, so that unfinished jobs are requeued without a failure.
+      # Above the app's grace of 20 s, so that running jobs can finish.
       terminationGracePeriodSeconds: 30
       # Otherwise the worker is process 1, ignores a SIGTERM during its imports, and takes jobs until it is killed.
       shareProcessNamespace: true
@@ -111,35 +111,3 @@ spec:
   selector: {app: shop-web}
   ports:
     - {name: http, port: 80, targetPort: http}
----
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: shop-setup
-spec:
-  # A Job cannot be changed. Once this one is deleted, the next deploy creates it again, with its own image.
-  ttlSecondsAfterFinished: 60
-  template:
-    spec:
-      restartPolicy: Never
-      containers:
-        - name: setup
-          image: shop:1
-          command: [python, -m, shop.setup]
-          env:
-            - name: QUORATE_URL
-              valueFrom: {secretKeyRef: {name: shop, key: QUORATE_URL}}
-            - name: QUORATE_CA_FILE
-              value: /etc/quorate/ca.pem
-          volumeMounts:
-            - {name: ca, mountPath: /etc/quorate, readOnly: true}
-          securityContext:
-            runAsNonRoot: true
-            allowPrivilegeEscalation: false
-            capabilities: {drop: [ALL]}
-            seccompProfile: {type: RuntimeDefault}
-      volumes:
-        - name: ca
-          secret:
-            secretName: shop
-            items: [{key: ca.pem, path: ca.pem}]

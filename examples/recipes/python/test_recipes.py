@@ -98,7 +98,6 @@ def test_an_import_is_marked_as_failed_at_each_death_and_as_done_after_a_retry()
 
 
 def test_an_import_is_marked_as_failed_after_crashes_and_an_outage_of_the_database(node):
-    q.configure_topic(imports.loads.topic, max_crashes=3)
     handle = q.task(imports.imports).submit("huge.csv")
     imports.app.run_until_empty(q, only=[imports.imports])
     crashing = (
@@ -106,7 +105,7 @@ def test_an_import_is_marked_as_failed_after_crashes_and_an_outage_of_the_databa
         f"imports.app.run_until_empty(quorate.Client({node.url!r}), only=[imports.loads])"
     )
     variables = os.environ | {"PYTHONPATH": os.pathsep.join(sys.path)}
-    for _ in range(4):  # With this limit, the job ends at most four processes.
+    for _ in range(4):  # The job ends at most four processes.
         subprocess.run([sys.executable, "-c", crashing], env=variables, timeout=60)
     assert len(list(q.jobs(imports.loads.topic, state="dead"))) == 1
     with spy("set_status") as set_status:

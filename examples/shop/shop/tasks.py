@@ -33,8 +33,7 @@ class Letter:
     text: str
 
 
-# With these defaults, a handler that hangs stops no other task, even if it holds a lock.
-app = quorate.App(time_limit=60, lock_wait=2)
+app = quorate.App(time_limit=60)
 
 # One tag puts the topics and the keys into one shard, so a job commits with its writes.
 orders = quorate.Task("{shop}orders", Order, str, keep=MONTH)

@@ -4,13 +4,11 @@ import pytest
 from fastapi.testclient import TestClient
 
 import shop.web
-from shop.setup import set_up
 
 
 @pytest.fixture
 def q(quorate_node):
     quorate_node.attach(shop.web.q)
-    set_up(shop.web.q)
     return shop.web.q
 
 

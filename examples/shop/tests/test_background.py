@@ -39,10 +39,3 @@ def test_the_app_stores_its_schedules_and_becomes_ready(q):
         for task in tasks.stock_checks, tasks.reports:
             while not (q.schedules(task.topic) and app.health().ready):
                 assert time.monotonic() < until
-
-
-def test_each_task_limits_its_crashes_and_dead_letters(q):
-    assert len(tasks.app.tasks) == 10
-    for task in tasks.app.tasks:
-        assert q.call("QINFO", task.topic)["maxcrashes"] == 3
-        assert q.call("QINFO", f"{task.topic}.dlq")["deadttl"] == 30 * 86_400_000

@@ -10,6 +10,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 import quorate
 from shop import app, customers, tasks
+from shop.setup import set_up
 
 
 @pytest.fixture(autouse=True)
@@ -38,7 +39,8 @@ def test_a_caller_asks_later(q, web):
     assert web.get(empty).json() == {"state": "dead", "progress": None, "reason": "the text is empty"}
 
 
-def test_letters_have_a_rate(q):
+def test_letters_have_a_rate_after_the_set_up(q):
+    set_up(q)
     assert q.call("QINFO", tasks.letters.topic)["rate"] == [10, 1000]
 
 

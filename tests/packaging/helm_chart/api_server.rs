@@ -190,6 +190,5 @@ fn kubernetes_accepts_the_manifest_of_the_shop_at_the_restricted_level() {
     plane.wait_for("get serviceaccount default -oname", "serviceaccount/default\n");
 
     let created = plane.succeed("kubectl", "apply --validate=strict --filename=shop.yaml");
-    assert_eq!(created.matches(" created\n").count(), 4, "{created}");
-    plane.wait_for("get pods -ojsonpath={.items[*].spec.containers[0].name}", "setup");
+    assert_eq!(created.matches(" created\n").count(), 3, "{created}");
 }

@@ -56,10 +56,8 @@ class ShopTest(ProjectTest):
             process.terminate()
             self.assertEqual(process.wait(PATIENCE), code)
 
-    def test_the_commands_of_the_manifest_set_up_the_topics_and_ship_an_order(self) -> None:
+    def test_the_commands_of_the_manifest_ship_an_order(self) -> None:
         commands = {name: pod["containers"][0]["command"] for name, pod in pods().items()}
-        self.run_to_end(*commands["shop-setup"])
-        self.assertEqual(self.q.call("QINFO", "{shop}orders")["maxcrashes"], 3)
         self.ship_an_order(commands["shop-worker"], commands["shop-web"])
         self.assertIn(f"\nCMD {json.dumps(commands['shop-worker'])}\n", self.dockerfile)
 
