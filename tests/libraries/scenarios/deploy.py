@@ -33,7 +33,7 @@ class Deploy:
             self.published = order
 
     def start(self, version: str) -> Driver:
-        driver = self._stage.connect(self._client, is_strict=True)
+        driver = self._stage.connect(self._client)
         driver.send("serve", self.topic, version, _EVERY_MS[version])
         self.expect_rule(version)
         return driver

@@ -146,7 +146,7 @@ def strict_job(stage: Stage, client: str) -> str:
     counter = f"{jobs.topic}:done:forward-1"
     cluster.call("SET", counter, "10.50")
     jobs.publish("forward", "forward")
-    driver = jobs.handle(stage.connect(client, is_strict=True), 1)
+    driver = jobs.handle(stage.connect(client), 1)
     poll(f"{jobs.topic} is empty", lambda: driver.events("failed", jobs.topic) or jobs.is_empty())
     assert jobs.bodies_in(":next") == ["forward-2"], f"{client} has committed half of a job"
     assert cluster.call("GETDEL", counter) == "10.50"

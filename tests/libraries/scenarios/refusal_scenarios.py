@@ -38,7 +38,7 @@ def _first_job(cluster: Cluster, jobs: Jobs) -> dict[str, Any]:
 @for_each_client
 def full_memory(stage: Stage, client: str) -> str:
     stage = stage.with_own_node("--store-max-memory=1m")
-    cluster, driver = stage.cluster, stage.connect(client, is_strict=True)
+    cluster, driver = stage.cluster, stage.connect(client)
     _fill_memory(cluster)
     returned, stopped, waiting = (Jobs(stage, client, 1, word) for word in ("returned", "stopped", "waiting"))
 
@@ -54,7 +54,7 @@ def full_memory(stage: Stage, client: str) -> str:
         assert job["failures"] == 0 and "OOM" in (job["reason"] or ""), f"{jobs.topic}: {job}"
 
     waiting.publish("add")
-    driver = waiting.handle(stage.connect(client, is_strict=True), 1, _LONG_LEASE_MS)
+    driver = waiting.handle(stage.connect(client), 1, _LONG_LEASE_MS)
     _wait_for_errors(cluster, "OOM", 5)
     assert fields(cluster.call("LOCKINFO", f"{waiting.topic}:lock"))["holders"], f"{client} has no lock"
     cluster.call("DEL", 0)

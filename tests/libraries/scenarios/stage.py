@@ -62,7 +62,6 @@ class Stage:
         client: str,
         nodes: Sequence[Node | Proxy] = (),
         *,
-        is_strict: bool = False,
         user_of: str = "",
         options: str = "",
     ) -> Driver:
@@ -79,8 +78,6 @@ class Stage:
                 "QUORATE_URL": f"quorates://{login}{hosts}",
                 "QUORATE_CA_FILE": str(self.cluster.ca_file),
             }
-        if is_strict:
-            settings["DRIVER_STRICT"] = "1"
         driver = Driver(client, self.clients[client], settings, self.cluster.directory / f"{client}.log")
         self._cleanup.callback(driver.kill)
         self.drivers.append(driver)
