@@ -8,23 +8,31 @@ one the present libraries.
 
 The libraries take turns. Each replays what the earlier ones have stored, runs two steps, spawns a
 child for the next one, and waits for a signal. One job ends in each turn, and its result shows what
-that library has read.
+that library has read. The idempotency keys of jobs and children must follow the manual's formula in
+each library, so they stay the same whichever runs a step.
 """
 
 import json
 import sys
+import uuid
 from contextlib import ExitStack, closing
 from pathlib import Path
+from typing import Any
 
 SERVER = sys.argv[1]
 RELEASED, PRESENT, SCENARIOS = map(Path, sys.argv[2:])
 sys.path.insert(0, str(RELEASED / SCENARIOS))
 
 from driver import Driver  # noqa: E402
+from named_jobs import salt_beside  # noqa: E402
 from nodes import Cluster, fields, poll, release_ports  # noqa: E402
 
 TOPIC = "{shared}jobs"
 CHILDREN = f"{TOPIC}:child"
+KEY_NAMESPACE = uuid.UUID("6f1d3c52-8a47-4b9e-9c15-2e7a0d5b84f3")
+
+ChildKeys = dict[tuple[int, str], str]
+"""The key of each child, by its parent and the turn that has spawned it."""
 
 
 def driver_commands() -> dict[str, list[str]]:
@@ -44,7 +52,9 @@ def calls_of(turn: str) -> list[list[object]]:
     return [
         ["step", turn, "write"],
         ["step?", f"{turn}:failure", "write+reject"],
-        ["spawn", f"{turn}:child", [["step", turn, "return"], ["sleep", "nap", 1]]],
+        ["step", f"{turn}:key", [["key", turn, 0]]],
+        ["key", turn, 0],
+        ["spawn", f"{turn}:child", [["step", turn, "return"], ["sleep", "nap", 1], ["key", "pay", 0]]],
         ["wait", f"{turn}:signal", 0],
         ["result", f"{turn}:child", 0],
     ]
@@ -54,11 +64,25 @@ def signal_of(turn: str) -> object:
     return {"for": [turn, 2.5, None]}
 
 
-def values_of(turn: str) -> list[object]:
-    return [turn, "failed", signal_of(turn), [turn]]
+def uuid_of(*parts: object) -> str:
+    return str(uuid.uuid5(KEY_NAMESPACE, "".join(f"{len(it.encode())}:{it}" for it in map(str, parts))))
 
 
-def take_turn(cluster: Cluster, driver: Driver, earlier: list[str], jobs: list[int]) -> None:
+def key_of_child(salt: int, child: dict[str, Any]) -> str:
+    """The release gives the child of a plain job no identity."""
+    if identity := fields(child.get("headers") or []).get("quorate-identity"):
+        return uuid_of(identity, CHILDREN, "default", "pay")
+    return uuid_of(salt, CHILDREN, "default", child["first_id"], "pay")
+
+
+def values_of(turn: str, job: int, salt: int, child_keys: ChildKeys) -> list[object]:
+    key = uuid_of(salt, TOPIC, "default", job, turn)
+    return [turn, "failed", [key], key, signal_of(turn), [turn, child_keys[job, turn]]]
+
+
+def take_turn(
+    cluster: Cluster, driver: Driver, earlier: list[str], jobs: list[int], child_keys: ChildKeys
+) -> None:
     """The first of these jobs ends in this turn, and the others go on to their next signal."""
 
     def info(job: int) -> dict[str, object]:
@@ -77,14 +101,17 @@ def take_turn(cluster: Cluster, driver: Driver, earlier: list[str], jobs: list[i
     poll("the end of a job", lambda: not info(jobs[0]))
     poll("the waits for a signal", lambda: all(info(job)["waits_for"] == "signal" for job in jobs[1:]))
     driver.stop("flow")
+    salt = salt_beside(cluster, TOPIC)
+    for child in map(fields, cluster.call("PEEK", CHILDREN, "CURSOR", 0)[1]):
+        child_keys[fields(child["parent"])["id"], driver.client] = key_of_child(salt, child)
     cluster.call("QRESUME", CHILDREN)
 
     result = json.loads(cluster.call("GET", f"{TOPIC}:result:{jobs[0]}").removeprefix("json:"))
-    assert result == [value for turn in earlier for value in values_of(turn)], f"the result is {result}"
+    expected = [value for turn in earlier for value in values_of(turn, jobs[0], salt, child_keys)]
+    assert result == expected, f"the result is {result}, not {expected}"
     ran = sorted(name for name, *_ in driver.events("ran", TOPIC))
-    assert ran == sorted([driver.client, f"{driver.client}:failure"] * len(jobs[1:])), (
-        f"these steps have run: {ran}"
-    )
+    steps = [f"{driver.client}{suffix}" for suffix in ("", ":failure", ":key")]
+    assert ran == sorted(steps * len(jobs[1:])), f"these steps have run: {ran}"
     driver.finish()
 
 
@@ -97,6 +124,7 @@ def main() -> None:
         cluster = cleanup.enter_context(closing(Cluster(SERVER, size=1)))
         settings = {"QUORATE_URL": f"quorate://{cluster.nodes[0].address}"}
         jobs = []
+        child_keys: ChildKeys = {}
         for count in range(len(turns)):
             script = json.dumps([call for turn in turns[:count] for call in calls_of(turn)])
             jobs.append(cluster.call("PUB", TOPIC, script, "ID", count, "HEADER", "quorate-result", 600_000))
@@ -105,7 +133,7 @@ def main() -> None:
             driver = Driver(name, commands[name], settings, cluster.directory / f"{name}.log")
             cleanup.callback(driver.kill)
             try:
-                take_turn(cluster, driver, turns[:at], jobs[at:])
+                take_turn(cluster, driver, turns[:at], jobs[at:], child_keys)
             finally:
                 print(driver.log.read_text(errors="replace")[-2000:], end="")
         commits = int(cluster.call("GET", f"{TOPIC}:done"))
