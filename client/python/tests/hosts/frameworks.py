@@ -44,10 +44,30 @@ class Order(Base):
     id: Mapped[int] = mapped_column(primary_key=True)
     is_confirmed: Mapped[bool] = mapped_column(default=False)
 """
-FASTAPI_EXIT = """
-@app.handler(quorate.Task("exits", int, None, keep=60))
-async def leave(job):
-    raise SystemExit(job.data)
+FLASK_MODELS = """
+from flask_sqlalchemy import SQLAlchemy
+db = SQLAlchemy()
+class Order(db.Model):
+    __tablename__ = "orders"
+    id = db.Column(db.Integer, primary_key=True)
+    is_confirmed = db.Column(db.Boolean, default=False)
+"""
+FLASK_SESSIONS = """
+import threading
+together = threading.Barrier(4)
+@app.handler(quorate.Task("sessions", int, None, keep=60))
+def add_or_roll_back(job):
+    with web.app_context():
+        db.session.add(Order(id=job.data))
+        together.wait()
+        if job.data == 1:
+            db.session.rollback()
+        together.wait()
+        db.session.commit()
+@app.handler(quorate.Task("careless", int, None, keep=60))
+def add_without_a_context(job):
+    db.session.add(Order(id=job.data))
+    db.session.commit()
 """
 NEST_MAILER = """
 import { once } from "node:events";
@@ -177,6 +197,29 @@ class DjangoWithAsyncHandlersTest(DjangoWithPersistentConnectionsTest):
     command = "async_worker"
 
 
+class FlaskTest(DatabaseChecks, GuideTest):
+    def setUp(self) -> None:
+        super().setUp()
+        self.write_section("Flask", {"models.py": FLASK_MODELS})
+        self.environment["DATABASE_URL"] = "postgresql+psycopg://"
+
+    def start_worker(self) -> None:
+        self.start_in_project(sys.executable, "-m", "flask", "worker")
+
+    def place_orders(self, count: int) -> None:
+        source = f"from app import web\nfor _ in range({count}): web.test_client().post('/orders')"
+        self.run_to_end(sys.executable, "-c", source)
+
+    def test_jobs_share_no_session_with_each_other_or_with_the_command(self) -> None:
+        self.write({"app.py": Path(self.project, "app.py").read_text() + FLASK_SESSIONS})
+        self.q.publish_many("sessions", [1, 2, 3, 4])
+        self.start_worker()
+        self.wait_for("the end of all jobs", lambda: not self.stored_messages("sessions"))
+        self.q.publish("careless", 5)
+        self.wait_for("the error", lambda: "Working outside of application context" in self.log())
+        self.assertEqual(self.database.query("SELECT id FROM orders ORDER BY id"), [(2,), (3,), (4,)])
+
+
 class FastApiTest(DatabaseChecks, GuideTest):
     def setUp(self) -> None:
         super().setUp()
@@ -204,11 +247,10 @@ class FastApiTest(DatabaseChecks, GuideTest):
         self.assertEqual(request(self.port, "GET", "/livez"), (200, "null"))
 
     def test_the_probe_fails_after_the_app_has_ended(self) -> None:
-        self.write({"main.py": Path(self.project, "main.py").read_text() + FASTAPI_EXIT})
+        self.environment["QUORATE_URL"] = self.url.replace("//", "//nobody:wrong@")
         self.start_worker()
-        self.q.publish("exits", 3)
         self.wait_for("the end of the app", lambda: "the app has ended" in self.log())
-        failure = '{"detail":"the app has failed with SystemExit"}'
+        failure = '{"detail":"the app has failed with AuthError"}'
         self.assertEqual(request(self.port, "GET", "/livez"), (503, failure))
 
 
@@ -303,6 +345,15 @@ class ProcessPoolTest(GuideTest):
 
     def test_jobs_finish_after_a_sigterm_to_the_group(self) -> None:
         self.check_jobs_finish_after(signal.SIGTERM)
+
+    def test_a_job_counts_no_failure_if_the_stop_ends_its_program(self) -> None:
+        source = Path(self.project, "worker.py").read_text()
+        self.write({"worker.py": source.replace(", start_new_session=True", "")})
+        self.start_in_project(sys.executable, "worker.py")
+        with self.start_job("videos"):
+            self.stop_all_processes("images")
+            self.assertEqual(self.process.wait(PATIENCE), 0, self.log())
+        self.assertEqual([job.failures for job in self.q.jobs("videos")], [0], self.log())
 
     def test_the_worker_does_not_wait_for_the_pool_after_its_grace(self) -> None:
         source = Path(self.project, "worker.py").read_text()
