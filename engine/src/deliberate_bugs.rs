@@ -389,6 +389,26 @@ bugs! {
     BusyWorkerNeverReserved,
     /// MAXCRASHES counts only the crashes that are failures of the job.
     OnlyBlamedCrashesCount,
+    /// A job of a consumer with ISOLATE dies of a crash although it was not declared ALONE.
+    SharedCrashKills,
+    /// EXTEND SHARED does not take ALONE back.
+    SharedIgnored,
+    /// MAXCRASHES has no default.
+    CrashesUnlimitedByDefault,
+    /// A job that was returned after it has run alone keeps its crashes.
+    SurvivorStaysSuspect,
+    /// Each NACK KEEP of a job that has run alone clears its crashes.
+    PostponingAlwaysClears,
+    /// The end of a worker counts against its jobs although it has announced its stop.
+    AnnouncedStopCounts,
+    /// A group whose jobs only crash delivers them at full speed.
+    CrashingGroupNotSlowed,
+    /// The pause of such a group passes while its only worker restarts.
+    CrashPauseBeginsEarly,
+    /// Such a group stays slow although a job has succeeded.
+    AckKeepsCrashStreak,
+    /// A NACK without options has no delay after any failure.
+    PlainNackNeverWaits,
     /// The end of a connection does not end its QSERVE.
     ClosedWorkerStays,
     /// DEADTTL counts from the PUB of a job.

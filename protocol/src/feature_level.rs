@@ -186,6 +186,15 @@ pub enum LevelChange {
     BackupsBlanked,
     /// A transaction that writes is strict if it has a command or an option that Redis lacks.
     OwnTransactionsStrict,
+    /// FETCH and SUB have the option ISOLATE, EXTEND has ALONE and SHARED, and a delivery with FULL
+    /// has the field `suspect`. A topic remembers MAXCRASHES OFF.
+    SuspectsRunAlone,
+    /// After QSERVE with 0 slots, nothing counts against the jobs that the worker still has.
+    StopsExcused,
+    /// A group whose jobs only crash delivers them singly, after growing pauses.
+    CrashesSlowGroups,
+    /// A NACK without a delay waits from the second failure on. A topic remembers BACKOFF 0.
+    NacksBackOff,
 }
 
 impl LevelChange {
@@ -256,6 +265,10 @@ impl LevelChange {
             | Self::KeysUnlimited
             | Self::DowntimeCounted
             | Self::BackupsBlanked
+            | Self::SuspectsRunAlone
+            | Self::StopsExcused
+            | Self::CrashesSlowGroups
+            | Self::NacksBackOff
             | Self::OwnTransactionsStrict => FeatureLevel(9),
         }
     }

@@ -210,6 +210,8 @@ pub const MAX_DELIVER: u32 = 16;
 /// The lowest MAXCRASHES. Below this MAXDELIVER, no failure is excused: such a setting asks for a
 /// dead letter rather than a further attempt.
 pub const FAILURES_EXCUSED_FROM: u32 = 3;
+/// The default of MAXCRASHES. It applies only to a job that its worker has declared ALONE.
+pub const MAX_CRASHES: u32 = 3;
 /// The highest MAXCRASHES.
 pub const MAX_CRASHES_MAX: u32 = 1000;
 /// The time after its delivery for which a suspect keeps other messages from its connection.

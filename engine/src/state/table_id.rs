@@ -142,6 +142,7 @@ table_ids! {
     DeadLetterPasses = 649 since DeadLettersExpire,
     Workers = 650 since WorkersListed,
     EventPause = 651 since EventsKept,
+    Survivals = 660 since SuspectsRunAlone,
 
     Scripts = 701,
 }

@@ -19,6 +19,7 @@ use crate::reply::{Code, Failure};
 use crate::wire::Added;
 
 const NAME_EXCLUDES: &str = "NAME excludes ID, UNIQUE and PARENT; the name alone prevents duplicates";
+const ISOLATE_NEEDS_FULL: &str = "ISOLATE needs FULL, which shows whether a message is a suspect";
 
 pub(super) fn publish(words: &mut Words<'_>) -> Parsed {
     let topic = words.topic()?;
@@ -82,18 +83,21 @@ fn worker(words: &mut Words<'_>) -> Result<Added<Box<Bytes>>, Failure> {
 pub(super) fn fetch(words: &mut Words<'_>) -> Parsed {
     let mut fetch = Fetch::new(words.topic()?, 1);
     let mut seen = 0;
-    while let Some(option) =
-        words.option(&["GROUP", "COUNT", "BLOCK", "LEASE", "DETACHED", "FULL", "WORKER"], &mut seen)?
-    {
+    let known = &["GROUP", "COUNT", "BLOCK", "LEASE", "DETACHED", "FULL", "WORKER", "ISOLATE"];
+    while let Some(option) = words.option(known, &mut seen)? {
         match option {
             "GROUP" => fetch.group = group(words)?,
             "COUNT" => fetch.count = words.count("COUNT", FETCH_MAX)?,
             "BLOCK" => fetch.block = words.millis("BLOCK", 0)?,
             "FULL" => fetch.full = true,
             "WORKER" => fetch.worker = worker(words)?,
+            "ISOLATE" => fetch.isolates = true,
             "DETACHED" => fetch.detached = true,
             _ => fetch.lease = Some(words.millis("LEASE", 1)?),
         }
+    }
+    if fetch.isolates && !fetch.full {
+        return Err(words.syntax(ISOLATE_NEEDS_FULL));
     }
     op(Op::Fetch(fetch))
 }
@@ -172,12 +176,15 @@ pub(super) fn nack(words: &mut Words<'_>) -> Parsed {
 
 pub(super) fn extend(words: &mut Words<'_>) -> Parsed {
     let topic = words.topic()?;
-    let mut extend = Extend { topic, group: None, receipt: receipt(&words.next()?)?, lease: 0 };
+    let receipt = receipt(&words.next()?)?;
+    let mut extend = Extend { topic, is_alone: Added(None), group: None, receipt, lease: 0 };
     let mut seen = 0;
-    while let Some(option) = words.option(&["GROUP", "LEASE"], &mut seen)? {
+    while let Some(option) = words.option(&["GROUP", "LEASE", "ALONE", "SHARED"], &mut seen)? {
         match option {
             "GROUP" => extend.group = group(words)?,
-            _ => extend.lease = words.millis("LEASE", 1)?,
+            "LEASE" => extend.lease = words.millis("LEASE", 1)?,
+            _ if extend.is_alone.is_some() => return Err(words.syntax("ALONE and SHARED exclude each other")),
+            _ => extend.is_alone.0 = Some(option == "ALONE"),
         }
     }
     if extend.lease == 0 {
@@ -189,14 +196,19 @@ pub(super) fn extend(words: &mut Words<'_>) -> Parsed {
 pub(super) fn subscribe(words: &mut Words<'_>) -> Parsed {
     let mut sub = Sub::new(words.topic()?, PREFETCH);
     let mut seen = 0;
-    while let Some(option) = words.option(&["GROUP", "PREFETCH", "LEASE", "FULL", "WORKER"], &mut seen)? {
+    let known = &["GROUP", "PREFETCH", "LEASE", "FULL", "WORKER", "ISOLATE"];
+    while let Some(option) = words.option(known, &mut seen)? {
         match option {
             "GROUP" => sub.group = group(words)?,
             "FULL" => sub.full.0 = Some(()),
+            "ISOLATE" => sub.isolates = true,
             "WORKER" => sub.worker = worker(words)?,
             "PREFETCH" => sub.prefetch = words.count("PREFETCH", PREFETCH_MAX)?,
             _ => sub.lease = Some(words.millis("LEASE", 1)?),
         }
+    }
+    if sub.isolates && sub.full.is_none() {
+        return Err(words.syntax(ISOLATE_NEEDS_FULL));
     }
     op(Op::Sub(sub))
 }

@@ -315,19 +315,22 @@ pub static TABLE: &[Spec] = &[
     row!(49 "EXPIRETIME" 2 READ, ONE, Keys, Read, keys::expire_time_of, "EXPIRETIME key",
         "Returns a key's expiry time, by the shard leader's clock.",
         "Unix seconds; -1 without a TTL, -2 for a missing key", "O(log n)"),
-    row!(24 "EXTEND" -5 WRITE, ONE, Queues, Attempt, queues::extend, "EXTEND topic id [GROUP g] LEASE ms",
-        "Sets a delivery's lease, counted from now.", "the lease in milliseconds, or 0 if the delivery is stale", "O(log n)"),
+    row!(24 "EXTEND" -5 WRITE, ONE, Queues, Attempt, queues::extend, "EXTEND topic id [GROUP g] LEASE ms [ALONE | SHARED]",
+        "Sets a delivery's lease, counted from now. ALONE declares that no other job runs in the consumer's process, so \
+        that a crash proves this one guilty. SHARED takes that back.",
+        "the lease in milliseconds, or 0 if the delivery is stale", "O(log n)"),
     row!(6 "FENCE" 3 READ, NONE, Locks, Read, locks::fence, "FENCE name token",
         "Checks a fencing token. A stale token aborts the enclosing transaction.",
         "1 while the lock is held with this token, otherwise 0", "O(log n)"),
     row!(17 "FETCH" -2 WAITS, ONE, Queues, No, queues::fetch,
-        "FETCH topic [GROUP g] [COUNT n] [BLOCK ms] [LEASE ms] [DETACHED] [FULL] [WORKER text]",
+        "FETCH topic [GROUP g] [COUNT n] [BLOCK ms] [LEASE ms] [DETACHED] [FULL [ISOLATE]] [WORKER text]",
         "Leases messages, hiding them from the group's other consumers until the lease expires (default 30 s) or the \
         connection closes. DETACHED leases outlive the connection. WORKER names the consumer for QGET and the \
-        history.",
+        history. With ISOLATE, the consumer runs suspects alone, and a message dies of a crash only after EXTEND ALONE.",
         "`[[id, attempt, body], ...]`, or nil if no message arrives within BLOCK (default 0); -NOGROUP for an unknown group. \
         With FULL, each delivery is a map: id, attempt, failures, max_deliver (nil for a dead letter), first_id, \
-        age, key, headers, body; for a dead letter also topic, group, reason; with a TTL also expires_in, on_expiry; salt and any name", "O(log n) per message"),
+        age, key, headers, body; for a dead letter also topic, group, reason; with a TTL also expires_in, on_expiry; salt and any name; \
+        after repeated crashes also suspect", "O(log n) per message"),
     row!(50 "FLUSHALL" -1 WRITE, NONE, Keys, SoleWriter, keys::flush_all, "FLUSHALL [ASYNC | SYNC]",
         "Deletes the keys of all databases, atomically within each shard. Locks and queues stay, and so do the results, progress and schedules of existing topics.", "OK", "O(topics)"),
     row!(51 "FLUSHDB" -1 WRITE, NONE, Keys, SoleWriter, keys::flush_db, "FLUSHDB [ASYNC | SYNC]",
@@ -465,9 +468,10 @@ pub static TABLE: &[Spec] = &[
     row!(19 "NACK" -3 WRITE, ONE, Queues, No, queues::nack,
         "NACK topic id [GROUP g] [DELAY ms] [KEEP] [REASON text] [FULL] | NACK topic id [GROUP g] BACKOFF [REASON text] [FULL] | \
         NACK topic id [GROUP g] DEAD [REASON text] [FULL]",
-        "Returns a message for redelivery after DELAY (default: see QSET BACKOFF). This counts as a failure, except with \
-        KEEP. With BACKOFF, a topic without its own delays waits 1 s, doubling with each further failure, plus up \
-        to 25% jitter, at most 5 minutes. DEAD dead-letters the message immediately. REASON is stored with the \
+        "Returns a message for redelivery after DELAY, or else after the delay of QSET BACKOFF. This counts as a \
+        failure, except with KEEP. In a topic without its own delays, the first failure has no delay. The second \
+        waits 1 s, doubling with each further failure, plus up to 25% jitter, at most 5 minutes. With BACKOFF, these \
+        delays begin at the first failure. DEAD dead-letters the message immediately. REASON is stored with the \
         message.",
         "1, or 0 if the delivery is stale. With FULL, nil if stale, or a map: state (ready, delayed, dead or gone), \
         due_in (the delay), dropped (1 if dropped because its TTL expires before redelivery)", "O(log n)"),
@@ -573,7 +577,7 @@ pub static TABLE: &[Spec] = &[
     row!(171 "QSERVE" -4 WRITE, ONE, Queues, Idempotent, queues::serve, "QSERVE topic worker slots [GROUP g]",
         "Declares this connection a worker of a topic, so that it is a consumer also while it is too busy to \
         FETCH. It delivers nothing. The topics of one worker on one connection share its slots. It ends with the connection, or \
-        with 0 slots. A rule for FETCH also covers it.",
+        with 0 slots, which announces a stop: if the worker then vanishes, that does not count against its jobs. A rule for FETCH also covers it.",
         "OK; -NOGROUP for an unknown group", "O(log n)"),
     row!(22 "QSET" -2 WRITE, ONE, Queues, SoleWriter, queues::queue_set,
         "QSET topic [LEASE ms] [MAXDELIVER n] [BACKOFF ms ...] [DLQ topic] [DEDUP ms] [MAXLEN n] [KEYLIMIT n] \
@@ -581,15 +585,15 @@ pub static TABLE: &[Spec] = &[
         [MAXCRASHES n | MAXCRASHES OFF] [DEADTTL ms | DEADTTL OFF] | \
         QSET topic TENANT name [RESET] [RATE n ms | RATE OFF] [MAXLEASED n | MAXLEASED OFF] [MAXLEN n | MAXLEN OFF]",
         "Configures a topic. LEASE is the delivery lease (default 30 s), MAXDELIVER the failures before dead-lettering (16), \
-        BACKOFF the retry delays (none), DLQ the dead-letter queue (topic.dlq), DEDUP the deduplication window (2 minutes), \
+        BACKOFF the retry delays (see NACK), DLQ the dead-letter queue (topic.dlq), DEDUP the deduplication window (2 minutes), \
         MAXLEN the maximum message count, and KEYLIMIT the concurrency per KEY (1). RATE and MAXLEASED limit each \
         group's deliveries in any window of ms, and its concurrent leases. ONEXPIRY drops (default) or \
         dead-letters expired messages. TENANT sets one tenant's limits, or with `*` the per-tenant defaults; RESET \
         first clears earlier values. HISTORY keeps the newest n job failures and final outcomes, with bodies, each \
         for at most ms; OFF (default) deletes them. With ATLEAST, DEDUP and HISTORY's ms only increase, an \
         existing history keeps its n, and an explicit HISTORY OFF stays. MAXCRASHES dead-letters a message after n \
-        consumers have vanished with it, from 3 on. DEADTTL, a setting of a dead-letter queue, removes each dead \
-        letter ms after its death. Both are OFF by default.",
+        consumers have vanished with it, from 3 on. Its default is 3, but only for consumers with ISOLATE. DEADTTL, a \
+        setting of a dead-letter queue, removes each dead letter ms after its death (OFF by default).",
         "OK; -CROSSSLOT if the DLQ belongs to another shard", "O(log n)"),
     row!(161 "QSIGNAL" -5 WRITE, ONE, Queues, No, steps::signal, "QSIGNAL topic id name value [INBOX]",
         "Signals a job, even before it waits. INBOX appends a message to the job's inbox instead, \
@@ -724,9 +728,9 @@ pub static TABLE: &[Spec] = &[
         "OK, among the replies of EXEC", "O(1)"),
     row!(101 "STRLEN" 2 READ, ONE, Keys, Read, keys::strlen, "STRLEN key",
         "Returns a value's length.", "bytes; 0 for a missing key", "O(log n)"),
-    row!(20 "SUB" -2 WRITE.union(Flags::PUBSUB), ONE, Queues, Idempotent, queues::subscribe, "SUB topic [GROUP g] [PREFETCH n] [LEASE ms] [FULL] [WORKER text]",
+    row!(20 "SUB" -2 WRITE.union(Flags::PUBSUB), ONE, Queues, Idempotent, queues::subscribe, "SUB topic [GROUP g] [PREFETCH n] [LEASE ms] [FULL [ISOLATE]] [WORKER text]",
         "Subscribes to a topic. Messages arrive as `message topic id attempt body`, with at most PREFETCH (default 64) and \
-        about 16 MiB unacknowledged. With FULL, they arrive as `delivery topic group map`. See FETCH for the map and WORKER.",
+        about 16 MiB unacknowledged. With FULL, they arrive as `delivery topic group map`. See FETCH for the map, ISOLATE and WORKER.",
         "OK, then the messages; -NOGROUP for an unknown group", "O(log n)"),
     row!(111 "SUBSCRIBE" -2 Flags::PUBSUB, NONE, LiveMessages, Idempotent, live_messages::subscribe_channels, "SUBSCRIBE channel [channel ...]",
         "Subscribes to channels. Messages arrive as `message channel message`.",

@@ -28,7 +28,7 @@ use super::users::SetUser;
 use super::waiting_reads::WaitingRead;
 use super::write_proof::Done;
 use crate::database::Database;
-use crate::feature_level::FeatureLevel;
+use crate::feature_level::{FeatureLevel, LevelChange};
 use crate::limits::{NAME_MAX, USER_CHANGE_TIMEOUT, USER_PATTERN_BYTES_MAX};
 use crate::placement::LeaderChoice;
 use crate::resources::Demand::{self, Adds, Frees, Little};
@@ -41,6 +41,11 @@ use Wait::{ForChange, ForNodes, ForTurn};
 const FLOOR: FeatureLevel = FeatureLevel::FLOOR;
 /// The tag of `Op::Multi`: the first byte of its encoding.
 const MULTI_TAG: u8 = 57;
+
+/// The level of a command that may have one of the options ISOLATE, ALONE and SHARED.
+const fn isolation_level(has_option: bool) -> FeatureLevel {
+    if has_option { LevelChange::SuspectsRunAlone.level() } else { FLOOR }
+}
 
 /// Declares `Op`. An entry is `Variant(arguments) = tag, "ROW", level, takes => description;`,
 /// where ROW is the name of a row in the command table. In `takes`, the arguments are mutable.
@@ -395,7 +400,7 @@ commands! {
                 .fence(op.fence.as_ref())
                 .holds(op.stored_bytes().wrapping_add(length(op.id.as_ref())));
         /// Receives messages.
-        Fetch(op: Fetch) = 17, "FETCH", FLOOR, Takes::Nothing =>
+        Fetch(op: Fetch) = 17, "FETCH", isolation_level(op.isolates), Takes::Nothing =>
             write(Topic(&op.topic), Little, InOrder).in_multi().acquires().waits(ForTurn, op.block).large_reply(true);
         /// Acknowledges messages.
         Ack(op: Ack) = 18, "ACK", FLOOR, Takes::Nothing => ack(op);
@@ -426,10 +431,10 @@ commands! {
             delivery(&op.topic, &op.receipt, Answers(&op.topic, op.group.as_ref(), slice::from_ref(&op.receipt)))
                 .holds(length(op.reason.as_ref()));
         /// Changes the time that a consumer has to acknowledge a message.
-        Extend(op: Extend) = 24, "EXTEND", FLOOR, Takes::Nothing =>
+        Extend(op: Extend) = 24, "EXTEND", isolation_level(op.is_alone.is_some()), Takes::Nothing =>
             delivery(&op.topic, &op.receipt, Renews { passes: op.receipt.attempt.is_some() });
         /// Subscribes to a topic.
-        Sub(op: Sub) = 20, "SUB", FLOOR, Takes::Nothing =>
+        Sub(op: Sub) = 20, "SUB", isolation_level(op.isolates), Takes::Nothing =>
             write(Topic(&op.topic), Little, InOrder).acquires();
         /// Declares a worker.
         Serve(op: Box<Serve>) = 127, "QSERVE", FLOOR, Takes::Nothing =>

@@ -131,6 +131,8 @@ pub struct Fetch {
     pub detached: bool,
     /// `FULL`: the reply has a map for each delivery.
     pub full: bool,
+    /// `ISOLATE`: the consumer runs suspects alone, and says so with `Extend::is_alone`.
+    pub isolates: bool,
 }
 
 impl Wire for Fetch {
@@ -141,14 +143,14 @@ impl Wire for Fetch {
         self.block.put(out);
         self.worker.put(out);
         self.lease.put(out);
-        [self.detached, self.full].put(out);
+        [self.detached, self.full, self.isolates].put(out);
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (topic, group, count) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
         let (block, worker, lease) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
-        let [detached, full] = <[bool; 2]>::take(input)?;
-        Ok(Self { topic, group, count, block, worker, lease, detached, full })
+        let [detached, full, isolates] = <[bool; 3]>::take(input)?;
+        Ok(Self { topic, group, count, block, worker, lease, detached, full, isolates })
     }
 }
 
@@ -165,6 +167,7 @@ impl Fetch {
             lease: None,
             detached: false,
             full: false,
+            isolates: false,
         }
     }
 }
@@ -276,12 +279,15 @@ impl Nack {
 }
 
 wire_struct! {
-    /// `EXTEND topic id [GROUP g] LEASE ms`: changes the time that a consumer has to acknowledge a
-    /// message.
+    /// `EXTEND topic id [GROUP g] LEASE ms [ALONE | SHARED]`: changes the time that a consumer has
+    /// to acknowledge a message.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Extend {
         /// The topic.
         pub topic: Bytes,
+        /// True for `ALONE`: no other job runs in the consumer's process. False for `SHARED`, which
+        /// takes that back.
+        pub is_alone: Added<bool>,
         /// The consumer group; `None` for the default group.
         pub group: Option<Bytes>,
         /// The message.
@@ -291,24 +297,46 @@ wire_struct! {
     }
 }
 
-wire_struct! {
-    /// `SUB topic [GROUP g] [PREFETCH n] [LEASE ms] [FULL]`: subscribes to a topic.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct Sub {
-        /// The topic.
-        pub topic: Bytes,
-        /// `WORKER`: a text that the leases store, such as the host and process of the consumer.
-        pub worker: Added<Box<Bytes>>,
-        /// The consumer group; `None` for the default group.
-        pub group: Option<Bytes>,
-        /// The maximum number of delivered messages that the subscriber has not acknowledged; 1 to
-        /// `PREFETCH_MAX`. At this limit it gets no further message.
-        pub prefetch: u32,
-        /// `FULL`: each delivery is a map.
-        pub full: Added<()>,
-        /// The time that the consumer has to acknowledge each message, in milliseconds. `None`: the
-        /// default of the topic.
-        pub lease: Option<u64>,
+/// `SUB topic [GROUP g] [PREFETCH n] [LEASE ms] [FULL [ISOLATE]]`: subscribes to a topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Sub {
+    /// The topic.
+    pub topic: Bytes,
+    /// `WORKER`: a text that the leases store, such as the host and process of the consumer.
+    pub worker: Added<Box<Bytes>>,
+    /// The consumer group; `None` for the default group.
+    pub group: Option<Bytes>,
+    /// The maximum number of delivered messages that the subscriber has not acknowledged; 1 to
+    /// `PREFETCH_MAX`. At this limit it gets no further message.
+    pub prefetch: u32,
+    /// `FULL`: each delivery is a map.
+    pub full: Added<()>,
+    /// The time that the consumer has to acknowledge each message, in milliseconds. `None`: the
+    /// default of the topic.
+    pub lease: Option<u64>,
+    /// See `Fetch::isolates`.
+    pub isolates: bool,
+}
+
+impl Wire for Sub {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.topic.put(out);
+        self.worker.put(out);
+        self.group.put(out);
+        (self.prefetch, self.full).put(out);
+        // Without ISOLATE, this byte is the one with which an `Option` begins.
+        [self.lease.is_some(), self.isolates].put(out);
+        if let Some(lease) = self.lease {
+            lease.put(out);
+        }
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let (topic, worker, group) = (Wire::take(input)?, Wire::take(input)?, Wire::take(input)?);
+        let (prefetch, full) = Wire::take(input)?;
+        let [has_lease, isolates] = <[bool; 2]>::take(input)?;
+        let lease = has_lease.then(|| Wire::take(input)).transpose()?;
+        Ok(Self { topic, worker, group, prefetch, full, lease, isolates })
     }
 }
 
@@ -338,6 +366,7 @@ impl Sub {
             prefetch,
             full: Added(None),
             lease: None,
+            isolates: false,
         }
     }
 }

@@ -285,6 +285,16 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         Bug::FailuresExhaustReserve | Bug::SlowdownNeverEnds => {
             Test("engine/tests/failing_jobs.rs", "deliberate_bugs_are_found")
         }
+        Bug::SharedCrashKills
+        | Bug::SharedIgnored
+        | Bug::CrashesUnlimitedByDefault
+        | Bug::SurvivorStaysSuspect
+        | Bug::PostponingAlwaysClears
+        | Bug::AnnouncedStopCounts
+        | Bug::CrashingGroupNotSlowed
+        | Bug::CrashPauseBeginsEarly
+        | Bug::AckKeepsCrashStreak
+        | Bug::PlainNackNeverWaits => Test("tests/simulated/cluster/crashes/mod.rs", "deliberate_bugs_are_found"),
         Bug::SuspectAlwaysExcused => Test(
             "engine/src/state/queues/commands/tests/waiting_parents.rs",
             "a_guilty_child_dies_before_its_parents",

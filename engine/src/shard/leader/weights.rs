@@ -19,7 +19,7 @@ use crate::state::keys::forecast::pending_values::PendingValues;
 pub(super) const TURN_WEIGHT: usize = 8 << 20;
 /// In one turn, DBSIZE counts this many expired keys that still have a row.
 pub(super) const COUNTED_KEYS_PER_TURN: usize = 4096;
-/// The weight of each lock that a KEEPALIVE extends.
+/// The weight of each lock that a KEEPALIVE extends, and of each lease that a QSERVE marks.
 const KEPT_LOCK_WEIGHT: usize = 256;
 /// The weight of each message that a FETCH or SUB delivers, and of a PUB for each further group.
 const MESSAGE_WEIGHT: usize = 1024;
@@ -84,6 +84,7 @@ fn of_locks_and_queues(op: &Op, state: &State) -> usize {
             op.receipts.len() * state.queues.view().group_count(&op.topic) * RECEIPT_WEIGHT
                 + state.queues.view().events_work(&op.topic, op.group.as_ref(), &op.receipts)
         }
+        Op::Serve(op) => state.queues.view().leases_of_worker(op) * KEPT_LOCK_WEIGHT,
         Op::Spawn(op) => (state.queues.view().group_count(&op.child.topic) + 2) * MESSAGE_WEIGHT,
         Op::AwaitEntries(op) => {
             let names = op.awaited.names().len();

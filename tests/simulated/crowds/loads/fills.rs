@@ -94,7 +94,7 @@ pub(super) fn growth(table: TableId) -> Growth {
         T::MessageChunks => By(&[BACKLOG, EVENTS]),
         T::Deliveries => By(&[DELAYED_JOBS]),
         T::LastServed => By(&[ORDERED_JOBS]),
-        T::Crashes => Like(T::Reasons),
+        T::Crashes | T::Survivals => Like(T::Reasons),
         T::Reasons => By(&[FAILED_JOBS]),
         T::PublisherIds => By(&[NAMES]),
         T::HashedIds => By(&[ENDED_NAMES]),

@@ -8,6 +8,7 @@
 use bytes::Bytes;
 use quorate_harness::rng::Rng;
 use quorate_protocol::op::{Ack, Extend, Fetch, GroupAdd, Nack, Op, Pub, QSet, Receipt, Sub};
+use quorate_protocol::wire::Added;
 
 use super::knowledge::Knowledge;
 use super::names::{ORDERED, ORDERED_PREFETCH, SECOND_GROUP, name};
@@ -21,7 +22,7 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {
         let receipt = Receipt { id: message, attempt: Some(attempt) };
         return match rng.below(10) {
             0 => Op::Nack(Nack { group, keep: rng.chance(500), ..Nack::new(topic, receipt) }.into()),
-            1 => Op::Extend(Extend { topic, group, receipt, lease: 500 + id % 900 }),
+            1 => Op::Extend(Extend { topic, is_alone: Added(None), group, receipt, lease: 500 + id % 900 }),
             _ => Op::Ack(Ack::new(topic, group, vec![receipt])),
         };
     }

@@ -20,7 +20,7 @@ use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::deliveries::Delivery;
 use crate::state::queues::parts::statistics::Counted;
 use crate::state::queues::types::{
-    DeliveryKey, DeliverySeq, GroupNumber, MessageLease, MessageState, Reason,
+    DeliveryKey, DeliverySeq, GroupNumber, Isolation, MessageLease, MessageState, Reason,
 };
 use crate::state::queues::views::replies::jobs::Returned;
 
@@ -51,6 +51,7 @@ impl Queues {
         }
         if settled > 0 {
             self.end_slowdown(group);
+            self.end_crash_streak(group);
             let group = op.group.as_deref().unwrap_or(DEFAULT_GROUP);
             self.count(ctx, &op.topic, Counted::Acknowledged { group, messages: settled, started: &started });
         }
@@ -128,11 +129,16 @@ impl Queues {
             Err(reply) => return self.refuse(ctx, requester, reply, out),
         };
         let now = self.downtime.lease_time(ctx.time);
-        let until = now.saturating_add(op.lease);
+        let (until, ignores_shared) = (now.saturating_add(op.lease), self.bug.is(Bug::SharedIgnored));
         self.change_delivery(key, |delivery| {
             if let MessageState::Leased(lease) = &mut delivery.state {
                 lease.until = until;
                 lease.length = op.lease;
+                lease.isolation = match (*op.is_alone, lease.isolation) {
+                    (Some(true), _) => Isolation::Alone,
+                    (Some(false), Isolation::Alone) if !ignores_shared => Isolation::Shared,
+                    (_, unchanged) => unchanged,
+                };
             }
         });
         self.deliveries.restart_leases(&self.downtime.for_leases(ctx), lease.conn, &[lease.seq], Some(until));

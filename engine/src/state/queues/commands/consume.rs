@@ -111,9 +111,16 @@ impl Queues {
             Err(refusal) => return push_reply(out, *requester, refusal),
         };
         let worker = op.worker.as_deref().map(|name| Label::new(name));
-        let subscription =
-            Subscription { prefetch: op.prefetch, full: op.full, lease: op.lease, worker, last_served: 0 };
+        let subscription = Subscription {
+            prefetch: op.prefetch,
+            full: op.full,
+            lease: op.lease,
+            worker,
+            isolates: op.isolates,
+            last_served: 0,
+        };
         self.consumers.subscribe((group, requester.conn), subscription);
+        self.throttles.note_consumer(group, ctx.time);
         self.dispatch.wake(group);
         push_reply(out, *requester, Reply::OK);
         self.deliver(ctx, out);
@@ -134,9 +141,15 @@ impl Queues {
         push_reply(out, *requester, Reply::Int(i64::from(existed)));
     }
 
-    /// Applies QSERVE: the connection becomes a worker of a group, or with no slots ends that.
+    /// Applies QSERVE: the connection becomes a worker of a group, or with no slots announces its
+    /// stop.
     pub fn serve(&mut self, ctx: &Ctx, requester: &Requester, op: &Serve, out: &mut Outcomes) {
+        let excuses_stops =
+            ctx.level.has(LevelChange::StopsExcused) && !self.bug.is(Bug::AnnouncedStopCounts);
         let result = self.topics.find_group(&op.topic, op.group.as_ref()).and_then(|group| {
+            if let Some(group) = group.filter(|_| excuses_stops) {
+                self.deliveries.set_stopping(requester.conn, group, &op.worker, op.slots == 0);
+            }
             let workers = self.consumers.workers();
             let known = group.and_then(|group| Some((group, workers.get((requester.conn, group))?)));
             if op.slots == 0 {
@@ -250,5 +263,6 @@ fn waiter(ctx: &Ctx, requester: &Requester, op: &Fetch, group: GroupNumber) -> F
         receiver,
         deadline,
         is_full: op.full,
+        isolates: op.isolates,
     }
 }

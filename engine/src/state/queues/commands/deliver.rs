@@ -19,7 +19,8 @@ use crate::state::queues::parts::messages::Message;
 use crate::state::queues::parts::statistics::Counted;
 use crate::state::queues::parts::steps::job_key;
 use crate::state::queues::types::{
-    DeliveryKey, DeliverySeq, GroupNumber, Label, LeaseStart, MessageLease, MessageState, Order, Receiver,
+    CrashStreak, DeliveryKey, DeliverySeq, GroupNumber, Isolation, Label, LeaseStart, MessageLease,
+    MessageState, Order, Receiver,
 };
 use crate::state::queues::views::checks::plan::FetchBudget;
 use crate::state::work_budget::WorkBudget;
@@ -42,6 +43,8 @@ struct LeaseTerms<'a> {
     length: u64,
     receiver: Receiver,
     worker: Option<&'a Label>,
+    /// The option ISOLATE.
+    isolates: bool,
 }
 
 impl Queues {
@@ -121,6 +124,7 @@ impl Queues {
             length: self.topics.lease_length(group, row.lease),
             receiver: Receiver::Subscription,
             worker: row.worker.as_ref(),
+            isolates: row.isolates,
         };
         let (attempt, seq) = self.lease_message(ctx, DeliveryKey { group, id }, size, terms);
         if out.audience == Audience::All {
@@ -161,7 +165,9 @@ impl Queues {
             length: self.topics.lease_length(group, lease),
             receiver,
             worker: fetch.worker.as_ref(),
+            isolates: fetch.isolates,
         };
+        self.throttles.note_consumer(group, ctx.time);
         // A replica that sends no reply still needs it in two cases: a client session stores it,
         // and in a transaction its size limits the later FETCHes.
         let is_stored = requester.client.is_some();
@@ -209,7 +215,14 @@ impl Queues {
 
     /// Like `next_message`, for a connection. If it must be reserved for the message, it gets none.
     fn next_message_for(&mut self, ctx: &Ctx, group: GroupNumber, conn: ConnId) -> Option<(u64, u32)> {
-        let (id, size) = self.next_message(ctx, group, self.deliveries.accepts(conn, group))?;
+        let mut accepts = self.deliveries.accepts(conn, group);
+        if self.throttles.crash_streak(group).is_some_and(CrashStreak::passes_suspects)
+            && accepts == Accepts::All
+            && self.view().next_job(group, self.view().next_new(group), Accepts::NoSuspects).is_some()
+        {
+            accepts = Accepts::NoSuspects;
+        }
+        let (id, size) = self.next_message(ctx, group, accepts)?;
         if !self.deliveries.reserve_if_busy(ctx, conn, DeliveryKey { group, id }) {
             return Some((id, size));
         }
@@ -259,7 +272,7 @@ impl Queues {
         size: u32,
         terms: LeaseTerms<'_>,
     ) -> (u32, DeliverySeq) {
-        let LeaseTerms { conn, request, length, receiver, worker } = terms;
+        let LeaseTerms { conn, request, length, receiver, worker, isolates } = terms;
         let request = Added(request.filter(|_| ctx.level.has(LevelChange::FailedWaitsWithdrawn)));
         self.end_reservation_for(key);
         self.deliveries.accompany_suspect(conn);
@@ -289,6 +302,8 @@ impl Queues {
             start: Added(start),
             request,
             receiver,
+            isolation: if isolates { Isolation::Shared } else { Isolation::Unknown },
+            is_stopping: false,
         };
         row.attempt = attempt;
         row.state = MessageState::Leased(lease.into());

@@ -18,7 +18,7 @@ use super::failures::Cause;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, EndedBy, Outcomes};
 use crate::state::queues::parts::disconnects::Disconnecting;
-use crate::state::queues::types::{DeliveryKey, GroupNumber};
+use crate::state::queues::types::{DeliveryKey, GroupNumber, Isolation};
 use crate::state::work_budget::WorkBudget;
 
 /// The cost of releasing a message, a subscription or a waiting FETCH, in units of `WorkBudget`. A
@@ -73,8 +73,9 @@ impl Queues {
                 failed_groups.clear();
             }
             let is_oldest = failed_groups.insert(key.group);
-            let is_failure =
-                suspect.map_or(is_oldest, |suspect| suspect == key || self.view().is_blamed_too(ctx, key));
+            let is_failure = suspect
+                .map_or(is_oldest, |suspect| suspect == key || self.view().is_blamed_too(ctx, key))
+                || self.view().isolation(key) == Isolation::Alone;
             let cause = match self.cause_of_node(ctx, conn) {
                 Some(cause) if is_failure => cause,
                 Some(cause) if cause == Cause::Aborted || !self.view().has_many_uncounted(key) => {

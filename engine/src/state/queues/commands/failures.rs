@@ -13,9 +13,9 @@ use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
-use crate::state::queues::parts::deliveries::{Blame, Case, Evidence, Suspicion};
+use crate::state::queues::parts::deliveries::{Blame, Case, Delivery, Evidence, Suspicion};
 use crate::state::queues::parts::statistics::Counted;
-use crate::state::queues::types::{DeliveryKey, MessageLease, MessageState, Reason, Receiver};
+use crate::state::queues::types::{DeliveryKey, Isolation, MessageLease, MessageState, Reason, Receiver};
 use crate::state::queues::views::replies::jobs::Returned;
 
 /// Why a delivery has ended without an ACK.
@@ -33,7 +33,7 @@ pub(super) enum Cause {
     /// only the oldest delivery of each group fails, because the client has probably not begun with
     /// the others.
     Disconnected { is_failure: bool, had_company: bool },
-    /// The node is the reason why the connection has ended.
+    /// The node is the reason why the connection has ended, or the worker had announced its stop.
     Aborted,
     /// A node or a link has failed, and the consumer may have done nothing wrong. This is a failure
     /// only if `View::has_many_uncounted`.
@@ -49,6 +49,10 @@ impl Cause {
             Self::ClusterFault => Some("the node of the consumer has failed, or its link to the leader"),
             Self::Rejected(_) | Self::Kept(_) | Self::Aborted => None,
         }
+    }
+
+    fn is_answer(self) -> bool {
+        matches!(self, Self::Rejected(_) | Self::Kept(_))
     }
 
     fn evidence(self, is_failure: bool) -> Evidence {
@@ -141,6 +145,11 @@ impl Queues {
         cause: Cause,
         reason: Option<Reason>,
     ) -> Returned {
+        let is_stopping = self.deliveries.get(key).and_then(Delivery::lease).is_some_and(|it| it.is_stopping);
+        let cause = if is_stopping && !cause.is_answer() { Cause::Aborted } else { cause };
+        if matches!(cause, Cause::Disconnected { .. }) {
+            self.count_crash_of_group(ctx, key);
+        }
         let is_failure = match cause {
             Cause::ClusterFault => self.view().has_many_uncounted(key),
             Cause::Aborted => false,
@@ -174,7 +183,13 @@ impl Queues {
         reason: Option<Reason>,
     ) -> Returned {
         let evidence = cause.evidence(is_failure);
-        let Blame { failures, suspicion, is_crash } = self.blame(ctx, key, cause, is_failure);
+        let Blame { failures, mut suspicion, is_crash } = self.blame(ctx, key, cause, is_failure);
+        let has_survived_alone = cause.is_answer()
+            && self.view().isolation(key) == Isolation::Alone
+            && !self.bug.is(Bug::SurvivorStaysSuspect);
+        if has_survived_alone && self.deliveries.count_survival(key, is_failure) {
+            suspicion = Suspicion::None;
+        }
         let is_counted = is_failure || !self.bug.is(Bug::OnlyBlamedCrashesCount);
         if is_crash && is_counted && ctx.level.has(LevelChange::CrashesLimited) {
             if self.view().is_last_crash(key) {
@@ -202,6 +217,9 @@ impl Queues {
         let delay = match cause {
             Cause::Rejected(Some(delay)) | Cause::Kept(delay) => delay,
             Cause::Aborted => 0,
+            Cause::Rejected(None) if self.has_default_backoff(ctx, key) => {
+                self.topics.plain_backoff_ms(key, failures)
+            }
             Cause::Disconnected { .. } | Cause::ClusterFault if !is_failure => 0,
             Cause::Rejected(None) | Cause::Expired | Cause::Disconnected { .. } | Cause::ClusterFault => {
                 self.topics.configured_delay_ms(key.group, failures).unwrap_or(0)
@@ -230,6 +248,13 @@ impl Queues {
         Returned::After(delay)
     }
 
+    /// A dead letter needs no delay, because its failures have no limit.
+    fn has_default_backoff(&self, ctx: &Ctx, key: DeliveryKey) -> bool {
+        ctx.level.has(LevelChange::NacksBackOff)
+            && !self.view().is_dead_letter(key)
+            && !self.bug.is(Bug::PlainNackNeverWaits)
+    }
+
     fn blame(&self, ctx: &Ctx, key: DeliveryKey, cause: Cause, is_failure: bool) -> Blame {
         let row = self.deliveries.get(key).expect("the caller has seen it");
         if !ctx.level.has(LevelChange::Suspects) || self.view().is_dead_letter(key) {
@@ -244,6 +269,8 @@ impl Queues {
             is_failure,
             evidence: cause.evidence(is_failure),
             had_company: had_company && self.deliveries.heeds_earlier_messages(ctx),
+            isolation: self.view().isolation(key),
+            has_crashed: self.deliveries.crashes(key) > 0,
             max_deliver: self.topics.max_deliver(key.group),
             is_last_crash: self.view().is_last_crash(key),
         })

@@ -78,8 +78,8 @@ impl Queues {
         self.steps.note_progress(job_key(key), row.attempt);
         if row.has_failures() && !self.bug.is(Bug::ProgressKeepsFailures) {
             self.change_delivery(key, Delivery::forget_failures);
-            self.deliveries.forget_crashes(key);
         }
+        self.deliveries.forget_crashes(key);
         self.deliveries.forget_reason(key);
         self.messages.cancel_ttl(key.id);
     }

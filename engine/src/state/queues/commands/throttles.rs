@@ -1,6 +1,8 @@
-//! QPAUSE, QRESUME, the options RATE and MAXLEASED of QSET, and the slowdown on a full node.
+//! QPAUSE, QRESUME, the options RATE and MAXLEASED of QSET, the slowdown on a full node, and the
+//! one after crashes.
 
 use alloc::format;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{Nack, Pause};
 use quorate_protocol::reply::{Code, Reply};
 
@@ -8,7 +10,7 @@ use super::Queues;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcome, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::tenants::TenantChange;
-use crate::state::queues::types::{GroupNumber, ThrottleRules, TopicNumber};
+use crate::state::queues::types::{Crash, DeliveryKey, DeliverySeq, GroupNumber, ThrottleRules, TopicNumber};
 
 impl Queues {
     /// Applies QPAUSE or QRESUME.
@@ -94,6 +96,36 @@ impl Queues {
     pub(super) fn end_slowdown(&mut self, group: GroupNumber) {
         if !self.bug.is(Bug::SlowdownNeverEnds) && self.throttles.end_slowdown(group) {
             self.dispatch.wake(group);
+        }
+    }
+
+    /// Called for each lease of a connection that has ended without an answer.
+    pub(super) fn count_crash_of_group(&mut self, ctx: &Ctx, key: DeliveryKey) {
+        let Some(delivery) = self.deliveries.get(key).and_then(|row| row.lease()).map(|lease| lease.seq)
+        else {
+            return;
+        };
+        if !ctx.level.has(LevelChange::CrashesSlowGroups)
+            || self.topics.group(key.group).is_deleted
+            || self.bug.is(Bug::CrashingGroupNotSlowed)
+        {
+            return;
+        }
+        let last_delivery = DeliverySeq { entry: ctx.at.index, number: self.dispatch.delivered(ctx) };
+        let hash = xxhash_rust::xxh3::xxh3_64_with_seed(
+            self.topics.topic_name_of(key.group),
+            ctx.at.index ^ key.group << 32,
+        );
+        self.throttles.count_crash(key.group, Crash { job: key.id, delivery, last_delivery, hash });
+        if self.consumers.count(key.group) > 0 || self.bug.is(Bug::CrashPauseBeginsEarly) {
+            self.throttles.note_consumer(key.group, ctx.time);
+        }
+    }
+
+    /// The caller must wake the group.
+    pub(super) fn end_crash_streak(&mut self, group: GroupNumber) {
+        if !self.bug.is(Bug::AckKeepsCrashStreak) {
+            self.throttles.end_crash_streak(group);
         }
     }
 

@@ -129,7 +129,7 @@ impl Queues {
             None => {}
         }
         let changes_dead_ttl = op.dead_ttl.is_some();
-        self.topics.apply_settings(topic, op);
+        self.topics.apply_settings(ctx.level, topic, op);
         if changes_dead_ttl {
             self.restart_dead_letter_pass(ctx, topic);
         }

@@ -1,5 +1,6 @@
-//! Decides whether a group may get another message: QPAUSE, RATE, MAXLEASED and slowdowns. A
-//! throttle only keeps ready messages from being leased, so it causes no failure.
+//! Decides whether a group may get another message: QPAUSE, RATE, MAXLEASED, slowdowns and
+//! crashes (`CrashStreak`). A throttle only keeps ready messages from being leased, so it causes no
+//! failure.
 //!
 //! A *slowdown* begins while a node is full and all jobs of a group fail. A returned job needs a
 //! row and a reason, often twenty times the memory of a waiting one. If the workers went through a
@@ -7,8 +8,9 @@
 //! could be fetched, and so no memory could be freed.
 //!
 //! Invariants:
-//! - A group is in `rows` only if its `rules` are not the default, or it has a `slowdown`.
-//! - `deadlines` has the `Throttle::closed_until` of each row that has one.
+//! - A group is in `rows` only if its `rules` are not the default, or it has a `slowdown` or a
+//!   `crash_streak`.
+//! - `deadlines` has the `Throttle::deadline` of each row that has one.
 //! - `Slowdown::pause_ms <= PAUSE_MAX_MS`, so a slowdown never stops deliveries. The first ACK ends
 //!   it, and so does a NACK at a time when the nodes have memory.
 
@@ -19,7 +21,9 @@ use quorate_protocol::wire_struct;
 
 use crate::shard_time::is_over;
 use crate::state::ordered_table::Table;
-use crate::state::queues::types::{GroupNumber, RateWindow, ThrottleRules, is_at_max_leased};
+use crate::state::queues::types::{
+    Crash, CrashStreak, GroupNumber, RateWindow, ThrottleRules, is_at_max_leased,
+};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 
@@ -40,11 +44,13 @@ wire_struct! {
 }
 
 wire_struct! {
-    /// A group has this row if a rule or a slowdown applies to it. The key is the group's number.
+    /// A group has this row if anything may hold it back. The key is the group's number.
     #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub struct Throttle {
         pub slowdown: Added<Slowdown>,
         pub rules: ThrottleRules,
+        /// The encoding is unambiguous because `recent` has fewer than 255 batches.
+        pub crash_streak: Added<CrashStreak>,
         pub recent: RateWindow,
     }
 }
@@ -56,7 +62,7 @@ tables! {
             rows: Table<GroupNumber, Throttle> = Table::new(TableId::Throttles),
         }
         local {
-            /// Each `Throttle::closed_until`.
+            /// Each `Throttle::deadline`.
             deadlines: BTreeSet<(u64, GroupNumber)>,
         }
     }
@@ -68,7 +74,13 @@ impl Throttle {
         self.recent.used_up_until(self.rules.rate).max(self.slowdown.and_then(|slowdown| slowdown.until))
     }
 
+    /// The shard time at which `forget_old` may let the group get more.
+    fn deadline(&self) -> Option<u64> {
+        self.closed_until().into_iter().chain(self.crash_streak.and_then(|streak| streak.until)).min()
+    }
+
     fn forget_old(&mut self, now: u64) {
+        self.crash_streak.0 = self.crash_streak.and_then(|streak| streak.at(now));
         if let Some(slowdown) = &mut self.slowdown.0 {
             slowdown.until.take_if(|until| is_over(*until, now));
         }
@@ -93,9 +105,11 @@ impl Throttles {
     /// Returns true if a group with this number of leases may get another message.
     pub(crate) fn admit(&self, group: GroupNumber, leased: impl FnOnce() -> usize) -> bool {
         self.get(group).is_none_or(|row| {
+            let leased = leased();
             !row.rules.is_paused
                 && row.closed_until().is_none()
-                && !is_at_max_leased(row.rules.max_leased, leased())
+                && !is_at_max_leased(row.rules.max_leased, leased)
+                && row.crash_streak.is_none_or(|streak| streak.admits(leased))
         })
     }
 
@@ -174,6 +188,29 @@ impl Throttles {
         had_one
     }
 
+    #[inline]
+    pub(crate) fn crash_streak(&self, group: GroupNumber) -> Option<CrashStreak> {
+        *self.get(group)?.crash_streak
+    }
+
+    pub(crate) fn count_crash(&mut self, group: GroupNumber, crash: Crash) {
+        self.change(group, |row| row.crash_streak.0 = Some(CrashStreak::after(*row.crash_streak, crash)));
+    }
+
+    /// Called when a consumer asks for the messages of a group.
+    #[inline]
+    pub(crate) fn note_consumer(&mut self, group: GroupNumber, now: u64) {
+        if let Some(streak) = self.crash_streak(group).filter(|streak| streak.until.is_none()) {
+            self.change(group, |row| row.crash_streak.0 = Some(streak.begun(now)));
+        }
+    }
+
+    pub(crate) fn end_crash_streak(&mut self, group: GroupNumber) {
+        if self.crash_streak(group).is_some() {
+            self.change(group, |row| row.crash_streak.0 = None);
+        }
+    }
+
     /// Replaces the row of a group.
     pub(crate) fn set(&mut self, group: GroupNumber, throttle: Throttle) {
         self.change(group, |row| *row = throttle);
@@ -181,7 +218,7 @@ impl Throttles {
 
     pub(crate) fn remove(&mut self, group: GroupNumber) -> Throttle {
         let row = self.rows.remove(&group).unwrap_or_default();
-        if let Some(time) = row.closed_until() {
+        if let Some(time) = row.deadline() {
             self.deadlines.remove(&(time, group));
         }
         row
@@ -191,8 +228,8 @@ impl Throttles {
     fn change(&mut self, group: GroupNumber, change: impl FnOnce(&mut Throttle)) {
         let mut row = self.remove(group);
         change(&mut row);
-        if row.rules != ThrottleRules::default() || row.slowdown.is_some() {
-            self.deadlines.extend(row.closed_until().map(|time| (time, group)));
+        if row.rules != ThrottleRules::default() || row.slowdown.is_some() || row.crash_streak.is_some() {
+            self.deadlines.extend(row.deadline().map(|time| (time, group)));
             self.rows.insert(group, row);
         }
     }

@@ -22,7 +22,7 @@ use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::id::ConnId;
 use quorate_protocol::limits::PRIORITY;
 pub(crate) use quorate_protocol::tracked_push::DeliverySeq;
-use quorate_protocol::wire::Added;
+use quorate_protocol::wire::{Added, Malformed, Wire};
 use quorate_protocol::{wire_enum, wire_struct};
 
 use super::keys::{MessageKey, Tenant};
@@ -75,38 +75,71 @@ pub(crate) fn shard_time(unix_ms: u64, clock: i64) -> u64 {
     u64::try_from(ms).unwrap_or(0)
 }
 
-wire_enum! {
-    /// How a consumer got a message.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Receiver {
-        /// By FETCH. The message becomes ready again when the connection closes.
-        Fetch = 0,
-        /// By FETCH DETACHED. The message becomes ready again when the lease ends, not when the
-        /// connection closes.
-        Detached = 1,
-        /// By a subscription. The message counts towards PREFETCH until it is answered.
-        Subscription = 2,
-    }
+/// How a consumer got a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Receiver {
+    /// By FETCH. The message becomes ready again when the connection closes.
+    Fetch = 0,
+    /// By FETCH DETACHED. The message becomes ready again when the lease ends, not when the
+    /// connection closes.
+    Detached = 1,
+    /// By a subscription. The message counts towards PREFETCH until it is answered.
+    Subscription = 2,
 }
 
-wire_struct! {
-    /// A delivery that is not settled: the consumer has sent neither ACK nor NACK, and the lease
-    /// has not ended.
-    #[derive(Debug, Clone, PartialEq, Eq)]
-    pub struct MessageLease {
-        /// The lease time at which the lease ends. Then the message can be delivered again.
-        pub until: u64,
-        /// The length of the lease, in milliseconds.
-        pub length: u64,
-        /// The connection that received the message.
-        pub conn: ConnId,
-        pub seq: DeliverySeq,
-        /// From `LevelChange::WorkersNamed` on.
-        pub start: Added<LeaseStart>,
-        /// The number of the FETCH on `conn`, from `LevelChange::FailedWaitsWithdrawn` on.
-        /// The encoding is unambiguous because a lease with this field also has `start`.
-        pub request: Added<u64>,
-        pub receiver: Receiver,
+/// What a consumer has said about the other jobs in its process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Isolation {
+    /// Nothing. The shard sees only the leases of the connection.
+    Unknown = 0,
+    /// The consumer runs suspects alone (ISOLATE), but does not say so of this delivery.
+    Shared = 1,
+    /// No other job runs in the process (EXTEND ALONE).
+    Alone = 2,
+}
+
+/// A delivery that is not settled: the consumer has sent neither ACK nor NACK, and the lease has
+/// not ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct MessageLease {
+    /// The lease time at which the lease ends. Then the message can be delivered again.
+    pub until: u64,
+    /// The length of the lease, in milliseconds.
+    pub length: u64,
+    /// The connection that received the message.
+    pub conn: ConnId,
+    pub seq: DeliverySeq,
+    /// From `LevelChange::WorkersNamed` on.
+    pub start: Added<LeaseStart>,
+    /// The number of the FETCH on `conn`, from `LevelChange::FailedWaitsWithdrawn` on.
+    /// The encoding is unambiguous because a lease with this field also has `start`.
+    pub request: Added<u64>,
+    pub receiver: Receiver,
+    pub isolation: Isolation,
+    /// True if the worker has announced its stop.
+    pub is_stopping: bool,
+}
+
+impl Wire for MessageLease {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.until, self.length).put(out);
+        (self.conn, self.seq).put(out);
+        self.start.put(out);
+        self.request.put(out);
+        // Before `LevelChange::SuspectsRunAlone`, this byte has only the receiver.
+        out.push(self.receiver as u8 | (self.isolation as u8) << 2 | u8::from(self.is_stopping) << 4);
+    }
+
+    fn take(input: &mut Bytes) -> Result<Self, Malformed> {
+        let ((until, length), (conn, seq)) = Wire::take(input)?;
+        let ((start, request), byte): (_, u8) = Wire::take(input)?;
+        let unknown = || Malformed("unknown kind of lease");
+        let receivers = [Receiver::Fetch, Receiver::Detached, Receiver::Subscription];
+        let isolations = [Isolation::Unknown, Isolation::Shared, Isolation::Alone];
+        let receiver = *receivers.get(usize::from(byte & 3)).ok_or_else(unknown)?;
+        let isolation = *isolations.get(usize::from(byte >> 2 & 3)).ok_or_else(unknown)?;
+        let is_stopping = *[false, true].get(usize::from(byte >> 4)).ok_or_else(unknown)?;
+        Ok(Self { until, length, conn, seq, start, request, receiver, isolation, is_stopping })
     }
 }
 

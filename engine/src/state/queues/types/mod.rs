@@ -1,6 +1,7 @@
 //! The keys and values that several parts use. A row that only one part stores is defined in that
 //! part. The encodings of all rows are part of snapshots and digests, so they must not change.
 
+mod crash_streak;
 mod hashed_id;
 mod keys;
 mod label;
@@ -10,6 +11,7 @@ mod rate_window;
 mod seniority;
 mod topic;
 
+pub(crate) use crash_streak::{Crash, CrashStreak};
 pub(crate) use hashed_id::{HashedId, HashedKey};
 pub(crate) use keys::{
     DeliveryKey, GroupNumber, HistoryNumber, MessageKey, NO_GROUP, NO_TOPIC, Tenant, TenantKey, TenantScope,
@@ -18,10 +20,12 @@ pub(crate) use keys::{
 pub(crate) use label::Label;
 pub(crate) use limits::Limits;
 pub(crate) use message_state::{
-    DeliverySeq, LeaseStart, MessageLease, MessageState, NEVER, Order, Reason, Receiver, Subqueue, shard_time,
+    DeliverySeq, Isolation, LeaseStart, MessageLease, MessageState, NEVER, Order, Reason, Receiver, Subqueue,
+    shard_time,
 };
 pub(crate) use rate_window::RateWindow;
 pub(crate) use seniority::Seniority;
 pub(crate) use topic::{
-    DeadLetterRules, Settings, TenantThrottle, ThrottleRules, Topic, UsedAttempts, is_at_max_leased,
+    CRASHES_OFF, DeadLetterRules, Settings, TenantThrottle, ThrottleRules, Topic, UsedAttempts,
+    is_at_max_leased,
 };

@@ -103,6 +103,10 @@ wire_struct! {
     }
 }
 
+/// The stored form of MAXCRASHES OFF. Before `LevelChange::SuspectsRunAlone`, OFF was the default,
+/// and left no trace.
+pub(crate) const CRASHES_OFF: u32 = u32::MAX;
+
 wire_struct! {
     /// QSET MAXCRASHES and QSET DEADTTL.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -9,6 +9,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::limits::MAX_CRASHES;
 use quorate_protocol::op::{
     DEFAULT_GROUP, DeadLetterRights, GetJob, JobIds, OnExpiry, Receipt, SetEntry, holds_dead_letters,
 };
@@ -18,10 +19,10 @@ use super::View;
 use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::outcome::Ctx;
-use crate::state::queues::parts::deliveries::Delivery;
+use crate::state::queues::parts::deliveries::{Delivery, Suspicion};
 use crate::state::queues::parts::publisher_ids::IdKey;
 use crate::state::queues::parts::steps::{DEAD, JobKey, JobWait, Parent, WaitKind, job_key};
-use crate::state::queues::types::{DeliveryKey, NEVER, TopicNumber};
+use crate::state::queues::types::{DeliveryKey, Isolation, NEVER, TopicNumber};
 
 /// After this many deliveries that were no failures, a fault of the cluster counts as one. A job
 /// can take its machine down, with the node on it, and must become a dead letter in the end.
@@ -152,10 +153,40 @@ impl View<'_> {
             && !self.is_dead_letter(key)
     }
 
-    /// Returns true if a further crash would reach MAXCRASHES.
+    /// What the consumer of a message has said about its process.
+    pub(crate) fn isolation(&self, key: DeliveryKey) -> Isolation {
+        match self.deliveries.get(key).map_or(Isolation::Unknown, Delivery::isolation) {
+            Isolation::Shared if self.bug.is(Bug::SharedCrashKills) => Isolation::Alone,
+            isolation => isolation,
+        }
+    }
+
+    /// Returns true if a crash of the present delivery would reach MAXCRASHES.
     pub(crate) fn is_last_crash(&self, key: DeliveryKey) -> bool {
-        self.topics.max_crashes(key.group).is_some_and(|max| self.deliveries.crashes(key) >= max - 1)
+        let chosen = self.topics.max_crashes(key.group);
+        let max = match self.isolation(key) {
+            Isolation::Unknown => chosen,
+            Isolation::Shared => None,
+            Isolation::Alone => {
+                chosen.or((!self.bug.is(Bug::CrashesUnlimitedByDefault)).then_some(MAX_CRASHES))
+            }
+        };
+        max.is_some_and(|max| self.deliveries.crashes(key) >= max - 1)
             && !self.topics.group(key.group).is_deleted
+    }
+
+    /// The field `suspect` of a delivery. With 1, a consumer tries for some time to run the message
+    /// alone. With 2, it must.
+    #[inline]
+    pub(crate) fn suspect_rank(&self, key: DeliveryKey, row: &Delivery) -> Option<u64> {
+        let is_last_failure = || row.failures + 1 >= self.topics.max_deliver(key.group);
+        match self.deliveries.crashes(key) {
+            _ if row.suspicion == Suspicion::Isolated => Some(2),
+            0 => None,
+            crashes if crashes >= MAX_CRASHES || is_last_failure() => Some(2),
+            1 => None,
+            _ => Some(1),
+        }
     }
 
     /// See `UNCOUNTED_MAX`.

@@ -40,6 +40,8 @@ pub(crate) struct Subscription {
     pub lease: Option<u64>,
     /// The option WORKER.
     pub worker: Option<Label>,
+    /// The option ISOLATE.
+    pub isolates: bool,
     /// The log position at which the subscription got its last message, as a number. It shows which
     /// subscription has waited longest.
     pub last_served: u64,
@@ -48,8 +50,8 @@ pub(crate) struct Subscription {
 impl Wire for Subscription {
     fn put(&self, out: &mut Vec<u8>) {
         (self.prefetch, self.full).put(out);
-        // Without a worker, this byte is the one with which the `Option` of the lease begins.
-        [self.lease.is_some(), self.worker.is_some()].put(out);
+        // Without these options, this byte is the one with which the `Option` of the lease begins.
+        [self.lease.is_some(), self.worker.is_some(), self.isolates].put(out);
         if let Some(lease) = self.lease {
             lease.put(out);
         }
@@ -61,10 +63,10 @@ impl Wire for Subscription {
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let (prefetch, full) = Wire::take(input)?;
-        let [has_lease, has_worker] = <[bool; 2]>::take(input)?;
+        let [has_lease, has_worker, isolates] = <[bool; 3]>::take(input)?;
         let lease = has_lease.then(|| Wire::take(input)).transpose()?;
         let worker = has_worker.then(|| Wire::take(input)).transpose()?;
-        Ok(Self { prefetch, full, lease, worker, last_served: Wire::take(input)? })
+        Ok(Self { prefetch, full, lease, worker, isolates, last_served: Wire::take(input)? })
     }
 }
 

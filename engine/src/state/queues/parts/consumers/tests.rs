@@ -12,7 +12,14 @@ const GROUP: GroupNumber = 1;
 fn subscribe(consumers: &mut Consumers, client: u64, prefetch: u32) {
     consumers.subscribe(
         (GROUP, conn(client)),
-        Subscription { prefetch, full: Added(None), lease: None, worker: None, last_served: 0 },
+        Subscription {
+            prefetch,
+            full: Added(None),
+            lease: None,
+            worker: None,
+            isolates: false,
+            last_served: 0,
+        },
     );
 }
 
@@ -27,6 +34,7 @@ fn add_waiter(consumers: &mut Consumers, client: u64, position: u64) {
         receiver: Receiver::Fetch,
         deadline: 9,
         is_full: false,
+        isolates: false,
     };
     consumers.add_waiter(position, waiter);
 }

@@ -34,6 +34,8 @@ pub(crate) struct FetchWaiter {
     pub deadline: u64,
     /// The option FULL.
     pub is_full: bool,
+    /// The option ISOLATE.
+    pub isolates: bool,
 }
 
 impl Wire for FetchWaiter {
@@ -41,16 +43,17 @@ impl Wire for FetchWaiter {
         (self.group, self.requester).put(out);
         self.count.put(out);
         (Added(self.worker.clone()), self.lease).put(out);
-        [self.receiver == Receiver::Detached, self.is_full].put(out);
+        [self.receiver == Receiver::Detached, self.is_full, self.isolates].put(out);
         self.deadline.put(out);
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
         let ((group, requester), count) = Wire::take(input)?;
         let (Added(worker), lease) = Wire::take(input)?;
-        let [is_detached, is_full] = <[bool; 2]>::take(input)?;
+        let [is_detached, is_full, isolates] = <[bool; 3]>::take(input)?;
         let receiver = if is_detached { Receiver::Detached } else { Receiver::Fetch };
-        Ok(Self { group, requester, count, worker, lease, receiver, deadline: Wire::take(input)?, is_full })
+        let deadline = Wire::take(input)?;
+        Ok(Self { group, requester, count, worker, lease, receiver, deadline, is_full, isolates })
     }
 }
 

@@ -3,6 +3,7 @@
 use quorate_protocol::limits::FAILURES_EXCUSED_FROM;
 
 use super::rows::{Delivery, Evidence, Suspicion};
+use crate::state::queues::types::Isolation;
 
 /// The end of a delivery without an ACK, and the limits of its topic.
 #[derive(Clone, Copy)]
@@ -11,6 +12,9 @@ pub(crate) struct Case {
     pub evidence: Evidence,
     /// True if the consumer had other messages in the end.
     pub had_company: bool,
+    pub isolation: Isolation,
+    /// True if the message has had an earlier crash.
+    pub has_crashed: bool,
     pub max_deliver: u32,
     /// True if a crash would reach MAXCRASHES.
     pub is_last_crash: bool,
@@ -27,7 +31,7 @@ pub(crate) struct Blame {
 
 impl Delivery {
     pub(crate) fn blame(&self, case: Case) -> Blame {
-        let failures = self.failures + u32::from(case.is_failure);
+        let mut failures = self.failures + u32::from(case.is_failure);
         let is_crash = matches!(case.evidence, Evidence::ConsumerVanished);
         let may_excuse = case.max_deliver >= FAILURES_EXCUSED_FROM;
         let reaches_limit = |failures: u32| may_excuse && failures >= case.max_deliver;
@@ -37,8 +41,18 @@ impl Delivery {
             Suspicion::Isolated => false,
             Suspicion::None | Suspicion::Once | Suspicion::Suspect => case.had_company,
         };
-        if is_crash && would_die && may_be_innocent {
-            return Blame { failures: self.failures, suspicion: Suspicion::Isolated, is_crash: false };
+        match case.isolation {
+            Isolation::Unknown if is_crash && would_die && may_be_innocent => {
+                return Blame { failures: self.failures, suspicion: Suspicion::Isolated, is_crash: false };
+            }
+            // After an earlier crash, the consumer has held the message back to run it alone. So
+            // even a low MAXDELIVER permits another delivery.
+            Isolation::Shared
+                if is_crash && failures >= case.max_deliver && (may_excuse || case.has_crashed) =>
+            {
+                failures = self.failures;
+            }
+            Isolation::Unknown | Isolation::Shared | Isolation::Alone => {}
         }
         let suspicion = match (case.evidence, self.suspicion) {
             (Evidence::ConsumerSurvived, _) => Suspicion::None,

@@ -17,7 +17,7 @@
 //! Invariants:
 //! - Each of `rows` is indexed in `groups`. Depending on its state, it is also in `delays`,
 //!   `leases` or `scheduled`, in `by_conn` or `detached`, and in `suspects`.
-//! - Each key of `reasons` and `crashes` is a key of `rows`.
+//! - Each key of `reasons`, `crashes` and `survivals` is a key of `rows`.
 //! - `last_served` and `tenants_served` have rows only for subqueues and tenants with messages, and
 //!   for the main subqueue. So the order is the same after a snapshot is loaded.
 
@@ -48,8 +48,8 @@ use crate::deliberate_bugs::{ActiveBug, Bug};
 use crate::state::ordered_table::{Table, discard};
 use crate::state::outcome::Ctx;
 use crate::state::queues::types::{
-    DeliveryKey, DeliverySeq, GroupNumber, MessageLease, MessageState, Order, Reason, Receiver, Seniority,
-    Subqueue, Tenant, TenantThrottle,
+    DeliveryKey, DeliverySeq, GroupNumber, Isolation, MessageLease, MessageState, Order, Reason, Receiver,
+    Seniority, Subqueue, Tenant, TenantThrottle,
 };
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
@@ -64,7 +64,7 @@ pub(crate) use rows::{Delivery, Evidence, ServedAt, Suspicion};
 pub(crate) use share::Share;
 pub(crate) use upcoming::Upcoming;
 
-/// See `Deliveries::fetched_by`.
+/// See `Deliveries::fetched_by` and `Deliveries::set_stopping`.
 const SEARCHED_LEASES_MAX: usize = 4096;
 
 /// Deliveries by the time at which their state ends.
@@ -88,6 +88,8 @@ tables! {
             answers: Answers,
             reasons: Reasons,
             crashes: Table<DeliveryKey, u32> = Table::new(TableId::Crashes),
+            /// See `Deliveries::count_survival`.
+            survivals: Table<DeliveryKey, u32> = Table::new(TableId::Survivals),
             reservations: Reservations,
             /// When delivered suspects begin to linger, and when reservations end, each with the
             /// attempt. A row stays until that time, also if the delivery ends earlier.
@@ -225,9 +227,10 @@ impl Deliveries {
         held.filter_map(|(_, key)| Some((*key, self.get(*key)?)))
     }
 
-    /// The suspect that a connection has had for the longest time.
+    /// The suspect that runs alone, or else the one that a connection has had for the longest time.
     pub(crate) fn first_suspect_of(&self, conn: ConnId) -> Option<DeliveryKey> {
-        self.suspects_of(conn).min_by_key(|(_, row)| row.lease().map(|lease| lease.seq)).map(|(key, _)| key)
+        let rank = |row: &Delivery| (row.isolation() != Isolation::Alone, row.lease().map(|lease| lease.seq));
+        self.suspects_of(conn).min_by_key(|(_, row)| rank(row)).map(|(key, _)| key)
     }
 
     pub(crate) fn leased_to(&self, conn: ConnId) -> impl DoubleEndedIterator<Item = DeliveryKey> {
@@ -267,6 +270,35 @@ impl Deliveries {
             .range((conn, request, DeliveryKey::MIN)..(conn, request.saturating_add(1), DeliveryKey::MIN));
         let attached = self.leased_to(conn).rev().take(SEARCHED_LEASES_MAX).filter(is_of_request);
         detached.map(|(.., key)| *key).chain(attached)
+    }
+
+    /// Notes whether a worker has announced its stop, in the leases that it has of a group. A lease
+    /// without a name belongs to each worker of its connection. Only the oldest leases are
+    /// examined, so that the search is short.
+    pub(crate) fn set_stopping(
+        &mut self,
+        conn: ConnId,
+        group: GroupNumber,
+        worker: &[u8],
+        is_stopping: bool,
+    ) {
+        let leases = self.by_conn.get(&conn).into_iter().flat_map(|leases| leases.range(..));
+        for (_, key) in leases.take(SEARCHED_LEASES_MAX).filter(|(_, key)| key.group == group) {
+            self.rows.change(key, |row| {
+                let is_own = row
+                    .lease_start()
+                    .and_then(|start| start.worker.as_ref())
+                    .is_none_or(|name| **name == *worker);
+                if is_own && let MessageState::Leased(lease) = &mut row.state {
+                    lease.is_stopping = is_stopping;
+                }
+            });
+        }
+    }
+
+    /// The most leases that `set_stopping` changes.
+    pub(crate) fn stopping_leases_max(&self, group: GroupNumber) -> usize {
+        self.of(group).leased().min(SEARCHED_LEASES_MAX)
     }
 
     /// The shard time at which a lease ends, after the answers to earlier deliveries.

@@ -8,7 +8,7 @@ use quorate_protocol::wire::{Added, Malformed, Wire};
 use quorate_protocol::wire_struct;
 
 use crate::state::queues::types::{
-    DeliverySeq, LeaseStart, MessageKey, MessageLease, MessageState, Order, Tenant,
+    DeliverySeq, Isolation, LeaseStart, MessageKey, MessageLease, MessageState, Order, Tenant,
 };
 
 /// The state of a message in a group.
@@ -105,6 +105,10 @@ impl Delivery {
 
     pub(crate) fn lease(&self) -> Option<&MessageLease> {
         if let MessageState::Leased(lease) = &self.state { Some(lease) } else { None }
+    }
+
+    pub(crate) fn isolation(&self) -> Isolation {
+        self.lease().map_or(Isolation::Unknown, |lease| lease.isolation)
     }
 
     pub(crate) fn lease_start(&self) -> Option<&LeaseStart> {

@@ -4,7 +4,12 @@
 //! each message that it holds. After two crashes, a message is a *suspect*, until a NACK without
 //! KEEP shows that a consumer has survived it.
 //!
+//! A shard sees only its own leases of one connection. A consumer with ISOLATE knows its whole
+//! process, and says when a message runs alone there (`Isolation`).
+//!
 //! Invariants:
+//! - With such a consumer, a message dies of a crash only while it is declared alone, unless
+//!   MAXDELIVER is below `FAILURES_EXCUSED_FROM`. The rules below serve the other consumers.
 //! - A connection holds one suspect at a time, over all topics of the shard. Other messages pass
 //!   the suspects that wait, unless they have the same key.
 //! - A message dies of a crash only if no other message could be guilty. Otherwise it is
@@ -25,7 +30,7 @@ use super::reservations::Reservation;
 use super::rows::{Delivery, Evidence, Suspicion};
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::Ctx;
-use crate::state::queues::types::{DeliveryKey, GroupNumber};
+use crate::state::queues::types::{DeliveryKey, GroupNumber, Isolation};
 
 /// See `delay_of_suspect`. A worker has usually started again within this time.
 const DELAY_FOR_OTHERS_MS: u64 = 30_000;
@@ -135,7 +140,8 @@ impl Deliveries {
     /// lingering suspect and a later one, the later one may be guilty. So the lingering one is
     /// delayed, and the later one runs first. Otherwise the lingering one could die in its place.
     pub(crate) fn delay_of_suspect(&self, key: DeliveryKey, evidence: Evidence) -> u64 {
-        let lease = self.get(key).filter(|row| row.lingers).and_then(Delivery::lease);
+        let may_die_for_others = |row: &&Delivery| row.lingers && row.isolation() == Isolation::Unknown;
+        let lease = self.get(key).filter(may_die_for_others).and_then(Delivery::lease);
         let has_company = lease.is_some_and(|lease| self.suspects_of(lease.conn).nth(1).is_some());
         if has_company && matches!(evidence, Evidence::ConsumerVanished) { DELAY_FOR_OTHERS_MS } else { 0 }
     }
@@ -146,7 +152,7 @@ impl Deliveries {
         rows.any(|row| row.suspicion.is_suspect())
     }
 
-    /// The number of crashes of a message since its last progress.
+    /// The number of crashes of a message since its last progress, or since it was cleared.
     pub(crate) fn crashes(&self, key: DeliveryKey) -> u32 {
         self.crashes.get(&key).copied().unwrap_or(0)
     }
@@ -155,9 +161,28 @@ impl Deliveries {
         self.crashes.insert(key, self.crashes(key).saturating_add(1));
     }
 
+    /// Called when a consumer returns a message that it has run alone. Returns true if that clears
+    /// the message of its crashes.
+    ///
+    /// MAXDELIVER limits how often a failure can do so. Returns without one have no limit, and a
+    /// guilty message may be postponed between its crashes. So only the 1st, 2nd, 4th, 8th and so
+    /// on of those clear it. A healthy message is always cleared in the end, and a guilty one dies.
+    pub(crate) fn count_survival(&mut self, key: DeliveryKey, is_failure: bool) -> bool {
+        if !is_failure && self.crashes(key) > 0 && !self.bug.is(Bug::PostponingAlwaysClears) {
+            let survivals = self.survivals.get(&key).map_or(1, |earlier| earlier.saturating_add(1));
+            self.survivals.insert(key, survivals);
+            if !survivals.is_power_of_two() {
+                return false;
+            }
+        }
+        self.crashes.remove(&key);
+        true
+    }
+
     pub(crate) fn forget_crashes(&mut self, key: DeliveryKey) {
-        if !self.crashes.is_empty() {
+        if !self.crashes.is_empty() || !self.survivals.is_empty() {
             self.crashes.remove(&key);
+            self.survivals.remove(&key);
         }
     }
 }

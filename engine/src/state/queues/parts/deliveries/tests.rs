@@ -34,6 +34,8 @@ fn lease_all(deliveries: &mut Deliveries) -> Vec<u64> {
             start: Added(None),
             request: Added(None),
             receiver: Receiver::Fetch,
+            isolation: Isolation::Unknown,
+            is_stopping: false,
         };
         let row = deliveries.get(DeliveryKey { group: GROUP, id }).unwrap().clone();
         let leased = Delivery { attempt: 1, state: MessageState::Leased(lease.into()), ..row };

@@ -3,12 +3,13 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use bytes::Bytes;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{DEDUPE_WINDOW, KEY_LIMIT, MAX_DELIVER, MESSAGE_LEASE, TOPIC_MESSAGES_MAX};
 use quorate_protocol::op::{DEAD_LETTERS, OnExpiry, QSet, TenantLimits, holds_dead_letters};
 
 use super::Topics;
 use crate::state::queues::types::{
-    DeadLetterRules, DeliveryKey, GroupNumber, Settings, ThrottleRules, TopicNumber,
+    CRASHES_OFF, DeadLetterRules, DeliveryKey, GroupNumber, Settings, ThrottleRules, TopicNumber,
 };
 
 /// NACK BACKOFF doubles this delay with each failure, up to the maximum.
@@ -50,8 +51,19 @@ impl Topics {
     }
 
     /// The delay for NACK BACKOFF, of a message that has had `earlier` failures before this one.
+    /// Such a consumer asks for a delay even after QSET BACKOFF 0.
     pub(crate) fn backoff_ms(&self, DeliveryKey { group, id }: DeliveryKey, earlier: u32) -> u64 {
-        self.configured_delay_ms(group, earlier.saturating_add(1)).unwrap_or_else(|| doubled_ms(earlier, id))
+        let configured = self.configured_delay_ms(group, earlier.saturating_add(1));
+        configured
+            .filter(|_| self.settings_of(group).backoff != [0])
+            .unwrap_or_else(|| doubled_ms(earlier, id))
+    }
+
+    /// The delay for a NACK without options, after this number of failures. Without one, a short
+    /// outage of the consumer's database would use up MAXDELIVER.
+    pub(crate) fn plain_backoff_ms(&self, DeliveryKey { group, id }: DeliveryKey, failures: u32) -> u64 {
+        let default = || failures.checked_sub(2).map_or(0, |times| doubled_ms(times, id));
+        self.configured_delay_ms(group, failures).unwrap_or_else(default)
     }
 
     /// The topic to which the dead letters of a topic move.
@@ -68,8 +80,8 @@ impl Topics {
     }
 
     /// Stores the settings that a QSET names, except for RATE and MAXLEASED.
-    pub(crate) fn apply_settings(&mut self, number: TopicNumber, op: QSet) {
-        self.change(number, |topic| topic.settings.apply(op));
+    pub(crate) fn apply_settings(&mut self, level: FeatureLevel, number: TopicNumber, op: QSet) {
+        self.change(number, |topic| topic.settings.apply(level, op));
     }
 
     pub(crate) fn set_history_off(&mut self, number: TopicNumber, is_off: bool) {
@@ -106,7 +118,7 @@ impl Topics {
 }
 
 impl Settings {
-    fn apply(&mut self, op: QSet) {
+    fn apply(&mut self, level: FeatureLevel, op: QSet) {
         self.lease = changed(self.lease.take(), op.lease, MESSAGE_LEASE);
         self.max_deliver = changed(self.max_deliver.take(), op.max_deliver, MAX_DELIVER);
         self.dedup = changed(self.dedup.take(), op.dedup, DEDUPE_WINDOW);
@@ -115,13 +127,15 @@ impl Settings {
         self.on_expiry.0 = changed(*self.on_expiry, *op.on_expiry, OnExpiry::Drop);
         self.shows_retention.0 = self.shows_retention.or(*op.at_least);
         let old = self.dead_letter_rules.unwrap_or_default();
+        let off = level.has(LevelChange::SuspectsRunAlone).then_some(CRASHES_OFF);
         let rules = DeadLetterRules {
-            max_crashes: op.max_crashes.unwrap_or(old.max_crashes),
+            max_crashes: op.max_crashes.map_or(old.max_crashes, |max| max.or(off)),
             ttl_ms: op.dead_ttl.unwrap_or(old.ttl_ms),
         };
         self.dead_letter_rules.0 = (rules != DeadLetterRules::default()).then_some(rules);
         if let Some(backoff) = op.backoff {
-            self.backoff = if backoff.iter().all(|delay| *delay == 0) { Vec::new() } else { backoff };
+            let no_delays = Vec::from_iter(level.has(LevelChange::NacksBackOff).then_some(0));
+            self.backoff = if backoff.iter().all(|delay| *delay == 0) { no_delays } else { backoff };
         }
         if let Some(dlq) = op.dlq {
             let is_default = dlq.strip_suffix(DEAD_LETTERS) == Some(&op.topic[..]);

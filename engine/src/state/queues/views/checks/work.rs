@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use core::slice;
 use quorate_protocol::limits::{FETCH_BYTES_MAX, MULTI_WORK_MAX};
-use quorate_protocol::op::{JobIds, Nack, OnExpiry, Op, Receipt};
+use quorate_protocol::op::{JobIds, Nack, OnExpiry, Op, Receipt, Serve};
 
 use crate::state::queues::parts::topic_work::Stage;
 use crate::state::queues::types::DeliveryKey;
@@ -170,6 +170,12 @@ impl View<'_> {
             return (0, 0);
         };
         (backlog.stored().min(count as usize), backlog.largest_bytes(count).min(FETCH_BYTES_MAX))
+    }
+
+    /// The most leases that a QSERVE changes.
+    pub(crate) fn leases_of_worker(&self, op: &Serve) -> usize {
+        let group = self.topics.find_group(&op.topic, op.group.as_ref()).ok().flatten();
+        group.map_or(0, |group| self.deliveries.stopping_leases_max(group))
     }
 
     /// Returns false if `backfill_rows` and `remaining_backfill_rows` are certainly 0.

@@ -59,6 +59,7 @@ impl View<'_> {
             (is_at_max_leased(tenant.max_leased, share.map_or(0, Share::leased)), "tenant_maxleased"),
             (throttle.is_some_and(|throttle| throttle.recent.used_up_until(rules.rate).is_some()), "rate"),
             (is_at_max_leased(rules.max_leased, rows.leased()), "maxleased"),
+            (self.hold_by_crashes(group).is_some(), "crashes"),
             (self.is_throttled(group) || self.waits_for_room(DeliveryKey { group, id }), "memory"),
             (is_passed_over, "suspect"),
             (true, "worker"),
@@ -81,6 +82,13 @@ impl View<'_> {
             (offers_nothing && rows.has_tenants() && self.ready_since_ms(&[group]).is_none(), "tenant"),
             (offers_nothing, "key"),
         ])
+    }
+
+    /// Like `hold_of_group`, for a group whose jobs only crash. Nobody has chosen this hold, so the
+    /// messages still cause an alert.
+    pub(crate) fn hold_by_crashes(&self, group: GroupNumber) -> Option<&'static str> {
+        let streak = self.throttles.crash_streak(group)?;
+        (self.ready(group) > 0 && !streak.admits(self.deliveries.of(group).leased())).then_some("crashes")
     }
 
     /// The fields of QINFO about tenants.

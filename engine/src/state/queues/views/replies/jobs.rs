@@ -118,12 +118,15 @@ impl View<'_> {
         let salt =
             ctx.level.has(LevelChange::Salt).then(|| ("salt", Reply::int(self.counters.salt().unwrap_or(0))));
         let retention = self.retention_field(self.topics.get(self.topics.topic_of(key.group)));
+        let suspect = self.suspect_rank(key, row).filter(|_| ctx.level.has(LevelChange::SuspectsRunAlone));
         let is_plain = tenant.is_none()
+            && suspect.is_none()
             && retention.is_none()
             && name.is_none()
             && self.steps.job(job_key(key)).is_none();
         let further = |salt| {
-            tenant.into_iter().chain(self.step_fields(job_key(key))).chain(name).chain(salt).chain(retention)
+            let fields = tenant.into_iter().chain(self.step_fields(job_key(key))).chain(name).chain(salt);
+            fields.chain(retention).chain(suspect.map(|rank| ("suspect", Reply::int(rank))))
         };
         if let Some(end) =
             self.ttl_end(key).filter(|end| *end < NEVER && ctx.level.has(LevelChange::ExpiryShown))

@@ -16,7 +16,9 @@ use super::holds::rate_reply;
 use super::jobs::{reason_text, tenant_field, worker_field};
 use crate::state::list_page::page;
 use crate::state::queues::parts::messages::Message;
-use crate::state::queues::types::{DeadLetterRules, DeliveryKey, GroupNumber, Topic, TopicNumber};
+use crate::state::queues::types::{
+    CRASHES_OFF, DeadLetterRules, DeliveryKey, GroupNumber, Topic, TopicNumber,
+};
 use crate::state::queues::views::View;
 use crate::state::read_context::{Field, ReadContext, count, map};
 
@@ -66,7 +68,10 @@ impl View<'_> {
             .chain(self.history_fields(number).into_iter().flatten())
             .chain(settings.is_history_off.map(|()| ("history_off", Reply::Int(1))))
             .chain(self.retention_field(self.topics.get(number)))
-            .chain(max_crashes.map(|max| ("maxcrashes", Reply::int(max.into()))))
+            .chain(max_crashes.map(|max| match max {
+                CRASHES_OFF => ("maxcrashes_off", Reply::Int(1)),
+                max => ("maxcrashes", Reply::int(max.into())),
+            }))
             .chain(ttl_ms.map(|ms| ("deadttl", Reply::int(ms)))))
     }
 
@@ -91,7 +96,7 @@ impl View<'_> {
 
     /// The last fields of a group. RESP2 clients may read the earlier ones by their positions.
     pub(crate) fn consumer_fields(&self, group: Option<GroupNumber>) -> impl Iterator<Item = Field> {
-        let hold = group.and_then(|group| self.hold_of_group(group));
+        let hold = group.and_then(|group| self.hold_of_group(group).or(self.hold_by_crashes(group)));
         [
             ("paused", Reply::Int(group.is_some_and(|group| self.throttles.is_paused(group)).into())),
             ("consumers", count(group.map_or(0, |group| self.consuming_connections(group)))),
