@@ -35,7 +35,8 @@ fn has_consumer(group: &Reply) -> bool {
 }
 
 fn is_late(group: &Reply) -> bool {
-    let is_held = count(group, "paused") > 0 || !bytes_in(group, "held_by").is_empty();
+    // Nobody has chosen the hold by crashes.
+    let is_held = count(group, "paused") > 0 || !matches!(bytes_in(group, "held_by"), b"" | b"crashes");
     count(group, "ready") > 0 && count(group, "age") >= LATE_MS && !is_held
 }
 

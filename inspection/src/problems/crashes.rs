@@ -2,7 +2,7 @@
 //!
 //! A crash counts against each job that the worker had. A shard repeats a suspect alone before it
 //! makes a dead letter of it, so a dead one is known to be guilty. But a shard does not see the
-//! jobs of other shards.
+//! jobs of other shards, unless the worker declares that a job runs alone.
 
 use std::cmp::Reverse;
 
@@ -79,11 +79,16 @@ fn check_topics(
 ) -> Vec<Problem> {
     let mut guilty = Vec::from_iter(interrupted.iter().copied().filter(|it| is_crashing(it)));
     interrupted.retain(|it| it.crashes > 0);
-    let mut problems = if guilty.len() > 1 && !is_isolated {
+    let is_proven = |recent: &&Recent<'_>| recent.suspects.iter().any(|it| it.ran_alone);
+    let has_proof = guilty.iter().any(is_proven);
+    if has_proof && !is_isolated {
+        guilty.retain(is_proven);
+    }
+    let mut problems = if guilty.len() > 1 && !is_isolated && !has_proof {
         vec![undecided(interrupted, guilty.iter().any(|it| lasts(it)))]
     } else {
         guilty.sort_by_key(|it| {
-            Reverse((dead(it), it.acknowledged == 0, it.suspects.first().map(|it| it.crashes)))
+            Reverse((dead(it), is_proven(it), it.acknowledged == 0, it.suspects.first().map(|it| it.crashes)))
         });
         // Without a dead job, the others may only have run beside the first one.
         guilty.truncate(guilty.iter().filter(|it| dead(it) > 0).count().clamp(1, SEPARATE_MAX));
@@ -165,7 +170,8 @@ fn crash(recent: &Recent<'_>) -> Option<Problem> {
                           the topic. Otherwise repair the handler, or give it more memory.";
             (text.words(" No job of this topic has finished since, so the others may do the same."), advice)
         } else {
-            let advice = "Remove the job. With MAXCRASHES 3 on the topic, the cluster makes a dead letter of such a job.";
+            let advice = "Remove the job, unless it soon becomes a dead letter. Workers without Quorate's libraries need MAXCRASHES 3 \
+                          on the topic for that.";
             (text, advice)
         }
     };

@@ -22,6 +22,8 @@ pub(super) struct Recent<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Suspect {
+    /// True if it has crashed a worker in which nothing else ran.
+    pub(super) ran_alone: bool,
     pub(super) is_dead: bool,
     pub(super) crashes: u64,
     pub(super) id: u64,
@@ -36,7 +38,9 @@ impl<'a> Recent<'a> {
         let recent = field(row, "recent");
         let suspect = |it: &Reply| {
             let is_dead = number_in(it, "is_dead") == Some(1);
-            let suspect = Suspect { is_dead, crashes: number_in(it, "crashes")?, id: number_in(it, "id")? };
+            let ran_alone = number_in(it, "ran_alone") == Some(1);
+            let suspect =
+                Suspect { ran_alone, is_dead, crashes: number_in(it, "crashes")?, id: number_in(it, "id")? };
             // A dead suspect that was redriven or removed is no problem any more.
             (!is_dead || number_in(row, "dead") > Some(0)).then_some(suspect)
         };

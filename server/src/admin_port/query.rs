@@ -166,5 +166,5 @@ pub(super) fn number_of(reply: &Reply) -> u64 {
 
 /// Returns true if the messages of a group wait on purpose. An older leader reports only a pause.
 pub(super) fn is_held(group: &Reply) -> bool {
-    number_of(field(group, "paused")) > 0 || !bytes_of(field(group, "held_by")).is_empty()
+    number_of(field(group, "paused")) > 0 || !matches!(bytes_of(field(group, "held_by")), b"" | b"crashes")
 }

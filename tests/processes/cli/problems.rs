@@ -174,6 +174,32 @@ fn no_job_is_blamed_for_crashes_that_several_shards_have_seen() {
 }
 
 #[test]
+fn a_job_that_was_declared_alone_is_blamed_whatever_the_shards() {
+    let mut cluster = Cluster::plan(1);
+    cluster.shards = 4;
+    cluster.spawn_all();
+    cluster.wait_for_all_shards(1);
+    let mut client = cluster.client(1);
+    poll("level 9", || (client.ask("FETCH none FULL ISOLATE") == "(nil)").then_some(()));
+    let topics = ["{a}mail", "{b}render", "{c}bills"];
+    let ids = topics.map(|topic| client.ask(&format!("PUB {topic} x")));
+    for crash in 1..=3 {
+        let mut worker = cluster.client(1);
+        for topic in topics {
+            assert!(worker.ask_all(&format!("FETCH {topic} BLOCK 60000 FULL ISOLATE")).contains("body: x"));
+        }
+        if crash == 3 {
+            worker.ask(&format!("EXTEND {{b}}render {} LEASE 60000 ALONE", ids[1]));
+        }
+    }
+    for topic in topics {
+        poll("the last crash", || (client.ask(&format!("QLEASES {topic}")) == "(empty)").then_some(()));
+    }
+    let problem = json(&mut quorate_command(&cluster, 1, &["show", "problems"]))["problems"][0].clone();
+    assert_eq!(problem["job"]["topic"], "{b}render", "{problem}");
+}
+
+#[test]
 fn a_task_is_not_blamed_for_jobs_that_only_wait_behind_a_crashing_one() {
     let cluster = Cluster::start(1);
     let mut client = cluster.client(1);

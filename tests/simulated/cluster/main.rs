@@ -6,6 +6,7 @@ mod cache_hits;
 mod caches;
 mod cold_reads;
 mod commands_to_any_node;
+mod crashes;
 mod differing_settings;
 mod extreme_requests;
 mod feature_levels;

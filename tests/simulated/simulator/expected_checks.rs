@@ -294,7 +294,9 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::CrashingGroupNotSlowed
         | Bug::CrashPauseBeginsEarly
         | Bug::AckKeepsCrashStreak
-        | Bug::PlainNackNeverWaits => Test("tests/simulated/cluster/crashes/mod.rs", "deliberate_bugs_are_found"),
+        | Bug::PlainNackNeverWaits => {
+            Test("tests/simulated/cluster/crashes/mod.rs", "deliberate_bugs_are_found")
+        }
         Bug::SuspectAlwaysExcused => Test(
             "engine/src/state/queues/commands/tests/waiting_parents.rs",
             "a_guilty_child_dies_before_its_parents",

@@ -37,8 +37,11 @@ const MARKS = {
 export const consumersOf = (group) => group.consumers ?? group.subscriptions + group.waiting;
 
 /** @type {(group: Group) => boolean} */
+export const waitsOnPurpose = (group) => Boolean(group.paused || (group.held_by && group.held_by !== "crashes"));
+
+/** @type {(group: Group) => boolean} */
 export const lacksWorker = (group) =>
-  group.ready > 0 && !group.paused && !group.held_by && consumersOf(group) + group.unacknowledged === 0;
+  group.ready > 0 && !waitsOnPurpose(group) && consumersOf(group) + group.unacknowledged === 0;
 
 /** @type {(data: Data) => Map<string, Mark[]>} */
 function marksByTopic({ problems }) {

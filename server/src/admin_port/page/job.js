@@ -26,6 +26,7 @@ const AWAITED = {
   tenant_maxleased: "a running job of its tenant to finish",
   rate: "the topic’s rate limit",
   maxleased: "a running job to finish",
+  crashes: "its turn in a topic that is slowed after crashes",
   memory: "free memory",
   suspect: "a job that runs alone after crashes",
   worker: "a worker",

@@ -1,6 +1,6 @@
 // Shows the topics, the schedules, the held locks, and their waiters.
 
-import { consumersOf, lacksWorker, LATE_MS } from "./attention.js";
+import { consumersOf, lacksWorker, LATE_MS, waitsOnPurpose } from "./attention.js";
 import { rowOrder } from "./order.js";
 import { link } from "./routes.js";
 import { badge, byId, count, duration, element, exactly, hasFailed, line, muted, name } from "./view.js";
@@ -32,6 +32,7 @@ const HOLDS = {
   maxleased: "at concurrency limit",
   tenant: "tenants paused or at limit",
   key: "waits for earlier jobs",
+  crashes: "slowed after crashes",
 };
 
 /** @type {(group: Group) => Content[]} */
@@ -44,7 +45,7 @@ export const GROUP_TITLES = ["#Oldest ready", "#Consumers", "#Ready", "#Leased",
 
 /** @type {(group: Group, place: import("./routes.js").Place, isDlq: boolean) => Content[]} */
 export function groupCells(group, place, isDlq) {
-  const mayWait = isDlq || group.paused || group.held_by;
+  const mayWait = isDlq || waitsOnPurpose(group);
   const isUnserved = group.age >= LATE_MS && lacksWorker(group);
   /** @type {(state: string, jobs: number) => Content} */
   const jobs = (state, jobs) => link(isDlq ? { topic: place.topic, state: "dead" } : { ...place, state }, amount(jobs));

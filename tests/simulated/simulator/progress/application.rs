@@ -160,7 +160,7 @@ fn choose_jobs(client: &Client, topics: usize) -> Vec<Job> {
             Ending::KillsWorker(host.pick(&[2, 2, u32::MAX]))
         } else if client.chance(failing) {
             let (options, attempts) =
-                host.pick(&[("", 1), ("", u32::MAX), ("DELAY 300", 2), ("KEEP", 2), ("DEAD", 1)]);
+                host.pick(&[("", 2), ("DELAY 0", u32::MAX), ("DELAY 300", 2), ("KEEP", 2), ("DEAD", 1)]);
             if client.chance(20) { Ending::Hangs } else { Ending::Returns(options, attempts) }
         } else {
             Ending::Succeeds

@@ -1,7 +1,7 @@
 //! Every job of one topic crashes its worker, while a second topic keeps all workers busy. No
 //! healthy job may become a dead letter, and each guilty one must, after few crashes.
 //!
-//! All jobs take less than `SUSPECT_HOLD`, and each worker has one connection.
+//! All jobs take less than `SUSPECT_HOLD`, and each worker has one connection, without ISOLATE.
 
 use std::collections::BTreeMap;
 
@@ -138,6 +138,7 @@ impl Worker {
                 cluster.run_for(restart_us)?;
                 self.connection = cluster.connect(self.connection.at);
                 self.jobs.clear();
+                self.end_slowdown(cluster)?;
                 continue;
             }
             cluster.send(&mut self.connection, &format!("ACK {GOOD} {}@{}", job.id, job.attempt))?;
@@ -146,6 +147,16 @@ impl Worker {
             }
         }
         Ok(())
+    }
+
+    /// Completes a job of the guilty topic. Its pauses would otherwise keep the suspects apart.
+    fn end_slowdown(&mut self, cluster: &mut Cluster) -> CheckResult {
+        let id = number(&cluster.send(&mut self.connection, &format!("PUB {BAD} job PRIORITY 9"))?);
+        cluster.send(&mut self.connection, &format!("FETCH {BAD}"))?;
+        match cluster.send(&mut self.connection, &format!("ACK {BAD} {id}"))? {
+            Reply::Int(1) => Ok(()),
+            reply => Err(format!("the ACK of the most urgent job gets {reply:?}")),
+        }
     }
 
     /// The first topic gets all free slots but one.

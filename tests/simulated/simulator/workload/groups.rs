@@ -21,7 +21,9 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {
         let (group, message, attempt) = received.swap_remove(rng.index(received.len()));
         let receipt = Receipt { id: message, attempt: Some(attempt) };
         return match rng.below(10) {
-            0 => Op::Nack(Nack { group, keep: rng.chance(500), ..Nack::new(topic, receipt) }.into()),
+            0 => Op::Nack(
+                Nack { group, delay: Some(0), keep: rng.chance(500), ..Nack::new(topic, receipt) }.into(),
+            ),
             1 => Op::Extend(Extend { topic, is_alone: Added(None), group, receipt, lease: 500 + id % 900 }),
             _ => Op::Ack(Ack::new(topic, group, vec![receipt])),
         };

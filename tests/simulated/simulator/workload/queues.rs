@@ -44,6 +44,7 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {
             lease: Some(rng.below(3) * 1000 + 100 + id % 900),
             worker: Added(None),
             full: false,
+            isolates: false,
         }),
         15 | 16 if !knowledge.subscribed.contains(&topic) => {
             knowledge.subscribed.push(topic.clone());

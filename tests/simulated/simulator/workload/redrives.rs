@@ -88,7 +88,7 @@ pub(super) fn next_op(rng: &mut Rng, history: &History, round: &mut Round) -> Op
 #[must_use]
 pub fn rejection(topic: &[u8], fetched: &Reply) -> Option<Op> {
     let Reply::Array(messages) = fetched else { return None };
-    let reject = |(id, attempt, _)| command(&format!("NACK {} {id}@{attempt}", topic.escape_ascii()));
+    let reject = |(id, attempt, _)| command(&format!("NACK {} {id}@{attempt} DELAY 0", topic.escape_ascii()));
     Some(transaction(messages.iter().filter_map(message_of).map(reject).collect()))
 }
 

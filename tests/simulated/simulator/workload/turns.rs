@@ -24,7 +24,11 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64) -> Op {
         match rng.below(10) {
             // The client forgets the delivery, so its lease ends.
             0 => {}
-            1..=3 => return Op::Nack(Nack { keep: rng.chance(400), ..Nack::new(topic, receipt) }.into()),
+            1..=3 => {
+                return Op::Nack(
+                    Nack { delay: Some(0), keep: rng.chance(400), ..Nack::new(topic, receipt) }.into(),
+                );
+            }
             _ => return Op::Ack(Ack::new(topic, None, vec![receipt])),
         }
     }

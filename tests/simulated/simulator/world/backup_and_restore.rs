@@ -34,9 +34,7 @@ use quorate_engine::journal::{File, Io, found_with};
 use quorate_engine::snapshot::{Loader, Writer};
 use quorate_engine::state::inventory::Inventory;
 use quorate_protocol::id::{Boot, Index, ShardId};
-use quorate_protocol::op::{
-    Ack, Expiry, Fetch, FillV, Lock, LockMode, Nack, Op, Pub, QSet, Receipt, Set, When,
-};
+use quorate_protocol::op::{Ack, Expiry, FillV, Lock, LockMode, Nack, Op, Pub, QSet, Receipt, Set, When};
 use quorate_protocol::reply::Reply;
 
 use super::World;
@@ -314,8 +312,7 @@ impl World {
             return false;
         }
         loop {
-            let fetch = Fetch { lease: Some(600_000), ..Fetch::new(topic.clone(), 64) };
-            let Some(reply) = self.request_until_reply(auditor, Op::Fetch(fetch)) else { return false };
+            let Some(reply) = self.fetch_rest(auditor, &topic, None) else { return false };
             let Reply::Array(messages) = reply else { break };
             for (id, attempt, _) in messages.iter().filter_map(message_of) {
                 let receipt = Receipt { id, attempt: Some(attempt) };

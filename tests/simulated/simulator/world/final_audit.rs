@@ -7,12 +7,14 @@
 use bytes::Bytes;
 use quorate_engine::engine::Engine;
 use quorate_protocol::limits::MANY_MAX;
-use quorate_protocol::op::{Ack, DEAD_LETTERS, Expiry, Fetch, Op, Receipt};
+use quorate_protocol::op::{Ack, DEAD_LETTERS, DEFAULT_GROUP, Expiry, Fetch, Op, Receipt};
+use quorate_protocol::peer::Work;
 use quorate_protocol::reply::Reply;
 
 use super::World;
 use crate::history::{Outcome, Record, message_of};
 use crate::parts::client::Client;
+use crate::replies::{elements, field};
 use crate::workload::names::{
     COUNTERS, DEAD_TOPIC, DONE, FILLED, JOBS, LOCKS, ORDERED, REGISTERS, SECOND_GROUP, STEPS, TOPICS,
     WORK_LOCK, name,
@@ -143,8 +145,7 @@ impl World {
     fn drain(&mut self, auditor: usize, topic: &Bytes, group: Option<&'static [u8]>) -> bool {
         let group = group.map(Bytes::from_static);
         loop {
-            let fetch = Fetch { lease: Some(600_000), group: group.clone(), ..Fetch::new(topic.clone(), 64) };
-            let Some(reply) = self.request_until_reply(auditor, Op::Fetch(fetch)) else { return false };
+            let Some(reply) = self.fetch_rest(auditor, topic, group.as_ref()) else { return false };
             let Reply::Array(messages) = reply else { return true };
             let receipt = |(id, attempt, _)| Receipt { id, attempt: Some(attempt) };
             let receipts = messages.iter().filter_map(message_of).map(receipt).collect();
@@ -152,6 +153,31 @@ impl World {
             if self.request_until_reply(auditor, Op::Ack(ack)).is_none() {
                 return false;
             }
+        }
+    }
+
+    /// Sends FETCH. Repeats it while it gets nothing because the group pauses after crashes.
+    pub(super) fn fetch_rest(
+        &mut self,
+        auditor: usize,
+        topic: &Bytes,
+        group: Option<&Bytes>,
+    ) -> Option<Reply> {
+        let fetch = Fetch { lease: Some(600_000), group: group.cloned(), ..Fetch::new(topic.clone(), 64) };
+        let info = Work::Op(Op::QInfo(topic.clone()));
+        let name = Reply::Bulk(group.cloned().unwrap_or(Bytes::from_static(DEFAULT_GROUP)));
+        let is_slowed =
+            |row: &Reply| *field(row, "group") == name && *field(row, "held_by") == Reply::text("crashes");
+        loop {
+            let was_slowed = self
+                .checks
+                .states()
+                .any(|state| elements(field(&state.read(0, &info), "groups")).iter().any(is_slowed));
+            let reply = self.request_until_reply(auditor, Op::Fetch(fetch.clone()))?;
+            if reply != Reply::Nil || !was_slowed {
+                return Some(reply);
+            }
+            self.run_until(self.time + 500_000).then_some(())?;
         }
     }
 

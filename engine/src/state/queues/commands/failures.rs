@@ -14,7 +14,7 @@ use crate::shard_time::is_over;
 use crate::state::activity::DropCause;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
 use crate::state::queues::parts::deliveries::{Blame, Case, Delivery, Evidence, Suspicion};
-use crate::state::queues::parts::statistics::Counted;
+use crate::state::queues::parts::statistics::{Counted, Suspect};
 use crate::state::queues::types::{DeliveryKey, Isolation, MessageLease, MessageState, Reason, Receiver};
 use crate::state::queues::views::replies::jobs::Returned;
 
@@ -165,11 +165,13 @@ impl Queues {
         let topic = self.topics.topic_name_of(key.group).clone();
         self.count(ctx, &topic, Counted::Failed { is_failure, is_crash });
         let has_crashed = self.deliveries.get(key).is_some_and(|row| row.suspicion != Suspicion::None);
+        let ran_alone = self.view().isolation(key) == Isolation::Alone;
         let returned = self.store_return(ctx, key, cause, is_failure, reason);
         if is_crash && has_crashed {
             let groups = self.topics.number(&topic).map_or(&[][..], |topic| self.topics.groups_of(topic));
             let is_suspect = |id| self.deliveries.is_suspect_in(groups, id);
-            self.statistics.note_suspect(&topic, key.id, matches!(returned, Returned::Dead), is_suspect);
+            let new = Suspect { id: key.id, crashes: 1, is_dead: returned == Returned::Dead, ran_alone };
+            self.statistics.note_suspect(&topic, new, is_suspect);
         }
         returned
     }

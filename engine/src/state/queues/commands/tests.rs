@@ -87,6 +87,7 @@ impl StateMachine for Queues {
             Op::Extend(op) => self.extend(ctx, requester, &op, out),
             Op::Sub(op) => self.sub(ctx, requester, op, out),
             Op::Unsub(op) => self.unsub(ctx, requester, &op, out),
+            Op::Serve(op) => self.serve(ctx, requester, &op, out),
             Op::QInfo(topic) => {
                 push_reply(out, *requester, self.view().info(&ReadContext::at(ctx.time), &topic))
             }
@@ -336,7 +337,7 @@ fn a_lower_maxdeliver_takes_effect_at_once() {
     let a = q.send(1, "PUB jobs a KEY k");
     for _ in 0..3 {
         fetched(&mut q, 1, "jobs");
-        q.send(1, &format!("NACK jobs {a}"));
+        q.send(1, &format!("NACK jobs {a} DELAY 0"));
     }
     assert_eq!(q.send(1, "QSET jobs MAXDELIVER 3"), "+OK");
     let letter = q.send(1, "PEEK jobs.dlq");

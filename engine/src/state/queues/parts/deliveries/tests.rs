@@ -107,6 +107,8 @@ fn the_last_failure_of_a_suspect_counts_only_if_it_ran_alone() {
             is_failure: true,
             evidence,
             had_company: false,
+            isolation: Isolation::Unknown,
+            has_crashed: false,
             max_deliver: 5,
             is_last_crash: false,
         });

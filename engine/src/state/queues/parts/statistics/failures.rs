@@ -33,6 +33,8 @@ pub(crate) struct Suspect {
     pub crashes: u32,
     /// True if its last crash has made it a dead letter.
     pub is_dead: bool,
+    /// True if its worker had declared it alone at one of the crashes.
+    pub ran_alone: bool,
 }
 
 pub(crate) struct RecentFailures {
@@ -62,12 +64,16 @@ impl RecentFailures {
         self.last_ms = time_ms;
     }
 
-    /// Notes a crash of a job that has crashed before. `is_suspect` tells whether a job still is.
-    pub(super) fn note_suspect(&mut self, id: u64, is_dead: bool, is_suspect: impl Fn(u64) -> bool) {
-        let earlier = self.suspects.iter().find(|suspect| suspect.id == id).map_or(1, |it| it.crashes);
+    /// Adds the new crashes of a job that has crashed before. `is_suspect` tells whether a job
+    /// still is one.
+    pub(super) fn note_suspect(&mut self, new: Suspect, is_suspect: impl Fn(u64) -> bool) {
+        let Suspect { id, is_dead, .. } = new;
+        let earlier = self.suspects.iter().find(|suspect| suspect.id == id);
+        let crashes = earlier.map_or(1, |it| it.crashes).saturating_add(new.crashes);
+        let ran_alone = new.ran_alone || earlier.is_some_and(|it| it.ran_alone);
         self.suspects.retain(|suspect| suspect.id != id && (suspect.is_dead || is_suspect(suspect.id)));
         // A job that still runs matters more than a dead one.
-        self.suspects.insert(0, Suspect { id, crashes: earlier.saturating_add(1), is_dead });
+        self.suspects.insert(0, Suspect { id, crashes, is_dead, ran_alone });
         self.suspects.sort_by_key(|suspect| (suspect.is_dead, core::cmp::Reverse(suspect.crashes)));
         self.suspects.truncate(SUSPECTS_MAX);
     }
@@ -117,13 +123,14 @@ mod tests {
     #[test]
     fn a_new_suspect_displaces_the_dead_and_the_finished_ones() {
         let mut recent = RecentFailures::new(0, Totals::default());
+        let crash = |id, is_dead| Suspect { id, crashes: 1, is_dead, ran_alone: false };
         for id in 0..SUSPECTS_MAX as u64 {
-            recent.note_suspect(id, false, |_| true);
-            recent.note_suspect(id, id > 0, |_| true);
+            recent.note_suspect(crash(id, false), |_| true);
+            recent.note_suspect(crash(id, id > 0), |_| true);
         }
-        recent.note_suspect(9, false, |id| id != 0);
+        recent.note_suspect(crash(9, false), |id| id != 0);
         let ids: Vec<u64> = recent.suspects().iter().map(|suspect| suspect.id).collect();
         assert_eq!(ids, [9, 4, 3, 2, 1]);
-        assert_eq!(recent.suspects()[1], Suspect { id: 4, crashes: 3, is_dead: true });
+        assert_eq!(recent.suspects()[1], Suspect { crashes: 3, ..crash(4, true) });
     }
 }

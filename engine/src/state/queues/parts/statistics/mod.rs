@@ -21,6 +21,7 @@ use bytes::Bytes;
 use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::activity::{Activity, ActivityCounter, DropCause};
 use crate::state::queues::types::{GroupNumber, TopicNumber};
+pub(crate) use failures::Suspect;
 use summaries::TopicSummaries;
 pub(crate) use summaries::{Amounts, Summary};
 use throughput::Throughput;
@@ -119,15 +120,9 @@ impl Statistics {
     }
 
     /// Called after `Counted::Failed`. See `RecentFailures::note_suspect`.
-    pub(crate) fn note_suspect(
-        &mut self,
-        topic: &Bytes,
-        id: u64,
-        is_dead: bool,
-        is_suspect: impl Fn(u64) -> bool,
-    ) {
+    pub(crate) fn note_suspect(&mut self, topic: &Bytes, new: Suspect, is_suspect: impl Fn(u64) -> bool) {
         if let Some(recent) = self.throughput.of_mut(topic).and_then(|one| one.recent.as_mut()) {
-            recent.note_suspect(id, is_dead, is_suspect);
+            recent.note_suspect(new, is_suspect);
         }
     }
 

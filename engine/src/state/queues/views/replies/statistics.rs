@@ -142,12 +142,12 @@ impl View<'_> {
         let suspects = recent.suspects().iter();
         let suspects =
             suspects.filter(|it| it.is_dead || self.deliveries.is_suspect_in(groups, it.id)).map(|it| {
-                let is_dead = Reply::Int(it.is_dead.into());
-                map([
+                let fields = [
                     ("id", Reply::int(it.id)),
                     ("crashes", Reply::int(it.crashes.into())),
-                    ("is_dead", is_dead),
-                ])
+                    ("is_dead", Reply::Int(it.is_dead.into())),
+                ];
+                map(fields.into_iter().chain(it.ran_alone.then_some(("ran_alone", Reply::Int(1)))))
             });
         Some(map([
             ("age", Reply::int(age_ms)),
