@@ -650,6 +650,20 @@ bugs! {
     TimeoutSkipsMessage,
     /// A job goes on waiting for its inbox although a message has arrived.
     MessageWakesNoJob,
+    /// The unread messages of a completed job are deleted.
+    UnreadMessagesLost,
+    /// A message that a transaction sends after the end of its job is dropped.
+    LateMessageLost,
+    /// REDRIVE makes a job of the dead letter with unread messages.
+    UnreadLetterRedriven,
+    /// REDRIVE runs an abandoned child again once its parent is gone.
+    AbandonmentEndsWithParent,
+    /// REDRIVE leaves each child whose parent is gone, also one that nobody has joined.
+    RedriveSkipsAllOrphans,
+    /// The name of a finished job makes the PUB of another tenant a duplicate.
+    EndedNameLosesTenant,
+    /// In a transaction, a PUB can be a duplicate of another tenant's job.
+    TransactionMixesTenants,
     /// A closed inbox accepts a new message.
     ClosedInboxAccepts,
     /// CLOSE closes an inbox that has a message from after the deadline of the receive.

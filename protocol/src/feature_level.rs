@@ -173,6 +173,15 @@ pub enum LevelChange {
     /// No leader sends `Work::DropEvents`. Histories refuse jobs instead, an exhausted node pauses
     /// their events (`Work::PauseEvents`), and offers have `SnapshotNeeds::histories`.
     EventsKept,
+    /// The entry of a child has the checksum of its body.
+    ChildBodiesChecked,
+    /// IDs and names store their tenant. A PUB is no duplicate of the job of another tenant, but an
+    /// error. QFIND has the option TENANT.
+    TenantsKeptApart,
+    /// The messages that a completed job has not received become a dead letter.
+    UnreadMessagesKept,
+    /// REDRIVE leaves the children whose parents have gone on without them.
+    AbandonedChildrenSkipped,
     /// A hold on jobs has `JobHold::is_oldest_refused`.
     BystandersGoOn,
     /// FLUSHDB and FLUSHALL leave the results, progress and schedules of existing topics.
@@ -251,6 +260,10 @@ impl LevelChange {
             | Self::DeadLettersExpire
             | Self::WorkersListed => FeatureLevel(8),
             Self::EventsKept
+            | Self::ChildBodiesChecked
+            | Self::TenantsKeptApart
+            | Self::UnreadMessagesKept
+            | Self::AbandonedChildrenSkipped
             | Self::BystandersGoOn
             | Self::LibraryKeysKept
             | Self::KeysUnlimited

@@ -42,7 +42,9 @@ pub use description::{Change, Merge};
 pub(crate) use hash_slots::tag_of;
 pub use hash_slots::{DEAD_LETTERS, shard_of, shard_of_key, shard_of_topic, slot_of};
 pub use hashes::{HashChange, HashQuery, HashRead, HashScan, HashWrite, RandomFields};
-pub use history::{EventOutcome, FindName, ForgetNames, HistoryLimits, ListEvents, TimeRange};
+pub use history::{
+    EventOutcome, FindName, FindTenantName, ForgetNames, HistoryLimits, ListEvents, TimeRange,
+};
 pub use jobs::{
     AwaitJob, DeadLetterRights, GetJob, Headers, JobFilter, JobIds, JobState, JobsPage, OnExpiry, Pause,
     Rate, ThrottleChange, cut_text,

@@ -125,6 +125,9 @@ async fn change(client: &Client, action: Action, topic: &Bytes, id: u64) -> Resu
     let job = if action.is_retry() { get(client, topic, id, Some(0)).await? } else { Reply::Nil };
     Ok(Outcome::Unchanged(match bytes_in(&job, "state") {
         b"" => return Ok(Outcome::Unknown),
+        b"dead" if children::holds_unread(&job) => {
+            "it holds unread messages, and is no job; read it, and remove it"
+        }
         b"dead" => "the dead letter is leased, or its group was deleted; try later, or use GROUPADD",
         b"delayed" => "it waits until an earlier job with the same UNIQUE text has finished",
         _ => "it is already ready or leased",

@@ -39,7 +39,13 @@ pub(super) async fn run(
     if args.filter.reason.as_ref().is_some_and(|reason| reason.is_empty()) {
         return Err(CliError::new(USAGE, "--reason is empty, and would match every healthy job; omit it"));
     }
-    let Selected { mut ids, with_steps, without_parent } = find(client, args).await?;
+    let Selected { mut ids, with_steps, without_parent, skipped } = find(client, action, args).await?;
+    if let Some(id) = skipped.first().filter(|_| !screen.is_json()) {
+        screen.note(&format!(
+            "skipping {} that REDRIVE skips too, such as the child of a cancelled job; `job show` with the id {id} says why",
+            jobs(skipped.len() as u64)
+        ));
+    }
     if action.is_retry() && without_parent > 0 {
         children::warn_of_gone_parent(screen, &jobs(without_parent));
     }
@@ -53,7 +59,7 @@ pub(super) async fn run(
     if count > 0 && !args.yes {
         confirm(&found, &question(action))?;
         // During the question, a job may have begun to run.
-        let still_found = BTreeSet::from_iter(find(client, args).await?.ids);
+        let still_found = BTreeSet::from_iter(find(client, action, args).await?.ids);
         ids.retain(|id| still_found.contains(id));
     } else if !screen.is_json() {
         let unknown = if ids.is_empty() { unknown_topic(client, &args.topic).await } else { None };
@@ -63,7 +69,11 @@ pub(super) async fn run(
     let result =
         if changed < ids.len() as u64 { check_none_left(client, action, args, &ids).await } else { Ok(()) };
     if screen.is_json() {
-        screen.value(&json!({ "found": count, "changed": changed }));
+        let mut counts = json!({ "found": count, "changed": changed });
+        if !skipped.is_empty() {
+            counts["skipped"] = skipped.len().into();
+        }
+        screen.value(&counts);
         return result;
     }
     let children = if action.has_children() { ", including children" } else { "" };
@@ -84,7 +94,7 @@ async fn check_none_left(
     args: &JobSelection,
     ids: &[u64],
 ) -> Result<(), CliError> {
-    let still_found = BTreeSet::from_iter(find(client, args).await?.ids);
+    let still_found = BTreeSet::from_iter(find(client, action, args).await?.ids);
     let left = Vec::from_iter(ids.iter().filter(|id| still_found.contains(id)));
     let Some(first) = left.first() else { return Ok(()) };
     let (count, done) = (jobs(left.len() as u64), action.done());
@@ -128,11 +138,16 @@ struct Selected {
     with_steps: Option<u64>,
     /// The number of children whose parent is gone.
     without_parent: u64,
+    /// The dead letters that a retry of all leaves. They are not in `ids`.
+    skipped: Vec<u64>,
 }
 
-async fn find(client: &Client, args: &JobSelection) -> Result<Selected, CliError> {
+async fn find(client: &Client, action: Action, args: &JobSelection) -> Result<Selected, CliError> {
     let mut found = Selected::default();
     let add = |job: &Reply| {
+        if action.is_retry() && children::no_redrive(job).is_some() {
+            return found.skipped.extend(number_in(job, "id"));
+        }
         found.ids.extend(number_in(job, "id"));
         found.with_steps = found.with_steps.or(number_in(job, "steps").and(number_in(job, "first_id")));
         found.without_parent += u64::from(children::is_parent_gone(job));

@@ -8,7 +8,7 @@ use quorate_inspection::{FailedChild, RetryPlan, plan_retry};
 
 use super::get::get;
 use crate::cells;
-use crate::fields::number_in;
+use crate::fields::{bytes_in, number_in};
 use crate::output::{Screen, heading};
 use crate::timed_reader::{DETAILS_TIME_MAX, TimedReader};
 
@@ -31,6 +31,21 @@ pub(super) fn print_plan(screen: &Screen, plan: &RetryPlan) {
 /// Takes a map of QGET.
 pub(super) fn is_parent_gone(job: &Reply) -> bool {
     number_in(job, "parent_gone") == Some(1)
+}
+
+/// Returns true for the dead letter that holds the unread messages of a job.
+pub(super) fn holds_unread(job: &Reply) -> bool {
+    bytes_in(job, "no_redrive") == b"unread"
+}
+
+/// Why REDRIVE and a retry of all jobs leave this dead letter.
+pub(super) fn no_redrive(job: &Reply) -> Option<&'static str> {
+    Some(match bytes_in(job, "no_redrive") {
+        b"" => return None,
+        b"unread" => "it holds the unread messages of a job, and is no job itself",
+        b"cancelled" => "a job above it was cancelled",
+        _ => "a job above it has gone on after the failure",
+    })
 }
 
 pub(super) fn parent_cell(job: &Reply) -> String {

@@ -176,7 +176,7 @@ fn suggest(hints: &Hints<'_>, args: &JobId, job: &Reply, entries: &[Reply], plan
     }
     let is_waiting = entries.iter().any(|entry| number_in(entry, "awaited") == Some(1));
     let can_run = |group: &Reply| bytes_in(group, "state") == b"dead" || number_in(group, "due_in").is_some();
-    if !is_waiting && items(field(job, "groups")).iter().any(can_run) {
+    if !is_waiting && !children::holds_unread(job) && items(field(job, "groups")).iter().any(can_run) {
         if children::is_parent_gone(job) {
             children::warn_of_gone_parent(hints.screen, &format!("job {id}"));
             hints.suggest("to drop it", "job remove --dead-children", &operands, &[]);
@@ -205,6 +205,7 @@ fn properties(job: &Reply) -> Vec<Vec<String>> {
         ("parent", format!("{topic} {id}, as {}", name_in(parent, "name")))
     }));
     rows.extend(children::is_parent_gone(job).then(|| ("parent", "gone".to_owned())));
+    rows.extend(children::no_redrive(job).map(|why| ("redrive", format!("skips it: {why}"))));
     rows.extend(number_in(job, "unread").map(|messages| ("inbox", format!("{messages} unread"))));
     rows.extend(number_in(job, "inbox_closed").map(|_| ("inbox", "closed".to_owned())));
     if let Some(Reply::Map(headers)) = field(job, "headers") {

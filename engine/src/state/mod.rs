@@ -786,6 +786,7 @@ impl State {
             Op::Peek(peek) => self.queues.view().peek(peek),
             Op::JobsPage(page) => self.queues.view().jobs_page(cx, self.level, self.keys.clock(), page),
             Op::FindName(op) => self.queues.view().find_name(op),
+            Op::FindTenantName(op) => self.queues.view().find_tenant_name(op),
             Op::ListEvents(op) => self.queues.view().events_page(cx, self.level, op),
             Op::GetJob(op) => self.queues.view().get_job(cx, self.keys.clock(), op),
             Op::AwaitJob(op) => {

@@ -193,7 +193,12 @@ impl State {
                     .check_publish_within(ctx, publish, &mut queues)
                     .map_err(|reason| abort_reason(at, op, reason))?,
                 Op::Fetch(fetch) => queues.add_fetch(&fetch.topic),
-                Op::RemoveJobs(jobs) => queues.add_fetch(&jobs.topic),
+                Op::RemoveJobs(jobs) => queues.add_removal(jobs),
+                Op::AddToInbox(message) => self
+                    .queues
+                    .view()
+                    .check_late_message(ctx, message, &mut queues)
+                    .map_err(|reason| abort_reason(at, op, reason))?,
                 _ => {}
             }
         }
@@ -221,7 +226,8 @@ impl State {
         for op in commands {
             // To count takes time too.
             if forecast.work <= COUNTED_WORK_MAX {
-                forecast.work += self.queues.view().work_of(op);
+                forecast.work +=
+                    self.queues.view().work_of(op) + self.queues.view().unread_work(self.level(), op);
             }
         }
         if forecast.work > MULTI_WORK_MAX {

@@ -3,15 +3,25 @@
 use super::argument_reader::{Words, failure, job_id, with_advice};
 use super::jobs::{NUMBER_MAX, filter_option, takes_off};
 use super::parsed::{Parsed, op};
+use super::tenants;
 use crate::limits::{EVENTS_MAX, FETCH_MAX, JOBS_COUNT};
 use crate::op::{
-    DeadLetterRights, EventOutcome, FindName, ForgetNames, HistoryLimits, JobFilter, ListEvents, Op,
+    DeadLetterRights, EventOutcome, FindName, FindTenantName, ForgetNames, HistoryLimits, JobFilter,
+    ListEvents, Op,
 };
 use crate::reply::{Code, Failure};
 use crate::wire::Added;
 
 pub(super) fn find(words: &mut Words<'_>) -> Parsed {
-    op(Op::FindName(FindName { topic: words.topic()?, name: words.name("job name")? }))
+    let find = FindName { topic: words.topic()?, name: words.name("job name")? };
+    let (mut tenant, mut seen) = (None, 0);
+    while words.option(&["TENANT"], &mut seen)?.is_some() {
+        tenant = Some(tenants::name_or_none(words)?);
+    }
+    op(match tenant {
+        Some(tenant) => Op::FindTenantName(FindTenantName { find, tenant }.into()),
+        None => Op::FindName(find),
+    })
 }
 
 pub(super) fn forget(words: &mut Words<'_>) -> Parsed {

@@ -21,6 +21,14 @@ pub(super) fn name(words: &mut Words<'_>) -> Result<Bytes, Failure> {
     name_or_all(words)?.ok_or_else(|| failure(Code::Err, text))
 }
 
+/// Returns `None` for the empty text, which stands for the jobs without a tenant.
+pub(super) fn name_or_none(words: &mut Words<'_>) -> Result<Option<Bytes>, Failure> {
+    if words.rest.first().is_some_and(Bytes::is_empty) {
+        return words.next().map(|_| None);
+    }
+    name(words).map(Some)
+}
+
 /// Converts a QSET that has the option TENANT.
 pub(super) fn set(
     words: &Words<'_>,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::description::{Change, Description, Merge, Names, Place, Takes, Wait, change, read, write};
 use super::hashes::{HashChange, HashQuery, HashRead, HashWrite};
-use super::history::{FindName, ForgetNames, ListEvents};
+use super::history::{FindName, FindTenantName, ForgetNames, ListEvents};
 use super::jobs::{AwaitJob, GetJob, JobFilter, JobIds, JobsPage, Pause};
 use super::keys::{
     Append, BitCount, Copy, DelEx, Expire, ExpireAt, ExpireTime, Expiry, Fence, FencedSet, FillV, GetBit,
@@ -28,7 +28,7 @@ use super::users::SetUser;
 use super::waiting_reads::WaitingRead;
 use super::write_proof::Done;
 use crate::database::Database;
-use crate::feature_level::FeatureLevel;
+use crate::feature_level::{FeatureLevel, LevelChange};
 use crate::limits::{NAME_MAX, USER_CHANGE_TIMEOUT, USER_PATTERN_BYTES_MAX};
 use crate::placement::LeaderChoice;
 use crate::resources::Demand::{self, Adds, Frees, Little};
@@ -350,6 +350,9 @@ commands! {
         /// Finds a job by its name.
         FindName(op: FindName) = 118, "QFIND", FLOOR, Takes::Nothing =>
             read(Topic(&op.topic)).holds(op.name.len());
+        /// QFIND with TENANT.
+        FindTenantName(op: Box<FindTenantName>) = 130, "QFIND", LevelChange::TenantsKeptApart.level(), Takes::Nothing =>
+            read(Topic(&op.find.topic)).holds(op.find.name.len() + length(op.tenant.as_ref()));
         /// Lists the events in the history of a topic.
         ListEvents(op: Box<ListEvents>) = 119, "QHISTORY", FLOOR, Takes::Rights(&mut op.rights) =>
             read(Topic(&op.topic)).large_reply(true).holds(op.bytes());

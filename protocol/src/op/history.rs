@@ -20,6 +20,17 @@ wire_struct! {
 }
 
 wire_struct! {
+    /// `QFIND topic name TENANT tenant`: like `FindName`, but fails as a PUB of this tenant would.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub struct FindTenantName {
+        /// The topic and the name.
+        pub find: FindName,
+        /// `None` for the jobs without a tenant.
+        pub tenant: Option<Bytes>,
+    }
+}
+
+wire_struct! {
     /// `QFORGET topic OLDER ms`: frees the names of ended jobs, and IDs, before DEDUP does.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct ForgetNames {

@@ -50,7 +50,8 @@ impl Content {
 
     /// What the maps of QGET and QHISTORY have in common.
     pub(super) fn message(self, map: &Reply) -> Value {
-        let mut described = copy(map, &["size", "tenant", "parent_gone", "unread", "inbox_closed"]);
+        let mut described =
+            copy(map, &["size", "tenant", "parent_gone", "unread", "inbox_closed", "no_redrive"]);
         described["first_id"] = id_in(map, "first_id");
         for name in ["name", "key"] {
             described[name] = self.hidden(field(map, name));

@@ -43,19 +43,30 @@ impl Search<'_> {
         self.run(parameter(self.request, "cursor"), count, max_body, visit).await
     }
 
-    /// The present ids of the next jobs, for an action on all of them.
+    /// The present ids of the next jobs, for an action on all of them. A retry leaves those in
+    /// `no_redrive`, as REDRIVE does.
     pub(super) async fn ids(&self) -> Value {
         let (mut ids, mut has_steps) = (Vec::new(), false);
-        let mut without_parent = 0;
+        let (mut without_parent, mut no_redrive) = (0, Vec::new());
         let add = |job: &Reply| {
+            let id = number_of(field(job, "id")).to_string();
+            if *field(job, "no_redrive") != Reply::Nil {
+                return no_redrive.push(id);
+            }
             without_parent += number_of(field(job, "parent_gone"));
-            ids.push(number_of(field(job, "id")).to_string());
+            ids.push(id);
             has_steps |= number_of(field(job, "steps")) > 0;
         };
         let next = self.page(4 * FETCH_MAX as usize, 0, add).await;
         match next {
             Ok(next) => {
-                json!({ "ids": ids, "has_steps": has_steps, "without_parent": without_parent, "next": next })
+                json!({
+                    "ids": ids,
+                    "no_redrive": no_redrive,
+                    "has_steps": has_steps,
+                    "without_parent": without_parent,
+                    "next": next,
+                })
             }
             Err(error) => error,
         }

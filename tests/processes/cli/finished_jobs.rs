@@ -154,9 +154,34 @@ fn a_dead_child_shows_that_its_parent_is_gone_or_goes_with_it() {
         let out = quorate(&cluster, line).out;
         assert!(out.contains("parent") && out.contains("  gone"), "{out}");
     }
-    fails(&cluster, &words("job retry labels --all --state dead"), 2, "the parent of 1 job is gone");
+    let all = quorate(&cluster, "job retry labels --all --state dead --yes");
+    assert!(
+        all.code == Some(0) && all.err.contains("skipping 1 job") && all.out == "retried 0 jobs\n",
+        "{all:?}"
+    );
+    assert!(
+        quorate(&cluster, &format!("job show labels {}", ids[1]))
+            .out
+            .contains("a job above it was cancelled")
+    );
     let retried = quorate(&cluster, &format!("job retry labels {}", ids[1]));
     assert!(retried.code == Some(0) && retried.err.contains("is gone; if it was cancelled"), "{retried:?}");
+}
+
+#[test]
+fn unread_messages_are_not_retried() {
+    let cluster = Cluster::start(1);
+    let mut client = cluster.client(1);
+    let id = client.ask("PUB orders x");
+    client.ask(&format!("QSIGNAL orders {id} m v INBOX"));
+    client.ask_all("FETCH orders");
+    client.ask(&format!("ACK orders {id}"));
+    let all = quorate(&cluster, "job retry orders --all --state dead --yes");
+    assert!(all.code == Some(0) && all.out == "retried 0 jobs\n", "{all:?}");
+    let letter = all.err.split("with the id ").nth(1).and_then(|rest| rest.split(' ').next()).unwrap();
+    let one = quorate(&cluster, &format!("job retry orders {letter}"));
+    assert!(one.code != Some(0) && one.err.contains("it holds unread messages"), "{one:?}");
+    assert_eq!(quorate(&cluster, "job remove orders --all --state dead --yes").out, "removed 1 job\n");
 }
 
 #[test]

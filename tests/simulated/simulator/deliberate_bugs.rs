@@ -340,6 +340,13 @@ impl Plan {
             | Bug::InboxOutOfOrder
             | Bug::TimeoutSkipsMessage
             | Bug::MessageWakesNoJob
+            | Bug::UnreadMessagesLost
+            | Bug::LateMessageLost
+            | Bug::UnreadLetterRedriven
+            | Bug::AbandonmentEndsWithParent
+            | Bug::RedriveSkipsAllOrphans
+            | Bug::EndedNameLosesTenant
+            | Bug::TransactionMixesTenants
             | Bug::ClosedInboxAccepts
             | Bug::CloseSkipsLateMessage
             | Bug::SendReservesReceives

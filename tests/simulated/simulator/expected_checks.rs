@@ -6,11 +6,11 @@ use crate::check::deletions;
 use crate::programs::pipeline;
 use crate::progress;
 use crate::scenarios::{
-    cold_messages, crashing_jobs, dated_events, downtime, ended_names, endless_tree, endless_workflow,
-    failed_waits, frozen_leader, full_catch_up, full_follower, full_history, full_job, handovers, inbox,
-    job_keys, late_founder, library_keys, listed_workers, mixed_files, old_dead_letters, paced_snapshots,
-    reopened_receive, returning_node, sentinels, slewed_clocks, slow_disks, small_learner, small_replica,
-    spread, steady_locks, unreached_nodes,
+    abandoned_children, cold_messages, crashing_jobs, dated_events, downtime, ended_names, endless_tree,
+    endless_workflow, failed_waits, frozen_leader, full_catch_up, full_follower, full_history, full_job,
+    handovers, inbox, job_keys, late_founder, library_keys, listed_workers, mixed_files, old_dead_letters,
+    paced_snapshots, reopened_receive, returning_node, sentinels, slewed_clocks, slow_disks, small_learner,
+    small_replica, spread, steady_locks, tenant_names, unreached_nodes, unread_messages,
 };
 
 /// What must find a bug, and must pass without it.
@@ -227,6 +227,13 @@ pub fn expected_check(bug: Bug) -> ExpectedCheck {
         | Bug::InboxOutOfOrder
         | Bug::TimeoutSkipsMessage
         | Bug::MessageWakesNoJob => Property(inbox::PROPERTY),
+        Bug::UnreadMessagesLost | Bug::LateMessageLost | Bug::UnreadLetterRedriven => {
+            Property(unread_messages::PROPERTY)
+        }
+        Bug::AbandonmentEndsWithParent | Bug::RedriveSkipsAllOrphans => {
+            Property(abandoned_children::PROPERTY)
+        }
+        Bug::EndedNameLosesTenant | Bug::TransactionMixesTenants => Property(tenant_names::PROPERTY),
         Bug::ClosedInboxAccepts | Bug::CloseSkipsLateMessage => Property(endless_workflow::PROPERTY),
         Bug::SendReservesReceives | Bug::FullJobCannotReceive => Property(full_job::PROPERTY),
         Bug::ReopenIgnoresLaterSteps | Bug::ReopenKeepsDelivery => Property(reopened_receive::PROPERTY),

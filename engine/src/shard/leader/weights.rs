@@ -83,6 +83,7 @@ fn of_locks_and_queues(op: &Op, state: &State) -> usize {
         Op::Ack(op) => {
             op.receipts.len() * state.queues.view().group_count(&op.topic) * RECEIPT_WEIGHT
                 + state.queues.view().events_work(&op.topic, op.group.as_ref(), &op.receipts)
+                + state.queues.view().unread_work_of_ack(state.level(), op)
         }
         Op::Spawn(op) => (state.queues.view().group_count(&op.child.topic) + 2) * MESSAGE_WEIGHT,
         Op::AwaitEntries(op) => {

@@ -11,6 +11,7 @@ import { byId, count, element, hasFailed, plural, show } from "./view.js";
  * @typedef {{ action: import("./data.d.ts").ActionName, subject: string, topic?: string, id?: string,
  *   group?: string, tenant?: string, search?: import("./routes.js").Place, children?: boolean, name?: string,
  *   isSleep?: boolean, isMessage?: boolean, deadChildren?: boolean, isParentGone?: boolean }} Action
+ * @typedef {{ ids: string[], hasSteps: boolean, orphans: number, skipped: number }} Found
  * @typedef {Pick<Action, "topic" | "id" | "subject">} Target
  * @typedef {[import("./view.js").Tone, string]} Outcome
  */
@@ -128,22 +129,25 @@ async function actOnOne({ subject, action, topic, id, group, tenant, children, d
   return ["warning", `Nothing was changed: the ${subject} ${action === "retry" ? NOT_RETRIED : "is gone"}.`];
 }
 
-/** @type {(search: import("./routes.js").Place) => Promise<{ ids: string[], hasSteps: boolean, orphans: number }>} */
-async function findIds(search) {
+/** @type {(action: Pick<Action, "action" | "search">) => Promise<Found>} */
+async function findIds({ action, search }) {
   const pages = [];
   let hasSteps = false;
   let orphans = 0;
+  let skipped = 0;
   for (let /** @type {string | null} */ cursor = "0", found = 0; cursor; ) {
     report("unknown", `Counting… ${plural(found, "job")}`);
     const page = /** @type {import("./data.d.ts").JobIds} */ (await request("GET", "job-ids", { ...search, cursor }));
     if (hasFailed(page)) throw new Error(`Nothing was changed: ${page.error}.`);
     pages.push(page.ids);
+    if (action === "retry") skipped += page.no_redrive.length;
+    else pages.push(page.no_redrive);
     hasSteps ||= page.has_steps;
     orphans += page.without_parent;
     found += page.ids.length;
     cursor = page.next;
   }
-  return { ids: pages.flat(), hasSteps, orphans };
+  return { ids: pages.flat(), hasSteps, orphans, skipped };
 }
 
 /**
@@ -151,17 +155,19 @@ async function findIds(search) {
  * @type {(action: Action) => Promise<Outcome | undefined>}
  */
 async function actOnAll({ action, topic, search = {}, children }) {
-  const { ids: counted, hasSteps, orphans } = await findIds(search);
-  if (counted.length === 0) return ["warning", "Nothing was changed: no job matches."];
+  const find = () => findIds({ action, search });
+  const { ids: counted, hasSteps, orphans, skipped } = await find();
+  const left = skipped > 0 ? ` Skipping ${plural(skipped, "job")} with the mark “no redrive”.` : "";
+  if (counted.length === 0) return ["warning", `Nothing was changed${left ? `.${left}` : ": no job matches."}`];
   const filters = FILTERS.flatMap(([field, words]) => (search[field] ? [` ${words} “${search[field]}”`] : []));
   const jobs = plural(counted.length, `${search.state} job`) + filters.join(" and");
   const done = action === "retry" ? "Retried" : "Removed";
   const removal = `Remove ${jobs} from all groups of “${topic}”? This cannot be undone.`;
   const retry = `Retry ${jobs} of “${topic}”?${children && hasSteps ? ` ${WITH_CHILDREN}` : ""}`;
   const warning = orphans > 0 ? ` The parent of ${plural(orphans, "job")} is gone. ${PARENT_GONE}` : "";
-  if (!confirm(action === "retry" ? retry + warning : removal)) return undefined;
+  if (!confirm(action === "retry" ? retry + left + warning : removal)) return undefined;
   // During the question, a job may have started.
-  const stillFound = new Set((await findIds(search)).ids);
+  const stillFound = new Set((await find()).ids);
   const ids = counted.filter((id) => stillFound.has(id));
   let changed = 0;
   const progress = () =>

@@ -251,7 +251,9 @@ export interface Tenant {
 }
 
 /** /page/job-ids. */
-export type JobIds = { ids: string[]; has_steps: boolean; without_parent: number; next: string | null } | Failure;
+export type JobIds =
+  | { ids: string[]; no_redrive: string[]; has_steps: boolean; without_parent: number; next: string | null }
+  | Failure;
 
 export interface Message extends Payload {
   first_id: string;
@@ -261,6 +263,7 @@ export interface Message extends Payload {
   parent_gone: 1 | null;
   unread: number | null;
   inbox_closed: 1 | null;
+  no_redrive: "unread" | "caught" | "cancelled" | null;
 }
 
 export interface Payload {

@@ -47,6 +47,7 @@ let last;
 
 /** @type {(job: import("./data.d.ts").Job) => boolean} */
 export const canRetry = (job) =>
+  job.no_redrive !== "unread" &&
   job.groups.some(({ state, due_in, waits_for }) => state === "dead" || (due_in !== null && !STEP_WAITS[waits_for ?? ""]));
 
 /** @type {(group: JobInGroup) => string} */
@@ -106,7 +107,8 @@ function contentParts(data, { headers, parent, ...job }, publishedAt) {
 function buttons(data, job, target) {
   const subject = `${target.subject} with its unfinished and dead children`;
   const family = { children: true, deadChildren: true, subject };
-  const hasInbox = !job.inbox_closed && job.groups.some(({ group }) => group === "default");
+  const isOpen = !job.inbox_closed && job.no_redrive !== "unread";
+  const hasInbox = isOpen && job.groups.some(({ group }) => group === "default");
   const isParentGone = Boolean(job.parent_gone);
   return [
     ...(canRetry(job) ? actionButton(data, "Retry", { action: "retry", ...target, children: true, isParentGone }) : []),

@@ -105,8 +105,9 @@ export const stateTone = (state) => (/dead|failed/.test(state) ? "bad" : (STATE_
 export const stateBadge = (state) => badge(stateTone(state), state);
 
 /** @type {(job: import("./data.d.ts").Message) => HTMLElement[]} */
-export const jobWarnings = ({ parent_gone, unread }) => [
+export const jobWarnings = ({ parent_gone, unread, no_redrive }) => [
   ...(parent_gone ? [badge("warning", "parent gone")] : []),
+  ...(no_redrive ? [badge("warning", `no redrive: ${no_redrive}`)] : []),
   ...(unread ? [badge("warning", `${count(unread)} unread`)] : []),
 ];
 

@@ -140,7 +140,9 @@ async function aRetryWarnsOfAGoneParent(page, client) {
   await client.ask(`QREMOVE orders ${parent} CHILDREN`);
   await visit(page, "topic=charges&state=dead");
   await sees(page, "#jobs", "parent gone");
-  assert.match(await answer(page, "Retry all", false), /The parent of 1 job is gone/);
+  await sees(page, "#jobs", "no redrive: cancelled");
+  await page.getByRole("button", { name: "Retry all" }).click();
+  await sees(page, "#outcome", "Skipping 1 job");
   assert.match(await answer(page, "Retry: job", false), /is gone/);
   await follow(page, child);
   await sees(page, "#job", /Its parent is gone.*published.*dead last attempt/s);

@@ -102,7 +102,7 @@ pub(super) fn growth(table: TableId) -> Growth {
         T::LongerTtls => By(&[LONGER_TTLS]),
         T::Tenants | T::TenantsServed => By(&[TENANTS]),
         T::DurableJobs | T::StepEntries | T::JobsWithKeys => By(&[SLEEPING_JOBS]),
-        T::EndedJobsWithKeys => Like(T::JobsWithKeys),
+        T::EndedJobsWithKeys | T::AbandonedJobs => Like(T::JobsWithKeys),
         T::Waiters => By(&[WAITERS]),
         T::Subscriptions | T::Answers => By(&[SUBSCRIBERS]),
         T::Workers => By(&[WORKERS]),

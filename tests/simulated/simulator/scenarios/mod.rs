@@ -1,6 +1,7 @@
 //! Situations that the random faults of a run do not create. Each has a new cluster, in which the
 //! checks of consensus and of deletions run too.
 
+pub(crate) mod abandoned_children;
 mod cluster;
 pub(crate) mod cold_messages;
 pub(crate) mod crashing_jobs;
@@ -46,8 +47,10 @@ pub(crate) mod steady_locks;
 mod step_commits;
 mod step_waits;
 mod tenant_limits;
+pub(crate) mod tenant_names;
 mod tenant_shares;
 pub(crate) mod unreached_nodes;
+pub(crate) mod unread_messages;
 mod waiting_suspect;
 
 use quorate_harness::rng::Rng;
@@ -58,7 +61,7 @@ use cluster::Cluster;
 
 type Scenario = fn(&mut Cluster) -> CheckResult;
 
-const PROPERTIES: [(&str, Scenario); 60] = [
+const PROPERTIES: [(&str, Scenario); 63] = [
     ("keys are evicted only to end a shortage", full_node::run),
     ("a database that any member protects is kept", differing_settings::run),
     (late_founder::PROPERTY, late_founder::run),
@@ -119,6 +122,9 @@ const PROPERTIES: [(&str, Scenario); 60] = [
     (downtime::SPARES, downtime::spare),
     (empty_volumes::PROPERTY, empty_volumes::run),
     (old_logs::PROPERTY, old_logs::run),
+    (tenant_names::PROPERTY, tenant_names::run),
+    (unread_messages::PROPERTY, unread_messages::run),
+    (abandoned_children::PROPERTY, abandoned_children::run),
 ];
 
 #[must_use]

@@ -8,6 +8,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use bytes::Bytes;
 use quorate_protocol::id::ConnId;
+use quorate_protocol::limits::MULTI_WORK_MAX;
 use quorate_protocol::op::{Ack, DEFAULT_GROUP, Extend, Nack, Op, Receipt};
 use quorate_protocol::reply::{Code, Reply};
 use smallvec::SmallVec;
@@ -35,6 +36,10 @@ impl Queues {
             Ok(None) => return push_reply(out, *requester, Reply::Int(0)),
             Ok(Some(group)) => group,
         };
+        if self.view().unread_work_of_ack(ctx.level, &op) > MULTI_WORK_MAX {
+            let text = "nothing was done: these jobs have too many unread messages; name fewer at a time";
+            return push_reply(out, *requester, Reply::error(Code::TooBig, text));
+        }
         let mut settled = 0;
         let mut answered: BTreeMap<ConnId, Vec<DeliverySeq>> = BTreeMap::new();
         let mut started = StartTimes::new();

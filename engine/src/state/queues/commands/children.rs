@@ -14,7 +14,9 @@ use quorate_protocol::reply::{Code, Reply};
 use super::Queues;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
-use crate::state::queues::parts::steps::{JobKey, Parent, StepEntry, StepEntryKind, StepEntryState, job_key};
+use crate::state::queues::parts::steps::{
+    Abandoned, JobKey, Parent, StepEntry, StepEntryKind, StepEntryState, job_key,
+};
 use crate::state::queues::types::DeliveryKey;
 use crate::state::work_budget::WorkBudget;
 
@@ -42,9 +44,10 @@ impl Queues {
         self.view().check_child(ctx, &child).map_err(|full| Reply::error(Code::QFull, full))?;
         let number = self.admit_entry(ctx, job_key(key), name.len() + CHILD_REASON_BYTES)?;
         let (child_topic, id) = (child.topic.clone(), self.counters.next_published_id(ctx));
+        let body_crc = ctx.level.has(LevelChange::ChildBodiesChecked).then(|| crc32fast::hash(&child.body));
         // The child needs a row in its group. Without one, PURGE would not call `end_job` for it.
         self.store_message(ctx, id, child, true);
-        self.steps.add_child(job_key(key), label.clone(), &child_topic, id, ctx.time);
+        self.steps.add_child(job_key(key), label.clone(), (&child_topic, id), body_crc, ctx.time);
         self.note_progress(key);
         let parent =
             Parent { first_id: self.messages.first_id(key.id).unwrap_or(key.id), entry: (number, label) };
@@ -80,12 +83,38 @@ impl Queues {
         }
     }
 
-    /// Removes the step entries of jobs that are gone, and tells their parents.
+    /// Removes the step entries of jobs that are gone, and tells their parents and children.
     pub(super) fn continue_ended_jobs(&mut self, ctx: &Ctx, budget: &mut WorkBudget) {
         if self.steps.has_ended_jobs() {
-            for parent in self.steps.remove_ended(budget) {
+            let relatives = self.steps.remove_ended(ctx.level, budget);
+            for parent in relatives.parents {
                 self.fail_child(ctx, &parent, b"the child was removed, or has expired");
             }
+            for (first_id, cause) in relatives.children {
+                self.steps.abandon_child(self.messages.ids_of_job(first_id), cause);
+            }
+        }
+    }
+
+    /// Called when a job has stored a step. With the name of a failed child, it is the caught error.
+    pub(super) fn note_caught_failure(&mut self, ctx: &Ctx, job: JobKey, name: &[u8]) {
+        if ctx.level.has(LevelChange::AbandonedChildrenSkipped)
+            && let Some(first_id) = self.steps.failed_child(job, name)
+        {
+            self.steps.abandon_child(self.messages.ids_of_job(first_id), Abandoned::Caught);
+        }
+    }
+
+    /// Called before a job ends for good. If it is removed, or an ancestor has given it up, then its
+    /// children must learn that, because they cannot ask the ancestors through it any more.
+    #[inline]
+    pub(super) fn pass_on_abandonment(&mut self, ctx: &Ctx, job: JobKey, is_removed: bool) {
+        if self.steps.job(job).is_some_and(|row| row.entries > 0)
+            && ctx.level.has(LevelChange::AbandonedChildrenSkipped)
+            && let Some(cause) =
+                is_removed.then_some(Abandoned::Cancelled).or_else(|| self.view().abandonment(job))
+        {
+            self.steps.abandon(job, cause);
         }
     }
 

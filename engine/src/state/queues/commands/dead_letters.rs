@@ -92,25 +92,38 @@ impl Queues {
         ctx: &Ctx,
         DeadLetter { topic, options, body, steps }: DeadLetter,
     ) {
-        self.count(ctx, &self.topics.name(topic).clone(), Counted::DeadLetter);
-        let target = self.open_topic(&self.topics.dead_letter_topic(topic));
-        if self.topics.groups_of(target).is_empty() {
-            self.add_default_group(ctx, target);
-        }
-        let id = self.counters.next_moved_id(ctx);
-        let message = Message { topic: target, options: Some(options), body };
+        let (name, dlq) = (self.topics.name(topic).clone(), self.topics.dead_letter_topic(topic));
+        let (dlq, id) = self.open_dead_letter(ctx, &name, &dlq);
         if let Some(job) = steps {
             if let Some(parent) = &job.parent {
-                self.fail_child(
-                    ctx,
-                    parent,
-                    message.reason().map_or(b"the child has died", |reason| &reason.text),
-                );
+                let reason = options.details.as_ref().and_then(|details| details.reason.as_ref());
+                self.fail_child(ctx, parent, reason.map_or(b"the child has died", |reason| &reason.text));
             }
             self.steps.add_dead_letter(id, job);
         }
+        self.store_dead_letter(ctx, (dlq, id), options, body);
+    }
+
+    /// Counts a new dead letter of `topic`. Returns the number of the topic `dlq`, and its ID there.
+    pub(super) fn open_dead_letter(&mut self, ctx: &Ctx, topic: &Bytes, dlq: &Bytes) -> (TopicNumber, u64) {
+        self.count(ctx, topic, Counted::DeadLetter);
+        let dlq = self.open_topic(dlq);
+        if self.topics.groups_of(dlq).is_empty() {
+            self.add_default_group(ctx, dlq);
+        }
+        (dlq, self.counters.next_moved_id(ctx))
+    }
+
+    pub(super) fn store_dead_letter(
+        &mut self,
+        ctx: &Ctx,
+        (dlq, id): (TopicNumber, u64),
+        options: Box<MessageOptions>,
+        body: Bytes,
+    ) {
+        let message = Message { topic: dlq, options: Some(options), body };
         self.add_message(ctx, id, message, (&MessageState::Ready, Recipients::All));
-        self.watch_dead_letters(ctx, target);
+        self.watch_dead_letters(ctx, dlq);
     }
 
     /// Makes dead letters of the waiting messages of a group that have failed too often, because

@@ -9,7 +9,7 @@ use quorate_protocol::reply::{Code, Reply};
 use super::Queues;
 use super::steps::Stored;
 use crate::deliberate_bugs::Bug;
-use crate::state::outcome::{Ctx, Outcomes, Requester};
+use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::steps::{JobKey, StepEntryKind, StepEntryState, job_key};
 use crate::state::queues::types::{DeliveryKey, Label};
 
@@ -22,7 +22,12 @@ impl Queues {
         op: &SetEntry,
         out: &mut Outcomes,
     ) {
-        self.send_to_job(ctx, requester, op, out, |queues, job| queues.store_in_inbox(ctx, job, op));
+        let reply = self.send_to_job(ctx, op, |queues, job| queues.store_in_inbox(ctx, job, op));
+        if reply == Reply::Nil && self.in_transaction {
+            self.keep_late_message(ctx, op);
+        }
+        push_reply(out, *requester, reply);
+        self.deliver(ctx, out);
     }
 
     fn store_in_inbox(&mut self, ctx: &Ctx, job: JobKey, op: &SetEntry) -> Result<Stored, Reply> {

@@ -15,7 +15,7 @@ use quorate_protocol::peer::{JobDelivery, Push};
 use super::Queues;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcome, Outcomes};
-use crate::state::queues::parts::steps::{JobKey, job_key};
+use crate::state::queues::parts::steps::{DEAD, JobKey, job_key};
 use crate::state::queues::types::{DeliveryKey, MessageState, Reason, TopicNumber};
 
 /// The reason in the event of `JobEnd::Revived`. Digests depend on this text.
@@ -49,9 +49,19 @@ impl Queues {
         if !self.history.is_unused() {
             self.add_event_of_end(ctx, key, &end);
         }
+        if !matches!(end, JobEnd::Dead { .. }) {
+            self.pass_on_abandonment(
+                ctx,
+                job_key(key),
+                matches!(end, JobEnd::Removed(_) | JobEnd::Purged(_)),
+            );
+        }
         let mut dead_letter = None;
         match end {
-            JobEnd::Done(ack) => self.give_result_to_parent(ctx, key, ack.result.as_deref()),
+            JobEnd::Done(ack) => {
+                self.give_result_to_parent(ctx, key, ack.result.as_deref());
+                self.keep_unread(ctx, key);
+            }
             JobEnd::Dead { failures, reason } => {
                 dead_letter = Some(self.take_dead_letter(ctx, key, failures, reason));
             }
@@ -63,7 +73,7 @@ impl Queues {
         if self.job_changes.is_collecting() && !self.bug.is(Bug::SettlementWakesNoCaller) {
             self.job_changes.add_job(self.topics.topic_name_of(group), id, self.messages.first_id(id));
         }
-        let unread = self.steps.end(job_key(key));
+        let unread = self.steps.end(ctx.level, job_key(key));
         self.statistics.count_ended_unread(unread);
         // This group may have kept an expired message that another one could not give up alone.
         self.messages.review_ttl(id);
@@ -132,7 +142,7 @@ impl Queues {
         }
         let jobs = self.steps.jobs().map(|(job, _)| job);
         for job in jobs.filter(|JobKey { id, .. }| !self.messages.contains(*id)).collect::<Vec<_>>() {
-            self.steps.end(job);
+            self.steps.end(ctx.level, job);
         }
         for first_id in self.publisher_ids.texts().named_jobs().collect::<Vec<_>>() {
             self.end_name_if_gone(ctx, first_id);
@@ -178,6 +188,9 @@ impl Queues {
 
     /// Deletes a message whose job has ended in all groups.
     pub(super) fn delete_message(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64) {
+        if self.steps.entry_count() > 0 {
+            self.pass_on_abandonment(ctx, JobKey { id, group: DEAD }, id <= self.topics.get(topic).purged);
+        }
         let needs_first_id = self.publisher_ids.texts().has_names() || self.jobs_with_keys.has_stored();
         let first_id = needs_first_id.then(|| self.messages.first_id(id).unwrap_or(id));
         let (was_main, unique) = self.messages.remove(topic, id);
@@ -189,7 +202,7 @@ impl Queues {
             self.topics.count_new(topic, id, |new| new - 1);
         }
         self.statistics.mark_changed(topic);
-        let unread = self.steps.end_message(id);
+        let unread = self.steps.end_message(ctx.level, id);
         self.statistics.count_ended_unread(unread);
         if let Some(text) = unique {
             self.release_unique(ctx, topic, text, id);

@@ -11,7 +11,7 @@ use super::Queues;
 use super::job_end::JobEnd;
 use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
-use crate::state::queues::parts::steps::job_key;
+use crate::state::queues::parts::steps::{DEAD, JobKey, job_key};
 use crate::state::queues::types::{DeliveryKey, MessageState, NEVER, TopicNumber};
 use crate::state::queues::views::descendants::Descendants;
 use crate::state::queues::views::jobs::{JobAction, Located};
@@ -94,6 +94,7 @@ impl Queues {
 
     /// Removes a job from all groups of a topic, in whichever state it is.
     pub(super) fn remove_job(&mut self, ctx: &Ctx, topic: TopicNumber, id: u64, out: &mut Outcomes) {
+        self.pass_on_abandonment(ctx, JobKey { id, group: DEAD }, true);
         for group in self.topics.groups_of(topic).to_vec() {
             if self.view().is_unsettled(DeliveryKey { group, id }) {
                 self.end_job(ctx, DeliveryKey { group, id }, JobEnd::Removed(out));

@@ -17,6 +17,7 @@
 //! | `jobs.rs` | QREMOVE and QRETRY |
 //! | `steps.rs`, `children.rs` | QSTEP, QWAIT and QSIGNAL; PARENT and RESULT |
 //! | `inbox.rs` | the option INBOX of QSIGNAL and QWAIT |
+//! | `unread.rs` | the dead letter with the messages that no job will receive |
 //! | `reopen.rs` | QREOPEN |
 //! | `throttles.rs`, `tenants.rs` | QPAUSE and QRESUME; the limits of groups, and of tenants |
 //! | `job_hold.rs` | the hold on jobs while a node is short of room |
@@ -65,6 +66,7 @@ mod throttles;
 mod topic_commands;
 mod topics;
 mod ttl;
+mod unread;
 
 use bytes::Bytes;
 

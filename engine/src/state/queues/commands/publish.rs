@@ -18,7 +18,7 @@ use crate::state::queues::parts::deliveries::Delivery;
 use crate::state::queues::parts::messages::{JobDetails, Message, MessageOptions};
 use crate::state::queues::parts::statistics::Counted;
 use crate::state::queues::parts::uniques::Unique;
-use crate::state::queues::types::{DeliveryKey, MessageState, NEVER, TopicNumber};
+use crate::state::queues::types::{DeliveryKey, IdHolder, MessageState, NEVER, TenantHash, TopicNumber};
 use crate::state::queues::views::checks::plan::QueuePlan;
 use crate::state::read_context::map;
 
@@ -33,7 +33,7 @@ impl Queues {
         }
         if op.id.is_some() || op.unique.is_some() {
             self.remove_leftover_unique(ctx, &op, out);
-            if let Some(reply) = self.publish_duplicate(ctx, &op, clock) {
+            if let Some(reply) = self.publish_duplicate(ctx, &op, clock).unwrap_or_else(Some) {
                 return push_reply(out, *requester, reply);
             }
         }
@@ -68,15 +68,17 @@ impl Queues {
         self.count(ctx, &op.topic, Counted::Published);
         if let Some(publisher_id) = op.id.take() {
             self.statistics.mark_changed(topic);
+            let holder =
+                IdHolder { message: id, tenant: TenantHash::stored_at(ctx.level, op.tenant.as_deref()) };
             // A message that no group gets has ended already.
             if op.is_name.is_some() && !self.topics.groups_of(topic).is_empty() {
-                self.publisher_ids.add_name(self.topics.get(topic), publisher_id, id);
+                self.publisher_ids.add_name(self.topics.get(topic), publisher_id, holder);
             } else {
                 self.publisher_ids.add(
                     &self.downtime.for_leases(ctx),
                     self.topics.get(topic),
                     publisher_id,
-                    id,
+                    holder,
                 );
             }
         }
@@ -131,23 +133,31 @@ impl Queues {
     }
 
     /// If an earlier message stands for this PUB, returns the reply. No message is stored then.
-    fn publish_duplicate(&mut self, ctx: &Ctx, op: &Pub, clock: i64) -> Option<Reply> {
-        let repeated = self.repeat_id(ctx, op);
+    ///
+    /// # Errors
+    /// If that message is another tenant's, or the option ID cannot be stored.
+    fn publish_duplicate(&mut self, ctx: &Ctx, op: &Pub, clock: i64) -> Result<Option<Reply>, Reply> {
+        let refuse = |text| Reply::error(Code::Err, text);
+        let repeated = self.repeat_id(ctx, op).map_err(refuse)?;
         let is_repeated = repeated.is_some();
+        if !is_repeated && !self.in_transaction {
+            self.view().check_unique_tenant(ctx, op, QueuePlan::NONE).map_err(refuse)?;
+        }
         let first = repeated.or_else(|| {
             let text = op.unique.as_ref()?;
             self.view().waiting_duplicate(ctx, self.topics.number(&op.topic)?, text)
-        })?;
+        });
+        let Some(first) = first else { return Ok(None) };
         self.add_new_groups(op, first);
-        if !is_repeated && let Err(full) = self.store_id_of_duplicate(ctx, op, first) {
-            return Some(Reply::error(Code::QFull, full));
+        if !is_repeated {
+            self.store_id_of_duplicate(ctx, op, first).map_err(|full| Reply::error(Code::QFull, full))?;
         }
         // A client that repeats its PUB after a lost reply asks for nothing new.
         if !is_repeated || self.messages.asks_for_longer_ttl(op, first) {
             self.messages.extend_ttl(ctx, first, op, clock);
         }
         self.statistics.count_drop(DropCause::Duplicate);
-        Some(self.publish_reply(op, first, !self.bug.is(Bug::DuplicateHidden)))
+        Ok(Some(self.publish_reply(op, first, !self.bug.is(Bug::DuplicateHidden))))
     }
 
     /// Removes the messages with the UNIQUE text of a PUB that are purged or expired, but still
@@ -171,20 +181,24 @@ impl Queues {
     }
 
     /// If an earlier PUB had the same ID or NAME, returns the ID of its message.
-    fn repeat_id(&mut self, ctx: &Ctx, op: &Pub) -> Option<u64> {
-        let id = op.id.as_ref().filter(|_| !self.bug.is(Bug::DedupeIgnored))?;
-        let topic = self.topics.find(&op.topic)?;
+    ///
+    /// # Errors
+    /// If that PUB was another tenant's.
+    fn repeat_id(&mut self, ctx: &Ctx, op: &Pub) -> Result<Option<u64>, String> {
+        let id = op.id.as_ref().filter(|_| !self.bug.is(Bug::DedupeIgnored));
+        let Some((id, topic)) = id.zip(self.topics.find(&op.topic)) else { return Ok(None) };
+        let Some((_, holder)) = self.publisher_ids.find(topic.number, id) else { return Ok(None) };
+        if holder.message > topic.forgotten && !self.in_transaction {
+            self.view().check_id_tenant(ctx.level, op, holder)?;
+        }
         // `repeat` may remove a forgotten ID.
         self.statistics.mark_changed(topic.number);
-        let first = self.publisher_ids.repeat(
-            topic,
-            id,
-            op.is_name.is_none().then_some(self.downtime.lease_time(ctx.time)),
-        )?;
-        if op.is_name.is_some() && self.view().has_messages_of_job(first) {
+        let renewed_at = op.is_name.is_none().then_some(self.downtime.lease_time(ctx.time));
+        let first = self.publisher_ids.repeat(topic, id, renewed_at);
+        if op.is_name.is_some() && first.is_some_and(|first| self.view().has_messages_of_job(first)) {
             self.publisher_ids.turn_into_name(topic, id);
         }
-        Some(first)
+        Ok(first)
     }
 
     /// Stores the option ID of a PUB whose UNIQUE text belongs to the waiting message `first`. If
@@ -200,7 +214,9 @@ impl Queues {
         if !self.in_transaction {
             self.view().check_publisher_id(ctx, op, QueuePlan::NONE)?;
         }
-        self.publisher_ids.add(&self.downtime.for_leases(ctx), topic, id.clone(), first);
+        let holder =
+            IdHolder { message: first, tenant: TenantHash::stored_at(ctx.level, op.tenant.as_deref()) };
+        self.publisher_ids.add(&self.downtime.for_leases(ctx), topic, id.clone(), holder);
         self.statistics.mark_changed(topic.number);
         Ok(())
     }

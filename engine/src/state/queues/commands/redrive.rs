@@ -1,6 +1,7 @@
 //! REDRIVE: returns dead letters to the groups in which they failed.
 //!
-//! A topic can hold millions of dead letters, so each log entry moves a limited number.
+//! A topic can hold millions of dead letters, so each log entry moves a limited number. Those
+//! for which `View::no_redrive` names a cause stay.
 //!
 //! Invariant: the reply comes after the last move, and counts the moves (`topic_commands.rs`).
 //! Before `LevelChange::TopicCommandsReplyLast`, the reply comes first.
@@ -62,7 +63,9 @@ impl Queues {
                 return None;
             }
             redrive.next = id + 1;
-            redrive.moved += u64::from(self.return_dead_letter(ctx, redrive.topic, id));
+            if self.view().no_redrive(ctx.level, id).is_none() {
+                redrive.moved += u64::from(self.return_dead_letter(ctx, redrive.topic, id));
+            }
         }
         self.remove_topic_if_idle(ctx.level, redrive.topic);
         Some(Reply::int(redrive.moved))

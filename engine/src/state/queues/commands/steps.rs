@@ -12,7 +12,7 @@ use crate::deliberate_bugs::Bug;
 use crate::state::outcome::{Ctx, Outcomes, Requester, push_reply};
 use crate::state::queues::parts::deliveries::Delivery;
 use crate::state::queues::parts::steps::{
-    DEAD, JobKey, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key,
+    JobKey, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key,
 };
 use crate::state::queues::types::{DeliveryKey, Label};
 use crate::state::queues::views::replies::steps::describe_entry;
@@ -44,6 +44,7 @@ impl Queues {
         }
         self.admit_entry(ctx, job_key(key), op.name.len() + op.value.len())?;
         self.steps.add_value(job_key(key), label, &op.value, ctx.time);
+        self.note_caught_failure(ctx, job_key(key), &op.name);
         self.note_progress(key);
         Ok(Stored::Now)
     }
@@ -146,6 +147,11 @@ impl Queues {
                 format!("the job has no child '{}'; publish it with PARENT first", name.escape_ascii());
             Reply::error(Code::Err, text)
         })?;
+        if kind == WaitKind::Children && ctx.level.has(LevelChange::AbandonedChildrenSkipped) {
+            for (label, entry) in &entries {
+                self.steps.note_joined(job_key(key), label.clone(), entry);
+            }
+        }
         if !entries.iter().any(|(_, entry)| entry.is_open()) {
             let rows = entries
                 .iter()
@@ -209,20 +215,20 @@ impl Queues {
         clock: i64,
         out: &mut Outcomes,
     ) {
-        self.send_to_job(ctx, requester, op, out, |queues, job| queues.store_signal(ctx, job, op, clock));
+        let reply = self.send_to_job(ctx, op, |queues, job| queues.store_signal(ctx, job, op, clock));
+        push_reply(out, *requester, reply);
+        self.deliver(ctx, out);
     }
 
-    /// Finds the job of a QSIGNAL, calls `store` for it, and replies.
+    /// Finds the job of a QSIGNAL, calls `store` for it, and returns the reply.
     pub(super) fn send_to_job(
         &mut self,
         ctx: &Ctx,
-        requester: &Requester,
         op: &SetEntry,
-        out: &mut Outcomes,
         store: impl FnOnce(&mut Self, JobKey) -> Result<Stored, Reply>,
-    ) {
-        let reply = match self.view().find_signalled_job(op) {
-            Ok(Some(job)) if self.can_never_wait(ctx, job) => Reply::Nil,
+    ) -> Reply {
+        match self.view().find_signalled_job(op) {
+            Ok(Some(job)) if self.view().can_never_wait(ctx.level, job) => Reply::Nil,
             Ok(Some(job)) => match store(self, job) {
                 Ok(Stored::Now) => Reply::Int(1),
                 Ok(Stored::Already) => Reply::Int(0),
@@ -233,17 +239,7 @@ impl Queues {
             // job expired since.
             Err(_) if self.in_transaction => Reply::Nil,
             Err(refusal) => refusal,
-        };
-        push_reply(out, *requester, reply);
-        self.deliver(ctx, out);
-    }
-
-    /// Returns true for a message that was published to a topic of dead letters. QWAIT refuses it
-    /// there, and it has no topic to return to.
-    fn can_never_wait(&self, ctx: &Ctx, job: JobKey) -> bool {
-        ctx.level.has(LevelChange::MessagesReceivable)
-            && job.group != DEAD
-            && self.view().is_dead_letter(job.delivery_key())
+        }
     }
 
     fn store_signal(&mut self, ctx: &Ctx, job: JobKey, op: &SetEntry, clock: i64) -> Result<Stored, Reply> {

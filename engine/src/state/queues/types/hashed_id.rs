@@ -5,6 +5,7 @@ use bytes::Bytes;
 use quorate_protocol::wire::{Malformed, Wire};
 use quorate_protocol::wire_struct;
 
+use super::id_holder::IdHolder;
 use super::keys::TopicNumber;
 use crate::state::id_hash::IdHash;
 
@@ -62,16 +63,15 @@ impl HashedKey {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct HashedId {
-    /// The message that was first published with this ID.
-    pub message: u64,
+    pub holder: IdHolder,
     /// The DEDUP with which the deadline was computed, rounded down. So QFORGET knows the age of a
     /// name also after DEDUP has changed.
     pub window_s: u32,
 }
 
 impl HashedId {
-    pub(crate) fn new(message: u64, window_ms: u64) -> Self {
-        Self { message, window_s: u32::try_from(window_ms / 1000).unwrap_or(u32::MAX) }
+    pub(crate) fn new(holder: IdHolder, window_ms: u64) -> Self {
+        Self { holder, window_s: u32::try_from(window_ms / 1000).unwrap_or(u32::MAX) }
     }
 
     /// The shard time at which the job ended, or the ID was last used.
@@ -82,10 +82,10 @@ impl HashedId {
 
 impl Wire for HashedId {
     fn put(&self, out: &mut Vec<u8>) {
-        (self.message, self.window_s).put(out);
+        (self.holder, self.window_s).put(out);
     }
 
     fn take(input: &mut Bytes) -> Result<Self, Malformed> {
-        Wire::take(input).map(|(message, window_s)| Self { message, window_s })
+        Wire::take(input).map(|(holder, window_s)| Self { holder, window_s })
     }
 }

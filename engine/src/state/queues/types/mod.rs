@@ -2,6 +2,7 @@
 //! part. The encodings of all rows are part of snapshots and digests, so they must not change.
 
 mod hashed_id;
+mod id_holder;
 mod keys;
 mod label;
 mod limits;
@@ -11,6 +12,7 @@ mod seniority;
 mod topic;
 
 pub(crate) use hashed_id::{HashedId, HashedKey};
+pub(crate) use id_holder::{IdHolder, TenantHash};
 pub(crate) use keys::{
     DeliveryKey, GroupNumber, HistoryNumber, MessageKey, NO_GROUP, NO_TOPIC, Tenant, TenantKey, TenantScope,
     TopicNumber,

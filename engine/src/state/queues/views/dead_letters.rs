@@ -1,16 +1,80 @@
-//! When dead letters end (QSET DEADTTL), and which of them must stay.
+//! When dead letters end (QSET DEADTTL), which of them must stay, and which REDRIVE leaves.
 
 use alloc::format;
 use alloc::string::String;
 use bytes::Bytes;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::op::holds_dead_letters;
 
 use super::View;
 use crate::deliberate_bugs::Bug;
-use crate::state::queues::parts::steps::{DEAD, JobKey};
+use crate::state::queues::parts::steps::{Abandoned, DEAD, JobKey};
 use crate::state::queues::types::{NEVER, TopicNumber};
 
+/// `abandonment` asks at most this many ancestors, because a chain of children has no limit.
+const ANCESTORS_MAX: usize = 32;
+
 impl View<'_> {
+    /// Returns true for a dead letter that holds the unread messages of a job, and is no job itself.
+    pub(crate) fn is_unread_letter(&self, id: u64) -> bool {
+        self.messages.options(id).is_some_and(|it| it.is_unread_letter())
+            && !self.bug.is(Bug::UnreadLetterRedriven)
+    }
+
+    /// The topic for such a dead letter. A topic of dead letters has no other one.
+    pub(crate) fn unread_letter_topic(&self, topic: &Bytes) -> Bytes {
+        self.topics.dlq_name(topic).unwrap_or_else(|| topic.clone())
+    }
+
+    /// Why REDRIVE leaves a dead letter: the field `no_redrive` of QGET.
+    pub(crate) fn no_redrive(&self, level: FeatureLevel, id: u64) -> Option<&'static str> {
+        if !level.has(LevelChange::AbandonedChildrenSkipped) {
+            return None;
+        }
+        if self.is_unread_letter(id) {
+            return Some("unread");
+        }
+        self.abandonment(JobKey { id, group: DEAD }).map(|cause| match cause {
+            Abandoned::Caught => "caught",
+            Abandoned::Cancelled => "cancelled",
+        })
+    }
+
+    /// Why the work of a job is not wanted any more, if an ancestor has given it up.
+    pub(crate) fn abandonment(&self, job: JobKey) -> Option<Abandoned> {
+        let mut row = self.steps.job(job)?;
+        for _ in 0..ANCESTORS_MAX {
+            if let Some(cause) = self.steps.abandoned(row.number) {
+                return Some(cause);
+            }
+            let parent = row.parent.as_ref()?;
+            let is_joined = self.steps.has_joined_failure(parent);
+            let Some(job) = self.find_parent(parent) else {
+                // Later log entries mark the children of a parent that has just ended.
+                let is_caught = is_joined || self.bug.is(Bug::RedriveSkipsAllOrphans);
+                return self.steps.abandoned(parent.entry.0).or(is_caught.then_some(Abandoned::Caught));
+            };
+            if self.is_purged(job) {
+                return Some(Abandoned::Cancelled);
+            }
+            // A running parent may act on the failure before it stores anything.
+            let is_running = self.deliveries.get(job.delivery_key()).is_some_and(|it| it.lease().is_some());
+            if (is_joined && is_running) || self.steps.has_stored_failure(job, parent) {
+                return Some(Abandoned::Caught);
+            }
+            row = self.steps.job(job)?;
+        }
+        None
+    }
+
+    /// Returns true for a job that is deleted, although later log entries must still remove it.
+    fn is_purged(&self, JobKey { id, group }: JobKey) -> bool {
+        if group == DEAD {
+            return self.messages.options(id).is_some_and(|it| id <= self.topics.get(it.topic()).purged);
+        }
+        self.topics.try_group(group).is_none_or(|group| group.is_deleted)
+    }
+
     /// The IDs of a topic from `first` on, each with the shard time at which its DEADTTL ends.
     pub(crate) fn dead_letter_ends(
         &self,

@@ -154,6 +154,7 @@ impl View<'_> {
             }
             if let Some(details) = &mut entry.details {
                 details.until = None;
+                details.body_crc.0 = None;
             }
             let topic_bytes = entry.child().map_or(0, |(topic, _)| topic.len());
             let bytes = ENTRY_BYTES + label.len() + size.min(EVENT_VALUE_BYTES_MAX) + topic_bytes;

@@ -8,20 +8,22 @@
 use alloc::format;
 use alloc::vec::Vec;
 use bytes::Bytes;
-use quorate_protocol::feature_level::LevelChange;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::op::{
     DEFAULT_GROUP, DeadLetterRights, GetJob, JobIds, OnExpiry, Receipt, SetEntry, holds_dead_letters,
 };
 use quorate_protocol::reply::{Code, Reply};
+use quorate_protocol::wire::Added;
 
 use super::View;
 use crate::deliberate_bugs::Bug;
 use crate::shard_time::is_over;
 use crate::state::outcome::Ctx;
 use crate::state::queues::parts::deliveries::Delivery;
+use crate::state::queues::parts::history::Event;
 use crate::state::queues::parts::publisher_ids::IdKey;
 use crate::state::queues::parts::steps::{DEAD, JobKey, JobWait, Parent, WaitKind, job_key};
-use crate::state::queues::types::{DeliveryKey, NEVER, TopicNumber};
+use crate::state::queues::types::{DeliveryKey, NEVER, Order, TopicNumber};
 
 /// After this many deliveries that were no failures, a fault of the cluster counts as one. A job
 /// can take its machine down, with the node on it, and must become a dead letter in the end.
@@ -80,10 +82,30 @@ impl View<'_> {
         (first_id > self.topics.get(*topic).forgotten).then_some(name)
     }
 
-    /// Returns true for a dead letter that no consumer has, and whose first group exists.
+    /// The tenant and the key of a message that is stored in this topic. Only for a dead letter, or
+    /// during a backfill, does this read the message.
+    pub(crate) fn order_of_message(&self, topic: TopicNumber, id: u64) -> Option<Order> {
+        match self.unsettled(topic, id).next().filter(|_| self.messages.origin(id).is_none()) {
+            Some(key) => Some(self.deliveries.get(key).map_or(Order::MAIN, Delivery::order)),
+            None => self.messages.get(id).map(|message| message.first_order()),
+        }
+    }
+
+    /// Like `order_of_message`, for a job of the topic `name`. Of a job that is gone, only its last
+    /// event knows them.
+    pub(crate) fn order_of_job(&self, name: &Bytes, id: u64) -> Option<Order> {
+        if let Some(Located { topic, id }) = self.find_job(name, id).next() {
+            return self.order_of_message(topic, id);
+        }
+        let events = self.history.events(self.history.of_topic(self.topics.number(name)?)?);
+        let Event { tenant, key, .. } = self.read_event(events.last_of_job(id)?)?;
+        Some(Order { tenant: Added(tenant), key, ..Order::MAIN })
+    }
+
+    /// Returns true for the dead letter of a job, if no consumer has it and its first group exists.
     pub(crate) fn may_return(&self, id: u64) -> bool {
-        let origin =
-            self.messages.options(id).filter(|options| !options.is_leased()).and_then(|it| it.origin());
+        let options = self.messages.options(id).filter(|it| !it.is_leased() && !self.is_unread_letter(id));
+        let origin = options.and_then(|it| it.origin());
         origin.is_some_and(|(topic, group)| self.topics.find_named_group(topic, group).is_ok())
     }
 
@@ -238,6 +260,7 @@ impl View<'_> {
     /// default group, or has died there.
     pub(crate) fn find_job_key(&self, topic: &Bytes, id: u64) -> Option<JobKey> {
         self.find_job(topic, id).find_map(|message| match self.messages.origin(message.id) {
+            Some(_) if self.is_unread_letter(message.id) => None,
             Some((_, group)) => (group == DEFAULT_GROUP).then_some(JobKey { id: message.id, group: DEAD }),
             None => {
                 let key = DeliveryKey { group: self.topics.find_group(topic, None).ok()??, id: message.id };
@@ -290,6 +313,14 @@ impl View<'_> {
     /// Finds the parent of a child, unless it is gone.
     pub(crate) fn find_parent(&self, parent: &Parent) -> Option<JobKey> {
         self.steps.find_parent(parent, self.messages.ids_of_job(parent.first_id))
+    }
+
+    /// Returns true for a message that was published to a topic of dead letters. QWAIT refuses it
+    /// there, and it has no topic to return to.
+    pub(crate) fn can_never_wait(&self, level: FeatureLevel, job: JobKey) -> bool {
+        level.has(LevelChange::MessagesReceivable)
+            && job.group != DEAD
+            && self.is_dead_letter(job.delivery_key())
     }
 
     pub(crate) fn waits_for_inbox(&self, job: JobKey) -> bool {

@@ -6,7 +6,7 @@
 //! | `groups.rs` | which messages a group has, and whether it may deliver them |
 //! | `jobs.rs` | where a job is, who may answer it, and whether it has failed too often |
 //! | `descendants.rs` | what the option CHILDREN reaches |
-//! | `dead_letters.rs` | when dead letters end, and which of them must stay |
+//! | `dead_letters.rs` | when dead letters end, which of them must stay, and which REDRIVE leaves |
 //! | `events.rs` | what an event keeps of a job, and the room that events need |
 //! | `begun_jobs.rs` | which job is next while a node is short of room |
 //! | `deadlines.rs` | the next deadline of any part |

@@ -22,7 +22,7 @@ const DECODED_OPTIONS_BYTES: u64 = 280;
 /// A byte of KEY is in the row of a delivery and in its subqueue, and in the message's file.
 const KEY_BYTE: Space = Space::new(2, 2);
 const NAME: Space = Space::new(230, 28);
-pub(crate) const HASHED_ID: Space = Space::new(42, 44);
+pub(crate) const HASHED_ID: Space = Space::new(42, 45);
 const DURABLE_JOB: Space = Space::new(160, 48);
 const STEP_ENTRY: Space = Space::new(170, 32);
 pub(super) const EVENT: Space = Space::new(56, 21);

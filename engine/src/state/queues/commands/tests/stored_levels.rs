@@ -41,3 +41,51 @@ fn the_messages_that_level_6_has_accepted_without_room_can_be_received_after_the
     q.ctx.level = FeatureLevel::FLOOR;
     assert!(receives(&mut q, &job, "r1") && receives(&mut q, &job, "r2"));
 }
+
+#[test]
+fn a_name_of_level_8_gets_its_tenant_from_the_job_or_its_event() {
+    let mut q = queues();
+    q.ctx.level = FeatureLevel(8);
+    q.send(1, "QSET h HISTORY 10 60000");
+    let jobs = ["h", "t"].map(|topic| {
+        let job = q.send(1, &format!("PUB {topic} job NAME x TENANT a"));
+        assert_eq!(q.send(1, &format!("PUB {topic} job NAME x TENANT b")), job);
+        job
+    });
+    q.ctx.level = FeatureLevel::NEWEST;
+    for (topic, job) in ["h", "t"].into_iter().zip(jobs) {
+        let [own, other] = ["a", "b"].map(|tenant| format!("PUB {topic} job NAME x TENANT {tenant}"));
+        assert!(q.send(1, &other).contains("another tenant"));
+        q.send(1, &format!("FETCH {topic}"));
+        assert_eq!(q.send(1, &format!("ACK {topic} {job}")), "1");
+        assert_eq!(q.send(1, &own), job);
+        // Without an event, nothing tells this from a repeated request, which must not fail.
+        assert_eq!(q.send(1, &other).contains("another tenant"), topic == "h");
+    }
+}
+
+#[test]
+fn at_level_8_unread_messages_go_and_redrive_runs_each_child() {
+    let (mut q, job) = job_with_steps(8, 0);
+    let [first, _] = ["a", "b"].map(|name| {
+        let child = q.send(1, &format!("PUB c x PARENT t {job}@1 {name}"));
+        q.send(1, "FETCH c");
+        q.send(1, &format!("NACK c {child} DEAD"));
+        q.send(1, &format!("QSTEP t {job}@1 {name} error:"));
+        child
+    });
+    assert!(!q.send(1, &format!("QWAIT t {job}@1 CHILDREN a")).contains("body_crc"));
+    assert!(!q.send(1, &format!("QGET c {first}")).contains("no_redrive"));
+    q.ctx.level = FeatureLevel::NEWEST;
+    assert_eq!(q.send(1, "REDRIVE c.dlq"), "0");
+
+    let (mut q, job) = job_with_steps(8, 0);
+    let child = q.send(1, &format!("PUB c x PARENT t {job}@1 a"));
+    q.send(1, "FETCH c");
+    q.send(1, &format!("NACK c {child} DEAD"));
+    q.send(1, &format!("QSTEP t {job}@1 a error:"));
+    assert_eq!(q.send(1, "REDRIVE c.dlq"), "1");
+    q.send(1, &format!("QSIGNAL t {job} m v INBOX"));
+    assert_eq!(q.send(1, &format!("ACK t {job}")), "1");
+    assert_eq!(q.send(1, "FETCH t.dlq"), "(nil)");
+}

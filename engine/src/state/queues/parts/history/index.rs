@@ -109,6 +109,11 @@ impl EventIndex {
         self.events.rows_from([]).map(|[id, ..]| id)
     }
 
+    /// The ID of the newest event of a job.
+    pub(crate) fn last_of_job(&self, first_id: u64) -> Option<u64> {
+        indexed_ids(&self.by_job, first_id, 0..u64::MAX).next()
+    }
+
     /// The events that a search must examine, the newest first and none from before the shard time
     /// `since`. Each ID comes with false if the event certainly does not match.
     pub(crate) fn candidates<'a>(

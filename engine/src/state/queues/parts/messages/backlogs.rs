@@ -139,6 +139,7 @@ pub(crate) struct IndexedOptions {
     unique: Option<Bytes>,
     ttl: Option<u64>,
     is_redriven: bool,
+    is_unread_letter: bool,
     origin: Option<OriginGroup>,
     first_id: Option<NonZeroU64>,
     /// The number of groups in which a consumer has the message. A deleted group counts until its
@@ -162,6 +163,11 @@ impl IndexedOptions {
 
     pub(crate) fn is_redriven(&self) -> bool {
         self.is_redriven
+    }
+
+    /// See `Message::is_unread_letter`.
+    pub(crate) fn is_unread_letter(&self) -> bool {
+        self.is_unread_letter
     }
 
     /// The topic and the group in which a dead letter has failed.
@@ -263,6 +269,7 @@ impl Backlogs {
                 unique,
                 ttl,
                 is_redriven,
+                is_unread_letter: message.is_unread_letter(),
                 origin,
                 first_id,
                 leases: 0,

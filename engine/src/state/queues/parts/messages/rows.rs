@@ -159,6 +159,12 @@ impl Message {
         self.details()?.first_id
     }
 
+    /// Returns true for the dead letter of `commands/unread.rs`. No other one with `JobDetails` lacks
+    /// a first ID. A header would be no proof, because each publisher can set it.
+    pub(crate) fn is_unread_letter(&self) -> bool {
+        self.origin().is_some() && self.details().is_some_and(|details| details.first_id.is_none())
+    }
+
     pub(crate) fn reason(&self) -> Option<&Reason> {
         self.details()?.reason.as_ref()
     }

@@ -5,21 +5,23 @@ use alloc::boxed::Box;
 use crate::collections::packed_rows::PackedRows;
 use crate::state::id_hash::IdHash;
 use crate::state::ordered_table::Row;
-use crate::state::queues::types::{HashedId, HashedKey};
+use crate::state::queues::types::{HashedId, HashedKey, IdHolder, TenantHash};
 use crate::state::sorted_map::SortedMap;
 
-/// Each row has the topic, the deadline, the two halves of the hash, the message and the window.
+/// Each row has the topic, the deadline, the two halves of the hash, the message, the window and
+/// the tenant.
 #[derive(Default)]
-pub(super) struct HashedRows(PackedRows<6>);
+pub(super) struct HashedRows(PackedRows<7>);
 
 fn columns_of(key: &HashedKey) -> [u64; 4] {
     let [high, low] = key.hash.halves();
     [key.topic(), key.until.get(), high, low]
 }
 
-fn unpack([topic, until, high, low, message, window_s]: [u64; 6]) -> (HashedKey, HashedId) {
+fn unpack([topic, until, high, low, message, window_s, tenant]: [u64; 7]) -> (HashedKey, HashedId) {
     let window_s = u32::try_from(window_s).unwrap_or(u32::MAX);
-    (HashedKey::new(topic, until, IdHash::from_halves([high, low])), HashedId { message, window_s })
+    let holder = IdHolder { message, tenant: TenantHash(tenant) };
+    (HashedKey::new(topic, until, IdHash::from_halves([high, low])), HashedId { holder, window_s })
 }
 
 fn for_table((key, value): (HashedKey, HashedId)) -> (HashedKey, Row<HashedId, ()>) {
@@ -46,7 +48,8 @@ impl SortedMap<HashedKey, Row<HashedId, ()>> for HashedRows {
     fn replace(&mut self, key: HashedKey, row: Row<HashedId, ()>) -> Option<(HashedKey, Row<HashedId, ()>)> {
         let old = self.remove_entry(&key);
         let [topic, until, high, low] = columns_of(&key);
-        self.0.insert([topic, until, high, low, row.value.message, row.value.window_s.into()]);
+        let HashedId { holder, window_s } = row.value;
+        self.0.insert([topic, until, high, low, holder.message, window_s.into(), holder.tenant.0]);
         old
     }
 

@@ -27,7 +27,7 @@ const TOPIC_FACTOR: u64 = 0x9e37_79b9;
 
 /// Gives the beginning of a key to a caller that knows the topic and the message.
 fn message_entry(key: &HashedKey, row: HashedId) -> [u64; 4] {
-    [key.topic(), row.message, key.until.get(), key.hash.prefix()]
+    [key.topic(), row.holder.message, key.until.get(), key.hash.prefix()]
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -111,7 +111,7 @@ impl HashedIds {
         entries.flat_map(move |[_, _, until, prefix]| {
             self.rows_from(HashedKey::new(topic, until, IdHash::first_with(prefix)))
                 .take_while(move |(key, _)| key.until.get() == until && key.hash.prefix() == prefix)
-                .filter_map(move |(key, row)| (row.message == message).then_some(key))
+                .filter_map(move |(key, row)| (row.holder.message == message).then_some(key))
         })
     }
 
@@ -161,7 +161,7 @@ impl HashedIds {
         let empty = OfTopic { stored: 0, known: 0, first_deadline: u64::MAX };
         let of_topic = self.topics.entry(topic.number).or_insert(empty);
         of_topic.stored += 1;
-        of_topic.known += usize::from(row.message > topic.forgotten);
+        of_topic.known += usize::from(row.holder.message > topic.forgotten);
         if key.until.get() < of_topic.first_deadline {
             self.update_deadline(topic.number);
         }
@@ -174,7 +174,7 @@ impl HashedIds {
         self.by_hash.remove(self.hash_entry(key));
         let of_topic = self.topics.get_mut(&topic.number).expect("every row is counted");
         of_topic.stored -= 1;
-        of_topic.known -= usize::from(row.message > topic.forgotten);
+        of_topic.known -= usize::from(row.holder.message > topic.forgotten);
         if key.until.get() == of_topic.first_deadline {
             self.update_deadline(topic.number);
         }
@@ -228,7 +228,7 @@ impl HashedIds {
     pub(super) fn sweep(&mut self, topic: &Topic, count: usize) {
         if let Some(first) = self.sweeps.remove(&topic.number)
             && let Some(next) =
-                self.remove_where(topic, first, count, |_, row| row.message <= topic.forgotten)
+                self.remove_where(topic, first, count, |_, row| row.holder.message <= topic.forgotten)
         {
             self.sweeps.insert(topic.number, next);
         }

@@ -25,7 +25,7 @@ use quorate_protocol::feature_level::LevelChange;
 use crate::collections::deferred_drop::DeferredDrop;
 use crate::state::id_hash::IdHash;
 use crate::state::outcome::Ctx;
-use crate::state::queues::types::{HashedId, HashedKey, Topic, TopicNumber};
+use crate::state::queues::types::{HashedId, HashedKey, IdHolder, Topic, TopicNumber};
 use crate::state::tables::tables;
 use hashes::HashedIds;
 use texts::{PublisherId, TextIds};
@@ -90,17 +90,19 @@ impl PublisherIds {
         self.texts.known(topic) + self.hashes.known(topic)
     }
 
-    /// The key of an ID and its message, also if QDEL has forgotten it.
-    pub(crate) fn find(&self, topic: TopicNumber, id: &Bytes) -> Option<(IdKey, u64)> {
+    /// The key of an ID and its job, also if QDEL has forgotten it.
+    pub(crate) fn find(&self, topic: TopicNumber, id: &Bytes) -> Option<(IdKey, IdHolder)> {
         match self.texts.get(topic, id) {
-            Some(row) => Some((IdKey::Text(topic, id.clone()), row.message)),
-            None => self.hashes.find(topic, id).map(|(key, row)| (IdKey::Hashed(key), row.message)),
+            Some(row) => Some((IdKey::Text(topic, id.clone()), row.holder)),
+            None => self.hashes.find(topic, id).map(|(key, row)| (IdKey::Hashed(key), row.holder)),
         }
     }
 
-    /// The message of an earlier PUB with this ID, unless QDEL has forgotten it.
-    pub(crate) fn known_message(&self, topic: &Topic, id: &Bytes) -> Option<u64> {
-        self.find(topic.number, id).map(|(_, message)| message).filter(|message| *message > topic.forgotten)
+    /// The job of an earlier PUB with this ID, unless QDEL has forgotten it.
+    pub(crate) fn known_holder(&self, topic: &Topic, id: &Bytes) -> Option<IdHolder> {
+        self.find(topic.number, id)
+            .map(|(_, holder)| holder)
+            .filter(|holder| holder.message > topic.forgotten)
     }
 
     /// The IDs that stand for a message. There are several if UNIQUE has merged their PUBs.
@@ -114,7 +116,7 @@ impl PublisherIds {
         let texts =
             self.texts.iter().map(|((topic, text), row)| (IdKey::Text(*topic, text.clone()), row.clone()));
         texts.chain(self.hashes.iter().map(|(key, row)| {
-            (IdKey::Hashed(key), PublisherId { message: row.message, until: key.until.get() })
+            (IdKey::Hashed(key), PublisherId { holder: row.holder, until: key.until.get() })
         }))
     }
 
@@ -139,38 +141,38 @@ impl PublisherIds {
         }
     }
 
-    /// Stores a new ID that stands for `message`. Its window begins now.
-    pub(crate) fn add(&mut self, ctx: &Ctx, topic: &Topic, id: Bytes, message: u64) {
+    /// Stores a new ID that stands for `holder`. Its window begins now.
+    pub(crate) fn add(&mut self, ctx: &Ctx, topic: &Topic, id: Bytes, holder: IdHolder) {
         if ctx.level.has(LevelChange::NamesHashed) {
-            self.begin_window(topic, IdHash::of(&id), message, ctx.time);
+            self.begin_window(topic, IdHash::of(&id), holder, ctx.time);
         } else {
-            self.texts.add(topic, id, message, ctx.time);
+            self.texts.add(topic, id, holder, ctx.time);
         }
     }
 
-    fn begin_window(&mut self, topic: &Topic, hash: IdHash, message: u64, now: u64) {
+    fn begin_window(&mut self, topic: &Topic, hash: IdHash, holder: IdHolder, now: u64) {
         let until = now.saturating_add(topic.dedup_ms());
-        self.add_hash(topic, hash, until, HashedId::new(message, topic.dedup_ms()));
+        self.add_hash(topic, hash, until, HashedId::new(holder, topic.dedup_ms()));
     }
 
     fn add_hash(&mut self, topic: &Topic, hash: IdHash, until: u64, row: HashedId) {
         // The sweep after QDEL may have passed the place of this row. So it expires at once.
-        let until = if row.message > topic.forgotten { until } else { 0 };
+        let until = if row.holder.message > topic.forgotten { until } else { 0 };
         self.hashes.insert(topic, HashedKey::new(topic.number, until, hash), row);
     }
 
     /// Stores the name of a new job.
-    pub(crate) fn add_name(&mut self, topic: &Topic, name: Bytes, message: u64) {
-        self.texts.add_name(topic, name, message);
+    pub(crate) fn add_name(&mut self, topic: &Topic, name: Bytes, holder: IdHolder) {
+        self.texts.add_name(topic, name, holder);
     }
 
     /// Makes a known ID the name of its job, which must exist. Does nothing if the job has a name.
     pub(crate) fn turn_into_name(&mut self, topic: &Topic, id: &Bytes) {
-        if let Some((key, message)) = self.find(topic.number, id)
-            && self.texts.name_of(message).is_none()
+        if let Some((key, holder)) = self.find(topic.number, id)
+            && self.texts.name_of(holder.message).is_none()
         {
             self.remove(topic, key);
-            self.add_name(topic, id.clone(), message);
+            self.add_name(topic, id.clone(), holder);
         }
     }
 
@@ -179,9 +181,10 @@ impl PublisherIds {
         if !ctx.level.has(LevelChange::NamesHashed) {
             return self.texts.end_name(topic, first_id, ctx.time);
         }
-        if let Some((_, name)) = self.texts.name_of(first_id).cloned() {
-            self.begin_window(topic, IdHash::of(&name), first_id, ctx.time);
-            self.texts.remove(topic, name);
+        if let Some((_, name)) = self.texts.name_of(first_id).cloned()
+            && let Some(row) = self.texts.remove(topic, name.clone())
+        {
+            self.begin_window(topic, IdHash::of(&name), row.holder, ctx.time);
         }
     }
 
@@ -193,15 +196,15 @@ impl PublisherIds {
             return Some(message);
         }
         let (key, row) = self.hashes.find(topic.number, id)?;
-        if row.message <= topic.forgotten {
+        if row.holder.message <= topic.forgotten {
             self.hashes.remove(topic, &key);
             return None;
         }
         if let Some(now) = renewed_at {
             self.hashes.remove(topic, &key);
-            self.begin_window(topic, key.hash, row.message, now);
+            self.begin_window(topic, key.hash, row.holder, now);
         }
-        Some(row.message)
+        Some(row.holder.message)
     }
 
     pub(crate) fn load_text(&mut self, topic: &Topic, id: Bytes, row: PublisherId) {
@@ -233,10 +236,10 @@ impl PublisherIds {
     /// Replaces such a text by its hash. The deadline stays.
     pub(crate) fn hash_old_text(&mut self, topic: &Topic, text: Bytes, now: u64) {
         let hash = IdHash::of(&text);
-        let Some(PublisherId { message, until }) = self.texts.remove(topic, text) else { return };
+        let Some(PublisherId { holder, until }) = self.texts.remove(topic, text) else { return };
         // The row does not say which DEDUP it had. But its window cannot begin in the future.
         let window_ms = topic.dedup_ms().max(until.saturating_sub(now).next_multiple_of(1000));
-        self.add_hash(topic, hash, until, HashedId::new(message, window_ms));
+        self.add_hash(topic, hash, until, HashedId::new(holder, window_ms));
     }
 
     /// Examines `count` IDs of a topic from `first` on, and removes those whose windows have begun

@@ -9,7 +9,7 @@ use quorate_protocol::wire::Wire;
 use super::hashes::HashedIds;
 use crate::state::id_hash::IdHash;
 use crate::state::ordered_table::{Rows, Table};
-use crate::state::queues::types::{HashedId, HashedKey, Topic};
+use crate::state::queues::types::{HashedId, HashedKey, IdHolder, TenantHash, Topic};
 use crate::state::table_id::TableId;
 use crate::state::tables::Tables;
 use crate::state::test_commands::Random;
@@ -37,7 +37,7 @@ fn loaded(model: &Model, seed: u64) -> HashedIds {
 fn check_searches(ids: &HashedIds, model: &Model, topic: u64, message: u64, time: u64) {
     let of_topic = || model.iter().filter(|(key, _)| key.topic() == topic);
     assert_eq!((ids.len(), ids.stored(topic)), (model.len(), of_topic().count()));
-    let of_message = of_topic().filter(|(_, row)| row.message == message);
+    let of_message = of_topic().filter(|(_, row)| row.holder.message == message);
     assert!(ids.of_message(topic, message).eq(of_message.map(|(key, _)| *key)));
     let first = model.keys().map(|key| (key.until.get(), key.topic())).min();
     assert_eq!(ids.first_deadline(), first);
@@ -88,16 +88,19 @@ fn searches_sweeps_and_snapshots_see_the_rows_of_a_sorted_map() {
                 ids.remove(&topic, &stored);
                 model.remove(&stored);
             } else if step / 750 % 2 == 0 {
-                let row = HashedId::new(message, 1 << random.below(50));
+                let tenants = [TenantHash::UNKNOWN, TenantHash::of(None), TenantHash::of(Some(&text))];
+                let holder = IdHolder { message, tenant: tenants[step % tenants.len()] };
+                assert_eq!(IdHolder::from_wire(holder.to_wire()), Ok(holder));
+                let row = HashedId::new(holder, 1 << random.below(50));
                 ids.insert(&topic, key, row);
                 model.insert(key, row);
             } else {
                 let first = HashedKey::new(topic.number, time >> random.below(64), hash);
                 let rows = model.range(first..).take_while(|(key, _)| key.topic() == topic.number);
                 let rows = Vec::from_iter(rows.take(6).map(|(key, row)| (*key, *row)));
-                let next = ids.remove_where(&topic, first, 5, |_, row| row.message <= message);
+                let next = ids.remove_where(&topic, first, 5, |_, row| row.holder.message <= message);
                 assert_eq!(next, rows.get(5).map(|(key, _)| *key));
-                for (key, _) in rows.iter().take(5).filter(|(_, row)| row.message <= message) {
+                for (key, _) in rows.iter().take(5).filter(|(_, row)| row.holder.message <= message) {
                     model.remove(key);
                 }
             }

@@ -17,7 +17,7 @@ use crate::collections::compact_bytes::compact_bytes;
 use crate::collections::deferred_drop::DeferredDrop;
 use crate::collections::deque_map::{DequeMap, DequeSet};
 use crate::state::ordered_table::{Table, discard};
-use crate::state::queues::types::{NEVER, Topic, TopicNumber};
+use crate::state::queues::types::{IdHolder, NEVER, Topic, TopicNumber};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
 
@@ -26,8 +26,7 @@ wire_struct! {
     /// repeats its PUB, then the duplicate is detected. The key of this row is (topic number, ID).
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct PublisherId {
-        /// The message that was first published with this ID.
-        pub message: u64,
+        pub holder: IdHolder,
         /// The lease time until which duplicates are detected. Then this row is removed. `NEVER`
         /// for a name.
         pub until: u64,
@@ -107,9 +106,9 @@ impl TextIds {
         self.deadlines.first()
     }
 
-    /// Stores a new ID that stands for `message`, from the lease time `now` on.
-    pub(crate) fn add(&mut self, topic: &Topic, id: Bytes, message: u64, now: u64) {
-        self.insert(topic, id, PublisherId { message, until: end_of_window(topic, now) });
+    /// Stores a new ID that stands for `holder`, from the lease time `now` on.
+    pub(crate) fn add(&mut self, topic: &Topic, id: Bytes, holder: IdHolder, now: u64) {
+        self.insert(topic, id, PublisherId { holder, until: end_of_window(topic, now) });
     }
 
     #[inline]
@@ -128,8 +127,8 @@ impl TextIds {
     }
 
     /// Stores the name of a new job.
-    pub(crate) fn add_name(&mut self, topic: &Topic, name: Bytes, message: u64) {
-        self.insert(topic, name, PublisherId { message, until: NEVER });
+    pub(crate) fn add_name(&mut self, topic: &Topic, name: Bytes, holder: IdHolder) {
+        self.insert(topic, name, PublisherId { holder, until: NEVER });
     }
 
     /// Called when a job has ended at the lease time `now`. Begins the window of its name.
@@ -145,12 +144,12 @@ impl TextIds {
     /// `renewed_at`, its window begins again, unless it is a name. A forgotten ID is removed, so
     /// that the PUB can store it anew.
     pub(crate) fn repeat(&mut self, topic: &Topic, id: &Bytes, renewed_at: Option<u64>) -> Option<u64> {
-        let row = self.remove(topic, id.clone()).filter(|row| row.message > topic.forgotten)?;
+        let row = self.remove(topic, id.clone()).filter(|row| row.holder.message > topic.forgotten)?;
         match renewed_at {
-            Some(now) if row.until != NEVER => self.add(topic, id.clone(), row.message, now),
+            Some(now) if row.until != NEVER => self.add(topic, id.clone(), row.holder, now),
             _ => self.insert(topic, id.clone(), row.clone()),
         }
-        Some(row.message)
+        Some(row.holder.message)
     }
 
     /// Adds a row, which must be new.
@@ -159,13 +158,13 @@ impl TextIds {
         counts.stored += 1;
         counts.text_bytes += id.len() as u64;
         self.text_bytes += id.len() as u64;
-        counts.known += usize::from(row.message > topic.forgotten);
+        counts.known += usize::from(row.holder.message > topic.forgotten);
         let key = (topic.number, compact_bytes(id));
         if row.until == NEVER {
-            self.names.insert(row.message, key.clone());
+            self.names.insert(row.holder.message, key.clone());
         } else {
             self.deadlines.insert((row.until, key.clone()));
-            self.by_message.insert((row.message, key.clone()));
+            self.by_message.insert((row.holder.message, key.clone()));
         }
         self.rows.insert(key, row);
     }
@@ -177,17 +176,17 @@ impl TextIds {
         counts.stored -= 1;
         counts.text_bytes -= key.1.len() as u64;
         self.text_bytes -= key.1.len() as u64;
-        counts.known -= usize::from(row.message > topic.forgotten);
+        counts.known -= usize::from(row.holder.message > topic.forgotten);
         if counts.stored == 0 {
             self.counts.remove(&topic.number);
             self.sweeps.remove(&topic.number);
         }
         let deadline = (row.until, key);
         if row.until == NEVER {
-            self.names.remove(&row.message);
+            self.names.remove(&row.holder.message);
         } else {
             self.deadlines.remove(&deadline);
-            self.by_message.remove(&(row.message, deadline.1));
+            self.by_message.remove(&(row.holder.message, deadline.1));
         }
         Some(row)
     }
@@ -211,7 +210,8 @@ impl TextIds {
     pub(crate) fn sweep(&mut self, topic: &Topic, count: usize) {
         let Some(first) = self.sweeps.remove(&topic.number) else { return };
         let rows = self.rows.range((topic.number, first)..(topic.number + 1, Bytes::new()));
-        let mut ids: Vec<_> = rows.take(count + 1).map(|((_, id), row)| (id.clone(), row.message)).collect();
+        let mut ids: Vec<_> =
+            rows.take(count + 1).map(|((_, id), row)| (id.clone(), row.holder.message)).collect();
         if ids.len() > count
             && let Some((next, _)) = ids.pop()
         {
@@ -237,12 +237,17 @@ fn end_of_window(topic: &Topic, now: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::queues::types::TenantHash;
+
+    fn holder(message: u64) -> IdHolder {
+        IdHolder { message, tenant: TenantHash::UNKNOWN }
+    }
 
     #[test]
     fn a_repetition_renews_the_window() {
         let (mut ids, topic, id) = (TextIds::default(), Topic::default(), Bytes::from("a"));
         assert_eq!(ids.repeat(&topic, &id, Some(0)), None);
-        ids.add(&topic, id.clone(), 7, 0);
+        ids.add(&topic, id.clone(), holder(7), 0);
         assert_eq!(ids.repeat(&topic, &id, Some(50)), Some(7));
         assert_eq!([1, 51].map(|late| ids.count_due(topic.dedup_ms() + late, 9)), [0, 1]);
         assert_eq!(ids.of_message(7).count(), 1);
@@ -252,12 +257,12 @@ mod tests {
     fn a_sweep_removes_only_the_forgotten_ids() {
         let (mut ids, mut topic) = (TextIds::default(), Topic::default());
         for (message, id) in [(1, "a"), (2, "b"), (3, "d")] {
-            ids.add(&topic, id.into(), message, 0);
+            ids.add(&topic, id.into(), holder(message), 0);
         }
         topic.forgotten = 3;
         ids.forget_all(topic.number);
         ids.start_sweep(topic.number);
-        ids.add(&topic, "c".into(), 4, 0);
+        ids.add(&topic, "c".into(), holder(4), 0);
         assert_eq!((ids.stored(topic.number), ids.known(topic.number)), (4, 1));
         ids.sweep(&topic, 2);
         assert_eq!((ids.stored(topic.number), ids.first_swept()), (2, Some(topic.number)));

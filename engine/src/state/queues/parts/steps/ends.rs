@@ -2,8 +2,10 @@
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 
 use super::Steps;
+use super::abandoned::Abandoned;
 use super::counts::StepCounts;
 use super::rows::{DEAD, DurableJob, JobKey, Parent, StepEntry, StepEntryState, kind_and_name};
 use crate::deliberate_bugs::Bug;
@@ -14,6 +16,15 @@ use crate::state::work_budget::WorkBudget;
 const REMOVED_AT_ONCE_MAX: u16 = 16;
 /// One unit of `WorkBudget` pays for the removal of this many entries.
 const REMOVALS_PER_UNIT: usize = 2;
+
+/// Whom the caller of `remove_ended` must tell.
+#[derive(Default)]
+pub(crate) struct Relatives {
+    /// The parents whose children are gone.
+    pub parents: Vec<Parent>,
+    /// The first IDs of the children that `abandon_child` must mark.
+    pub children: Vec<(u64, Abandoned)>,
+}
 
 impl Steps {
     /// Returns the parent of a job that has succeeded. The caller must give it the result.
@@ -26,40 +37,47 @@ impl Steps {
     /// Ends a job, if it is durable. If it still has a parent, `remove_ended` reports this later.
     /// Returns the number of its unread messages.
     #[inline]
-    pub(crate) fn end(&mut self, job: JobKey) -> u64 {
-        if self.jobs.is_empty() { 0 } else { self.remove_job(job) }
+    pub(crate) fn end(&mut self, level: FeatureLevel, job: JobKey) -> u64 {
+        if self.jobs.is_empty() { 0 } else { self.remove_job(level, job) }
     }
 
     /// Ends the durable jobs of a deleted message: its dead letter, or one that had no row in its
     /// group when PURGE took all messages from it. Returns the number of their unread messages.
     #[inline]
-    pub(crate) fn end_message(&mut self, id: u64) -> u64 {
+    pub(crate) fn end_message(&mut self, level: FeatureLevel, id: u64) -> u64 {
         let mut unread = 0;
         while !self.jobs.is_empty() {
             let Some((job, _)) = self.jobs_of(id).next() else { break };
-            unread += self.remove_job(job);
+            unread += self.remove_job(level, job);
         }
         unread
     }
 
-    fn remove_job(&mut self, job: JobKey) -> u64 {
+    fn remove_job(&mut self, level: FeatureLevel, job: JobKey) -> u64 {
         let group = job.group;
         let Some(row) = self.take(job) else { return 0 };
         let unread = row.unread_messages().map_or(0, u64::from);
         // The parent of a dead letter has learned of the failure when the child died.
         let parent = row.parent.filter(|_| group != DEAD && !self.bug.is(Bug::RemovedChildUnreported));
-        if parent.is_some() || row.entries > REMOVED_AT_ONCE_MAX {
+        let leaves_children = || {
+            level.has(LevelChange::AbandonedChildrenSkipped)
+                && self
+                    .children_of(row.number)
+                    .any(|(_, entry)| self.left_to_child(row.number, entry).is_some())
+        };
+        if parent.is_some() || row.entries > REMOVED_AT_ONCE_MAX || leaves_children() {
             self.ended.insert(row.number, parent);
         } else if !self.bug.is(Bug::EntriesOutliveJob) {
-            while self.remove_entry_of(row.number) {}
+            while self.remove_entry_of(row.number).is_some() {}
+            self.abandoned.remove(&row.number);
         }
         unread
     }
 
-    /// Removes one entry of a job that is gone. Returns false if there was none.
-    fn remove_entry_of(&mut self, number: u64) -> bool {
-        let first = self.entries_of(number).next().map(|(key, _)| key.clone());
-        first.is_some_and(|key| self.entries.remove(&key).is_some())
+    /// Removes one entry of a job that is gone, and returns it.
+    fn remove_entry_of(&mut self, number: u64) -> Option<StepEntry> {
+        let first = self.entries_of(number).next().map(|(key, _)| key.clone())?;
+        self.entries.remove(&first)
     }
 
     /// Returns true if `remove_ended` has work.
@@ -67,22 +85,29 @@ impl Steps {
         !self.ended.is_empty()
     }
 
-    /// Removes the entries of ended jobs as far as `budget` permits. Returns the parents of these
-    /// jobs, which the caller must tell that their children are gone.
-    pub(crate) fn remove_ended(&mut self, budget: &mut WorkBudget) -> Vec<Parent> {
-        let mut parents = Vec::new();
+    /// Removes the entries of ended jobs as far as `budget` permits.
+    pub(crate) fn remove_ended(&mut self, level: FeatureLevel, budget: &mut WorkBudget) -> Relatives {
+        let mut relatives = Relatives::default();
         budget.spend_in_parts(REMOVALS_PER_UNIT, |parts| {
             while let Some((&number, parent)) = self.ended.first().filter(|_| parts.take(1)) {
                 if let Some(parent) = parent {
                     parts.take(2 * REMOVALS_PER_UNIT);
-                    parents.push(Parent::clone(parent));
+                    relatives.parents.push(Parent::clone(parent));
                     self.ended.insert(number, None);
-                } else if !self.remove_entry_of(number) {
+                } else if let Some(entry) = self.remove_entry_of(number) {
+                    if level.has(LevelChange::AbandonedChildrenSkipped)
+                        && let Some(child) = self.left_to_child(number, &entry)
+                    {
+                        parts.take(REMOVALS_PER_UNIT);
+                        relatives.children.push(child);
+                    }
+                } else {
                     self.ended.remove(&number);
+                    self.abandoned.remove(&number);
                 }
             }
         });
-        parents
+        relatives
     }
 
     /// Takes a job out without ending it. The caller must pass it to `add_dead_letter`.
@@ -100,7 +125,7 @@ impl Steps {
         row.wait.open = 0;
         self.insert_job(JobKey { id, group: DEAD }, row);
         if self.bug.is(Bug::DeadLetterLosesSteps) {
-            self.end(JobKey { id, group: DEAD });
+            self.end(FeatureLevel::NEWEST, JobKey { id, group: DEAD });
         }
     }
 

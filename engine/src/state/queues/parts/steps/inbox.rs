@@ -9,6 +9,7 @@
 
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{ENTRIES_MAX, ENTRIES_WITH_RECEIVES_MAX, UNREAD_BYTES_MAX, UNREAD_MAX};
 use quorate_protocol::op::Awaited;
@@ -115,6 +116,21 @@ impl Steps {
             return unread.next();
         }
         unread.min_by_key(|(_, entry)| entry.position)
+    }
+
+    /// The IDs and values of the unread messages, the oldest first.
+    #[inline]
+    pub(crate) fn unread(&self, job: JobKey) -> Vec<(&[u8], &[u8])> {
+        let Some(row) = self.job(job).filter(|row| row.unread_messages().is_some()) else {
+            return Vec::new();
+        };
+        let messages = self.entries_of_kind(row.number, StepEntryKind::Message);
+        let mut unread = Vec::from_iter(messages.filter(|(_, entry)| entry.is_open()));
+        unread.sort_by_key(|(_, entry)| entry.position);
+        unread
+            .into_iter()
+            .map(|(label, entry)| (kind_and_name(label).1, entry.value.as_deref().unwrap_or_default()))
+            .collect()
     }
 
     /// Closes a receive with the value of the unread message `label`.

@@ -10,6 +10,7 @@
 //! | `inbox.rs` | the messages to a job |
 //! | `reopen.rs` | how the value of a receive or a signal is discarded |
 //! | `ends.rs` | how a job ends, becomes a dead letter, and returns |
+//! | `abandoned.rs` | which children their parents have given up |
 //! | `counts.rs` | the sizes by group |
 //! | `marks.rs` | which entries a worker does not know yet |
 //!
@@ -19,7 +20,9 @@
 //! - A job that waits has `JobWait::open` open entries with `wait == JobWait::number`. Only
 //!   `close_entry` closes them, and it reports the last one. So no wake-up is lost.
 //! - No command finds the entries of a job in `ended`.
+//! - Each key of `abandoned` is the number of one of `jobs`, or a key of `ended`.
 
+mod abandoned;
 mod counts;
 mod ends;
 mod inbox;
@@ -41,6 +44,7 @@ use crate::state::ordered_table::{ORDINARY_ROW_BYTES, ROW_MEMORY_BYTES, Rows, Ta
 use crate::state::queues::types::{GroupNumber, Label, Seniority};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
+pub(crate) use abandoned::Abandoned;
 use counts::GroupCounts;
 pub(crate) use counts::StepCounts;
 use rows::StepEntryKey;
@@ -60,6 +64,8 @@ tables! {
             /// The numbers of jobs that are gone, while they have entries, or a parent that must
             /// still learn of their end.
             ended: Table<u64, Option<Box<Parent>>> = Table::new(TableId::EndedDurableJobs),
+            /// By `DurableJob::number`.
+            abandoned: Table<u64, Abandoned> = Table::new(TableId::AbandonedJobs),
         }
         local {
             counts: GroupCounts,
@@ -212,8 +218,16 @@ impl Steps {
     }
 
     /// Stores the open entry of a new child, with the topic and the ID of the child.
-    pub(crate) fn add_child(&mut self, job: JobKey, label: Label, topic: &[u8], id: u64, now: u64) {
+    pub(crate) fn add_child(
+        &mut self,
+        job: JobKey,
+        label: Label,
+        (topic, id): (&[u8], u64),
+        body_crc: Option<u32>,
+        now: u64,
+    ) {
         let mut entry = StepEntry::new(StepEntryState::Open, None, now);
+        entry.details_mut().body_crc.0 = body_crc;
         entry.details_mut().child = Some((Label::new(topic), id));
         self.put(job, label, entry);
     }

@@ -186,13 +186,16 @@ wire_enum! {
 wire_struct! {
     #[derive(Debug, Clone, PartialEq, Eq, Default)]
     pub struct StepEntryDetails {
-        /// The `JobWait::number` of the last wait for it, or 0.
+        /// The `JobWait::number` of the last wait for it, or 0. A failed child has 1 if a QWAIT has
+        /// named it only after its failure.
         pub wait: u32,
         /// How often QREOPEN has discarded its value, modulo 256.
         pub reopenings: Added<u8>,
         pub is_sleep: bool,
         /// The state of a job that waits for this signal. The first QWAIT sets it.
         pub until: Option<MessageState>,
+        /// The CRC-32 of a child's body, by which a replay finds the child of each body.
+        pub body_crc: Added<u32>,
         /// The topic and the first ID of a child.
         pub child: Option<(Label, u64)>,
     }

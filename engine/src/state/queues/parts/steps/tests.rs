@@ -21,7 +21,7 @@ fn waiting_parent() -> Steps {
     let mut steps = Steps::default();
     let number = steps.open(PARENT, || 100);
     for (name, id) in [("a", 11), ("b", 12)] {
-        steps.add_child(PARENT, child_label(name), b"t", id, 0);
+        steps.add_child(PARENT, child_label(name), (b"t", id), None, 0);
     }
     steps.open_child(CHILD, 101, Parent { first_id: PARENT.id, entry: (number, child_label("a")) }, None);
     let awaited = Awaited::Children(["a".into(), "b".into()].into());
@@ -42,8 +42,8 @@ fn only_the_last_open_entry_wakes_a_job() {
 #[test]
 fn a_parent_learns_of_a_child_that_ends_without_a_result() {
     let mut steps = waiting_parent();
-    steps.end(CHILD);
-    let parents = steps.remove_ended(&mut WorkBudget::of_units(10));
+    steps.end(FeatureLevel::NEWEST, CHILD);
+    let parents = steps.remove_ended(FeatureLevel::NEWEST, &mut WorkBudget::of_units(10)).parents;
     assert_eq!(
         Vec::from_iter(parents.iter().map(|parent| steps.find_parent(parent, [10].into_iter()))),
         [Some(PARENT)]
@@ -52,7 +52,7 @@ fn a_parent_learns_of_a_child_that_ends_without_a_result() {
 
     let mut steps = waiting_parent();
     assert!(steps.take_parent(CHILD).is_some());
-    steps.end(CHILD);
+    steps.end(FeatureLevel::NEWEST, CHILD);
     assert!(!steps.has_ended_jobs(), "the caller has given the parent its result");
 }
 
@@ -68,11 +68,11 @@ fn the_entries_of_a_long_job_are_removed_in_slices() {
         steps.check_room(FeatureLevel::NEWEST, PARENT, ENTRIES_MAX - 40, 0).is_ok()
             && steps.check_room(FeatureLevel::NEWEST, PARENT, ENTRIES_MAX - 39, 0).is_err()
     );
-    steps.end(PARENT);
+    steps.end(FeatureLevel::NEWEST, PARENT);
     assert_eq!(steps.entry(PARENT, &StepEntryKind::Step.label(&[0])), None);
-    steps.remove_ended(&mut WorkBudget::of_units(5));
+    steps.remove_ended(FeatureLevel::NEWEST, &mut WorkBudget::of_units(5));
     assert_eq!(steps.entry_count(), 30);
-    steps.remove_ended(&mut WorkBudget::of_units(100));
+    steps.remove_ended(FeatureLevel::NEWEST, &mut WorkBudget::of_units(100));
     assert_eq!((steps.entry_count(), steps.has_ended_jobs()), (0, false));
 }
 

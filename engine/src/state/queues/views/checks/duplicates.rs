@@ -11,7 +11,7 @@ impl View<'_> {
     /// Returns true if an earlier PUB had the same value of the option ID.
     pub(crate) fn has_known_id(&self, op: &Pub) -> bool {
         let Some(id) = &op.id else { return false };
-        self.topics.find(&op.topic).is_some_and(|topic| self.publisher_ids.known_message(topic, id).is_some())
+        self.topics.find(&op.topic).is_some_and(|topic| self.publisher_ids.known_holder(topic, id).is_some())
     }
 
     /// Returns true if a message with the same UNIQUE text waits, so that this PUB stores no other

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `room.rs` | the limits of topics, tenants, groups and the shard |
 //! | `duplicates.rs` | whether an earlier message stands for a PUB |
+//! | `name_tenants.rs` | whether that message belongs to another tenant |
 //! | `transaction.rs`, `plan.rs`, `earlier_commands.rs` | the checks before EXEC |
 //! | `work.rs` | how much work and memory a command needs |
 //! | `full_node.rs` | which commands a full node still accepts |
@@ -12,6 +13,7 @@
 mod duplicates;
 mod earlier_commands;
 mod full_node;
+pub(super) mod name_tenants;
 pub(crate) mod plan;
 pub(crate) mod references;
 mod room;

@@ -4,7 +4,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::FETCH_BYTES_MAX;
-use quorate_protocol::op::{Op, Pub};
+use quorate_protocol::op::{JobIds, Op, Pub};
 
 use crate::state::id_hash::IdHash;
 use crate::state::queues::parts::steps::JobKey;
@@ -48,6 +48,42 @@ pub(crate) struct QueuePlan {
     /// The topics from which the transaction fetches messages. A fetched message does not wait any
     /// more, so a later PUB with the same UNIQUE text may store another one.
     fetched: BTreeSet<Bytes>,
+    pub(super) names: NamePlan,
+}
+
+/// The tenant of each text of a topic.
+type TextTenants = BTreeMap<(Bytes, Bytes), Option<Bytes>>;
+
+/// What the commands before a PUB do to IDs, names and UNIQUE texts (`name_tenants.rs`).
+#[derive(Debug)]
+pub(super) struct NamePlan {
+    ids: TextTenants,
+    uniques: TextTenants,
+    /// The topics and IDs that a QREMOVE has named, each with true if it had FORGET.
+    removed: BTreeMap<(Bytes, u64), bool>,
+}
+
+/// Returns false if an earlier PUB of another tenant has the text.
+fn claim(tenants: &mut TextTenants, op: &Pub, text: &Bytes) -> bool {
+    *tenants.entry((op.topic.clone(), text.clone())).or_insert_with(|| op.tenant.0.clone()) == op.tenant.0
+}
+
+impl NamePlan {
+    pub(super) fn claim_id(&mut self, op: &Pub, id: &Bytes) -> bool {
+        claim(&mut self.ids, op, id)
+    }
+
+    pub(super) fn claim_unique(&mut self, op: &Pub, text: &Bytes) -> bool {
+        claim(&mut self.uniques, op, text)
+    }
+
+    pub(super) fn has_removed(&self, topic: &Bytes, id: u64) -> bool {
+        self.removed.contains_key(&(topic.clone(), id))
+    }
+
+    pub(super) fn has_forgotten(&self, topic: &Bytes, id: u64) -> bool {
+        self.removed.get(&(topic.clone(), id)) == Some(&true)
+    }
 }
 
 /// What the commands of a transaction do to jobs (`earlier_commands.rs`).
@@ -109,6 +145,7 @@ impl QueuePlan {
             added: BTreeMap::new(),
             new_topics: 0,
             fetched: BTreeSet::new(),
+            names: NamePlan { ids: BTreeMap::new(), uniques: BTreeMap::new(), removed: BTreeMap::new() },
         }
     }
 
@@ -195,6 +232,14 @@ impl QueuePlan {
         }
     }
 
+    /// Notes a QREMOVE, for the PUBs behind it.
+    pub(crate) fn add_removal(&mut self, op: &JobIds) {
+        self.add_fetch(&op.topic);
+        for id in op.ids.iter().filter(|_| self.publishes) {
+            *self.names.removed.entry((op.topic.clone(), *id)).or_default() |= op.forget.is_some();
+        }
+    }
+
     /// Notes a PUB that stores its publisher ID, if it has one.
     pub(super) fn add_id(&mut self, op: &Pub) {
         let added = self.added.entry(op.topic.clone()).or_default();
@@ -211,6 +256,13 @@ impl QueuePlan {
             *added.of_tenants.entry(tenant.clone()).or_default() += 1;
         }
         added.uniques.extend(op.unique.clone());
+        self.added_items += 1;
+    }
+
+    /// Notes a dead letter that a QSIGNAL adds to this topic.
+    pub(super) fn add_unread_letter(&mut self, topic: Bytes, topic_exists: bool) {
+        self.new_topics = self.new_topics_with(&topic, topic_exists);
+        self.added.entry(topic).or_default();
         self.added_items += 1;
     }
 

@@ -86,6 +86,11 @@ impl View<'_> {
                 "the topic stores {LEVEL_3_DEDUPE_MAX} publisher IDs; retry later, or publish without ID"
             ));
         }
+        self.check_items(ctx, plan)
+    }
+
+    /// Checks that the shard has room for one more message or publisher ID.
+    pub(super) fn check_items(&self, ctx: &Ctx, plan: &QueuePlan) -> Result<(), String> {
         let max = self.limits.items;
         let (items, room) = (self.items() + plan.added_items, max + plan.removed_items);
         let purged =

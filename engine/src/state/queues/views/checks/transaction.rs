@@ -5,6 +5,7 @@ use alloc::format;
 use alloc::string::String;
 use bytes::Bytes;
 use core::slice;
+use quorate_protocol::feature_level::LevelChange;
 use quorate_protocol::op::{Op, Pub, Receipt, SetEntry};
 use quorate_protocol::reply::Reply;
 
@@ -173,6 +174,27 @@ impl View<'_> {
         self.steps.check_room_for_receives(plan.level, job, entries, messages)
     }
 
+    /// Checks that the shard has room for the dead letter of a message that no job will take.
+    pub(crate) fn check_late_message(
+        &self,
+        ctx: &Ctx,
+        op: &SetEntry,
+        plan: &mut QueuePlan,
+    ) -> Result<(), String> {
+        let label = StepEntryKind::Message.label(&op.name);
+        let takes_it = |job| !self.steps.is_inbox_closed(job) || self.steps.entry(job, &label).is_some();
+        let job = self.recipient(op, plan)?.filter(|job| !self.can_never_wait(ctx.level, *job));
+        if !ctx.level.has(LevelChange::UnreadMessagesKept) || job.is_some_and(takes_it) {
+            return Ok(());
+        }
+        let dlq = self.unread_letter_topic(&op.topic);
+        let exists = self.topics.find(&dlq).is_some();
+        self.check_new_topics(ctx, plan.new_topics_with(&dlq, exists))?;
+        self.check_items(ctx, plan)?;
+        plan.add_unread_letter(dlq, exists);
+        Ok(())
+    }
+
     fn check_signal(&self, op: &SetEntry, plan: &mut QueuePlan) -> Result<(), String> {
         let Some(job) = self.recipient(op, plan)? else { return Ok(()) };
         let label = StepEntryKind::Signal.label(&op.name);
@@ -268,6 +290,7 @@ impl View<'_> {
         op: &Pub,
         plan: &mut QueuePlan,
     ) -> Result<(), String> {
+        self.check_tenants_within(ctx, op, plan)?;
         if (self.has_known_id(op) && !plan.frees_id_of(op)) || plan.has_id_of(op) {
             return Ok(());
         }

@@ -5,9 +5,11 @@
 
 use bytes::Bytes;
 use core::slice;
+use quorate_protocol::feature_level::{FeatureLevel, LevelChange};
 use quorate_protocol::limits::{FETCH_BYTES_MAX, MULTI_WORK_MAX};
-use quorate_protocol::op::{JobIds, Nack, OnExpiry, Op, Receipt};
+use quorate_protocol::op::{Ack, JobIds, Nack, OnExpiry, Op, Receipt};
 
+use crate::state::queues::parts::steps::JobKey;
 use crate::state::queues::parts::topic_work::Stage;
 use crate::state::queues::types::DeliveryKey;
 use crate::state::queues::views::View;
@@ -27,6 +29,8 @@ const GROUP_WORK: usize = 384;
 /// The further work for a message with KEY, and for each byte of the key. TENANT counts alike.
 const KEY_WORK: usize = 4 << 10;
 const KEY_BYTE_WORK: usize = 8;
+/// The work of encoding a byte of an unread message as JSON.
+const UNREAD_BYTE_WORK: usize = 32;
 
 fn key_work(key: Option<&[u8]>) -> usize {
     key.map_or(0, |key| KEY_WORK + KEY_BYTE_WORK * key.len())
@@ -55,6 +59,26 @@ impl View<'_> {
             Op::RetryJobs(op) => self.jobs_work(op, JobAction::Retry),
             _ => 0,
         }
+    }
+
+    /// The work of the dead letters in which an ACK keeps unread messages.
+    #[inline]
+    pub(crate) fn unread_work(&self, level: FeatureLevel, op: &Op) -> usize {
+        if let Op::Ack(op) = op { self.unread_work_of_ack(level, op) } else { 0 }
+    }
+
+    #[inline]
+    pub(crate) fn unread_work_of_ack(&self, level: FeatureLevel, op: &Ack) -> usize {
+        if self.steps.entry_count() == 0 || !level.has(LevelChange::UnreadMessagesKept) {
+            return 0;
+        }
+        let Ok(Some(group)) = self.topics.find_group(&op.topic, op.group.as_ref()) else { return 0 };
+        let work = |receipt: &Receipt| {
+            let row = self.steps.job(JobKey { id: receipt.id, group })?;
+            let bytes = row.unread.filter(|unread| unread.messages > 0)?.bytes as usize;
+            Some(8 * ROW_WORK + ROW_WORK * usize::from(row.entries) + UNREAD_BYTE_WORK * bytes)
+        };
+        op.receipts.iter().filter_map(work).sum()
     }
 
     /// Stops counting above `MULTI_WORK_MAX`.

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use core::iter;
 use quorate_protocol::feature_level::FeatureLevel;
 use quorate_protocol::limits::PAGE_BYTES;
-use quorate_protocol::op::{FindName, ListEvents};
-use quorate_protocol::reply::Reply;
+use quorate_protocol::op::{FindName, FindTenantName, ListEvents};
+use quorate_protocol::reply::{Code, Reply};
 use quorate_protocol::wire::Wire;
 
 use super::job_search::{EXAMINED_MAX, MESSAGE_BYTES, READ_BYTES_MAX};
@@ -19,8 +19,10 @@ use super::jobs::{header_map, number};
 use super::steps::{describe_cut_entry, describe_parent, with_date};
 use crate::state::queues::parts::clock_changes::ClockChanges;
 use crate::state::queues::parts::history::{EndedJob, Event, KeptResult};
+use crate::state::queues::types::IdHolder;
 use crate::state::queues::types::{HistoryNumber, Label, Topic, TopicNumber};
 use crate::state::queues::views::View;
+use crate::state::queues::views::checks::name_tenants::of_other_tenant;
 use crate::state::queues::views::events::{KeptEntry, unix_ms};
 use crate::state::read_context::{Field, ReadContext, count, map};
 use crate::text_search::TextSearch;
@@ -32,9 +34,21 @@ const SCANNED_MAX: usize = 16 * EXAMINED_MAX;
 impl View<'_> {
     /// Answers QFIND.
     pub(crate) fn find_name(&self, op: &FindName) -> Reply {
-        number(
-            self.topics.find(&op.topic).and_then(|topic| self.publisher_ids.known_message(topic, &op.name)),
-        )
+        number(self.holder_of_name(op).map(|holder| holder.message))
+    }
+
+    /// Answers QFIND with TENANT.
+    pub(crate) fn find_tenant_name(&self, FindTenantName { find, tenant }: &FindTenantName) -> Reply {
+        match self.holder_of_name(find) {
+            Some(holder) if self.has_other_tenant(&find.topic, holder, tenant.as_deref()) => {
+                Reply::error(Code::Err, of_other_tenant("NAME"))
+            }
+            holder => number(holder.map(|holder| holder.message)),
+        }
+    }
+
+    fn holder_of_name(&self, op: &FindName) -> Option<IdHolder> {
+        self.publisher_ids.known_holder(self.topics.find(&op.topic)?, &op.name)
     }
 
     /// The fields of QINFO for a topic that has a history.

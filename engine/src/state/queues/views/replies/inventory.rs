@@ -36,10 +36,12 @@ impl View<'_> {
             }
         }
         for (key, row) in self.publisher_ids.iter() {
-            if row.message > self.topics.get(key.topic()).forgotten {
+            if row.holder.message > self.topics.get(key.topic()).forgotten {
                 let topic = self.topics.name(key.topic()).clone();
                 let deadline = (row.until < NEVER).then_some(row.until);
-                items.push(Item::PublisherId { topic, id: key.hash(), message: row.message }.until(deadline));
+                items.push(
+                    Item::PublisherId { topic, id: key.hash(), message: row.holder.message }.until(deadline),
+                );
             }
         }
     }

@@ -74,7 +74,9 @@ pub(super) fn describe_cut_entry(
         ("id", number(child.map(|(_, id)| *id))),
     ];
     let closed = (entry.state == StepEntryState::InboxClosed).then_some(("closed", Reply::Int(1)));
-    map(fields.into_iter().chain(is_of_inbox.then(|| ("label", copy(name)))).chain(closed))
+    let body_crc =
+        details.and_then(|details| details.body_crc.0).map(|crc| ("body_crc", Reply::int(crc.into())));
+    map(fields.into_iter().chain(is_of_inbox.then(|| ("label", copy(name)))).chain(closed).chain(body_crc))
 }
 
 /// Adds the field `at` to the description of an entry.
@@ -152,7 +154,7 @@ impl View<'_> {
         )
     }
 
-    /// The fields `parent_gone`, `unread` and `inbox_closed` of QGET, if they apply.
+    /// The fields `parent_gone`, `unread`, `inbox_closed` and `no_redrive` of QGET, if they apply.
     pub(super) fn warning_fields(&self, level: FeatureLevel, job: JobKey) -> impl Iterator<Item = Field> {
         let row = self.steps.job(job);
         let parent =
@@ -160,7 +162,14 @@ impl View<'_> {
         let is_orphan = parent.is_some_and(|parent| self.parent_name(parent).is_none());
         let unread = row.and_then(|row| Some(("unread", Reply::int(row.unread_messages()?.into()))));
         let closed = self.steps.is_inbox_closed(job).then_some(("inbox_closed", Reply::Int(1)));
-        is_orphan.then_some(("parent_gone", Reply::Int(1))).into_iter().chain(unread).chain(closed)
+        let no_redrive = self.no_redrive(level, job.id).filter(|_| job.group == DEAD);
+        let no_redrive = no_redrive.map(|cause| ("no_redrive", Reply::text(cause)));
+        is_orphan
+            .then_some(("parent_gone", Reply::Int(1)))
+            .into_iter()
+            .chain(unread)
+            .chain(closed)
+            .chain(no_redrive)
     }
 
     /// Returns `None` if the parent is gone.
