@@ -131,7 +131,7 @@ table_ids! {
     DurableJobs = 630 since Steps,
     StepEntries = 631 since Steps,
     EndedDurableJobs = 632 since Steps,
-    AbandonedJobs = 660 since AbandonedChildrenSkipped,
+    AbandonedJobs = 655 since AbandonedChildrenSkipped,
     JobHold = 633 since JobsWaitForRoom,
     JobsWithKeys = 641 since JobKeys,
     EndedJobsWithKeys = 642 since JobKeys,
