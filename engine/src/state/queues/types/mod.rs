@@ -3,6 +3,7 @@
 
 mod crash_streak;
 mod hashed_id;
+mod id_holder;
 mod keys;
 mod label;
 mod limits;
@@ -13,6 +14,7 @@ mod topic;
 
 pub(crate) use crash_streak::{Crash, CrashStreak};
 pub(crate) use hashed_id::{HashedId, HashedKey};
+pub(crate) use id_holder::{IdHolder, TenantHash};
 pub(crate) use keys::{
     DeliveryKey, GroupNumber, HistoryNumber, MessageKey, NO_GROUP, NO_TOPIC, Tenant, TenantKey, TenantScope,
     TopicNumber,
