@@ -114,8 +114,15 @@ fn number(reply: &Reply) -> u64 {
     u64::try_from(*n).expect("the number is positive")
 }
 
-/// Leaves a job that must run alone, on a topic with the settings of level 8.
+/// Leaves a job that must run alone, on a topic with the settings of level 8, and one that has
+/// survived alone.
 fn crash_jobs(old: &mut Old) {
+    let cleared = number(&old.run("PUB cleared m"));
+    old.run("FETCH cleared");
+    old.apply(None, Work::CloseConn(old.conn()));
+    old.run("FETCH cleared");
+    old.run(&format!("EXTEND cleared {cleared} LEASE 100 ALONE"));
+    old.run(&format!("NACK cleared {cleared} KEEP"));
     old.run("QSET crashing MAXCRASHES 3");
     old.run("QSET crashing.dlq DEADTTL 60000");
     for _ in 0..2 {
@@ -232,11 +239,11 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let after = table_rows(&mut state);
     // A restore keeps these tables unchanged: the feature level, keys, payloads, their times, the
     // ids that publishers gave them, the downtime, reasons, throttles, tenants,
-    // steps, histories, the jobs with keys, the changes of the clock, crashes, the holds of
+    // steps, histories, the jobs with keys, the changes of the clock, crashes, survivals, the holds of
     // suspects, the passes over dead letters, scripts, and users.
     for table in [
         207, 401, 402, 602, 606, 611, 612, 614, 621, 622, 623, 624, 627, 628, 630, 631, 640, 641, 644, 646,
-        647, 649, 701, 801, 802, 901,
+        647, 649, 660, 701, 801, 802, 901,
     ]
     .into_iter()
     .chain(411..=425)
@@ -257,7 +264,7 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     assert_eq!((header.index, header.term, header.time), (60 + (1 << 32), 6, 1234));
     assert_eq!(header.conf, founding(HERE, &meta(2, &[1])));
     assert!(state.has_users());
-    assert_eq!(state.queues.len(), 8, "topics with only consumers are removed");
+    assert_eq!(state.queues.len(), 9, "topics with only consumers are removed");
 
     let mut new = Old::new(state, 60 + SKIPPED_INDEXES);
     new.session = new.open(1);

@@ -29,6 +29,10 @@ fn run(parents: usize, bug: Option<Bug>) -> (usize, usize) {
         shard.queues.close(&shard.ctx, conn(1), EndedBy::Client, &mut Outcomes::new());
         shard.finish();
         crashes += 1;
+        // Without a completed job, the crashes would slow the parents down.
+        let done = shard.send("PUB parents m PRIORITY 9");
+        shard.send("FETCH parents");
+        assert_eq!(shard.send(&format!("ACK parents {done}")), "1");
     }
     (crashes, shard.queues.stored("parents.dlq"))
 }
