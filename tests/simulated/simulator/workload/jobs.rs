@@ -50,6 +50,7 @@ pub(super) fn next_op(rng: &mut Rng, knowledge: &mut Knowledge, id: u64, client:
             lease: Some(rng.below(3) * 1000 + 100 + id % 900),
             worker: Added(None),
             full: false,
+            isolates: false,
         }),
     }
 }
