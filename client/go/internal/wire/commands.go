@@ -32,7 +32,7 @@ var TopicCommands = names(`
 
 // The options without a value of the commands that can wait.
 var Flags = names(`
-	DETACHED DOWNGRADE FULL NOTIFY SHARED STANDBY`)
+	DETACHED DOWNGRADE FULL ISOLATE NOTIFY SHARED STANDBY`)
 
 // The options that make a command wait.
 var WaitOptions = map[string]map[string]bool{

@@ -32,7 +32,7 @@ TOPIC_COMMANDS = names("""
     QSET QSIGNAL QSTEP QWAIT REDRIVE""")
 # The options without a value of the commands that can wait.
 FLAGS = names("""
-    DETACHED DOWNGRADE FULL NOTIFY SHARED STANDBY""")
+    DETACHED DOWNGRADE FULL ISOLATE NOTIFY SHARED STANDBY""")
 # The options that make a command wait.
 WAIT_OPTIONS = {
     b"FETCH": names("BLOCK"),

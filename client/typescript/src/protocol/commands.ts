@@ -31,7 +31,7 @@ export const TOPIC_COMMANDS = names(`
   QSET QSIGNAL QSTEP QWAIT REDRIVE`);
 /** The options without a value of the commands that can wait. */
 export const FLAGS = names(`
-  DETACHED DOWNGRADE FULL NOTIFY SHARED STANDBY`);
+  DETACHED DOWNGRADE FULL ISOLATE NOTIFY SHARED STANDBY`);
 /** The options that make a command wait. */
 export const WAIT_OPTIONS: Record<string, string[]> = {
   FETCH: ["BLOCK"],
