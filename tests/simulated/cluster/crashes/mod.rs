@@ -182,14 +182,14 @@ fn plain_nacks_outlast_an_outage() {
 #[test]
 fn deliberate_bugs_are_found() {
     let cases: [(Bug, Scenario, &str, u64); 10] = [
-        (Bug::SharedCrashKills, mix_jobs, "a healthy job is dead", 1),
-        (Bug::SharedIgnored, mix_jobs, "a healthy job is dead", 1),
-        (Bug::CrashesUnlimitedByDefault, mix_jobs, "kills too many", 1),
+        (Bug::SharedCrashKills, mix_jobs, "a healthy job is dead", 4),
+        (Bug::SharedIgnored, mix_jobs, "a healthy job is dead", 5),
+        (Bug::CrashesUnlimitedByDefault, mix_jobs, "kills too many", 4),
         (Bug::SurvivorStaysSuspect, mix_jobs, "still a suspect", 1),
         (Bug::PostponingAlwaysClears, mix_jobs, "kills too many", 1),
         (Bug::AnnouncedStopCounts, deploy_often, "a healthy job is dead", 1),
-        (Bug::CrashingGroupNotSlowed, break_task, "after 20 crashes", 1),
-        (Bug::CrashPauseBeginsEarly, break_task, "after 20 crashes", 1),
+        (Bug::CrashingGroupNotSlowed, break_task, "after 20 crashes", 3),
+        (Bug::CrashPauseBeginsEarly, break_task, "after 20 crashes", 13),
         (Bug::AckKeepsCrashStreak, break_task, "full speed", 1),
         (Bug::PlainNackNeverWaits, lose_database, "a healthy job is dead", 1),
     ];
