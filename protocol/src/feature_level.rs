@@ -173,6 +173,15 @@ pub enum LevelChange {
     /// No leader sends `Work::DropEvents`. Histories refuse jobs instead, an exhausted node pauses
     /// their events (`Work::PauseEvents`), and offers have `SnapshotNeeds::histories`.
     EventsKept,
+    /// The entry of a child has the checksum of its body.
+    ChildBodiesChecked,
+    /// IDs and names store their tenant. A PUB is no duplicate of the job of another tenant, but an
+    /// error. QFIND has the option TENANT.
+    TenantsKeptApart,
+    /// The messages that a completed job has not received become a dead letter.
+    UnreadMessagesKept,
+    /// REDRIVE leaves the children whose parents have gone on without them.
+    AbandonedChildrenSkipped,
     /// A hold on jobs has `JobHold::is_oldest_refused`.
     BystandersGoOn,
     /// FLUSHDB and FLUSHALL leave the results, progress and schedules of existing topics.
@@ -186,6 +195,15 @@ pub enum LevelChange {
     BackupsBlanked,
     /// A transaction that writes is strict if it has a command or an option that Redis lacks.
     OwnTransactionsStrict,
+    /// FETCH and SUB have the option ISOLATE, EXTEND has ALONE and SHARED, and a delivery with FULL
+    /// has the field `suspect`. A topic remembers MAXCRASHES OFF.
+    SuspectsRunAlone,
+    /// After QSERVE with 0 slots, nothing counts against the jobs that the worker still has.
+    StopsExcused,
+    /// A group whose jobs only crash delivers them singly, after growing pauses.
+    CrashesSlowGroups,
+    /// A NACK without a delay waits from the second failure on. A topic remembers BACKOFF 0.
+    NacksBackOff,
 }
 
 impl LevelChange {
@@ -251,11 +269,19 @@ impl LevelChange {
             | Self::DeadLettersExpire
             | Self::WorkersListed => FeatureLevel(8),
             Self::EventsKept
+            | Self::ChildBodiesChecked
+            | Self::TenantsKeptApart
+            | Self::UnreadMessagesKept
+            | Self::AbandonedChildrenSkipped
             | Self::BystandersGoOn
             | Self::LibraryKeysKept
             | Self::KeysUnlimited
             | Self::DowntimeCounted
             | Self::BackupsBlanked
+            | Self::SuspectsRunAlone
+            | Self::StopsExcused
+            | Self::CrashesSlowGroups
+            | Self::NacksBackOff
             | Self::OwnTransactionsStrict => FeatureLevel(9),
         }
     }

@@ -131,6 +131,7 @@ table_ids! {
     DurableJobs = 630 since Steps,
     StepEntries = 631 since Steps,
     EndedDurableJobs = 632 since Steps,
+    AbandonedJobs = 655 since AbandonedChildrenSkipped,
     JobHold = 633 since JobsWaitForRoom,
     JobsWithKeys = 641 since JobKeys,
     EndedJobsWithKeys = 642 since JobKeys,
@@ -142,6 +143,7 @@ table_ids! {
     DeadLetterPasses = 649 since DeadLettersExpire,
     Workers = 650 since WorkersListed,
     EventPause = 651 since EventsKept,
+    Survivals = 660 since SuspectsRunAlone,
 
     Scripts = 701,
 }

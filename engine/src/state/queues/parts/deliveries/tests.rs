@@ -34,6 +34,8 @@ fn lease_all(deliveries: &mut Deliveries) -> Vec<u64> {
             start: Added(None),
             request: Added(None),
             receiver: Receiver::Fetch,
+            isolation: Isolation::Unknown,
+            is_stopping: false,
         };
         let row = deliveries.get(DeliveryKey { group: GROUP, id }).unwrap().clone();
         let leased = Delivery { attempt: 1, state: MessageState::Leased(lease.into()), ..row };
@@ -105,6 +107,8 @@ fn the_last_failure_of_a_suspect_counts_only_if_it_ran_alone() {
             is_failure: true,
             evidence,
             had_company: false,
+            isolation: Isolation::Unknown,
+            has_crashed: false,
             max_deliver: 5,
             is_last_crash: false,
         });
