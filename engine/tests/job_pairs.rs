@@ -38,7 +38,9 @@ const COMMANDS: &[&str] = &[
     "QRETRY t.dlq PRESENT",
     "FETCH t COUNT 2 LEASE 5000 DETACHED FULL",
     "FETCH t GROUP g WORKER w",
-    "PUB t again ID i UNIQUE u KEY k PRIORITY 5 DELAY 5 TTL 5000 HEADER h v FULL TENANT a",
+    "PUB t again ID i UNIQUE u KEY k PRIORITY 5 DELAY 5 TTL 5000 HEADER h v FULL",
+    "PUB t other ID i TENANT a",
+    "PUB t other UNIQUE u TENANT a",
     "PUB t fenced AT 5 FENCE l 1 NAME i",
     "QSTEP p OTHER@1 s v",
     "QREMOVE p OTHER CHILDREN",
@@ -152,6 +154,11 @@ fn compare(new_job: impl Fn() -> Job, mut commands: Vec<Op>, is_strict: bool) ->
     let mut replies = vec![Reply::OK; commands.len() + usize::from(is_strict)];
     for (at, op) in order {
         replies[at as usize] = apart.apply(1, at, Work::Op(op.clone()));
+        // Only a transaction keeps a message that no job takes.
+        if matches!(op, Op::AddToInbox(_)) && replies[at as usize] == Reply::Nil {
+            let alone = Multi { watched: Vec::new(), commands: Commands(vec![op.clone()]) };
+            apart.apply(1, at, Work::Op(Op::Multi(alone.into())));
+        }
     }
     // Neither a FETCH nor a QRETRY makes a refused command valid: a step needs a delivery from
     // before the transaction, and a user needs the rights to a dead letter that returns in it.
