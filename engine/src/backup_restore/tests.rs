@@ -239,11 +239,11 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let after = table_rows(&mut state);
     // A restore keeps these tables unchanged: the feature level, keys, payloads, their times, the
     // ids that publishers gave them, the downtime, reasons, throttles, tenants,
-    // steps, histories, the jobs with keys, the changes of the clock, crashes, survivals, the holds of
+    // steps, abandoned jobs, histories, the jobs with keys, the changes of the clock, crashes, survivals, the holds of
     // suspects, the passes over dead letters, scripts, and users.
     for table in [
         207, 401, 402, 602, 606, 611, 612, 614, 621, 622, 623, 624, 627, 628, 630, 631, 640, 641, 644, 646,
-        647, 649, 660, 701, 801, 802, 901,
+        647, 649, 655, 660, 701, 801, 802, 901,
     ]
     .into_iter()
     .chain(411..=425)

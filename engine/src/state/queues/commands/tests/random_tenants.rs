@@ -92,6 +92,7 @@ impl Model {
         let is_number = reply.parse::<u64>().is_ok();
         let is_right = match words[0] {
             _ if group == "audit" && !self.has_audit => reply.starts_with("-NOGROUP"),
+            "PUB" if reply.contains("another tenant") => command.contains("UNIQUE"),
             // A duplicate needs no room.
             "PUB" if is_full => reply.starts_with("-QFULL") || (is_number && command.contains("UNIQUE")),
             "PUB" | "PURGE" | "QDEL" | "REDRIVE" | "QREMOVE" => is_number,

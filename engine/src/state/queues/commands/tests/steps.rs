@@ -74,6 +74,8 @@ impl Queues {
             assert!(self.messages.contains(id));
         }
         assert_eq!(counted, steps.entry_count(), "each entry has its job");
+        let abandoned = steps.jobs().filter(|(_, job)| steps.abandoned(job.number).is_some());
+        assert_eq!(abandoned.count(), steps.abandoned_count(), "each mark has its job");
         parents
     }
 }
@@ -85,6 +87,15 @@ struct Workers {
     skipped: usize,
 }
 
+/// No reply shows whether a QWAIT has named a closed entry.
+fn as_shown((label, entry): (&Label, &StepEntry)) -> (Label, StepEntry) {
+    let mut shown = entry.clone();
+    if let Some(details) = shown.details.as_mut().filter(|_| !entry.is_open()) {
+        details.wait = 0;
+    }
+    (label.clone(), shown)
+}
+
 impl Workers {
     fn update(&mut self, steps: &Steps) {
         for (job, row) in steps.jobs() {
@@ -94,9 +105,9 @@ impl Workers {
                 known.clear();
             }
             self.skipped += known.len();
-            known.extend(entries.into_iter().map(|(label, entry)| (label.clone(), entry.clone())));
-            let present = steps.all_entries(job);
-            assert!(known.iter().eq(present), "a worker has wrong entries");
+            known.extend(entries.into_iter().map(as_shown));
+            let present = steps.all_entries(job).into_iter().map(as_shown);
+            assert!(known.clone().into_iter().eq(present), "a worker has wrong entries");
             known.retain(|_, entry| !entry.is_open());
             *mark = new_mark;
         }

@@ -67,25 +67,25 @@ fn a_name_of_level_8_gets_its_tenant_from_the_job_or_its_event() {
 #[test]
 fn at_level_8_unread_messages_go_and_redrive_runs_each_child() {
     let (mut q, job) = job_with_steps(8, 0);
-    let [first, _] = ["a", "b"].map(|name| {
-        let child = q.send(1, &format!("PUB c x PARENT t {job}@1 {name}"));
-        q.send(1, "FETCH c");
-        q.send(1, &format!("NACK c {child} DEAD"));
-        q.send(1, &format!("QSTEP t {job}@1 {name} error:"));
-        child
-    });
+    catch_dead_child(&mut q, &job);
     assert!(!q.send(1, &format!("QWAIT t {job}@1 CHILDREN a")).contains("body_crc"));
-    assert!(!q.send(1, &format!("QGET c {first}")).contains("no_redrive"));
-    q.ctx.level = FeatureLevel::NEWEST;
-    assert_eq!(q.send(1, "REDRIVE c.dlq"), "0");
-
-    let (mut q, job) = job_with_steps(8, 0);
-    let child = q.send(1, &format!("PUB c x PARENT t {job}@1 a"));
-    q.send(1, "FETCH c");
-    q.send(1, &format!("NACK c {child} DEAD"));
-    q.send(1, &format!("QSTEP t {job}@1 a error:"));
     assert_eq!(q.send(1, "REDRIVE c.dlq"), "1");
     q.send(1, &format!("QSIGNAL t {job} m v INBOX"));
     assert_eq!(q.send(1, &format!("ACK t {job}")), "1");
     assert_eq!(q.send(1, "FETCH t.dlq"), "(nil)");
+}
+
+#[test]
+fn a_failure_that_a_parent_has_stored_at_level_8_keeps_its_child_from_redrive() {
+    let (mut q, job) = job_with_steps(8, 0);
+    catch_dead_child(&mut q, &job);
+    q.ctx.level = FeatureLevel::NEWEST;
+    assert_eq!(q.send(1, "REDRIVE c.dlq"), "0");
+}
+
+fn catch_dead_child(q: &mut Script<Queues>, job: &str) {
+    let child = q.send(1, &format!("PUB c x PARENT t {job}@1 a"));
+    q.send(1, "FETCH c");
+    assert_eq!(q.send(1, &format!("NACK c {child} DEAD")), "1");
+    assert_eq!(q.send(1, &format!("QSTEP t {job}@1 a error:")), "1");
 }

@@ -35,6 +35,11 @@ impl Steps {
         self.abandoned.get(&number).copied()
     }
 
+    #[cfg(test)]
+    pub(crate) fn abandoned_count(&self) -> usize {
+        self.abandoned.len()
+    }
+
     /// Marks a job, if it is durable. The first cause stays.
     pub(crate) fn abandon(&mut self, job: JobKey, cause: Abandoned) {
         if let Some(number) = self.job(job).map(|row| row.number).filter(|it| !self.abandoned.contains(it)) {
