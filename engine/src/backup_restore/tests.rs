@@ -192,7 +192,11 @@ fn full() -> (Old, Vec<u64>) {
     }
     let id = number(&old.run("PUB flow m TENANT acme"));
     old.run("FETCH flow");
-    old.run(&format!("PUB flow child PARENT flow {id}@1 child"));
+    let child = number(&old.run(&format!("PUB flow child PARENT flow {id}@1 child")));
+    for line in ["FETCH flow", &format!("NACK flow {child} DEAD"), &format!("QSTEP flow {id}@1 child error:")]
+    {
+        old.run(line);
+    }
     assert_eq!(old.run(&format!("QWAIT flow {id}@1 SIGNAL go TIMEOUT 9000")), Reply::Nil);
     assert_eq!(old.run(&format!("SET progress 1 EX 60 JOB flow {id}")), Reply::OK);
     assert_eq!(old.run("FETCH crashing"), Reply::Nil, "the connection is reserved");
@@ -264,7 +268,7 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     assert_eq!((header.index, header.term, header.time), (60 + (1 << 32), 6, 1234));
     assert_eq!(header.conf, founding(HERE, &meta(2, &[1])));
     assert!(state.has_users());
-    assert_eq!(state.queues.len(), 9, "topics with only consumers are removed");
+    assert_eq!(state.queues.len(), 10, "topics with only consumers are removed");
 
     let mut new = Old::new(state, 60 + SKIPPED_INDEXES);
     new.session = new.open(1);
