@@ -1,6 +1,6 @@
 //! Each confirmed message to an inbox is received, or is in exactly one dead letter, unless its job
-//! is removed. No retry makes a job of such a dead letter. Meanwhile replies get lost, and all nodes
-//! restart.
+//! is removed. No retry makes a job of such a dead letter. Meanwhile replies get lost, and all
+//! nodes restart.
 
 use quorate_protocol::reply::Reply;
 

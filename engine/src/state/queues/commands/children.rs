@@ -96,7 +96,7 @@ impl Queues {
         }
     }
 
-    /// Called when a job has stored a step. With the name of a failed child, it is the caught error.
+    /// Called when a job has stored a step. With a failed child's name, it is the caught error.
     pub(super) fn note_caught_failure(&mut self, ctx: &Ctx, job: JobKey, name: &[u8]) {
         if ctx.level.has(LevelChange::AbandonedChildrenSkipped)
             && let Some(first_id) = self.steps.failed_child(job, name)
@@ -105,7 +105,7 @@ impl Queues {
         }
     }
 
-    /// Called before a job ends for good. If it is removed, or an ancestor has given it up, then its
+    /// Called before a job ends for good. If it is removed, or an ancestor has given it up, its
     /// children must learn that, because they cannot ask the ancestors through it any more.
     #[inline]
     pub(super) fn pass_on_abandonment(&mut self, ctx: &Ctx, job: JobKey, is_removed: bool) {

@@ -104,7 +104,7 @@ impl Queues {
         self.store_dead_letter(ctx, (dlq, id), options, body);
     }
 
-    /// Counts a new dead letter of `topic`. Returns the number of the topic `dlq`, and its ID there.
+    /// Counts a new dead letter of `topic`. Returns the number of `dlq`, and the letter's ID.
     pub(super) fn open_dead_letter(&mut self, ctx: &Ctx, topic: &Bytes, dlq: &Bytes) -> (TopicNumber, u64) {
         self.count(ctx, topic, Counted::DeadLetter);
         let dlq = self.open_topic(dlq);

@@ -15,7 +15,7 @@ use crate::state::queues::types::{NEVER, TopicNumber};
 const ANCESTORS_MAX: usize = 32;
 
 impl View<'_> {
-    /// Returns true for a dead letter that holds the unread messages of a job, and is no job itself.
+    /// Returns true for a dead letter that is no job, but holds the unread messages of one.
     pub(crate) fn is_unread_letter(&self, id: u64) -> bool {
         self.messages.options(id).is_some_and(|it| it.is_unread_letter())
             && !self.bug.is(Bug::UnreadLetterRedriven)

@@ -3,24 +3,10 @@
 //! While the entry of a child exists, it shows what the parent knows. The entries go with their
 //! parent, so each passes its knowledge to the child then (`ends.rs`).
 
-use alloc::vec::Vec;
-use quorate_protocol::wire_enum;
-
 use super::Steps;
-use super::rows::{JobKey, Parent, StepEntry, StepEntryKind, StepEntryState, kind_and_name};
+use super::rows::{Abandoned, JobKey, Parent, StepEntry, StepEntryKind, StepEntryState, kind_and_name};
 use crate::deliberate_bugs::Bug;
 use crate::state::queues::types::Label;
-
-wire_enum! {
-    /// Why the work of a job is not wanted any more. Its descendants have the same cause.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-    pub enum Abandoned {
-        /// Its parent has gone on after its failure, and may have undone other work.
-        Caught = 0,
-        /// It or an ancestor was removed.
-        Cancelled = 1,
-    }
-}
 
 impl StepEntry {
     /// Returns true for a failed child that a QWAIT has named.
@@ -81,7 +67,7 @@ impl Steps {
         self.entries.get(&parent.entry).is_some_and(StepEntry::is_joined_failure)
     }
 
-    /// What an entry of the ended job `number` passes to its child, with the first ID of that child.
+    /// What an entry of the ended job `number` passes to its child, with that child's first ID.
     pub(super) fn left_to_child(&self, number: u64, entry: &StepEntry) -> Option<(u64, Abandoned)> {
         let child = entry.child_id().filter(|_| entry.state != StepEntryState::Done)?;
         let cause = self.abandoned(number).or(entry.is_joined_failure().then_some(Abandoned::Caught))?;
