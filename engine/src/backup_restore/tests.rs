@@ -192,7 +192,11 @@ fn full() -> (Old, Vec<u64>) {
     }
     let id = number(&old.run("PUB flow m TENANT acme"));
     old.run("FETCH flow");
-    old.run(&format!("PUB flow child PARENT flow {id}@1 child"));
+    let child = number(&old.run(&format!("PUB flow child PARENT flow {id}@1 child")));
+    for line in ["FETCH flow", &format!("NACK flow {child} DEAD"), &format!("QSTEP flow {id}@1 child error:")]
+    {
+        old.run(line);
+    }
     assert_eq!(old.run(&format!("QWAIT flow {id}@1 SIGNAL go TIMEOUT 9000")), Reply::Nil);
     assert_eq!(old.run(&format!("SET progress 1 EX 60 JOB flow {id}")), Reply::OK);
     assert_eq!(old.run("FETCH crashing"), Reply::Nil, "the connection is reserved");
@@ -239,11 +243,11 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     let after = table_rows(&mut state);
     // A restore keeps these tables unchanged: the feature level, keys, payloads, their times, the
     // ids that publishers gave them, the downtime, reasons, throttles, tenants,
-    // steps, histories, the jobs with keys, the changes of the clock, crashes, survivals, the
-    // holds of suspects, the passes over dead letters, scripts, and users.
+    // steps, abandoned jobs, histories, the jobs with keys, the changes of the clock, crashes,
+    // survivals, the holds of suspects, the passes over dead letters, scripts, and users.
     for table in [
         207, 401, 402, 602, 606, 611, 612, 614, 621, 622, 623, 624, 627, 628, 630, 631, 640, 641, 644, 646,
-        647, 649, 660, 701, 801, 802, 901,
+        647, 649, 655, 660, 701, 801, 802, 901,
     ]
     .into_iter()
     .chain(411..=425)
@@ -264,7 +268,7 @@ fn only_keys_topics_scripts_users_and_numbers_are_kept() {
     assert_eq!((header.index, header.term, header.time), (60 + (1 << 32), 6, 1234));
     assert_eq!(header.conf, founding(HERE, &meta(2, &[1])));
     assert!(state.has_users());
-    assert_eq!(state.queues.len(), 9, "topics with only consumers are removed");
+    assert_eq!(state.queues.len(), 10, "topics with only consumers are removed");
 
     let mut new = Old::new(state, 60 + SKIPPED_INDEXES);
     new.session = new.open(1);

@@ -10,7 +10,7 @@ use crate::state::id_hash::IdHash;
 /// Set in the encoded ID of a message if a tenant follows. Message IDs are below 2^63.
 const TENANT_FOLLOWS: u64 = 1 << 63;
 
-/// 64 bits of the SHA-256 of a tenant's name. With 32 bits, two of 100,000 tenants would share them.
+/// 64 bits of the SHA-256 of a tenant's name. Among 100,000 tenants, two would share 32 bits.
 /// Packed rows need no memory for it while their neighbors have the same tenant, or none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TenantHash(pub u64);

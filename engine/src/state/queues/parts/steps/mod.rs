@@ -44,13 +44,12 @@ use crate::state::ordered_table::{ORDINARY_ROW_BYTES, ROW_MEMORY_BYTES, Rows, Ta
 use crate::state::queues::types::{GroupNumber, Label, Seniority};
 use crate::state::table_id::TableId;
 use crate::state::tables::tables;
-pub(crate) use abandoned::Abandoned;
 use counts::GroupCounts;
 pub(crate) use counts::StepCounts;
 use rows::StepEntryKey;
 pub(crate) use rows::{
-    DEAD, DurableJob, JobKey, JobWait, Parent, StepEntry, StepEntryKind, StepEntryState, WaitKind, job_key,
-    kind_and_name,
+    Abandoned, DEAD, DurableJob, JobKey, JobWait, Parent, StepEntry, StepEntryKind, StepEntryState, WaitKind,
+    job_key, kind_and_name,
 };
 
 /// The length of an encoded entry without its name and its value.

@@ -145,6 +145,17 @@ wire_enum! {
     }
 }
 
+wire_enum! {
+    /// Why the work of a job is not wanted any more. Its descendants have the same cause.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub enum Abandoned {
+        /// Its parent has gone on after its failure, and may have undone other work.
+        Caught = 0,
+        /// It or an ancestor was removed.
+        Cancelled = 1,
+    }
+}
+
 wire_struct! {
     /// The entry that stands for a child in its parent.
     #[derive(Debug, Clone, PartialEq, Eq)]
