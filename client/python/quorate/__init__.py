@@ -12,6 +12,7 @@ as text, bytes or numbers, and are read as bytes. The package logs to the logger
 
 from ._app.app import App, AsyncApp
 from ._app.health import Health
+from ._app.workers import AsyncTaskWorker, AsyncWorker
 from ._arguments import Duration, Fence, Name, Value
 from ._async_client import AsyncClient
 from ._blocking import Client, JobHandle, Lock, TaskClient, TaskHandle, TaskWorker, Worker, connect
@@ -48,12 +49,10 @@ from ._tasks.client import AsyncTaskClient
 from ._tasks.handle import AsyncTaskHandle
 from ._tasks.job import AsyncTaskJob, TaskChild, TaskJob
 from ._tasks.task import Task
-from ._tasks.worker import AsyncTaskWorker
 from ._tenants import TenantInfo
 from ._transaction import Transaction
 from ._version import __version__
 from ._worker.job import Child, Job, Postpone, Reject, Retry, Suspended
-from ._worker.worker import AsyncWorker
 
 __all__ = [
     "App",

@@ -2,14 +2,14 @@
 
 import contextlib
 import copy
-import inspect
+import functools
 import math
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from datetime import datetime
-from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import Any, AnyStr, Literal
+from typing import TYPE_CHECKING, Any, AnyStr, Literal
 
+from ._app.workers import AsyncWorker
 from ._arguments import (
     Duration,
     Fence,
@@ -41,7 +41,7 @@ from ._errors import (
     UsageError,
     lacks_room,
 )
-from ._hooks import Hook, publish_with_hooks, published_id, published_name
+from ._hooks import Hook, option_in, publish_with_hooks, published_id
 from ._invalidation import MARKER_TTL, is_marker_unusable, marker_of
 from ._io.event_loop import LoopRuntime
 from ._io.runtime import Runtime
@@ -67,9 +67,11 @@ from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
 from ._schedules import Plan, Schedule, list_schedules
 from ._tasks.client import AsyncTaskClient
+from ._tasks.job import AsyncTaskJob
 from ._tasks.task import Body, Inbox, Result, Task
 from ._tenants import TenantInfo, tenant_info
 from ._transaction import (
+    PublishOptions,
     Transaction,
     check_values,
     exec_replies,
@@ -78,10 +80,12 @@ from ._transaction import (
     only_command,
     transaction_with,
 )
-from ._worker.errors import WrongHandlerError
-from ._worker.isolation import current_job
 from ._worker.job import Job
-from ._worker.worker import AsyncWorker
+from ._worker.mistakes import current_job
+from ._worker.settings import GRACE, Binding, Handler
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 _LAST_READ_TIMEOUT = 2.0
 
@@ -89,24 +93,8 @@ _LAST_READ_TIMEOUT = 2.0
 class AsyncClient:
     """A client for asyncio. All tasks of one event loop can share it. Use it with `async with`.
 
-    `url` is `quorates://user:password@host1,host2:7411`; `quorate://` has no TLS. The default is
-    the variable QUORATE_URL, and then `quorate://127.0.0.1`. `ca_file`, or QUORATE_CA_FILE, names
-    the certificates to trust instead of the system's, and switches TLS on. With
-    `?prefer=leader` at the end of the URL, the client uses the node that leads if that is near.
-
-    Keys are in the database that the URL's path names, from `/0` (the default) to `/15`. `database`
-    overrides it. Locks and topics, with their results and schedules, belong to no database.
-
-    `timeout` limits each call, with all its retries. If a call has a `wait`, that is added.
-
-    A transaction or a job commits nothing if one of its commands fails. With `strict=False`, a
-    transaction that has only commands of Redis behaves as in Redis: the other commands take effect.
-
-    JSON changes some values: a tuple comes back as a list, and the key 7 as "7". The client warns
-    once of such a body, step, signal, result or progress. With `exact_values`, it refuses them.
-
-    The client connects at its first call, to the nodes in their order, and changes to the next one
-    when a node fails. Each write still takes effect once. A cancelled write may take effect.
+    It takes the arguments of `quorate.connect`, but connects only at its first call. A cancelled
+    write may still take effect.
 
     When its event loop is over, the client connects again in the next one, also after `close`. So a
     module can create it, although each test has a new loop.
@@ -122,7 +110,7 @@ class AsyncClient:
         timeout: Duration = 30,
         database: int | None = None,
         strict: bool | None = None,
-        exact_values: bool = False,
+        exact_values: bool = True,
     ) -> None:
         self._timeout = positive_seconds("timeout", timeout)
         self._core = Core(url, ca_file, database, self._runtime, strict, exact_values)
@@ -174,6 +162,8 @@ class AsyncClient:
         The client does not renew or return the locks and messages that are taken in this way.
         """
         words = [word(command), *map(word, arguments)]
+        if words[0].upper() == b"PUB":
+            await self._check_names([words])
         if words[0].upper() in routing.WORDS_PER_KEY:
             return await self._write_to_shards(words)
         if words[0].upper() == b"SELECT" and words[1:] == [word(self._core.transport.database)]:
@@ -204,10 +194,8 @@ class AsyncClient:
             request = exec_request(transaction, Resend.SESSION, commands, strict=strict)
             return exec_replies(await self._send(request), strict=strict)
 
-        replies = await publish_with_hooks(self._core.hooks, transaction._commands, send)
-        if job := current_job.get():
-            job.check_replies(transaction._commands, replies)
-        return replies
+        await self._check_names(transaction._commands)
+        return await publish_with_hooks(self._core.hooks, transaction._commands, send)
 
     # Keys
 
@@ -468,22 +456,7 @@ class AsyncClient:
         return AsyncTaskClient(self, task)
 
     async def publish(
-        self,
-        topic: Name,
-        body: Any,
-        *,
-        json: bool = False,
-        headers: Mapping[str, Value] | None = None,
-        name: Value | None = None,
-        id: Value | None = None,
-        unique: Value | None = None,
-        key: Value | None = None,
-        tenant: Value | None = None,
-        priority: int | None = None,
-        delay: Duration | None = None,
-        at: datetime | None = None,
-        ttl: Duration | None = None,
-        fence: Fence | None = None,
+        self, topic: Name, body: Any, *, fence: Fence | None = None, **options: "Unpack[PublishOptions]"
     ) -> int:
         """Publishes a message, and returns its id when a majority has stored it.
 
@@ -503,61 +476,18 @@ class AsyncClient:
           returned, it is dropped too. See `on_expiry` of `configure_topic`.
         - `fence`: raises `FencedError` unless this lock is still held.
         """
-        single = transaction_with(self._core.values).publish(
-            topic,
-            body,
-            json=json,
-            headers=headers,
-            name=name,
-            id=id,
-            unique=unique,
-            key=key,
-            tenant=tenant,
-            priority=priority,
-            delay=delay,
-            at=at,
-            ttl=ttl,
-        )
-        words = only_command(single) + fence_option(fence)
-        if self._core.hooks or name is not None or id is not None:
+        words = self._publication(topic, body, fence, options)
+        if self._core.hooks or _may_be_duplicate(options):
             return int(published_id(await self._publish(words)))
         return int(await self._send(routing.request_for(words)))
 
     async def publish_full(
-        self,
-        topic: Name,
-        body: Any,
-        *,
-        json: bool = False,
-        headers: Mapping[str, Value] | None = None,
-        name: Value | None = None,
-        id: Value | None = None,
-        unique: Value | None = None,
-        key: Value | None = None,
-        tenant: Value | None = None,
-        priority: int | None = None,
-        delay: Duration | None = None,
-        at: datetime | None = None,
-        ttl: Duration | None = None,
-        fence: Fence | None = None,
+        self, topic: Name, body: Any, *, fence: Fence | None = None, **options: "Unpack[PublishOptions]"
     ) -> Published:
         """Like `publish`, but also tells whether the message was a duplicate."""
-        single = transaction_with(self._core.values).publish(
-            topic,
-            body,
-            json=json,
-            headers=headers,
-            name=name,
-            id=id,
-            unique=unique,
-            key=key,
-            tenant=tenant,
-            priority=priority,
-            delay=delay,
-            at=at,
-            ttl=ttl,
-        )
-        return await self._publish_full(single, fence, any(it is not None for it in (name, id, unique)))
+        is_full = _may_be_duplicate(options)
+        reply = await self._publish(self._publication(topic, body, fence, options) + [b"FULL"] * is_full)
+        return Published(id=published_id(reply), duplicate=is_full and bool(reply["duplicate"]))
 
     async def submit(
         self,
@@ -565,18 +495,8 @@ class AsyncClient:
         body: Any,
         *,
         result_ttl: Duration = 3600,
-        json: bool = False,
-        headers: Mapping[str, Value] | None = None,
-        name: Value | None = None,
-        id: Value | None = None,
-        unique: Value | None = None,
-        key: Value | None = None,
-        tenant: Value | None = None,
-        priority: int | None = None,
-        delay: Duration | None = None,
-        at: datetime | None = None,
-        ttl: Duration | None = None,
         fence: Fence | None = None,
+        **options: "Unpack[PublishOptions]",
     ) -> AsyncJobHandle:
         """Publishes a job whose result is kept, with the options of `publish`. Returns its handle.
 
@@ -585,22 +505,8 @@ class AsyncClient:
         handle's `duplicate`.
         """
         check_topic(word(topic))
-        single = transaction_with(self._core.values).publish(
-            topic,
-            body,
-            json=json,
-            headers={**(headers or {}), RESULT_HEADER: lifetime_header(result_ttl)},
-            name=name,
-            id=id,
-            unique=unique,
-            key=key,
-            tenant=tenant,
-            priority=priority,
-            delay=delay,
-            at=at,
-            ttl=ttl,
-        )
-        published = await self._publish_full(single, fence, any(it is not None for it in (name, id, unique)))
+        options["headers"] = {**(options.get("headers") or {}), RESULT_HEADER: lifetime_header(result_ttl)}
+        published = await self.publish_full(topic, body, fence=fence, **options)
         return AsyncJobHandle(self._core, self._timeout, word(topic), published.id, published.duplicate)
 
     def job(self, topic: Name, id: int | str) -> AsyncJobHandle:
@@ -749,7 +655,7 @@ class AsyncClient:
         - `history`: with `(1000, 3600)`, the newest 1,000 failures and ends of jobs are kept for an
           hour, with bodies and step values. False, the default, deletes them.
         - `max_crashes`: a job becomes a dead letter when so many workers have vanished with it,
-          from 3 to 1000. By default, only `max_failures` limits that.
+          from 3 to 1000 (3). An app runs such a job alone first, so that no other job dies.
         - `dead_ttl`: a setting of a dead-letter queue, such as `TOPIC.dlq`. It deletes each dead
           letter this long after its death. By default, they stay.
         False switches each of them off.
@@ -797,13 +703,13 @@ class AsyncClient:
         concurrency: int = 1,
         group: Name | None = None,
         lease: Duration = 30,
-        grace: Duration = 30,
+        grace: Duration = GRACE,
         detached: bool = False,
         time_limit: Duration | None = None,
         json: bool = False,
         results_in_history: bool = False,
     ) -> Callable[[Callable[[Job], Awaitable[object]]], AsyncWorker]:
-        """Returns a decorator that makes a worker of a handler. Start the worker with `run`.
+        """Returns a decorator that makes a worker: an app with one handler. Start it with `run`.
 
         Up to `concurrency` jobs run at a time. When the handler returns, the job is acknowledged,
         in one step with `job.transaction`. After an exception, it runs again after the topic's
@@ -823,39 +729,20 @@ class AsyncClient:
         If the connection breaks, the running jobs are delivered again. For long jobs, `detached`
         prevents that. But then the jobs of a dead worker wait until their lease ends.
         """
-
-        def decorate(handler: Callable[[Job], Awaitable[object]]) -> AsyncWorker:
-            async def handle(job: Job) -> object:
-                if not inspect.isawaitable(result := handler(job)):
-                    raise WrongHandlerError("the handler of an AsyncClient must be an async function")
-                value = await result
-                # Otherwise the job would be acknowledged although this part has not run.
-                if isinstance(value, (CoroutineType, GeneratorType, AsyncGeneratorType)):
-                    if isinstance(value, CoroutineType):
-                        value.close()
-                    raise UsageError(
-                        f"the handler has returned {value.__name__}() without running it; is await missing?"
-                    )
-                return value
-
-            return AsyncWorker(
-                self._core,
-                self._timeout,
-                handle,
-                topic,
-                group=group,
-                concurrency=concurrency,
-                lease=lease,
-                grace=grace,
-                detached=detached,
-                time_limit=time_limit,
-                json=json,
-                results_in_history=results_in_history,
-            )
-
         if callable(topic):
             raise UsageError("the decorator needs a topic: @client.worker('jobs')")
-        return decorate
+        handler = functools.partial(
+            Handler,
+            word(topic),
+            concurrency=concurrency,
+            lease=lease,
+            detached=detached,
+            time_limit=time_limit,
+            group=group,
+            json=json,
+            results_in_history=results_in_history,
+        )
+        return lambda function: AsyncWorker(self._binding(), handler(function), grace)
 
     async def schedules(self, topic: Name) -> list[Schedule]:
         """Returns the schedules of a topic, with their next times. It scans the keys."""
@@ -924,7 +811,16 @@ class AsyncClient:
         """Gives a delivery a new lease, from now. Returns False if it has ended before."""
         return bool(await self._send(Request(extend_words(message, lease), Resend.REPEAT)))
 
+    def _binding(self) -> Binding:
+        return Binding(self._core, self._timeout, lambda task, job: AsyncTaskJob(task, job, self))
+
+    async def _check_names(self, commands: list[list[bytes]]) -> None:
+        if (job := current_job.get()) and not job.has_handler_ended:
+            await job.mistakes.check_names(commands, self._core.transport, self._timeout)
+
     def _send(self, request: Request) -> Awaitable[Any]:
+        if job := current_job.get():
+            job.note_request(request.words)
         return self._core.transport.send(request, self._timeout)
 
     def _send_in_database_0(self, words: list[bytes]) -> Awaitable[Any]:
@@ -941,24 +837,23 @@ class AsyncClient:
             try:
                 return await self._write_each(commands)
             except RefusedError as error:
-                if lacks_room(error) and (name := published_name(words)) is not None:
+                if lacks_room(error) and (name := option_in(words, b"NAME") or option_in(words, b"ID")):
                     with contextlib.suppress(Error):
-                        find = routing.request_for([b"QFIND", words[1], name])
+                        tenant = option_in(words, b"TENANT") or b""
+                        find = routing.request_for([b"QFIND", words[1], name, b"TENANT", tenant])
                         if (id := await self._core.transport.send(find, until - clock())) is not None:
                             return [{"id": id, "duplicate": True}]
                 raise
 
+        await self._check_names([words])
         (reply,) = await publish_with_hooks(self._core.hooks, [words], send_or_find)
-        if job := current_job.get():
-            job.check_replies([words], [reply])
         return reply
 
-    async def _publish_full(
-        self, single: Transaction, fence: Fence | None, may_be_duplicate: bool
-    ) -> Published:
-        words = only_command(single) + fence_option(fence) + [b"FULL"] * may_be_duplicate
-        reply = await self._publish(words)
-        return Published(id=published_id(reply), duplicate=may_be_duplicate and bool(reply["duplicate"]))
+    def _publication(
+        self, topic: Name, body: Any, fence: Fence | None, options: PublishOptions
+    ) -> list[bytes]:
+        single = transaction_with(self._core.values).publish(topic, body, **options)
+        return only_command(single) + fence_option(fence)
 
     async def _change_jobs(self, command: bytes, topic: Name, ids: Iterable[int | str], *flags: bytes) -> int:
         words = [word(job_id(id)) for id in ids]
@@ -989,6 +884,10 @@ class AsyncClient:
                     raise
                 raise InDoubtError(f"only {len(replies)} of {len(writes)} parts are done: {error}") from error
         return replies
+
+
+def _may_be_duplicate(options: Mapping[str, object]) -> bool:
+    return bool(options) and any(options.get(name) is not None for name in ("name", "id", "unique"))
 
 
 def _words(what: str, values: Iterable[Value]) -> list[bytes]:

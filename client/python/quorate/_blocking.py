@@ -2,28 +2,26 @@
 
 import copy
 import functools
-import inspect
 import os
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
-from types import AsyncGeneratorType, CoroutineType, GeneratorType, TracebackType
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast
 
+from ._app.workers import AsyncTaskWorker, AsyncWorker
 from ._arguments import Duration, Name, Value
 from ._async_client import AsyncClient
 from ._errors import UsageError
 from ._io.threads import ThreadRuntime, run
 from ._jobs.handle import AsyncJobHandle
 from ._locks import AsyncLock
-from ._tasks.client import GRACE, AsyncTaskClient
+from ._tasks.client import AsyncTaskClient
 from ._tasks.handle import AsyncTaskHandle
 from ._tasks.job import TaskJob
 from ._tasks.task import Body, Inbox, JobOptions, OptionalInbox, Result, Task
-from ._tasks.worker import AsyncTaskWorker
-from ._worker.errors import WrongHandlerError
 from ._worker.job import Job
-from ._worker.worker import AsyncWorker
+from ._worker.settings import GRACE, Binding, Handler
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -220,10 +218,6 @@ class Worker:
     """Runs a handler for each job of a topic, in threads. `Client.worker` creates it."""
 
     def __init__(self, inner: AsyncWorker) -> None:
-        handler = inner._settings.handler
-        handler.is_blocking = True
-        handler.present = run
-        handler.present_lock = lambda taking: Lock(run(taking))
         self._inner = inner
 
     schedule = _adapted(AsyncWorker.schedule, _same)
@@ -234,28 +228,9 @@ class Worker:
 
 
 def _for_blocking_handlers(
-    decorate: Callable[[Callable[[Job], Coroutine[Any, Any, object]]], AsyncWorker],
+    decorate: Callable[[Any], AsyncWorker],
 ) -> Callable[[Callable[[Job], object]], Worker]:
-    def decorate_blocking(handler: Callable[[Job], object]) -> Worker:
-        advice = "an async function needs the worker of an AsyncClient"
-        if inspect.iscoroutinefunction(handler):
-            raise UsageError(advice)
-
-        async def handle(job: Job) -> object:
-            # Otherwise the job would be acknowledged although it has not run.
-            result = handler(job)
-            if result is None:
-                return None
-            if isinstance(result, CoroutineType):
-                result.close()
-                raise WrongHandlerError(advice)
-            if isinstance(result, (GeneratorType, AsyncGeneratorType)):
-                raise WrongHandlerError("a handler must not be a generator, which nothing would run")
-            return result
-
-        return Worker(decorate(handle))
-
-    return decorate_blocking
+    return lambda handler: Worker(decorate(handler))
 
 
 class TaskHandle(OptionalInbox, JobHandle, Generic[Result, Inbox]):
@@ -273,8 +248,6 @@ class TaskHandle(OptionalInbox, JobHandle, Generic[Result, Inbox]):
 
     time_out_receive = _blocking(AsyncTaskHandle.time_out_receive)
     signal = _blocking(AsyncTaskHandle.signal)
-    cancel = _blocking(AsyncTaskHandle.cancel)  # type: ignore[arg-type]
-    retry = _blocking(AsyncTaskHandle.retry)
 
 
 class TaskWorker(Generic[Body, Result]):
@@ -297,7 +270,7 @@ class TaskWorker(Generic[Body, Result]):
         timezone: str = "UTC",
         overlap: bool = True,
     ) -> None:
-        """Submits a job at regular times, once in the whole cluster. See `Worker.schedule`."""
+        """Submits a job at regular times, once in the whole cluster. See `App.schedule`."""
         self._inner.schedule(name, body, every=every, cron=cron, timezone=timezone, overlap=overlap)
 
     run = _blocking(AsyncTaskWorker.run)
@@ -336,27 +309,18 @@ class TaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
         time_limit: Duration | None = None,
     ) -> Callable[[Callable[[TaskJob[Body, Inbox]], Result]], TaskWorker[Body, Result]]:
         """Returns a decorator that makes a worker. See `AsyncTaskClient.worker`."""
-        task = self._inner._task
-        plain = self._client.worker(
-            task.topic,
-            concurrency=concurrency,
-            lease=lease,
-            grace=grace,
-            detached=detached,
-            time_limit=time_limit,
+        handler = functools.partial(
+            Handler, concurrency=concurrency, lease=lease, detached=detached, time_limit=time_limit
         )
-
-        def decorate(handler: Callable[[TaskJob[Body, Inbox]], Result]) -> TaskWorker[Body, Result]:
-            if inspect.iscoroutinefunction(handler):
-                raise UsageError("an async function needs the worker of an AsyncClient")
-            worker = plain(lambda job: handler(TaskJob(task, job, self._client)))
-            return TaskWorker(AsyncTaskWorker(task, handler, worker._inner))
-
-        return decorate
+        task, client = self._inner._task, self._client._binding()
+        return lambda function: TaskWorker(AsyncTaskWorker(client, handler(task, function), grace))
 
 
 class _ThreadedClient(AsyncClient):
     _runtime = ThreadRuntime
+
+    def _binding(self) -> Binding:
+        return Binding(self._core, self._timeout, TaskJob, True, run, lambda taking: Lock(run(taking)))
 
 
 class Client:
@@ -374,7 +338,7 @@ class Client:
         timeout: Duration = 30,
         database: int | None = None,
         strict: bool | None = None,
-        exact_values: bool = False,
+        exact_values: bool = True,
     ) -> None:
         self._inner: AsyncClient = _ThreadedClient(
             url, ca_file=ca_file, timeout=timeout, database=database, strict=strict, exact_values=exact_values
@@ -415,6 +379,9 @@ class Client:
     def task(self, task: Task[Body, Result, Inbox]) -> TaskClient[Body, Result, Inbox]:
         """Returns the calls of a task: `submit`, `job`, `find_job` and `worker`."""
         return TaskClient(self, self._inner.task(task))
+
+    def _binding(self) -> Binding:
+        return self._inner._binding()._replace(task_job=lambda task, job: TaskJob(task, job, self))
 
     connect = _blocking(AsyncClient.connect)
     close = _blocking(AsyncClient.close)
@@ -487,7 +454,7 @@ def connect(
     timeout: Duration = 30,
     database: int | None = None,
     strict: bool | None = None,
-    exact_values: bool = False,
+    exact_values: bool = True,
 ) -> Client:
     """Returns a blocking client that is connected and logged in.
 
@@ -504,8 +471,8 @@ def connect(
     A transaction or a job commits nothing if one of its commands fails. With `strict=False`, a
     transaction that has only commands of Redis behaves as in Redis: the other commands take effect.
 
-    JSON changes some values: a tuple comes back as a list, and the key 7 as "7". The client warns
-    once of such a body, step, signal, result or progress. With `exact_values`, it refuses them.
+    JSON changes some values: a tuple comes back as a list, and the key 7 as "7". The client refuses
+    such a body, step, signal, result or progress. With `exact_values=False`, it only warns once.
 
     The client tries the nodes in their order, and changes to the next one when a node fails. Each
     write still takes effect once.

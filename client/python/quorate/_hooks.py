@@ -9,7 +9,9 @@ from typing import Any
 
 from ._arguments import Value, header_options, shown
 from ._errors import RefusedError, has_cause
+from ._jobs.format import IDENTITY_HEADER, uuid_of
 from ._worker.job import Job
+from ._worker.lease import JobLease
 
 _NO_HOOKS = contextlib.nullcontext()
 _WORDS_OF_OPTION = {b"HEADER": 3, b"FENCE": 3, b"FULL": 1, b"PARENT": 4}
@@ -112,10 +114,25 @@ def _is_publication(words: list[bytes]) -> bool:
     return len(words) >= 3 and words[0].upper() == b"PUB"
 
 
-def published_name(words: list[bytes]) -> bytes | None:
-    """Returns the NAME or ID of a PUB. Both make a duplicate of a job that has the same text."""
+def option_in(words: list[bytes], name: bytes) -> bytes | None:
+    """Returns the value of an option, if the command is a PUB that has it."""
     options = _options(words) if _is_publication(words) else ()
-    return next((option[-1] for option in options if option[0].upper() in (b"NAME", b"ID")), None)
+    return next((option[-1] for option in options if option[0].upper() == name), None)
+
+
+def with_identities(commands: list[list[bytes]], parent: JobLease, step: bytes) -> list[list[bytes]]:
+    """Gives each published job idempotency keys that stay the same after a restore."""
+    result, parent_key, header = list(commands), None, IDENTITY_HEADER.encode()
+    counts: dict[tuple[bytes, bytes], int] = {}
+    for at, words in enumerate(commands):
+        if _is_publication(words):
+            parent_key = parent_key or parent.idempotency_key(b"").encode()
+            job = words[1], option_in(words, b"NAME") or b""
+            number = counts[job] = counts.get(job, -1) + 1
+            identity = uuid_of(b"follow-up", parent_key, step, *job, b"%d" % number)
+            if header not in words[3:]:
+                result[at] = [*words, b"HEADER", header, identity.encode()]
+    return result
 
 
 def published_id(reply: Any) -> Any:

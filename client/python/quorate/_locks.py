@@ -17,7 +17,7 @@ from ._leases import Lease, LockLease
 from ._lock_requests import LockRequester, LockTerms, Role
 from ._protocol.ports import clock
 from ._protocol.request import Request, Resend
-from ._worker.isolation import current_job
+from ._worker.mistakes import Mistakes, current_job
 
 
 class AsyncLock:
@@ -55,8 +55,8 @@ class AsyncLock:
         """That of the last grant, also after its end."""
         self._acquiring_pid: int | None = None
         """Is set from `acquire` to `release`. A forked child has the object, but not the lock."""
-        self._job_commands_at_acquire = math.inf
-        """In a handler: the length of the job's transaction before this lock protected it."""
+        self._mistakes: Mistakes | None = None
+        """Of the job whose handler holds this lock, unless it is from `Job.lock`."""
 
     def __repr__(self) -> str:
         return f"<lock {self._name!r}, {'not held' if self.lost else f'token {self.token}'}>"
@@ -105,11 +105,15 @@ class AsyncLock:
             self._acquiring_pid, self._lease = os.getpid(), None
         try:
             until = clock() + self._wait
-            self._prepare()
+            if self._terms.role is Role.MEMBER:
+                self._replace_lost_member()
             requester = LockRequester(self._core.keeper, self._timeout, self._terms, self._on_grant)
             if not await requester.acquire(until):
                 self._acquiring_pid = None
                 return False
+            if self._terms.job is None and (job := current_job.get()):
+                self._mistakes = job.mistakes
+                self._mistakes.note_lock(self, self._terms.name)
         except BaseException:
             self._acquiring_pid = None
             if self._lease:
@@ -126,8 +130,9 @@ class AsyncLock:
         lease = self._lease
         if lease is None or not self._is_in_use:
             return
-        if (job := current_job.get()) and len(job.transaction) > self._job_commands_at_acquire:
-            job.warn_of_early_release()
+        if self._mistakes:
+            self._mistakes.note_release(self)
+            self._mistakes = None
         loss, is_answered = None, False
         unlock = Request(lease.unlock, Resend.READ)
         try:
@@ -197,12 +202,6 @@ class AsyncLock:
                     self._drop()
 
     # The steps of acquire
-
-    def _prepare(self) -> None:
-        if job := current_job.get():
-            self._job_commands_at_acquire = len(job.transaction)
-        if self._terms.role is Role.MEMBER:
-            self._replace_lost_member()
 
     def _replace_lost_member(self) -> None:
         """Otherwise a program that joins again after a loss would be listed twice."""

@@ -94,6 +94,10 @@ class Source:
     lease: Duration | None = None
     detached: bool = False
 
+    @property
+    def group_name(self) -> bytes:
+        return self.group or b"default"
+
     def fetch(
         self,
         transport: Transport,
@@ -105,11 +109,14 @@ class Source:
     ) -> Request:
         """Returns a request that gives its messages back if the caller has left.
 
-        With the name of a `worker`, each row of the reply is a map with all details.
+        With the name of a `worker`, each row of the reply is a map with all details, and the caller
+        must run suspects alone.
         """
         words = [b"FETCH", self.topic, *_group(self.group), b"COUNT", word(count)]
         words += time_option(b"LEASE", "lease", self.lease) + [b"DETACHED"] * self.detached
-        request = waiting(words + ([b"FULL", b"WORKER", worker] if worker else []), b"BLOCK", wait)
+        request = waiting(
+            words + ([b"FULL", b"ISOLATE", b"WORKER", worker] if worker else []), b"BLOCK", wait
+        )
 
         def give_back(reply: list[Any] | None) -> None:
             for message in self.messages(reply):
@@ -131,7 +138,7 @@ class Source:
 
 async def is_drained(transport: Transport, source: Source, timeout: float) -> bool:
     """Returns True if no message of a group is leased, and only paused ones are ready."""
-    name = source.group or b"default"
+    name = source.group_name
     info = await transport.send(Request([b"QINFO", source.topic], Resend.READ), timeout) or {}
     group = next((group for group in info.get("groups", ()) if group["group"] == name), None)
     if group is None or group["unacknowledged"]:

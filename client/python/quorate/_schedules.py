@@ -34,6 +34,8 @@ Rule: TypeAlias = dict[str, Any]
 _WAIT_MAX = 120.0
 _TICK_TTL_MS = 20_000
 _CLOCKS_DIFFER_MS = 5000
+# How far the data of two workers can disagree about a time zone.
+_ZONES_DIFFER_MS = 3 * 3_600_000
 _STEPS_MAX = (60, 24, 31, 12, 7)
 _WEEKDAYS = {day: str(at) for at, day in enumerate(("SUN", "MON", "TUE", "WED", "THU", "FRI", "SAT"))}
 _TICK_LEASE = 5.0
@@ -122,6 +124,25 @@ def next_time(rule: Rule, after_ms: int) -> int:
     except CronSimError as error:
         raise UsageError(f"the cron expression {rule['cron']!r} is invalid: {error}") from None
     raise UsageError(f"the cron expression {rule['cron']!r} has no next run")
+
+
+def time_after_run(rule: Rule, due_ms: int, now_ms: int) -> int:
+    """Skips the own time for the same run, if other time-zone data has given `due_ms`."""
+    next_ms = next_time(rule, max(now_ms, due_ms))
+    gap_ms = next_ms - due_ms
+    if _has_zone(rule) and gap_ms <= _ZONES_DIFFER_MS and next_time(rule, due_ms - gap_ms - 1) == next_ms:
+        return next_time(rule, next_ms)
+    return next_ms
+
+
+def _latest_next_time(rule: Rule, now_ms: int) -> int:
+    """By other time-zone data, the run of the first time may be over."""
+    first_ms = next_time(rule, now_ms + _CLOCKS_DIFFER_MS)
+    return next_time(rule, first_ms) if _has_zone(rule) else first_ms
+
+
+def _has_zone(rule: Rule) -> bool:
+    return bool(rule.get("timezone", "UTC") != "UTC")
 
 
 def _times(cron: str, after: datetime) -> Iterator[datetime]:
@@ -282,8 +303,8 @@ class Ticker:
             return tick
         # A clock that was ahead has set this time. Two clocks must say so, or jobs could repeat.
         latest_ms = max(now_ms, round(datetime.now(timezone.utc).timestamp() * 1000))
-        if due_ms > next_time(rule, latest_ms + _CLOCKS_DIFFER_MS):
-            await self._advance(transaction, rule, latest_ms)
+        if due_ms > _latest_next_time(rule, latest_ms):
+            await self._store(transaction, rule, next_time(rule, latest_ms))
             return tick
         if rule != self._schedule.rule:
             self._give_back(tick)
@@ -307,7 +328,7 @@ class Ticker:
         transaction.ack(tick).publish(
             self._schedule.topic, due if body is None else body, unique=unique, headers=headers
         )
-        return None if await self._advance(transaction, rule, max(now_ms, due_ms)) else tick
+        return None if await self._store(transaction, rule, time_after_run(rule, due_ms, now_ms)) else tick
 
     async def _stand_by(self, transaction: Transaction, rule: Rule, due_ms: int, now_ms: int) -> None:
         """Watches another rule, and replaces it when its workers have left."""
@@ -335,9 +356,6 @@ class Ticker:
         if self._is_stopped:
             return None
         return next(iter(self._source.messages(await self._waits.send(self._fetch, self._timeout))), None)
-
-    async def _advance(self, transaction: Transaction, rule: Rule, after_ms: int) -> bool:
-        return await self._store(transaction, rule, next_time(rule, after_ms))
 
     async def _store(self, transaction: Transaction, rule: Rule, due_ms: int) -> bool:
         transaction.set(self._schedule.key, json.dumps({"rule": rule, "next": due_ms}))

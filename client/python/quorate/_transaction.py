@@ -4,7 +4,7 @@ import contextlib
 import math
 from collections.abc import Iterator, Mapping
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, AnyStr
+from typing import TYPE_CHECKING, Any, AnyStr, TypedDict
 
 from ._arguments import (
     Duration,
@@ -32,6 +32,23 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 HANDLER_HAS_ENDED = "the handler of this job has ended; let it wait for its tasks and threads"
+
+
+class SpawnOptions(TypedDict, total=False):
+    json: bool
+    headers: Mapping[str, Value] | None
+    tenant: Value | None
+    priority: int | None
+    delay: Duration | None
+    at: datetime | None
+    ttl: Duration | None
+
+
+class PublishOptions(SpawnOptions, total=False):
+    name: Value | None
+    id: Value | None
+    unique: Value | None
+    key: Value | None
 
 
 class Transaction:

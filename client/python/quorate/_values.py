@@ -27,7 +27,7 @@ log = logging.getLogger("quorate")
 
 
 class InexactValueError(TypeError):
-    """A client with `exact_values` has refused a value."""
+    """A value would not come back equal."""
 
 
 class Change(NamedTuple):
@@ -98,7 +98,7 @@ class ValuePolicy:
             raise InexactValueError(f"{subject} would not come back equal: {advice}")
         # Of several threads, only one stores its mark.
         if self._warned.setdefault((use, change.kind), mark := object()) is mark:
-            text = "%s will not come back equal: %s; with exact_values=True, such a value is refused"
+            text = "%s will not come back equal: %s; without exact_values=False, such a value is refused"
             log.warning(text, subject, advice)
 
 

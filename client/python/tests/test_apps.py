@@ -96,13 +96,40 @@ class AppTest(TaskTest):
             self.assertLessEqual(len(new_threads()), 8 + 5)
         poll("the end of all threads", lambda: not new_threads())
 
-    def test_sys_exit_in_the_background_is_logged_and_ends_the_app(self) -> None:
-        app = self.app_with(lambda job: sys.exit(3))
-        for running in self.jobs.worker()(lambda job: sys.exit(3)).running(), app.running(self.q):
-            with self.assertLogs("quorate", "ERROR") as logs, self.assertRaises(SystemExit), running:
+    def test_an_interrupt_in_the_background_is_logged_and_ends_the_app(self) -> None:
+        def interrupt(job):
+            raise KeyboardInterrupt
+
+        app = self.app_with(interrupt)
+        for running in self.jobs.worker()(interrupt).running(), app.running(self.q):
+            with self.assertLogs("quorate", "ERROR") as logs, self.assertRaises(KeyboardInterrupt), running:
                 self.jobs.submit(1)
-                poll("the log", lambda: any("has ended: SystemExit(3)" in line for line in logs.output))
+                poll("the log", lambda: any("has ended: KeyboardInterrupt()" in line for line in logs.output))
                 self.assertFalse(app.health().alive)
+
+    def test_sys_exit_in_a_step_is_its_failure(self) -> None:
+        def handle(job):
+            with contextlib.suppress(quorate.StepFailedError):
+                job.step("parse", lambda: sys.exit(2))
+            return "undone"
+
+        self.q.configure_topic(self.task.topic, max_failures=1)
+        job = self.jobs.submit(1)
+        with self.assertLogs("quorate", "WARNING"):
+            self.app_with(handle).run_until_empty(self.q)
+        self.assertEqual(job.result(0), "undone")
+
+    def test_a_plain_topic_has_its_options_and_schedules(self) -> None:
+        app, seen = quorate.App(), []
+        app.handler(self.name, json=True)(lambda job: seen.append(job.data))
+        app.schedule(self.name, "tick", {"n": 1}, every=0.1)
+        self.assertRaisesRegex(
+            quorate.UsageError, "two handlers", app.handler(self.name, group="default"), id
+        )
+        self.assertRaisesRegex(quorate.UsageError, "plain topics", app.handler(self.task, group="audit"), id)
+        with app.running(self.q, only=self.name):
+            poll("the scheduled job", lambda: {"n": 1} in seen)
+        self.assertEqual(app.tasks, ())
 
     def test_on_outcome_waits_for_the_commit_and_may_call_the_client(self) -> None:
         proxy = RefusingProxy(self.cluster.nodes[0].port, ":result:", "BUSY", "too many requests")

@@ -17,7 +17,11 @@ class ParityTest(unittest.TestCase):
     def test_blocking_and_asyncio_classes_have_the_same_documented_members(self) -> None:
         for name in ("Client", "JobHandle", "Lock", "Worker"):
             docs = [
-                {key: inspect.getdoc(member) for key, member in vars(kind).items() if not key.startswith("_")}
+                {
+                    key: inspect.getdoc(member)
+                    for key, member in inspect.getmembers(kind)
+                    if not key.startswith("_")
+                }
                 for kind in (getattr(quorate, name), getattr(quorate, "Async" + name))
             ]
             self.assertEqual(docs[0], docs[1])

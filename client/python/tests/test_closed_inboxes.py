@@ -79,14 +79,3 @@ class ClosedInboxTest(test_tasks.TaskTest):
         handle.retry()
         worker.run_until_empty()
         self.assertEqual(handle.result(0), "right")
-
-    def test_a_commit_warns_of_each_message_that_nobody_gets(self) -> None:
-        def handler(job):
-            job.step("send", lambda: len(job.transaction.send(self.task, 12345, "lost")))
-            job.transaction.send(self.task, 12346, "lost").send(self.task, waiting.id, "kept")
-
-        waiting = self.jobs.submit(1, delay=3600)
-        self.jobs.submit(1)
-        with self.assertLogs("quorate") as logs:
-            self.jobs.worker()(handler).run_until_empty()
-        self.assertEqual([line.split("message for job ")[1][:5] for line in logs.output], ["12345", "12346"])

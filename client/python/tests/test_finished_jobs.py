@@ -16,11 +16,7 @@ class FinishedJobTest(NodeTest):
     def test_the_history_keeps_a_result_up_to_its_limit(self) -> None:
         most = 65_536 - len("bytes:")
         ids = [self.q.publish(self.name, size) for size in (most, most + 1, 2 << 20)]
-        with self.assertLogs("quorate", "WARNING") as logs:
-            self.q.worker(self.name, results_in_history=True)(
-                lambda job: bytes(int(job.body))
-            ).run_until_empty()
-        self.assertEqual(len(logs.output), 1)
+        self.q.worker(self.name, results_in_history=True)(lambda job: bytes(int(job.body))).run_until_empty()
         fits, *others = [self.q.job(self.name, id) for id in ids]
         self.assertEqual(fits.result(PATIENCE), bytes(most))
         for handle in others:

@@ -55,10 +55,12 @@ class GeneratedTypeTest(TaskTest):
         arrived = 0
         for seed in SEEDS:
             with self.subTest(seed=seed):
-                arrived += self.arrives(seed, is_risky=seed % 2 == 1, exclude_unset=seed % 4 > 1)
+                arrived += self.arrives(
+                    seed, is_risky=seed % 2 == 1, exclude_unset=(None, True, False)[seed % 3]
+                )
         self.assertTrue(0.7 < arrived / len(SEEDS) < 1, f"{arrived} of {len(SEEDS)} have arrived")
 
-    def arrives(self, seed: int, *, is_risky: bool, exclude_unset: bool) -> bool:
+    def arrives(self, seed: int, *, is_risky: bool, exclude_unset: bool | None) -> bool:
         from pydantic import TypeAdapter
 
         from .random_types import RandomTypes
@@ -85,6 +87,7 @@ class GeneratedTypeTest(TaskTest):
             seen.append(handle.result(PATIENCE))
         self.assertEqual(describe(value, set_now), before)
         parsed = TypeAdapter(kind).validate_python(copy.deepcopy(value))
-        wanted, found = (set_with_option, set_now) if exclude_unset else (lambda _: None,) * 2
+        wanted = {None: set_now, True: set_with_option, False: lambda _: None}[exclude_unset]
+        found = wanted if exclude_unset is False else set_now
         self.assertEqual([describe(each, found) for each in seen], [describe(parsed, wanted)] * 3)
         return True

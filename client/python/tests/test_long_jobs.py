@@ -162,7 +162,7 @@ class SpawnManyTest(NodeTest):
             if job.data != "parent":
                 return [job.data, job.tenant.decode(), job.headers["a"].decode()]
             if job.attempt == 1:
-                job.spawn("n 1", self.name, "single", json=True, headers={"a": "0"})
+                job.spawn("n 1", self.name, 1, json=True, headers={"a": "0"})
                 raise quorate.Postpone(0)
             self.assertEqual(job.spawn_many("none", self.name, []), [])
             children = job.spawn_many("n", self.name, iter([[0], 1, None]), json=True, headers={"a": "b"})
@@ -173,7 +173,7 @@ class SpawnManyTest(NodeTest):
         seen: set[tuple[tuple[bytes, int], ...]] = set()
         handle = self.q.submit(self.name, "parent", json=True, tenant="acme")
         self.start_worker(worker)
-        results = [[[0], "acme", "b"], ["single", "acme", "0"], [None, "acme", "b"]]
+        results = [[[0], "acme", "b"], [1, "acme", "0"], [None, "acme", "b"]]
         self.assertEqual(handle.result(PATIENCE), results)
         self.assertEqual([list(dict(children)) for children in seen], [[b"n 0", b"n 1", b"n 2"]])
 

@@ -24,10 +24,11 @@ class LosingProxy(Proxy):
 
 
 class LostCommitTest(NodeTest):
-    def outcome_after(self, *commands):
+    def outcome_after(self, *commands, has_history=True):
         """The commands arrive just before the commit. `{}` stands for the job's id."""
         call, topic = self.cluster.call, self.name
-        call("QSET", topic, "HISTORY", 100, 600_000)
+        if has_history:
+            call("QSET", topic, "HISTORY", 100, 600_000)
         for group in ("default", "audit"):
             call("GROUPADD", topic, group)
         job = self.q.submit(topic, "")
@@ -57,6 +58,9 @@ class LostCommitTest(NodeTest):
 
     def test_a_removed_job_is_lost(self):
         self.assertIsInstance(self.outcome_after("QREMOVE {}"), quorate.JobGoneError)
+
+    def test_without_a_history_the_end_of_a_removed_job_is_unknown(self):
+        self.assertIsInstance(self.outcome_after("QREMOVE {}", has_history=False), quorate.InDoubtError)
 
     def test_a_job_that_waits_again_is_lost(self):
         outcome = self.outcome_after(*REDELIVERY, "NACK {}@2 KEEP DELAY 600000")

@@ -1,6 +1,7 @@
-"""The warnings about likely mistakes in a handler."""
+"""The mistakes of a handler, and the healthy programs that look like them."""
 
 import asyncio
+import contextlib
 import inspect
 import itertools
 
@@ -18,7 +19,7 @@ class MistakeTest(EndingTest):
 
 
 class MissingAwaitTest(MistakeTest):
-    def test_a_test_of_a_call_warns_once(self) -> None:
+    def test_a_test_of_a_call_makes_a_dead_letter(self) -> None:
         tests = {
             "wait": lambda job, child: job.wait_for("approval"),
             "step": lambda job, child: job.step("check", lambda: False),
@@ -29,14 +30,15 @@ class MissingAwaitTest(MistakeTest):
 
         async def handler(job):
             if tests[job.body.decode()](job, await job.spawn("child", f"{self.name}:children", "")):
-                await job.step("pay", lambda: None)
+                self.q.set(self.name, "paid")
 
-        self.q.configure_topic(self.name, max_failures=1)
         for name in tests:
             with self.subTest(name):
                 handles = [self.q.submit(self.name, name) for _ in range(2)]
-                self.assertIn("without await", self.only_warning(handler))
-                self.assert_dead(handles, "await each call")
+                with self.assertLogs("quorate", "ERROR"):
+                    self.run_async(handler)
+                self.assert_dead(handles, "without await")
+        self.assertIsNone(self.q.get(self.name))
 
     def test_a_call_works_wherever_a_coroutine_does(self) -> None:
         async def handler(job):
@@ -71,7 +73,7 @@ class UnsentMessageTest(MistakeTest):
 
         for handler in wait, sleep, join:
             self.submit(2)
-            self.assertRegex(self.only_warning(handler), "' waits for 'approval', but .* 'mails' .* job.step")
+            self.assertRegex(self.only_warning(handler), "' waits, but .* 'mails' .* job.step")
 
     def test_a_message_in_a_step_and_other_writes_cause_no_warning(self) -> None:
         async def handler(job):
@@ -89,7 +91,7 @@ class UnsentMessageTest(MistakeTest):
 
 
 class OwnNameTest(MistakeTest):
-    def test_a_successor_with_the_name_of_its_job_warns_once(self) -> None:
+    def test_a_successor_with_the_name_of_its_job_makes_a_dead_letter(self) -> None:
         def add(job, **same):
             job.transaction.publish(**same)
 
@@ -104,16 +106,17 @@ class OwnNameTest(MistakeTest):
         @self.q.worker(self.name)
         def worker(job):
             way, option, _ = job.body.decode().split()
-            ways[way](job, topic=self.name, body="", **{option: job.body})
+            job.transaction.increment(self.name)
+            with contextlib.suppress(Exception):
+                ways[way](job, topic=self.name, body="", **{option: job.body})
 
         for way, option in itertools.product(ways, ("name", "id")):
             with self.subTest(way, option=option):
-                for text in f"{way} {option} 1", f"{way} {option} 2":
-                    self.q.publish(self.name, text, **{option: text})
-                with self.assertLogs("quorate", "WARNING") as logs:
+                handle = self.q.submit(self.name, f"{way} {option} 1", **{option: f"{way} {option} 1"})
+                with self.assertLogs("quorate", "ERROR"):
                     worker.run_until_empty()
-                (warning,) = logs.output
-                self.assertIn(f"its own name '{way} {option} 1'", warning)
+                self.assert_dead([handle], f"its own name '{way} {option} 1'")
+        self.assertIsNone(self.q.get(self.name))
 
     def test_another_name_or_topic_causes_no_warning(self) -> None:
         async def handler(job):
@@ -126,7 +129,7 @@ class OwnNameTest(MistakeTest):
             self.run_async(handler)
         self.assertEqual(self.stored_messages(f"{self.name}:audit"), 3)
 
-    def test_a_dead_letter_that_is_published_again_with_its_name_warns(self) -> None:
+    def test_a_dead_letter_that_is_published_again_with_its_name_stays(self) -> None:
         @self.q.worker(f"{self.name}.dlq")
         def worker(job):
             job.transaction.publish(job.dead_letter.topic, job.body, name=job.name)
@@ -136,3 +139,49 @@ class OwnNameTest(MistakeTest):
         with self.assertLogs("quorate", "WARNING") as logs:
             worker.run_until_empty()
         self.assertIn("its own name 'order:7'", logs.output[0])
+        self.assertEqual(self.stored_messages(f"{self.name}.dlq"), 1)
+
+
+class ClientLockTest(MistakeTest):
+    def test_a_write_of_what_was_read_under_a_released_lock_makes_a_dead_letter(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job):
+            with self.q.lock(self.name):
+                balance = int(self.q.get(self.name) or 0)
+            job.transaction.set(self.name, balance + 1)
+
+        handles = self.submit()
+        with self.assertLogs("quorate", "ERROR"):
+            worker.run_until_empty()
+        self.assert_dead(handles, "use job.lock")
+        self.assertIsNone(self.q.get(self.name))
+
+    def test_locks_that_protect_what_they_should_do_no_harm(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job):
+            def deposit():
+                job.transaction.set(self.name, int(self.q.get(self.name) or 0) + 1)
+
+            for number in range(2):
+                with self.q.lock(self.name):
+                    job.step(f"deposit {number}", deposit)
+            with self.q.lock(f"{self.name}:unrelated"):
+                self.q.get(f"{self.name}:other")
+                version = self.q.get_versioned(self.name).version
+            job.transaction.watch(self.name, version).increment(self.name)
+
+        self.submit()
+        with self.q.lock(f"{self.name}:run"):
+            worker.run_until_empty()
+        self.assertEqual(self.q.get(self.name), b"3")
+
+    def test_an_error_under_a_lock_keeps_its_meaning(self) -> None:
+        @self.q.worker(self.name)
+        def worker(job):
+            with self.q.lock(self.name):
+                job.transaction.increment(self.name)
+                raise quorate.Postpone(600)
+
+        (handle,) = self.submit()
+        worker.run_until_empty()
+        self.assertEqual(handle.state(), "delayed")

@@ -24,6 +24,7 @@ class SafeWorkersTest(NodeTest):
         self.q.publish_many(self.name, ["a", "b"])
 
         async def main() -> None:
+            user.set(b"the program")
             async with quorate.AsyncClient(self.url) as q:
 
                 @q.worker(self.name)
@@ -40,17 +41,12 @@ class SafeWorkersTest(NodeTest):
         asyncio.run(main())
         self.assertEqual(seen, [b"nobody", b"a", b"nobody", b"b"])
 
-    def test_a_plain_lock_around_the_transaction_gives_one_warning(self) -> None:
-        @self.q.worker(self.name)
-        def worker(job: quorate.Job) -> None:
-            with self.q.lock(self.name):
-                job.transaction.increment(self.name)
-
-        self.q.publish_many(self.name, ["a", "b"])
-        with self.assertLogs("quorate", "WARNING") as logs:
-            self.start_worker(worker)
-            poll("both are done", lambda: self.q.get(self.name) == b"2")
-        self.assertEqual(sum("job.lock" in line for line in logs.output), 1)
+    def test_a_job_does_not_see_the_variables_of_the_program(self) -> None:
+        session = contextvars.ContextVar("session", default=None)
+        self.addCleanup(session.reset, session.set("of the command"))
+        job = self.q.submit(self.name, "")
+        self.q.worker(self.name)(lambda job: [session.get()]).run_until_empty()
+        self.assertEqual(job.result(0), [None])
 
     def test_a_stuck_thread_loses_its_place_and_its_lock(self) -> None:
         end = threading.Event()

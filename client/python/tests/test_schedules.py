@@ -11,7 +11,7 @@ from zoneinfo import available_timezones
 
 import quorate
 from nodes import PATIENCE, poll
-from quorate._schedules import make_rule, next_time
+from quorate._schedules import make_rule, next_time, time_after_run
 
 from .support import NodeTest, skip
 
@@ -34,6 +34,16 @@ class CronTest(unittest.TestCase):
         self.assert_times(
             "30 2 * * *", "2026-03-28T02:30+01:00", "2026-03-29T03:00+02:00", "2026-03-30T02:30+02:00"
         )
+
+    def test_a_run_that_other_zone_data_has_planned_is_not_repeated(self) -> None:
+        rule = make_rule(None, "0 3 * * *", "Europe/Berlin")
+        for due in "02:00", "02:30", "03:00", "04:00":
+            due_ms = millis(f"2026-06-01T{due}+02:00")
+            self.assertEqual(time_after_run(rule, due_ms, due_ms), millis("2026-06-02T03:00+02:00"), due)
+
+    def test_the_own_runs_of_a_frequent_rule_are_not_skipped(self) -> None:
+        rule, due_ms = make_rule(None, "* * * * *", "Europe/Berlin"), millis("2026-06-01T03:00+02:00")
+        self.assertEqual(time_after_run(rule, due_ms, due_ms + 5), due_ms + 60_000)
 
     def test_a_repeated_time_runs_once(self) -> None:
         self.assert_times(

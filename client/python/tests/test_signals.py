@@ -142,7 +142,7 @@ os.read(0, 1)
         # foreman and honcho answer Ctrl-C with SIGTERM.
         for first in signal.SIGTERM, signal.SIGINT:
             with self.subTest(first):
-                program = self.stopping(first, "quorate._worker.stop_signals._COPY_ARRIVES_WITHIN = 600")
+                program = self.stopping(first, "quorate._app.stop_signals._COPY_ARRIVES_WITHIN = 600")
                 program.terminate()
                 self.end_job(program)
                 program.terminate()

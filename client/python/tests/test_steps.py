@@ -21,12 +21,12 @@ class StepTest(NodeTest):
         proxy, url = self.proxy()
         runs = []
 
-        def pay(job: quorate.Job) -> tuple[int]:
+        def pay(job: quorate.Job) -> list[int]:
             job.transaction.increment(self.name)
             if not runs:
                 proxy.replies_to_drop = 1
             runs.append(job.attempt)
-            return (len(runs),)
+            return [len(runs)]
 
         handle = self.q.submit(self.name, "")
         worker = self.connect(url).worker(self.name, detached=True)(

@@ -4,6 +4,7 @@ import asyncio
 import functools
 import importlib.util
 import itertools
+import json
 from collections.abc import Iterable, Iterator
 from dataclasses import InitVar, dataclass
 from datetime import date, datetime
@@ -112,7 +113,7 @@ class TaskTypeTest(TaskTest):
         jobs = self.q.task(self.declare(body=Visit))
         twice = datetime(2027, 10, 31, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin"))
         body = jobs.submit(Visit(beginsAt=twice)).info().body
-        self.assertEqual(body, b'{"beginsAt":"2027-10-31T02:30:00+01:00","code":null}')
+        self.assertEqual(body, b'{"beginsAt":"2027-10-31T02:30:00+01:00","code"\t:null}')
         self.assertRaisesRegex(
             TypeError, "code: this SecretStr", jobs.submit, Visit(beginsAt=twice, code="1")
         )
@@ -123,7 +124,13 @@ class TaskTypeTest(TaskTest):
         jobs.worker()(lambda job: job.step("charge", function, **options)).run_until_empty()
         return handle.result(0)
 
+    def test_unset_fields_stay_unset_in_each_use_of_a_value(self) -> None:
+        self.check_each_use()
+
     def test_exclude_unset_holds_for_each_use_of_a_value(self) -> None:
+        self.check_each_use(exclude_unset=True)
+
+    def check_each_use(self, **options: bool) -> None:
         import pydantic
 
         class Address(pydantic.BaseModel):
@@ -131,13 +138,13 @@ class TaskTypeTest(TaskTest):
 
         class Change(pydantic.BaseModel):
             name: str | None = pydantic.Field(None, serialization_alias="fullName")
-            email: str = None
+            email: str | None = None
             address: Address = pydantic.Field(default_factory=Address)
 
         def change() -> Change:
             return Change(name=None)
 
-        task, seen = self.declare("", Change, Change, message=Change, exclude_unset=True), {}
+        task, seen = self.declare("", Change, Change, message=Change, **options), {}
 
         @self.q.task(task).worker()
         def worker(job: Any) -> Change:
@@ -154,18 +161,25 @@ class TaskTypeTest(TaskTest):
         for use, value in seen.items():
             self.assertEqual(value.model_dump(exclude_unset=True), {"name": None}, use)
 
-    def test_a_partial_update_keeps_its_json_and_warns_once_without_the_option(self) -> None:
+    def test_a_queued_payment_keeps_its_currency_after_the_default_has_changed(self) -> None:
         import pydantic
 
-        change = pydantic.create_model("Change", name=(str | None, None), email=(str | None, None))
-        jobs = self.q.task(self.declare(body=list[change]))
-        with self.assertNoLogs("quorate", "WARNING"):
-            jobs.submit([change(name="A", email=None)])
-            self.q.task(self.declare(body=change, exclude_unset=False)).submit(change())
-        with self.assertLogs("quorate", "WARNING") as logs:
-            bodies = {jobs.submit([change(name="A")]).info().body for _ in range(2)}
-        self.assertEqual((bodies, len(logs.output)), ({b'[{"name":"A","email":null}]'}, 1))
-        self.assertIn("exclude_unset=True", logs.output[0])
+        old, new = (pydantic.create_model("Payment", currency=(str, it)) for it in ("EUR", "USD"))
+        handle, seen = self.q.task(self.declare(body=old)).submit(old()), []
+        self.q.task(self.declare(body=new)).worker()(lambda job: seen.append(job.data)).run_until_empty()
+        self.assertEqual((handle.state(), seen[0].currency, seen[0].model_fields_set), ("done", "EUR", set()))
+
+    def test_other_readers_get_all_fields_of_a_partial_update(self) -> None:
+        import pydantic
+
+        class Change(pydantic.BaseModel, extra="forbid"):
+            note: str | None = None
+            email: str | None = None
+
+        change = Change(note='a"\t: \\":')
+        body = self.q.task(self.declare(body=list[Change])).submit([change]).info().body
+        self.assertEqual(pydantic.TypeAdapter(list[Change]).validate_json(body)[0].note, change.note)
+        self.assertEqual(json.loads(body), [change.model_dump()])
 
     def test_a_subclass_that_comes_back_equal_is_stored(self) -> None:
         html = type("Html", (str,), {})("<b>")

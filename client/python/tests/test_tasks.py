@@ -248,11 +248,12 @@ class SafetyTest(TaskTest):
                         if call:
                             await job.step("pay", lambda: paid.append(1))
 
-                await q.task(self.task).submit(1)
+                handle = await q.task(self.task).submit(1)
                 await worker.run_until_empty()
+                await handle.result(0)
 
         paid = []
-        self.assertRaisesRegex(quorate.UsageError, "without await", asyncio.run, main())
+        self.assertRaisesRegex(quorate.JobFailedError, "without await", asyncio.run, main())
         self.assertEqual(paid, [])
 
     def test_progress_does_not_go_back_in_a_replay(self) -> None:

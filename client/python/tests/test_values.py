@@ -118,7 +118,7 @@ class ValuesTest(NodeTest):
         for seed in range(SEEDS):
             value = generate(random.Random(seed))
             self.warnings.lines.clear()
-            with self.subTest(seed=seed, value=value), quorate.connect(self.url) as q:
+            with self.subTest(seed=seed, value=value), quorate.connect(self.url, exact_values=False) as q:
                 back = self.round_trip(q, value)
                 lost = [use for use in USES if not same(value, back[use])]
                 self.assertEqual(len(self.warnings.lines), len(lost))
@@ -127,11 +127,11 @@ class ValuesTest(NodeTest):
         self.assertTrue(SEEDS / 10 < changed < SEEDS / 2, changed)
 
     def test_exact_values_accepts_exactly_the_values_that_come_back_equal(self) -> None:
-        exact = self.connect(self.url, exact_values=True)
+        exact, lenient = self.q, self.connect(self.url, exact_values=False)
         for seed in range(SEEDS, 4 * SEEDS):
             value = generate(random.Random(seed))
             with self.subTest(seed=seed, value=value):
-                handle = self.q.submit(self.name, "")
+                handle = lenient.submit(self.name, "")
                 handle.signal("go", value)
                 stored = self.q.call("QSTEPS", self.name, handle.id)[0]["value"]
                 is_equal = same(value, json.loads(stored.removeprefix(b"json:")))
@@ -144,7 +144,7 @@ class ValuesTest(NodeTest):
 
     def test_exact_values_refuses_in_each_use(self) -> None:
         q, fault = (
-            self.connect(self.url, exact_values=True),
+            self.connect(self.url),
             r"would not come back equal: it has a tuple at \['a'\]\[1\]",
         )
         q.configure_topic(self.name, max_failures=1)
@@ -156,7 +156,7 @@ class ValuesTest(NodeTest):
         self.assertEqual(self.round_trip(q, b"\xff", ["step", "signal", "result"])["step"], b"\xff")
 
     def test_exact_values_guards_each_way_to_publish(self) -> None:
-        q, topic = self.connect(self.url, exact_values=True), f"{self.name}:next"
+        q, topic = self.connect(self.url), f"{self.name}:next"
         calls = [
             lambda: q.publish(topic, (), json=True),
             lambda: q.publish_full(topic, (), json=True),
@@ -164,9 +164,7 @@ class ValuesTest(NodeTest):
             lambda: q.commit(quorate.Transaction().publish(topic, (), json=True)),
             lambda: q.commit(quorate.Transaction().signal(topic, 1, "go", ())),
             lambda: q.worker(topic, json=True)(print).schedule("often", every=1, body=()),
-            lambda: asyncio.run(
-                quorate.AsyncClient(self.url, exact_values=True).publish(topic, (), json=True)
-            ),
+            lambda: asyncio.run(quorate.AsyncClient(self.url).publish(topic, (), json=True)),
         ]
         for call in calls:
             self.assertRaisesRegex(TypeError, "it is a tuple", call)
@@ -181,7 +179,7 @@ class ValuesTest(NodeTest):
         self.assertEqual((handle.state(), self.stored_messages(topic)), ("done", 0))
 
     def test_a_warning_comes_once_for_each_use_and_type(self) -> None:
-        @self.q.worker(self.name)
+        @self.connect(self.url, exact_values=False).worker(self.name)
         def worker(job):
             for number in range(3):
                 job.step(f"pair {number}", lambda: (1, 2))
@@ -191,6 +189,6 @@ class ValuesTest(NodeTest):
         self.q.publish_many(self.name, ["a", "b"])
         worker.run_until_empty()
         pair, prices = self.warnings.lines
-        self.assertRegex(pair, "^the value of the step 'pair 0' .*: it is a tuple.*exact_values=True")
+        self.assertRegex(pair, "^the value of the step 'pair 0' .*: it is a tuple.*exact_values=False")
         self.assertIn("it has a dict with a key of type int at ['by id']", prices)
         self.assertNotIn("secret", prices)

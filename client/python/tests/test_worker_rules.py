@@ -8,7 +8,6 @@ from types import SimpleNamespace
 from typing import Any
 
 from quorate._worker.rules.decision import Decision
-from quorate._worker.rules.lock_waits import LockWaits
 from quorate._worker.rules.outcome import Kind, Nack, Outcome, nack_for
 from quorate._worker.rules.overlap import Overlap
 from quorate._worker.rules.prefetch import Limits, Prefetch, fetch_count, limits_in
@@ -26,7 +25,7 @@ def converted(fields: Fields) -> Fields:
     for name, value in fields.items():
         if name.endswith("_ms"):
             value /= 1000
-        elif name in ("group", "tenant", "lock"):
+        elif name in ("group", "tenant"):
             value = value.encode()
         elif name == "names":
             value = [text.encode() for text in value]
@@ -71,11 +70,6 @@ def call_prefetch(prefetch: Prefetch, method: str, arguments: Fields) -> object:
         arguments["limits"] = Limits(**limits)
     for _ in range(arguments.pop("times", 1)):
         result = call_rule(prefetch, method, arguments)
-    return round(result * 1000) if isinstance(result, float) else result
-
-
-def call_lock_waits(waits: LockWaits, method: str, arguments: Fields) -> object:
-    result = call_rule(waits, method, arguments)
     return round(result * 1000) if isinstance(result, float) else result
 
 
@@ -128,9 +122,6 @@ class WorkerRulesTest(unittest.TestCase):
 
     def test_prefetch(self) -> None:
         self.check_calls("prefetch", lambda _: Prefetch(), call_prefetch)
-
-    def test_lock_waits(self) -> None:
-        self.check_calls("lock_waits", lambda _: LockWaits(), call_lock_waits)
 
     def test_room(self) -> None:
         self.check_calls("room", lambda case: RoomWait(case["lease"]), call_rule)

@@ -29,8 +29,8 @@ class LogReporter(logging.Handler):
         report("log", level=record.levelname.lower(), text=record.getMessage()[:1000])
 
 
-def task_of(topic: str) -> quorate.Task[str, str]:
-    return quorate.Task(topic, str, str, keep=3600)
+def task_of(topic: str) -> quorate.Task[str, str, str]:
+    return quorate.Task(topic, str, str, message=str, keep=3600)
 
 
 async def value_of(call: Any) -> Any:
@@ -46,6 +46,20 @@ def lock_in_step(job: Any, name: str) -> Any:
         return (await job.lock(name)).token
 
     return job.lock(name).token if IS_BLOCKING else token()
+
+
+def body_of(job: Any) -> str:
+    if not isinstance(job, quorate.Job):
+        return job.data
+    with contextlib.suppress(ValueError):
+        if isinstance(body := json.loads(job.body), str):
+            return body
+    return "pass"
+
+
+async def obey_all(job: Any, body: str) -> str:
+    results = [await obey(job, *part.split(" ", 2)) for part in body.split(" ; ")]
+    return results[-1]
 
 
 async def obey(job: Any, verb: str, argument: str = "", rest: str = "") -> str:
@@ -74,7 +88,7 @@ async def obey(job: Any, verb: str, argument: str = "", rest: str = "") -> str:
             await value_of(job.lock(argument))
         case "hold":
             await value_of(job.lock(argument))
-            await obey(job, *rest.split(" ", 2))
+            await obey_all(job, rest)
         case "guarded":
             try:
                 await value_of(job.step("locked", lambda: lock_in_step(job, argument)))
@@ -97,28 +111,72 @@ async def obey(job: Any, verb: str, argument: str = "", rest: str = "") -> str:
             return await value_of(child.result())
         case "follow":
             job.transaction.submit(task_of(argument), rest, unique=rest)
-    return job.data
+        case "next" if isinstance(job, quorate.Job):
+            job.transaction.publish(argument, rest.partition(" ")[2], json=True)
+        case "next" | "direct":
+            name, _, body = rest.partition(" ")
+            task, options = task_of(argument), {} if name == "-" else {"name": name}
+            if verb == "next":
+                job.transaction.submit(task, body, **options)
+            else:
+                await value_of(job.client.task(task).submit(body, **options))
+        case "send":
+            job.transaction.send(task_of(argument), rest, "hello")
+        case "many":
+            children = await value_of(job.spawn_many("part", task_of(argument), rest.split(",")))
+            await value_of(job.join(children))
+            return ",".join([await value_of(child.result()) for child in children])
+        case "step":
+            return await value_of(job.step(argument, lambda: as_call(obey_all(job, rest))))
+        case "under":
+            lock = job.client.lock(argument)
+            await value_of(lock.acquire())
+            try:
+                return await obey_all(job, rest)
+            finally:
+                await value_of(lock.release())
+        case "add":
+            job.transaction.set(argument, int(await value_of(job.client.get(argument)) or 0) + 1)
+        case "obey":
+            return await obey_all(job, (await value_of(job.client.get(argument))).decode())
+        case "postpone":
+            raise quorate.Postpone(int(argument) / 1000)
+        case "exit":
+            sys.exit(2)
+    return body_of(job)
 
 
-async def handle(job: Any) -> str:
-    scheduled_at_ms = job.scheduled_at and round(job.scheduled_at.timestamp() * 1000)
-    details = {"attempt": job.attempt, "failures": job.failures, "scheduled_at_ms": scheduled_at_ms}
-    report("began", topic=job.topic, body=job.data, at_ms=time.time() * 1000, **details)
+async def handle(topic: str, group: str | None, job: Any) -> str | None:
+    is_plain, body = isinstance(job, quorate.Job), body_of(job)
+    scheduled_at, unread = None if is_plain else job.scheduled_at, job.headers.get("quorate-unread")
+    details = {
+        "attempt": job.attempt,
+        "failures": job.failures,
+        "scheduled_at_ms": scheduled_at and round(scheduled_at.timestamp() * 1000),
+        "group": group,
+        "key": None if is_plain else job.idempotency_key(""),
+        "unread": unread and unread.decode(),
+    }
+    report("began", topic=topic, body=body, at_ms=time.time() * 1000, **details)
     try:
-        return await obey(job, *job.data.split(" ", 2))
+        result = await obey_all(job, body)
+        return None if is_plain else result
     finally:
-        report("ended", topic=job.topic, body=job.data)
+        report("ended", topic=topic, body=body)
 
 
-def run_blocking(work: Any) -> Any:
+def as_call(work: Any) -> Any:
+    """Gives a coroutine to the library: as it is, or as its result if handlers block."""
+    if not IS_BLOCKING:
+        return work
     try:
         return work.send(None)
     except StopIteration as end:
         return end.value
 
 
-def handle_blocking(job: Any) -> str:
-    return run_blocking(handle(job))
+def handler_of(topic: str, group: str | None) -> Callable[[Any], Any]:
+    return lambda job: as_call(handle(topic, group, job))
 
 
 def options_of(fields: dict[str, Any]) -> dict[str, Any]:
@@ -140,10 +198,11 @@ def read_commands(health: Callable[[], quorate.Health]) -> None:
 
 async def set_up(app: Any, client: Any) -> None:
     for options in map(options_of, PLAN.pop("tasks")):
-        task = task_of(options.pop("topic"))
+        topic = options.pop("topic")
+        task = topic if options.pop("plain", False) else task_of(topic)
         if every := options.pop("every", None):
             app.schedule(task, "tick", "pass", every=every)
-        app.handler(task, **options)(handle_blocking if IS_BLOCKING else handle)
+        app.handler(task, **options)(handler_of(topic, options.get("group")))
     max_crashes, dead_ttl_ms = PLAN.pop("max_crashes", None), PLAN.pop("dead_ttl_ms", None)
     for task in app.tasks:
         await value_of(client.configure_topic(task.topic, max_crashes=max_crashes))
@@ -170,7 +229,7 @@ def main() -> None:
         if IS_BLOCKING:
             app = quorate.App(**options_of(PLAN.pop("defaults", {})))
             q = quorate.Client()
-            run_blocking(set_up(app, q))
+            as_call(set_up(app, q))
             start(app, q, app.health)
         else:
             asyncio.run(run_asyncio())

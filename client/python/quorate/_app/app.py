@@ -1,47 +1,48 @@
 """The public calls of an app, for blocking code and for asyncio."""
 
-import asyncio
-import concurrent.futures
 import contextlib
-import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, overload
 
-from .._arguments import Duration, seconds
+from .._arguments import Duration, Name
 from .._async_client import AsyncClient
 from .._blocking import Client, entered
-from .._errors import UsageError
 from .._io import threads
-from .._tasks.client import GRACE
 from .._tasks.job import AsyncTaskJob, TaskJob
-from .._tasks.task import Body, Inbox, Result, Task, check_task
-from .._tasks.worker import AsyncTaskWorker
+from .._tasks.task import Body, Inbox, Result, Task
 from .._worker.errors import dies_of_error
+from .._worker.job import Job
 from .._worker.lease import JobLease
 from .._worker.rules.outcome import Outcome
-from .._worker.settings import check_concurrency
-from .._worker.stop_signals import stopping_on_signals
-from .health import Health, Probe, serving_probes
-from .registry import AnyTask, Registry, Selection
-from .run import READY_WITHIN, AppRun
+from .._worker.settings import GRACE, AnyTask, Handler, label_of
+from .health import Health
+from .registry import ScheduleOptions, Selection, naming
+from .run import RunSettings
+from .runner import Runner
 
-_Function = TypeVar("_Function", bound=Callable[[Any], Any])
-_Method = TypeVar("_Method", bound=Callable[..., Any])
-_Workers = list[AsyncTaskWorker[Any, Any]]
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
+T = TypeVar("T")
+_Decorator = Callable[[T], T]
 
 
-def _with_defaults_of_app(method: _Method) -> _Method:
-    """The method itself cannot tell an absent option from one that has its usual value."""
+class HandlerOptions(TypedDict, total=False):
+    concurrency: int | None
+    time_limit: Duration | None
+    lock_wait: Duration | None
+    lease: Duration
+    detached: bool
 
-    @functools.wraps(method)
-    def call(self: "_AppBase", *arguments: Any, **options: Any) -> Any:
-        return method(self, *arguments, **(self._defaults | options))
 
-    return cast(_Method, call)
+class TopicOptions(HandlerOptions, total=False):
+    group: Name | None
+    json: bool
+    results_in_history: bool
 
 
 class _AppBase:
-    _is_blocking: bool
+    _client_type: type[Client] | type[AsyncClient]
 
     def __init__(
         self,
@@ -52,24 +53,23 @@ class _AppBase:
         detached: bool = False,
     ) -> None:
         """Takes the defaults for the options of `handler`."""
-        self._defaults = {
+        self._defaults: dict[str, Any] = {
+            "concurrency": None,
             "time_limit": time_limit,
             "lock_wait": lock_wait,
             "lease": lease,
             "detached": detached,
         }
-        self._registry = Registry(is_blocking=self._is_blocking)
-        self._run: AppRun | None = None
-        self._is_stop_requested = False
+        self._runner = Runner("the app", is_blocking=self._client_type is Client)
 
     @property
     def tasks(self) -> tuple[AnyTask, ...]:
         """The tasks that have a handler, for example to configure all their topics."""
-        return self._registry.tasks
+        return tuple(it.task for it in self._runner.registry.handlers.values() if it.task)
 
     def schedule(
         self,
-        task: Task[Body, Any, Any],
+        task: Task[Body, Any, Any] | Name,
         name: str,
         body: Body,
         *,
@@ -80,123 +80,67 @@ class _AppBase:
     ) -> None:
         """Submits a job at regular times, once in the whole cluster, while any app runs this task.
 
-        `job.scheduled_at` has the planned time. See `Worker.schedule` for the options.
+        Give either `every`, whose times are its multiples since 1970, or `cron`, an expression in
+        the time zone `timezone`. `job.scheduled_at` has the planned time. In a plain topic, the
+        `body` None stands for this time in the format of ISO 8601, and the handler's `json`
+        encodes either.
+
+        - Without `overlap`, one job runs at a time, and at most one more waits.
+        - Times that pass while no app runs give one job together, when the first app starts.
+        - An app that starts with another rule replaces the rule for all, from the next time on.
+          When no app with that rule is left, the rule of those that run returns.
+        - A fixed time that daylight saving time skips runs at the end of the gap, and one that it
+          repeats runs once. An expression whose minute or hour begins with `*` follows real time.
         """
-        self._check_may_add(task)
-        self._registry.add_schedule(
-            task, name, body=body, every=every, cron=cron, timezone=timezone, overlap=overlap
-        )
+        self._runner.check_may_add(label_of(task))
+        self._runner.registry.add_schedule(ScheduleOptions(task, name, body, every, cron, timezone, overlap))
 
     def stop(self) -> None:
         """Makes `run` return, also if it has not started yet. Safe in any thread or signal handler.
 
         No further job starts. Jobs that still run after `grace` are requeued, without a failure.
         """
-        self._is_stop_requested = True
-        if run := self._run:
-            run.runtime.call_soon(run.event.set)
+        self._runner.stop()
 
-    def _check_may_add(self, task: AnyTask) -> None:
-        check_task(task)
-        if self._run:
-            raise UsageError(f"add the handler and schedules of the task {task.topic!r} before the app runs")
+    def _decorator(self, task: AnyTask | Name, options: dict[str, Any]) -> Any:
+        label = label_of(task)
 
-    def _decorator(self, task: AnyTask, **options: Any) -> Callable[[_Function], _Function]:
-        check_task(task)
-
-        def decorate(function: _Function) -> _Function:
-            self._check_may_add(task)
-            self._registry.add_handler(task, function, **options)
+        def decorate(function: Callable[[Any], Any]) -> object:
+            self._runner.check_may_add(label)
+            with naming(label):
+                handler = Handler(task, function, **(self._defaults | options))
+            self._runner.registry.add_handler(handler)
             return function
 
         return decorate
 
-    def _workers(
-        self, client: Client | AsyncClient, concurrency: int, only: Selection, grace: Duration
-    ) -> _Workers:
-        check_concurrency(concurrency)
-        return self._registry.workers(client, only, concurrency, seconds("grace", grace))
+    def _settings(
+        self, client: object, concurrency: int, only: Selection, grace: Duration, address: str | None = None
+    ) -> RunSettings:
+        if not isinstance(client, self._client_type):
+            raise TypeError(
+                f"this app needs a quorate.{self._client_type.__name__}, not {type(client).__name__}"
+            )
+        return self._runner.settings(client._binding(), concurrency, only, grace, address)
 
-    @contextlib.contextmanager
-    def _new_run(
-        self,
-        workers: _Workers,
-        concurrency: int,
-        health_address: str | None,
-        *,
-        until_empty: bool = False,
-        obeys_early_stop: bool = False,
-    ) -> Iterator[AppRun]:
-        if self._run:
-            raise UsageError("the app is already running")
-        if not obeys_early_stop:
-            # After a `stop` at the end of one test, the next test would run no job.
-            self._is_stop_requested = False
-        with contextlib.ExitStack() as stack:
-            if health_address is not None:
-                probes = {"/livez": self._why_not_alive, "/readyz": self._readiness_probe()}
-                stack.enter_context(serving_probes(health_address, probes))
-            self._run = AppRun(workers, concurrency, lambda: self._is_stop_requested, until_empty=until_empty)
-            try:
-                yield self._run
-            finally:
-                self._run, self._is_stop_requested = None, False
-
-    async def _until_stopped(self, workers: _Workers, concurrency: int, health_address: str | None) -> None:
-        with (
-            stopping_on_signals(self.stop),
-            self._new_run(workers, concurrency, health_address, obeys_early_stop=True) as run,
-        ):
-            await run.until_stopped()
-
-    async def _until_empty(self, workers: _Workers, concurrency: int, raise_errors: bool) -> None:
-        errors: dict[tuple[bytes, int], BaseException] = {}
+    async def _until_empty(self, settings: RunSettings, raise_errors: bool) -> None:
+        errors: dict[tuple[int, int], BaseException] = {}
 
         def note_outcome(lease: JobLease, outcome: Outcome) -> None:
             if outcome.error and (outcome.kind == "failed" or dies_of_error(outcome, lease)):
-                errors[lease.job_key] = outcome.error
+                errors[lease.handler, lease.message.id] = outcome.error
             else:
-                errors.pop(lease.job_key, None)
+                errors.pop((lease.handler, lease.message.id), None)
 
-        for worker in workers:
-            worker._on_outcome = note_outcome
-            await worker._setup().ensure(worker._timeout)
-        with self._new_run(workers, concurrency, None, until_empty=True) as run:
-            await run.until_stopped()
+        await self._runner.until_empty(settings, note_outcome)
         if errors and raise_errors:
             raise next(iter(errors.values()))
-
-    async def _health(self) -> Health:
-        run = self._run
-        return await run.health() if run else Health(alive=False, ready=False, reason=self._why_not_alive())
-
-    def _why_not_alive(self) -> str | None:
-        run = self._run
-        return run.why_not_alive() if run else "the app is not running"
-
-    def _readiness_probe(self) -> Probe:
-        """Returns a function for the threads of the HTTP server."""
-        if self._is_blocking:
-            return lambda: threads.run(self._health()).reason
-        loop = asyncio.get_running_loop()
-
-        def probe() -> str | None:
-            if reason := self._why_not_alive():
-                return reason
-            try:
-                return (
-                    asyncio.run_coroutine_threadsafe(self._health(), loop).result(READY_WITHIN + 0.1).reason
-                )
-            except (concurrent.futures.TimeoutError, concurrent.futures.CancelledError, RuntimeError):
-                return "the event loop is not responding"
-
-        return probe
 
 
 class App(_AppBase):
     """Runs the handlers of many tasks in one process, in threads, with one limit and one stop.
 
-        app = quorate.App(time_limit=60, lock_wait=2)
+        app = quorate.App(time_limit=60)
 
         @app.handler(orders)
         def fulfil(job: quorate.TaskJob[Order]) -> Receipt: ...
@@ -206,33 +150,31 @@ class App(_AppBase):
     It needs no connection until it runs, so any module can add to it.
     """
 
-    _is_blocking = True
+    _client_type = Client
 
-    @_with_defaults_of_app
+    @overload
     def handler(
-        self,
-        task: Task[Body, Result, Inbox],
-        *,
-        concurrency: int | None = None,
-        time_limit: Duration | None = None,
-        lock_wait: Duration | None = None,
-        lease: Duration = 30,
-        detached: bool = False,
-    ) -> Callable[[Callable[[TaskJob[Body, Inbox]], Result]], Callable[[TaskJob[Body, Inbox]], Result]]:
-        """Returns a decorator that adds the task's handler, and leaves the function unchanged.
+        self, task: Task[Body, Result, Inbox], **options: "Unpack[HandlerOptions]"
+    ) -> _Decorator[Callable[[TaskJob[Body, Inbox]], Result]]: ...
 
-        `concurrency` limits this task within the app's limit. A job that has waited `lock_wait` in
-        a `job.lock` without its own `wait` runs again later, from the start and without a failure.
-        See `Client.worker` for the other options. An absent one has the default of the app.
+    @overload
+    def handler(
+        self, task: Name, **options: "Unpack[TopicOptions]"
+    ) -> _Decorator[Callable[[Job], object]]: ...
+
+    def handler(self, task: AnyTask | Name, **options: Any) -> Any:
+        """Returns a decorator that adds a handler, and leaves the function unchanged.
+
+        `task` may also be the name of a plain topic or of a dead-letter queue. Its handler gets a
+        `Job`, and has the options `group`, `json` and `results_in_history`. Each group of a topic
+        can have a handler.
+
+        `concurrency` limits this handler within the app's limit. With `lock_wait`, a job that has
+        waited so long under one holder, in a `job.lock` without its own `wait`, runs again later,
+        from the start and without a failure. See `Client.worker` for the other options:
+        `time_limit`, `lease` and `detached`. An absent one has the default of the app.
         """
-        return self._decorator(
-            task,
-            concurrency=concurrency,
-            time_limit=time_limit,
-            lock_wait=lock_wait,
-            lease=lease,
-            detached=detached,
-        )
+        return self._decorator(task, options)
 
     def run(
         self,
@@ -251,8 +193,7 @@ class App(_AppBase):
 
         An error that needs a person, such as `AuthError`, stops all tasks and is raised.
         """
-        workers = self._workers(client, concurrency, only, grace)
-        threads.run(self._until_stopped(workers, concurrency, health_address))
+        threads.run(self._runner.run(self._settings(client, concurrency, only, grace, health_address)))
 
     @contextlib.contextmanager
     def running(
@@ -269,11 +210,7 @@ class App(_AppBase):
         It handles no signal. An error that ends the app is logged at once, makes it not alive, and
         is raised at the end of the block.
         """
-        workers = self._workers(client, concurrency, only, grace)
-        with (
-            self._new_run(workers, concurrency, health_address) as run,
-            entered(run.in_background("the app")),
-        ):
+        with entered(self._runner.running(self._settings(client, concurrency, only, grace, health_address))):
             yield
 
     def run_until_empty(
@@ -284,42 +221,31 @@ class App(_AppBase):
         Then it raises the error of a job that has died, or that waits for a retry after an
         unexpected error. A handler's own `Reject` does not count.
         """
-        workers = self._workers(client, concurrency, only, GRACE)
-        threads.run(self._until_empty(workers, concurrency, raise_errors))
+        threads.run(self._until_empty(self._settings(client, concurrency, only, GRACE), raise_errors))
 
     def health(self) -> Health:
         """Says whether the app is alive and ready. It waits up to 0.8 s for the cluster."""
-        return threads.run(self._health())
+        return threads.run(self._runner.health())
 
 
 class AsyncApp(_AppBase):
     """Like `App`, for async handlers and an `AsyncClient`."""
 
-    _is_blocking = False
+    _client_type = AsyncClient
 
-    @_with_defaults_of_app
+    @overload
     def handler(
-        self,
-        task: Task[Body, Result, Inbox],
-        *,
-        concurrency: int | None = None,
-        time_limit: Duration | None = None,
-        lock_wait: Duration | None = None,
-        lease: Duration = 30,
-        detached: bool = False,
-    ) -> Callable[
-        [Callable[[AsyncTaskJob[Body, Inbox]], Awaitable[Result]]],
-        Callable[[AsyncTaskJob[Body, Inbox]], Awaitable[Result]],
-    ]:
+        self, task: Task[Body, Result, Inbox], **options: "Unpack[HandlerOptions]"
+    ) -> _Decorator[Callable[[AsyncTaskJob[Body, Inbox]], Awaitable[Result]]]: ...
+
+    @overload
+    def handler(
+        self, task: Name, **options: "Unpack[TopicOptions]"
+    ) -> _Decorator[Callable[[Job], Awaitable[object]]]: ...
+
+    def handler(self, task: AnyTask | Name, **options: Any) -> Any:
         """See `App.handler`."""
-        return self._decorator(
-            task,
-            concurrency=concurrency,
-            time_limit=time_limit,
-            lock_wait=lock_wait,
-            lease=lease,
-            detached=detached,
-        )
+        return self._decorator(task, options)
 
     async def run(
         self,
@@ -331,9 +257,7 @@ class AsyncApp(_AppBase):
         health_address: str | None = None,
     ) -> None:
         """See `App.run`. A cancellation requeues the running jobs at once, without a failure."""
-        await self._until_stopped(
-            self._workers(client, concurrency, only, grace), concurrency, health_address
-        )
+        await self._runner.run(self._settings(client, concurrency, only, grace, health_address))
 
     @contextlib.asynccontextmanager
     async def running(
@@ -346,17 +270,15 @@ class AsyncApp(_AppBase):
         health_address: str | None = None,
     ) -> AsyncIterator[None]:
         """See `App.running`."""
-        workers = self._workers(client, concurrency, only, grace)
-        with self._new_run(workers, concurrency, health_address) as run:
-            async with run.in_background("the app"):
-                yield
+        async with self._runner.running(self._settings(client, concurrency, only, grace, health_address)):
+            yield
 
     async def run_until_empty(
         self, client: AsyncClient, *, concurrency: int = 1, only: Selection = None, raise_errors: bool = True
     ) -> None:
         """See `App.run_until_empty`."""
-        await self._until_empty(self._workers(client, concurrency, only, GRACE), concurrency, raise_errors)
+        await self._until_empty(self._settings(client, concurrency, only, GRACE), raise_errors)
 
     async def health(self) -> Health:
         """See `App.health`."""
-        return await self._health()
+        return await self._runner.health()

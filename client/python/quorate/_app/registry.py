@@ -1,4 +1,4 @@
-"""The handlers and schedules of an app. They need no connection until they become workers."""
+"""The handlers and schedules of an app. They need no connection."""
 
 import contextlib
 import functools
@@ -6,102 +6,83 @@ import inspect
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
-from .._arguments import Duration, positive_seconds
-from .._async_client import AsyncClient
-from .._blocking import Client, TaskWorker
+from .._arguments import Duration, Name, shown, word
 from .._errors import Error, UsageError
-from .._tasks.task import Task, check_task
-from .._tasks.worker import AsyncTaskWorker
+from .._jobs.format import RESULT_HEADER, to_json
+from .._schedules import Plan, make_rule
+from .._tasks.task import Task
+from .._values import ValuePolicy
+from .._worker.settings import AnyTask, Handler, label_of, topic_of
 
-AnyTask = Task[Any, Any, Any]
-Selection = Iterable[AnyTask | str] | AnyTask | str | None
+Selection = Iterable[AnyTask | Name] | AnyTask | Name | None
 
 
-class _Handler(NamedTuple):
-    task: AnyTask
-    function: Callable[[Any], Any]
-    concurrency: int | None
-    options: dict[str, Any]
+class ScheduleOptions(NamedTuple):
+    jobs: AnyTask | Name
+    name: Name
+    body: Any
+    every: Duration | None
+    cron: str | None
+    timezone: str
+    overlap: bool
+
+    def plan(self, handler: Handler, values: ValuePolicy) -> Plan:
+        topic, name, body = handler.source.topic, word(self.name), self.body
+        rule = make_rule(self.every, self.cron, self.timezone)
+        if task := self.jobs if isinstance(self.jobs, Task) else handler.task:
+            headers = {RESULT_HEADER: task._retention.keep_ms}
+            return Plan(topic, name, rule, task._body.encode("the body", body), self.overlap, headers=headers)
+        stored = None if body is None else to_json(body) if handler.is_json else word(body)
+        if handler.is_json:
+            values.check("body", body)
+        return Plan(topic, name, rule, stored, self.overlap, handler.is_json)
 
 
 class Registry:
     def __init__(self, *, is_blocking: bool) -> None:
+        self.handlers: dict[tuple[bytes, bytes], Handler] = {}
+        """By topic and group."""
         self._is_blocking = is_blocking
-        self._handlers: dict[str, _Handler] = {}
-        self._schedules: dict[str, dict[str, dict[str, Any]]] = {}
-        """The arguments of each schedule, by topic and name."""
+        self._schedules: dict[tuple[bytes, bytes], ScheduleOptions] = {}
+        """By topic and name."""
 
-    @property
-    def tasks(self) -> tuple[AnyTask, ...]:
-        return tuple(handler.task for handler in self._handlers.values())
+    def add_handler(self, handler: Handler) -> None:
+        label = label_of(handler.task or handler.source.topic)
+        if self._is_blocking and inspect.iscoroutinefunction(handler.function):
+            raise UsageError(f"the handler of {label} is async, so it needs an AsyncApp or an AsyncClient")
+        earlier = self.handlers.setdefault((handler.source.topic, handler.source.group_name), handler)
+        if earlier is not handler:
+            names = f"{_name_of(earlier.function)} and {_name_of(handler.function)}"
+            raise UsageError(f"{label} has two handlers, {names}; remove one")
 
-    def add_handler(
-        self, task: AnyTask, function: Callable[[Any], Any], concurrency: int | None, **options: Any
-    ) -> None:
-        if not callable(function):
-            raise TypeError(f"the handler of the task {task.topic!r} must be a function, not {function!r}")
-        if self._is_blocking and inspect.iscoroutinefunction(function):
-            raise UsageError(f"the handler of the task {task.topic!r} is async, so it needs an AsyncApp")
-        if earlier := self._handlers.get(task.topic):
-            names = f"{_name_of(earlier.function)} and {_name_of(function)}"
-            raise UsageError(f"the task {task.topic!r} has two handlers, {names}; remove one")
-        self._handlers[task.topic] = _Handler(task, function, concurrency, options)
+    def add_schedule(self, options: ScheduleOptions) -> None:
+        if self._schedules.setdefault((topic_of(options.jobs), word(options.name)), options) is not options:
+            raise UsageError(f"{label_of(options.jobs)} has two schedules named {options.name!r}; rename one")
 
-    def add_schedule(self, task: AnyTask, name: str, **arguments: Any) -> None:
-        check_task(task)
-        schedules = self._schedules.setdefault(task.topic, {})
-        if name in schedules:
-            raise UsageError(f"the task {task.topic!r} has two schedules named {name!r}; rename one")
-        schedules[name] = arguments
-
-    def workers(
-        self, client: Client | AsyncClient, only: Selection, concurrency: int, grace: Duration
-    ) -> list[AsyncTaskWorker[Any, Any]]:
-        """Checks all tasks, also those that `only` leaves out."""
-        expected = Client if self._is_blocking else AsyncClient
-        if not isinstance(client, expected):
-            raise TypeError(f"this app needs a quorate.{expected.__name__}, not {type(client).__name__}")
-        for topic in self._schedules.keys() - self._handlers.keys():
-            raise UsageError(f"the task {topic!r} has a schedule but no handler; import the handler's module")
-        if not self._handlers:
+    def select(self, only: Selection, values: ValuePolicy) -> tuple[list[Handler], list[Plan]]:
+        """Checks all schedules, also those that `only` leaves out."""
+        first_handlers = {topic: handler for (topic, _), handler in reversed(self.handlers.items())}
+        plans = []
+        for (topic, _), options in self._schedules.items():
+            label = label_of(options.jobs)
+            if topic not in first_handlers:
+                raise UsageError(f"{label} has a schedule but no handler; import the handler's module")
+            with naming(f"the schedule {options.name!r} of {label}"):
+                plans.append(options.plan(first_handlers[topic], values))
+        if not self.handlers:
             raise UsageError("the app has no handler; import the modules that add handlers before it runs")
-        workers = {
-            topic: self._worker(client, it, concurrency, grace) for topic, it in self._handlers.items()
-        }
-        return [workers[topic] for topic in self._selected(only)]
-
-    def _worker(
-        self, client: Client | AsyncClient, handler: _Handler, concurrency: int, grace: Duration
-    ) -> AsyncTaskWorker[Any, Any]:
-        topic = handler.task.topic
-        limit = concurrency if handler.concurrency is None else handler.concurrency
-        options = dict(handler.options)
-        lock_wait = options.pop("lock_wait")
-        with _naming(f"the task {topic!r}"):
-            decorate = client.task(handler.task).worker(concurrency=limit, grace=grace, **options)
-            worker = decorate(handler.function)
-            inner = worker._inner if isinstance(worker, TaskWorker) else worker
-            if lock_wait is not None:
-                inner._inner._settings.handler.lock_wait = positive_seconds("lock_wait", lock_wait)
-        for name, arguments in self._schedules.get(topic, {}).items():
-            with _naming(f"the schedule {name!r} of the task {topic!r}"):
-                worker.schedule(name, **arguments)
-        return inner
-
-    def _selected(self, only: Selection) -> Iterable[str]:
-        if only is None:
-            return self._handlers
-        tasks = [only] if isinstance(only, str | Task) else only
-        topics = dict.fromkeys(task.topic if isinstance(task, Task) else task for task in tasks)
+        listed = first_handlers if only is None else [only] if isinstance(only, str | bytes | Task) else only
+        topics = set(map(topic_of, listed))
         if not topics:
             raise UsageError("the 'only' option is empty; pass None to run all")
-        for topic in topics.keys() - self._handlers.keys():
-            raise UsageError(f"the 'only' option lists the task {topic!r}, but the app has no handler for it")
-        return topics
+        for topic in topics - first_handlers.keys():
+            raise UsageError(f"the 'only' option lists {shown(topic)!r}, but the app has no handler for it")
+        handlers = [handler for handler in self.handlers.values() if handler.source.topic in topics]
+        return handlers, [plan for plan in plans if plan.topic in topics]
 
 
 @contextlib.contextmanager
-def _naming(subject: str) -> Iterator[None]:
+def naming(subject: str) -> Iterator[None]:
     try:
         yield
     except TypeError as error:

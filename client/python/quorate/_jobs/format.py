@@ -7,7 +7,6 @@ import hashlib
 import json
 import logging
 import math
-import uuid
 from typing import Any, NoReturn
 
 from .._arguments import Duration, millis, positive_seconds, word
@@ -101,10 +100,11 @@ def child_identity(parent_identity: bytes, name: bytes) -> bytes:
 
 
 def uuid_of(*parts: bytes) -> str:
-    """Returns a UUID of version 5. Before Python 3.12, `uuid5` takes no bytes."""
-    name = b"".join(b"%d:%s" % (len(part), part) for part in parts)
-    digest = hashlib.sha1(_KEY_NAMESPACE + name, usedforsecurity=False).digest()
-    return str(uuid.UUID(bytes=digest[:16], version=5))
+    """Returns a UUID of version 5. `uuid5` is slower, and takes no bytes before Python 3.12."""
+    name = b"".join([b"%d:%s" % (len(part), part) for part in parts])
+    text = hashlib.sha1(_KEY_NAMESPACE + name, usedforsecurity=False).hexdigest()
+    variant = "89ab"[int(text[16], 16) & 3]
+    return f"{text[:8]}-{text[8:12]}-5{text[13:16]}-{variant}{text[17:20]}-{text[20:32]}"
 
 
 def check_topic(topic: bytes) -> None:

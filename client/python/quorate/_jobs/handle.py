@@ -121,17 +121,18 @@ class AsyncJobHandle:
         return [job_event(row) async for row in events]
 
     async def cancel(
-        self, *, forget_id: bool = False, children: bool = False, dead_children: bool = False
+        self, *, forget_id: bool = False, children: bool | None = None, dead_children: bool | None = None
     ) -> bool:
         """Removes the job, so that no handler can commit it. Returns False if it is not there.
 
-        With `forget_id`, its `name` or `id` can be used again at once. With `children`, the
-        children that have not ended are removed too, and theirs. With more than about 40,000 of
-        them, a child that is spawned meanwhile can stay.
+        Its children go with it, and theirs, unless they are done. No handler undoes anything. With
+        more than about 40,000 of them, a child that is spawned meanwhile can stay. `children=False`
+        leaves them all, and `children=True` without `dead_children` leaves the dead letters.
 
-        `dead_children` is like `children`, and also removes those that are dead letters. Otherwise
-        a later retry would run them for a job that was cancelled.
+        With `forget_id`, its `name` or `id` can be used again at once.
         """
+        dead_children = children is None if dead_children is None else dead_children
+        children = children is not False
         try:
             count = await self._remove(children=children, dead_children=dead_children, forget_id=forget_id)
         except TooLargeError:
@@ -158,11 +159,11 @@ class AsyncJobHandle:
         """Like `signal`, but the `wait_for` raises `WaitTimeoutError`. So a test need not wait."""
         return await self._signal(name, TIMED_OUT)
 
-    async def retry(self, *, children: bool = False) -> bool:
+    async def retry(self, *, children: bool = True) -> bool:
         """Makes a delayed job or a dead letter ready now. Returns False if nothing will run again.
 
-        With `children`, its failed children run again too, and theirs, unless their parent has
-        caught the failure. No finished child is repeated.
+        Its failed children run again too, and theirs, unless their parent has caught the failure,
+        or `children` is False. No finished child is repeated.
         """
         return bool(await self._send([b"QRETRY", self._topic, word(self._id), *job_flags(children=children)]))
 

@@ -10,7 +10,7 @@ StoredState: TypeAlias = Literal["ready", "delayed", "leased", "dead"]
 T = TypeVar("T")
 
 _EPOCH = datetime.fromtimestamp(0, timezone.utc)
-_TEXTS = {"state", "reason", "waits_for", "held_by", "worker", "outcome", "kind"}
+_TEXTS = {"state", "reason", "waits_for", "held_by", "worker", "outcome", "kind", "no_redrive"}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -70,6 +70,8 @@ class JobInfo:
     """The number of messages in its inbox that it has not received."""
     inbox_closed: bool = False
     """True if a `receive` with `or_close` has closed the inbox."""
+    no_redrive: str | None = None
+    """Why REDRIVE leaves this dead letter: `"unread"`, `"caught"` or `"cancelled"`."""
 
 
 def job_info(row: dict[str, Any]) -> JobInfo:

@@ -1,25 +1,24 @@
 """A task together with a client. The blocking `TaskClient` wraps the same code."""
 
+import functools
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Generic
 
+from .._app.workers import AsyncTaskWorker
 from .._arguments import Duration
 from .._errors import Error
 from .._jobs.format import job_id
 from .._protocol.ports import clock
 from .._transaction import Transaction, only_command
+from .._worker.settings import GRACE, Handler
 from .handle import AsyncTaskHandle
 from .job import AsyncTaskJob
 from .task import Body, Inbox, JobOptions, OptionalInbox, Result, Task, check_task, text_word
-from .worker import AsyncTaskWorker
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
     from .._async_client import AsyncClient
-
-# Kubernetes kills a process 30 s after SIGTERM, and a stop needs some time after its grace.
-GRACE = 20
 
 
 class AsyncTaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
@@ -76,15 +75,7 @@ class AsyncTaskClient(OptionalInbox, Generic[Body, Result, Inbox]):
 
         Its values are exact, whatever the options of the client are.
         """
-        plain = self._client.worker(
-            self._task.topic,
-            concurrency=concurrency,
-            lease=lease,
-            grace=grace,
-            detached=detached,
-            time_limit=time_limit,
+        handler = functools.partial(
+            Handler, concurrency=concurrency, lease=lease, detached=detached, time_limit=time_limit
         )
-        task = self._task
-        return lambda handler: AsyncTaskWorker(
-            task, handler, plain(lambda job: handler(AsyncTaskJob(task, job, self._client)))
-        )
+        return lambda function: AsyncTaskWorker(self._client._binding(), handler(self._task, function), grace)

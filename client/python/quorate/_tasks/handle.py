@@ -49,16 +49,5 @@ class AsyncTaskHandle(OptionalInbox, AsyncJobHandle, Generic[Result, Inbox]):
         """Ends the `sleep` with this name, or gives plain JSON to such a `wait_for`."""
         return await self._signal(name, PLAIN.to_stored("the value of the signal", value))
 
-    async def cancel(self, *, forget_id: bool = False) -> bool:  # type: ignore[override]
-        """Removes the job with its open and dead children, and theirs. No handler undoes anything.
-
-        Returns False if it is not there. With `forget_id`, its name can be used again at once.
-        """
-        return await super().cancel(forget_id=forget_id, dead_children=True)
-
-    async def retry(self, *, children: bool = True) -> bool:
-        """Makes a delayed job or a dead letter ready now, by default with its failed children."""
-        return await super().retry(children=children)
-
     async def _to_inbox(self, stored: bytes, id: str | None) -> bool:
         return await self._send_signal(self._task._send_words(self._id, stored, id))

@@ -6,17 +6,15 @@ import shlex
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta, timezone
-from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, overload
 
 from .._arguments import Duration, Name, shown, word
 from .._errors import UsageError
-from .._jobs.format import IDENTITY_HEADER, SCHEDULED_HEADER, child_identity
+from .._jobs.format import SCHEDULED_HEADER
 from .._transaction import Transaction
 from .._values import InexactValueError
 from .._worker.delivery import Delivery
-from .._worker.errors import outcome_for
-from .._worker.job import Job, library_rejection, numbered, timeout_option
+from .._worker.job import Job, list_of, timeout_option
 from .task import Body, ChildOptions, Inbox, OptionalInbox, Task, check_task
 from .types import PLAIN, Codec, codec_of, codec_of_result
 
@@ -144,12 +142,7 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         return self._job.idempotency_key(label)
 
     def on_outcome(self, listener: Callable[[BaseException | None], object]) -> None:
-        """Calls a function when this delivery has ended. See `Job.on_outcome`.
-
-        If the connection breaks during the commit, the function can get None although this delivery
-        has not committed: for a removed job, or twice for one job. The transaction still commits at
-        most once, so publish a message in it for an effect that must follow the commit.
-        """
+        """Calls a function when this delivery has ended. See `Job.on_outcome`."""
         self._job.on_outcome(listener)
 
     def set_progress(self, value: object) -> Any:
@@ -192,8 +185,7 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         try:
             codec.check_type(what)
         except InexactValueError as error:
-            outcome = outcome_for("rejected", self._delivery.lease, library_rejection(str(error)))
-            raise self._delivery.decide(outcome) from None
+            raise self._delivery.reject(str(error)) from None
 
     def _step(self, name: str, function: Callable[[], object], returns: object) -> object:
         if not callable(function):
@@ -201,7 +193,7 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         unset = self._task._exclude_unset
         codec = codec_of_result(function, unset) if returns is ... else codec_of(returns, unset)
         steps, what = self._delivery.steps_of(self._job), f"the value of the step {name!r}"
-        encode, decode = functools.partial(codec.to_stored, what), functools.partial(self._read, codec, what)
+        encode, decode = functools.partial(codec.to_stored, what), functools.partial(codec.from_stored, what)
 
         def run() -> object:
             self._check_type(codec, what)
@@ -222,44 +214,30 @@ class TaskJobBase(OptionalInbox, Generic[Body, Inbox]):
         except UsageError as error:
             words = shlex.join([self.topic, str(self._job.first_id), shown(name)])
             # The advice has its own line, because `quorate job reasons` counts equal first lines.
-            advised = UsageError(f"{error}\nto discard the message, run: quorate job reopen {words}")
-            raise self._delivery.decide(outcome_for("failed", self._delivery.lease, advised)) from None
+            raise UsageError(f"{error}\nto discard the message, run: quorate job reopen {words}") from None
 
     def _spawn(
-        self,
-        task: Task[Any, Any, Any],
-        bodies: dict[bytes, Any],
-        options: ChildOptions,
-        pick: Callable[[list[Any]], object],
-    ) -> object:
+        self, name: str, task: Task[Any, Any, Any], bodies: list[Any], options: ChildOptions, *, is_list: bool
+    ) -> Any:
         check_task(task)
         given = task._options(options, ChildOptions.__optional_keys__)
-        texts = {
-            name: task._body.encode(f"the body of {shown(name)!r}", body) for name, body in bodies.items()
-        }
-        publications = self._job._publications(task.topic, texts, False, **given)
-        steps, parent = self._delivery.steps_of(self._job), self._delivery.lease.identity()
-        for name, words in publications.items():
-            words += b"HEADER", word(IDENTITY_HEADER), child_identity(parent, name)
+        labels = [f"{name} {number}" for number in range(len(bodies))] if is_list else [name]
+        texts = [
+            task._body.encode(f"the body of {it!r}", body) for it, body in zip(labels, bodies, strict=True)
+        ]
+        publications = self._job._publications(task.topic, texts, **given)
+        steps = self._delivery.steps_of(self._job)
 
-        def result(name: bytes) -> object:
-            decode = functools.partial(self._read, task._result, f"the result of {shown(name)!r}")
-            return steps.present(steps.result(name, decode))
+        def result(child: bytes) -> object:
+            decode = functools.partial(task._result.from_stored, f"the result of {shown(child)!r}")
+            return steps.present(steps.result(child, decode))
 
         async def spawn() -> object:
-            children = zip(publications, await steps.spawn(publications, [task._retention]), strict=True)
-            return pick(
-                [TaskChild(name.decode(), id, functools.partial(result, name)) for name, id in children]
-            )
+            spawned = await steps.spawn(word(name), publications, is_list, [task._retention])
+            children = [TaskChild(it.decode(), id, functools.partial(result, it)) for it, id in spawned]
+            return children if is_list else children[0]
 
         return steps.present(spawn())
-
-    def _read(self, codec: Codec, what: str, stored: bytes) -> Any:
-        """A newer worker may be able to read the value. So the handler must not undo its work."""
-        try:
-            return codec.from_stored(what, stored)
-        except UsageError as error:
-            raise self._delivery.decide(outcome_for("failed", self._delivery.lease, error)) from None
 
 
 class TaskJob(TaskJobBase[Body, Inbox]):
@@ -297,13 +275,13 @@ class TaskJob(TaskJobBase[Body, Inbox]):
 
         The child's idempotency keys follow from this job and `name`, so they survive a restore.
         """
-        return cast("TaskChild[T]", self._spawn(task, {word(name): body}, options, itemgetter(0)))
+        return cast("TaskChild[T]", self._spawn(name, task, [body], options, is_list=False))
 
     def spawn_many(
         self, name: str, task: Task[B, T, Any], bodies: Iterable[B], **options: "Unpack[ChildOptions]"
     ) -> list[TaskChild[T]]:
         """Like `spawn` for each body, but in few commits. See `Job.spawn_many`."""
-        return cast("list[TaskChild[T]]", self._spawn(task, numbered(name, bodies), options, list))
+        return cast("list[TaskChild[T]]", self._spawn(name, task, list_of(bodies), options, is_list=True))
 
 
 class AsyncTaskJob(TaskJobBase[Body, Inbox]):
@@ -332,14 +310,14 @@ class AsyncTaskJob(TaskJobBase[Body, Inbox]):
         self, name: str, task: Task[B, T, Any], body: B, **options: "Unpack[ChildOptions]"
     ) -> Call[TaskChild[Call[T]]]:
         """See `TaskJob.spawn`."""
-        return cast("Call[TaskChild[Call[T]]]", self._spawn(task, {word(name): body}, options, itemgetter(0)))
+        return cast("Call[TaskChild[Call[T]]]", self._spawn(name, task, [body], options, is_list=False))
 
     def spawn_many(
         self, name: str, task: Task[B, T, Any], bodies: Iterable[B], **options: "Unpack[ChildOptions]"
     ) -> Call[list[TaskChild[Call[T]]]]:
         """See `TaskJob.spawn_many`."""
         return cast(
-            "Call[list[TaskChild[Call[T]]]]", self._spawn(task, numbered(name, bodies), options, list)
+            "Call[list[TaskChild[Call[T]]]]", self._spawn(name, task, list_of(bodies), options, is_list=True)
         )
 
 

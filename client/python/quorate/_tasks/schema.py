@@ -35,8 +35,9 @@ class Flaw(NamedTuple):
 
 class Facts(NamedTuple):
     flaw: Flaw | None
-    partial_models: set[type]
-    """The models whose fields all default to None, as those of partial updates do."""
+    has_unset_fields: bool
+    """Whether it has a model with a default."""
+    has_one_way_aliases: bool
     discriminators: set[str]
     has_database_rows: bool
     """Whether it has a table of SQLModel, whose fields vanish when its session commits."""
@@ -59,22 +60,21 @@ class _Place(NamedTuple):
 
 def facts_of(schema: Node) -> Facts:
     flaws: list[Flaw] = []
-    partial_models: set[type] = set()
     discriminators: set[str] = set()
-    has_database_rows = False
+    has_database_rows = has_unset_fields = has_one_way_aliases = False
     for node, place in _walk(schema):
         has_database_rows |= place.is_in_table
+        has_one_way_aliases |= node.get("serialization_alias") != node.get("validation_alias")
         if flaw := _flaw_of(node, place):
             flaws.append(flaw)
-        if node.get("type") == "model" and not node.get("root_model"):
+        if node.get("type") == "model":
             fields = getattr(node["cls"], "model_fields", {}).values()
-            if fields and all(field.default is None for field in fields):
-                partial_models.add(node["cls"])
+            has_unset_fields |= not all(field.is_required() for field in fields)
         match node.get("discriminator"):
             case str(name) | [[str(name)], *_]:  # The second form also lists an alias.
                 discriminators.add(name)
     worst = max(flaws, key=lambda flaw: flaw.affects_all_values, default=None)
-    return Facts(worst, partial_models, discriminators, has_database_rows)
+    return Facts(worst, has_unset_fields, has_one_way_aliases, discriminators, has_database_rows)
 
 
 def _flaw_of(node: Node, place: _Place) -> Flaw | None:

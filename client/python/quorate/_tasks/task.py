@@ -68,8 +68,8 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
     For the time `keep` after the end of a job, its name refuses duplicates. Its history and its
     result stay as long, unless the cluster lacks room. Without `history`, no bodies are kept.
 
-    With `exclude_unset=True`, the unset fields of Pydantic models stay unset, as a partial update
-    needs. Otherwise all fields are stored, and arrive as set. False turns the warning of that off.
+    All fields of a Pydantic model are stored, and unset ones arrive as unset, as a partial update
+    needs. `exclude_unset=True` leaves these out of the JSON, and with False they arrive as set.
     """
 
     _advice_for_word = "pass task.topic, or submit and run its jobs through client.task(task)"
@@ -87,7 +87,7 @@ class Task(OptionalInbox, Generic[Body, Result, Inbox]):
     ) -> None:
         check_topic(text_word("topic", topic))
         if topic.endswith(".dlq"):
-            raise UsageError("a topic of dead letters cannot have a task; use a plain worker for it")
+            raise UsageError("a topic of dead letters cannot have a task; give its name to app.handler")
         keep_ms = int(millis("keep", positive_seconds("keep", keep)))
         if keep_ms > _KEEP_MS_MAX:
             raise UsageError(f"keep must be 400 days or less, not {keep}")

@@ -13,16 +13,13 @@ from .._errors import UsageError
 from .._jobs.format import from_json, to_json
 from .._values import InexactValueError, find_change
 from .compare import at, difference, is_equal, models_in, parts_of
+from .marks import apply_marks, with_marks
 from .schema import Facts, Flaw, facts_of
 from .unset import find_unread_field, with_needed_fields
 
 # These types behave the same with and without Pydantic, and save the time of its import.
 _WITHOUT_PYDANTIC = NoneType, bool, int, float, str, list, dict
 _FAULTS_SHOWN_MAX = 5
-_UNSET = (
-    "the unset fields of %s arrive as set to None, so model_dump(exclude_unset=True) would erase data. "
-    "Declare the task with exclude_unset=True to keep them unset, or with exclude_unset=False to accept this"
-)
 _NOT_LOADED = (
     "this %s lacks its field %r, so that cannot be stored. After a commit, call session.refresh first"
 )
@@ -114,19 +111,18 @@ class _PydanticCodec(Codec):
             raise InexactValueError(
                 f"{what} cannot be stored as {self._name}, regardless of its value: {flaw.text}"
             )
-        if flaw:
-            _warn_once((self._name, flaw), "%s may make its job a dead letter: %s", what, flaw.text)
+        # Of several threads, only one stores its mark.
+        if flaw and _warned.setdefault((self._name, flaw), mark := object()) is mark:
+            log.warning("%s may make its job a dead letter: %s", what, flaw.text)
 
     def _encode(self, value: object) -> bytes:
         if isinstance(value, Iterator) and type(value).__eq__ is object.__eq__ and parts_of(value) is None:
             raise TypeError(f"a {type(value).__name__} can be read only once; convert it to a list")
         if self._facts.has_database_rows:
-            _warn_of_expired_rows(value)
+            _refuse_expired_rows(value)
         stored = value
         if self._exclude_unset:
             stored = with_needed_fields(value, self._facts.discriminators)
-        elif self._exclude_unset is None and self._facts.partial_models:
-            self._warn_of_unset_fields(value)
         try:
             return self._dump(value, stored, by_alias=True)
         except (TypeError, ValueError):
@@ -147,20 +143,20 @@ class _PydanticCodec(Codec):
         back = self._adapter.validate_json(text)
         if change := difference(value, back):
             raise TypeError(change)
-        if self._exclude_unset and (change := find_unread_field(stored, back)):
+        may_lose_fields = self._exclude_unset or (
+            self._exclude_unset is None and self._facts.has_one_way_aliases
+        )
+        if may_lose_fields and (change := find_unread_field(stored, back)):
             raise TypeError(change)
-        return text
-
-    def _warn_of_unset_fields(self, value: object) -> None:
-        unwarned = self._facts.partial_models
-        for model in models_in(value):
-            kind = type(model)
-            if kind in unwarned and not model.model_fields_set.issuperset(kind.model_fields):
-                unwarned.discard(kind)
-                _warn_once(kind, _UNSET, kind.__name__)
+        return (
+            with_marks(value, text) if self._exclude_unset is None and self._facts.has_unset_fields else text
+        )
 
     def _decode(self, text: bytes) -> Any:
-        return self._adapter.validate_json(text)
+        value = self._adapter.validate_json(text)
+        if self._exclude_unset is not False:
+            apply_marks(value, text)
+        return value
 
 
 PLAIN = Codec(object)
@@ -235,13 +231,7 @@ def _as_base(value: Any) -> Any:
     return from_json(to_json(value))
 
 
-def _warn_of_expired_rows(value: object) -> None:
+def _refuse_expired_rows(value: object) -> None:
     for model in models_in(value):
         if missing := type(model).model_fields.keys() - vars(model).keys():
-            _warn_once((type(model), _NOT_LOADED), _NOT_LOADED, type(model).__name__, min(missing))
-
-
-def _warn_once(key: object, text: str, *values: object) -> None:
-    # Of several threads, only one stores its mark.
-    if _warned.setdefault(key, mark := object()) is mark:
-        log.warning(text, *values)
+            raise TypeError(_NOT_LOADED % (type(model).__name__, min(missing)))

@@ -9,10 +9,19 @@ from typing import Any
 
 from .._arguments import shown, word
 from .._core import Core
-from .._errors import AuthError, ConflictError, Error, RefusedError, TooLargeError, has_cause, lacks_room
-from .._hooks import publish_with_hooks
+from .._errors import (
+    AuthError,
+    ConflictError,
+    Error,
+    InDoubtError,
+    RefusedError,
+    TooLargeError,
+    has_cause,
+    lacks_room,
+)
+from .._hooks import publish_with_hooks, with_identities
 from .._io.multiplexer import Waits
-from .._jobs.format import EVENT_RESULT_BYTES_MAX, result_key
+from .._jobs.format import result_key
 from .._jobs.history import rows
 from .._messages import ack_words
 from .._protocol.connection import backoff
@@ -25,7 +34,6 @@ from .._transaction import Transaction, exec_replies, exec_request, switch_to_da
 from .errors import in_doubt, lost, outcome_for
 from .job import library_rejection
 from .lease import JobLease
-from .mistakes import Mistakes
 from .progress import expiry_after_commit
 from .results import Result
 from .rules.outcome import Outcome
@@ -34,29 +42,20 @@ from .rules.room import RoomWait
 # The key for a longer result of a child is only a copy, which a full node drops. As ordinary keys,
 # those of a backlog would fill the node.
 _CHILD_KEY_BYTES_MAX = 1 << 10
+_ENDED = "it was removed, or its lease has ended"
 
 Check = Callable[[], None]
 
 
 class Committer:
     def __init__(
-        self,
-        core: Core,
-        timeout: float,
-        room: RoomWait,
-        mistakes: Mistakes,
-        is_stopping: Callable[[], bool],
-        *,
-        is_task: bool,
-        waits: Waits,
+        self, core: Core, timeout: float, room: RoomWait, is_stopping: Callable[[], bool], waits: Waits
     ) -> None:
         self._core = core
         self._transport = core.transport
         self._timeout = timeout
         self._room = room
-        self._mistakes = mistakes
         self._is_stopping = is_stopping
-        self._is_task = is_task
         self._waits = waits
 
     async def commit(
@@ -73,7 +72,7 @@ class Committer:
         `variables` are those of the hooks.
         """
         message = lease.message
-        commands, copy, expiry = list(transaction._commands), None, None
+        commands, copy, expiry = with_identities(transaction._commands, lease, b""), None, None
         if result and (lifetime := result.key_lifetime_ms):
             commands += switch_to_database_0(transaction, self._transport.database)
             key = result_key(message.topic, lease.row["first_id"])
@@ -85,13 +84,6 @@ class Committer:
             if expires_progress and (expiry := expiry_after_commit(lease, lifetime)):
                 commands.append(expiry)
         commands.append(ack_words([message]) + (result.ack_options() if result else []))
-        if (
-            result
-            and result.is_for_history
-            and not self._is_task
-            and len(result.stored) > EVENT_RESULT_BYTES_MAX
-        ):
-            self._mistakes.warn_of_large_result(lease, len(result.stored))
         attempts: list[Request] = []
 
         async def send(final: list[list[bytes]]) -> list[Any]:
@@ -112,7 +104,7 @@ class Committer:
                 raise
             return outcome_for("no_room", lease, error)
         try:
-            replies = await publish_with_hooks(self._core.hooks, commands, send, variables)
+            await publish_with_hooks(self._core.hooks, commands, send, variables)
         except ConflictError as error:
             return outcome_for("returned", lease, error)
         except RefusedError as error:
@@ -132,24 +124,23 @@ class Committer:
                 raise
             if lease.message is not message:
                 return await self.commit(lease, transaction, result, variables)
-            if any(request.maybe_applied for request in attempts) and await self._may_have_committed(lease):
-                return Outcome("committed", log_text="is already done, or another worker has it")
-            return lost(lease, "it was removed, or its lease has ended")
+            if any(request.maybe_applied for request in attempts):
+                return await self._outcome_of_lost_reply(lease)
+            return lost(lease, _ENDED)
         except Error as error:
             if not attempts:
                 raise  # A hook has failed. Without a failure, the job would run for ever.
             return in_doubt(lease, error)
         if checks:
             await checks.finish()
-        self._mistakes.check_replies(lease, transaction._commands, replies)
         return Outcome("committed")
 
     async def set_up(self, tasks: Iterable[Retention], commands: Iterable[list[bytes]]) -> TopicChecks:
         return await self._core.setups.before_write(tasks, commands, self._timeout)
 
     def rejection_for_shards(self, lease: JobLease, error: Error) -> Outcome | None:
-        """No retry helps a commit across shards. The worker of a plain topic still retries it."""
-        if not (self._is_task and isinstance(error, RefusedError) and error.code == "CROSSSLOT"):
+        """No retry helps a commit across shards."""
+        if not (isinstance(error, RefusedError) and error.code == "CROSSSLOT"):
             return None
         tag = shown(tag_of(topic_name(lease.message.topic)))
         advice = f"each key and topic that this job commits to needs the tag {{{tag}}}"
@@ -179,10 +170,16 @@ class Committer:
         request.reports_full_disk = True
         return self._waits.send(request, self._timeout)
 
-    async def _may_have_committed(self, lease: JobLease) -> bool:
-        """Returns False if the cluster still has the job, or if its history shows another end."""
-        if lease.is_dead_letter():
-            return True
+    async def _outcome_of_lost_reply(self, lease: JobLease) -> Outcome:
+        has_committed = None if lease.is_dead_letter() else await self._has_committed(lease)
+        if has_committed is None:
+            doubt = "the connection broke during its commit, and it is either done or was removed"
+            error = InDoubtError(f"the outcome of {lease.label} is unknown: {doubt}")
+            return Outcome("committed", error, log_text=f"has ended, but {doubt}")
+        return Outcome("committed") if has_committed else lost(lease, _ENDED)
+
+    async def _has_committed(self, lease: JobLease) -> bool | None:
+        """Returns None if neither the job nor its history shows that."""
         message, first_id = lease.message, word(lease.row["first_id"])
         group = message.group or b"default"
 
@@ -197,7 +194,7 @@ class Committer:
             async for event in rows(read, b"QHISTORY", message.topic, [b"JOB", first_id, b"MAXBODY", b"0"]):
                 if event["group"] == group:
                     return bool(event["outcome"] == b"done" and event["attempt"] == message.attempt)
-        return True
+        return None
 
     async def _with_copy(self, attempt: Callable[..., Awaitable[Any]], copy: list[bytes]) -> Any:
         """Commits without the copy of a result if that may be what the cluster refuses."""

@@ -1,50 +1,48 @@
-"""What the deliveries of a running worker share."""
+"""What the deliveries of one handler share during a run."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import NamedTuple
+from typing import Protocol
 
-from .._core import Core
 from .._io.transport import Transport
 from .commits import Committer
 from .lease import JobLease
-from .lock_waits import AppLocks
 from .locks import ShardCheck
-from .mistakes import Mistakes
 from .pending import PendingResults
-from .settings import Handler
+from .rules.outcome import Outcome
+from .settings import Binding, Handler
+from .slots import Slots
 from .steps.cache import EntryCache
 from .supply import Supply
 
 
-class PendingCommits(NamedTuple):
-    results: PendingResults
-    committer: Committer
-    """It waits through `results`."""
+class Supervisor(Protocol):
+    """What a delivery asks of the threads or tasks of its run."""
+
+    def give_up_loop(self, lease: JobLease) -> None:
+        """Answers for a handler that still runs, and gives its slot to the next job."""
+
+    def forget_overrun(self, lease: JobLease) -> None:
+        """Stops counting a handler that was given up, because it will never run again."""
 
 
 @dataclass(kw_only=True)
 class WorkerContext:
-    core: Core
+    client: Binding
     transport: Transport
-    timeout: float
     handler: Handler
+    slots: Slots
     supply: Supply
+    supervisor: Supervisor
     committer: Committer
-    pending: PendingCommits | None
-    """Only the workers of an app have this."""
-    app_locks: AppLocks | None
-    """Only the workers of an app have this."""
-    mistakes: Mistakes
+    pending: PendingResults
+    pending_committer: Committer
+    """It waits through `pending`."""
     shard_check: ShardCheck
-    wake: Callable[[], None]
-    """Makes the worker look at the time limits again."""
-    fail: Callable[[BaseException], None]
-    """Ends the worker with an error."""
-    give_up: Callable[[JobLease], None]
-    """Answers for a handler that still runs, and gives its slot to the next job."""
-    forget_handler: Callable[[JobLease], None]
-    """Stops counting a handler that was given up, because it will never run again."""
     entry_cache: EntryCache
-    keeps_frames: bool
-    """In a test, a debugger may want the variables of a handler that has failed."""
+    fail: Callable[[BaseException], None]
+    """Ends the run with an error."""
+    is_ending: Callable[[], bool]
+    on_outcome: Callable[[JobLease, Outcome], None] | None
+    """Only `run_until_empty` has it. A debugger may then want the variables of a failed handler."""
+    has_warned_of_unsent: bool = False

@@ -2,7 +2,11 @@
 
 import builtins
 import random
+import signal
 from collections.abc import Iterator
+from concurrent.futures import BrokenExecutor
+from subprocess import CalledProcessError
+from traceback import walk_tb
 from typing import Any
 
 from .._errors import StepFailedError, UsageError, WaitTimeoutError
@@ -23,7 +27,7 @@ class WrongHandlerError(UsageError):
 
 
 class OtherShardError(Reject):
-    """The handler of a task has asked for a lock that can never fence its commit."""
+    """The handler has asked for a lock that can never fence its commit."""
 
     _is_from_library = True
 
@@ -49,6 +53,19 @@ def kind_of(error: BaseException) -> Kind:
     if isinstance(error, Retry):
         return "retry"
     return "rejected" if isinstance(error, _REJECTIONS) else "failed"
+
+
+def is_exit_of_handler(error: BaseException) -> bool:
+    """True for `sys.exit`, unless a signal handler has called it, which means the whole process."""
+    if not isinstance(error, SystemExit):
+        return False
+    handlers = [getattr(signal.getsignal(it), "__code__", None) for it in signal.valid_signals()]
+    return not any(frame.f_code in handlers for frame, _ in walk_tb(error.__traceback__))
+
+
+def comes_from_child_process(error: BaseException) -> bool:
+    causes = error, error.__cause__, error.__context__
+    return any(isinstance(cause, CalledProcessError | BrokenExecutor) for cause in causes)
 
 
 def outcome_for(kind: Kind, lease: JobLease, error: BaseException, log_text: str | None = None) -> Outcome:

@@ -5,27 +5,13 @@ import sys
 import types
 import weakref
 from collections.abc import Awaitable, Callable, Generator
-from contextvars import Context, ContextVar
-from typing import Any, Protocol
+from contextvars import Context
+from typing import Any
 
 from .._io.event_loop import keep_for_ever
-from .._transaction import Transaction
 
 # Without reference counts, as in PyPy, no two traces are equal.
 _count_references: Callable[[object], object] = getattr(sys, "getrefcount", lambda _: object())
-
-
-class CurrentJob(Protocol):
-    transaction: Transaction
-
-    def warn_of_early_release(self) -> None:
-        """Called if a lock under which the transaction has grown ends before the commit."""
-
-    def check_replies(self, commands: list[list[bytes]], replies: list[Any]) -> None:
-        """Called after the handler has published or committed through a client."""
-
-
-current_job: ContextVar[CurrentJob | None] = ContextVar("job", default=None)
 
 
 @types.coroutine

@@ -1,7 +1,7 @@
 """What the handler of a worker gets, and the exceptions with which it steers a retry."""
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
@@ -11,11 +11,11 @@ from .._errors import UsageError
 from .._jobs import DeadLetter
 from .._jobs.format import OWN_HEADERS, RESULT_HEADER, check_topic, lifetime_ms, to_json
 from .._messages import Message
-from .._transaction import Transaction, only_command
+from .._transaction import SpawnOptions, Transaction, only_command
 from .lease import JobLease
 
 if TYPE_CHECKING:
-    from .steps.calls import StepCalls
+    from typing_extensions import Unpack
 
 Listener = Callable[[BaseException | None], object]
 
@@ -30,6 +30,24 @@ class LockOptions(NamedTuple):
     slots: int | None
 
 
+class Steps(Protocol):
+    """The durable calls of a delivery. `present` gives each to the handler in its way."""
+
+    present: Callable[[Coroutine[Any, Any, object]], object]
+
+    async def step(self, name: bytes, function: Callable[[], object]) -> Any: ...
+
+    async def wait(self, name: bytes, awaited: list[bytes]) -> Any: ...
+
+    async def spawn(
+        self, name: bytes, publications: list[list[bytes]], is_list: bool
+    ) -> list[tuple[bytes, int]]: ...
+
+    async def join(self, names: Sequence[bytes]) -> None: ...
+
+    async def result(self, name: bytes) -> Any: ...
+
+
 class JobCalls(Protocol):
     """What a job asks of its delivery. With asyncio, the last two methods return awaitables."""
 
@@ -37,13 +55,11 @@ class JobCalls(Protocol):
 
     def on_outcome(self, listener: Listener) -> None: ...
 
-    def idempotency_key(self, label: bytes) -> str: ...
-
-    def steps_of(self, job: "Job") -> "StepCalls": ...
+    def steps_of(self, job: "Job") -> Steps: ...
 
     def take_lock(self, name: Name, options: LockOptions) -> object: ...
 
-    def set_progress(self, value: object) -> object: ...
+    def set_progress(self, job: "Job", value: object) -> object: ...
 
 
 @dataclass(frozen=True)
@@ -60,10 +76,6 @@ class Job(Message):
         """True if the worker has learned that it no longer has the job. The handler may give up.
 
         Once it was seen to be true, nothing of this attempt commits, however the handler ends.
-
-        If the connection breaks during the commit, the function can get None although this delivery
-        has not committed: for a removed job, or twice for one job. The transaction still commits at
-        most once.
         """
         return self._lease.tell_loss()
 
@@ -141,16 +153,16 @@ class Job(Message):
         differs for any other job, group, topic, cluster or `label`, such as "charge" and "refund".
         An async handler does not await it.
 
-        A job that this one spawns or publishes can be a new job after a restore. So make its key
-        here, and pass that in its body.
+        A child, and a job that `transaction` publishes, keep their keys also after a restore.
         """
-        return self._calls.idempotency_key(word(label))
+        return self._lease.idempotency_key(word(label))
 
     def on_outcome(self, listener: Callable[[BaseException | None], object]) -> None:
         """Calls a function when this delivery has ended, for example to end the span of a trace.
 
         It gets None if the job is done. Otherwise it gets the error: that of the handler, of the
         commit, `TimeoutError` at the time limit, or `JobGoneError` if the worker has lost the job.
+        It gets `InDoubtError` if the connection broke in the commit, whose effect is unknown.
         A worker that dies calls nothing, so work that must follow belongs into `transaction`.
         """
         self._calls.on_outcome(listener)
@@ -159,11 +171,12 @@ class Job(Message):
         """Stores a JSON value for `progress` of the job's handle. An async handler awaits this.
 
         For a job from `submit` or `spawn`, it lasts as long as the job, and then as its result.
+        While the handler repeats stored calls, reports are skipped, so progress never goes back.
 
         If the job was removed or lost, nothing is stored, and `lost` is true afterwards. An outage
         is only logged.
         """
-        return self._calls.set_progress(value)
+        return self._calls.set_progress(self, value)
 
     def lock(
         self,
@@ -178,7 +191,8 @@ class Job(Message):
 
         The lock fences `transaction`, and is released after the job's commit or failure. With
         several shards, its name needs the `{tag}` of the topic. The wait does not count toward
-        the worker's `time_limit`. Without a `wait`, an app's `lock_wait` applies.
+        the worker's `time_limit`. After 10 s, the job lends its slot to other handlers of the app.
+        Without a `wait`, an app's `lock_wait` applies.
 
         The options are those of the client's `lock`. By default, `ttl` is the worker's lease. A
         second call with this name returns the same lock, and must ask for the same mode.
@@ -219,57 +233,25 @@ class Job(Message):
         steps = self._calls.steps_of(self)
         return steps.present(steps.wait(awaited[1], awaited))
 
-    def spawn(
-        self,
-        name: Name,
-        topic: Name,
-        body: Any,
-        *,
-        json: bool = False,
-        headers: Mapping[str, Value] | None = None,
-        tenant: Value | None = None,
-        priority: int | None = None,
-        delay: Duration | None = None,
-        at: datetime | None = None,
-        ttl: Duration | None = None,
-    ) -> Any:
-        """Publishes a job once, with the options of `publish`, and returns it as a `Child`.
+    def spawn(self, name: Name, topic: Name, body: Any, **options: "Unpack[SpawnOptions]") -> Any:
+        """Publishes a job once, and returns it as a `Child`.
 
-        By default, it has this job's tenant. With several shards, both topics need one `{tag}`.
+        It has the options `json`, `headers`, `tenant`, `priority`, `delay`, `at` and `ttl` of
+        `publish`. By default, it has this job's tenant. With several shards, both topics need one
+        `{tag}`.
         """
-        named = {word(name): body}
-        publications = self._publications(topic, named, json, headers, tenant, priority, delay, at, ttl)
-        steps = self._calls.steps_of(self)
-
-        async def spawn() -> Child:
-            return (await self._spawn_all(steps, publications))[0]
-
-        return steps.present(spawn())
+        return self._spawn(word(name), self._publications(topic, [body], **options), is_list=False)
 
     def spawn_many(
-        self,
-        name: Name,
-        topic: Name,
-        bodies: Iterable[Any],
-        *,
-        json: bool = False,
-        headers: Mapping[str, Value] | None = None,
-        tenant: Value | None = None,
-        priority: int | None = None,
-        delay: Duration | None = None,
-        at: datetime | None = None,
-        ttl: Duration | None = None,
+        self, name: Name, topic: Name, bodies: Iterable[Any], **options: "Unpack[SpawnOptions]"
     ) -> Any:
         """Like `spawn` for each body, but in few commits. Returns the list of the children.
 
-        With the name "photo", they are "photo 0", "photo 1" and so on. So each delivery must pass
-        the bodies in the same order. After an error, some children may be published, and the next
-        delivery publishes the others. If the children exceed a limit of the job, none is published.
+        With the name "photo", they are "photo 0", "photo 1" and so on. A later delivery finds the
+        child of each body, also in another order. After an error, some children may be published,
+        and the next delivery publishes the others. If they exceed a limit of the job, none is.
         """
-        named = numbered(name, bodies)
-        publications = self._publications(topic, named, json, headers, tenant, priority, delay, at, ttl)
-        steps = self._calls.steps_of(self)
-        return steps.present(self._spawn_all(steps, publications))
+        return self._spawn(word(name), self._publications(topic, list_of(bodies), **options), is_list=True)
 
     def join(self, children: "Iterable[Child]") -> Any:
         """Leaves the handler until all these children have ended, well or not."""
@@ -284,16 +266,16 @@ class Job(Message):
     def _publications(
         self,
         topic: Name,
-        bodies: dict[bytes, Any],
-        json: bool,
+        bodies: list[Any],
+        json: bool = False,
         headers: Mapping[str, Value] | None = None,
         tenant: Value | None = None,
         priority: int | None = None,
         delay: Duration | None = None,
         at: datetime | None = None,
         ttl: Duration | None = None,
-    ) -> dict[bytes, list[bytes]]:
-        """Returns the PUB of each child by its name."""
+    ) -> list[list[bytes]]:
+        """Returns the PUB of each child."""
         empty = Transaction().publish(
             b"",
             b"",
@@ -306,19 +288,20 @@ class Job(Message):
         )
         options = only_command(empty)[3:]
         check_topic(topic := word(topic))
-        publications = {}
-        for name, body in bodies.items():
-            publications[name] = [b"PUB", topic, to_json(body) if json else word(body), *options]
-            if json:
-                self.transaction._check_value("body", body)
+        publications = [[b"PUB", topic, to_json(body) if json else word(body), *options] for body in bodies]
+        for body in bodies if json else ():
+            self.transaction._check_value("body", body)
         return publications
 
-    async def _spawn_all(self, steps: "StepCalls", publications: dict[bytes, list[bytes]]) -> "list[Child]":
-        ids = await steps.spawn(publications)
-        return [
-            Child(name, words[1], id, self)
-            for (name, words), id in zip(publications.items(), ids, strict=True)
-        ]
+    def _spawn(self, name: bytes, publications: list[list[bytes]], *, is_list: bool) -> object:
+        steps = self._calls.steps_of(self)
+
+        async def spawn() -> Child | list[Child]:
+            spawned = await steps.spawn(name, publications, is_list)
+            children = [Child(name, publications[0][1], id, self) for name, id in spawned]
+            return children if is_list else children[0]
+
+        return steps.present(spawn())
 
 
 def timeout_option(timeout: Duration | None) -> list[bytes]:
@@ -326,13 +309,11 @@ def timeout_option(timeout: Duration | None) -> list[bytes]:
     return time_option(b"TIMEOUT", "timeout", left)
 
 
-def numbered(name: Name, bodies: Iterable[Any]) -> dict[bytes, Any]:
-    """Names the children of `spawn_many`."""
+def list_of(bodies: Iterable[Any]) -> list[Any]:
     if isinstance(bodies, str | bytes | bytearray | memoryview | Mapping | set | frozenset):
         kind = type(bodies).__name__
         raise TypeError(f"bodies must be a list or another iterable with a fixed order, not a {kind}")
-    prefix = word(name)
-    return {b"%s %d" % (prefix, number): body for number, body in enumerate(bodies)}
+    return list(bodies)
 
 
 def new_job(lease: JobLease, transaction: Transaction, calls: JobCalls) -> Job:

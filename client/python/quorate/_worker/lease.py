@@ -4,7 +4,7 @@ from typing import Any
 
 from .._arguments import shown, word
 from .._errors import JobGoneError
-from .._jobs.format import IDENTITY_HEADER, RESULT_HEADER, uuid_of
+from .._jobs.format import IDENTITY_HEADER, RESULT_HEADER, idempotency_key, uuid_of
 from .._leases import Lease
 from .._messages import Message, extend_words, receipt
 from .._protocol.ports import clock
@@ -16,6 +16,8 @@ class JobLease(Lease):
     """A later delivery replaces it if the job comes to this worker again while it still runs."""
     row: dict[str, Any]
     """The map of FETCH FULL."""
+    handler: int
+    """The position of its handler in the run."""
     tenant: bytes | None = None
     received_at: float
     begun_at: float
@@ -57,6 +59,12 @@ class JobLease(Lease):
         own = word(row["salt"]), message.topic, message.group or b"default", word(row["first_id"])
         return row["headers"].get(IDENTITY_HEADER) or uuid_of(*own).encode()
 
+    def idempotency_key(self, label: bytes) -> str:
+        row, topic, group = self.row, self.message.topic, self.message.group or b"default"
+        if identity := row["headers"].get(IDENTITY_HEADER):
+            return uuid_of(identity, topic, group, label)
+        return idempotency_key(row["salt"], topic, group, row["first_id"], label)
+
     def is_dead_letter(self) -> bool:
         return self.row["max_deliver"] is None
 
@@ -70,7 +78,10 @@ class JobLease(Lease):
 
     def is_at_risk_in_crash(self) -> bool:
         """Returns whether a crash of this process could make the job a dead letter."""
-        return bool(self._had_failures or self.row["failures"]) or self.is_last_attempt()
+        return (
+            bool(self._had_failures or self.row["failures"] or "suspect" in self.row)
+            or self.is_last_attempt()
+        )
 
     def delivery_words(self) -> list[bytes]:
         return [self.message.topic, receipt(self.message)]

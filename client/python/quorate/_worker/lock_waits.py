@@ -1,122 +1,105 @@
-"""Applies the rule `LockWaits` to each `Job.lock` in an app that has no wait of its own."""
+"""Watches a job that waits in `Job.lock`: it lends its slot, and ends the wait after `lock_wait`.
+
+The LOCK itself has no limit, and so keeps its place in the line of the lock.
+"""
 
 import contextlib
-import logging
 import math
 import random
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 
 from .._arguments import shown
-from .._errors import Error, LockTimeoutError, UnavailableError
-from .._io.transport import Transport
-from .._locks import AsyncLock
 from .._protocol.ports import clock
 from .._protocol.request import Request, Resend
 from .errors import suspended
 from .job import Suspended
 from .lease import JobLease
-from .rules.lock_waits import LONG_WAIT, LockWaits
 from .rules.outcome import Outcome, nack_for
-from .rules.turns import Turns
+from .slots import Slots
+from .suspects import Suspect
 
-_NO_FREE_SLOT = (
-    "the app has no free slot, and its jobs have waited for 10 s for the lock %r; "
-    "set lock_wait, so that such jobs give their slots to others"
-)
-
-log = logging.getLogger("quorate")
+_LEND_AFTER = 10.0
+_LOOK_AFTER_MIN = 0.05
+_DELAY_MIN, _DELAY_MAX = 1.0, 60.0
 
 
-class AppLocks:
-    """The tasks of an app share it."""
-
-    def __init__(self, transport: Transport, timeout: float, turns: Turns) -> None:
-        self._transport = transport
-        self._runtime = transport.runtime
-        self._timeout = timeout
-        self._turns = turns
-        self._rule = LockWaits()
-        self._waiting_jobs: list[JobLease] = []
-        self._is_stopping = False
-
-    def stop(self) -> None:
-        """Ends the waits under a `lock_wait`, so that none uses up the grace."""
-        with self._runtime.mutex:
-            self._is_stopping = True
-            for lease in self._waiting_jobs.copy():
-                for request in lease.waits:
-                    self._transport.abandon(request)
-
-    async def take(
+class LockWait:
+    def __init__(
         self,
         lease: JobLease,
+        slots: Slots,
+        suspect: Suspect | None,
         name: bytes,
-        is_shared: bool,
-        lock_wait: float,
-        acquire: Callable[[float], Awaitable[AsyncLock]],
-    ) -> AsyncLock | Outcome:
-        """`acquire` takes a wait. An outcome ends the delivery."""
-        if lock_wait == math.inf:
-            with self._warning_of_long_wait(name):
-                return await acquire(math.inf)
-        # The grant of a shared lock says nothing about the wait for an exclusive one.
-        key = bytes([is_shared]) + name
-        with self._runtime.mutex:
-            wait = 0.0 if self._is_stopping else self._rule.begin_wait(key, lock_wait, clock())
+        limit: float,
+        timeout: float,
+    ) -> None:
+        """`limit` is the longest wait under one holder."""
+        self.outcome: Outcome | None = None
+        """Ends the delivery, unless the grant comes first."""
+        self._lease = lease
+        self._slots = slots
+        self._suspect = suspect
+        self._name = name
+        self._limit = limit
+        self._timeout = timeout
+        self._transport = lease.keeper.transport
+        self._lend_at = clock() + _LEND_AFTER
+        self._ask_at = clock() + limit
+        self._has_lent = False
+
+    @contextlib.contextmanager
+    def watching(self) -> Iterator[None]:
+        runtime = self._slots.runtime
+        with runtime.mutex:
+            self._alarm = runtime.alarm(self._look)
+            self._slots.lock_waits.add(self._look)
+            # A free lock is granted by then, and so costs no slot, and no delivery during a stop.
+            self._alarm.set(clock() + _LOOK_AFTER_MIN)
         try:
-            with self._ending_at_stop(lease):
-                lock = await acquire(wait)
-        except LockTimeoutError:
-            token = await self._oldest_token(name) if wait else 0
-            with self._runtime.mutex:
-                delay = self._rule.note_refusal(key, wait, token, clock(), random.SystemRandom().random())
-            reason = f"the lock {shown(name)!r} is busy"
-            nack = nack_for("lock_busy", reason, delay, attempt=1, is_dead_letter=False, random=0)
-            return Outcome(
-                "lock_busy", Suspended(reason), nack, f"will run again: {reason}" if wait else None
+            yield
+        finally:
+            with runtime.mutex:
+                self._slots.lock_waits.discard(self._look)
+                runtime.drop_alarm(self._alarm)
+                del self._alarm  # In this cycle, the job would wait for the garbage collector.
+
+    async def take_slot_back(self) -> None:
+        if self._has_lent:
+            await self._slots.take_back(self._lease)
+            if self._suspect and not self.outcome:
+                await self._suspect.get_alone()
+
+    def _look(self) -> None:
+        now = clock()
+        if self._slots.is_stopping and self._limit < math.inf:
+            self.outcome = self.outcome or suspended(self._lease, "the worker stops")
+        if self.outcome:
+            for request in self._lease.waits:
+                self._transport.abandon(request)
+            self._alarm.set(now + _LOOK_AFTER_MIN)  # The LOCK may not have been sent yet.
+            return
+        if not self._has_lent and (now >= self._lend_at or self._slots.is_in_the_way(self._lease)):
+            self._has_lent, self._lend_at = True, math.inf
+            if self._suspect:
+                self._suspect.share()
+            self._slots.lend(self._lease)
+        if now >= self._ask_at:
+            self._ask_at = math.inf
+            self._transport.start(
+                Request([b"LOCKINFO", self._name], Resend.READ), self._timeout, self._on_info
             )
-        except UnavailableError:
-            if not self._is_stopping:
-                raise
-            return suspended(lease, "the worker stops")
-        with self._runtime.mutex:
-            self._rule.note_grant(key)
-        return lock
+        self._alarm.set(min(self._lend_at, self._ask_at))
 
-    @contextlib.contextmanager
-    def _ending_at_stop(self, lease: JobLease) -> Iterator[None]:
-        with self._runtime.mutex:
-            self._waiting_jobs.append(lease)
-        try:
-            yield
-        finally:
-            with self._runtime.mutex:
-                self._waiting_jobs.remove(lease)
-
-    async def _oldest_token(self, name: bytes) -> int:
-        try:
-            info = await self._transport.send(Request([b"LOCKINFO", name], Resend.READ), self._timeout)
-        except Error:
-            return 0
-        return min((int(holder["token"]) for holder in info["holders"]), default=0)
-
-    @contextlib.contextmanager
-    def _warning_of_long_wait(self, name: bytes) -> Iterator[None]:
-        is_long = False
-
-        def on_alarm() -> None:
-            nonlocal is_long
-            is_long = True
-            if self._rule.begin_long_wait(self._turns.concurrency, self._turns.is_full, clock()):
-                log.warning(_NO_FREE_SLOT, shown(name))
-
-        with self._runtime.mutex:
-            alarm = self._runtime.alarm(on_alarm)
-            alarm.set(clock() + LONG_WAIT)
-        try:
-            yield
-        finally:
-            with self._runtime.mutex:
-                self._runtime.drop_alarm(alarm)
-                if is_long:
-                    self._rule.end_long_wait()
+    def _on_info(self, info: Request) -> None:
+        if self._look not in self._slots.lock_waits:
+            return
+        holders = () if info.error else info.reply["holders"]
+        held = min((math.inf if it["held"] is None else it["held"] / 1000 for it in holders), default=0)
+        if held < self._limit and not info.error:
+            self._ask_at = clock() + max(self._limit - held, _LOOK_AFTER_MIN)
+        else:
+            reason = f"the lock {shown(self._name)!r} is busy"
+            delay = min(max(held, _DELAY_MIN), _DELAY_MAX) * (1 + random.SystemRandom().random() / 4)
+            nack = nack_for("lock_busy", reason, delay, attempt=1, is_dead_letter=False, random=0)
+            self.outcome = Outcome("lock_busy", Suspended(reason), nack, f"will run again: {reason}")
+        self._look()

@@ -7,13 +7,13 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from .._arguments import seconds, shown, word
-from .._core import Core
 from .._errors import (
     DeadlockError,
     Error,
     FencedError,
     LockLostError,
     LockTimeoutError,
+    UnavailableError,
     UsageError,
     lacks_room,
 )
@@ -28,15 +28,15 @@ from .countdown import Countdown
 from .errors import OtherShardError
 from .job import LockOptions
 from .lease import JobLease
-from .lock_waits import AppLocks
+from .lock_waits import LockWait
 from .rules.outcome import Outcome
+from .settings import Binding
 
 
 class ShardCheck:
-    """Refuses a lock that could not fence the commit of a job. The jobs of a worker share it."""
+    """Refuses a lock that could not fence the commit of a job. The jobs of a run share it."""
 
-    def __init__(self, transport: Transport, timeout: float, *, is_task: bool) -> None:
-        self._error_type = OtherShardError if is_task else UsageError
+    def __init__(self, transport: Transport, timeout: float) -> None:
         self._transport = transport
         self._timeout = timeout
         self._shards: int | None = None
@@ -54,7 +54,7 @@ class ShardCheck:
                 self._close_session(reply)
         if self._shards and shard_of(name, self._shards) != shard_of(topic, self._shards):
             fault = f"the lock {shown(name)!r} is in another shard than the topic {shown(topic)!r}"
-            raise self._error_type(f"{fault}; begin its name with {{{shown(tag_of(topic))}}}")
+            raise OtherShardError(f"{fault}; begin its name with {{{shown(tag_of(topic))}}}")
 
     def _close_session(self, opened: list[int]) -> None:
         self._transport.clean_up(Request([b"SESSION", b"CLOSE", word(opened[0])], Resend.READ), self._timeout)
@@ -67,33 +67,25 @@ class _Turn(NamedTuple):
     calls_behind: list[Event]
 
 
-class LocksOfApp(NamedTuple):
-    """What a job in an app needs for a lock without its own wait."""
-
-    locks: AppLocks
-    lock_wait: float
-    decide: Callable[[Outcome], BaseException]
-
-
 class JobLocks:
     def __init__(
         self,
-        core: Core,
-        transport: Transport,
-        timeout: float,
+        client: Binding,
         lease: JobLease,
         shard_check: ShardCheck,
         countdown: Countdown | None,
-        app: LocksOfApp | None,
+        new_wait: Callable[[bytes, bool], LockWait],
+        decide: Callable[[Outcome], BaseException],
     ) -> None:
-        self._core = core
-        self._transport = transport
-        self._runtime = transport.runtime
-        self._timeout = timeout
+        """`new_wait` takes the name of a lock, and whether the call has a `wait` of its own."""
+        self._core, self._timeout = client.core, client.timeout
+        self._transport = lease.keeper.transport
+        self._runtime = self._transport.runtime
         self._lease = lease
         self._shard_check = shard_check
         self._countdown = countdown
-        self._app = app
+        self._new_wait = new_wait
+        self._decide = decide
         self._held: dict[bytes, AsyncLock] = {}
         self._turns: dict[bytes, _Turn] = {}
         self._owner = self._new_owner()
@@ -107,7 +99,7 @@ class JobLocks:
         until = clock() + wait
         while True:
             with runtime.mutex:
-                if name in self._held:
+                if name in self._held and name not in self._turns:
                     return self._held_in_same_mode(name, options)
                 if name not in self._turns:
                     self._turns[name] = _Turn(until, [])
@@ -151,41 +143,45 @@ class JobLocks:
         return self._held[name]
 
     async def _take(self, name: bytes, options: LockOptions, transaction: Transaction) -> AsyncLock:
-        lease, lock = self._lease, self._new_lock(name, options)
+        lock = self._new_lock(name, options)
         # If the wait counted, a dead holder would make dead letters of all jobs behind it.
         with self._countdown.paused() if self._countdown else contextlib.nullcontext():
-            await self._shard_check.check(topic_name(lease.message.topic), name)
-            self._lacks_lock = True
+            await self._shard_check.check(topic_name(self._lease.message.topic), name)
+            wait = self._new_wait(name, options.wait != math.inf)
             try:
-                if self._app and options.wait == math.inf:
-                    lock = await self._acquire_in_app(self._app, name, options)
-                else:
-                    await lock.__aenter__()
-            except Error:
-                if not lease.tell_loss():
-                    raise
-            self._lacks_lock = False
-        with self._runtime.mutex:
-            if not lease.tell_loss():
-                self._held[name] = lock
-                transaction.fence(lock)
-                return lock
-            lock._drop()
+                await self._acquire(lock, wait)
+                is_held = self._keep(lock, transaction)
+            finally:
+                await wait.take_slot_back()
+        if is_held and not self._lease.tell_loss():
+            return lock
         await self._runtime.pause()  # A loop that tries again must not stop other tasks.
-        raise LockLostError(f"{lease.label} is over, so it cannot take a lock")
+        raise LockLostError(f"{self._lease.label} is over, so it cannot take a lock")
 
-    async def _acquire_in_app(self, app: LocksOfApp, name: bytes, options: LockOptions) -> AsyncLock:
-        async def acquire(wait: float) -> AsyncLock:
-            return await self._new_lock(name, options._replace(wait=wait)).__aenter__()
+    async def _acquire(self, lock: AsyncLock, wait: LockWait) -> None:
+        self._lacks_lock = True
+        try:
+            with wait.watching():
+                await lock.__aenter__()
+        except Error as error:
+            if not self._lease.tell_loss():
+                if wait.outcome and isinstance(error, UnavailableError):
+                    raise self._decide(wait.outcome) from None
+                raise
+        self._lacks_lock, wait.outcome = False, None
 
-        result = await app.locks.take(self._lease, name, bool(options.shared), app.lock_wait, acquire)
-        if isinstance(result, Outcome):
-            raise app.decide(result)
-        return result
+    def _keep(self, lock: AsyncLock, transaction: Transaction) -> bool:
+        with self._runtime.mutex:
+            if self._lease.tell_loss():
+                lock._drop()
+                return False
+            self._held[lock._terms.name] = lock
+            transaction.fence(lock)
+            return True
 
     def waits_until(self, time: float) -> bool:
         """Returns whether a call waits, and would not give up before `time`. It needs the mutex."""
-        return any(turn.waits_until >= time for turn in self._turns.values())
+        return any(it.waits_until >= time and name not in self._held for name, it in self._turns.items())
 
     def holds_any(self) -> bool:
         return bool(self._held)

@@ -1,74 +1,104 @@
-"""Warns of likely mistakes in a handler. A program may do the same on purpose."""
+"""Finds the mistakes of a handler that would commit a wrong result. Each makes a dead letter."""
 
-import logging
-from typing import Any
+from collections.abc import Callable
+from contextvars import ContextVar
+from typing import NamedTuple, Protocol
 
 from .._arguments import shown
-from .._errors import UsageError
-from .._hooks import published_id, published_name
+from .._hooks import option_in
+from .._io.transport import Transport
+from .._protocol.request import Request, Resend
+from .._transaction import Transaction
 from .lease import JobLease
 
-_EARLY_RELEASE = "job.transaction was written under a lock that is released before the commit; use job.lock"
-_TESTED_CALL = (
-    "the handler of %s tests a call such as job.wait_for or job.step without await, so it tests the call "
-    "and not its value. Write: if await job.wait_for(...)"
-)
-_UNSENT = (
-    "%s %s, but job.transaction has a message for %r that is sent only when the job finishes. To send it "
-    'before the wait, add it inside a step: job.step("send", send), where send() calls '
-    "job.transaction.publish(...)"
+_EARLY_RELEASE = (
+    "the lock %r is released before job.transaction commits, so it does not protect that; "
+    "use job.lock instead of the client's lock"
 )
 _OWN_NAME = (
-    "%s publishes a job with its own name %r, which is a duplicate, so nothing is stored. Give each "
+    "the job publishes a job with its own name %r, which would be dropped as a duplicate. Give each "
     "successor a unique name, for example with a sequence number"
 )
-_DROPPED = (
-    "%s has committed, but its message for job %s of %r is dropped, because that job is gone or has closed "
-    "its inbox. If the message must arrive, submit a job that sends it"
-)
-_LARGE_RESULT = "the result of %s has %d bytes, so the history does not keep it; its limit is 64 KiB"
+_READS = frozenset(b"GET GETV MGET EXISTS HGET HGETV HGETALL HMGET HEXISTS".split())
 
-log = logging.getLogger("quorate")
+
+class _Hold(NamedTuple):
+    """A lock that the handler has taken through a client."""
+
+    name: bytes
+    commands: list[list[bytes]]
+    """Those of the job or the step in which it was taken."""
+    earlier_commands: int
+    read_keys: set[bytes]
 
 
 class Mistakes:
-    """Each warning comes once in a run of a worker, because each job would repeat it."""
+    def __init__(
+        self, lease: JobLease, transaction: Transaction, reject: Callable[[str], BaseException]
+    ) -> None:
+        self._lease = lease
+        self._transaction = transaction
+        self._reject = reject
+        self._holds: dict[object, _Hold] = {}
+        self._released_early: list[_Hold] = []
+        self._stale_keys: dict[bytes, bytes] = {}
+        """For each key that was last read under a lock that is released: the name of that lock."""
 
-    def __init__(self) -> None:
-        self._warned: dict[str, object] = {}
+    def note_lock(self, lock: object, name: bytes) -> None:
+        commands = self._transaction._commands
+        self._holds[lock] = _Hold(name, commands, len(commands), set())
 
-    def warn_of_early_release(self) -> None:
-        self._warn(_EARLY_RELEASE)
+    def note_request(self, words: list[bytes]) -> None:
+        if (self._holds or self._stale_keys) and (command := words[0].upper()) in _READS:
+            outermost = next(iter(self._holds.values()), None)
+            for key in words[1:] if command in (b"MGET", b"EXISTS") else words[1:2]:
+                self._stale_keys.pop(key, None)
+                if outermost:
+                    outermost.read_keys.add(key)
 
-    def note_tested_call(self, lease: JobLease, is_task: bool) -> None:
-        if is_task:
-            raise UsageError(_TESTED_CALL % lease.label)
-        self._warn(_TESTED_CALL, lease.label)
+    def note_release(self, lock: object) -> None:
+        """Raises nothing, because the handler may be on its way to another outcome."""
+        if hold := self._holds.pop(lock, None):
+            self._stale_keys.update(dict.fromkeys(hold.read_keys, hold.name))
+            if any(words[0] != b"FENCE" for words in hold.commands[hold.earlier_commands :]):
+                self._released_early.append(hold)
 
-    def warn_of_large_result(self, lease: JobLease, size_bytes: int) -> None:
-        self._warn(_LARGE_RESULT, lease.label, size_bytes)
+    def check_locks(self) -> None:
+        """Precedes the commit of the job or a step."""
+        commands, watched = self._transaction._commands, self._transaction._watched[::2]
+        for hold in self._released_early:
+            if hold.commands is commands:
+                raise self._reject(_EARLY_RELEASE % shown(hold.name))
+        for key in (key for words in commands if words[0] != b"FENCE" for key in words[1:2]):
+            if key in self._stale_keys and key not in watched:
+                raise self._reject(_EARLY_RELEASE % shown(self._stale_keys[key]))
 
-    def check_unsent(self, lease: JobLease, waits_for: str, commands: list[list[bytes]]) -> None:
-        """A job may wait for the answer to a message that is still in its transaction."""
-        for words in commands:
-            if len(words) > 1 and words[0].upper() in (b"PUB", b"QSIGNAL"):
-                self._warn(_UNSENT, lease.label, waits_for, shown(words[1]))
-                return
-
-    def check_replies(self, lease: JobLease, commands: list[list[bytes]], replies: list[Any]) -> None:
-        """Finds a successor that is a duplicate of the running job, and dropped messages."""
-        row = lease.row
-        first_id = row["first_id"]
+    async def check_names(self, commands: list[list[bytes]], transport: Transport, timeout: float) -> None:
+        """Finds a successor that is a duplicate of the job. `transport` will send the commands."""
+        row = self._lease.row
         # A dead letter holds its name in the topic in which it has died.
-        topic = row.get("topic") or lease.message.topic
-        for words, reply in zip(commands, replies, strict=False):
-            name = published_name(words) if words[1:2] == [topic] else None
-            if name is not None and published_id(reply) == first_id:
-                self._warn(_OWN_NAME, lease.label, shown(name))
-            if reply is None and words[0] == b"QSIGNAL" and words[5:] == [b"INBOX"]:
-                log.warning(_DROPPED, lease.label, shown(words[2]), shown(words[1]))
+        topic = row.get("topic") or self._lease.message.topic
+        commands = [words for words in commands if words[1:2] == [topic]]
+        if not commands or not transport.has_same_nodes(self._lease.keeper.transport):
+            return
+        names, ids = ({option_in(words, option) for words in commands} for option in (b"NAME", b"ID"))
+        own = row.get("name")
+        # A delivery does not show the ID of its job.
+        if not own and (finds := [Request([b"QFIND", topic, id], Resend.READ) for id in ids if id]):
+            await transport.send_all(finds, timeout)
+            own = next((find.words[2] for find in finds if find.reply == row["first_id"]), None)
+        if own and own in names | ids:
+            raise self._reject(_OWN_NAME % shown(own))
 
-    def _warn(self, text: str, *values: object) -> None:
-        # Of several threads, only one stores its mark.
-        if self._warned.setdefault(text, mark := object()) is mark:
-            log.warning(text, *values)
+
+class CurrentJob(Protocol):
+    @property
+    def mistakes(self) -> Mistakes: ...
+
+    @property
+    def has_handler_ended(self) -> bool: ...
+
+    def note_request(self, words: list[bytes]) -> None: ...
+
+
+current_job: ContextVar[CurrentJob | None] = ContextVar("job", default=None)

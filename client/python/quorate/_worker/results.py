@@ -36,7 +36,7 @@ def result_of(lease: JobLease, value: object, handler: Handler, values: ValuePol
     if not (has_key or handler.results_in_history):
         return None
     try:
-        stored = task.encode_result(value) if task else encode_value(value)
+        stored = task._result.to_stored("the result", value) if task else encode_value(value)
         if not task:
             values.check("result", value)
     except InexactValueError as error:
@@ -51,9 +51,10 @@ def result_of(lease: JobLease, value: object, handler: Handler, values: ValuePol
     lifetime = None
     if task:
         _, history_ms = lease.row.get("retention") or (0, 0)
-        has_history = handler.results_in_history and history_ms >= task.keep_ms
+        keep_ms = task._retention.keep_ms
+        has_history = handler.results_in_history and history_ms >= keep_ms
         is_in_event = has_history and len(stored) <= EVENT_RESULT_BYTES_MAX
-        lifetime = min(task.keep_ms, _KEY_BESIDE_EVENT_MS) if is_in_event else task.keep_ms
+        lifetime = min(keep_ms, _KEY_BESIDE_EVENT_MS) if is_in_event else keep_ms
     elif has_key:
         lifetime = lifetime_ms(lease.row["headers"])
     return Result(stored, lifetime, is_for_parent, handler.results_in_history)

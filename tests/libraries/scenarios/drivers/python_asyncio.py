@@ -13,7 +13,7 @@ from python_flows import Flow
 
 import quorate
 
-q = quorate.AsyncClient(strict="DRIVER_STRICT" in os.environ)
+q = quorate.AsyncClient()
 
 
 async def goes_on(stop: asyncio.Event) -> bool:

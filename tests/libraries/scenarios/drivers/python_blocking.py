@@ -13,7 +13,7 @@ from python_flows import Flow, run_blocking
 
 import quorate
 
-q = quorate.Client(strict="DRIVER_STRICT" in os.environ)
+q = quorate.Client()
 
 
 def count(stop: threading.Event, key: str) -> None:

@@ -121,10 +121,6 @@ class Turns:
         it.has_backlog, it.was_brief = not it.is_listening, False
         self._update(it)
 
-    @property
-    def is_full(self) -> bool:
-        return self._running >= self.concurrency
-
     def note_start(self, task: int, now: float) -> None:
         it = self._tasks[task]
         it.running += 1

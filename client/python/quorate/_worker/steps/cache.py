@@ -23,6 +23,7 @@ class Entry(NamedTuple):
     topic: Any
     id: Any
     is_inbox_closed: bool
+    body_crc: int | None
 
 
 class Entries:
@@ -45,7 +46,7 @@ class Entries:
             else:
                 entries = by_kind.get(row["kind"], self.signals)
                 entries[_name(row)] = Entry(
-                    row["state"], row["value"], row["topic"], row["id"], "closed" in row
+                    row["state"], row["value"], row["topic"], row["id"], "closed" in row, row.get("body_crc")
                 )
 
     def add_all(self, other: "Entries") -> None:

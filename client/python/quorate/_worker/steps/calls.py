@@ -5,6 +5,7 @@ Invariant: once the `Decision` has an outcome or is closed, no call runs a funct
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import logging
 import math
@@ -13,27 +14,27 @@ from dataclasses import dataclass
 from typing import Any, NoReturn, Protocol, TypeVar
 
 from ..._arguments import shown
-from ..._core import Core
 from ..._errors import JobGoneError, StepFailedError, UsageError, WaitTimeoutError
 from ..._hooks import around_step
-from ..._io.runtime import Event, Runtime, is_cancellation
+from ..._io.runtime import Event, is_cancellation
 from ..._jobs.format import TIMED_OUT, decode_value, encode_value
 from ..._jobs.reasons import fitted, message_of
 from ..._protocol.ports import clock
 from ..._tasks.task import Retention
 from ..._transaction import is_empty
 from ..._values import InexactValueError
-from ..errors import outcome_for, suspended
-from ..job import Job, Suspended, library_rejection
+from ..errors import is_exit_of_handler, outcome_for, suspended
+from ..job import Job, Suspended
 from ..lease import JobLease
 from ..locks import JobLocks
 from ..rules.decision import Decision
 from ..rules.outcome import Outcome
 from ..rules.overlap import CallKind, Overlap
-from ..settings import Handler
-from ..supply import Supply
+from ..settings import Binding
+from ..slots import Slots
 from ..unawaited import NOT_AWAITED, UnawaitedCalls
 from .cache import Entry
+from .matching import names_for
 from .store import StepStore, StoreHost
 
 T = TypeVar("T")
@@ -45,6 +46,10 @@ _FAILED = b"error:"
 _IS_STORED = (
     " (this failure is stored, because the handler made another call after it, so a retry repeats it; "
     "publish a new job, or rename the call)"
+)
+_OTHER_KIND = (
+    "%r is a %s of this job, but the handler now makes it a %s, which would repeat its work; "
+    "keep the old call until such jobs have ended"
 )
 _ONE_AT_A_TIME = "steps, waits and joins run one at a time; do not nest them, and await each: "
 _ADVICE = {
@@ -85,12 +90,11 @@ class StepCalls:
     _store: StepStore
     _locks: JobLocks
     _unawaited: UnawaitedCalls
-    _handler: Handler
-    _supply: Supply
-    _core: Core
-    _runtime: Runtime
+    _client: Binding
+    _slots: Slots
 
     def __post_init__(self) -> None:
+        self._core, self._runtime = self._client.core, self._slots.runtime
         self._overlap = Overlap()
         self._running_calls = 0
         self._failures: dict[bytes, str] = {}
@@ -100,7 +104,7 @@ class StepCalls:
         self._to_replay: list[bytes] | None = None
         """The names of stored entries that the handler may still pass. New work empties it."""
         self._held_report: Callable[[], Awaitable[None]] | None = None
-        self.present = self._handler.present if self._handler.is_blocking else self._unawaited.note
+        self.present = self._client.present if self._client.is_blocking else self._unawaited.note
 
     # The calls of the handler
 
@@ -115,7 +119,7 @@ class StepCalls:
         if stored is None or not self._may_replay(name):
             await self._call_step(name, function, encode)
         elif not stored.startswith(_FAILED):
-            return decode(stored)
+            return self._read(decode, stored)
         return await self._value_of_step(name, decode)
 
     async def wait(self, name: bytes, awaited: list[bytes]) -> Any:
@@ -131,7 +135,7 @@ class StepCalls:
             await self._note_failure(name, "the signal has not come in time")
             note = _IS_STORED if name in self._store.steps else ""
             raise WaitTimeoutError(f"the signal {shown(name)!r} has not come in time{note}")
-        return None if entry.value is None else decode_value(entry.value)
+        return None if entry.value is None else self._read(decode_value, entry.value)
 
     async def receive(
         self, name: bytes, options: list[bytes], or_close: bool, decode: Callable[[bytes, bytes], Any]
@@ -140,7 +144,7 @@ class StepCalls:
         while True:
             entry = await self._receive(label, options)
             has_timed_out = entry.state == b"timeout" or entry.value == TIMED_OUT
-            message = None if has_timed_out else decode(label, entry.value)
+            message = None if has_timed_out else self._read(functools.partial(decode, label), entry.value)
             if message is not None or entry.is_inbox_closed or not or_close:
                 return message
             # `time_out_receive` has ended the wait, but the inbox is still open.
@@ -159,16 +163,35 @@ class StepCalls:
         return self._store.receives[name]
 
     async def spawn(
-        self, publications: dict[bytes, list[bytes]], tasks: Sequence[Retention] = ()
-    ) -> list[int]:
-        store, names = self._store, list(publications)
-        ids = await self._call(
-            "spawn",
-            names,
-            lambda: all(name in store.children for name in names),
-            lambda: store.spawn(publications, tasks, self._core.hooks),
-        )
-        return ids or [store.children[name].id for name in names]
+        self, name: bytes, publications: list[list[bytes]], is_list: bool, tasks: Sequence[Retention] = ()
+    ) -> list[tuple[bytes, int]]:
+        """Takes the PUB of each child, and returns its name and id."""
+        store = self._store
+        names = [b"%s %d" % (name, number) for number in range(len(publications))] if is_list else [name]
+
+        def is_stored() -> bool:
+            if is_list:
+                names[:] = self._match(name, names, [words[2] for words in publications])
+            for each in names:
+                if each in store.steps and each not in store.children:
+                    raise self._fail_delivery(UsageError(_OTHER_KIND % (shown(each), "step", "child")))
+            return all(each in store.children for each in names)
+
+        def publish() -> Awaitable[list[int]]:
+            return store.spawn(dict(zip(names, publications, strict=True)), tasks, self._core.hooks)
+
+        ids = await self._call("spawn", names, is_stored, publish)
+        return list(zip(names, ids or [store.children[each].id for each in names], strict=True))
+
+    def _match(self, prefix: bytes, by_position: list[bytes], bodies: list[bytes]) -> list[bytes]:
+        with self._runtime.mutex:
+            self._overlap.unclaim(by_position)
+            try:
+                names = names_for(prefix, by_position, bodies, self._store.children, self._overlap.is_claimed)
+            except UsageError as error:
+                raise self._fail_delivery(error) from None
+            self._overlap.claim(names)
+            return names
 
     async def join(self, names: Sequence[bytes]) -> None:
         self._joined.update(names)
@@ -184,7 +207,7 @@ class StepCalls:
                 await self._note_failure(name, shown(child.value))
                 raise _failure(name, shown(child.value))
             if child.value is not None:
-                return decode(child.value)
+                return self._read(decode, child.value)
             await self._copy_result_key(name)
         return await self._value_of_step(name, decode)
 
@@ -218,11 +241,18 @@ class StepCalls:
 
     # The end of the handler
 
+    async def before_return(self) -> None:
+        """Names the children whose failures the handler has caught, so that REDRIVE skips them."""
+        await self.write_held_report()
+        caught = [name for name in self._failures.copy() if name in self._store.children]
+        for at in range(0, 0 if self._running_calls else len(caught), _JOINED_MAX):
+            await self._store.wait([b"CHILDREN", *caught[at : at + _JOINED_MAX]])
+
     def check_return(self) -> None:
         """Raises an error if a call still runs."""
         with self._runtime.mutex:
             if advice := self._overlap.at_return():
-                raise self._reject(_ONE_AT_A_TIME + _ADVICE[advice])
+                raise self._host.reject(_ONE_AT_A_TIME + _ADVICE[advice])
             if self._running_calls:
                 raise UsageError(NOT_AWAITED)
 
@@ -237,7 +267,7 @@ class StepCalls:
 
         Each delivery repeats all earlier calls. So this takes no mutex, and reads no clock.
         """
-        if not self._decision.is_open or self._lease.loss or self._supply.is_stopping:
+        if not self._decision.is_open or self._lease.loss or self._slots.is_stopping:
             return False
         return not self._locks.holds_any() and (name is None or self._overlap.claim_stored(name))
 
@@ -282,10 +312,10 @@ class StepCalls:
                 self._host.check_open()
             except BaseException as error:
                 return error
-            if self._supply.is_stopping:
+            if self._slots.is_stopping:
                 return self._host.decide(suspended(self._lease, "the worker stops"))
             if misuse := self._claim(names):
-                return self._reject(misuse)
+                return self._host.reject(misuse)
             self._running_calls += 1
             return None
 
@@ -301,7 +331,7 @@ class StepCalls:
             if not self._decision.is_open:
                 self._host.check_open()
             if advice := self._overlap.begin(kind):
-                raise self._reject(_ONE_AT_A_TIME + _ADVICE["parallel" if kind == "step" else advice])
+                raise self._host.reject(_ONE_AT_A_TIME + _ADVICE["parallel" if kind == "step" else advice])
 
     async def _refuse(self, error: BaseException) -> NoReturn:
         """Keeps a handler that catches every error in a loop from stopping the whole worker."""
@@ -362,8 +392,15 @@ class StepCalls:
         await self._runtime.pause()
         self._failures[name] = reason
 
-    def _reject(self, reason: str) -> BaseException:
-        return self._host.decide(outcome_for("rejected", self._lease, library_rejection(reason)))
+    def _fail_delivery(self, error: UsageError) -> BaseException:
+        """Another version of the handler may go on, so this one must not undo its work."""
+        return self._host.decide(outcome_for("failed", self._lease, error))
+
+    def _read(self, decode: Decode, stored: bytes) -> Any:
+        try:
+            return decode(stored)
+        except UsageError as error:
+            raise self._fail_delivery(error) from None
 
     # Steps
 
@@ -372,14 +409,14 @@ class StepCalls:
         await self._call("step", [name], lambda: name in steps, lambda: self._run(name, function, encode))
 
     async def _run(self, name: bytes, function: Callable[[], object], encode: Encode) -> None:
+        if name in self._store.children:
+            raise self._fail_delivery(UsageError(_OTHER_KIND % (shown(name), "child", "step")))
         try:
-            try:
-                await self._run_and_store(name, function, encode)
-            except Exception as error:
-                self._fail(name, await self._host.outcome_of(error))
-                raise
+            await self._run_and_store(name, function, encode)
         except BaseException as error:
-            if not isinstance(error, Exception) and not is_cancellation(error):
+            if isinstance(error, Exception) or is_exit_of_handler(error):
+                self._fail(name, await self._host.outcome_of(error))
+            elif not is_cancellation(error):
                 self._host.decide(outcome_for("failed", self._lease, error))
             raise
         finally:
@@ -391,7 +428,7 @@ class StepCalls:
             outer_calls = self._unawaited.set_aside()
             try:
                 value = function()
-                if inspect.isawaitable(value) and not self._handler.is_blocking:
+                if inspect.isawaitable(value) and not self._client.is_blocking:
                     value = await value
                 self._unawaited.check()
             finally:
@@ -410,10 +447,10 @@ class StepCalls:
             stored = encode_value(value)
             self._core.values.check("step", value, name)
         except InexactValueError as error:
-            raise self._reject(str(error)) from None
+            raise self._host.reject(str(error)) from None
         except Exception as error:
             fault = f"the value of the step {shown(name)!r} is neither JSON nor bytes"
-            raise self._reject(f"{fault}: {message_of(error)}") from None
+            raise self._host.reject(f"{fault}: {message_of(error)}") from None
         return stored
 
     def _fail(self, name: bytes, outcome: Outcome) -> None:
@@ -454,7 +491,7 @@ class StepCalls:
         if stored.startswith(_FAILED):
             await self._runtime.pause()  # A loop that reads a failure again must not stop other tasks.
             raise _failure(name, shown(stored[len(_FAILED) :]), _IS_STORED)
-        return decode(stored)
+        return self._read(decode, stored)
 
     # Waits and children
 

@@ -19,9 +19,9 @@ from ..._errors import (
     has_cause,
     lacks_room,
 )
-from ..._hooks import Hook, publish_with_hooks
+from ..._hooks import Hook, publish_with_hooks, with_identities
 from ..._io.runtime import Runtime
-from ..._jobs.format import result_key
+from ..._jobs.format import IDENTITY_HEADER, child_identity, result_key
 from ..._protocol.request import Request, Resend
 from ..._tasks.task import Retention
 from ..._transaction import Transaction, exec_replies, exec_request
@@ -46,11 +46,13 @@ class StoreHost(Protocol):
 
     def decide(self, outcome: Outcome) -> BaseException: ...
 
+    def reject(self, reason: str) -> BaseException: ...
+
     def overrule(self, outcome: Outcome) -> BaseException: ...
 
     def check_open(self) -> None: ...
 
-    def check_replies(self, commands: list[list[bytes]], replies: list[Any]) -> None: ...
+    async def check_transaction(self) -> None: ...
 
 
 class StepStore(Entries):
@@ -100,7 +102,9 @@ class StepStore(Entries):
     async def commit(
         self, name: bytes, stored: bytes, transaction: Transaction, hooks: Sequence[Hook]
     ) -> None:
-        commands = [*transaction._commands, [b"QSTEP", *self._lease.delivery_words(), name, stored]]
+        await self._delivery.check_transaction()
+        commands = with_identities(transaction._commands, self._lease, name)
+        commands.append([b"QSTEP", *self._lease.delivery_words(), name, stored])
 
         async def send(final: list[list[bytes]]) -> list[Any]:
             # QSTEP makes the transaction strict.
@@ -110,9 +114,8 @@ class StepStore(Entries):
         try:
             if transaction._tasks:
                 checks = await self._committer.set_up(transaction._tasks, commands)
-                self._delivery.check_open()
-            *replies, reply = await publish_with_hooks(hooks, commands, send)
-            self._delivery.check_replies(commands, replies)
+            self._delivery.check_open()
+            *_, reply = await publish_with_hooks(hooks, commands, send)
         except Error as error:
             is_own = isinstance(error, RefusedError) and error.command == len(commands)
             if is_own and has_cause(error, "step_stored", "delivery_ended"):
@@ -130,12 +133,16 @@ class StepStore(Entries):
     ) -> list[int]:
         """Takes the PUB of each child by its name, and sends those that are not stored."""
         ids = {name: self.children[name].id for name in publications if name in self.children}
-        new = {name: words for name, words in publications.items() if name not in ids}
+        parent, header = self._lease.identity(), IDENTITY_HEADER.encode()
+        new = {
+            name: words if header in words[3:] else [*words, b"HEADER", header, child_identity(parent, name)]
+            for name, words in publications.items()
+            if name not in ids
+        }
         self._spawned.update(new)
         # The cluster's own check is enough for one child, and keeps a loop of spawns linear.
         if len(new) > 1 and (limit := exceeded_limit(self, self._spawned, new)):
-            rejection = library_rejection(f"no child is published: {limit}")
-            raise self._delivery.decide(outcome_for("rejected", self._lease, rejection))
+            raise self._delivery.reject(f"no child is published: {limit}")
         try:
             checks = await self._committer.set_up(tasks, new.values())
         except Error as error:
@@ -217,15 +224,15 @@ class StepStore(Entries):
         return self._committer.write(self._lease, new_request, self._delivery.check_open)
 
     def _end_after(self, error: Error) -> BaseException:
+        is_far = isinstance(error, RefusedError) and error.code == "CROSSSLOT"
+        if is_far or has_cause(error, "bad_syntax"):
+            return self._delivery.reject(
+                "a child needs the {tag} of its parent's topic: " * is_far + str(error)
+            )
         if outcome := self._outcome_of_any_command(error):
             return self._delivery.decide(outcome)
         if not isinstance(error, RefusedError):
             return error  # A hook or `check_open` has raised it.
-        advice = "a child needs the {tag} of its parent's topic: " if error.code == "CROSSSLOT" else ""
-        if advice or has_cause(error, "bad_syntax"):
-            return self._delivery.decide(
-                outcome_for("rejected", self._lease, library_rejection(f"{advice}{error}"))
-            )
         return self._delivery.decide(outcome_for("failed", self._lease, error))
 
     def _outcome_of_any_command(self, error: Error) -> Outcome | None:

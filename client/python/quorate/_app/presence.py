@@ -1,6 +1,7 @@
 """Tells the cluster with QSERVE that a run serves its topics, so that a full one is listed too.
 
-No job depends on this, so nothing waits for it, and no refusal is reported.
+With 0 slots, it announces a stop. The end of the connection then counts against no job.
+Nothing waits for it, and no refusal is reported.
 
 All methods need the mutex, and none waits.
 """
@@ -32,35 +33,34 @@ class Presence:
         self._sources = sources
         self._slots = slots
         self._number = next(it for it in itertools.count(1) if it not in transport.run_numbers)
-        self._name = worker_name(b"" if self._number == 1 else b"#%d" % self._number)
+        self.name = worker_name(b"" if self._number == 1 else b"#%d" % self._number)
+        """FETCH must have the same, or the stop would not excuse the jobs of this run."""
         self._alarm = transport.runtime.alarm(self._begin_round)
-        self._is_stopped = False
+        self._is_closed = False
         self._pause = _FIRST_PAUSE
         self._unsent: deque[Source] = deque()
         self._unanswered: dict[Request, Source] = {}
         self._for_next_round: list[Source] = []
-        self._announced: set[Source] = set()
-        """The topics that the present connection may serve."""
         transport.run_numbers.add(self._number)
         transport.on_disconnect.append(self._on_new_connection)
         self._on_new_connection()
 
-    def stop(self) -> None:
-        if self._is_stopped:
-            return
-        self._is_stopped = True
-        transport = self._transport
-        transport.on_disconnect.remove(self._on_new_connection)
-        transport.runtime.drop_alarm(self._alarm)
-        transport.run_numbers.discard(self._number)
-        self._announced.update(source for request, source in self._unanswered.items() if request.is_sent)
-        self._abandon_batch()
-        for source in self._announced:
-            transport.start(self._request(source, 0), _WITHDRAW_WITHIN, lambda _: None)
+    def announce_stop(self) -> None:
+        if self._slots:
+            self._abandon_batch()
+            self._slots, self._pause = 0, _FIRST_PAUSE
+            self._unsent, self._for_next_round = deque(self._sources), []
+            self._send_batch(len(self._sources))
+
+    def close(self) -> None:
+        """The requests that are on their way go on, but none is repeated."""
+        self._is_closed, self._unanswered = True, {}
+        self._transport.on_disconnect.remove(self._on_new_connection)
+        self._transport.runtime.drop_alarm(self._alarm)
+        self._transport.run_numbers.discard(self._number)
 
     def _on_new_connection(self) -> None:
         self._abandon_batch()
-        self._announced.clear()
         self._for_next_round = list(self._sources)
         self._pause = _FIRST_PAUSE
         self._begin_round()
@@ -73,19 +73,19 @@ class Presence:
             self._transport.abandon(request)
 
     def _begin_round(self) -> None:
-        if not (self._is_stopped or self._unanswered):
+        if not (self._is_closed or self._unanswered):
             self._unsent, self._for_next_round = deque(self._for_next_round), []
             self._send_batch(1)
 
     def _send_batch(self, count: int) -> None:
         sources = [self._unsent.popleft() for _ in range(min(count, len(self._unsent)))]
-        self._unanswered = {self._request(source, self._slots): source for source in sources}
+        self._unanswered = {self._request(source): source for source in sources}
         for request in list(self._unanswered):
-            self._transport.start(request, math.inf, self._on_reply)
+            self._transport.start(request, math.inf if self._slots else _WITHDRAW_WITHIN, self._on_reply)
 
-    def _request(self, source: Source, slots: int) -> Request:
-        words = [b"QSERVE", source.topic, self._name, word(slots), *option(b"GROUP", source.group)]
-        request = Request(words, Resend.READ if slots else Resend.NEVER)
+    def _request(self, source: Source) -> Request:
+        words = [b"QSERVE", source.topic, self.name, word(self._slots), *option(b"GROUP", source.group)]
+        request = Request(words, Resend.READ if self._slots else Resend.NEVER)
         request.is_optional = True
         return request
 
@@ -94,10 +94,9 @@ class Presence:
         if source is None:
             return
         if _will_last(request.error):
-            self._abandon_rest()
+            self._abandon_batch()
+            self._for_next_round.clear()
             return
-        if request.sent_at:
-            self._announced.add(source)
         if request.error:
             self._for_next_round.append(source)
         if self._unanswered:
@@ -107,11 +106,6 @@ class Presence:
         elif self._for_next_round:
             self._alarm.set(clock() + self._pause)
             self._pause = min(2 * self._pause, _PAUSE_MAX)
-
-    def _abandon_rest(self) -> None:
-        self._announced.update(self._unanswered.values())
-        self._abandon_batch()
-        self._for_next_round.clear()
 
 
 def _will_last(error: Error | None) -> bool:
